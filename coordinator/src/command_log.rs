@@ -7,7 +7,7 @@
 mod in_memory;
 
 use convoy_common::ids::ReplicaId;
-use convoy_consensus::{MembershipChange, Rejected, Replicas, Role};
+use convoy_consensus::{MembershipChange, ProposalError, Replicas, Role};
 use convoy_journal::SnapshotMeta;
 use convoy_state_machine::{Cluster, Envelope};
 
@@ -34,9 +34,9 @@ pub(crate) enum LogEvent {
     /// A change of members is in the log for good.
     Changed(ProposalId),
     /// A proposal was not accepted, or it is not known whether it was.
-    Rejected(ProposalId, Rejected),
+    Rejected(ProposalId, ProposalError),
     /// A read may be answered from the state after this entry, or not at all.
-    ReadReady(ReadId, Result<u64, Rejected>),
+    ReadReady(ReadId, Result<u64, ProposalError>),
     ReplicasChanged(Replicas),
     RoleChanged(Role),
     /// The state as it is now should be saved under this name.

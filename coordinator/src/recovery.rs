@@ -15,7 +15,7 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use convoy_access::tls::{Authority, fingerprint_in};
 use convoy_common::config::CoordinatorConfig;
-use convoy_consensus::{Founder, Survivor};
+use convoy_consensus::{BootstrapVoter, SurvivorLog};
 use convoy_journal::{Identity, JournalLimits, RealDisk, Snapshots};
 use convoy_state_machine::{Cluster, codec};
 
@@ -68,13 +68,13 @@ pub fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<Reco
         cluster: new_name(&config.cluster, random_u64()),
         ..config.clone()
     };
-    let founder = Founder {
+    let founder = BootstrapVoter {
         identity: Identity {
             cluster: renamed.cluster_id(),
             replica: config.id,
         },
         term: recovery.first_term,
-        birth: random_u64(),
+        storage_id: random_u64(),
     };
     let disk = Arc::new(RealDisk::open(target)?);
     // Again, now that nobody else can fill it.
@@ -165,7 +165,7 @@ fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster
     // To open a folder leaves a lock file in it.
     ensure!(!data_files(folder)?.is_empty(), "it holds no log");
     let disk = Arc::new(RealDisk::open(folder)?);
-    let survivor = Survivor::read(Arc::clone(&disk), limits)?;
+    let survivor = SurvivorLog::read(Arc::clone(&disk), limits)?;
     ensure!(
         survivor.identity.cluster != EMBEDDED_CLUSTER,
         "it belongs to `convoy run`: continue that with `convoy run --resume`"
@@ -174,7 +174,11 @@ fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster
 }
 
 /// The state at the end of a log that began with `initial`.
-fn replay(survivor: &Survivor, disk: Arc<RealDisk>, initial: Cluster) -> anyhow::Result<Cluster> {
+fn replay(
+    survivor: &SurvivorLog,
+    disk: Arc<RealDisk>,
+    initial: Cluster,
+) -> anyhow::Result<Cluster> {
     let mut cluster = match &survivor.snapshot {
         Some(meta) => codec::read_snapshot(Snapshots::open(disk)?.reader(meta)?)?,
         None => initial,

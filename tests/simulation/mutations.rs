@@ -59,7 +59,7 @@ fn sending_promises_before_the_sync_is_found() {
 
 #[test]
 fn reading_without_asking_the_others_is_found() {
-    is_found_in_the_log(LogMutation::AnswerReadsAtOnce);
+    is_found_in_the_log(LogMutation::SkipReadQuorum);
 }
 
 #[test]

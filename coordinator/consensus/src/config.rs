@@ -1,4 +1,4 @@
-//! What a replica is told when it starts.
+//! The configuration of a Raft replica: identity, timing and size limits.
 
 use std::time::Duration;
 
@@ -7,46 +7,44 @@ use convoy_journal::JournalLimits;
 
 use crate::error::ReplicaError;
 
-/// What a replica is told when it starts.
+/// The settings with which a replica is created or opened.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaConfig {
-    /// Which one it is.
     pub id: ReplicaId,
-    /// The cluster's random number: messages and folders of another are refused.
+    /// The cluster's random id. Messages and data folders of other clusters are rejected.
     pub cluster: u64,
-    /// Time between two ticks. Used in texts only: ticks come from outside.
+    /// The tick interval. For display only: the caller drives the ticks.
     pub tick: Duration,
-    /// Ticks without a leader after which an election is started; the actual number is drawn between this and its
-    /// double each time, so that two replicas seldom start one together.
+    /// The minimum election timeout. Each actual timeout is random, up to twice this value, so that
+    /// replicas rarely campaign at the same time.
     pub election_ticks: u32,
     /// Ticks between two heartbeats of a leader.
     pub heartbeat_ticks: u32,
-    /// A random number, another one for each start of the process. Election timeouts, the name of this life and,
-    /// at creation, of the folder are drawn from it.
+    /// A random number that must differ on each process start. It seeds the election timeouts, the
+    /// incarnation id and, at creation, the storage id.
     pub seed: u64,
-    /// Sizes and counts.
     pub limits: ReplicaLimits,
 }
 
 /// Sizes and counts that bound a replica's memory, disk and messages.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaLimits {
-    /// Commands are batched into an entry up to this many bytes; a larger one is rejected. Also bounds how long an
-    /// entry keeps the ones behind it waiting.
+    /// Commands are batched into entries up to this size; a larger command is rejected. This also
+    /// bounds how long one entry delays the next.
     pub max_entry_bytes: u64,
-    /// Entries are batched into a message up to this many bytes; with one entry of the size above it stays below
-    /// gRPC's 4 MiB.
+    /// Entries are batched into messages up to this size. Even with an entry of `max_entry_bytes`,
+    /// a message stays below gRPC's 4 MiB limit.
     pub max_message_bytes: u64,
-    /// Messages with entries on their way to one follower.
+    /// The limit on append messages in flight to one follower.
     pub max_inflight_messages: usize,
-    /// Commands in entries that are not committed yet; more wait here, in the order of their arrival.
+    /// The limit on uncommitted entries. Further commands are queued in arrival order.
     pub max_uncommitted_bytes: u64,
-    /// Commands that wait; more are rejected as `Busy`.
+    /// The limit on queued commands. Further commands are rejected as `Busy`.
     pub max_waiting_bytes: u64,
-    /// A snapshot is due when commands of so many bytes followed the last one. Memory and disk hold about twice as
-    /// much, since the log reaches back to the snapshot before the newest.
+    /// A snapshot is due after this many bytes of commands. Memory and disk hold about twice as
+    /// much, because the log is kept back to the second-newest snapshot.
     pub compact_after_bytes: u64,
-    /// Files of the log.
+    /// The sizes of the log's files.
     pub journal: JournalLimits,
 }
 
@@ -65,18 +63,17 @@ impl Default for ReplicaLimits {
 }
 
 impl ReplicaConfig {
-    /// Ticks after which a read that a follower sent to its leader is sent again: the message may be lost.
+    /// Ticks after which a follower resends a read request to its leader, in case it was lost.
     pub(crate) fn read_retry_ticks(&self) -> u64 {
         u64::from(self.election_ticks)
     }
 
-    /// Ticks after which a read is given up: an election and a half.
+    /// Ticks after which a read fails: 1.5 times the longest election timeout.
     pub(crate) fn read_timeout_ticks(&self) -> u64 {
         3 * u64::from(self.election_ticks)
     }
 
-    /// # Errors
-    /// Names the value that can't be used.
+    /// Validates the configuration. The error names the invalid value.
     pub(crate) fn check(&self) -> Result<(), ReplicaError> {
         let limits = &self.limits;
         let problem = if self.id.0 == 0 {
@@ -110,5 +107,5 @@ impl ReplicaConfig {
     }
 }
 
-/// What an entry holds besides its commands.
+/// The size of an entry, excluding its commands.
 pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 64;

@@ -1,287 +1,208 @@
-//! What can go wrong: at the start, for good, with a message, with a proposal.
+//! The errors of a Raft replica: startup failures, fatal errors, rejected peer messages, and failed
+//! proposals or reads.
 
 use convoy_common::ids::ReplicaId;
 use convoy_journal::{Identity, JournalError};
 
-/// A replica that could not be created or opened.
+/// Why a replica could not be created or opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// A value of the configuration can't be used.
+    /// The configuration is invalid.
     #[error("{problem}")]
-    Config {
-        /// Which, and why.
-        problem: String,
-    },
-    /// The disk, or what is on it.
+    Config { problem: String },
+    /// The disk failed, or its contents are corrupt.
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// The folder holds a replica already.
     #[error("this folder holds replica {id} already; it is opened, not created again")]
-    AlreadyCreated {
-        /// Which one.
-        id: ReplicaId,
-    },
+    AlreadyCreated { id: ReplicaId },
     /// The folder holds no replica, or one whose creation was interrupted.
     #[error(
         "this folder holds no replica: a new one is created first. If replica {id} was here before, its disk was emptied: it must \
          come back under a new id, added as a learner"
     )]
-    NotCreated {
-        /// Which one was looked for.
-        id: ReplicaId,
-    },
+    NotCreated { id: ReplicaId },
     /// The folder belongs to another replica or cluster.
     #[error(
         "this folder belongs to replica {} of cluster {:016x}, and the configuration says replica {} of cluster {:016x}",
-        found.replica, found.cluster, wanted.replica, wanted.cluster
+        found.replica, found.cluster, configured.replica, configured.cluster
     )]
-    OtherIdentity {
+    IdentityMismatch {
         /// Written in the folder.
         found: Identity,
         /// From the configuration.
-        wanted: Identity,
+        configured: Identity,
     },
-    /// There is a log, but the file that says when the folder was created is gone.
+    /// The folder has a log but no storage id file.
     #[error(
         "this folder holds a log up to entry {last_index}, but {file} is missing: put it back, or replace this replica by a \
          new one"
     )]
-    BirthsMissing {
-        /// The file.
-        file: &'static str,
-        /// Where the log ends.
-        last_index: u64,
-    },
-    /// The file that says when the folder was created is damaged.
-    #[error("{file} is damaged: {found}; restore it, or replace this replica by a new one")]
-    BirthsDamaged {
-        /// The file.
-        file: &'static str,
-        /// What is wrong.
-        found: String,
-    },
-    /// A voter of a new cluster that is not among its voters.
+    StorageIdsMissing { file: &'static str, last_index: u64 },
+    /// The storage id file is corrupt.
+    #[error("{file} is damaged: {reason}; restore it, or replace this replica by a new one")]
+    StorageIdsCorrupt { file: &'static str, reason: String },
+    /// A replica that bootstraps a cluster is missing from the initial voters.
     #[error("replica {id} is not among the voters of the new cluster: {voters:?}")]
-    NotAmongVoters {
-        /// Which one.
-        id: ReplicaId,
-        /// The voters.
-        voters: Vec<u64>,
-    },
-    /// raft-rs did not accept what was found.
+    NotAmongVoters { id: ReplicaId, voters: Vec<u64> },
+    /// raft-rs rejected the recovered state.
     #[error("raft-rs cannot begin with what is on the disk: {0}")]
     Raft(raft::Error),
 }
 
-/// Why a replica can't go on. The process ends; it never tries again with the same `Replica`.
+/// An unrecoverable error. The process must exit; the `Replica` can't be used again.
 #[derive(Debug, thiserror::Error)]
-pub enum Fatal {
-    /// The disk: what is durable is unknown, or it is full beyond its reserve.
+pub enum FatalError {
+    /// The state on disk is unknown, or the disk is full and the reserve is used up.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// Acknowledged entries are gone.
+    /// The disk lost entries that this replica had acknowledged.
     #[error(
         "replica {leader} knows that this replica had acknowledged entries up to {acknowledged}, and its log ends with {last_index}: \
          the disk lost synced writes; it must come back empty, under a new id"
     )]
     LostWrites {
-        /// Who knows it.
         leader: ReplicaId,
-        /// Up to which entry.
         acknowledged: u64,
-        /// Where the log ends.
         last_index: u64,
     },
-    /// The others know this id with another folder.
+    /// A peer knows this replica's id with a different storage id, so its disk was wiped or
+    /// replaced.
     #[error(
         "replica {by} knows replica {own_id} with another folder (birth {known:016x}, this one has {own:016x}): a replica whose disk was lost \
          must come back under a new id, added as a learner"
     )]
-    Impostor {
-        /// Who refused.
+    ReplicaIdReused {
+        /// The peer that reported the mismatch.
         by: ReplicaId,
-        /// Who was refused.
         own_id: ReplicaId,
-        /// The folder it knows.
+        /// The storage id that the peer has recorded.
         known: u64,
-        /// This folder.
+        /// This replica's storage id.
         own: u64,
     },
     /// A committed entry can't be read.
     #[error(
         "committed entry {index} cannot be read: {reason}; a newer release may have written it"
     )]
-    MalformedEntry {
-        /// Which.
-        index: u64,
-        /// Why.
-        reason: String,
-    },
-    /// It stopped before.
+    MalformedEntry { index: u64, reason: String },
+    /// The replica has already stopped.
     #[error("this replica has stopped after an earlier failure")]
     Stopped,
 }
 
-/// A message that was not handed to Raft.
+/// Why a peer's message was rejected instead of being passed to Raft.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
-    /// From another cluster.
-    #[error("a message of cluster {given:016x} came to cluster {own:016x}")]
-    OtherCluster {
-        /// The sender's.
-        given: u64,
-        /// Ours.
-        own: u64,
-    },
-    /// For another replica.
+pub enum MessageError {
+    /// The sender belongs to another cluster.
+    #[error("a message of cluster {received:016x} came to cluster {own:016x}")]
+    ClusterMismatch { received: u64, own: u64 },
+    /// The message is addressed to another replica.
     #[error("a message for replica {to} came to replica {own}")]
-    Misdirected {
-        /// Whom it is for.
-        to: ReplicaId,
-        /// Who we are.
-        own: ReplicaId,
-    },
-    /// From a replica with our own id.
+    Misdirected { to: ReplicaId, own: ReplicaId },
+    /// The sender has this replica's id.
     #[error("a message came from another replica {own}: two folders have the same id")]
-    OwnId {
-        /// Who we are.
-        own: ReplicaId,
-    },
-    /// The sender's id is known with another folder.
+    OwnId { own: ReplicaId },
+    /// The sender's storage id has changed.
     #[error(
-        "replica {from} has another folder than before (birth {given:016x}, known is {known:016x}): a replica whose disk was lost must \
+        "replica {from} has another folder than before (birth {received:016x}, known is {known:016x}): a replica whose disk was lost must \
          come back under a new id"
     )]
-    OtherBirth {
-        /// Who.
+    StorageIdMismatch {
         from: ReplicaId,
-        /// Its folder as it is known.
+        /// The recorded storage id.
         known: u64,
-        /// Its folder as the message says.
-        given: u64,
+        /// The storage id in the message.
+        received: u64,
     },
-    /// An answer from a replica that does not belong to the group.
+    /// A response came from a replica that is not a member.
     #[error("an answer came from replica {from}, which does not belong to this cluster")]
-    UnknownSender {
-        /// Who.
-        from: ReplicaId,
-    },
-    /// Asked for a vote while nothing was ever logged here: only a voter that lost its disk is asked that.
+    UnknownSender { from: ReplicaId },
+    /// A vote was requested, but this replica's log is empty. That happens only to a voter that
+    /// lost its disk.
     #[error("replica {from} asks for a vote, and nothing was ever logged here")]
-    NothingLogged {
-        /// Who asks.
-        from: ReplicaId,
-    },
-    /// Brings something to keep, and the disk is nearly full. Votes and what a new leader needs are still taken.
+    EmptyLog { from: ReplicaId },
+    /// The message has data to store, and the disk is nearly full. Votes and a new leader's empty
+    /// entry are still accepted.
     #[error("a message of replica {from} is not taken: {reason}")]
-    DiskFull {
-        /// Who sent them.
-        from: ReplicaId,
-        /// With the numbers.
-        reason: String,
-    },
-    /// Breaks the rules of the protocol.
+    DiskFull { from: ReplicaId, reason: String },
+    /// The message violates the protocol.
     #[error("a message of replica {from} makes no sense: {reason}")]
-    Malformed {
-        /// Who sent it.
-        from: ReplicaId,
-        /// What is wrong.
-        reason: String,
-    },
+    Malformed { from: ReplicaId, reason: String },
     /// This replica has stopped.
     #[error("this replica has stopped after an earlier failure")]
     Stopped,
 }
 
-/// A proposal or read that was not done.
+/// Why a proposal or read failed. Except after `OutcomeUnknown`, the proposal will never be
+/// applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Rejected {
-    /// It did not happen and never will: another replica orders commands.
-    #[error("{}", not_leader(*leader))]
+pub enum ProposalError {
+    /// Only the leader accepts proposals.
+    #[error("{}", not_leader_message(*leader))]
     NotLeader {
-        /// Who does, as far as is known.
+        /// The current leader, if known.
         leader: Option<ReplicaId>,
     },
-    /// It may have happened, or happen yet: leadership was lost while it was on its way.
+    /// Leadership was lost while the proposal was in flight. It may have been committed, or may
+    /// still be.
     #[error("leadership was lost while the command was on its way: it may or may not be applied")]
-    Unknown,
-    /// It did not happen: too large.
+    OutcomeUnknown,
+    /// The command exceeds the entry size limit.
     #[error("the command has {bytes} bytes, {limit_bytes} are allowed")]
-    TooLarge {
-        /// How large.
-        bytes: u64,
-        /// What is allowed.
-        limit_bytes: u64,
-    },
-    /// It did not happen: too much is waiting.
+    TooLarge { bytes: u64, limit_bytes: u64 },
+    /// The proposal queue is full.
     #[error("commands of {waiting_bytes} bytes are waiting already, {limit_bytes} are allowed")]
     Busy {
-        /// How much.
         waiting_bytes: u64,
-        /// What is allowed.
         limit_bytes: u64,
     },
-    /// It did not happen: the disk is nearly full.
+    /// The disk is nearly full.
     #[error("{reason}")]
-    DiskFull {
-        /// With the numbers.
-        reason: String,
-    },
-    /// It did not happen: leadership is being handed over.
+    DiskFull { reason: String },
+    /// A leadership transfer is in progress.
     #[error("leadership is being handed over to replica {to}")]
-    Transferring {
-        /// To whom.
-        to: ReplicaId,
-    },
+    Transferring { to: ReplicaId },
     /// The read was not confirmed in time.
     #[error("no majority confirmed the read within {ticks} ticks")]
-    TimedOut {
-        /// How long it waited.
-        ticks: u64,
-    },
-    /// The change did not happen: the leader is new, and what its predecessor changed may not be applied yet.
+    TimedOut { ticks: u64 },
+    /// A new leader can't change the membership yet: a change by its predecessor may still be
+    /// unapplied.
     #[error("the leader is new and has committed nothing yet; try again")]
-    NotSettled,
-    /// The change did not happen: one is under way.
+    LeaderNotReady,
+    /// Another membership change is in progress.
     #[error("another change of members is under way")]
-    ChangeUnderWay,
-    /// The change did not happen: it makes no sense for these members.
+    ChangeInProgress,
+    /// The change is invalid for the current membership.
     #[error("{reason}")]
-    NoSuchChange {
-        /// Why, with both sides.
-        reason: String,
-    },
-    /// The promotion did not happen: the learner lags behind.
-    #[error("replica {replica} has entries up to {matched} of {last_index}{}; promote it when it has caught up", silent(*is_active))]
+    InvalidChange { reason: String },
+    /// The learner is too far behind to be promoted.
+    #[error("replica {replica} has entries up to {matched} of {last_index}{}; promote it when it has caught up", inactive_note(*is_active))]
     NotCaughtUp {
-        /// Who.
         replica: ReplicaId,
-        /// How far it is.
+        /// The last index replicated to the learner.
         matched: u64,
-        /// How far the leader is.
+        /// The leader's last index.
         last_index: u64,
-        /// Whether it was heard of lately.
+        /// Whether the learner has responded recently.
         is_active: bool,
     },
-    /// The change did not happen: it would remove the leader.
+    /// The change would remove the leader.
     #[error("replica {leader} leads: transfer leadership before it is removed")]
-    RemovesLeader {
-        /// Who leads.
-        leader: ReplicaId,
-    },
+    RemovesLeader { leader: ReplicaId },
     /// This replica has stopped.
     #[error("this replica has stopped after an earlier failure")]
     Stopped,
 }
 
-fn not_leader(leader: Option<ReplicaId>) -> String {
+fn not_leader_message(leader: Option<ReplicaId>) -> String {
     leader.map_or_else(
         || "no leader is known at the moment".to_owned(),
         |leader| format!("replica {leader} leads"),
     )
 }
 
-fn silent(is_active: bool) -> &'static str {
+fn inactive_note(is_active: bool) -> &'static str {
     if is_active {
         ""
     } else {

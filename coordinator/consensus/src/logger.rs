@@ -1,9 +1,9 @@
-//! Log lines of raft-rs, handed on to `tracing`.
+//! Forwards the `slog` output of raft-rs to `tracing`.
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
-/// A logger for raft-rs. What it calls information is said on every election and change of members: debug here, since
-/// the shell logs those itself.
+/// Creates the logger for raft-rs. Its info messages are demoted to debug, because the coordinator
+/// logs elections and membership changes itself.
 pub(crate) fn bridge() -> Logger {
     Logger::root(Bridge, o!())
 }

@@ -1,4 +1,4 @@
-//! Who belongs to the group, and how that changes.
+//! The membership of the Raft group, and the validation and encoding of membership changes.
 
 use bytes::Bytes;
 use convoy_common::ids::ReplicaId;
@@ -9,40 +9,39 @@ use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
 
-use crate::error::Rejected;
+use crate::error::ProposalError;
 
-/// A learner this many entries behind may be promoted: it is level before the promotion is committed.
-pub(crate) const CAUGHT_UP_ENTRIES: u64 = 256;
+/// The maximum lag at which a learner may be promoted. It catches up before the promotion commits.
+pub(crate) const MAX_PROMOTION_LAG: u64 = 256;
 
-/// Who belongs to the group; each list in order.
+/// The members of the Raft group. Each list is sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replicas {
-    /// Whose majority decides.
     pub voters: Vec<ReplicaId>,
-    /// Who gets everything and decides nothing.
+    /// Replicas that receive the log but don't vote.
     pub learners: Vec<ReplicaId>,
-    /// While a change of several at once is under way: whose majority is needed as well.
+    /// In a joint configuration, the old voters, of which a majority is needed too.
     pub voters_outgoing: Vec<ReplicaId>,
-    /// Who becomes a learner when that is over.
+    /// The voters that become learners when the joint configuration ends.
     pub learners_next: Vec<ReplicaId>,
-    /// Whether it ends by itself.
+    /// Whether Raft leaves the joint configuration automatically.
     pub auto_leave: bool,
 }
 
 impl Replicas {
-    /// Whether this replica is among them, in any part.
+    /// Whether `id` is a member in any role.
     #[must_use]
     pub fn contains(&self, id: ReplicaId) -> bool {
         self.is_voter(id) || self.learners.contains(&id) || self.learners_next.contains(&id)
     }
 
-    /// Whether its vote counts.
+    /// Whether `id` is a current or outgoing voter.
     #[must_use]
     pub fn is_voter(&self, id: ReplicaId) -> bool {
         self.voters.contains(&id) || self.voters_outgoing.contains(&id)
     }
 
-    /// Whether a change of several at once is under way.
+    /// Whether the group is in a joint configuration, changing several members at once.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
@@ -58,15 +57,15 @@ impl Replicas {
         }
     }
 
-    /// As the header of a snapshot of the state after `index` has them.
+    /// The metadata of a snapshot at `index` with this membership.
     pub(crate) fn to_meta(&self, index: u64, term: u64) -> SnapshotMeta {
         SnapshotMeta {
             index,
             term,
-            voters: numbers(&self.voters),
-            learners: numbers(&self.learners),
-            voters_outgoing: numbers(&self.voters_outgoing),
-            learners_next: numbers(&self.learners_next),
+            voters: raw_ids(&self.voters),
+            learners: raw_ids(&self.learners),
+            voters_outgoing: raw_ids(&self.voters_outgoing),
+            learners_next: raw_ids(&self.learners_next),
             auto_leave: self.auto_leave,
         }
     }
@@ -78,7 +77,7 @@ fn sorted(ids: &[u64]) -> Vec<ReplicaId> {
     ids
 }
 
-fn numbers(ids: &[ReplicaId]) -> Vec<u64> {
+fn raw_ids(ids: &[ReplicaId]) -> Vec<u64> {
     ids.iter().map(|id| id.0).collect()
 }
 
@@ -92,26 +91,24 @@ pub(crate) fn conf_state(meta: &SnapshotMeta) -> ConfState {
     state
 }
 
-/// A change of the group.
+/// A change to the members of the Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// A new replica gets everything, from the beginning.
+    /// Adds a non-voting replica, which then catches up from the leader.
     AddLearner(ReplicaId),
     /// A learner that has caught up becomes a voter.
     Promote(ReplicaId),
-    /// A voter or learner leaves for good; its id is not used again.
+    /// Removes a voter or learner permanently. Its id is never reused.
     Remove(ReplicaId),
-    /// A learner that has caught up takes a voter's place, in one step.
+    /// Atomically replaces a voter with a learner that has caught up.
     Replace {
-        /// Who leaves.
         remove: ReplicaId,
-        /// Who takes its place.
         promote: ReplicaId,
     },
 }
 
 impl MembershipChange {
-    /// Whom it makes a voter.
+    /// The replica that this change makes a voter, if any.
     pub(crate) fn promoted(self) -> Option<ReplicaId> {
         match self {
             Self::Promote(id) | Self::Replace { promote: id, .. } => Some(id),
@@ -119,27 +116,27 @@ impl MembershipChange {
         }
     }
 
-    /// Whether it makes sense for `members` under `leader`.
-    pub(crate) fn check(self, members: &Replicas, leader: ReplicaId) -> Result<(), Rejected> {
-        let impossible = |reason: String| Err(Rejected::NoSuchChange { reason });
+    /// Checks that the change is valid for the current `members` and `leader`.
+    pub(crate) fn check(self, members: &Replicas, leader: ReplicaId) -> Result<(), ProposalError> {
+        let invalid = |reason: String| Err(ProposalError::InvalidChange { reason });
         if let Some(id) = self.promoted()
             && !members.learners.contains(&id)
         {
-            return impossible(format!(
+            return invalid(format!(
                 "replica {id} is no learner (learners: {:?}): a new replica is added as a learner first",
-                numbers(&members.learners)
+                raw_ids(&members.learners)
             ));
         }
         match self {
-            Self::AddLearner(id) if id.0 == 0 => impossible("0 is no replica's id".to_owned()),
+            Self::AddLearner(id) if id.0 == 0 => invalid("0 is no replica's id".to_owned()),
             Self::AddLearner(id) if members.contains(id) => {
-                impossible(format!("replica {id} belongs to the cluster already"))
+                invalid(format!("replica {id} belongs to the cluster already"))
             }
             Self::Remove(id) | Self::Replace { remove: id, .. } if !members.contains(id) => {
-                impossible(format!("replica {id} does not belong to the cluster"))
+                invalid(format!("replica {id} does not belong to the cluster"))
             }
             Self::Remove(id) | Self::Replace { remove: id, .. } if id == leader => {
-                Err(Rejected::RemovesLeader { leader })
+                Err(ProposalError::RemovesLeader { leader })
             }
             Self::AddLearner(_) | Self::Promote(_) | Self::Remove(_) | Self::Replace { .. } => {
                 Ok(())
@@ -147,7 +144,7 @@ impl MembershipChange {
         }
     }
 
-    /// What goes into the entry.
+    /// Encodes the change as the data of a log entry.
     pub(crate) fn encode(self, proposer: &v1::Proposer) -> Bytes {
         let step = |kind: v1::MembershipStepKind, id: ReplicaId| v1::MembershipStep {
             kind: kind.into(),
@@ -163,7 +160,8 @@ impl MembershipChange {
             ],
         };
         let change = v1::MembershipChange {
-            // Several steps go through a joint configuration that ends by itself, one step does not need it.
+            // `Auto` uses a joint configuration only if there are several steps, and leaves it
+            // automatically.
             transition: v1::MembershipTransition::Auto.into(),
             steps,
             context: proposer.encode_to_vec().into(),
@@ -172,8 +170,8 @@ impl MembershipChange {
     }
 }
 
-/// The first voter entries of a new cluster: the same on all of them.
-pub(crate) fn founding(voter: u64) -> Vec<u8> {
+/// Encodes the entry that adds an initial voter to a new cluster. It is identical on all replicas.
+pub(crate) fn encode_bootstrap_voter(voter: u64) -> Vec<u8> {
     let change = v1::MembershipChange {
         transition: v1::MembershipTransition::Auto.into(),
         steps: vec![v1::MembershipStep {
@@ -185,7 +183,7 @@ pub(crate) fn founding(voter: u64) -> Vec<u8> {
     change.encode_to_vec()
 }
 
-/// What an entry says, for raft-rs, and who proposed it.
+/// Decodes a membership entry into the raft-rs change and its proposer.
 pub(crate) fn decode(data: Bytes) -> Result<(ConfChangeV2, Option<v1::Proposer>), String> {
     let change = v1::MembershipChange::decode(data).map_err(|error| error.to_string())?;
     let mut converted = ConfChangeV2::default();

@@ -1,120 +1,113 @@
-//! What comes out of a replica.
+//! The results that a Raft replica returns to its caller: committed commands, read results, role
+//! changes and status.
 
 use bytes::Bytes;
 use convoy_common::ids::ReplicaId;
 use convoy_journal::SnapshotMeta;
 use convoy_proto::raft::v1;
 
-use crate::error::Rejected;
+use crate::error::ProposalError;
 use crate::membership::Replicas;
 
-/// Names a proposal of this replica in this life; chosen by the caller, never twice.
+/// Identifies a proposal. The caller chooses it; it must be unique within the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
 
-/// Names a read of this replica in this life; chosen by the caller, never twice.
+/// Identifies a read. The caller chooses it; it must be unique within the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// What a replica found on its disk.
+/// What a replica recovered from disk at startup.
 #[derive(Clone, Debug)]
-pub struct Start {
-    /// The state begins with this snapshot; without one it begins empty. Commands after it are handed out again.
+pub struct ReplicaStartup {
+    /// The snapshot to restore, or `None` to start empty. Later commands are delivered again.
     pub restore: Option<SnapshotMeta>,
-    /// Bytes of a torn tail of the log that were cut: never synced, so nobody was promised them.
+    /// The length of the log's discarded torn tail, which was never synced or acknowledged.
     pub torn_bytes: u64,
-    /// Damaged snapshot files that an older one and the log replace.
-    pub set_aside: Vec<String>,
+    /// Corrupt snapshot files that were skipped in favour of an older snapshot plus the log.
+    pub quarantined: Vec<String>,
 }
 
-/// A command that is in the log for good.
+/// A committed command, ready to be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
-    /// Its entry. Several commands can share one.
+pub struct CommittedCommand {
+    /// The index of its log entry, which several commands can share.
     pub index: u64,
     /// The term of the leader that ordered it.
     pub term: u64,
-    /// The proposal it came from, where it was made here and was not rejected in the meantime.
+    /// Set if this process proposed the command and has not already reported it as failed.
     pub proposal: Option<ProposalId>,
-    /// What was proposed.
     pub data: Bytes,
 }
 
-/// Everything that a call of [`Replica::advance`](crate::Replica::advance) brought about, besides messages. To be
-/// handled in the order of the fields.
+/// The results of [`Replica::advance`](crate::Replica::advance), other than messages. The caller
+/// must handle the fields in order.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// The state is replaced by this snapshot, which is in place, before `committed` is applied.
+    /// A snapshot, already on disk, that replaces the state before `committed` is applied.
     pub restore: Option<SnapshotMeta>,
     /// Commands to apply, in order.
-    pub committed: Vec<Committed>,
-    /// How far the state is when `committed` is applied. Grows past entries that hold no command, too.
+    pub committed: Vec<CommittedCommand>,
+    /// The applied index after `committed`. It also advances past entries without commands.
     pub applied: u64,
-    /// Changes of members that are committed: the proposal and its entry.
-    pub changed: Vec<(ProposalId, u64)>,
+    /// Committed membership changes: the proposal and the index of its entry.
+    pub committed_changes: Vec<(ProposalId, u64)>,
     /// Proposals that were not, or may not have been, accepted.
-    pub rejected: Vec<(ProposalId, Rejected)>,
-    /// Reads: each may be served from a state that has applied the index, on this replica.
-    pub reads: Vec<(ReadId, Result<u64, Rejected>)>,
+    pub rejected: Vec<(ProposalId, ProposalError)>,
+    /// Read results. A read may be served once this replica's state has applied the given index.
+    pub reads: Vec<(ReadId, Result<u64, ProposalError>)>,
     /// The role, if it changed.
     pub role: Option<Role>,
     /// The members, if they changed.
     pub members: Option<Replicas>,
-    /// Snapshots that followers need. Each is answered by [`Replica::snapshot_sent`](crate::Replica::snapshot_sent).
+    /// Snapshots that followers need. Report each result with
+    /// [`Replica::snapshot_sent`](crate::Replica::snapshot_sent).
     pub snapshots_to_send: Vec<SnapshotToSend>,
-    /// A snapshot of the state should be written: [`Replica::snapshot_meta`](crate::Replica::snapshot_meta), and when
-    /// it is in place [`Replica::snapshot_written`](crate::Replica::snapshot_written). Said again until then.
+    /// The caller should write a snapshot with
+    /// [`Replica::snapshot_meta`](crate::Replica::snapshot_meta), then call
+    /// [`Replica::snapshot_written`](crate::Replica::snapshot_written). Stays set until then.
     pub snapshot_due: bool,
 }
 
-/// A snapshot that a follower needs: its file goes first, then the message.
+/// A snapshot that a follower needs. Send the file first, then the message.
 #[derive(Clone, Debug)]
 pub struct SnapshotToSend {
-    /// For whom.
     pub to: ReplicaId,
-    /// Which file.
     pub meta: SnapshotMeta,
-    /// Handed to the follower's replica when the file is in place there.
+    /// Passed to the follower's replica once it has stored the file.
     pub message: v1::RaftMessage,
 }
 
-/// What a replica is in its term.
+/// A replica's Raft role in its current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Orders commands.
     Leader {
-        /// Its term.
         term: u64,
-        /// Whether it has handed out an entry of its own term, and with it everything that was acknowledged in earlier
-        /// ones: only then may it act on the state.
+        /// Whether the leader has delivered an entry of its own term, and thus all entries
+        /// acknowledged in earlier terms. Only then may it act on the state.
         is_settled: bool,
     },
-    /// Follows, or votes, or learns.
+    /// A follower or a learner.
     Follower {
-        /// Its term.
         term: u64,
-        /// Whom it follows.
         leader: Option<ReplicaId>,
     },
-    /// Asks for votes.
     Candidate {
-        /// Its term.
         term: u64,
     },
 }
 
 impl Role {
-    /// The leader it knows of.
+    /// The current leader, if known.
     #[must_use]
-    pub fn leader(self, own: ReplicaId) -> Option<ReplicaId> {
+    pub fn leader(self, own_id: ReplicaId) -> Option<ReplicaId> {
         match self {
-            Self::Leader { .. } => Some(own),
+            Self::Leader { .. } => Some(own_id),
             Self::Follower { leader, .. } => leader,
             Self::Candidate { .. } => None,
         }
     }
 
-    /// The term.
     #[must_use]
     pub fn term(self) -> u64 {
         match self {
@@ -125,20 +118,19 @@ impl Role {
     }
 }
 
-/// How a replica is doing.
+/// A replica's role, membership and log progress.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// Which one.
     pub id: ReplicaId,
-    /// What it is.
     pub role: Role,
-    /// Who belongs to the group, as far as it has applied.
+    /// The membership as of the applied index.
     pub members: Replicas,
-    /// Whose folders it knows though they are no part of the group, as far as it has applied: their ids are used up.
+    /// Replicas that have a recorded storage id but are not in `members`. Their ids can't be
+    /// reused.
     pub departed: Vec<ReplicaId>,
     /// Index of the last entry that it knows to be committed.
     pub commit: u64,
-    /// Index of the last entry that was handed out.
+    /// Index of the last entry delivered to the caller.
     pub applied: u64,
     /// Index of the first entry that it holds.
     pub first_index: u64,
@@ -148,19 +140,18 @@ pub struct Status {
     pub snapshot_index: u64,
     /// Bytes of the log on disk.
     pub journal_bytes: u64,
-    /// What a leader knows of the others.
+    /// The progress of the other replicas. Empty unless this replica is the leader.
     pub peers: Vec<PeerStatus>,
 }
 
-/// What a leader knows of another replica.
+/// A peer's replication progress, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Which one.
     pub id: ReplicaId,
-    /// Index up to which its log is known to be the leader's.
+    /// The index up to which the peer's log is known to match the leader's.
     pub matched: u64,
-    /// Whether it was heard of since the last check of the quorum.
+    /// Whether the peer has responded since the last quorum check.
     pub is_active: bool,
-    /// Whether a snapshot is on its way to it.
+    /// Whether a snapshot is being sent to the peer.
     pub needs_snapshot: bool,
 }

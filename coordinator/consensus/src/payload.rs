@@ -1,4 +1,4 @@
-//! How commands are laid out in an entry.
+//! Encodes a batch of commands, tagged with their proposer, as the data of one Raft entry.
 
 use bytes::Bytes;
 use convoy_proto::raft::v1;
@@ -6,32 +6,32 @@ use prost::Message as _;
 
 use crate::output::ProposalId;
 
-/// What a command takes in an entry besides its data, bytes; more than enough.
+/// An upper bound on the encoding overhead of one command.
 const COMMAND_OVERHEAD_BYTES: u64 = 32;
 
-/// One life of one replica: only it may recognise its proposals.
+/// Identifies one incarnation (process) of a replica, so that it recognises only its own proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Author {
     pub(crate) replica: u64,
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
 }
 
 impl Author {
     pub(crate) fn proposer(self, proposal: ProposalId) -> v1::Proposer {
         v1::Proposer {
             replica: self.replica,
-            life: self.life,
+            life: self.incarnation,
             proposal: proposal.0,
         }
     }
 
-    pub(crate) fn is(self, proposer: &v1::Proposer) -> bool {
-        proposer.replica == self.replica && proposer.life == self.life
+    pub(crate) fn matches(self, proposer: &v1::Proposer) -> bool {
+        proposer.replica == self.replica && proposer.life == self.incarnation
     }
 }
 
-/// What a command counts against the limits.
-pub(crate) fn cost(data: &Bytes) -> u64 {
+/// The size with which a command counts against the limits.
+pub(crate) fn accounted_bytes(data: &Bytes) -> u64 {
     data.len() as u64 + COMMAND_OVERHEAD_BYTES
 }
 
@@ -49,9 +49,11 @@ pub(crate) fn encode(author: Author, commands: Vec<(ProposalId, Bytes)>) -> Byte
     batch.encode_to_vec().into()
 }
 
-/// Commands of an entry, in order, and whether `author` proposed them.
+/// Returns whether `author` proposed the entry, and its commands in order.
 pub(crate) fn decode(author: Author, data: Bytes) -> Result<(bool, Vec<v1::Command>), String> {
     let batch = v1::Batch::decode(data).map_err(|error| error.to_string())?;
-    let is_own = batch.proposer.is_some_and(|proposer| author.is(&proposer));
+    let is_own = batch
+        .proposer
+        .is_some_and(|proposer| author.matches(&proposer));
     Ok((is_own, batch.commands))
 }

@@ -1,21 +1,21 @@
-//! Commands between their proposal and their fate.
+//! Tracks proposed commands until they are committed or rejected.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::error::Rejected;
+use crate::error::ProposalError;
 use crate::output::ProposalId;
-use crate::payload::cost;
+use crate::payload::accounted_bytes;
 
-/// Commands that wait to be put into an entry, and those that are in one.
+/// Commands that are queued for a log entry, or in an entry that is not committed yet.
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     waiting: VecDeque<(ProposalId, Bytes)>,
     waiting_bytes: u64,
-    /// With the term of their entry.
+    /// Maps each proposal to the term of its entry.
     in_flight: BTreeMap<ProposalId, u64>,
-    rejected: Vec<(ProposalId, Rejected)>,
+    rejected: Vec<(ProposalId, ProposalError)>,
 }
 
 impl Proposals {
@@ -27,71 +27,72 @@ impl Proposals {
         !self.waiting.is_empty()
     }
 
-    pub(crate) fn wait(&mut self, id: ProposalId, data: Bytes) {
-        self.waiting_bytes += cost(&data);
+    pub(crate) fn enqueue(&mut self, id: ProposalId, data: Bytes) {
+        self.waiting_bytes += accounted_bytes(&data);
         self.waiting.push_back((id, data));
     }
 
-    pub(crate) fn reject(&mut self, id: ProposalId, why: Rejected) {
-        self.rejected.push((id, why));
+    pub(crate) fn reject(&mut self, id: ProposalId, error: ProposalError) {
+        self.rejected.push((id, error));
     }
 
-    /// As many commands as fit into one entry, in order.
-    pub(crate) fn next_batch(&mut self, most_bytes: u64) -> Vec<(ProposalId, Bytes)> {
+    /// Dequeues as many commands as fit in one entry, and at least one if any is waiting.
+    pub(crate) fn next_batch(&mut self, max_bytes: u64) -> Vec<(ProposalId, Bytes)> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some((_, data)) = self.waiting.front() {
-            bytes += cost(data);
-            if bytes > most_bytes && !batch.is_empty() {
+            bytes += accounted_bytes(data);
+            if bytes > max_bytes && !batch.is_empty() {
                 break;
             }
             let Some(command) = self.waiting.pop_front() else {
                 break;
             };
-            self.waiting_bytes -= cost(&command.1);
+            self.waiting_bytes -= accounted_bytes(&command.1);
             batch.push(command);
         }
         batch
     }
 
-    /// A batch that raft-rs did not take waits again.
-    pub(crate) fn put_back(&mut self, batch: Vec<(ProposalId, Bytes)>) {
+    /// Returns a batch that raft-rs did not accept to the front of the queue.
+    pub(crate) fn requeue(&mut self, batch: Vec<(ProposalId, Bytes)>) {
         for command in batch.into_iter().rev() {
-            self.waiting_bytes += cost(&command.1);
+            self.waiting_bytes += accounted_bytes(&command.1);
             self.waiting.push_front(command);
         }
     }
 
-    pub(crate) fn is_in_flight(&mut self, id: ProposalId, term: u64) {
+    pub(crate) fn mark_in_flight(&mut self, id: ProposalId, term: u64) {
         self.in_flight.insert(id, term);
     }
 
-    /// A command of ours is committed: its proposal, if somebody still waits.
-    pub(crate) fn committed(&mut self, id: ProposalId) -> Option<ProposalId> {
+    /// Completes a proposal. Returns its id if it was still in flight.
+    pub(crate) fn on_committed(&mut self, id: ProposalId) -> Option<ProposalId> {
         self.in_flight.remove(&id).map(|_| id)
     }
 
-    /// Nothing of what waits can be proposed any more.
-    pub(crate) fn reject_waiting(&mut self, why: &Rejected) {
+    /// Rejects all queued commands with `error`.
+    pub(crate) fn reject_waiting(&mut self, error: &ProposalError) {
         self.waiting_bytes = 0;
         let waiting = self.waiting.drain(..);
-        let rejected = waiting.map(|(id, _)| (id, why.clone()));
-        self.rejected.extend(rejected);
+        let proposal_error = waiting.map(|(id, _)| (id, error.clone()));
+        self.rejected.extend(proposal_error);
     }
 
-    /// What is on its way in another term than this leader's may or may not be committed. None: this is no leader.
-    pub(crate) fn reject_lost(&mut self, leading: Option<u64>) {
-        let rejected = &mut self.rejected;
+    /// Fails the in-flight proposals of terms other than `leader_term` with an unknown outcome.
+    /// `leader_term` is `None` if this replica is not the leader.
+    pub(crate) fn reject_stale(&mut self, leader_term: Option<u64>) {
+        let proposal_error = &mut self.rejected;
         self.in_flight.retain(|id, term| {
-            let is_kept = leading == Some(*term);
-            if !is_kept {
-                rejected.push((*id, Rejected::Unknown));
+            let is_current = leader_term == Some(*term);
+            if !is_current {
+                proposal_error.push((*id, ProposalError::OutcomeUnknown));
             }
-            is_kept
+            is_current
         });
     }
 
-    pub(crate) fn take_rejected(&mut self) -> Vec<(ProposalId, Rejected)> {
+    pub(crate) fn take_rejected(&mut self) -> Vec<(ProposalId, ProposalError)> {
         std::mem::take(&mut self.rejected)
     }
 }

@@ -1,8 +1,8 @@
-//! Numbers drawn from a seed.
+//! Seeded random numbers, which keep a replica deterministic in simulations.
 
 use convoy_common::order::SplitMix64;
 
-/// Good enough to spread elections.
+/// A non-cryptographic generator, sufficient for election jitter.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(SplitMix64);
 
@@ -15,7 +15,7 @@ impl Random {
         self.0.draw()
     }
 
-    /// Below `bound`, which is not 0.
+    /// A number in `0..bound`. `bound` must not be 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }

@@ -1,48 +1,50 @@
-//! Reads between their arrival and their answer.
+//! Tracks pending linearizable reads (Raft's ReadIndex).
 //!
-//! Reads that arrive together share one round of heartbeats. A read never joins a round that began before it; at the leader
-//! it waits for the end of that, so that the more reads there are the more share the next.
+//! Reads that arrive together share one round of heartbeats. A read never joins a round that
+//! started before it arrived. The leader runs one round at a time, so batches grow with the load.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::error::Rejected;
+use crate::error::ProposalError;
 use crate::output::ReadId;
 use crate::payload::Author;
 
-/// Bytes of a round's name: replica, life, number. No other replica, life or round has the same.
-const NAME_BYTES: usize = 24;
+/// The size of the request context that uniquely identifies a round: replica, incarnation and round
+/// number.
+const CONTEXT_BYTES: usize = 24;
 
 #[derive(Debug)]
 struct Round {
-    reads: Vec<Waiting>,
-    /// Sent in this tick.
-    sent: u64,
+    reads: Vec<PendingRead>,
+    sent_tick: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct PendingRead {
     id: ReadId,
-    /// Arrived in this tick.
-    since: u64,
+    arrival_tick: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingRead>,
     rounds: BTreeMap<u64, Round>,
     newest_round: u64,
-    answered: Vec<(ReadId, Result<u64, Rejected>)>,
+    results: Vec<(ReadId, Result<u64, ProposalError>)>,
 }
 
 impl Reads {
-    pub(crate) fn wait(&mut self, id: ReadId, now: u64) {
-        self.waiting.push(Waiting { id, since: now });
+    pub(crate) fn enqueue(&mut self, id: ReadId, now: u64) {
+        self.waiting.push(PendingRead {
+            id,
+            arrival_tick: now,
+        });
     }
 
-    pub(crate) fn reject(&mut self, id: ReadId, why: Rejected) {
-        self.answered.push((id, Err(why)));
+    pub(crate) fn reject(&mut self, id: ReadId, error: ProposalError) {
+        self.results.push((id, Err(error)));
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
@@ -54,64 +56,65 @@ impl Reads {
         !self.rounds.is_empty()
     }
 
-    /// All that waits begins a round: its name.
-    pub(crate) fn begin_round(&mut self, author: Author, now: u64) -> Bytes {
+    /// Starts a round for all waiting reads and returns its request context.
+    pub(crate) fn start_round(&mut self, author: Author, now: u64) -> Bytes {
         self.newest_round += 1;
         let round = Round {
             reads: std::mem::take(&mut self.waiting),
-            sent: now,
+            sent_tick: now,
         };
         self.rounds.insert(self.newest_round, round);
-        let mut name = BytesMut::with_capacity(NAME_BYTES);
-        name.put_u64(author.replica);
-        name.put_u64(author.life);
-        name.put_u64(self.newest_round);
-        name.freeze()
+        let mut context = BytesMut::with_capacity(CONTEXT_BYTES);
+        context.put_u64(author.replica);
+        context.put_u64(author.incarnation);
+        context.put_u64(self.newest_round);
+        context.freeze()
     }
 
-    /// A majority confirmed the round with this name, if it is one of ours.
-    pub(crate) fn confirm(&mut self, author: Author, mut name: &[u8], index: u64) {
-        if name.len() != NAME_BYTES
-            || name.get_u64() != author.replica
-            || name.get_u64() != author.life
+    /// Completes a round that a majority has confirmed. Ignores the rounds of other processes.
+    pub(crate) fn confirm(&mut self, author: Author, mut context: &[u8], index: u64) {
+        if context.len() != CONTEXT_BYTES
+            || context.get_u64() != author.replica
+            || context.get_u64() != author.incarnation
         {
             return;
         }
-        let Some(round) = self.rounds.remove(&name.get_u64()) else {
+        let Some(round) = self.rounds.remove(&context.get_u64()) else {
             return;
         };
-        let answers = round.reads.iter().map(|read| (read.id, Ok(index)));
-        self.answered.extend(answers);
+        let confirmed = round.reads.iter().map(|read| (read.id, Ok(index)));
+        self.results.extend(confirmed);
     }
 
-    /// All that waits is answered as if it had been confirmed.
+    /// Completes all waiting reads without confirmation. Used only to inject a bug in simulations.
     pub(crate) fn confirm_waiting(&mut self, index: u64) {
-        let waiting = self.waiting.drain(..);
-        self.answered
-            .extend(waiting.map(|read| (read.id, Ok(index))));
+        let pending_read = self.waiting.drain(..);
+        self.results
+            .extend(pending_read.map(|read| (read.id, Ok(index))));
     }
 
-    /// Reads of rounds that may be lost wait again: all of them after a change of leader, else those sent too long ago.
-    pub(crate) fn retry(&mut self, is_sent_before: impl Fn(u64) -> bool) {
-        let waiting = &mut self.waiting;
+    /// Requeues the reads of rounds that may have been lost. `should_retry` gets the tick at which
+    /// a round was sent.
+    pub(crate) fn retry(&mut self, should_retry: impl Fn(u64) -> bool) {
+        let pending_read = &mut self.waiting;
         self.rounds.retain(|_, round| {
-            let is_lost = is_sent_before(round.sent);
+            let is_lost = should_retry(round.sent_tick);
             if is_lost {
-                waiting.append(&mut round.reads);
+                pending_read.append(&mut round.reads);
             }
             !is_lost
         });
     }
 
-    /// Reads that arrived `ticks` ago are given up.
+    /// Fails the reads that have waited for `ticks` or longer.
     pub(crate) fn expire(&mut self, now: u64, ticks: u64) {
-        let answered = &mut self.answered;
-        let mut keep = |read: &Waiting| {
-            let is_kept = now < read.since + ticks;
-            if !is_kept {
-                answered.push((read.id, Err(Rejected::TimedOut { ticks })));
+        let results = &mut self.results;
+        let mut keep = |read: &PendingRead| {
+            let is_live = now < read.arrival_tick + ticks;
+            if !is_live {
+                results.push((read.id, Err(ProposalError::TimedOut { ticks })));
             }
-            is_kept
+            is_live
         };
         self.waiting.retain(&mut keep);
         self.rounds.retain(|_, round| {
@@ -120,7 +123,7 @@ impl Reads {
         });
     }
 
-    pub(crate) fn take_answered(&mut self) -> Vec<(ReadId, Result<u64, Rejected>)> {
-        std::mem::take(&mut self.answered)
+    pub(crate) fn take_results(&mut self) -> Vec<(ReadId, Result<u64, ProposalError>)> {
+        std::mem::take(&mut self.results)
     }
 }

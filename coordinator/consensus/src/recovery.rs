@@ -1,4 +1,5 @@
-//! What is left of a group that lost its majority, and the first folder of the group that follows.
+//! Disaster recovery after a Raft group has lost its majority: reads the log of a surviving
+//! replica, and bootstraps a new group from the recovered state.
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use convoy_journal::{
 use convoy_proto::raft::v1;
 use prost::Message as _;
 
-use crate::births::Births;
 use crate::error::ReplicaError;
+use crate::storage_ids::StorageIds;
 
 /// Why a survivor's log can't be read.
 #[derive(Debug, thiserror::Error)]
@@ -22,33 +23,30 @@ pub enum SurvivorError {
     /// No replica has used the folder.
     #[error("it holds no log")]
     Empty,
-    /// An entry passed its checksum and is not what a replica writes.
+    /// An entry has a valid checksum but can't be decoded.
     #[error("entry {index} of its log is malformed: {source}")]
     Malformed {
-        /// The entry's index.
         index: u64,
-        /// What the decoder found.
         source: prost::DecodeError,
     },
 }
 
-/// All that the folder of a surviving replica holds.
+/// The contents of a surviving replica's data folder.
 #[derive(Debug)]
-pub struct Survivor {
-    /// Whose folder it was.
+pub struct SurvivorLog {
     pub identity: Identity,
-    /// The state that `commands` follow; none for the empty one.
+    /// The snapshot to which `commands` apply, or `None` for the empty state.
     pub snapshot: Option<SnapshotMeta>,
-    /// In order, to the end of the log. A replica learns late what is committed, so that entries
-    /// past its commit index may have been acknowledged to clients.
+    /// All commands after the snapshot, in order. This includes those past the stored commit index,
+    /// which lags: they may have been acknowledged to clients.
     pub commands: Vec<Bytes>,
-    /// Term and index of the last entry. Of a majority's logs, the greatest has all that was
-    /// committed.
+    /// The term and index of the last entry. Among the logs of a majority, the one with the
+    /// greatest `end` contains every committed entry.
     pub end: (u64, u64),
 }
 
-impl Survivor {
-    /// Reads the folder. Like any start of a replica, this cuts a torn end off its log.
+impl SurvivorLog {
+    /// Reads the folder. Like a normal startup, this discards a torn tail of the log.
     ///
     /// # Errors
     /// If it holds no log, or anything that was durable is damaged.
@@ -77,20 +75,20 @@ impl Survivor {
     }
 }
 
-/// The only voter of a new group that begins with a state.
+/// The only voter of a new Raft group that starts from existing state.
 #[derive(Clone, Copy, Debug)]
-pub struct Founder {
-    /// Its cluster number must be new: that is what keeps the old group's replicas out.
+pub struct BootstrapVoter {
+    /// The cluster id must be new, which fences off the old group's replicas.
     pub identity: Identity,
-    /// Its first leader has the term after this one.
+    /// The first leader is elected in the term after this one.
     pub term: u64,
-    /// A random number; see `births`.
-    pub birth: u64,
+    /// A random number; see the `storage_ids` module.
+    pub storage_id: u64,
 }
 
-impl Founder {
-    /// Fills an empty folder, which [`crate::Replica::open`] opens afterwards. `write_state` writes
-    /// the first snapshot. A folder whose creation was interrupted can't be opened.
+impl BootstrapVoter {
+    /// Initialises an empty folder for [`crate::Replica::open`]. `write_state` writes the first
+    /// snapshot. If this is interrupted, the folder can't be opened.
     ///
     /// # Errors
     /// If the folder holds a log, or the disk or `write_state` fails.
@@ -100,20 +98,22 @@ impl Founder {
         limits: JournalLimits,
         write_state: impl FnOnce(&mut SnapshotWriter<D>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let failed = |error: JournalError| E::from(error.into());
-        let snapshots = Snapshots::open(Arc::clone(&disk)).map_err(failed)?;
-        let (mut journal, _) = Journal::open(Arc::clone(&disk), limits).map_err(failed)?;
-        journal.initialise(self.identity).map_err(failed)?;
+        let convert_error = |error: JournalError| E::from(error.into());
+        let snapshots = Snapshots::open(Arc::clone(&disk)).map_err(convert_error)?;
+        let (mut journal, _) = Journal::open(Arc::clone(&disk), limits).map_err(convert_error)?;
+        journal.initialise(self.identity).map_err(convert_error)?;
         let meta = SnapshotMeta {
             index: 1,
             term: self.term,
             voters: vec![self.identity.replica],
             ..SnapshotMeta::default()
         };
-        let mut writer = snapshots.writer(meta.clone()).map_err(failed)?;
+        let mut writer = snapshots.writer(meta.clone()).map_err(convert_error)?;
         write_state(&mut writer)?;
-        writer.finish().map_err(failed)?;
-        journal.restart_after(meta.position()).map_err(failed)?;
+        writer.finish().map_err(convert_error)?;
+        journal
+            .restart_after(meta.position())
+            .map_err(convert_error)?;
         let hard_state = HardState {
             term: self.term,
             vote: 0,
@@ -121,7 +121,11 @@ impl Founder {
         };
         journal
             .append(Some(hard_state), &[], true)
-            .map_err(failed)?;
-        Ok(Births::create(disk, self.identity.replica, self.birth)?)
+            .map_err(convert_error)?;
+        Ok(StorageIds::create(
+            disk,
+            self.identity.replica,
+            self.storage_id,
+        )?)
     }
 }

@@ -1,4 +1,5 @@
-//! One replica: raft-rs, the journal and its snapshots put together.
+//! One Raft replica: raft-rs combined with the journal and its snapshots. This file has its state
+//! and the inputs: ticks, proposals, reads and transport events.
 
 mod advance;
 mod change;
@@ -7,7 +8,7 @@ mod start;
 mod status;
 mod step;
 
-pub use step::Step;
+pub use step::PendingStep;
 
 use bytes::Bytes;
 use convoy_common::ids::ReplicaId;
@@ -15,104 +16,106 @@ use convoy_journal::{Disk, HardState, Journal, Position, SnapshotMeta, Snapshots
 use convoy_proto::raft::v1;
 use raft::{RawNode, SnapshotStatus, StateRole};
 
-use crate::births::Births;
 use crate::config::ReplicaConfig;
-use crate::error::{Fatal, Rejected};
+use crate::error::{FatalError, ProposalError};
 use crate::membership::Replicas;
 use crate::output::{ProposalId, ReadId, Role};
-use crate::payload::{Author, cost};
+use crate::payload::{Author, accounted_bytes};
 use crate::proposals::Proposals;
 use crate::random::Random;
 use crate::reads::Reads;
 use crate::storage::LogStore;
+use crate::storage_ids::StorageIds;
 use crate::wire::Envelope;
 
-/// Snapshots that are kept: the newest, and the one before it, which the log reaches back to.
-const KEPT_SNAPSHOTS: usize = 2;
+/// The newest snapshot and the previous one, back to which the log is kept.
+const RETAINED_SNAPSHOTS: usize = 2;
 
-/// A deliberate error, for the simulation to prove that it would be found.
+/// A deliberately injected bug, used to prove that the simulation detects it.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
     /// Nothing is ever synced.
     AcknowledgeBeforeSync,
-    /// What a message promises is written after it left.
+    /// Votes and acknowledgements are sent before their state is persisted.
     SendBeforeSync,
-    /// Reads are answered without asking the others.
-    AnswerReadsAtOnce,
-    /// raft-rs puts entries into messages that it has made already.
+    /// Reads complete without confirmation from a majority.
+    SkipReadQuorum,
+    /// Enables the `batch_append` option of raft-rs, which can lose entries.
     BatchAppend,
-    /// Nobody looks at the folder a message comes from.
+    /// The storage ids of incoming messages are not checked.
     TrustWipedReplicas,
 }
 
-/// One replica of the log. Driven from outside: every call returns at once, apart from the disk's own time.
+/// One Raft replica, driven by its caller. Calls block only on disk I/O.
 ///
-/// After any call that puts something in, [`advance`](Self::advance) does what is due; many calls may share one
-/// `advance`, and one fsync.
+/// After any input, call [`advance`](Self::advance) to process it. Many inputs may share one
+/// `advance`, and thus one fsync.
 pub struct Replica<D: Disk> {
     config: ReplicaConfig,
     author: Author,
-    /// Of this replica's folder.
-    birth: u64,
-    births: Births<D>,
+    /// The random id of this replica's data folder.
+    storage_id: u64,
+    storage_ids: StorageIds<D>,
     raw: RawNode<LogStore>,
     journal: Journal<D>,
     snapshots: Snapshots<D>,
-    /// As raft-rs has it. Its commit may be ahead of the journal's.
+    /// The hard state of raft-rs. Its commit index may be ahead of the journal's.
     hard_state: HardState,
-    /// As of `applied`.
+    /// The membership as of `applied`.
     members: Replicas,
-    /// The last entry that was handed out, or that a restored snapshot contains.
+    /// The last entry delivered to the caller or covered by a restored snapshot.
     applied: Position,
     /// Bytes of entries since the newest snapshot.
     bytes_since_snapshot: u64,
     proposals: Proposals,
     reads: Reads,
-    refusals: Vec<(u64, v1::Refusal)>,
-    elections: Elections,
+    /// Storage id mismatches to report, each with the id of the offending replica.
+    pending_rejections: Vec<(u64, v1::Refusal)>,
+    election_timer: ElectionTimer,
     /// Ticks so far.
     now: u64,
-    /// Why commands are refused, while the disk is nearly full.
-    no_room: Option<String>,
-    /// Leader and term that reads were last sent under.
-    reading_from: (u64, u64),
-    announced_role: Option<Role>,
-    are_members_new: bool,
-    /// Set when it can't go on; said by the next `advance`.
-    condemned: Option<Fatal>,
+    /// Set while the disk is nearly full. Commands are then rejected with this reason.
+    low_space_reason: Option<String>,
+    /// The leader and term under which reads were last sent.
+    read_leader_and_term: (u64, u64),
+    reported_role: Option<Role>,
+    members_changed: bool,
+    /// A fatal error that the next `advance` returns.
+    pending_fatal: Option<FatalError>,
     has_stopped: bool,
     mutation: Option<Mutation>,
 }
 
-/// Election timeouts of our own. raft-rs draws one when it changes its role or term; it is replaced after every call.
-struct Elections {
+/// Seeded election timeouts. They override the unseeded ones that raft-rs picks whenever its role
+/// or term changes.
+struct ElectionTimer {
     random: Random,
-    /// The least ticks.
-    ticks: u64,
+    min_ticks: u64,
     timeout: u64,
-    seen: (StateRole, u64),
+    role_and_term: (StateRole, u64),
 }
 
-impl Elections {
+impl ElectionTimer {
     fn new(seed: u64, ticks: u32) -> Self {
-        let mut elections = Self {
+        let mut election_timer = Self {
             random: Random::new(seed),
-            ticks: u64::from(ticks),
+            min_ticks: u64::from(ticks),
             timeout: 0,
-            seen: (StateRole::Follower, 0),
+            role_and_term: (StateRole::Follower, 0),
         };
-        elections.draw();
-        elections
+        election_timer.randomize();
+        election_timer
     }
 
-    fn draw(&mut self) {
-        self.timeout = self.ticks + self.random.below(self.ticks);
+    fn randomize(&mut self) {
+        self.timeout = self.min_ticks + self.random.below(self.min_ticks);
     }
 }
 
 impl<D: Disk> Replica<D> {
-    /// Time passed. Nothing happens to elections while entries wait for [`advance`](Self::advance).
+    /// Advances time by one tick. Raft's timers pause while entries wait for
+    /// [`advance`](Self::advance) to persist them.
     pub fn tick(&mut self) {
         if self.is_stopping() {
             return;
@@ -120,45 +123,45 @@ impl<D: Disk> Replica<D> {
         self.now += 1;
         self.reads
             .expire(self.now, self.config.read_timeout_ticks());
-        self.look_for_room();
-        // A replica that is behind with its disk is behind with its clock: raft-rs assumes that whoever starts an
-        // election has everything on disk.
+        self.check_disk_space();
+        // raft-rs assumes that a replica has persisted all its entries before it campaigns.
         if !self.raw.raft.raft_log.unstable_entries().is_empty() {
             return;
         }
         let raft = &self.raw.raft;
-        let fires = raft.state != StateRole::Leader
+        let timeout_fires = raft.state != StateRole::Leader
             && raft.promotable()
-            && raft.election_elapsed as u64 + 1 >= self.elections.timeout;
+            && raft.election_elapsed as u64 + 1 >= self.election_timer.timeout;
         self.raw.tick();
-        self.settle_timeout(fires);
+        self.override_election_timeout(timeout_fires);
     }
 
-    /// Hands in a command, opaque here. It comes back as [`Committed`](crate::Committed) with this id, or is rejected.
+    /// Proposes an opaque command. A later output reports it under `id`, as a
+    /// [`CommittedCommand`](crate::CommittedCommand) or as rejected.
     pub fn propose(&mut self, id: ProposalId, data: impl Into<Bytes>) {
         let data = data.into();
         match self.check_proposal(&data) {
-            Ok(()) => self.proposals.wait(id, data),
-            Err(why) => self.proposals.reject(id, why),
+            Ok(()) => self.proposals.enqueue(id, data),
+            Err(error) => self.proposals.reject(id, error),
         }
     }
 
-    fn check_proposal(&self, data: &Bytes) -> Result<(), Rejected> {
+    fn check_proposal(&self, data: &Bytes) -> Result<(), ProposalError> {
         self.check_leadership()?;
-        if let Some(reason) = &self.no_room {
+        if let Some(reason) = &self.low_space_reason {
             let reason = reason.clone();
-            return Err(Rejected::DiskFull { reason });
+            return Err(ProposalError::DiskFull { reason });
         }
-        let (bytes, limits) = (cost(data), &self.config.limits);
+        let (bytes, limits) = (accounted_bytes(data), &self.config.limits);
         if bytes > limits.max_entry_bytes {
-            return Err(Rejected::TooLarge {
+            return Err(ProposalError::TooLarge {
                 bytes,
                 limit_bytes: limits.max_entry_bytes,
             });
         }
         let waiting_bytes = self.proposals.waiting_bytes();
         if waiting_bytes + bytes > limits.max_waiting_bytes {
-            return Err(Rejected::Busy {
+            return Err(ProposalError::Busy {
                 waiting_bytes,
                 limit_bytes: limits.max_waiting_bytes,
             });
@@ -166,18 +169,17 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// # Errors
-    /// If nothing can be proposed here.
-    fn check_leadership(&self) -> Result<(), Rejected> {
+    /// Checks that this replica is a leader that currently accepts proposals.
+    fn check_leadership(&self) -> Result<(), ProposalError> {
         let raft = &self.raw.raft;
         if self.is_stopping() {
-            Err(Rejected::Stopped)
+            Err(ProposalError::Stopped)
         } else if raft.state != StateRole::Leader {
-            Err(Rejected::NotLeader {
+            Err(ProposalError::NotLeader {
                 leader: self.known_leader(),
             })
         } else if let Some(to) = raft.lead_transferee {
-            Err(Rejected::Transferring { to: ReplicaId(to) })
+            Err(ProposalError::Transferring { to: ReplicaId(to) })
         } else {
             Ok(())
         }
@@ -189,18 +191,19 @@ impl<D: Disk> Replica<D> {
             .map(ReplicaId)
     }
 
-    /// Asks for an index from which a linearizable read may be served here. Works on every replica: a follower asks its
-    /// leader. A read that gets lost on the way, or that finds no leader, is tried again until it times out.
+    /// Requests an index at which this replica may serve a linearizable read. A follower forwards
+    /// the request to its leader. If the request is lost or there is no leader, it is retried until
+    /// it times out.
     pub fn read(&mut self, id: ReadId) {
         if self.is_stopping() {
-            self.reads.reject(id, Rejected::Stopped);
+            self.reads.reject(id, ProposalError::Stopped);
         } else {
-            self.reads.wait(id, self.now);
+            self.reads.enqueue(id, self.now);
         }
     }
 
-    /// Starts an election now, if this is a voter: for a cluster of one, which need not wait. A replica that has just
-    /// started knows its members after its first [`advance`](Self::advance).
+    /// Starts an election now if this replica is a voter, so that a single-replica cluster need not
+    /// wait. After startup, the membership is known only once [`advance`](Self::advance) has run.
     pub fn campaign(&mut self) {
         let raft = &self.raw.raft;
         if self.is_stopping() || !raft.promotable() || !raft.raft_log.unstable_entries().is_empty()
@@ -210,81 +213,88 @@ impl<D: Disk> Replica<D> {
         if let Err(error) = self.raw.campaign() {
             tracing::debug!(%error, "no election was started");
         }
-        self.settle_timeout(true);
+        self.override_election_timeout(true);
     }
 
-    /// What became of a snapshot to a follower: in place there and announced, or not.
-    pub fn snapshot_sent(&mut self, to: ReplicaId, is_in_place: bool) {
-        let status = if is_in_place {
+    /// Reports whether a follower received a snapshot's file and message.
+    pub fn snapshot_sent(&mut self, to: ReplicaId, succeeded: bool) {
+        let status = if succeeded {
             SnapshotStatus::Finish
         } else {
             SnapshotStatus::Failure
         };
         self.raw.report_snapshot(to.0, status);
-        self.settle_timeout(false);
+        self.override_election_timeout(false);
     }
 
-    /// A message to this replica was lost: entries are sent one at a time until it answers.
-    pub fn is_unreachable(&mut self, id: ReplicaId) {
+    /// Reports that a message to `id` was lost. Entries are sent to it one at a time until it
+    /// responds.
+    pub fn report_unreachable(&mut self, id: ReplicaId) {
         self.raw.report_unreachable(id.0);
-        self.settle_timeout(false);
+        self.override_election_timeout(false);
     }
 
-    /// The connection from `id` broke, since its process ended. If it led, nobody is waited for: the voters stand for election
-    /// in turn, by id, two ticks apart, so that they are not in each other's way. If it lives after all, nobody who still hears
-    /// it votes for another; but it is deposed if a majority says this before its next message, so whoever knows no more than
-    /// that a connection broke should not.
+    /// Reports that the connection from `id` closed because its process exited. If it was the
+    /// leader, the voters skip the election timeout and campaign in id order, two ticks apart to
+    /// avoid split votes.
     ///
-    /// Nothing happens if `birth` is not that of the folder that is known under this id: it was another's connection.
-    pub fn connection_lost(&mut self, id: ReplicaId, birth: u64) {
-        if self.is_stopping() || self.births.of(id.0) != Some(birth) {
+    /// Don't call this for a connection that merely broke. Voters still in contact with a live
+    /// leader won't vote against it, but it is deposed if a majority makes this call before its
+    /// next message.
+    ///
+    /// Does nothing unless `storage_id` is the one recorded for `id`.
+    pub fn connection_lost(&mut self, id: ReplicaId, storage_id: u64) {
+        if self.is_stopping() || self.storage_ids.get(id.0) != Some(storage_id) {
             return;
         }
-        let (own, raft) = (self.config.id, &mut self.raw.raft);
+        let (own_id, raft) = (self.config.id, &mut self.raw.raft);
         let is_follower = raft.state == StateRole::Follower && raft.leader_id == id.0;
         if !is_follower || !raft.promotable() {
             return;
         }
         let voters = self.members.voters.iter();
-        let before = voters
-            .filter(|voter| **voter < own && **voter != id)
+        let voters_ahead = voters
+            .filter(|voter| **voter < own_id && **voter != id)
             .count() as u64;
-        // raft-rs takes no timeout below the least one: most of it counts as over.
-        let over = self.elections.timeout.saturating_sub(1 + 2 * before);
-        let over = usize::try_from(over).unwrap_or(usize::MAX);
+        // raft-rs rejects timeouts below the minimum, so advance the elapsed time instead.
+        let fast_forward = self
+            .election_timer
+            .timeout
+            .saturating_sub(1 + 2 * voters_ahead);
+        let fast_forward = usize::try_from(fast_forward).unwrap_or(usize::MAX);
         let elapsed = raft.election_elapsed;
         raft.become_follower(raft.term, raft::INVALID_ID);
-        raft.election_elapsed = elapsed.max(over);
-        self.settle_timeout(false);
+        raft.election_elapsed = elapsed.max(fast_forward);
+        self.override_election_timeout(false);
     }
 
-    /// What a snapshot is called that contains everything handed out so far; none as long as that is nothing.
+    /// The metadata for a snapshot of all entries delivered so far, or `None` if there are none.
     #[must_use]
     pub fn snapshot_meta(&self) -> Option<SnapshotMeta> {
         let Position { index, term } = self.applied;
         (index > 0).then(|| self.members.to_meta(index, term))
     }
 
-    /// A snapshot of our own is in place: the log is cut up to the one before it.
+    /// Reports that a local snapshot is durable, and compacts the log up to the previous snapshot.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn snapshot_written(&mut self, meta: SnapshotMeta) -> Result<(), Fatal> {
+    pub fn snapshot_written(&mut self, meta: SnapshotMeta) -> Result<(), FatalError> {
         let store = self.raw.mut_store();
-        let before = store.snapshot_meta().map_or(0, |meta| meta.index);
-        if meta.index <= before {
-            // The leader's snapshot overtook it.
+        let previous_index = store.snapshot_meta().map_or(0, |meta| meta.index);
+        if meta.index <= previous_index {
+            // A snapshot from the leader has superseded this one.
             return Ok(());
         }
-        let keep_from = before + 1;
+        let keep_from = previous_index + 1;
         store.compact(meta.clone(), keep_from);
         self.bytes_since_snapshot = store.bytes_after(meta.index);
         let compacted = self.journal.compact(keep_from);
-        let pruned = compacted.and_then(|()| self.snapshots.prune(KEPT_SNAPSHOTS));
+        let pruned = compacted.and_then(|()| self.snapshots.prune(RETAINED_SNAPSHOTS));
         match pruned {
-            Err(error) if error.is_fatal() => Err(self.stop(Fatal::Journal(error))),
+            Err(error) if error.is_fatal() => Err(self.stop(FatalError::Journal(error))),
             Err(error) => {
-                // Costs room, no more: the next snapshot tries again.
+                // This only wastes disk space; the next snapshot retries.
                 tracing::warn!(%error, "old log could not be removed");
                 Ok(())
             }
@@ -306,27 +316,29 @@ impl<D: Disk> Replica<D> {
         self.raw.set_batch_append(batches);
     }
 
-    /// Nothing is left of errors on purpose where the feature is off, as in every program that is installed.
+    /// Always false without the `simulation` feature, so injected bugs are compiled out of
+    /// installed programs.
     fn is_mutated(&self, mutation: Mutation) -> bool {
         cfg!(feature = "simulation") && self.mutation == Some(mutation)
     }
 
-    /// Replaces the election timeout that raft-rs may have drawn. `has_fired`: the last one has run out.
-    fn settle_timeout(&mut self, has_fired: bool) {
+    /// Replaces any election timeout that raft-rs has picked with the seeded one. That is renewed
+    /// if it `has_fired`, or if the role or term changed.
+    fn override_election_timeout(&mut self, has_fired: bool) {
         let raft = &mut self.raw.raft;
-        let seen = (raft.state, raft.term);
-        if has_fired || seen != self.elections.seen {
-            self.elections.seen = seen;
-            self.elections.draw();
+        let role_and_term = (raft.state, raft.term);
+        if has_fired || role_and_term != self.election_timer.role_and_term {
+            self.election_timer.role_and_term = role_and_term;
+            self.election_timer.randomize();
         }
-        let ticks = usize::try_from(self.elections.timeout).unwrap_or(usize::MAX);
+        let ticks = usize::try_from(self.election_timer.timeout).unwrap_or(usize::MAX);
         raft.set_randomized_election_timeout(ticks);
     }
 
-    fn look_for_room(&mut self) {
+    fn check_disk_space(&mut self) {
         match self.journal.disk_space() {
-            Ok(room) if room.is_enough() => self.no_room = None,
-            Ok(room) => self.no_room = Some(room.to_string()),
+            Ok(space) if space.is_enough() => self.low_space_reason = None,
+            Ok(space) => self.low_space_reason = Some(space.to_string()),
             Err(error) => {
                 tracing::warn!(%error, "the file system does not say how much room there is")
             }
@@ -337,16 +349,16 @@ impl<D: Disk> Replica<D> {
         Envelope {
             cluster: self.config.cluster,
             from: self.config.id.0,
-            birth: self.birth,
+            storage_id: self.storage_id,
         }
     }
 
     fn is_stopping(&self) -> bool {
-        self.has_stopped || self.condemned.is_some()
+        self.has_stopped || self.pending_fatal.is_some()
     }
 
-    fn stop(&mut self, why: Fatal) -> Fatal {
+    fn stop(&mut self, error: FatalError) -> FatalError {
         self.has_stopped = true;
-        why
+        error
     }
 }

@@ -1,4 +1,4 @@
-//! The log as raft-rs reads it: in memory, the same as in the journal.
+//! Implements the raft-rs `Storage` trait with an in-memory copy of the journal's entries.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -10,18 +10,18 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::membership::{Replicas, conf_state};
 
-/// What an entry counts besides its data, bytes.
-const ENTRY_BYTES: u64 = 32;
+/// Added to an entry's data length for size accounting.
+const ENTRY_OVERHEAD_BYTES: u64 = 32;
 
-/// Entries after `start`, and what the newest snapshot is called.
+/// The entries after `start`, and the metadata of the newest snapshot.
 pub(crate) struct LogStore {
     initial: RaftState,
     /// The entry before the first; its term is known.
     start: Position,
     entries: VecDeque<Entry>,
     snapshot: Option<SnapshotMeta>,
-    /// Set when a follower needs a snapshot that there is not.
-    is_wanted: Cell<bool>,
+    /// Set when a follower needs a snapshot and no suitable one exists.
+    snapshot_needed: Cell<bool>,
 }
 
 impl LogStore {
@@ -39,7 +39,7 @@ impl LogStore {
             start,
             entries: entries.into(),
             snapshot,
-            is_wanted: Cell::new(false),
+            snapshot_needed: Cell::new(false),
         }
     }
 
@@ -55,8 +55,8 @@ impl LogStore {
         self.snapshot.as_ref()
     }
 
-    /// The term of an entry that is held, or of the one before the first.
-    pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
+    /// The term of a stored entry or of `start`.
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.start.index {
             return Some(self.start.term);
         }
@@ -68,29 +68,29 @@ impl LogStore {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Entries as the journal got them: one with an index that exists cuts everything from there.
+    /// Appends entries. As in the journal, an existing index truncates the log from there.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else {
             return;
         };
-        let kept = first.index.saturating_sub(self.start.index + 1);
+        let retained = first.index.saturating_sub(self.start.index + 1);
         self.entries
-            .truncate(usize::try_from(kept).unwrap_or(usize::MAX));
+            .truncate(usize::try_from(retained).unwrap_or(usize::MAX));
         assert_eq!(self.last_index() + 1, first.index, "entries leave no gap");
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// A snapshot takes the place of everything.
+    /// Replaces the whole log with an installed snapshot.
     pub(crate) fn restart_after(&mut self, meta: SnapshotMeta) {
         self.start = meta.position();
         self.entries.clear();
         self.snapshot = Some(meta);
     }
 
-    /// A snapshot of our own is in place, and the log begins with `keep_from`.
+    /// Records a new local snapshot and drops the entries before `keep_from`.
     pub(crate) fn compact(&mut self, meta: SnapshotMeta, keep_from: u64) {
         self.snapshot = Some(meta);
-        self.is_wanted.set(false);
+        self.snapshot_needed.set(false);
         while self.start.index + 1 < keep_from {
             let Some(dropped) = self.entries.pop_front() else {
                 break;
@@ -112,14 +112,13 @@ impl LogStore {
             .sum()
     }
 
-    /// Whether a follower needs a snapshot that there is not.
-    pub(crate) fn is_snapshot_wanted(&self) -> bool {
-        self.is_wanted.get()
+    pub(crate) fn is_snapshot_needed(&self) -> bool {
+        self.snapshot_needed.get()
     }
 }
 
 pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
-    entry.data.len() as u64 + ENTRY_BYTES
+    entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
 }
 
 impl Storage for LogStore {
@@ -141,28 +140,29 @@ impl Storage for LogStore {
             high <= self.last_index() + 1,
             "raft-rs asks for entries that exist"
         );
-        let most = max_size.into().unwrap_or(u64::MAX);
+        let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let mut bytes = 0;
-        let mut taken = Vec::new();
+        let mut batch = Vec::new();
         for index in low..high {
             let Some(entry) = self.entry(index) else {
                 return Err(StorageError::Unavailable.into());
             };
             bytes += entry_bytes(entry);
-            // At least one, or replication would stop at an entry that is larger than a message should be.
-            if bytes > most && !taken.is_empty() {
+            // Always return one entry, or replication would stall on an entry larger than the
+            // message limit.
+            if bytes > max_bytes && !batch.is_empty() {
                 break;
             }
-            taken.push(entry.clone());
+            batch.push(entry.clone());
         }
-        Ok(taken)
+        Ok(batch)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index < self.start.index {
             return Err(StorageError::Compacted.into());
         }
-        self.term_of(index)
+        self.term_at(index)
             .ok_or_else(|| StorageError::Unavailable.into())
     }
 
@@ -176,22 +176,23 @@ impl Storage for LogStore {
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let usable = self.snapshot.as_ref().filter(|meta| {
-            // A replica ignores a snapshot that does not name it, and its leader would send it for ever.
-            meta.index >= request_index.max(self.start.index) && names(meta, to)
+            // A replica ignores a snapshot that doesn't list it as a member, so the leader would
+            // resend it forever.
+            meta.index >= request_index.max(self.start.index) && has_member(meta, to)
         });
         let Some(meta) = usable else {
-            self.is_wanted.set(true);
+            self.snapshot_needed.set(true);
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         };
         Ok(snapshot(meta))
     }
 }
 
-fn names(meta: &SnapshotMeta, replica: u64) -> bool {
+fn has_member(meta: &SnapshotMeta, replica: u64) -> bool {
     Replicas::from_conf_state(&conf_state(meta)).contains(ReplicaId(replica))
 }
 
-/// A snapshot without data, as raft-rs passes it around: the file travels by itself.
+/// Builds a raft-rs snapshot with metadata only. The file is transferred separately.
 pub(crate) fn snapshot(meta: &SnapshotMeta) -> Snapshot {
     let mut metadata = SnapshotMetadata {
         index: meta.index,

@@ -1,4 +1,4 @@
-//! Stories of a few replicas, told with a network of queues and simulated disks.
+//! Scenario tests of small Raft groups, on an in-memory network and simulated disks.
 
 mod disks;
 mod group;

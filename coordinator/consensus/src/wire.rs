@@ -1,4 +1,5 @@
-//! Messages and entries between their forms: ours on the wire, raft-rs's, the journal's.
+//! Converts Raft messages and entries between three representations: our protobuf types, those of
+//! raft-rs, and the journal's.
 
 mod incoming;
 mod outgoing;
@@ -8,17 +9,16 @@ use convoy_journal::{EntryKind, HardState};
 use convoy_proto::raft::v1;
 use raft::eraftpb;
 
-pub(crate) use incoming::{Incoming, incoming};
-pub(crate) use outgoing::outgoing;
+pub(crate) use incoming::{IncomingMessage, from_wire};
+pub(crate) use outgoing::to_wire;
 
-/// An entry for the journal.
 pub(crate) fn to_journal(entry: &eraftpb::Entry) -> convoy_journal::Entry {
     convoy_journal::Entry {
         index: entry.index,
         term: entry.term,
         kind: match entry.get_entry_type() {
             eraftpb::EntryType::EntryNormal => EntryKind::Command,
-            // Never proposed here: changes of members have the second version's form.
+            // `EntryConfChange` never occurs: all membership changes are proposed as V2.
             eraftpb::EntryType::EntryConfChange | eraftpb::EntryType::EntryConfChangeV2 => {
                 EntryKind::Membership
             }
@@ -27,7 +27,6 @@ pub(crate) fn to_journal(entry: &eraftpb::Entry) -> convoy_journal::Entry {
     }
 }
 
-/// An entry for raft-rs.
 pub(crate) fn from_journal(entry: convoy_journal::Entry) -> eraftpb::Entry {
     let kind = match entry.kind {
         EntryKind::Command => eraftpb::EntryType::EntryNormal,
@@ -64,21 +63,21 @@ pub(crate) fn hard_state_from_journal(state: HardState) -> eraftpb::HardState {
     }
 }
 
-/// The head of a message: whom it is from and for.
+/// The sender's identity, which is added to every outgoing message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Envelope {
     pub(crate) cluster: u64,
     pub(crate) from: u64,
-    pub(crate) birth: u64,
+    pub(crate) storage_id: u64,
 }
 
 impl Envelope {
-    pub(crate) fn seal(self, to: u64, term: u64, body: v1::raft_message::Body) -> v1::RaftMessage {
+    pub(crate) fn wrap(self, to: u64, term: u64, body: v1::raft_message::Body) -> v1::RaftMessage {
         v1::RaftMessage {
             cluster: self.cluster,
             from: self.from,
             to,
-            birth: self.birth,
+            birth: self.storage_id,
             term,
             body: Some(body),
         }

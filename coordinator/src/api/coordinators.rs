@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use convoy_common::address::CoordinatorAddress;
-use convoy_consensus::{PeerStatus, Rejected, ReplicaId, Replicas, Role, Status as ReplicaStatus};
+use convoy_consensus::{
+    PeerStatus, ProposalError, ReplicaId, Replicas, Role, Status as ReplicaStatus,
+};
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_server::Coordinators;
 use convoy_wire::redirect::Redirect;
@@ -132,8 +134,8 @@ impl Api {
         self.replica.status().await.ok_or_else(over)
     }
 
-    fn no_transfer(&self, why: &Rejected) -> Status {
-        if matches!(why, Rejected::NotLeader { .. }) {
+    fn no_transfer(&self, why: &ProposalError) -> Status {
+        if matches!(why, ProposalError::NotLeader { .. }) {
             let leader = self.directory.other_leader();
             return Redirect { leader }.status();
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use convoy_access::Access;
 use convoy_access::gate::Gate;
-use convoy_consensus::{Output, ProposalId, Replica, ReplicaId, Replicas, Role, Start};
+use convoy_consensus::{Output, ProposalId, Replica, ReplicaId, ReplicaStartup, Replicas, Role};
 use convoy_journal::{Disk, SnapshotMeta};
 use convoy_proto::raft;
 use convoy_state_machine::replica;
@@ -52,7 +52,7 @@ impl<D: Disk> Coordinator<D> {
     /// If its snapshot can't be read.
     pub fn new(
         replica: Replica<D>,
-        start: &Start,
+        start: &ReplicaStartup,
         supports: ClusterVersion,
         timings: Timings,
     ) -> Result<Self, Broken> {
@@ -197,7 +197,7 @@ impl<D: Disk> Coordinator<D> {
     pub fn receive(
         &mut self,
         message: raft::v1::RaftMessage,
-    ) -> Result<(), convoy_consensus::Refused> {
+    ) -> Result<(), convoy_consensus::MessageError> {
         self.replica.receive(message)
     }
 

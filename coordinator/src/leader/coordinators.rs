@@ -4,7 +4,7 @@ mod requests;
 
 use std::collections::BTreeMap;
 
-use convoy_consensus::{MembershipChange, Rejected, ReplicaId, Replicas};
+use convoy_consensus::{MembershipChange, ProposalError, ReplicaId, Replicas};
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command, CommandResult, Rejection};
@@ -144,7 +144,12 @@ impl Coordinators {
         }
     }
 
-    pub(super) fn rejected(&mut self, step: CoordinatorStep, why: Rejected, directory: &Directory) {
+    pub(super) fn rejected(
+        &mut self,
+        step: CoordinatorStep,
+        why: ProposalError,
+        directory: &Directory,
+    ) {
         match step {
             CoordinatorStep::Known { reply, .. }
             | CoordinatorStep::Added { reply }

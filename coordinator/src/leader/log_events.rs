@@ -1,7 +1,7 @@
 //! What the log says: what is applied, and what became of proposals.
 
 use convoy_common::ids::{JobId, NodeId, StepIndex};
-use convoy_consensus::Rejected;
+use convoy_consensus::ProposalError;
 use convoy_state_machine::command::{CommandImpact, Resize};
 use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, Outcome};
 
@@ -250,7 +250,7 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    fn rejected(&mut self, proposal: ProposalId, why: Rejected) {
+    fn rejected(&mut self, proposal: ProposalId, why: ProposalError) {
         let Some(Pending { waiting, command }) = self.proposals.take(proposal) else {
             return;
         };

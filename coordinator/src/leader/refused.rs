@@ -2,7 +2,7 @@
 
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
-use convoy_consensus::Rejected;
+use convoy_consensus::ProposalError;
 use convoy_state_machine::time::Seconds;
 use convoy_state_machine::{Outcome, Rejection};
 
@@ -97,24 +97,24 @@ impl Refused {
     }
 
     /// What the log did not take.
-    pub(super) fn by_log(why: Rejected, directory: &Directory) -> Self {
+    pub(super) fn by_log(why: ProposalError, directory: &Directory) -> Self {
         match why {
-            Rejected::NotLeader { .. } | Rejected::Transferring { .. } => {
+            ProposalError::NotLeader { .. } | ProposalError::Transferring { .. } => {
                 Self::not_leader(directory)
             }
-            Rejected::Unknown => Self::Undecided {
+            ProposalError::OutcomeUnknown => Self::Undecided {
                 leader: directory.other_leader(),
             },
-            Rejected::Stopped => Self::ShuttingDown,
-            Rejected::TooLarge { .. } => Self::Invalid(why.to_string()),
-            Rejected::Busy { .. } | Rejected::TimedOut { .. } | Rejected::NotSettled => {
-                Self::NotNow(why.to_string())
-            }
-            Rejected::DiskFull { reason } => Self::DiskFull { reason },
-            Rejected::ChangeUnderWay
-            | Rejected::NoSuchChange { .. }
-            | Rejected::NotCaughtUp { .. }
-            | Rejected::RemovesLeader { .. } => Self::Change(why.to_string()),
+            ProposalError::Stopped => Self::ShuttingDown,
+            ProposalError::TooLarge { .. } => Self::Invalid(why.to_string()),
+            ProposalError::Busy { .. }
+            | ProposalError::TimedOut { .. }
+            | ProposalError::LeaderNotReady => Self::NotNow(why.to_string()),
+            ProposalError::DiskFull { reason } => Self::DiskFull { reason },
+            ProposalError::ChangeInProgress
+            | ProposalError::InvalidChange { .. }
+            | ProposalError::NotCaughtUp { .. }
+            | ProposalError::RemovesLeader { .. } => Self::Change(why.to_string()),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use convoy_consensus::{Founder, Survivor, SurvivorError};
+use convoy_consensus::{BootstrapVoter, SurvivorError, SurvivorLog};
 use convoy_journal::{Identity, JournalError, RealDisk};
 use convoy_state_machine::{Cluster, codec};
 
@@ -54,13 +54,13 @@ pub fn archive_runs(runs: Vec<Backup>, replica: &ReplicaSettings) -> anyhow::Res
 }
 
 fn create_log(cluster: &Cluster, term: u64, replica: &ReplicaSettings) -> anyhow::Result<()> {
-    let founder = Founder {
+    let founder = BootstrapVoter {
         identity: Identity {
             cluster: replica.cluster,
             replica: replica.id.0,
         },
         term,
-        birth: random_u64(),
+        storage_id: random_u64(),
     };
     let disk = Arc::new(RealDisk::open(&replica.data_dir)?);
     let written = founder.create(disk, replica.limits.journal, |writer| {
@@ -84,7 +84,7 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
             }
             opened => Arc::new(opened?),
         };
-        match Survivor::read(Arc::clone(&disk), replica_limits().journal) {
+        match SurvivorLog::read(Arc::clone(&disk), replica_limits().journal) {
             Ok(survivor) => logs.push((survivor, disk, folder)),
             Err(SurvivorError::Empty) => {}
             Err(error) => damage = Some((anyhow::Error::from(error), folder)),

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use convoy_consensus::{Fatal, Output, Role};
+use convoy_consensus::{FatalError, Output, Role};
 use convoy_journal::{RealDisk, SnapshotMeta, Snapshots};
 use convoy_state_machine::Cluster;
 use tokio::sync::{mpsc, watch};
@@ -97,7 +97,7 @@ impl Driver {
         let advanced = self.take_steps(&mut output).await;
         let replica = self.keeper.replica();
         for id in self.outbox.take_unreachable() {
-            replica.is_unreachable(id);
+            replica.report_unreachable(id);
         }
         advanced?;
         for snapshot in output.snapshots_to_send.drain(..) {
@@ -123,7 +123,7 @@ impl Driver {
     }
 
     /// What goes to others leaves before the disk is waited for, wherever it may: they write at the same time.
-    async fn take_steps(&mut self, output: &mut Output) -> Result<(), Fatal> {
+    async fn take_steps(&mut self, output: &mut Output) -> Result<(), FatalError> {
         let outbox = &mut self.outbox;
         loop {
             let send = &mut |to, message| outbox.send(to, message);

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use convoy_consensus::{
-    Committed, Fatal, Output, Refused, Rejected, Replica, ReplicaId, Replicas, Role,
+    CommittedCommand, FatalError, MessageError, Output, ProposalError, Replica, ReplicaId,
+    Replicas, Role,
 };
 use convoy_journal::{Disk, SnapshotMeta};
 use convoy_proto::raft::v1;
@@ -47,8 +48,8 @@ pub(crate) enum End {
     Failed(String),
 }
 
-impl From<Fatal> for End {
-    fn from(fatal: Fatal) -> Self {
+impl From<FatalError> for End {
+    fn from(fatal: FatalError) -> Self {
         Self::Failed(fatal.to_string())
     }
 }
@@ -97,7 +98,7 @@ impl<D: Disk> Keeper<D> {
                     let _ = self.receive(message);
                 }
             }
-            Request::Unreachable(id) => self.replica.is_unreachable(id),
+            Request::Unreachable(id) => self.replica.report_unreachable(id),
             Request::ConnectionLost { from, birth } => self.replica.connection_lost(from, birth),
             Request::SnapshotSent { to, is_in_place } => {
                 self.replica.snapshot_sent(to, is_in_place);
@@ -115,7 +116,7 @@ impl<D: Disk> Keeper<D> {
         Ok(())
     }
 
-    pub(crate) fn receive(&mut self, message: v1::RaftMessage) -> Result<(), Refused> {
+    pub(crate) fn receive(&mut self, message: v1::RaftMessage) -> Result<(), MessageError> {
         let from = message.from;
         let received = self.replica.receive(message);
         match &received {
@@ -134,19 +135,19 @@ impl<D: Disk> Keeper<D> {
     }
 
     /// To whom leadership was offered.
-    fn transfer(&mut self, to: Option<ReplicaId>) -> Result<ReplicaId, Rejected> {
+    fn transfer(&mut self, to: Option<ReplicaId>) -> Result<ReplicaId, ProposalError> {
         let status = self.replica.status();
         // Only a leader knows who has caught up.
         if !matches!(status.role, Role::Leader { .. }) {
             let leader = status.role.leader(status.id);
-            return Err(Rejected::NotLeader { leader });
+            return Err(ProposalError::NotLeader { leader });
         }
         let voters = status
             .peers
             .iter()
             .filter(|peer| peer.is_active && status.members.voters.contains(&peer.id));
         let best = voters.max_by_key(|peer| peer.matched).map(|peer| peer.id);
-        let to = to.or(best).ok_or_else(|| Rejected::NoSuchChange {
+        let to = to.or(best).ok_or_else(|| ProposalError::InvalidChange {
             reason: "no other coordinator that votes was heard of lately".to_owned(),
         })?;
         self.replica.transfer_leadership(to)?;
@@ -157,7 +158,7 @@ impl<D: Disk> Keeper<D> {
     pub(crate) fn snapshot_written(
         &mut self,
         written: Result<SnapshotMeta, SnapshotError>,
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let meta = match written {
             Ok(meta) => meta,
             Err(error) => {
@@ -190,7 +191,7 @@ impl<D: Disk> Keeper<D> {
             self.applied = output.applied;
             events.push(LogEvent::Applied(output.applied));
         }
-        let changed = output.changed.iter();
+        let changed = output.committed_changes.iter();
         events.extend(changed.map(|(id, _)| LogEvent::Changed(*id)));
         let rejected = output.rejected.iter();
         events.extend(rejected.map(|(id, why)| LogEvent::Rejected(*id, why.clone())));
@@ -224,7 +225,7 @@ fn log_role(role: Role) {
     tracing::info!(?role, "role");
 }
 
-fn committed_event(committed: &Committed) -> Result<LogEvent, End> {
+fn committed_event(committed: &CommittedCommand) -> Result<LogEvent, End> {
     let index = committed.index;
     match codec::decode_command(&committed.data) {
         Ok(envelope) => Ok(LogEvent::Committed {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::limits::MAX_COORDINATORS;
-use convoy_consensus::{MembershipChange, Rejected, ReplicaId};
+use convoy_consensus::{MembershipChange, ProposalError, ReplicaId};
 use convoy_journal::SnapshotMeta;
 use convoy_state_machine::codec::{self, CodecError};
 use convoy_state_machine::limits::MAX_COMMAND_BYTES;
@@ -59,29 +59,29 @@ impl ReplicatedLog {
     }
 
     /// Whether the driver will hear of it.
-    fn ask(&self, request: Request) -> Result<(), Rejected> {
+    fn ask(&self, request: Request) -> Result<(), ProposalError> {
         self.requests
             .try_send(request)
             .map_err(|error| match error {
-                mpsc::error::TrySendError::Full(_) => Rejected::Busy {
+                mpsc::error::TrySendError::Full(_) => ProposalError::Busy {
                     waiting_bytes: 0,
                     limit_bytes: 0,
                 },
-                mpsc::error::TrySendError::Closed(_) => Rejected::Stopped,
+                mpsc::error::TrySendError::Closed(_) => ProposalError::Stopped,
             })
     }
 
-    fn try_propose(&self, id: ProposalId, envelope: &Envelope) -> Result<(), Rejected> {
+    fn try_propose(&self, id: ProposalId, envelope: &Envelope) -> Result<(), ProposalError> {
         let data = codec::encode_command(envelope).map_err(|error| too_large(&error))?;
         self.ask(Request::Propose { id, data })
     }
 }
 
 /// There is no other reason for which a command can't be encoded.
-fn too_large(error: &CodecError) -> Rejected {
+fn too_large(error: &CodecError) -> ProposalError {
     tracing::warn!(%error, "command refused");
     let limit_bytes = MAX_COMMAND_BYTES as u64;
-    Rejected::TooLarge {
+    ProposalError::TooLarge {
         bytes: limit_bytes + 1,
         limit_bytes,
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use convoy_consensus::{MembershipChange, ProposalId, ReadId, Rejected, ReplicaId, Status};
+use convoy_consensus::{MembershipChange, ProposalError, ProposalId, ReadId, ReplicaId, Status};
 use convoy_journal::SnapshotMeta;
 use convoy_proto::raft::v1;
 use tokio::sync::oneshot;
@@ -24,7 +24,7 @@ pub(crate) enum Request {
     /// Hands leadership over, to whoever has caught up best if nobody is named. Answered with whom it was offered to.
     Transfer {
         to: Option<ReplicaId>,
-        reply: oneshot::Sender<Result<ReplicaId, Rejected>>,
+        reply: oneshot::Sender<Result<ReplicaId, ProposalError>>,
     },
     /// Messages of another replica, in order.
     Receive(Vec<v1::RaftMessage>),

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use convoy_consensus::{Fatal, Output, Refused, Replica, ReplicaId, Role, Start};
+use convoy_consensus::{
+    FatalError, MessageError, Output, Replica, ReplicaId, ReplicaStartup, Role,
+};
 use convoy_journal::{Disk, SnapshotMeta};
 use convoy_proto::raft::v1;
 use convoy_state_machine::Cluster;
@@ -41,7 +43,7 @@ pub(crate) struct Ends {
 pub enum Broken {
     /// Its replica can't.
     #[error(transparent)]
-    Replica(#[from] Fatal),
+    Replica(#[from] FatalError),
     /// A snapshot can't be read.
     #[error("{0}")]
     Snapshot(String),
@@ -59,7 +61,7 @@ impl<D: Disk> SimulatedReplica<D> {
     /// On what its disk held.
     pub(crate) fn new(
         replica: Replica<D>,
-        start: &Start,
+        start: &ReplicaStartup,
         supports: ClusterVersion,
     ) -> Result<(Self, Ends), Broken> {
         let own = replica.id();
@@ -107,7 +109,7 @@ impl<D: Disk> SimulatedReplica<D> {
         !self.requests.is_empty()
     }
 
-    pub(crate) fn receive(&mut self, message: v1::RaftMessage) -> Result<(), Refused> {
+    pub(crate) fn receive(&mut self, message: v1::RaftMessage) -> Result<(), MessageError> {
         self.keeper.receive(message)
     }
 

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use bytes::Bytes;
-use convoy_consensus::Fatal;
+use convoy_consensus::FatalError;
 use convoy_journal::{Disk, JournalError, RealDisk, SnapshotMeta, SnapshotWriter, Snapshots};
 use convoy_state_machine::Cluster;
 use convoy_state_machine::codec::{self, CodecError};
@@ -32,9 +32,9 @@ impl SnapshotError {
     ///
     /// # Errors
     /// If nobody knows any more what is durable.
-    pub(crate) fn borne(self) -> Result<String, Fatal> {
+    pub(crate) fn borne(self) -> Result<String, FatalError> {
         match self {
-            Self::File { source, .. } if source.is_fatal() => Err(Fatal::Journal(source)),
+            Self::File { source, .. } if source.is_fatal() => Err(FatalError::Journal(source)),
             error @ (Self::File { .. }
             | Self::State { .. }
             | Self::Content { .. }

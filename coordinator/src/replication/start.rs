@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use convoy_access::tls::Credentials;
 use convoy_common::address::CoordinatorAddress;
-use convoy_consensus::{Rejected, Replica, ReplicaConfig, ReplicaError, ReplicaId, Start, Status};
+use convoy_consensus::{
+    ProposalError, Replica, ReplicaConfig, ReplicaError, ReplicaId, ReplicaStartup, Status,
+};
 use convoy_journal::{JournalError, RealDisk, Snapshots};
 use convoy_proto::raft::{PROTOCOL_VERSION, v1};
 use convoy_state_machine::Cluster;
@@ -133,11 +135,11 @@ impl ReplicaHandle {
     }
 
     /// Begins to hand leadership over; whom it is offered to.
-    pub(crate) async fn transfer(&self, to: Option<ReplicaId>) -> Result<ReplicaId, Rejected> {
+    pub(crate) async fn transfer(&self, to: Option<ReplicaId>) -> Result<ReplicaId, ProposalError> {
         let (reply, answer) = oneshot::channel();
         let asked = self.0.send(Request::Transfer { to, reply }).await;
-        asked.map_err(|_| Rejected::Stopped)?;
-        answer.await.map_err(|_| Rejected::Stopped)?
+        asked.map_err(|_| ProposalError::Stopped)?;
+        answer.await.map_err(|_| ProposalError::Stopped)?
     }
 
     /// Cuts the replica off from all others for so long, or ends that.
@@ -233,7 +235,9 @@ impl StartReplication {
     }
 }
 
-fn open(settings: &ReplicaSettings) -> Result<(Replica<RealDisk>, Start), ReplicationError> {
+fn open(
+    settings: &ReplicaSettings,
+) -> Result<(Replica<RealDisk>, ReplicaStartup), ReplicationError> {
     let folder = &settings.data_dir;
     let disk = RealDisk::open(folder).map_err(|source| ReplicationError::Disk {
         folder: folder.clone(),
@@ -278,7 +282,7 @@ fn config(settings: &ReplicaSettings) -> ReplicaConfig {
 
 fn state(
     settings: &ReplicaSettings,
-    start: &Start,
+    start: &ReplicaStartup,
     snapshots: &Snapshots<RealDisk>,
     initial: Cluster,
 ) -> Result<Cluster, ReplicationError> {
@@ -286,7 +290,7 @@ fn state(
         let bytes = start.torn_bytes;
         tracing::warn!(bytes, "the log's torn end was cut; nobody was promised it");
     }
-    for file in &start.set_aside {
+    for file in &start.quarantined {
         tracing::warn!(
             file,
             "a damaged snapshot was set aside; an older one replaces it"

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_consensus::{
-    Fatal, MembershipChange, Output, ProposalId, Replica, ReplicaConfig, ReplicaId, ReplicaLimits,
+    FatalError, MembershipChange, Output, ProposalId, Replica, ReplicaConfig, ReplicaId,
+    ReplicaLimits,
 };
 use convoy_journal::{JournalLimits, SimulatedDisk, SnapshotMeta};
 use convoy_proto::raft::v1;
@@ -59,7 +60,7 @@ fn created(id: u64) -> (SimulatedDisk, Replica<SimulatedDisk>) {
 /// A replica among three hears all messages of the input. Heads are put right, or nothing would be looked at behind them.
 pub(crate) fn messages(bytes: &[u8]) {
     let (_disk, mut replica) = created(HEARER);
-    let births = [1, 3].map(|id| created(id).1.birth());
+    let births = [1, 3].map(|id| created(id).1.storage_id());
     let mut applied = 0;
     for (kind, content) in script::parts(bytes) {
         if kind == TICKS {
@@ -80,7 +81,9 @@ pub(crate) fn messages(bytes: &[u8]) {
             // Others know another folder under its id, as one that was lost: they are believed. So is a leader of a newer release,
             // whose entries it can't read.
             Err(
-                Fatal::Impostor { .. } | Fatal::LostWrites { .. } | Fatal::MalformedEntry { .. },
+                FatalError::ReplicaIdReused { .. }
+                | FatalError::LostWrites { .. }
+                | FatalError::MalformedEntry { .. },
             ) => return,
             Err(fatal) => panic!("a message ended it: {fatal}"),
         }
@@ -194,7 +197,7 @@ pub(crate) fn births(bytes: &[u8]) {
     }
 }
 
-/// Magic, length, checksum of what follows (`coordinator/consensus/src/births.rs`).
+/// Magic, length, checksum of what follows (`coordinator/consensus/src/storage_ids.rs`).
 fn with_checksum(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if let Some((header, payload)) = bytes.split_first_chunk_mut::<16>() {
@@ -207,7 +210,7 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
 pub(crate) fn births_files() -> Vec<Vec<u8>> {
     let (disk, mut replica) = created(HEARER);
     let alone = disk.contents(BIRTHS);
-    let other = created(1).1.birth();
+    let other = created(1).1.storage_id();
     let heartbeat = v1::RaftMessage {
         cluster: CLUSTER,
         from: 1,

@@ -1,4 +1,5 @@
-//! What is due, in the order that durability asks for.
+//! The `Ready` loop of raft-rs: proposes queued commands, persists entries, sends messages and
+//! delivers committed entries, in the order that durability requires.
 
 use convoy_common::ids::ReplicaId;
 use convoy_journal::{Disk, HardState, Position, SnapshotMeta};
@@ -7,78 +8,81 @@ use convoy_proto::raft::v1::raft_message::Body;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{Ready, StateRole};
 
-use super::{Mutation, Replica, Step};
-use crate::error::{Fatal, Rejected};
+use super::{Mutation, PendingStep, Replica};
+use crate::error::{FatalError, ProposalError};
 use crate::membership::{self, Replicas};
-use crate::output::{Committed, Output, ProposalId, SnapshotToSend};
+use crate::output::{CommittedCommand, Output, ProposalId, SnapshotToSend};
 use crate::payload;
 use crate::storage::entry_bytes;
-use crate::wire::{hard_state_to_journal, outgoing, to_journal};
+use crate::wire::{hard_state_to_journal, to_journal, to_wire};
 
-/// So many bytes of commands are an entry worth its fsync, also while another is under way: hundreds of small ones.
-const ENOUGH_BYTES: u64 = 64 << 10;
+/// A batch of this size (hundreds of small commands) is worth its own fsync even while another
+/// entry is uncommitted.
+const MIN_PIPELINED_BYTES: u64 = 64 << 10;
 
-/// Where messages go.
-pub(super) type Send<'a> = dyn FnMut(ReplicaId, v1::RaftMessage) + 'a;
+/// The callback that sends a message to a peer.
+pub(super) type SendFn<'a> = dyn FnMut(ReplicaId, v1::RaftMessage) + 'a;
 
 impl<D: Disk> Replica<D> {
-    /// Does everything that is due. A message goes to `send` as soon as it may leave: a leader's entries before its own
-    /// fsync, so that followers write at the same time; whatever promises something after it. `out` is added to.
+    /// Processes all pending work and appends the results to `out`. A leader's entries go to `send`
+    /// before its own fsync, so that followers write in parallel. Votes and acknowledgements go
+    /// after the fsync.
     ///
     /// # Errors
-    /// If this replica can't go on. Messages that were given to `send` before are valid.
-    pub fn advance(&mut self, send: &mut Send<'_>, out: &mut Output) -> Result<(), Fatal> {
+    /// If the replica must stop. Messages already passed to `send` remain valid.
+    pub fn advance(&mut self, send: &mut SendFn<'_>, out: &mut Output) -> Result<(), FatalError> {
         while let Some(step) = self.next_step(send, out)? {
             step.complete(send, out)?;
         }
         Ok(())
     }
 
-    /// As [`advance`](Self::advance), for callers that have something to do before the disk is waited for: begins one step,
-    /// which gives `send` what need not wait. None when nothing is due any more; only then is `out` complete.
+    /// The first half of one [`advance`](Self::advance) iteration, for callers that have work to do
+    /// before blocking on the disk. Sends the messages that need no fsync. Returns `None` when no
+    /// work is left; only then is `out` complete.
     ///
     /// # Errors
     /// As `advance`.
     pub fn next_step(
         &mut self,
-        send: &mut Send<'_>,
+        send: &mut SendFn<'_>,
         out: &mut Output,
-    ) -> Result<Option<Step<'_, D>>, Fatal> {
-        if let Some(why) = self.condemned.take() {
-            return Err(self.stop(why));
+    ) -> Result<Option<PendingStep<'_, D>>, FatalError> {
+        if let Some(error) = self.pending_fatal.take() {
+            return Err(self.stop(error));
         }
         if self.has_stopped {
-            return Err(Fatal::Stopped);
+            return Err(FatalError::Stopped);
         }
-        self.send_refusals(send);
+        self.send_rejections(send);
         self.propose_waiting();
-        self.begin_reads();
+        self.start_read_round();
         if !self.raw.has_ready() {
-            self.announce(out);
+            self.finish_output(out);
             return Ok(None);
         }
         let mut ready = self.raw.ready();
         self.send_all(ready.take_messages(), send, out);
-        Ok(Some(Step::of(self, ready)))
+        Ok(Some(PendingStep::new(self, ready)))
     }
 
-    fn send_refusals(&mut self, send: &mut Send<'_>) {
+    fn send_rejections(&mut self, send: &mut SendFn<'_>) {
         let (envelope, term) = (self.envelope(), self.raw.raft.term);
-        for (to, refusal) in std::mem::take(&mut self.refusals) {
+        for (to, rejection) in std::mem::take(&mut self.pending_rejections) {
             send(
                 ReplicaId(to),
-                envelope.seal(to, term, Body::Refusal(refusal)),
+                envelope.wrap(to, term, Body::Refusal(rejection)),
             );
         }
     }
 
-    /// Puts waiting commands into entries, as long as raft-rs takes them. Those that come while an entry is under way share
-    /// the next one, which is their own fsync on every replica and their own messages; only many need not wait for its end.
+    /// Batches queued commands into entries while raft-rs accepts them. Each entry costs an fsync
+    /// and messages on every replica, so a small batch waits until the previous entry is committed.
     fn propose_waiting(&mut self) {
         while self.proposals.has_waiting() && self.raw.raft.state == StateRole::Leader {
             let log = &self.raw.raft.raft_log;
-            let enough = ENOUGH_BYTES.min(self.config.limits.max_entry_bytes);
-            if log.committed < log.last_index() && self.proposals.waiting_bytes() < enough {
+            let min_bytes = MIN_PIPELINED_BYTES.min(self.config.limits.max_entry_bytes);
+            if log.committed < log.last_index() && self.proposals.waiting_bytes() < min_bytes {
                 return;
             }
             let batch = self
@@ -87,17 +91,18 @@ impl<D: Disk> Replica<D> {
             let ids: Vec<ProposalId> = batch.iter().map(|(id, _)| *id).collect();
             let data = payload::encode(self.author, batch.clone());
             if !self.raw_propose(data) {
-                self.proposals.put_back(batch);
+                self.proposals.requeue(batch);
                 return;
             }
             let term = self.raw.raft.term;
             for id in ids {
-                self.proposals.is_in_flight(id, term);
+                self.proposals.mark_in_flight(id, term);
             }
         }
     }
 
-    /// Whether raft-rs took it. If not, too much is uncommitted, or leadership is being handed over: it waits.
+    /// Returns whether raft-rs accepted the entry. It declines if too much is uncommitted or
+    /// leadership is being transferred.
     fn raw_propose(&mut self, data: bytes::Bytes) -> bool {
         let entry = Entry {
             data,
@@ -109,50 +114,54 @@ impl<D: Disk> Replica<D> {
         self.raw.raft.step(message).is_ok()
     }
 
-    /// Waiting reads begin a round together.
-    fn begin_reads(&mut self) {
+    /// Starts one confirmation round for all waiting reads, including those whose round may have
+    /// been lost.
+    fn start_read_round(&mut self) {
         let raft = &self.raw.raft;
-        let from = (raft.leader_id, raft.term);
-        let has_changed = from != self.reading_from;
-        self.reading_from = from;
+        let leader_and_term = (raft.leader_id, raft.term);
+        let has_changed = leader_and_term != self.read_leader_and_term;
+        self.read_leader_and_term = leader_and_term;
         let is_leader = raft.state == StateRole::Leader;
-        let oldest = self.now.saturating_sub(self.config.read_retry_ticks());
+        let retry_before = self.now.saturating_sub(self.config.read_retry_ticks());
         self.reads
-            .retry(|sent| has_changed || (!is_leader && sent < oldest));
-        // A leader repeats a round that gets lost with its next heartbeat; what a follower sends may be lost for long.
+            .retry(|sent| has_changed || (!is_leader && sent < retry_before));
+        // Only a leader waits for its current round, which its next heartbeat retries. A follower's
+        // request may stay lost for a long time.
         if !self.reads.has_waiting() || (is_leader && self.reads.has_round()) {
             return;
         }
-        if self.is_mutated(Mutation::AnswerReadsAtOnce) {
+        if self.is_mutated(Mutation::SkipReadQuorum) {
             self.reads.confirm_waiting(raft.raft_log.committed);
             return;
         }
-        // raft-rs drops a read without a word if there is no leader, and a leader does until it has committed in its term.
-        let can_begin = match raft.state {
+        // raft-rs silently drops a read if there is no leader, or the leader has not committed in
+        // its term yet.
+        let can_start = match raft.state {
             StateRole::Leader => raft.commit_to_current_term(),
             StateRole::Follower => raft.leader_id != raft::INVALID_ID,
             StateRole::Candidate | StateRole::PreCandidate => false,
         };
-        if can_begin {
-            let name = self.reads.begin_round(self.author, self.now);
-            self.raw.read_index(name.to_vec());
+        if can_start {
+            let context = self.reads.start_round(self.author, self.now);
+            self.raw.read_index(context.to_vec());
         }
     }
 
-    /// The rest of a step.
+    /// The second half of a step: persists `ready`, sends the remaining messages and delivers
+    /// committed entries.
     pub(super) fn complete(
         &mut self,
         mut ready: Ready,
-        send: &mut Send<'_>,
+        send: &mut SendFn<'_>,
         out: &mut Output,
-    ) -> Result<(), Fatal> {
-        let promising = ready.take_persisted_messages();
+    ) -> Result<(), FatalError> {
+        let persisted_messages = ready.take_persisted_messages();
         if self.is_mutated(Mutation::SendBeforeSync) {
-            self.send_all(promising, send, out);
+            self.send_all(persisted_messages, send, out);
             self.persist(&mut ready, out)?;
         } else {
             self.persist(&mut ready, out)?;
-            self.send_all(promising, send, out);
+            self.send_all(persisted_messages, send, out);
         }
         for state in ready.take_read_states() {
             self.reads
@@ -166,24 +175,25 @@ impl<D: Disk> Replica<D> {
         self.send_all(light.take_messages(), send, out);
         committed.append(&mut light.take_committed_entries());
         for entry in committed {
-            self.hand_out(entry, out)?;
+            self.deliver_entry(entry, out)?;
         }
-        // raft-rs looks here for changes of members that are under way, and leaves a joint configuration.
+        // raft-rs needs the applied index to track pending membership changes and to leave a joint
+        // configuration.
         if self.applied.index > self.raw.raft.raft_log.applied {
             self.raw.advance_apply_to(self.applied.index);
         }
-        self.settle_timeout(false);
+        self.override_election_timeout(false);
         Ok(())
     }
 
-    fn send_all(&mut self, messages: Vec<Message>, send: &mut Send<'_>, out: &mut Output) {
+    fn send_all(&mut self, messages: Vec<Message>, send: &mut SendFn<'_>, out: &mut Output) {
         let envelope = self.envelope();
         for message in messages {
             let to = ReplicaId(message.to);
             let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-            let meta = is_snapshot.then(|| meta_of(message.get_snapshot()));
-            let births = || self.births.all().collect();
-            let Some(message) = outgoing(envelope, message, births) else {
+            let meta = is_snapshot.then(|| to_snapshot_meta(message.get_snapshot()));
+            let storage_ids = || self.storage_ids.all().collect();
+            let Some(message) = to_wire(envelope, message, storage_ids) else {
                 continue;
             };
             match meta {
@@ -196,17 +206,18 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Everything that a message or a commit may rest on is on the disk when this returns.
-    fn persist(&mut self, ready: &mut Ready, out: &mut Output) -> Result<(), Fatal> {
+    /// Makes the snapshot, hard state and entries of `ready` durable, as far as messages or commits
+    /// depend on them.
+    fn persist(&mut self, ready: &mut Ready, out: &mut Output) -> Result<(), FatalError> {
         if !ready.snapshot().is_empty() {
-            let meta = meta_of(ready.snapshot());
-            self.install(meta, out)?;
+            let meta = to_snapshot_meta(ready.snapshot());
+            self.install_snapshot(meta, out)?;
         }
         if let Some(state) = ready.hs() {
             self.hard_state = hard_state_to_journal(state);
         }
         if !ready.must_sync() {
-            // At most the commit is new. It is written with the next group and in front of no other: see the crate's
+            // At most the commit index changed. It is written with the next batch; see the crate's
             // documentation.
             return Ok(());
         }
@@ -217,16 +228,17 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// With one sync. A write can be torn, and then a change of members must not be found without the fact that the change
-    /// before it is committed: so the commit is written in front of each change.
-    fn write(&mut self, entries: &[Entry]) -> Result<(), Fatal> {
+    /// Appends `entries` with one sync. The commit index is written before each membership change,
+    /// so that a torn write can't keep a change but lose the fact that the previous one is
+    /// committed.
+    fn write(&mut self, entries: &[Entry]) -> Result<(), FatalError> {
         let is_change = |entry: &Entry| entry.get_entry_type() != EntryType::EntryNormal;
         let mut rest: Vec<_> = entries.iter().map(to_journal).collect();
         let mut changes = entries.iter().enumerate().skip(1);
         let mut written = 0;
-        while let Some((place, _)) = changes.find(|(_, entry)| is_change(entry)) {
-            let later = rest.split_off(place - written);
-            written = place;
+        while let Some((offset, _)) = changes.find(|(_, entry)| is_change(entry)) {
+            let later = rest.split_off(offset - written);
+            written = offset;
             let last = rest.last().map_or(0, |entry| entry.index);
             let hard_state = HardState {
                 commit: self.hard_state.commit.min(last),
@@ -235,23 +247,22 @@ impl<D: Disk> Replica<D> {
             self.journal.append(Some(hard_state), &rest, false)?;
             rest = later;
         }
-        let is_synced = !self.is_mutated(Mutation::AcknowledgeBeforeSync);
-        self.journal
-            .append(Some(self.hard_state), &rest, is_synced)?;
+        let sync = !self.is_mutated(Mutation::AcknowledgeBeforeSync);
+        self.journal.append(Some(self.hard_state), &rest, sync)?;
         Ok(())
     }
 
-    /// A leader's snapshot, whose file is in place, takes the place of state and log.
-    fn install(&mut self, meta: SnapshotMeta, out: &mut Output) -> Result<(), Fatal> {
+    /// Replaces the state and log with a leader's snapshot, whose file is already on disk.
+    fn install_snapshot(&mut self, meta: SnapshotMeta, out: &mut Output) -> Result<(), FatalError> {
         self.journal.restart_after(meta.position())?;
         self.applied = meta.position();
         self.members = Replicas::from_conf_state(&membership::conf_state(&meta));
-        self.are_members_new = true;
+        self.members_changed = true;
         self.bytes_since_snapshot = 0;
-        // What was handed out in this call and is not applied yet is contained in the snapshot.
+        // The snapshot already covers the commands in `out` that the caller has not applied yet.
         for committed in out.committed.drain(..) {
             if let Some(id) = committed.proposal {
-                out.rejected.push((id, Rejected::Unknown));
+                out.rejected.push((id, ProposalError::OutcomeUnknown));
             }
         }
         out.restore = Some(meta.clone());
@@ -259,7 +270,7 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    fn hand_out(&mut self, entry: Entry, out: &mut Output) -> Result<(), Fatal> {
+    fn deliver_entry(&mut self, entry: Entry, out: &mut Output) -> Result<(), FatalError> {
         let position = Position {
             index: entry.index,
             term: entry.term,
@@ -270,7 +281,7 @@ impl<D: Disk> Replica<D> {
             "entries come in order"
         );
         self.applied = position;
-        let malformed = |reason: String| Fatal::MalformedEntry {
+        let malformed = |reason: String| FatalError::MalformedEntry {
             index: position.index,
             reason,
         };
@@ -282,11 +293,11 @@ impl<D: Disk> Replica<D> {
                     payload::decode(self.author, entry.data).map_err(malformed)?;
                 for command in commands {
                     let id = ProposalId(command.proposal);
-                    out.committed.push(Committed {
+                    out.committed.push(CommittedCommand {
                         index: position.index,
                         term: position.term,
                         proposal: if is_own {
-                            self.proposals.committed(id)
+                            self.proposals.on_committed(id)
                         } else {
                             None
                         },
@@ -312,55 +323,56 @@ impl<D: Disk> Replica<D> {
         match self.raw.apply_conf_change(&change) {
             Ok(state) => {
                 self.members = Replicas::from_conf_state(&state);
-                self.are_members_new = true;
+                self.members_changed = true;
             }
-            // The same on every replica, since all apply it to the same members.
+            // Safe to skip: the change fails identically on every replica.
             Err(error) => tracing::error!(index, %error, "a change of members has no effect"),
         }
-        if let Some(proposer) = proposer.filter(|proposer| self.author.is(proposer))
-            && let Some(id) = self.proposals.committed(ProposalId(proposer.proposal))
+        if let Some(proposer) = proposer.filter(|proposer| self.author.matches(proposer))
+            && let Some(id) = self.proposals.on_committed(ProposalId(proposer.proposal))
         {
-            out.changed.push((id, index));
+            out.committed_changes.push((id, index));
         }
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader && !raft.promotable() {
-            // Removed while it led. raft-rs lets it go on and panics at its next commit.
+            // The leader was removed. raft-rs would keep it as leader and panic at its next commit.
             raft.become_follower(raft.term, raft::INVALID_ID);
         }
         Ok(())
     }
 
-    /// Everything that is not a message or an entry.
-    fn announce(&mut self, out: &mut Output) {
+    /// Adds rejections, read results, role and membership changes, and the snapshot request to
+    /// `out`.
+    fn finish_output(&mut self, out: &mut Output) {
         let raft = &self.raw.raft;
-        let leading = (raft.state == StateRole::Leader).then_some(raft.term);
-        self.proposals.reject_lost(leading);
-        if leading.is_none() {
+        let leader_term = (raft.state == StateRole::Leader).then_some(raft.term);
+        self.proposals.reject_stale(leader_term);
+        if leader_term.is_none() {
             let leader = self.known_leader();
             self.proposals
-                .reject_waiting(&Rejected::NotLeader { leader });
+                .reject_waiting(&ProposalError::NotLeader { leader });
         }
         out.rejected.append(&mut self.proposals.take_rejected());
-        out.reads.append(&mut self.reads.take_answered());
+        out.reads.append(&mut self.reads.take_results());
         out.applied = self.applied.index;
         let role = self.role();
-        if self.announced_role != Some(role) {
-            self.announced_role = Some(role);
+        if self.reported_role != Some(role) {
+            self.reported_role = Some(role);
             out.role = Some(role);
         }
-        if self.are_members_new {
-            self.are_members_new = false;
+        if self.members_changed {
+            self.members_changed = false;
             out.members = Some(self.members.clone());
         }
         let store = self.raw.store();
         let newest = store.snapshot_meta().map_or(0, |meta| meta.index);
         out.snapshot_due = self.applied.index > newest
-            && (store.is_snapshot_wanted()
+            && (store.is_snapshot_needed()
                 || self.bytes_since_snapshot > self.config.limits.compact_after_bytes);
     }
 }
 
-fn meta_of(snapshot: &Snapshot) -> SnapshotMeta {
+fn to_snapshot_meta(snapshot: &Snapshot) -> SnapshotMeta {
     let metadata = snapshot.get_metadata();
     let members = Replicas::from_conf_state(metadata.get_conf_state());
     members.to_meta(metadata.index, metadata.term)

@@ -1,40 +1,42 @@
-//! Changes of members and of the leader.
+//! Raft membership changes and leadership transfer.
 
 use convoy_common::ids::ReplicaId;
 use convoy_journal::Disk;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::Replica;
-use crate::error::Rejected;
-use crate::membership::{CAUGHT_UP_ENTRIES, MembershipChange};
+use crate::error::ProposalError;
+use crate::membership::{MAX_PROMOTION_LAG, MembershipChange};
 use crate::output::ProposalId;
 
 impl<D: Disk> Replica<D> {
-    /// Changes who belongs to the group. Answered by [`Output::changed`](crate::Output::changed) or
-    /// [`Output::rejected`](crate::Output::rejected). A change of several at once goes through a joint configuration,
-    /// which ends by itself; it is answered when that begins, and the next change has to wait until it ends.
+    /// Proposes a membership change. The result appears in
+    /// [`Output::committed_changes`](crate::Output::committed_changes) or
+    /// [`Output::rejected`](crate::Output::rejected). A change of several members is reported when
+    /// its joint configuration starts; the next change must wait until Raft has left that
+    /// configuration.
     pub fn change_membership(&mut self, id: ProposalId, change: MembershipChange) {
         match self.propose_change(id, change) {
-            Ok(term) => self.proposals.is_in_flight(id, term),
-            Err(why) => self.proposals.reject(id, why),
+            Ok(term) => self.proposals.mark_in_flight(id, term),
+            Err(error) => self.proposals.reject(id, error),
         }
     }
 
-    /// The term it was proposed in.
+    /// Validates and proposes the change. Returns the current term.
     fn propose_change(
         &mut self,
         id: ProposalId,
         change: MembershipChange,
-    ) -> Result<u64, Rejected> {
+    ) -> Result<u64, ProposalError> {
         self.check_leadership()?;
         let raft = &self.raw.raft;
-        // The rule of Ongaro's correction of 2015: first an entry of the own term.
+        // A leader must first commit an entry of its own term (Ongaro's 2015 correction).
         if !raft.commit_to_current_term() {
-            return Err(Rejected::NotSettled);
+            return Err(ProposalError::LeaderNotReady);
         }
-        // raft-rs would replace the change by an empty command and say nothing.
+        // raft-rs would silently replace the change with an empty entry.
         if raft.has_pending_conf() || self.members.is_joint() {
-            return Err(Rejected::ChangeUnderWay);
+            return Err(ProposalError::ChangeInProgress);
         }
         change.check(&self.members, self.config.id)?;
         if let Some(replica) = change.promoted() {
@@ -49,8 +51,8 @@ impl<D: Disk> Replica<D> {
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(vec![entry].into());
         self.raw.raft.step(message).map_err(|_| {
-            // The one reason that is left: too much is uncommitted.
-            Rejected::Busy {
+            // The only remaining cause of failure is too much uncommitted data.
+            ProposalError::Busy {
                 waiting_bytes: self.raw.raft.uncommitted_size() as u64,
                 limit_bytes: self.config.limits.max_uncommitted_bytes,
             }
@@ -58,17 +60,18 @@ impl<D: Disk> Replica<D> {
         Ok(self.raw.raft.term)
     }
 
-    fn check_caught_up(&self, replica: ReplicaId) -> Result<(), Rejected> {
+    fn check_caught_up(&self, replica: ReplicaId) -> Result<(), ProposalError> {
         let raft = &self.raw.raft;
         let last_index = raft.raft_log.last_index();
         let (matched, is_active) = raft.prs().get(replica.0).map_or((0, false), |progress| {
             (progress.matched, progress.recent_active)
         });
-        // With nothing it would be taken for a voter that lost its disk, however short the leader's log is.
-        if is_active && matched > 0 && matched + CAUGHT_UP_ENTRIES >= last_index {
+        // Require `matched > 0` even if the log is short: a voter with an empty log is treated as
+        // one that lost its disk.
+        if is_active && matched > 0 && matched + MAX_PROMOTION_LAG >= last_index {
             return Ok(());
         }
-        Err(Rejected::NotCaughtUp {
+        Err(ProposalError::NotCaughtUp {
             replica,
             matched,
             last_index,
@@ -76,23 +79,23 @@ impl<D: Disk> Replica<D> {
         })
     }
 
-    /// Hands leadership over. Commands that arrive meanwhile are rejected; if `to` doesn't take over within an election
-    /// timeout, this replica goes on leading.
+    /// Starts a leadership transfer, during which commands are rejected. If `to` doesn't take over
+    /// within an election timeout, this replica stays leader.
     ///
     /// # Errors
-    /// If this is no leader, or `to` is no other voter.
-    pub fn transfer_leadership(&mut self, to: ReplicaId) -> Result<(), Rejected> {
+    /// If this replica is not the leader, or `to` is not another voter.
+    pub fn transfer_leadership(&mut self, to: ReplicaId) -> Result<(), ProposalError> {
         match self.check_leadership() {
-            // Another target takes the place of this one.
-            Ok(()) | Err(Rejected::Transferring { .. }) => {}
-            Err(why) => return Err(why),
+            // A new transfer replaces the one in progress.
+            Ok(()) | Err(ProposalError::Transferring { .. }) => {}
+            Err(error) => return Err(error),
         }
         if to == self.config.id || !self.members.is_voter(to) {
             let reason = format!("replica {to} is no other voter, so it cannot become leader");
-            return Err(Rejected::NoSuchChange { reason });
+            return Err(ProposalError::InvalidChange { reason });
         }
         self.raw.transfer_leader(to.0);
-        self.settle_timeout(false);
+        self.override_election_timeout(false);
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! Messages of the other replicas.
+//! Validates messages from other replicas and passes them to raft-rs. This includes checking
+//! storage ids (`birth` on the wire), which reveal replicas whose disk was wiped.
 
 use convoy_common::ids::ReplicaId;
 use convoy_journal::Disk;
@@ -6,36 +7,38 @@ use convoy_proto::raft::v1;
 use raft::StateRole;
 use raft::eraftpb::{EntryType, Message, MessageType};
 
-use super::start::FOUNDING_TERM;
+use super::start::BOOTSTRAP_TERM;
 use super::{Mutation, Replica};
-use crate::births;
-use crate::error::{Fatal, Refused};
-use crate::wire::{Incoming, incoming};
+use crate::error::{FatalError, MessageError};
+use crate::storage_ids;
+use crate::wire::{IncomingMessage, from_wire};
 
 impl<D: Disk> Replica<D> {
-    /// Takes a message. One that brings a snapshot is handed in when the snapshot's file is in place.
+    /// Handles a peer's message. For a snapshot message, call this only once the snapshot file is
+    /// on disk.
     ///
     /// # Errors
-    /// Why the message was refused; nothing happened then.
-    pub fn receive(&mut self, message: v1::RaftMessage) -> Result<(), Refused> {
+    /// If the message is rejected; Raft then ignores it.
+    pub fn receive(&mut self, message: v1::RaftMessage) -> Result<(), MessageError> {
         if self.is_stopping() {
-            return Err(Refused::Stopped);
+            return Err(MessageError::Stopped);
         }
-        let (from, birth) = (ReplicaId(message.from), message.birth);
+        let (from, storage_id) = (ReplicaId(message.from), message.birth);
         self.check_envelope(&message)?;
-        let checked = incoming(message).map_err(|reason| Refused::Malformed { from, reason })?;
-        self.learn_birth(from.0, birth)?;
-        match checked {
-            Incoming::Refusal(refusal) => {
-                self.refused_by(from, &refusal);
+        let decoded =
+            from_wire(message).map_err(|reason| MessageError::Malformed { from, reason })?;
+        self.record_storage_id(from.0, storage_id)?;
+        match decoded {
+            IncomingMessage::StorageIdRejection(rejection) => {
+                self.on_rejection(from, &rejection);
                 Ok(())
             }
-            Incoming::Raft(message, births) => {
-                for birth in births {
-                    // One that can't be written now comes again with the next heartbeat.
-                    match self.learn_birth(birth.replica, birth.birth) {
-                        Ok(()) | Err(Refused::DiskFull { .. }) => {}
-                        Err(why) => return Err(why),
+            IncomingMessage::Raft(message, storage_ids) => {
+                for storage_id in storage_ids {
+                    // An id that can't be stored now is sent again with the next heartbeat.
+                    match self.record_storage_id(storage_id.replica, storage_id.birth) {
+                        Ok(()) | Err(MessageError::DiskFull { .. }) => {}
+                        Err(error) => return Err(error),
                     }
                 }
                 self.check_against_log(from, &message)?;
@@ -44,114 +47,130 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn check_envelope(&mut self, message: &v1::RaftMessage) -> Result<(), Refused> {
+    fn check_envelope(&mut self, message: &v1::RaftMessage) -> Result<(), MessageError> {
         let own = self.config.id;
         let from = ReplicaId(message.from);
         if message.cluster != self.config.cluster {
-            return Err(Refused::OtherCluster {
-                given: message.cluster,
+            return Err(MessageError::ClusterMismatch {
+                received: message.cluster,
                 own: self.config.cluster,
             });
         }
         if message.to != own.0 {
             let to = ReplicaId(message.to);
-            return Err(Refused::Misdirected { to, own });
+            return Err(MessageError::Misdirected { to, own });
         }
         if from == own {
-            return Err(Refused::OwnId { own });
+            return Err(MessageError::OwnId { own });
         }
         if from.0 == 0 {
             let reason = "its sender is 0, which is no replica's id".to_owned();
-            return Err(Refused::Malformed { from, reason });
+            return Err(MessageError::Malformed { from, reason });
         }
-        match self.births.of(from.0) {
+        match self.storage_ids.get(from.0) {
             Some(known)
                 if known != message.birth && !self.is_mutated(Mutation::TrustWipedReplicas) =>
             {
-                let given = message.birth;
-                let refusal = v1::Refusal {
+                let received = message.birth;
+                let rejection = v1::Refusal {
                     known_birth: known,
-                    given_birth: given,
+                    given_birth: received,
                 };
-                self.refusals.push((from.0, refusal));
-                Err(Refused::OtherBirth { from, known, given })
+                self.pending_rejections.push((from.0, rejection));
+                Err(MessageError::StorageIdMismatch {
+                    from,
+                    known,
+                    received,
+                })
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// A birth is durable before anything is promised to its replica, or taken from it.
-    fn learn_birth(&mut self, replica: u64, birth: u64) -> Result<(), Refused> {
-        if let Some(known) = self.births.of(replica) {
-            if known != birth {
-                tracing::warn!(replica, known, birth, "two folders have the same id");
+    /// Persists a replica's storage id. This must happen before any of its messages is processed.
+    fn record_storage_id(&mut self, replica: u64, storage_id: u64) -> Result<(), MessageError> {
+        if let Some(known) = self.storage_ids.get(replica) {
+            if known != storage_id {
+                tracing::warn!(
+                    replica,
+                    known,
+                    birth = storage_id,
+                    "two folders have the same id"
+                );
             }
             return Ok(());
         }
-        match self.births.learn(replica, birth) {
+        match self.storage_ids.record(replica, storage_id) {
             Ok(()) => Ok(()),
-            Err(error) if births::is_full(&error) => Err(Refused::DiskFull {
+            Err(error) if storage_ids::is_full(&error) => Err(MessageError::DiskFull {
                 from: ReplicaId(replica),
                 reason: format!("its folder cannot be written down: {error}"),
             }),
             Err(error) => {
-                self.condemned = Some(Fatal::Journal(births::unknown(error)));
-                Err(Refused::Stopped)
+                self.pending_fatal =
+                    Some(FatalError::Journal(storage_ids::fatal_write_error(error)));
+                Err(MessageError::Stopped)
             }
         }
     }
 
-    /// Who holds nothing that a leader sent is a newcomer, and its id belongs to another. Who does hold something goes on:
-    /// it is the refusing one that may be mistaken.
-    fn refused_by(&mut self, by: ReplicaId, refusal: &v1::Refusal) {
-        let is_newcomer = self.raw.raft.raft_log.last_term() <= FOUNDING_TERM;
-        if refusal.given_birth != self.birth || refusal.known_birth == self.birth {
+    /// Handles a peer's report that it knows this replica id with another storage id. A replica
+    /// with no entries from a leader must be reusing the id, and stops. Any other continues,
+    /// because the peer may be wrong.
+    fn on_rejection(&mut self, by: ReplicaId, rejection: &v1::Refusal) {
+        let is_new = self.raw.raft.raft_log.last_term() <= BOOTSTRAP_TERM;
+        if rejection.given_birth != self.storage_id || rejection.known_birth == self.storage_id {
             return;
         }
-        if !is_newcomer {
-            tracing::error!(%by, known = refusal.known_birth, own = self.birth, "refused: it knows another folder");
+        if !is_new {
+            tracing::error!(%by, known = rejection.known_birth, own = self.storage_id, "refused: it knows another folder");
             return;
         }
-        self.condemned = Some(Fatal::Impostor {
+        self.pending_fatal = Some(FatalError::ReplicaIdReused {
             by,
             own_id: self.config.id,
-            known: refusal.known_birth,
-            own: self.birth,
+            known: rejection.known_birth,
+            own: self.storage_id,
         });
     }
 
-    /// What raft-rs takes for granted of messages, and would panic over.
-    fn check_against_log(&mut self, from: ReplicaId, message: &Message) -> Result<(), Refused> {
+    /// Rejects messages that this replica's log or disk can't accept, including those that would
+    /// panic raft-rs.
+    fn check_against_log(
+        &mut self,
+        from: ReplicaId,
+        message: &Message,
+    ) -> Result<(), MessageError> {
         let raft = &self.raw.raft;
         let last_index = raft.raft_log.last_index();
         let kind = message.get_msg_type();
-        let asks_for_vote = matches!(
+        let is_vote_request = matches!(
             kind,
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
         );
-        if asks_for_vote && last_index == 0 {
-            return Err(Refused::NothingLogged { from });
+        if is_vote_request && last_index == 0 {
+            return Err(MessageError::EmptyLog { from });
         }
-        if let Some(reason) = &self.no_room
-            && brings_commands(message)
+        if let Some(reason) = &self.low_space_reason
+            && contains_commands(message)
         {
             let reason = reason.clone();
-            return Err(Refused::DiskFull { from, reason });
+            return Err(MessageError::DiskFull { from, reason });
         }
-        // A leader tells a follower only of commits that the follower acknowledged.
+        // A heartbeat's commit index never exceeds what the follower has acknowledged.
         if kind == MessageType::MsgHeartbeat
             && message.term >= raft.term
             && message.commit > last_index
         {
-            self.condemned = Some(Fatal::LostWrites {
+            self.pending_fatal = Some(FatalError::LostWrites {
                 leader: from,
                 acknowledged: message.commit,
                 last_index,
             });
-            return Err(Refused::Stopped);
+            return Err(MessageError::Stopped);
         }
-        let acknowledges = kind == MessageType::MsgAppendResponse && !message.reject;
-        if acknowledges
+        let is_ack = kind == MessageType::MsgAppendResponse && !message.reject;
+        if is_ack
             && raft.state == StateRole::Leader
             && message.term == raft.term
             && message.index > last_index
@@ -160,26 +179,26 @@ impl<D: Disk> Replica<D> {
                 "it acknowledges entry {}, and the leader's log ends with {last_index}",
                 message.index
             );
-            return Err(Refused::Malformed { from, reason });
+            return Err(MessageError::Malformed { from, reason });
         }
         Ok(())
     }
 
-    fn step(&mut self, from: ReplicaId, message: Message) -> Result<(), Refused> {
-        let stepped = self.raw.step(message);
-        self.settle_timeout(false);
-        match stepped {
+    fn step(&mut self, from: ReplicaId, message: Message) -> Result<(), MessageError> {
+        let result = self.raw.step(message);
+        self.override_election_timeout(false);
+        match result {
             Ok(()) => Ok(()),
-            Err(raft::Error::StepPeerNotFound) => Err(Refused::UnknownSender { from }),
+            Err(raft::Error::StepPeerNotFound) => Err(MessageError::UnknownSender { from }),
             Err(error) => {
                 let reason = error.to_string();
-                Err(Refused::Malformed { from, reason })
+                Err(MessageError::Malformed { from, reason })
             }
         }
     }
 }
 
-fn brings_commands(message: &Message) -> bool {
+fn contains_commands(message: &Message) -> bool {
     let is_command = |entry: &raft::eraftpb::Entry| {
         entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty()
     };

@@ -1,4 +1,4 @@
-//! Creation, and what comes back from the disk.
+//! Creates a Raft replica in an empty data folder, or opens an existing one.
 
 use std::sync::Arc;
 
@@ -8,46 +8,48 @@ use convoy_journal::{
 };
 use raft::{Config, RawNode, ReadOnlyOption};
 
-use super::{Elections, Replica};
-use crate::births::{self, Births};
+use super::{ElectionTimer, Replica};
 use crate::config::ReplicaConfig;
 use crate::error::ReplicaError;
 use crate::logger;
 use crate::membership::{self, Replicas};
-use crate::output::Start;
+use crate::output::ReplicaStartup;
 use crate::payload::Author;
 use crate::proposals::Proposals;
 use crate::random::Random;
 use crate::reads::Reads;
 use crate::storage::LogStore;
+use crate::storage_ids::{self, StorageIds};
 use crate::wire::{from_journal, hard_state_from_journal};
 
-/// The term of the entries that found a cluster; leaders have greater ones.
-pub(super) const FOUNDING_TERM: u64 = 1;
+/// The term of the entries that bootstrap a cluster. Elected leaders have greater terms.
+pub(super) const BOOTSTRAP_TERM: u64 = 1;
 
-/// What is drawn from the seed, each from a stream of its own.
-struct Drawn {
-    birth: u64,
-    life: u64,
-    elections: u64,
+/// The random values derived from `ReplicaConfig::seed`.
+struct SeededValues {
+    storage_id: u64,
+    incarnation: u64,
+    election_seed: u64,
 }
 
-impl Drawn {
-    fn from(seed: u64) -> Self {
+impl SeededValues {
+    fn from_seed(seed: u64) -> Self {
         let mut random = Random::new(seed);
         Self {
-            birth: random.next(),
-            life: random.next(),
-            elections: random.next(),
+            storage_id: random.next(),
+            incarnation: random.next(),
+            election_seed: random.next(),
         }
     }
 }
 
 impl<D: Disk> Replica<D> {
-    /// Creates a replica in an empty folder. `voters` are those of a new cluster, the same for each of them; none: it
-    /// joins an existing cluster, whose leader adds it as a learner. A creation that was interrupted is finished.
+    /// Creates a replica in an empty folder, or completes an interrupted creation. To bootstrap a
+    /// cluster, pass the same `voters` to each of them. Pass none to join an existing cluster as a
+    /// learner.
     ///
-    /// A voter whose disk was lost must not be created again under its id: it has forgotten what it promised.
+    /// A voter that lost its disk must not be recreated under the same id: its votes and
+    /// acknowledged entries are gone.
     ///
     /// # Errors
     /// If the folder holds a replica already or belongs to another one, and if the disk fails.
@@ -55,53 +57,56 @@ impl<D: Disk> Replica<D> {
         disk: Arc<D>,
         config: ReplicaConfig,
         voters: &[ReplicaId],
-    ) -> Result<(Self, Start), ReplicaError> {
+    ) -> Result<(Self, ReplicaStartup), ReplicaError> {
         config.check()?;
-        let mut founders: Vec<u64> = voters.iter().map(|voter| voter.0).collect();
-        founders.sort_unstable();
-        founders.dedup();
-        if !founders.is_empty() && !founders.contains(&config.id.0) {
+        let mut initial_voters: Vec<u64> = voters.iter().map(|voter| voter.0).collect();
+        initial_voters.sort_unstable();
+        initial_voters.dedup();
+        if !initial_voters.is_empty() && !initial_voters.contains(&config.id.0) {
             return Err(ReplicaError::NotAmongVoters {
                 id: config.id,
-                voters: founders,
+                voters: initial_voters,
             });
         }
-        if Births::open(Arc::clone(&disk))?.is_some() {
+        if StorageIds::open(Arc::clone(&disk))?.is_some() {
             return Err(ReplicaError::AlreadyCreated { id: config.id });
         }
         let (mut journal, recovered) = Journal::open(Arc::clone(&disk), config.limits.journal)?;
         match recovered.identity {
-            Some(found) => check_identity(found, &config)?,
+            Some(existing) => check_identity(existing, &config)?,
             None => journal.initialise(identity(&config))?,
         }
-        let founding = founding_entries(&founders);
-        let found = &recovered.entries;
-        if !founding.starts_with(found) || recovered.start != Position::default() {
-            return Err(ReplicaError::BirthsMissing {
-                file: births::FILE,
+        let initial_entries = bootstrap_entries(&initial_voters);
+        let existing = &recovered.entries;
+        if !initial_entries.starts_with(existing) || recovered.start != Position::default() {
+            return Err(ReplicaError::StorageIdsMissing {
+                file: storage_ids::FILE,
                 last_index: recovered.last().index,
             });
         }
         let hard_state = HardState {
-            term: FOUNDING_TERM,
+            term: BOOTSTRAP_TERM,
             vote: 0,
-            commit: founding.len() as u64,
+            commit: initial_entries.len() as u64,
         };
-        if !founding.is_empty() && recovered.hard_state != hard_state {
-            journal.append(Some(hard_state), &founding[found.len()..], true)?;
+        if !initial_entries.is_empty() && recovered.hard_state != hard_state {
+            journal.append(Some(hard_state), &initial_entries[existing.len()..], true)?;
         }
         drop(journal);
-        let drawn = Drawn::from(config.seed);
-        Births::create(Arc::clone(&disk), config.id.0, drawn.birth)?;
+        let seeded = SeededValues::from_seed(config.seed);
+        StorageIds::create(Arc::clone(&disk), config.id.0, seeded.storage_id)?;
         Self::open(disk, config)
     }
 
-    /// Opens the replica in this folder. Commands after the snapshot are handed out again as they become known to be
-    /// committed.
+    /// Opens the replica in this folder. Commands after the snapshot are delivered again once they
+    /// are known to be committed.
     ///
     /// # Errors
-    /// If there is none, if the folder belongs to another replica, if anything that was durable is damaged.
-    pub fn open(disk: Arc<D>, config: ReplicaConfig) -> Result<(Self, Start), ReplicaError> {
+    /// If the folder holds no replica or a different one, or durable data is corrupt.
+    pub fn open(
+        disk: Arc<D>,
+        config: ReplicaConfig,
+    ) -> Result<(Self, ReplicaStartup), ReplicaError> {
         config.check()?;
         let snapshots = Snapshots::open(Arc::clone(&disk))?;
         let (journal, recovered) = Journal::open(Arc::clone(&disk), config.limits.journal)?;
@@ -109,43 +114,44 @@ impl<D: Disk> Replica<D> {
             return Err(ReplicaError::NotCreated { id: config.id });
         };
         check_identity(found, &config)?;
-        let Some(births) = Births::open(disk)? else {
+        let Some(storage_ids) = StorageIds::open(disk)? else {
             let last_index = recovered.last().index;
             return Err(if last_index == 0 {
                 ReplicaError::NotCreated { id: config.id }
             } else {
-                ReplicaError::BirthsMissing {
-                    file: births::FILE,
+                ReplicaError::StorageIdsMissing {
+                    file: storage_ids::FILE,
                     last_index,
                 }
             });
         };
-        let birth = births
-            .of(config.id.0)
-            .ok_or_else(|| ReplicaError::BirthsDamaged {
-                file: births::FILE,
-                found: format!("it does not name replica {}", config.id),
-            })?;
-        let start = Start {
+        let storage_id =
+            storage_ids
+                .get(config.id.0)
+                .ok_or_else(|| ReplicaError::StorageIdsCorrupt {
+                    file: storage_ids::FILE,
+                    reason: format!("it does not name replica {}", config.id),
+                })?;
+        let start = ReplicaStartup {
             restore: recovered.snapshot.clone(),
             torn_bytes: recovered.torn_bytes,
-            set_aside: recovered.quarantined.clone(),
+            quarantined: recovered.quarantined.clone(),
         };
-        let parts = Parts {
-            birth,
-            births,
+        let storage = OpenedStorage {
+            storage_id,
+            storage_ids,
             journal,
             snapshots,
         };
-        Ok((Self::assemble(config, parts, recovered)?, start))
+        Ok((Self::assemble(config, storage, recovered)?, start))
     }
 
     fn assemble(
         config: ReplicaConfig,
-        parts: Parts<D>,
+        storage: OpenedStorage<D>,
         recovered: RecoveredLog,
     ) -> Result<Self, ReplicaError> {
-        let drawn = Drawn::from(config.seed);
+        let seeded = SeededValues::from_seed(config.seed);
         let snapshot = recovered.snapshot.as_ref();
         let applied = snapshot.map_or(Position::default(), |meta| meta.position());
         let members = snapshot
@@ -156,41 +162,40 @@ impl<D: Disk> Replica<D> {
         let mut replica = Self {
             author: Author {
                 replica: config.id.0,
-                life: drawn.life,
+                incarnation: seeded.incarnation,
             },
-            birth: parts.birth,
-            births: parts.births,
+            storage_id: storage.storage_id,
+            storage_ids: storage.storage_ids,
             bytes_since_snapshot: raw.store().bytes_after(applied.index),
             raw,
-            journal: parts.journal,
-            snapshots: parts.snapshots,
+            journal: storage.journal,
+            snapshots: storage.snapshots,
             hard_state,
             members,
             applied,
             proposals: Proposals::default(),
             reads: Reads::default(),
-            refusals: Vec::new(),
-            elections: Elections::new(drawn.elections, config.election_ticks),
+            pending_rejections: Vec::new(),
+            election_timer: ElectionTimer::new(seeded.election_seed, config.election_ticks),
             now: 0,
-            no_room: None,
-            reading_from: (0, 0),
-            announced_role: None,
-            are_members_new: true,
-            condemned: None,
+            low_space_reason: None,
+            read_leader_and_term: (0, 0),
+            reported_role: None,
+            members_changed: true,
+            pending_fatal: None,
             has_stopped: false,
             mutation: None,
             config,
         };
-        replica.look_for_room();
-        replica.settle_timeout(true);
+        replica.check_disk_space();
+        replica.override_election_timeout(true);
         Ok(replica)
     }
 }
 
-/// What is on the disk, opened.
-struct Parts<D: Disk> {
-    birth: u64,
-    births: Births<D>,
+struct OpenedStorage<D: Disk> {
+    storage_id: u64,
+    storage_ids: StorageIds<D>,
     journal: Journal<D>,
     snapshots: Snapshots<D>,
 }
@@ -203,21 +208,21 @@ fn identity(config: &ReplicaConfig) -> Identity {
 }
 
 fn check_identity(found: Identity, config: &ReplicaConfig) -> Result<(), ReplicaError> {
-    let wanted = identity(config);
-    if found != wanted {
-        return Err(ReplicaError::OtherIdentity { found, wanted });
+    let configured = identity(config);
+    if found != configured {
+        return Err(ReplicaError::IdentityMismatch { found, configured });
     }
     Ok(())
 }
 
-/// One entry for each voter: raft-rs takes them one by one.
-fn founding_entries(voters: &[u64]) -> Vec<Entry> {
+/// The initial log: one entry per voter, because raft-rs adds them one at a time.
+fn bootstrap_entries(voters: &[u64]) -> Vec<Entry> {
     let indexes = 1..;
     let entries = voters.iter().zip(indexes).map(|(&voter, index)| Entry {
         index,
-        term: FOUNDING_TERM,
+        term: BOOTSTRAP_TERM,
         kind: EntryKind::Membership,
-        data: membership::founding(voter),
+        data: membership::encode_bootstrap_voter(voter),
     });
     entries.collect()
 }
@@ -238,13 +243,13 @@ fn raw_node(
         max_inflight_msgs: limits.max_inflight_messages,
         // A leader without a majority steps down, so that its clients look for another.
         check_quorum: true,
-        // A replica that was cut off does not disturb the others when it comes back.
+        // A partitioned replica does not disrupt the cluster when it reconnects.
         pre_vote: true,
         min_election_tick: election_tick,
         max_election_tick: 2 * election_tick,
         read_only_option: ReadOnlyOption::Safe,
-        // A follower learns what is committed from the next entry or heartbeat: nobody reads its state, and a message of
-        // its own for each commit would double the messages of a write.
+        // Followers learn the commit index from the next entry or heartbeat. Their state is not
+        // read, and broadcasting each commit would double the messages per write.
         skip_bcast_commit: true,
         // Loses data when set, see the crate's documentation.
         batch_append: false,

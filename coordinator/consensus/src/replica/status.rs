@@ -1,4 +1,4 @@
-//! How a replica is doing.
+//! Read-only accessors for a replica's role, membership and replication progress.
 
 use convoy_common::ids::ReplicaId;
 use convoy_journal::Disk;
@@ -9,19 +9,17 @@ use crate::membership::Replicas;
 use crate::output::{PeerStatus, Role, Status};
 
 impl<D: Disk> Replica<D> {
-    /// Which one this is.
     #[must_use]
     pub fn id(&self) -> ReplicaId {
         self.config.id
     }
 
-    /// Of its folder: a random number, which stands in every message.
+    /// The random id of this replica's data folder, which is sent with every message.
     #[must_use]
-    pub fn birth(&self) -> u64 {
-        self.birth
+    pub fn storage_id(&self) -> u64 {
+        self.storage_id
     }
 
-    /// What it is in its term.
     #[must_use]
     pub fn role(&self) -> Role {
         let raft = &self.raw.raft;
@@ -39,19 +37,18 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Who belongs to the group, as of what was handed out.
+    /// The membership as of the applied index.
     #[must_use]
     pub fn members(&self) -> &Replicas {
         &self.members
     }
 
-    /// Index of the last entry that was handed out.
+    /// Index of the last entry delivered to the caller.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.applied.index
     }
 
-    /// How it is doing.
     #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
@@ -72,7 +69,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn departed(&self) -> Vec<ReplicaId> {
-        let known = self.births.all().map(|birth| ReplicaId(birth.replica));
+        let known = self.storage_ids.all().map(|entry| ReplicaId(entry.replica));
         known.filter(|id| !self.members.contains(*id)).collect()
     }
 

@@ -1,4 +1,5 @@
-//! A few replicas on simulated disks; messages wait until they are delivered.
+//! The harness for the Raft tests: replicas on simulated disks, joined by a message queue whose
+//! delivery the test controls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{Read as _, Write as _};
@@ -9,35 +10,36 @@ use convoy_journal::{JournalLimits, SimulatedDisk};
 use convoy_proto::raft::v1;
 
 use crate::{
-    Committed, Fatal, MembershipChange, Output, ProposalId, ReadId, Refused, Rejected, Replica,
-    ReplicaConfig, ReplicaError, ReplicaId, ReplicaLimits, Replicas, Role, Start,
+    CommittedCommand, FatalError, MembershipChange, MessageError, Output, ProposalError,
+    ProposalId, ReadId, Replica, ReplicaConfig, ReplicaError, ReplicaId, ReplicaLimits,
+    ReplicaStartup, Replicas, Role,
 };
 
 pub(super) const CLUSTER: u64 = 77;
 pub(super) const ELECTION_TICKS: u32 = 6;
 
-/// One replica and what it gave out so far.
-pub(super) struct Member {
+/// A replica and everything it has output so far.
+pub(super) struct TestNode {
     pub(super) replica: Replica<SimulatedDisk>,
     pub(super) disk: SimulatedDisk,
-    /// Commands, in order, since its state began.
+    /// The test's state machine: all applied commands, in order.
     pub(super) applied: Vec<String>,
-    pub(super) committed: Vec<Committed>,
+    pub(super) committed: Vec<CommittedCommand>,
     pub(super) applied_index: u64,
-    pub(super) rejected: BTreeMap<ProposalId, Rejected>,
-    pub(super) changed: BTreeMap<ProposalId, u64>,
-    pub(super) reads: BTreeMap<ReadId, Result<u64, Rejected>>,
+    pub(super) rejected: BTreeMap<ProposalId, ProposalError>,
+    pub(super) committed_changes: BTreeMap<ProposalId, u64>,
+    pub(super) reads: BTreeMap<ReadId, Result<u64, ProposalError>>,
     pub(super) restored: Option<u64>,
     pub(super) snapshot_due: bool,
-    pub(super) fatal: Option<Fatal>,
+    pub(super) fatal: Option<FatalError>,
 }
 
 /// Replicas and the network between them.
-pub(super) struct Group {
-    pub(super) members: BTreeMap<u64, Member>,
+pub(super) struct TestGroup {
+    pub(super) members: BTreeMap<u64, TestNode>,
     queue: VecDeque<v1::RaftMessage>,
-    cut: BTreeSet<u64>,
-    pub(super) refused: Vec<Refused>,
+    isolated: BTreeSet<u64>,
+    pub(super) message_errors: Vec<MessageError>,
     pub(super) limits: ReplicaLimits,
     starts: u64,
     proposals: u64,
@@ -75,25 +77,28 @@ pub(super) fn ids(count: u64) -> Vec<ReplicaId> {
     (1..=count).map(ReplicaId).collect()
 }
 
-impl Member {
-    fn new((replica, start): (Replica<SimulatedDisk>, Start), disk: SimulatedDisk) -> Self {
-        let mut member = Self {
+impl TestNode {
+    fn new(
+        (replica, start): (Replica<SimulatedDisk>, ReplicaStartup),
+        disk: SimulatedDisk,
+    ) -> Self {
+        let mut test_node = Self {
             replica,
             disk,
             applied: Vec::new(),
             committed: Vec::new(),
             applied_index: 0,
             rejected: BTreeMap::new(),
-            changed: BTreeMap::new(),
+            committed_changes: BTreeMap::new(),
             reads: BTreeMap::new(),
             restored: None,
             snapshot_due: false,
             fatal: None,
         };
         if let Some(meta) = start.restore {
-            member.restore(&meta);
+            test_node.restore(&meta);
         }
-        member
+        test_node
     }
 
     fn restore(&mut self, meta: &convoy_journal::SnapshotMeta) {
@@ -110,7 +115,7 @@ impl Member {
         lines.collect::<String>().into_bytes()
     }
 
-    fn take(&mut self, out: Output) {
+    fn record_output(&mut self, out: Output) {
         if let Some(meta) = &out.restore {
             self.restore(meta);
         }
@@ -121,12 +126,12 @@ impl Member {
         self.committed.extend(out.committed);
         self.applied_index = out.applied;
         self.rejected.extend(out.rejected);
-        self.changed.extend(out.changed);
+        self.committed_changes.extend(out.committed_changes);
         self.reads.extend(out.reads);
         self.snapshot_due = out.snapshot_due;
     }
 
-    /// Writes a snapshot of what is applied.
+    /// Writes a snapshot of the applied commands and returns its index.
     pub(super) fn write_snapshot(&mut self) -> u64 {
         let meta = self.replica.snapshot_meta().unwrap();
         let mut writer = self.replica.snapshots().writer(meta.clone()).unwrap();
@@ -138,18 +143,18 @@ impl Member {
     }
 }
 
-impl Group {
+impl TestGroup {
     /// A new cluster of `count` voters, without a leader yet.
-    pub(super) fn of(count: u64) -> Self {
-        Self::with(count, limits())
+    pub(super) fn new(count: u64) -> Self {
+        Self::with_limits(count, limits())
     }
 
-    pub(super) fn with(count: u64, limits: ReplicaLimits) -> Self {
+    pub(super) fn with_limits(count: u64, limits: ReplicaLimits) -> Self {
         let mut group = Self {
             members: BTreeMap::new(),
             queue: VecDeque::new(),
-            cut: BTreeSet::new(),
-            refused: Vec::new(),
+            isolated: BTreeSet::new(),
+            message_errors: Vec::new(),
             limits,
             starts: 0,
             proposals: 0,
@@ -157,13 +162,13 @@ impl Group {
         for id in 1..=count {
             group.create(id, &ids(count));
         }
-        group.settle();
+        group.run_until_idle();
         group
     }
 
     /// A cluster that replica 1 leads.
-    pub(super) fn led(count: u64) -> Self {
-        let mut group = Self::of(count);
+    pub(super) fn with_leader(count: u64) -> Self {
+        let mut group = Self::new(count);
         group.elect(1);
         group
     }
@@ -177,10 +182,10 @@ impl Group {
         let config = config(id, self.next_seed(), self.limits);
         let disk = SimulatedDisk::new(id);
         let created = Replica::create(Arc::new(disk.clone()), config, voters).unwrap();
-        self.members.insert(id, Member::new(created, disk));
+        self.members.insert(id, TestNode::new(created, disk));
     }
 
-    /// Starts it again on what its disk holds.
+    /// Crashes replica `id` and reopens it from its disk.
     pub(super) fn restart(&mut self, id: u64) {
         self.try_restart(id).unwrap();
     }
@@ -188,62 +193,66 @@ impl Group {
     pub(super) fn try_restart(&mut self, id: u64) -> Result<(), ReplicaError> {
         let config = config(id, self.next_seed(), self.limits);
         let disk = self.members[&id].disk.crash();
-        // The old process ends before the new one begins.
+        // Drop the old replica before opening the new one.
         self.members.remove(&id);
         let opened = Replica::open(Arc::new(disk.clone()), config)?;
-        self.members.insert(id, Member::new(opened, disk));
-        self.settle();
+        self.members.insert(id, TestNode::new(opened, disk));
+        self.run_until_idle();
         Ok(())
     }
 
-    pub(super) fn member(&mut self, id: u64) -> &mut Member {
+    pub(super) fn member(&mut self, id: u64) -> &mut TestNode {
         self.members.get_mut(&id).unwrap()
     }
 
-    /// Nothing reaches it and nothing leaves it.
-    pub(super) fn cut(&mut self, id: u64) {
-        self.cut.insert(id);
+    /// Drops all messages to and from `id` until `reconnect`.
+    pub(super) fn isolate(&mut self, id: u64) {
+        self.isolated.insert(id);
     }
 
-    pub(super) fn mend(&mut self, id: u64) {
-        self.cut.remove(&id);
+    pub(super) fn reconnect(&mut self, id: u64) {
+        self.isolated.remove(&id);
     }
 
     /// `id` notices that the connection from `from` broke.
     pub(super) fn lose_connection(&mut self, id: u64, from: u64) {
-        let birth = self.member(from).replica.birth();
+        let storage_id = self.member(from).replica.storage_id();
         let replica = &mut self.member(id).replica;
-        replica.connection_lost(ReplicaId(from), birth);
+        replica.connection_lost(ReplicaId(from), storage_id);
     }
 
-    /// One `advance`; its messages wait.
+    /// Advances one replica and queues its messages.
     pub(super) fn advance(&mut self, id: u64) {
-        let member = self.members.get_mut(&id).unwrap();
-        if member.fatal.is_some() {
+        let test_node = self.members.get_mut(&id).unwrap();
+        if test_node.fatal.is_some() {
             return;
         }
         let mut out = Output::default();
         let queue = &mut self.queue;
-        let advanced = member
+        let result = test_node
             .replica
             .advance(&mut |_, message| queue.push_back(message), &mut out);
         let snapshots = std::mem::take(&mut out.snapshots_to_send);
-        match advanced {
-            Ok(()) => member.take(out),
-            Err(fatal) => member.fatal = Some(fatal),
+        match result {
+            Ok(()) => test_node.record_output(out),
+            Err(fatal) => test_node.fatal = Some(fatal),
         }
         for snapshot in snapshots {
-            let is_in_place = self.carry_snapshot(id, &snapshot);
+            let succeeded = self.transfer_snapshot(id, &snapshot);
             self.member(id)
                 .replica
-                .snapshot_sent(snapshot.to, is_in_place);
+                .snapshot_sent(snapshot.to, succeeded);
         }
     }
 
-    /// Copies the file, then hands the message in.
-    fn carry_snapshot(&mut self, from: u64, snapshot: &crate::SnapshotToSend) -> bool {
+    /// Copies the snapshot file to the follower, then delivers the message. Returns whether that
+    /// succeeded.
+    fn transfer_snapshot(&mut self, from: u64, snapshot: &crate::SnapshotToSend) -> bool {
         let to = snapshot.to.0;
-        if self.cut.contains(&from) || self.cut.contains(&to) || !self.members.contains_key(&to) {
+        if self.isolated.contains(&from)
+            || self.isolated.contains(&to)
+            || !self.members.contains_key(&to)
+        {
             return false;
         }
         let mut payload = Vec::new();
@@ -264,8 +273,8 @@ impl Group {
         receiver.replica.receive(snapshot.message.clone()).is_ok()
     }
 
-    /// Delivers what waits, and what comes of it, until nothing is left.
-    pub(super) fn settle(&mut self) {
+    /// Advances all replicas and delivers their messages until the queue is empty.
+    pub(super) fn run_until_idle(&mut self) {
         loop {
             self.advance_all();
             if self.queue.is_empty() {
@@ -278,17 +287,17 @@ impl Group {
     }
 
     fn deliver(&mut self, message: v1::RaftMessage) {
-        if self.cut.contains(&message.from) || self.cut.contains(&message.to) {
+        if self.isolated.contains(&message.from) || self.isolated.contains(&message.to) {
             return;
         }
-        if let Some(member) = self.members.get_mut(&message.to)
-            && let Err(refused) = member.replica.receive(message)
+        if let Some(test_node) = self.members.get_mut(&message.to)
+            && let Err(error) = test_node.replica.receive(message)
         {
-            self.refused.push(refused);
+            self.message_errors.push(error);
         }
     }
 
-    /// Delivers what waits now, and nothing that comes of it.
+    /// Delivers the queued messages without advancing the receivers.
     pub(super) fn deliver_all_once(&mut self) {
         for message in std::mem::take(&mut self.queue) {
             self.deliver(message);
@@ -301,30 +310,28 @@ impl Group {
         }
     }
 
-    /// What waits is lost.
-    pub(super) fn forget_all(&mut self) {
+    pub(super) fn drop_messages(&mut self) {
         self.queue.clear();
     }
 
-    /// Messages that wait, without delivering them.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = &v1::RaftMessage> {
+    pub(super) fn queued_messages(&self) -> impl Iterator<Item = &v1::RaftMessage> {
         self.queue.iter()
     }
 
-    /// So many ticks of everybody, each with its messages.
-    pub(super) fn pass(&mut self, ticks: u32) {
+    /// Ticks every replica `ticks` times, delivering all messages after each tick.
+    pub(super) fn run_ticks(&mut self, ticks: u32) {
         for _ in 0..ticks {
-            for member in self.members.values_mut() {
-                member.replica.tick();
+            for test_node in self.members.values_mut() {
+                test_node.replica.tick();
             }
-            self.settle();
+            self.run_until_idle();
         }
     }
 
-    /// Makes it leader; the others have not heard of one for long.
+    /// Makes `id` the leader. The others must have had no recent contact with a leader.
     pub(super) fn elect(&mut self, id: u64) {
         self.member(id).replica.campaign();
-        self.settle();
+        self.run_until_idle();
         assert!(self.is_leader(id), "{:?}", self.member(id).replica.role());
     }
 
@@ -335,7 +342,7 @@ impl Group {
     pub(super) fn leader(&self) -> Option<u64> {
         let leaders = self.members.iter().filter(|(id, _)| self.is_leader(**id));
         leaders
-            .max_by_key(|(_, member)| member.replica.role().term())
+            .max_by_key(|(_, test_node)| test_node.replica.role().term())
             .map(|(id, _)| *id)
     }
 
@@ -353,10 +360,10 @@ impl Group {
         proposal
     }
 
-    /// Proposes, and delivers what comes of it.
+    /// Proposes a command and runs the group until it is idle.
     pub(super) fn write(&mut self, id: u64, text: &str) -> ProposalId {
         let proposal = self.propose(id, text);
-        self.settle();
+        self.run_until_idle();
         proposal
     }
 
@@ -368,7 +375,7 @@ impl Group {
 
     pub(super) fn change(&mut self, id: u64, change: MembershipChange) -> ProposalId {
         let proposal = self.propose_change(id, change);
-        self.settle();
+        self.run_until_idle();
         proposal
     }
 
@@ -384,7 +391,7 @@ impl Group {
             .collect()
     }
 
-    /// All of them have applied exactly these commands.
+    /// Asserts that each replica in `ids` has applied exactly these commands.
     pub(super) fn assert_applied(&self, ids: &[u64], expected: &[&str]) {
         for id in ids {
             assert_eq!(self.members[id].applied, expected, "of replica {id}");

@@ -1,54 +1,55 @@
-//! Elections, proposals, and what becomes of them when the leader changes.
+//! Tests of Raft elections, proposal batching, and the outcome of proposals when the leader
+//! changes.
 
-use super::group::{ELECTION_TICKS, Group, ids, limits};
-use crate::{ProposalId, Rejected, ReplicaId, ReplicaLimits, Role};
+use super::group::{ELECTION_TICKS, TestGroup, ids, limits};
+use crate::{ProposalError, ProposalId, ReplicaId, ReplicaLimits, Role};
 
 #[test]
 fn single_voter_commits_alone() {
-    let mut group = Group::led(1);
+    let mut group = TestGroup::with_leader(1);
     let proposal = group.write(1, "a");
     group.assert_applied(&[1], &["a"]);
     assert_eq!(group.member(1).committed[0].proposal, Some(proposal));
 }
 
 #[test]
-fn single_voter_leads_again_after_a_restart_and_hands_out_everything_again() {
-    let mut group = Group::led(1);
+fn single_voter_redelivers_all_commands_after_a_restart() {
+    let mut group = TestGroup::with_leader(1);
     group.write(1, "a");
     group.write(1, "b");
     group.restart(1);
     group.elect(1);
     group.assert_applied(&[1], &["a", "b"]);
-    let mine: Vec<_> = group
+    let own_commands: Vec<_> = group
         .member(1)
         .committed
         .iter()
         .filter(|command| command.proposal.is_some())
         .collect();
     assert!(
-        mine.is_empty(),
+        own_commands.is_empty(),
         "proposals of an earlier life belong to nobody"
     );
 }
 
 #[test]
-fn command_is_handed_out_on_every_replica_and_answered_on_one() {
-    let mut group = Group::led(3);
+fn command_is_applied_everywhere_and_acknowledged_only_by_its_proposer() {
+    let mut group = TestGroup::with_leader(3);
     let proposal = group.write(1, "a");
-    // Followers hear of the commit.
-    group.pass(3);
+    // The followers learn the commit index from a heartbeat.
+    group.run_ticks(3);
     group.assert_applied(&[1, 2, 3], &["a"]);
     assert_eq!(group.member(1).committed[0].proposal, Some(proposal));
     assert_eq!(group.member(2).committed[0].proposal, None);
 }
 
 #[test]
-fn commands_that_come_together_share_an_entry_in_order() {
-    let mut group = Group::led(3);
+fn concurrent_commands_share_an_entry_in_order() {
+    let mut group = TestGroup::with_leader(3);
     for text in ["a", "b", "c"] {
         group.propose(1, text);
     }
-    group.settle();
+    group.run_until_idle();
     let committed = &group.member(1).committed;
     assert_eq!(committed.len(), 3);
     assert!(
@@ -60,13 +61,13 @@ fn commands_that_come_together_share_an_entry_in_order() {
 }
 
 #[test]
-fn commands_that_come_while_an_entry_is_under_way_share_the_next() {
-    let mut group = Group::led(3);
+fn commands_proposed_while_an_entry_is_in_flight_share_the_next() {
+    let mut group = TestGroup::with_leader(3);
     for text in ["a", "b", "c", "d"] {
         group.propose(1, text);
         group.advance(1);
     }
-    group.settle();
+    group.run_until_idle();
     group.assert_applied(&[1], &["a", "b", "c", "d"]);
     let committed = &group.member(1).committed;
     let entries: Vec<_> = committed.iter().map(|command| command.index).collect();
@@ -75,66 +76,66 @@ fn commands_that_come_while_an_entry_is_under_way_share_the_next() {
 }
 
 #[test]
-fn commands_that_fill_an_entry_do_not_wait_for_the_one_under_way() {
-    let mut group = Group::led(3);
+fn full_batch_does_not_wait_for_the_entry_in_flight() {
+    let mut group = TestGroup::with_leader(3);
     let long = "x".repeat(limits().max_entry_bytes as usize / 2);
     for text in ["a", &long, &long, "b"] {
         group.propose(1, text);
         group.advance(1);
     }
-    let appended = group.waiting().count();
+    let appended = group.queued_messages().count();
     assert!(appended > 2, "more than the first entry is on its way");
-    group.settle();
+    group.run_until_idle();
     group.assert_applied(&[1], &["a", &long, &long, "b"]);
 }
 
 #[test]
-fn follower_names_the_leader_to_whoever_proposes() {
-    let mut group = Group::led(3);
+fn follower_rejects_proposals_and_names_the_leader() {
+    let mut group = TestGroup::with_leader(3);
     let proposal = group.write(2, "a");
     let leader = Some(ReplicaId(1));
     assert_eq!(
         group.member(2).rejected[&proposal],
-        Rejected::NotLeader { leader }
+        ProposalError::NotLeader { leader }
     );
 }
 
 #[test]
-fn broken_connections_of_the_leader_bring_another_at_once() {
-    let mut group = Group::led(3);
+fn lost_leader_connection_triggers_an_immediate_election() {
+    let mut group = TestGroup::with_leader(3);
     group.write(1, "a");
-    group.cut(1);
+    group.isolate(1);
     for id in [2, 3] {
         group.lose_connection(id, 1);
     }
-    group.pass(1);
+    group.run_ticks(1);
     assert!(group.is_leader(2), "the first by its id");
     group.assert_applied(&[2], &["a"]);
 }
 
 #[test]
-fn voter_whose_log_is_too_old_leaves_its_turn_to_the_next() {
-    let mut group = Group::led(3);
-    group.cut(2);
+fn next_voter_is_elected_if_the_first_has_a_stale_log() {
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(2);
     group.write(1, "a");
-    group.mend(2);
-    group.cut(1);
+    group.reconnect(2);
+    group.isolate(1);
     for id in [2, 3] {
         group.lose_connection(id, 1);
     }
-    group.pass(3);
+    group.run_ticks(3);
     assert!(group.is_leader(3));
     group.assert_applied(&[3], &["a"]);
 }
 
 #[test]
-fn broken_connection_of_a_leader_that_lives_changes_nothing() {
-    let mut group = Group::led(3);
+fn one_lost_connection_does_not_depose_a_live_leader() {
+    let mut group = TestGroup::with_leader(3);
     let term = group.member(1).replica.role().term();
     group.lose_connection(2, 1);
-    // Of another that does not lead it says nothing at all.
+    // A lost connection from a follower is ignored.
     group.lose_connection(3, 2);
-    group.pass(2 * ELECTION_TICKS);
+    group.run_ticks(2 * ELECTION_TICKS);
     assert!(group.is_leader(1));
     let leader = Some(ReplicaId(1));
     for id in [2, 3] {
@@ -144,24 +145,24 @@ fn broken_connection_of_a_leader_that_lives_changes_nothing() {
 }
 
 #[test]
-fn end_of_a_connection_from_another_folder_says_nothing_of_the_leader() {
-    let mut group = Group::led(3);
-    group.cut(1);
-    let birth = group.member(1).replica.birth();
+fn lost_connection_with_another_storage_id_is_ignored() {
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(1);
+    let storage_id = group.member(1).replica.storage_id();
     for id in [2, 3] {
-        let claimed = birth.wrapping_add(1);
+        let claimed = storage_id.wrapping_add(1);
         let replica = &mut group.member(id).replica;
         replica.connection_lost(ReplicaId(1), claimed);
     }
-    group.pass(3);
+    group.run_ticks(3);
     assert_eq!(group.leader(), Some(1));
 }
 
 #[test]
-fn broken_connection_does_not_put_off_an_election_that_is_near() {
+fn lost_connection_does_not_delay_an_imminent_election() {
     let ticks_until_candidate = |lost_after: Option<u32>| {
-        let mut group = Group::led(3);
-        group.cut(1);
+        let mut group = TestGroup::with_leader(3);
+        group.isolate(1);
         let mut ticks = 0;
         while matches!(group.member(3).replica.role(), Role::Follower { .. }) {
             if lost_after == Some(ticks) {
@@ -173,53 +174,62 @@ fn broken_connection_does_not_put_off_an_election_that_is_near() {
         }
         ticks
     };
-    let usual = ticks_until_candidate(None);
-    assert!(usual >= ELECTION_TICKS);
-    assert_eq!(ticks_until_candidate(Some(usual - 1)), usual);
+    let baseline = ticks_until_candidate(None);
+    assert!(baseline >= ELECTION_TICKS);
+    assert_eq!(ticks_until_candidate(Some(baseline - 1)), baseline);
 }
 
 #[test]
 fn leader_change_rejects_proposals_in_flight() {
-    let mut group = Group::led(3);
-    group.cut(1);
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(1);
     let lost = group.write(1, "lost");
-    group.pass(3 * ELECTION_TICKS);
+    group.run_ticks(3 * ELECTION_TICKS);
     let successor = group.leader().unwrap();
     assert_ne!(successor, 1);
-    // Without a majority the old leader has stepped down; what it had is uncertain to its client.
-    assert_eq!(group.member(1).rejected[&lost], Rejected::Unknown);
+    // The old leader lost its majority and stepped down, so the proposal's outcome is unknown.
+    assert_eq!(
+        group.member(1).rejected[&lost],
+        ProposalError::OutcomeUnknown
+    );
     group.write(successor, "kept");
-    group.mend(1);
-    group.pass(3 * ELECTION_TICKS);
+    group.reconnect(1);
+    group.run_ticks(3 * ELECTION_TICKS);
     group.assert_applied(&[1, 2, 3], &["kept"]);
 }
 
 #[test]
-fn proposal_that_was_called_uncertain_may_still_be_committed_and_is_not_answered_again() {
-    let mut group = Group::led(3);
+fn proposal_with_unknown_outcome_may_commit_but_is_not_reported_twice() {
+    let mut group = TestGroup::with_leader(3);
     let proposal = group.propose(1, "a");
     group.advance(1);
     group.deliver_all_once();
-    // The others have it on their disks, and their answers get lost.
+    // The followers persist the entry, but their acknowledgements are lost.
     group.advance_all();
-    group.forget_all();
-    group.cut(1);
-    group.pass(3 * ELECTION_TICKS);
-    assert_eq!(group.member(1).rejected[&proposal], Rejected::Unknown);
-    group.mend(1);
-    group.pass(3 * ELECTION_TICKS);
+    group.drop_messages();
+    group.isolate(1);
+    group.run_ticks(3 * ELECTION_TICKS);
+    assert_eq!(
+        group.member(1).rejected[&proposal],
+        ProposalError::OutcomeUnknown
+    );
+    group.reconnect(1);
+    group.run_ticks(3 * ELECTION_TICKS);
     group.assert_applied(&[1, 2, 3], &["a"]);
     assert_eq!(group.member(1).committed[0].proposal, None);
 }
 
 #[test]
-fn leader_is_settled_once_it_handed_out_an_entry_of_its_term() {
-    let mut group = Group::of(3);
+fn leader_is_settled_once_it_applied_an_entry_of_its_term() {
+    let mut group = TestGroup::new(3);
     group.member(1).replica.campaign();
-    // Elected, but the first entry is on nobody else's disk.
+    // Run until replica 1 is elected but has not replicated its first entry.
     while !group.is_leader(1) {
         group.advance_all();
-        assert!(group.waiting().count() > 0, "votes are on their way");
+        assert!(
+            group.queued_messages().count() > 0,
+            "votes are on their way"
+        );
         group.deliver_all_once();
     }
     assert!(matches!(
@@ -229,7 +239,7 @@ fn leader_is_settled_once_it_handed_out_an_entry_of_its_term() {
             ..
         }
     ));
-    group.settle();
+    group.run_until_idle();
     assert!(matches!(
         group.member(1).replica.role(),
         Role::Leader {
@@ -240,74 +250,74 @@ fn leader_is_settled_once_it_handed_out_an_entry_of_its_term() {
 }
 
 #[test]
-fn leadership_is_handed_over_and_commands_are_turned_away_meanwhile() {
-    let mut group = Group::led(3);
+fn commands_are_rejected_during_a_leadership_transfer() {
+    let mut group = TestGroup::with_leader(3);
     group
         .member(1)
         .replica
         .transfer_leadership(ReplicaId(2))
         .unwrap();
-    let turned_away = group.propose(1, "a");
-    group.settle();
+    let proposal = group.propose(1, "a");
+    group.run_until_idle();
     assert_eq!(
-        group.member(1).rejected[&turned_away],
-        Rejected::Transferring { to: ReplicaId(2) }
+        group.member(1).rejected[&proposal],
+        ProposalError::Transferring { to: ReplicaId(2) }
     );
     assert_eq!(group.leader(), Some(2));
     assert!(!group.is_leader(1));
 }
 
 #[test]
-fn leadership_stays_where_nobody_takes_over() {
-    let mut group = Group::led(3);
-    group.cut(2);
+fn leader_stays_if_the_transfer_target_is_unreachable() {
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(2);
     group.write(1, "a");
     group
         .member(1)
         .replica
         .transfer_leadership(ReplicaId(2))
         .unwrap();
-    group.pass(2 * ELECTION_TICKS);
+    group.run_ticks(2 * ELECTION_TICKS);
     assert_eq!(group.leader(), Some(1));
     group.write(1, "b");
     group.assert_applied(&[1], &["a", "b"]);
 }
 
 #[test]
-fn leadership_goes_to_other_voters_only() {
-    let mut group = Group::led(3);
+fn transfer_requires_a_leader_and_another_voter() {
+    let mut group = TestGroup::with_leader(3);
     for (from, to) in [(1, 1), (1, 9)] {
-        let refused = group
+        let error = group
             .member(from)
             .replica
             .transfer_leadership(ReplicaId(to))
             .unwrap_err();
         assert!(
-            matches!(refused, Rejected::NoSuchChange { .. }),
-            "{refused}"
+            matches!(error, ProposalError::InvalidChange { .. }),
+            "{error}"
         );
     }
-    let refused = group
+    let error = group
         .member(2)
         .replica
         .transfer_leadership(ReplicaId(3))
         .unwrap_err();
     assert_eq!(
-        refused,
-        Rejected::NotLeader {
+        error,
+        ProposalError::NotLeader {
             leader: Some(ReplicaId(1))
         }
     );
 }
 
 #[test]
-fn replica_that_was_cut_off_does_not_disturb_the_leader() {
-    let mut group = Group::led(3);
+fn rejoining_replica_does_not_disrupt_the_leader() {
+    let mut group = TestGroup::with_leader(3);
     let term = group.member(1).replica.role().term();
-    group.cut(3);
-    group.pass(10 * ELECTION_TICKS);
-    group.mend(3);
-    group.pass(3 * ELECTION_TICKS);
+    group.isolate(3);
+    group.run_ticks(10 * ELECTION_TICKS);
+    group.reconnect(3);
+    group.run_ticks(3 * ELECTION_TICKS);
     assert_eq!(
         group.member(1).replica.role(),
         Role::Leader {
@@ -318,21 +328,21 @@ fn replica_that_was_cut_off_does_not_disturb_the_leader() {
 }
 
 #[test]
-fn too_large_a_command_is_turned_away() {
-    let mut group = Group::led(1);
+fn oversized_command_is_rejected() {
+    let mut group = TestGroup::with_leader(1);
     let proposal = group.write(1, &"x".repeat(2_000));
-    let rejected = &group.member(1).rejected[&proposal];
+    let proposal_error = &group.member(1).rejected[&proposal];
     assert_eq!(
-        rejected.to_string(),
+        proposal_error.to_string(),
         "the command has 2032 bytes, 1000 are allowed"
     );
 }
 
 #[test]
-fn commands_wait_until_others_are_committed_and_beyond_that_are_turned_away() {
-    let mut group = Group::led(3);
-    group.cut(2);
-    group.cut(3);
+fn commands_queue_behind_uncommitted_entries_until_the_queue_is_full() {
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(2);
+    group.isolate(3);
     let texts: Vec<String> = (0..40).map(|number| format!("{number:0500}")).collect();
     let proposals: Vec<ProposalId> = texts
         .iter()
@@ -342,33 +352,38 @@ fn commands_wait_until_others_are_committed_and_beyond_that_are_turned_away() {
             proposal
         })
         .collect();
-    let is_busy = |rejected: Option<&Rejected>| matches!(rejected, Some(Rejected::Busy { .. }));
-    let rejected = &group.members[&1].rejected;
-    assert!(!rejected.contains_key(&proposals[20]), "it waits");
-    assert!(is_busy(rejected.get(&proposals[39])), "{rejected:?}");
+    let is_busy = |proposal_error: Option<&ProposalError>| {
+        matches!(proposal_error, Some(ProposalError::Busy { .. }))
+    };
+    let proposal_error = &group.members[&1].rejected;
+    assert!(!proposal_error.contains_key(&proposals[20]), "it waits");
+    assert!(
+        is_busy(proposal_error.get(&proposals[39])),
+        "{proposal_error:?}"
+    );
     let accepted = proposals
         .iter()
-        .filter(|proposal| !rejected.contains_key(proposal))
+        .filter(|proposal| !proposal_error.contains_key(proposal))
         .count();
-    group.mend(2);
-    group.mend(3);
-    group.pass(6);
+    group.reconnect(2);
+    group.reconnect(3);
+    group.run_ticks(6);
     let expected: Vec<&str> = texts[..accepted].iter().map(String::as_str).collect();
     group.assert_applied(&[1, 2, 3], &expected);
 }
 
 #[test]
-fn five_voters_go_on_without_two() {
-    let mut group = Group::led(5);
-    group.cut(4);
-    group.cut(5);
+fn five_voters_tolerate_two_failures() {
+    let mut group = TestGroup::with_leader(5);
+    group.isolate(4);
+    group.isolate(5);
     group.write(1, "a");
-    group.pass(3);
+    group.run_ticks(3);
     group.assert_applied(&[1, 2, 3], &["a"]);
-    group.cut(3);
+    group.isolate(3);
     group.write(1, "b");
     group.assert_applied(&[1], &["a"]);
-    group.pass(2 * ELECTION_TICKS);
+    group.run_ticks(2 * ELECTION_TICKS);
     assert!(
         !group.is_leader(1),
         "a leader without a majority steps down"
@@ -376,7 +391,7 @@ fn five_voters_go_on_without_two() {
 }
 
 #[test]
-fn configuration_that_cannot_work_is_refused_with_its_numbers() {
+fn invalid_configuration_error_names_the_values() {
     let check = |change: fn(&mut crate::ReplicaConfig), expected: &str| {
         let mut config = super::group::config(1, 1, limits());
         change(&mut config);

@@ -1,59 +1,59 @@
-//! Changes of members.
+//! Tests of Raft membership changes: adding, promoting, removing and replacing replicas.
 
-use super::group::{ELECTION_TICKS, Group};
+use super::group::{ELECTION_TICKS, TestGroup};
 use crate::MembershipChange::{AddLearner, Promote, Remove, Replace};
-use crate::{Rejected, ReplicaId};
+use crate::{ProposalError, ReplicaId};
 
 /// A cluster of three with a fourth as learner that has caught up.
-fn with_learner() -> Group {
-    let mut group = Group::led(3);
+fn with_learner() -> TestGroup {
+    let mut group = TestGroup::with_leader(3);
     group.write(1, "a");
     group.create(4, &[]);
     let proposal = group.change(1, AddLearner(ReplicaId(4)));
-    group.pass(4);
-    assert!(group.member(1).changed.contains_key(&proposal));
+    group.run_ticks(4);
+    assert!(group.member(1).committed_changes.contains_key(&proposal));
     group.assert_applied(&[4], &["a"]);
     group
 }
 
 #[test]
-fn newcomer_learns_everything_is_promoted_and_votes() {
+fn new_replica_catches_up_is_promoted_and_votes() {
     let mut group = with_learner();
     assert_eq!(group.membership(4).learners, [ReplicaId(4)]);
     group.change(1, Promote(ReplicaId(4)));
-    group.pass(4);
+    group.run_ticks(4);
     for id in 1..=4 {
         assert_eq!(group.voters(id), [1, 2, 3, 4], "of replica {id}");
     }
-    // Three of four decide: two of the old ones are not enough any more.
-    group.cut(3);
+    // The quorum is now three of four, so two of the original voters are no longer enough.
+    group.isolate(3);
     group.write(1, "b");
-    group.pass(3);
+    group.run_ticks(3);
     group.assert_applied(&[1, 2, 4], &["a", "b"]);
-    group.cut(4);
+    group.isolate(4);
     group.write(1, "c");
     group.assert_applied(&[1], &["a", "b"]);
 }
 
 #[test]
-fn learner_does_not_count() {
+fn learner_does_not_count_toward_the_quorum() {
     let mut group = with_learner();
-    group.cut(2);
-    group.cut(3);
+    group.isolate(2);
+    group.isolate(3);
     group.write(1, "b");
     group.assert_applied(&[1, 4], &["a"]);
 }
 
 #[test]
-fn removed_replica_gets_nothing_and_disturbs_nobody() {
-    let mut group = Group::led(3);
+fn removed_replica_gets_no_entries_and_does_not_disrupt_the_leader() {
+    let mut group = TestGroup::with_leader(3);
     let proposal = group.change(1, Remove(ReplicaId(3)));
-    group.pass(3);
-    assert!(group.member(1).changed.contains_key(&proposal));
+    group.run_ticks(3);
+    assert!(group.member(1).committed_changes.contains_key(&proposal));
     assert_eq!(group.voters(1), [1, 2]);
     let term = group.member(1).replica.role().term();
     group.write(1, "a");
-    group.pass(10 * ELECTION_TICKS);
+    group.run_ticks(10 * ELECTION_TICKS);
     group.assert_applied(&[1, 2], &["a"]);
     group.assert_applied(&[3], &[]);
     assert_eq!(group.member(1).replica.role().term(), term);
@@ -67,8 +67,8 @@ fn replica_is_replaced_in_one_step() {
         promote: ReplicaId(4),
     };
     let proposal = group.change(1, change);
-    group.pass(4);
-    assert!(group.member(1).changed.contains_key(&proposal));
+    group.run_ticks(4);
+    assert!(group.member(1).committed_changes.contains_key(&proposal));
     for id in [1, 3, 4] {
         assert_eq!(group.voters(id), [1, 3, 4], "of replica {id}");
         assert!(!group.membership(id).is_joint());
@@ -76,27 +76,27 @@ fn replica_is_replaced_in_one_step() {
 }
 
 #[test]
-fn leader_that_dies_in_a_joint_configuration_leaves_it_to_its_successor() {
+fn new_leader_completes_an_interrupted_joint_change() {
     let mut group = with_learner();
     let change = Replace {
         remove: ReplicaId(2),
         promote: ReplicaId(4),
     };
     group.propose_change(1, change);
-    // Until the joint configuration is applied somewhere besides the leader.
+    // Run until a follower has applied the joint configuration too.
     for _ in 0..4 {
         group.advance_all();
         group.deliver_all_once();
     }
-    group.cut(1);
-    group.pass(6 * ELECTION_TICKS);
+    group.isolate(1);
+    group.run_ticks(6 * ELECTION_TICKS);
     let successor = group.leader().unwrap();
     assert!(!group.membership(successor).is_joint());
-    group.mend(1);
-    group.pass(4 * ELECTION_TICKS);
+    group.reconnect(1);
+    group.run_ticks(4 * ELECTION_TICKS);
     let successor = group.leader().unwrap();
     group.write(successor, "b");
-    group.pass(3);
+    group.run_ticks(3);
     let voters = group.voters(successor);
     for id in &voters {
         group.assert_applied(&[*id], &["a", "b"]);
@@ -105,7 +105,7 @@ fn leader_that_dies_in_a_joint_configuration_leaves_it_to_its_successor() {
 }
 
 #[test]
-fn changes_that_make_no_sense_are_rejected_with_the_reason() {
+fn invalid_changes_are_rejected_with_the_reason() {
     let mut group = with_learner();
     let mut check = |change, expected: &str| {
         let proposal = group.change(1, change);
@@ -142,49 +142,52 @@ fn changes_that_make_no_sense_are_rejected_with_the_reason() {
 #[test]
 fn learner_that_lags_is_not_promoted() {
     let mut group = with_learner();
-    group.cut(4);
-    for number in 0..crate::membership::CAUGHT_UP_ENTRIES + 10 {
+    group.isolate(4);
+    for number in 0..crate::membership::MAX_PROMOTION_LAG + 10 {
         group.write(1, &number.to_string());
     }
     let proposal = group.change(1, Promote(ReplicaId(4)));
-    let rejected = &group.member(1).rejected[&proposal];
+    let proposal_error = &group.member(1).rejected[&proposal];
     assert!(
-        matches!(rejected, Rejected::NotCaughtUp { .. }),
-        "{rejected}"
+        matches!(proposal_error, ProposalError::NotCaughtUp { .. }),
+        "{proposal_error}"
     );
 }
 
 #[test]
 fn one_change_at_a_time() {
-    let mut group = Group::led(3);
-    group.cut(2);
-    group.cut(3);
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(2);
+    group.isolate(3);
     group.propose_change(1, AddLearner(ReplicaId(4)));
     let second = group.change(1, AddLearner(ReplicaId(5)));
-    assert_eq!(group.member(1).rejected[&second], Rejected::ChangeUnderWay);
+    assert_eq!(
+        group.member(1).rejected[&second],
+        ProposalError::ChangeInProgress
+    );
 }
 
 #[test]
-fn replica_that_is_elected_while_its_removal_is_under_way_steps_down() {
-    let mut group = Group::led(3);
+fn replica_elected_during_its_own_removal_steps_down() {
+    let mut group = TestGroup::with_leader(3);
     group.propose_change(1, Remove(ReplicaId(3)));
-    // The removal reaches replica 3, and nobody hears that it is committed.
+    // The removal is replicated, but no replica learns that it is committed.
     group.advance(1);
     group.deliver_all_once();
     group.advance_all();
-    group.forget_all();
-    group.cut(1);
+    group.drop_messages();
+    group.isolate(1);
     group.member(3).replica.campaign();
     for _ in 0..3 * ELECTION_TICKS {
         group.members.get_mut(&2).unwrap().replica.tick();
     }
-    group.pass(8 * ELECTION_TICKS);
+    group.run_ticks(8 * ELECTION_TICKS);
     assert!(!group.is_leader(3), "it is no voter any more");
-    group.mend(1);
-    group.pass(6 * ELECTION_TICKS);
+    group.reconnect(1);
+    group.run_ticks(6 * ELECTION_TICKS);
     let leader = group.leader().unwrap();
     assert_eq!(group.voters(leader), [1, 2]);
     group.write(leader, "a");
-    group.pass(3);
+    group.run_ticks(3);
     group.assert_applied(&[1, 2], &["a"]);
 }

@@ -1,21 +1,21 @@
-//! Messages: what is refused, and the layout of what is kept.
+//! Tests that invalid Raft messages are rejected, and that the encoding of log entries is stable.
 
 use bytes::Bytes;
 use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;
 use prost::Message as _;
 
-use super::group::{CLUSTER, Group};
-use crate::{Fatal, MembershipChange, ProposalId, Refused, ReplicaId};
+use super::group::{CLUSTER, TestGroup};
+use crate::{FatalError, MembershipChange, MessageError, ProposalId, ReplicaId};
 
-/// A message of replica 1 to replica 2, as replica 1 would send it.
-fn message(group: &mut Group, term: u64, body: Body) -> v1::RaftMessage {
+/// Builds a message from replica 1 to replica 2, reusing the envelope of a real heartbeat.
+fn message(group: &mut TestGroup, term: u64, body: Body) -> v1::RaftMessage {
     let sender = group.member(1);
     sender.replica.tick();
     sender.replica.tick();
     group.advance(1);
     let template = group
-        .waiting()
+        .queued_messages()
         .find(|message| message.from == 1)
         .cloned()
         .unwrap();
@@ -101,31 +101,31 @@ fn malformed_messages_are_refused_and_change_nothing() {
         ),
     ];
     for (term, body, expected) in cases {
-        let mut group = Group::led(3);
+        let mut group = TestGroup::with_leader(3);
         let message = message(&mut group, term, body);
-        let refused = group.member(2).replica.receive(message).unwrap_err();
-        assert!(refused.to_string().contains(expected), "{refused}");
-        group.pass(3);
+        let error = group.member(2).replica.receive(message).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+        group.run_ticks(3);
         group.write(1, "a");
-        group.pass(3);
+        group.run_ticks(3);
         group.assert_applied(&[1, 2, 3], &["a"]);
     }
 }
 
 #[test]
-fn messages_of_others_are_refused_with_both_values() {
-    let mut group = Group::led(3);
+fn invalid_envelope_is_rejected_with_a_specific_error() {
+    let mut group = TestGroup::with_leader(3);
     let message = message(&mut group, 2, append(4, 2, &[]));
     let mut check = |change: fn(&mut v1::RaftMessage), expected: &str| {
         let mut message = message.clone();
         change(&mut message);
-        let refused = group
+        let error = group
             .member(2)
             .replica
             .receive(message)
             .unwrap_err()
             .to_string();
-        assert!(refused.contains(expected), "{refused}");
+        assert!(error.contains(expected), "{error}");
     };
     check(
         |message| message.cluster = 78,
@@ -145,10 +145,10 @@ fn messages_of_others_are_refused_with_both_values() {
 }
 
 #[test]
-fn answer_of_a_stranger_is_refused() {
-    let mut group = Group::led(3);
+fn response_from_an_unknown_replica_is_rejected() {
+    let mut group = TestGroup::with_leader(3);
     let response = Body::HeartbeatResponse(v1::HeartbeatResponse::default());
-    let stranger = v1::RaftMessage {
+    let unknown_message = v1::RaftMessage {
         cluster: CLUSTER,
         from: 9,
         to: 1,
@@ -156,55 +156,59 @@ fn answer_of_a_stranger_is_refused() {
         term: 2,
         body: Some(response),
     };
-    let refused = group.member(1).replica.receive(stranger).unwrap_err();
-    assert_eq!(refused, Refused::UnknownSender { from: ReplicaId(9) });
+    let error = group
+        .member(1)
+        .replica
+        .receive(unknown_message)
+        .unwrap_err();
+    assert_eq!(error, MessageError::UnknownSender { from: ReplicaId(9) });
 }
 
 #[test]
 fn acknowledgement_beyond_the_leaders_log_is_refused() {
-    let mut group = Group::led(3);
+    let mut group = TestGroup::with_leader(3);
     let template = message(&mut group, 2, append(4, 2, &[]));
-    let mut answer = None;
-    group.settle();
+    let mut ack = None;
+    group.run_until_idle();
     group.propose(1, "a");
     for _ in 0..2 {
         group.advance_all();
-        answer = group
-            .waiting()
+        ack = group
+            .queued_messages()
             .find(|message| message.from == 2)
             .cloned()
-            .or(answer);
+            .or(ack);
         group.deliver_all_once();
     }
-    let answer = v1::RaftMessage {
+    let ack = v1::RaftMessage {
         body: Some(Body::AppendResponse(v1::AppendResponse {
             index: 1_000,
             ..v1::AppendResponse::default()
         })),
-        ..answer.unwrap_or(template)
+        ..ack.unwrap_or(template)
     };
-    let refused = group.member(1).replica.receive(answer).unwrap_err();
+    let error = group.member(1).replica.receive(ack).unwrap_err();
     assert!(
-        refused.to_string().contains("acknowledges entry 1000"),
-        "{refused}"
+        error.to_string().contains("acknowledges entry 1000"),
+        "{error}"
     );
 }
 
 #[test]
 fn replica_that_lost_acknowledged_entries_stops() {
-    let mut group = Group::led(3);
+    let mut group = TestGroup::with_leader(3);
     let heartbeat = Body::Heartbeat(v1::Heartbeat {
         commit: 1_000,
         ..v1::Heartbeat::default()
     });
     let message = message(&mut group, 2, heartbeat);
     assert!(group.member(2).replica.receive(message).is_err());
-    group.settle();
+    group.run_until_idle();
     let fatal = group.member(2).fatal.as_ref().unwrap();
     assert!(
         matches!(
             fatal,
-            Fatal::LostWrites {
+            FatalError::LostWrites {
                 acknowledged: 1_000,
                 ..
             }
@@ -215,7 +219,7 @@ fn replica_that_lost_acknowledged_entries_stops() {
 
 #[test]
 fn replica_without_a_log_gives_no_vote() {
-    let mut group = Group::led(3);
+    let mut group = TestGroup::with_leader(3);
     let request = Body::VoteRequest(v1::VoteRequest {
         last_index: 100,
         last_term: 9,
@@ -226,16 +230,16 @@ fn replica_without_a_log_gives_no_vote() {
         ..message(&mut group, 10, request)
     };
     group.create(4, &[]);
-    let refused = group.member(4).replica.receive(message).unwrap_err();
-    assert_eq!(refused, Refused::NothingLogged { from: ReplicaId(1) });
+    let error = group.member(4).replica.receive(message).unwrap_err();
+    assert_eq!(error, MessageError::EmptyLog { from: ReplicaId(1) });
 }
 
-/// What is written stays readable: these bytes are in logs.
+/// Existing logs contain these encodings, so they must never change.
 #[test]
 fn layout_of_entries_does_not_change() {
     let author = crate::payload::Author {
         replica: 3,
-        life: 0x0102_0304_0506_0708,
+        incarnation: 0x0102_0304_0506_0708,
     };
     let commands = vec![
         (ProposalId(7), Bytes::from_static(b"first")),
@@ -255,14 +259,20 @@ fn layout_of_entries_does_not_change() {
         hex(&change),
         "12040801100112021004 1a0d080311080706050403020118 09".replace(' ', "")
     );
-    assert_eq!(hex(&crate::membership::founding(2)), "12021002");
-    let births = v1::Births {
+    assert_eq!(
+        hex(&crate::membership::encode_bootstrap_voter(2)),
+        "12021002"
+    );
+    let storage_ids = v1::Births {
         births: vec![v1::Birth {
             replica: 1,
             birth: 2,
         }],
     };
-    assert_eq!(hex(&births.encode_to_vec()), "0a0b0801110200000000000000");
+    assert_eq!(
+        hex(&storage_ids.encode_to_vec()),
+        "0a0b0801110200000000000000"
+    );
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -271,12 +281,12 @@ fn hex(bytes: &[u8]) -> String {
 
 /// The empty change is how raft-rs leaves a joint configuration.
 #[test]
-fn changes_survive_their_encoding_and_the_empty_one_leaves_a_joint_configuration() {
+fn changes_round_trip_and_an_empty_one_leaves_the_joint_configuration() {
     let (empty, proposer) = crate::membership::decode(Bytes::new()).unwrap();
     assert!(empty.leave_joint() && proposer.is_none());
     let author = crate::payload::Author {
         replica: 3,
-        life: 4,
+        incarnation: 4,
     };
     let change = MembershipChange::Replace {
         remove: ReplicaId(1),

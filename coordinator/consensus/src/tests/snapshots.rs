@@ -1,11 +1,12 @@
-//! Snapshots and compaction.
+//! Tests of Raft snapshots: log compaction, restarts, and catching up lagging followers.
 
-use super::group::{ELECTION_TICKS, Group, limits};
+use super::group::{ELECTION_TICKS, TestGroup, limits};
 use crate::MembershipChange::AddLearner;
 use crate::{ReplicaId, ReplicaLimits};
 
-/// The log is cut to the snapshot before the newest, so two are needed to cut anything.
-fn compact(group: &mut Group, id: u64) -> u64 {
+/// Compacts the log and returns the newest snapshot's index. This takes two snapshots, because the
+/// log is kept back to the second-newest.
+fn compact(group: &mut TestGroup, id: u64) -> u64 {
     group.member(id).write_snapshot();
     group.write(id, "between");
     group.member(id).write_snapshot()
@@ -13,38 +14,38 @@ fn compact(group: &mut Group, id: u64) -> u64 {
 
 #[test]
 fn slow_follower_after_compaction() {
-    let mut group = Group::led(3);
-    group.cut(3);
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(3);
     group.write(1, "a");
     group.write(1, "b");
     let index = compact(&mut group, 1);
     assert!(group.member(1).replica.status().first_index > 4);
-    group.mend(3);
-    group.pass(2 * ELECTION_TICKS);
+    group.reconnect(3);
+    group.run_ticks(2 * ELECTION_TICKS);
     assert_eq!(group.member(3).restored, Some(index));
     group.write(1, "c");
-    group.pass(3);
+    group.run_ticks(3);
     group.assert_applied(&[1, 2, 3], &["a", "b", "between", "c"]);
 }
 
 #[test]
-fn follower_that_lags_less_than_a_snapshot_gets_entries() {
-    let mut group = Group::led(3);
+fn slightly_lagging_follower_gets_entries_instead_of_a_snapshot() {
+    let mut group = TestGroup::with_leader(3);
     group.write(1, "a");
-    group.pass(3);
+    group.run_ticks(3);
     group.member(1).write_snapshot();
-    group.cut(3);
+    group.isolate(3);
     group.write(1, "b");
     group.member(1).write_snapshot();
-    group.mend(3);
-    group.pass(2 * ELECTION_TICKS);
+    group.reconnect(3);
+    group.run_ticks(2 * ELECTION_TICKS);
     assert_eq!(group.member(3).restored, None);
     group.assert_applied(&[1, 2, 3], &["a", "b"]);
 }
 
 #[test]
-fn restart_begins_with_the_snapshot_and_hands_out_what_follows() {
-    let mut group = Group::led(1);
+fn restart_restores_the_snapshot_and_replays_later_commands() {
+    let mut group = TestGroup::with_leader(1);
     group.write(1, "a");
     let index = compact(&mut group, 1);
     group.write(1, "c");
@@ -58,31 +59,31 @@ fn restart_begins_with_the_snapshot_and_hands_out_what_follows() {
 
 #[test]
 fn restart_of_a_follower_after_an_installed_snapshot() {
-    let mut group = Group::led(3);
-    group.cut(3);
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(3);
     group.write(1, "a");
     compact(&mut group, 1);
-    group.mend(3);
-    group.pass(2 * ELECTION_TICKS);
+    group.reconnect(3);
+    group.run_ticks(2 * ELECTION_TICKS);
     group.restart(3);
     assert!(group.member(3).restored.is_some());
     group.write(1, "c");
-    group.pass(2 * ELECTION_TICKS);
+    group.run_ticks(2 * ELECTION_TICKS);
     group.assert_applied(&[1, 2, 3], &["a", "between", "c"]);
 }
 
 #[test]
-fn snapshot_that_does_not_name_the_newcomer_is_not_sent_and_another_is_asked_for() {
-    let mut group = Group::led(3);
+fn leader_requests_a_new_snapshot_if_the_old_one_lacks_the_learner() {
+    let mut group = TestGroup::with_leader(3);
     group.write(1, "a");
     compact(&mut group, 1);
     group.create(4, &[]);
     group.change(1, AddLearner(ReplicaId(4)));
-    group.pass(3);
+    group.run_ticks(3);
     assert_eq!(group.member(4).restored, None);
     assert!(group.member(1).snapshot_due);
     let index = group.member(1).write_snapshot();
-    group.pass(2 * ELECTION_TICKS);
+    group.run_ticks(2 * ELECTION_TICKS);
     assert_eq!(group.member(4).restored, Some(index));
     group.assert_applied(&[4], &["a", "between"]);
     assert_eq!(group.membership(4).learners, [ReplicaId(4)]);
@@ -91,16 +92,16 @@ fn snapshot_that_does_not_name_the_newcomer_is_not_sent_and_another_is_asked_for
 
 #[test]
 fn snapshot_that_did_not_arrive_is_sent_again() {
-    let mut group = Group::led(3);
-    group.cut(3);
+    let mut group = TestGroup::with_leader(3);
+    group.isolate(3);
     group.write(1, "a");
     compact(&mut group, 1);
-    // Heard, but the file can't be carried: the group's network refuses it while the replica is gone.
-    let gone = group.members.remove(&3).unwrap();
-    group.mend(3);
-    group.pass(2 * ELECTION_TICKS);
-    group.members.insert(3, gone);
-    group.pass(3 * ELECTION_TICKS);
+    // Snapshot transfers fail while replica 3 is removed from the harness.
+    let removed = group.members.remove(&3).unwrap();
+    group.reconnect(3);
+    group.run_ticks(2 * ELECTION_TICKS);
+    group.members.insert(3, removed);
+    group.run_ticks(3 * ELECTION_TICKS);
     group.assert_applied(&[3], &["a", "between"]);
 }
 
@@ -110,7 +111,7 @@ fn snapshot_is_due_when_the_log_has_grown() {
         compact_after_bytes: 2_000,
         ..limits()
     };
-    let mut group = Group::with(1, small);
+    let mut group = TestGroup::with_limits(1, small);
     group.elect(1);
     assert!(!group.member(1).snapshot_due);
     while !group.member(1).snapshot_due {
@@ -122,12 +123,12 @@ fn snapshot_is_due_when_the_log_has_grown() {
 }
 
 #[test]
-fn proposals_go_on_through_many_snapshots() {
+fn proposals_continue_across_many_snapshots() {
     let small = ReplicaLimits {
         compact_after_bytes: 1_000,
         ..limits()
     };
-    let mut group = Group::with(3, small);
+    let mut group = TestGroup::with_limits(3, small);
     group.elect(1);
     for number in 0..200 {
         group.write(1, &format!("{number:0100}"));
@@ -137,7 +138,7 @@ fn proposals_go_on_through_many_snapshots() {
             }
         }
     }
-    group.pass(3);
+    group.run_ticks(3);
     assert_eq!(group.member(1).applied.len(), 200);
     let first = group.members[&1].applied.clone();
     assert!((2..=3).all(|id| group.members[&id].applied == first));

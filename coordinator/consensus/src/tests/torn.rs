@@ -1,4 +1,5 @@
-//! Writes that are torn where it matters which half survives.
+//! Tests of torn writes during membership changes and replica creation, where safety depends on
+//! which part survives.
 
 use std::sync::Arc;
 
@@ -10,13 +11,13 @@ use convoy_proto::raft::v1::raft_message::Body;
 use super::group::{CLUSTER, config, ids, limits};
 use crate::{MembershipChange, Output, ProposalId, Replica, ReplicaId};
 
-/// The log begins with three entries that found the cluster.
-const FOUNDED: u64 = 3;
+/// The log starts with one entry per initial voter.
+const BOOTSTRAP_ENTRIES: u64 = 3;
 const TERM: u64 = 2;
 
-/// What a leader sends to a follower that has missed everything: commands and two changes of members, the second proposed
-/// when the first was committed.
-fn catching_up() -> v1::RaftMessage {
+/// A leader's append for a follower that has missed everything: commands and two membership
+/// changes, the second proposed after the first was committed.
+fn catch_up_message() -> v1::RaftMessage {
     let command = || v1::Entry {
         term: TERM,
         kind: v1::EntryKind::Command.into(),
@@ -27,7 +28,7 @@ fn catching_up() -> v1::RaftMessage {
         data: MembershipChange::AddLearner(ReplicaId(id)).encode(
             &crate::payload::Author {
                 replica: 2,
-                life: 9,
+                incarnation: 9,
             }
             .proposer(ProposalId(id)),
         ),
@@ -40,9 +41,9 @@ fn catching_up() -> v1::RaftMessage {
         birth: 5,
         term: TERM,
         body: Some(Body::Append(v1::Append {
-            previous_index: FOUNDED,
+            previous_index: BOOTSTRAP_ENTRIES,
             previous_term: 1,
-            commit: FOUNDED + 6,
+            commit: BOOTSTRAP_ENTRIES + 6,
             entries: vec![
                 command(),
                 change(4),
@@ -56,46 +57,49 @@ fn catching_up() -> v1::RaftMessage {
 }
 
 #[test]
-fn change_of_members_is_never_found_without_the_commit_of_the_one_before() {
-    let (mut torn_between, mut whole) = (0, 0);
+fn membership_change_is_never_recovered_without_the_previous_commit() {
+    let (mut torn_between, mut both_survived) = (0, 0);
     for seed in 0..400 {
         let disk = SimulatedDisk::new(seed);
         let created = Replica::create(Arc::new(disk.clone()), config(1, 1, limits()), &ids(3));
         let (mut replica, _) = created.unwrap();
         let mut out = Output::default();
         replica.advance(&mut |_, _| {}, &mut out).unwrap();
-        replica.receive(catching_up()).unwrap();
-        // The machine stops before the sync, after the last write of the group.
+        replica.receive(catch_up_message()).unwrap();
+        // Crash after the batch is written but before it is synced.
         disk.fail_sync_after(Some(0));
-        let stopped = replica.advance(&mut |_, _| panic!("nothing is promised"), &mut out);
-        assert!(stopped.is_err());
+        let result = replica.advance(&mut |_, _| panic!("nothing is promised"), &mut out);
+        assert!(result.is_err());
         drop(replica);
-        let (_, found) = Journal::open(Arc::new(disk.crash()), limits().journal).unwrap();
-        let changes: Vec<u64> = found
+        let (_, recovered) = Journal::open(Arc::new(disk.crash()), limits().journal).unwrap();
+        let changes: Vec<u64> = recovered
             .entries
             .iter()
-            .filter(|entry| entry.kind == EntryKind::Membership && entry.index > FOUNDED)
+            .filter(|entry| entry.kind == EntryKind::Membership && entry.index > BOOTSTRAP_ENTRIES)
             .map(|entry| entry.index)
             .collect();
         if let [first, _second] = changes[..] {
-            let commit = found.hard_state.commit;
+            let commit = recovered.hard_state.commit;
             assert!(
                 commit >= first,
                 "seed {seed}: {commit} is committed, and the changes are {changes:?}"
             );
-            whole += 1;
+            both_survived += 1;
         }
         torn_between += usize::from(changes.len() == 1);
     }
-    assert!(torn_between > 0 && whole > 0, "{torn_between} and {whole}");
+    assert!(
+        torn_between > 0 && both_survived > 0,
+        "{torn_between} and {both_survived}"
+    );
 }
 
 #[test]
-fn torn_creation_is_finished() {
+fn torn_creation_can_be_resumed() {
     let mut torn = 0;
     for seed in 0..200 {
         let disk = SimulatedDisk::new(seed);
-        // The first sync is the one of the log's own creation.
+        // Fail a different sync for each seed, starting with the one that creates the log.
         disk.fail_sync_after(Some(seed % 8));
         let create = |disk: &SimulatedDisk| {
             Replica::create(Arc::new(disk.clone()), config(1, 1, limits()), &ids(3))

@@ -1,4 +1,5 @@
-//! Peers' messages in raft-rs's form. Whatever would make raft-rs panic is refused here.
+//! Validates peer messages and converts them to raft-rs types. Input that would panic raft-rs is
+//! rejected here.
 
 use std::collections::BTreeSet;
 
@@ -8,84 +9,84 @@ use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-use super::outgoing::TRANSFER;
+use super::outgoing::TRANSFER_CONTEXT;
 use super::raft_entry;
 use crate::storage::snapshot;
 
-/// No log gets so long: sums of indexes never overflow.
-const MOST: u64 = u64::MAX >> 2;
+/// The limit on indexes and terms. No real log reaches it, and sums below it can't overflow.
+const MAX_INDEX: u64 = u64::MAX >> 2;
 
-/// What a message is, once it was checked.
-pub(crate) enum Incoming {
-    /// For raft-rs. Births that came with it.
+/// A validated peer message.
+pub(crate) enum IncomingMessage {
+    /// A message for raft-rs, and the storage ids that came with it if it is a heartbeat.
     Raft(Box<Message>, Vec<v1::Birth>),
-    /// The sender knows another folder of this replica.
-    Refusal(v1::Refusal),
+    /// The sender knows this replica under a different storage id.
+    StorageIdRejection(v1::Refusal),
 }
 
-/// # Errors
-/// What is wrong with it.
-pub(crate) fn incoming(message: v1::RaftMessage) -> Result<Incoming, String> {
+/// Validates and converts a peer's message. The error describes what is invalid.
+pub(crate) fn from_wire(message: v1::RaftMessage) -> Result<IncomingMessage, String> {
     let body = message
         .body
         .ok_or("it has no body, or one of a newer release")?;
-    let head = Head {
+    let header = MessageHeader {
         from: message.from,
         to: message.to,
         term: message.term,
     };
-    // raft-rs takes a message of term 0 for one of its own. Reads have none: they are not tied to a term.
-    if head.term == 0 && !matches!(body, Body::ReadIndex(_) | Body::Refusal(_)) {
+    // raft-rs treats a message of term 0 as local. Read requests are exempt because they carry no
+    // term.
+    if header.term == 0 && !matches!(body, Body::ReadIndex(_) | Body::Refusal(_)) {
         return Err("its term is 0".to_owned());
     }
-    if head.term > MOST {
-        return Err(format!("its term is {}", head.term));
+    if header.term > MAX_INDEX {
+        return Err(format!("its term is {}", header.term));
     }
-    let mut births = Vec::new();
+    let mut storage_ids = Vec::new();
     let converted = match body {
-        Body::Append(append) => head.append(append)?,
-        Body::AppendResponse(response) => head.append_response(&response)?,
-        Body::VoteRequest(request) => head.vote_request(&request)?,
-        Body::VoteResponse(response) => head.vote_response(&response)?,
+        Body::Append(append) => header.append(append)?,
+        Body::AppendResponse(response) => header.append_response(&response)?,
+        Body::VoteRequest(request) => header.vote_request(&request)?,
+        Body::VoteResponse(response) => header.vote_response(&response)?,
         Body::Heartbeat(heartbeat) => {
-            births = heartbeat.births;
-            head.heartbeat(MessageType::MsgHeartbeat, heartbeat.commit, heartbeat.read)?
+            storage_ids = heartbeat.births;
+            header.heartbeat(MessageType::MsgHeartbeat, heartbeat.commit, heartbeat.read)?
         }
-        Body::HeartbeatResponse(response) => head.heartbeat(
+        Body::HeartbeatResponse(response) => header.heartbeat(
             MessageType::MsgHeartbeatResponse,
             response.commit,
             response.read,
         )?,
         Body::InstallSnapshot(install) => {
-            let mut message = head.message(MessageType::MsgSnapshot);
+            let mut message = header.message(MessageType::MsgSnapshot);
             message.set_snapshot(snapshot(&checked_meta(install)?));
             message
         }
-        Body::TimeoutNow(v1::TimeoutNow {}) => head.message(MessageType::MsgTimeoutNow),
+        Body::TimeoutNow(v1::TimeoutNow {}) => header.message(MessageType::MsgTimeoutNow),
         Body::ReadIndex(read) => {
-            let mut message = head.message(MessageType::MsgReadIndex);
+            let mut message = header.message(MessageType::MsgReadIndex);
             message.term = 0;
-            with_read(message, read.read)?
+            with_read_context(message, read.read)?
         }
         Body::ReadIndexResponse(response) => {
-            let mut message = head.message(MessageType::MsgReadIndexResp);
-            message.index = index(response.index)?;
-            with_read(message, response.read)?
+            let mut message = header.message(MessageType::MsgReadIndexResp);
+            message.index = checked_index(response.index)?;
+            with_read_context(message, response.read)?
         }
-        Body::Refusal(refusal) => return Ok(Incoming::Refusal(refusal)),
+        Body::Refusal(rejection) => return Ok(IncomingMessage::StorageIdRejection(rejection)),
     };
-    Ok(Incoming::Raft(Box::new(converted), births))
+    Ok(IncomingMessage::Raft(Box::new(converted), storage_ids))
 }
 
-/// What all messages have.
+/// The fields common to all messages.
 #[derive(Clone, Copy)]
-struct Head {
+struct MessageHeader {
     from: u64,
     to: u64,
     term: u64,
 }
 
-impl Head {
+impl MessageHeader {
     fn message(self, kind: MessageType) -> Message {
         let mut message = Message {
             from: self.from,
@@ -99,10 +100,11 @@ impl Head {
 
     fn append(self, append: v1::Append) -> Result<Message, String> {
         let mut message = self.message(MessageType::MsgAppend);
-        message.index = index(append.previous_index)?;
-        message.log_term = index(append.previous_term)?;
-        message.commit = index(append.commit)?;
-        // raft-rs takes 0 for the term of every entry that it lacks, and would append far behind its log's end.
+        message.index = checked_index(append.previous_index)?;
+        message.log_term = checked_index(append.previous_term)?;
+        message.commit = checked_index(append.commit)?;
+        // raft-rs uses term 0 for entries that it lacks, so this would match and append past the
+        // end of its log.
         if append.previous_index > 0 && append.previous_term == 0 {
             return Err(format!(
                 "entry {} before its own has term 0",
@@ -112,15 +114,15 @@ impl Head {
         let mut term = append.previous_term;
         let mut entries = Vec::with_capacity(append.entries.len());
         for (offset, entry) in append.entries.into_iter().enumerate() {
-            let position = append.previous_index + 1 + offset as u64;
+            let entry_index = append.previous_index + 1 + offset as u64;
             if entry.term < term || entry.term > message.term {
                 return Err(format!(
-                    "entry {position} has term {} after one of term {term}, in a message of term {}",
+                    "entry {entry_index} has term {} after one of term {term}, in a message of term {}",
                     entry.term, message.term
                 ));
             }
             term = entry.term;
-            entries.push(converted(position, entry)?);
+            entries.push(convert_entry(entry_index, entry)?);
         }
         message.set_entries(entries.into());
         Ok(message)
@@ -128,12 +130,12 @@ impl Head {
 
     fn append_response(self, response: &v1::AppendResponse) -> Result<Message, String> {
         let mut message = self.message(MessageType::MsgAppendResponse);
-        message.index = index(response.index)?;
-        message.commit = index(response.commit)?;
+        message.index = checked_index(response.index)?;
+        message.commit = checked_index(response.commit)?;
         if let Some(rejection) = &response.rejection {
             message.reject = true;
-            message.reject_hint = index(rejection.hint_index)?;
-            message.log_term = index(rejection.hint_term)?;
+            message.reject_hint = checked_index(rejection.hint_index)?;
+            message.log_term = checked_index(rejection.hint_term)?;
         }
         Ok(message)
     }
@@ -144,12 +146,12 @@ impl Head {
         } else {
             MessageType::MsgRequestVote
         });
-        message.index = index(request.last_index)?;
-        message.log_term = index(request.last_term)?;
-        message.commit = index(request.commit)?;
-        message.commit_term = index(request.commit_term)?;
+        message.index = checked_index(request.last_index)?;
+        message.log_term = checked_index(request.last_term)?;
+        message.commit = checked_index(request.commit)?;
+        message.commit_term = checked_index(request.commit_term)?;
         if request.is_transfer {
-            message.context = Bytes::from_static(TRANSFER);
+            message.context = Bytes::from_static(TRANSFER_CONTEXT);
         }
         Ok(message)
     }
@@ -161,45 +163,46 @@ impl Head {
             MessageType::MsgRequestVoteResponse
         });
         message.reject = !response.is_granted;
-        message.commit = index(response.commit)?;
-        message.commit_term = index(response.commit_term)?;
+        message.commit = checked_index(response.commit)?;
+        message.commit_term = checked_index(response.commit_term)?;
         Ok(message)
     }
 
     fn heartbeat(self, kind: MessageType, commit: u64, read: Bytes) -> Result<Message, String> {
         let mut message = self.message(kind);
-        message.commit = index(commit)?;
+        message.commit = checked_index(commit)?;
         message.context = read;
         Ok(message)
     }
 }
 
-fn index(given: u64) -> Result<u64, String> {
-    if given > MOST {
-        return Err(format!("it has the index or term {given}"));
+/// Checks that an index or term is at most `MAX_INDEX`.
+fn checked_index(value: u64) -> Result<u64, String> {
+    if value > MAX_INDEX {
+        return Err(format!("it has the index or term {value}"));
     }
-    Ok(given)
+    Ok(value)
 }
 
-fn converted(position: u64, entry: v1::Entry) -> Result<Entry, String> {
+fn convert_entry(entry_index: u64, entry: v1::Entry) -> Result<Entry, String> {
     let kind = match v1::EntryKind::try_from(entry.kind) {
         Ok(v1::EntryKind::Command) => EntryType::EntryNormal,
         Ok(v1::EntryKind::Membership) => EntryType::EntryConfChangeV2,
         Err(_) => {
             return Err(format!(
-                "entry {position} is of unknown kind {}",
+                "entry {entry_index} is of unknown kind {}",
                 entry.kind
             ));
         }
     };
-    Ok(raft_entry(position, entry.term, kind, entry.data))
+    Ok(raft_entry(entry_index, entry.term, kind, entry.data))
 }
 
-/// A snapshot's header, whose members fit together.
+/// Converts a snapshot's metadata, checking that its membership is consistent.
 fn checked_meta(install: v1::InstallSnapshot) -> Result<SnapshotMeta, String> {
     let meta = SnapshotMeta {
-        index: index(install.index)?,
-        term: index(install.term)?,
+        index: checked_index(install.index)?,
+        term: checked_index(install.term)?,
         voters: install.voters,
         learners: install.learners,
         voters_outgoing: install.voters_outgoing,
@@ -209,7 +212,7 @@ fn checked_meta(install: v1::InstallSnapshot) -> Result<SnapshotMeta, String> {
     let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
     let (voters, outgoing) = (set(&meta.voters), set(&meta.voters_outgoing));
     let (learners, next) = (set(&meta.learners), set(&meta.learners_next));
-    let fits = meta.index > 0
+    let is_consistent = meta.index > 0
         && meta.term > 0
         && !voters.is_empty()
         && learners.is_disjoint(&voters)
@@ -220,13 +223,13 @@ fn checked_meta(install: v1::InstallSnapshot) -> Result<SnapshotMeta, String> {
         && [&voters, &outgoing, &learners]
             .iter()
             .all(|ids| !ids.contains(&0));
-    if !fits {
+    if !is_consistent {
         return Err(format!("its snapshot cannot be: {meta:?}"));
     }
     Ok(meta)
 }
 
-fn with_read(mut message: Message, read: Bytes) -> Result<Message, String> {
+fn with_read_context(mut message: Message, read: Bytes) -> Result<Message, String> {
     if read.is_empty() {
         return Err("it names no read".to_owned());
     }

@@ -1,4 +1,4 @@
-//! raft-rs's messages in our form.
+//! Converts outgoing raft-rs messages to our protobuf types.
 
 use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;
@@ -6,15 +6,16 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::Envelope;
 
-/// The context raft-rs gives the vote requests of a transfer of leadership.
-pub(super) const TRANSFER: &[u8] = b"CampaignTransfer";
+/// The context with which raft-rs marks the vote requests of a leadership transfer.
+pub(super) const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
 
-/// None for what does not travel: raft-rs forwards proposals and transfers to the leader, and passes on reads of third
-/// parties; here the caller finds the leader.
-pub(crate) fn outgoing(
+/// Returns `None` for messages that are never sent: local ones, and the proposals, transfers and
+/// other replicas' reads that raft-rs would forward to the leader. Callers contact the leader
+/// themselves.
+pub(crate) fn to_wire(
     envelope: Envelope,
     message: Message,
-    births: impl FnOnce() -> Vec<v1::Birth>,
+    storage_ids: impl FnOnce() -> Vec<v1::Birth>,
 ) -> Option<v1::RaftMessage> {
     if message.from != envelope.from {
         return None;
@@ -30,7 +31,7 @@ pub(crate) fn outgoing(
         MessageType::MsgHeartbeat => Body::Heartbeat(v1::Heartbeat {
             commit: message.commit,
             read: message.context,
-            births: births(),
+            births: storage_ids(),
         }),
         MessageType::MsgHeartbeatResponse => Body::HeartbeatResponse(v1::HeartbeatResponse {
             commit: message.commit,
@@ -39,11 +40,11 @@ pub(crate) fn outgoing(
         MessageType::MsgSnapshot => Body::InstallSnapshot(install_snapshot(&message)),
         MessageType::MsgTimeoutNow => Body::TimeoutNow(v1::TimeoutNow {}),
         MessageType::MsgReadIndex => Body::ReadIndex(v1::ReadIndex {
-            read: first_data(message),
+            read: first_entry_data(message),
         }),
         MessageType::MsgReadIndexResp => Body::ReadIndexResponse(v1::ReadIndexResponse {
             index: message.index,
-            read: first_data(message),
+            read: first_entry_data(message),
         }),
         MessageType::MsgPropose
         | MessageType::MsgTransferLeader
@@ -53,7 +54,7 @@ pub(crate) fn outgoing(
         | MessageType::MsgSnapStatus
         | MessageType::MsgCheckQuorum => return None,
     };
-    Some(envelope.seal(to, term, body))
+    Some(envelope.wrap(to, term, body))
 }
 
 fn append(mut message: Message) -> v1::Append {
@@ -88,10 +89,10 @@ fn append_response(message: &Message) -> v1::AppendResponse {
     }
 }
 
-fn vote_request(message: &Message, is_rehearsal: bool) -> v1::VoteRequest {
+fn vote_request(message: &Message, is_pre_vote: bool) -> v1::VoteRequest {
     v1::VoteRequest {
-        is_rehearsal,
-        is_transfer: message.context == TRANSFER,
+        is_rehearsal: is_pre_vote,
+        is_transfer: message.context == TRANSFER_CONTEXT,
         last_index: message.index,
         last_term: message.log_term,
         commit: message.commit,
@@ -99,9 +100,9 @@ fn vote_request(message: &Message, is_rehearsal: bool) -> v1::VoteRequest {
     }
 }
 
-fn vote_response(message: &Message, is_rehearsal: bool) -> v1::VoteResponse {
+fn vote_response(message: &Message, is_pre_vote: bool) -> v1::VoteResponse {
     v1::VoteResponse {
-        is_rehearsal,
+        is_rehearsal: is_pre_vote,
         is_granted: !message.reject,
         commit: message.commit,
         commit_term: message.commit_term,
@@ -122,7 +123,7 @@ fn install_snapshot(message: &Message) -> v1::InstallSnapshot {
     }
 }
 
-fn first_data(mut message: Message) -> bytes::Bytes {
+fn first_entry_data(mut message: Message) -> bytes::Bytes {
     let mut entries = message.take_entries().into_iter();
     entries.next().map(|entry| entry.data).unwrap_or_default()
 }

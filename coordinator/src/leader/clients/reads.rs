@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use convoy_consensus::Rejected;
+use convoy_consensus::ProposalError;
 
 use crate::command_log::{Log, ReadId};
 use crate::leader::{ClientRequest, Leader, Refused};
@@ -34,7 +34,11 @@ impl<L: Log> Leader<L> {
         self.clients.reads.unconfirmed.insert(read, request);
     }
 
-    pub(in crate::leader) fn read_ready(&mut self, read: ReadId, answer: Result<u64, Rejected>) {
+    pub(in crate::leader) fn read_ready(
+        &mut self,
+        read: ReadId,
+        answer: Result<u64, ProposalError>,
+    ) {
         let Some(request) = self.clients.reads.unconfirmed.remove(&read) else {
             return;
         };

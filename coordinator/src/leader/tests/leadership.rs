@@ -1,7 +1,7 @@
 //! Leadership is won and lost.
 
 use convoy_common::ids::Incarnation;
-use convoy_consensus::{Rejected, ReplicaId, Role};
+use convoy_consensus::{ProposalError, ReplicaId, Role};
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::NodeState;
 use tokio::sync::oneshot;
@@ -181,14 +181,17 @@ fn attempts_of_a_new_leader_have_its_term() {
 #[test]
 fn read_that_nobody_confirms_is_refused() {
     let scene = Scene::training();
-    let refused = Refused::by_log(Rejected::TimedOut { ticks: 18 }, &scene.leader.directory);
+    let refused = Refused::by_log(
+        ProposalError::TimedOut { ticks: 18 },
+        &scene.leader.directory,
+    );
     assert!(matches!(refused, Refused::NotNow(_)), "{refused}");
 }
 
 #[test]
 fn client_whose_command_may_still_be_applied_is_told_so() {
     let scene = Scene::training();
-    let refused = Refused::by_log(Rejected::Unknown, &scene.leader.directory);
+    let refused = Refused::by_log(ProposalError::OutcomeUnknown, &scene.leader.directory);
     assert_eq!(refused, Refused::Undecided { leader: None });
     assert!(
         refused.to_string().ends_with("may be done all the same"),

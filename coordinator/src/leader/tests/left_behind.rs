@@ -1,7 +1,7 @@
 //! Stories of jobs that would have waited for ever, or lost something, because of what somebody had left behind.
 
 use convoy_common::ids::{Attempt, Generation, Phase, Position, Rank, StepIndex, WorkerId};
-use convoy_consensus::Rejected;
+use convoy_consensus::ProposalError;
 use convoy_state_machine::Command;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::limits::MAX_MEMBERSHIPS;
@@ -53,7 +53,7 @@ fn results(scene: &Scene<InMemoryLog>) -> (Vec<StepIndex>, Vec<StepIndex>) {
 
 /// The leader hears that the log takes none of these for now.
 fn put_off(scene: &mut Scene<InMemoryLog>, proposals: Vec<ProposalId>) {
-    let rejected = |proposal| LogEvent::Rejected(proposal, Rejected::NotSettled);
+    let rejected = |proposal| LogEvent::Rejected(proposal, ProposalError::LeaderNotReady);
     scene.handle(Event::Log(proposals.into_iter().map(rejected).collect()));
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use convoy_consensus::Committed;
+use convoy_consensus::CommittedCommand;
 use convoy_proto::raft::v1;
 use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, codec};
 
@@ -93,7 +93,7 @@ impl History {
         &mut self,
         coordinator: u64,
         index: u64,
-        commands: &[Committed],
+        commands: &[CommittedCommand],
     ) -> Result<bool, Violation> {
         let digest = commands
             .iter()

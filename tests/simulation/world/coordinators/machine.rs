@@ -144,7 +144,7 @@ impl Machine {
         };
         self.is_created = true;
         self.torn_bytes = start.torn_bytes;
-        self.birth = replica.birth();
+        self.birth = replica.storage_id();
         replica.set_mutation(plan.mutation.and_then(|mutation| mutation.of_the_log()));
         let applied = replica.applied();
         let timings = plan.timings();
@@ -244,7 +244,7 @@ fn describe(error: JournalError) -> String {
 /// Whether the disk may be to blame that a coordinator can't go on.
 pub(crate) fn blames_the_disk(why: &Broken) -> bool {
     match why {
-        Broken::Replica(convoy_consensus::Fatal::Journal(error)) => {
+        Broken::Replica(convoy_consensus::FatalError::Journal(error)) => {
             error.is_fatal() || error.is_full()
         }
         Broken::Replica(_) | Broken::Snapshot(_) | Broken::Log(_) => false,

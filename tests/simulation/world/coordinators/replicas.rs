@@ -1,7 +1,7 @@
 //! Coordinators at work: time, messages, and what they bring about.
 
 use bytes::Bytes;
-use convoy_consensus::{Fatal, Output, Refused, Rejected, Role};
+use convoy_consensus::{FatalError, MessageError, Output, ProposalError, Role};
 use convoy_coordinator::simulation::Broken;
 use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;
@@ -204,30 +204,34 @@ impl World {
         is_heard
     }
 
-    fn refused(&mut self, from: u64, to: u64, why: &Refused) -> Checked {
+    fn refused(&mut self, from: u64, to: u64, why: &MessageError) -> Checked {
         self.tell(|| format!("coordinator {to} refuses a message of {from}: {why}"));
         match why {
-            Refused::OtherBirth { .. } => self.see("messages of wiped replicas refused"),
-            Refused::DiskFull { .. } => self.see("messages refused on full disks"),
-            Refused::OtherCluster { .. }
-            | Refused::Misdirected { .. }
-            | Refused::OwnId { .. }
-            | Refused::UnknownSender { .. }
-            | Refused::NothingLogged { .. }
-            | Refused::Malformed { .. }
-            | Refused::Stopped => {}
+            MessageError::StorageIdMismatch { .. } => {
+                self.see("messages of wiped replicas refused")
+            }
+            MessageError::DiskFull { .. } => self.see("messages refused on full disks"),
+            MessageError::ClusterMismatch { .. }
+            | MessageError::Misdirected { .. }
+            | MessageError::OwnId { .. }
+            | MessageError::UnknownSender { .. }
+            | MessageError::EmptyLog { .. }
+            | MessageError::Malformed { .. }
+            | MessageError::Stopped => {}
         }
         let is_lost = |id: u64| self.coordinators.machines[&id].is_lost;
         let is_expected = match why {
             // Members differ in what they know of each other's membership.
-            Refused::UnknownSender { .. } | Refused::DiskFull { .. } | Refused::Stopped => true,
-            Refused::OtherBirth { .. } | Refused::NothingLogged { .. } => {
+            MessageError::UnknownSender { .. }
+            | MessageError::DiskFull { .. }
+            | MessageError::Stopped => true,
+            MessageError::StorageIdMismatch { .. } | MessageError::EmptyLog { .. } => {
                 is_lost(from) || is_lost(to)
             }
-            Refused::OtherCluster { .. }
-            | Refused::Misdirected { .. }
-            | Refused::OwnId { .. }
-            | Refused::Malformed { .. } => false,
+            MessageError::ClusterMismatch { .. }
+            | MessageError::Misdirected { .. }
+            | MessageError::OwnId { .. }
+            | MessageError::Malformed { .. } => false,
         };
         if is_expected {
             Ok(())
@@ -295,7 +299,7 @@ impl World {
         let is_lost = machine.is_lost;
         let knows_its_loss = matches!(
             why,
-            Broken::Replica(Fatal::Impostor { .. } | Fatal::LostWrites { .. })
+            Broken::Replica(FatalError::ReplicaIdReused { .. } | FatalError::LostWrites { .. })
         );
         if !(has_crashed || blames_the_disk(why) || (knows_its_loss && is_lost)) {
             return violated(format!("coordinator {id} stops: {why}"));
@@ -342,7 +346,7 @@ impl World {
             }
             self.tell(|| format!("coordinator {id} has members {members:?}"));
         }
-        let changes = out.changed.len() as u64;
+        let changes = out.committed_changes.len() as u64;
         self.record.see("changes of members answered", changes);
         for (_, why) in &out.rejected {
             self.see(name(why));
@@ -408,21 +412,21 @@ impl World {
 }
 
 /// Under which name a rejection is counted.
-fn name(why: &Rejected) -> &'static str {
+fn name(why: &ProposalError) -> &'static str {
     match why {
-        Rejected::Unknown => "proposals with an unknown fate",
-        Rejected::DiskFull { .. } => "proposals refused on full disks",
-        Rejected::Busy { .. } => "proposals refused as too many",
-        Rejected::Transferring { .. } => "proposals refused in a transfer",
-        Rejected::NotLeader { .. }
-        | Rejected::TooLarge { .. }
-        | Rejected::TimedOut { .. }
-        | Rejected::NotSettled
-        | Rejected::ChangeUnderWay
-        | Rejected::NoSuchChange { .. }
-        | Rejected::NotCaughtUp { .. }
-        | Rejected::RemovesLeader { .. }
-        | Rejected::Stopped => "proposals refused otherwise",
+        ProposalError::OutcomeUnknown => "proposals with an unknown fate",
+        ProposalError::DiskFull { .. } => "proposals refused on full disks",
+        ProposalError::Busy { .. } => "proposals refused as too many",
+        ProposalError::Transferring { .. } => "proposals refused in a transfer",
+        ProposalError::NotLeader { .. }
+        | ProposalError::TooLarge { .. }
+        | ProposalError::TimedOut { .. }
+        | ProposalError::LeaderNotReady
+        | ProposalError::ChangeInProgress
+        | ProposalError::InvalidChange { .. }
+        | ProposalError::NotCaughtUp { .. }
+        | ProposalError::RemovesLeader { .. }
+        | ProposalError::Stopped => "proposals refused otherwise",
     }
 }
 

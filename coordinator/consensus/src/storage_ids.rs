@@ -1,11 +1,11 @@
-//! Which folder each replica had when it was first heard of.
+//! Detects replicas whose disk was wiped, by recording the first storage id seen for each replica.
 //!
-//! A replica that lost its disk has forgotten what it voted for and acknowledged, so it must not come back under its
-//! old id. Its folder's birth, a random number, gives it away: every replica keeps the births of the others in a file
-//! and spreads them with its heartbeats.
+//! A replica that lost its disk has lost its votes and acknowledged entries, so it must not rejoin
+//! under its old id. Each data folder therefore gets a random storage id (`birth` on the wire and
+//! on disk). Every replica persists the ids of its peers, and heartbeats spread them.
 //!
-//! **Not covered:** a voter that is created a second time while another one has not written down its first folder, as it
-//! never heard of it, or had no room on its disk. That one can't tell it from a first start, and may lead it.
+//! **Not covered:** a peer that never recorded the first storage id, because it never saw it or its
+//! disk was full, can't detect a recreated voter and may become its leader.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,84 +17,86 @@ use prost::Message as _;
 
 use crate::error::ReplicaError;
 
-/// The file; it is also the mark of a finished creation.
+/// This file's existence also marks the replica's creation as complete.
 pub(crate) const FILE: &str = "births.bin";
-/// Its unfinished predecessor.
-const UNFINISHED: &str = "births.tmp";
+const TEMP_FILE: &str = "births.tmp";
 /// Ends with the format's version.
 const MAGIC: [u8; 8] = *b"CVBIRTH1";
 /// Magic, length of the payload, its checksum.
 const HEADER_BYTES: usize = 16;
-/// A file with more replicas than this is not ours.
-const MOST_BYTES: u64 = 1 << 20;
+/// No valid file is larger than this.
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The births that are known, this replica's included.
-pub(crate) struct Births<D: Disk> {
+/// The known storage ids, including this replica's own.
+pub(crate) struct StorageIds<D: Disk> {
     disk: Arc<D>,
-    known: BTreeMap<u64, u64>,
+    by_replica: BTreeMap<u64, u64>,
 }
 
-impl<D: Disk> Births<D> {
+impl<D: Disk> StorageIds<D> {
     /// None if there is no file.
     pub(crate) fn open(disk: Arc<D>) -> Result<Option<Self>, ReplicaError> {
-        let names = disk.list().map_err(|source| failed("list", source))?;
+        let names = disk.list().map_err(|source| io_error("list", source))?;
         if !names.iter().any(|name| name == FILE) {
             return Ok(None);
         }
-        let bytes = read(&*disk).map_err(|source| failed("read", source))?;
-        let births =
-            parse(&bytes).map_err(|found| ReplicaError::BirthsDamaged { file: FILE, found })?;
-        let known = births
+        let bytes = read(&*disk).map_err(|source| io_error("read", source))?;
+        let stored = parse(&bytes)
+            .map_err(|reason| ReplicaError::StorageIdsCorrupt { file: FILE, reason })?;
+        let by_replica = stored
             .births
             .iter()
-            .map(|birth| (birth.replica, birth.birth));
+            .map(|entry| (entry.replica, entry.birth));
         Ok(Some(Self {
             disk,
-            known: known.collect(),
+            by_replica: by_replica.collect(),
         }))
     }
 
-    /// Writes the file with this replica's own birth.
-    pub(crate) fn create(disk: Arc<D>, replica: u64, birth: u64) -> Result<(), ReplicaError> {
-        let mut births = Self {
+    /// Creates the file with this replica's own storage id.
+    pub(crate) fn create(disk: Arc<D>, replica: u64, storage_id: u64) -> Result<(), ReplicaError> {
+        let mut storage_ids = Self {
             disk,
-            known: BTreeMap::new(),
+            by_replica: BTreeMap::new(),
         };
-        births
-            .learn(replica, birth)
-            .map_err(|source| failed("write", source))
+        storage_ids
+            .record(replica, storage_id)
+            .map_err(|source| io_error("write", source))
     }
 
-    pub(crate) fn of(&self, replica: u64) -> Option<u64> {
-        self.known.get(&replica).copied()
+    pub(crate) fn get(&self, replica: u64) -> Option<u64> {
+        self.by_replica.get(&replica).copied()
     }
 
-    /// Keeps a birth that was not known; it is durable when this returns. A known one stays as it is.
+    /// Durably records a replica's storage id, unless it already has one.
     ///
     /// # Errors
-    /// The birth is not known then. On a full disk nothing else is lost.
-    pub(crate) fn learn(&mut self, replica: u64, birth: u64) -> io::Result<()> {
-        if self.known.contains_key(&replica) {
+    /// If the write fails; the id is then not recorded. A full disk has no other effect.
+    pub(crate) fn record(&mut self, replica: u64, storage_id: u64) -> io::Result<()> {
+        if self.by_replica.contains_key(&replica) {
             return Ok(());
         }
-        self.known.insert(replica, birth);
+        self.by_replica.insert(replica, storage_id);
         let payload = v1::Births {
             births: self.all().collect(),
         };
         let written = write(&*self.disk, &payload.encode_to_vec());
         if written.is_err() {
-            self.known.remove(&replica);
+            self.by_replica.remove(&replica);
         }
         written
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = v1::Birth> + '_ {
-        let births = self.known.iter();
-        births.map(|(&replica, &birth)| v1::Birth { replica, birth })
+        let storage_ids = self.by_replica.iter();
+        storage_ids.map(|(&replica, &storage_id)| v1::Birth {
+            replica,
+            birth: storage_id,
+        })
     }
 }
 
-fn failed(operation: &'static str, source: io::Error) -> ReplicaError {
+fn io_error(operation: &'static str, source: io::Error) -> ReplicaError {
     ReplicaError::Journal(JournalError::Io {
         operation,
         file: FILE.to_owned(),
@@ -104,7 +106,7 @@ fn failed(operation: &'static str, source: io::Error) -> ReplicaError {
 
 fn read<D: Disk>(disk: &D) -> io::Result<Vec<u8>> {
     let file = disk.open(FILE)?;
-    let length = file.len()?.min(MOST_BYTES);
+    let length = file.len()?.min(MAX_FILE_BYTES);
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
     let mut filled = 0;
     while filled < bytes.len() {
@@ -147,7 +149,7 @@ fn parse(bytes: &[u8]) -> Result<v1::Births, String> {
     v1::Births::decode(payload).map_err(|error| error.to_string())
 }
 
-/// Whether the disk, or this user's share of it, is full.
+/// Whether `error` means a full disk or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -155,8 +157,8 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// The error of a write after which nobody knows what is on the disk.
-pub(crate) fn unknown(source: io::Error) -> JournalError {
+/// Wraps a write error after which the state on disk is unknown.
+pub(crate) fn fatal_write_error(source: io::Error) -> JournalError {
     JournalError::Fatal {
         operation: "write",
         file: FILE.to_owned(),
@@ -164,19 +166,19 @@ pub(crate) fn unknown(source: io::Error) -> JournalError {
     }
 }
 
-/// Appears whole or not at all.
+/// Replaces the file atomically and durably.
 fn write<D: Disk>(disk: &D, payload: &[u8]) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + payload.len());
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&crc32c::crc32c(payload).to_le_bytes());
     bytes.extend_from_slice(payload);
-    if disk.list()?.iter().any(|name| name == UNFINISHED) {
-        disk.remove(UNFINISHED)?;
+    if disk.list()?.iter().any(|name| name == TEMP_FILE) {
+        disk.remove(TEMP_FILE)?;
     }
-    let mut file = disk.create(UNFINISHED, 0)?;
+    let mut file = disk.create(TEMP_FILE, 0)?;
     file.write_at(0, &bytes)?;
     file.sync()?;
-    disk.rename(UNFINISHED, FILE)?;
+    disk.rename(TEMP_FILE, FILE)?;
     disk.sync_folder()
 }
