@@ -57,7 +57,7 @@ impl Archive {
 
     async fn start(runs: Vec<Backup>) -> anyhow::Result<Self> {
         let data = tempfile::tempdir().context("cannot make a temporary folder")?;
-        let mut settings = CoordinatorSettings::embedded_again(data.path().join("log"));
+        let mut settings = CoordinatorSettings::embedded_reopened(data.path().join("log"));
         let key = ClusterKey::generate().context("cannot generate a key")?;
         settings.access = Access::Keyed(key.clone());
         archive_runs(runs, &settings.replica)?;

@@ -1,9 +1,9 @@
-//! The gRPC services, and the status API beside them ([`http`]). Each call becomes an event for the leader; nothing is decided here.
+//! The coordinator's server: the gRPC services and the status API ([`http`]). Each call becomes an
+//! event for the leader loop; nothing is decided here.
 //!
 //! **Invariant:** the only module that knows protobuf types, all of them in [`convert`].
 
 mod accounts;
-mod asking;
 mod backups;
 mod callers;
 mod chaos;
@@ -14,6 +14,7 @@ mod first_version;
 mod forwarding;
 mod http;
 mod jobs;
+mod leader_calls;
 mod networks;
 mod nodes;
 mod queue;
@@ -60,64 +61,66 @@ use crate::leader::Event;
 use crate::replication::{Directory, MAX_DELIVERY_BYTES, RaftService, ReplicaHandle};
 
 use forwarding::Forwarder;
-use networks::Shelf;
+use networks::NetworkStore;
 use tunnels::TunnelService;
 
-/// A peer that vanished without a word is noticed after both together.
+/// A dead peer is detected after `PING_PERIOD + PING_TIMEOUT`.
 const PING_PERIOD: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Answers<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
+type ResponseStream<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
-/// Whom it serves, and where.
-pub(crate) struct Serving {
+/// The listener, settings and handles that [`serve`] needs.
+pub(crate) struct ServeParams {
     pub(crate) listener: TcpListener,
     /// A session's first message must come within this time.
-    pub(crate) hello: Duration,
+    pub(crate) hello_timeout: Duration,
     pub(crate) acceptor: Acceptor,
-    /// Who is served.
+    /// Authenticates and authorizes callers.
     pub(crate) gate: Gate,
     pub(crate) cluster_name: String,
     pub(crate) certificate_lifetime_s: u64,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) directory: Directory,
     pub(crate) replica: ReplicaHandle,
-    /// For the other coordinators.
+    /// The service that the other coordinators call.
     pub(crate) raft: RaftService,
     pub(crate) chaos: Chaos,
     /// The number of the newest event that this coordinator knows.
     pub(crate) newest_event: watch::Receiver<u64>,
-    /// Where the networks of users lie.
-    pub(crate) networks: PathBuf,
+    /// Stores the networks that users upload.
+    pub(crate) networks_folder: PathBuf,
 }
 
-/// Bytes of one stream that may be on their way unread: a few of Raft's messages full of entries.
+/// The HTTP/2 flow control window of a stream: enough for a few full Raft messages.
 const WINDOW_BYTES: u32 = 4 << 20;
 
-/// Serves until told to stop and every call has ended.
-pub(crate) async fn serve(serving: Serving, stopped: oneshot::Receiver<()>) {
+/// Serves until `shutdown` fires and all calls have ended.
+pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) {
     let api = Api {
-        events: serving.events,
-        hello: serving.hello,
-        gate: serving.gate,
-        cluster_name: serving.cluster_name.into(),
-        certificate_lifetime_s: serving.certificate_lifetime_s,
-        sessions: Arc::default(),
+        events: params.events,
+        hello_timeout: params.hello_timeout,
+        gate: params.gate,
+        cluster_name: params.cluster_name.into(),
+        certificate_lifetime_s: params.certificate_lifetime_s,
+        session_counter: Arc::default(),
         has_version: Arc::default(),
-        directory: serving.directory,
-        replica: serving.replica,
-        chaos: serving.chaos,
-        newest_event: serving.newest_event,
-        streams: Arc::new(Semaphore::new(http::MOST_STREAMS)),
+        directory: params.directory,
+        replica: params.replica,
+        chaos: params.chaos,
+        newest_event: params.newest_event,
+        stream_permits: Arc::new(Semaphore::new(http::MAX_STREAMS)),
     };
     let limit = MAX_MESSAGE_BYTES;
-    let incoming = serving.acceptor.incoming(serving.listener);
+    let incoming = params.acceptor.incoming(params.listener);
     let forwarder = Forwarder::new(api.directory.clone(), api.gate.access().credentials());
-    let calls = Routes::from(Router::new())
+    let grpc_routes = Routes::from(Router::new())
         .add_service(JobsServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(QueueServer::new(api.clone()))
         .add_service(NodesServer::new(api.clone()))
-        .add_service(NetworksServer::new(Shelf::new(serving.networks)))
+        .add_service(NetworksServer::new(NetworkStore::new(
+            params.networks_folder,
+        )))
         .add_service(AgentsServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(WorkersServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(AccountsServer::new(api.clone()))
@@ -126,42 +129,42 @@ pub(crate) async fn serve(serving: Serving, stopped: oneshot::Receiver<()>) {
         .add_service(RemovalsServer::new(api.clone()))
         .add_service(ChaosServer::new(api.clone()))
         .add_service(CoordinatorsServer::new(api.clone()))
-        .add_service(RaftServer::new(serving.raft).max_decoding_message_size(MAX_DELIVERY_BYTES))
+        .add_service(RaftServer::new(params.raft).max_decoding_message_size(MAX_DELIVERY_BYTES))
         .into_axum_router()
         .layer(AccessLayer::from(api.gate.clone()))
         .layer(from_fn_with_state(
             Arc::new((forwarder.clone(), api.gate.clone())),
-            forwarding::calls,
+            forwarding::forward_grpc,
         ));
-    let served = Server::builder()
+    let result = Server::builder()
         // For browsers and scripts; gRPC speaks HTTP/2 on the same port.
         .accept_http1(true)
         .http2_keepalive_interval(Some(PING_PERIOD))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
-        .add_routes(Routes::from(calls.merge(http::routes(api, forwarder))).prepare())
+        .add_routes(Routes::from(grpc_routes.merge(http::routes(api, forwarder))).prepare())
         .serve_with_incoming_shutdown(incoming, async {
-            // A sender that is gone means the same as one that spoke.
-            let _ = stopped.await;
+            // A dropped sender also means shutdown.
+            let _ = shutdown.await;
         })
         .await;
-    if let Err(error) = served {
+    if let Err(error) = result {
         tracing::error!(%error, "the server ended");
     }
 }
 
-/// What every call needs.
+/// The state shared by all handlers.
 #[derive(Clone)]
 struct Api {
     events: mpsc::Sender<Event>,
     /// A session's first message must come within this time.
-    hello: Duration,
+    hello_timeout: Duration,
     gate: Gate,
     cluster_name: Arc<str>,
-    /// Of those that it signs for nodes.
+    /// The lifetime of the node certificates that this coordinator signs.
     certificate_lifetime_s: u64,
-    sessions: Arc<AtomicU64>,
+    session_counter: Arc<AtomicU64>,
     /// Set once submissions no longer wait for a new cluster's version.
     has_version: Arc<OnceLock<()>>,
     directory: Directory,
@@ -169,11 +172,11 @@ struct Api {
     chaos: Chaos,
     /// The number of the newest event that this coordinator knows.
     newest_event: watch::Receiver<u64>,
-    /// Places for streams of events.
-    streams: Arc<Semaphore>,
+    /// Limits the number of concurrent event streams.
+    stream_permits: Arc<Semaphore>,
 }
 
-/// The other end of the connection of a call.
+/// The caller's socket address.
 fn peer_address<T>(request: &Request<T>) -> Option<SocketAddr> {
     request.extensions().get::<Peer>()?.address
 }

@@ -5,8 +5,9 @@
 //! the content, BLAKE3 of everything before it (32 bytes)
 //! ```
 //!
-//! In format 1 the content is the state, as in a snapshot. In format 2 the certificate authority stands
-//! before it: its length (u32) and its PEM. Numbers are little-endian. A backup holds no data, networks or checkpoints: those lie on nodes.
+//! In format 1 the content is the state, encoded as in a snapshot. In format 2 it is preceded by
+//! the certificate authority: its length (u32) and its PEM. Numbers are little-endian. A backup
+//! holds no data, networks or checkpoints, which are stored on nodes.
 
 use std::fs::File;
 use std::io::Read;
@@ -20,48 +21,35 @@ use convoy_state_machine::limits::MAX_SNAPSHOT_BYTES;
 const MAGIC: &[u8; 8] = b"CVBACKUP";
 const FORMAT: u32 = 2;
 const FORMAT_WITHOUT_AUTHORITY: u32 = 1;
-/// Its key and certificate take less than 1 KiB.
+/// An authority's key and certificate take less than 1 KiB.
 const MAX_AUTHORITY_BYTES: u64 = 16 << 10;
 const LENGTH_OFFSET: usize = 20;
 const HEADER_BYTES: usize = 28;
 const FRAME_BYTES: u64 = (HEADER_BYTES + blake3::OUT_LEN) as u64;
 
-/// No backup is larger, since no state is.
+/// Follows from the size limit of the state.
 pub const MAX_BACKUP_BYTES: u64 = MAX_SNAPSHOT_BYTES + MAX_AUTHORITY_BYTES + FRAME_BYTES;
 
-/// Why bytes are no backup that this build can use.
+/// Why a backup file can't be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// They are some other kind of file.
+    /// The magic bytes don't match.
     #[error("it is no backup: it does not begin with \"CVBACKUP\"")]
-    OtherKind,
-    /// A newer build wrote them.
+    NotABackup,
+    /// A newer build wrote the file.
     #[error("it has format {found}, and this build reads up to format {FORMAT}: use a newer build")]
-    OtherFormat {
-        /// From the header.
-        found: u32,
-    },
-    /// They end inside the header.
+    UnsupportedFormat { found: u32 },
     #[error("it is truncated: it has {found} bytes, and its header alone needs {HEADER_BYTES}")]
-    NoHeader {
-        /// Bytes that are there.
-        found: usize,
-    },
-    /// They were cut off, or something was appended.
+    TruncatedHeader { found: usize },
+    /// The file was truncated, or something was appended.
     #[error("it is damaged: it has {found} bytes, and its header says {expected}")]
-    Length {
-        /// Bytes that are there.
-        found: u64,
-        /// Bytes by the header.
-        expected: u64,
-    },
-    /// Some of them changed.
+    Length { found: u64, expected: u64 },
     #[error("it is damaged: its content does not match its checksum")]
     Checksum,
-    /// They are intact, and their authority can't be read.
+    /// The checksum matches, but the certificate authority can't be parsed.
     #[error("its certificate authority is malformed")]
     Authority,
-    /// They are intact, and their state is not one that this build reads.
+    /// The checksum matches, but this build can't decode the state.
     #[error(transparent)]
     State(#[from] CodecError),
 }
@@ -73,7 +61,8 @@ pub struct Backup {
     pub unix_ms: u64,
     /// The state at that moment.
     pub cluster: Cluster,
-    /// With its key; none if the cluster has none, or the backup was taken with the cluster key.
+    /// Includes the private key. `None` if the cluster has no authority, or the backup was taken
+    /// with the cluster key.
     pub authority: Option<Authority>,
 }
 
@@ -104,15 +93,16 @@ impl Backup {
     /// Verifies and reads the bytes of a file.
     ///
     /// # Errors
-    /// With the cause, if they are damaged, of a newer build, or no backup.
+    /// If the bytes are corrupt, come from a newer build, or aren't a backup.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
         if !MAGIC.starts_with(&bytes[..bytes.len().min(MAGIC.len())]) {
-            return Err(BackupError::OtherKind);
+            return Err(BackupError::NotABackup);
         }
         let found = bytes.len();
-        let (format, unix_ms, length) = header(bytes).ok_or(BackupError::NoHeader { found })?;
+        let (format, unix_ms, length) =
+            parse_header(bytes).ok_or(BackupError::TruncatedHeader { found })?;
         if !(FORMAT_WITHOUT_AUTHORITY..=FORMAT).contains(&format) {
-            return Err(BackupError::OtherFormat { found: format });
+            return Err(BackupError::UnsupportedFormat { found: format });
         }
         let (found, expected) = (found as u64, length.saturating_add(FRAME_BYTES));
         if found != expected {
@@ -137,7 +127,7 @@ impl Backup {
     /// Reads and decodes a file.
     ///
     /// # Errors
-    /// If it can't be read, or is no whole backup.
+    /// If the file can't be read or isn't a valid backup.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let file = File::open(path)?;
         let length = file.metadata()?.len();
@@ -160,8 +150,8 @@ fn split_authority(content: &[u8]) -> Option<(Option<Authority>, &[u8])> {
     ))
 }
 
-/// Format, time and length.
-fn header(bytes: &[u8]) -> Option<(u32, u64, u64)> {
+/// Returns the format, the Unix time in milliseconds and the content length.
+fn parse_header(bytes: &[u8]) -> Option<(u32, u64, u64)> {
     let (format, rest) = bytes.get(MAGIC.len()..)?.split_first_chunk()?;
     let (unix_ms, rest) = rest.split_first_chunk()?;
     let length = rest.first_chunk()?;
@@ -174,7 +164,7 @@ fn header(bytes: &[u8]) -> Option<(u32, u64, u64)> {
 
 /// The state in a few words: "3 jobs (1 not over) and 2 nodes".
 #[must_use]
-pub fn contents(cluster: &Cluster) -> String {
+pub fn summarize_state(cluster: &Cluster) -> String {
     let count = |count: usize, noun: &str| match count {
         1 => format!("1 {noun}"),
         _ => format!("{count} {noun}s"),
@@ -192,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backup_is_read_as_written_and_refused_with_any_byte_changed_missing_or_added() {
+    fn backup_round_trips_and_any_changed_missing_or_added_byte_is_rejected() {
         let backup = Backup {
             authority: Some(Authority::generate().unwrap()),
             unix_ms: 1_800_000_000_000,

@@ -1,4 +1,5 @@
-//! The certificates of a coordinator: its own, which it signs itself, and its site's.
+//! Issues and renews a coordinator's TLS certificate, and reloads the optional site certificate,
+//! which the operator supplies as files.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,17 +12,17 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 /// Shorter than the shortest lifetime of a certificate.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// The site's files are read again so often, since tools such as certbot replace them.
-const SITE_PERIOD: Duration = Duration::from_secs(60);
+/// The site certificate is reloaded because tools such as certbot replace its files.
+const SITE_RELOAD_PERIOD: Duration = Duration::from_secs(60);
 
-/// How a coordinator makes and renews certificates.
+/// How a coordinator issues and renews certificates.
 #[derive(Clone, Debug)]
 pub struct CertificateSettings {
-    /// Of its own and those of nodes.
+    /// Applies to both the coordinator's and the nodes' certificates.
     pub lifetime_s: u64,
-    /// The name or address at which others reach it.
+    /// The name or address at which others reach the coordinator.
     pub host: String,
-    /// The files of the site's chain and of its key.
+    /// The site certificate's chain file and key file.
     pub site: Option<(PathBuf, PathBuf)>,
 }
 
@@ -36,7 +37,6 @@ impl Default for CertificateSettings {
 }
 
 impl CertificateSettings {
-    /// As the configuration says.
     #[must_use]
     pub fn from_file(file: &CoordinatorConfig) -> Self {
         Self {
@@ -46,10 +46,10 @@ impl CertificateSettings {
         }
     }
 
-    /// A coordinator's first certificates.
+    /// Creates a coordinator's initial TLS identity.
     ///
     /// # Errors
-    /// If those of the site can't be used.
+    /// If the site certificate can't be loaded.
     pub fn identity(&self, authority: Authority) -> Result<Identity, CredentialsError> {
         let identity = Identity::coordinator(authority, &self.host, self.lifetime_s)?;
         if let Some((chain, key)) = &self.site {
@@ -58,21 +58,22 @@ impl CertificateSettings {
         Ok(identity)
     }
 
-    /// Keeps them valid for as long as it is polled.
+    /// Keeps the certificates of `identity` up to date. Never returns.
     pub(crate) async fn renew(self, identity: Identity) {
         let mut checks = interval(CHECK_PERIOD);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut site_due = Instant::now() + SITE_PERIOD;
+        let mut next_reload = Instant::now() + SITE_RELOAD_PERIOD;
         loop {
             checks.tick().await;
             if let Some(authority) = identity.authority().filter(|_| identity.needs_renewal()) {
                 match Identity::coordinator(authority.clone(), &self.host, self.lifetime_s) {
-                    Ok(newer) => identity.renew(&newer),
+                    Ok(renewed) => identity.renew(&renewed),
                     Err(error) => tracing::error!(%error, "the certificate was not renewed"),
                 }
             }
-            if let Some((chain, key)) = self.site.clone().filter(|_| Instant::now() >= site_due) {
-                site_due = Instant::now() + SITE_PERIOD;
+            if let Some((chain, key)) = self.site.clone().filter(|_| Instant::now() >= next_reload)
+            {
+                next_reload = Instant::now() + SITE_RELOAD_PERIOD;
                 let identity = identity.clone();
                 spawn_blocking(move || {
                     if let Err(error) = identity.load_site_certificate(&chain, &key) {

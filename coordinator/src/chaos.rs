@@ -1,6 +1,6 @@
-//! Faults that this coordinator causes in itself when it is asked to, for chaos tests.
+//! Faults that a coordinator injects into itself on request, for chaos tests.
 //!
-//! **Invariant:** whoever asks is answered first; then the fault begins.
+//! **Invariant:** the caller gets its response before the fault starts.
 
 use std::time::Duration;
 
@@ -14,27 +14,27 @@ use tokio::time::sleep;
 
 use crate::replication::ReplicaHandle;
 
-/// Between an answer and a fault after which nothing can be said. The answer leaves within one turn of the scheduler.
-const ANSWER_TIME: Duration = Duration::from_millis(50);
+/// Lets the response go out before the process is killed or paused. That takes one turn of the
+/// scheduler.
+const FAULT_DELAY: Duration = Duration::from_millis(50);
 
-/// Between two alarms.
-const SNOOZE: Duration = Duration::from_secs(1);
+/// How often SIGCONT is repeated once a pause is over.
+const WAKE_RETRY_PERIOD: Duration = Duration::from_secs(1);
 
-/// What can be done to a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     Kill,
-    /// It stands still.
+    /// Stops the process with SIGSTOP.
     Pause(Duration),
-    /// It neither hears the other coordinators nor is heard by them.
-    Cut(Duration),
-    /// Ends a cut. Who stands still does not hear of it.
-    Mend,
+    /// Drops all messages to and from the other coordinators.
+    Partition(Duration),
+    /// Ends a partition. It can't end a pause, because a stopped process receives nothing.
+    Heal,
 }
 
-/// Why a fault is not caused here.
+/// Why a fault was not injected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum ChaosError {
     #[error(
         "coordinator {} does not allow chaos: start it with --allow-chaos, or set allow_chaos = true in its configuration file",
         .0.0
@@ -44,94 +44,93 @@ pub(crate) enum Refused {
         "coordinator {} can't be paused: it is the first process of its container, which the kernel never stops. Let that be another one, by `docker run --init` or, in Kubernetes, shareProcessNamespace: true",
         .0.0
     )]
-    FirstProcess(ReplicaId),
+    InitProcess(ReplicaId),
 }
 
-/// Causes faults where that is allowed.
+/// Injects faults, if the configuration allows that.
 #[derive(Clone, Debug)]
 pub(crate) struct Chaos {
     is_allowed: bool,
-    own: ReplicaId,
+    own_id: ReplicaId,
     replica: ReplicaHandle,
 }
 
 impl Chaos {
-    pub(crate) fn of(is_allowed: bool, own: ReplicaId, replica: ReplicaHandle) -> Self {
+    pub(crate) fn new(is_allowed: bool, own_id: ReplicaId, replica: ReplicaHandle) -> Self {
         Self {
             is_allowed,
-            own,
+            own_id,
             replica,
         }
     }
 
-    /// # Errors
-    /// If it is not allowed.
-    pub(crate) fn check(&self) -> Result<(), Refused> {
+    pub(crate) fn check_allowed(&self) -> Result<(), ChaosError> {
         match self.is_allowed {
             true => Ok(()),
-            false => Err(Refused::Forbidden(self.own)),
+            false => Err(ChaosError::Forbidden(self.own_id)),
         }
     }
 
-    /// Causes a fault, or is about to; what is done, in one sentence.
-    pub(crate) async fn cause(&self, fault: Fault) -> Result<String, Refused> {
-        self.check()?;
-        let (own, pid) = (self.own.0, std::process::id());
-        let done = match fault {
+    /// Injects or schedules `fault`, and returns a description of it.
+    pub(crate) async fn inject(&self, fault: Fault) -> Result<String, ChaosError> {
+        self.check_allowed()?;
+        let (own_id, pid) = (self.own_id.0, std::process::id());
+        let description = match fault {
             Fault::Kill => {
                 tokio::spawn(async {
-                    sleep(ANSWER_TIME).await;
+                    sleep(FAULT_DELAY).await;
                     force_exit();
                 });
-                format!("killed coordinator {own}, process {pid}")
+                format!("killed coordinator {own_id}, process {pid}")
             }
-            Fault::Pause(time) => {
-                check_pause(self.own, pid)?;
+            Fault::Pause(duration) => {
+                check_pause(self.own_id, pid)?;
                 tokio::spawn(async move {
-                    sleep(ANSWER_TIME).await;
-                    if let Err(error) = stand_still(time) {
+                    sleep(FAULT_DELAY).await;
+                    if let Err(error) = suspend_process(duration) {
                         tracing::error!(%error, "not paused");
                     }
                 });
-                format!("paused coordinator {own}, process {pid}, for {time:?}")
+                format!("paused coordinator {own_id}, process {pid}, for {duration:?}")
             }
-            Fault::Cut(time) => {
-                self.replica.isolate(Some(time)).await;
-                format!("cut coordinator {own} off from the others for {time:?}")
+            Fault::Partition(duration) => {
+                self.replica.isolate(Some(duration)).await;
+                format!("cut coordinator {own_id} off from the others for {duration:?}")
             }
-            Fault::Mend => {
+            Fault::Heal => {
                 self.replica.isolate(None).await;
-                format!("coordinator {own} hears the others again")
+                format!("coordinator {own_id} hears the others again")
             }
         };
-        tracing::warn!(done, "a fault is caused on purpose");
-        Ok(done)
+        tracing::warn!(done = description, "a fault is caused on purpose");
+        Ok(description)
     }
 }
 
-/// The kernel keeps the first process of a container from stopping itself, and says nothing.
-fn check_pause(own: ReplicaId, pid: u32) -> Result<(), Refused> {
+/// The kernel silently ignores a SIGSTOP that PID 1 of a container sends to itself.
+fn check_pause(own_id: ReplicaId, pid: u32) -> Result<(), ChaosError> {
     match pid {
-        1 => Err(Refused::FirstProcess(own)),
+        1 => Err(ChaosError::InitProcess(own_id)),
         _ => Ok(()),
     }
 }
 
-/// Stops all threads of this process; returns when the time is over. A timer of the kernel sends it SIGCONT, which needs nobody who
-/// runs, and is gone with the process: a helper could be killed, and would leave it stopped for ever.
-fn stand_still(time: Duration) -> nix::Result<()> {
+/// Stops all threads of this process for `duration`. A kernel timer sends the SIGCONT: it needs no
+/// running thread and goes away with the process, whereas a helper process could be killed and
+/// leave this one stopped forever.
+fn suspend_process(duration: Duration) -> nix::Result<()> {
     let wake = SigevNotify::SigevSignal {
         signal: Signal::SIGCONT,
         si_value: 0,
     };
     let mut alarm = Timer::new(ClockId::CLOCK_MONOTONIC, SigEvent::new(wake))?;
-    // Again and again until this thread runs: it may lose the processor before it stops itself.
-    let (first, others) = (
-        TimeSpec::from_duration(time),
-        TimeSpec::from_duration(SNOOZE),
+    // The timer repeats: if this thread is preempted, the first SIGCONT may precede the SIGSTOP.
+    let (delay, period) = (
+        TimeSpec::from_duration(duration),
+        TimeSpec::from_duration(WAKE_RETRY_PERIOD),
     );
     alarm.set(
-        Expiration::IntervalDelayed(first, others),
+        Expiration::IntervalDelayed(delay, period),
         TimerSetTimeFlags::empty(),
     )?;
     raise(Signal::SIGSTOP)
@@ -142,13 +141,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_of_the_first_process_of_a_container_is_refused_with_what_to_do() {
-        let refused = check_pause(ReplicaId(2), 1).unwrap_err().to_string();
+    fn pausing_pid_1_is_rejected_with_a_hint() {
+        let message = check_pause(ReplicaId(2), 1).unwrap_err().to_string();
         assert!(
-            refused.starts_with("coordinator 2 can't be paused"),
-            "{refused}"
+            message.starts_with("coordinator 2 can't be paused"),
+            "{message}"
         );
-        assert!(refused.contains("docker run --init"), "{refused}");
+        assert!(message.contains("docker run --init"), "{message}");
         check_pause(ReplicaId(2), 7).unwrap();
     }
 }

@@ -1,7 +1,7 @@
-//! The boundary behind which commands are ordered and kept.
+//! The interface between the leader loop and the replicated log, which orders and stores commands.
 //!
-//! The leader loop hands commands over and applies what comes back, in the order in which it comes back; it cannot tell
-//! whether that took a function call or a majority of machines.
+//! The leader loop proposes commands and applies them in commit order. It can't tell whether the
+//! log is in memory or replicated by Raft.
 
 #[cfg(test)]
 mod in_memory;
@@ -15,58 +15,59 @@ pub(crate) use convoy_consensus::{ProposalId, ReadId};
 #[cfg(test)]
 pub(crate) use in_memory::InMemoryLog;
 
-/// What happens to the log, in the order in which it has to be taken.
+/// A notification from the log. Events must be handled in order.
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
     reason = "nearly every event is a committed command"
 )]
 pub(crate) enum LogEvent {
-    /// Another state takes the place of what was applied so far.
+    /// A snapshot replaces the applied state.
     Restored(Box<Cluster>),
-    /// A command is in the log for good. The proposal, if it was made here and somebody may wait for it.
+    /// A command is committed. `proposal` is set if this coordinator proposed it and may be waiting
+    /// for the result.
     Committed {
         proposal: Option<ProposalId>,
         envelope: Envelope,
     },
-    /// What was told so far is the state after this entry.
+    /// The events so far cover the log up to this index.
     Applied(u64),
-    /// A change of members is in the log for good.
-    Changed(ProposalId),
-    /// A proposal was not accepted, or it is not known whether it was.
+    MembershipCommitted(ProposalId),
+    /// A proposal was rejected, or its outcome is unknown.
     Rejected(ProposalId, ProposalError),
-    /// A read may be answered from the state after this entry, or not at all.
+    /// A read may be served once this index is applied, or was rejected.
     ReadReady(ReadId, Result<u64, ProposalError>),
     ReplicasChanged(Replicas),
     RoleChanged(Role),
-    /// The state as it is now should be saved under this name.
-    SnapshotWanted(SnapshotMeta),
+    /// The current state should be saved as a snapshot with this metadata.
+    SnapshotRequested(SnapshotMeta),
 }
 
-/// A replicated log, as the leader loop sees it. No call waits.
+/// A replicated log, as the leader loop sees it. No method blocks; results arrive as [`LogEvent`]s.
 pub(crate) trait Log: Send + 'static {
-    /// Hands a command over; it comes back committed, or is rejected.
+    /// Results in `Committed` or `Rejected`.
     fn propose(&mut self, envelope: Envelope) -> ProposalId;
 
-    /// Asks from when on a read may be answered here.
-    fn read(&mut self) -> ReadId;
+    /// Starts a linearizable read. Results in `ReadReady`.
+    fn read_index(&mut self) -> ReadId;
 
-    /// Changes who belongs to the cluster; answered as changed or rejected.
-    fn change(&mut self, change: MembershipChange) -> ProposalId;
+    /// Results in `MembershipCommitted` or `Rejected`.
+    fn change_membership(&mut self, change: MembershipChange) -> ProposalId;
 
-    /// Begins to hand leadership over to whoever has caught up best.
-    fn hand_over(&mut self);
+    /// Starts a transfer to the most up-to-date follower.
+    fn transfer_leadership(&mut self);
 
-    /// Saves the state beside everything else.
-    fn save(&mut self, meta: SnapshotMeta, cluster: Cluster);
+    /// Writes a snapshot in the background.
+    fn save_snapshot(&mut self, meta: SnapshotMeta, cluster: Cluster);
 
-    /// Says where the coordinators are, from the state that was just applied.
+    /// Updates the coordinators' addresses from the state that was just applied.
     fn publish_addresses(&mut self, cluster: &Cluster);
 
-    /// Another coordinator has connected and named its `HOST:PORT`. That counts where neither state
-    /// nor configuration has one: a newcomer must answer a leader that its `peers` do not name.
+    /// Records the `HOST:PORT` that another coordinator sent when it connected. It is used if
+    /// neither the state nor the configuration has one: a joiner must reply to a leader that isn't
+    /// in its `peers`.
     fn introduce(&mut self, _id: ReplicaId, _address: &str, _cluster: &Cluster) {}
 
-    /// What the log can tell at once.
+    /// The next event that is available without waiting.
     fn next_event(&mut self) -> Option<LogEvent>;
 }

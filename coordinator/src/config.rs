@@ -1,4 +1,5 @@
-//! How a coordinator runs.
+//! A coordinator's runtime settings and timeouts, built from its configuration file or from the
+//! defaults for a coordinator embedded in `convoy run`.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -20,73 +21,72 @@ use crate::certificates::CertificateSettings;
 /// The cluster number of every coordinator that runs inside another process.
 pub(crate) const EMBEDDED_CLUSTER: u64 = 1;
 
-/// How a coordinator runs.
 #[derive(Clone, Debug)]
 pub struct CoordinatorSettings {
-    /// Where it listens; port 0 lets the system choose. Off loopback only as `access` allows.
+    /// Port 0 lets the system choose. Addresses other than loopback must be allowed by `access`.
     pub listen: SocketAddr,
-    /// Where others reach it, if not where it listens.
+    /// The address that others connect to, if it differs from `listen`.
     pub advertised: Option<CoordinatorAddress>,
-    /// How strangers are kept out.
+    /// How peers and clients are authenticated.
     pub access: Access,
-    /// How certificates are made, if `access` has an authority.
+    /// Used if `access` has a certificate authority.
     pub certificates: CertificateSettings,
     /// Sent to hosts that join.
     pub cluster_name: String,
-    /// Set for a cluster that lives as long as one command: the number of its first job. Job ids name folders, so they must not
-    /// repeat where those lie.
+    /// For a cluster that lasts for a single command: the number of its first job. Job ids are used
+    /// as folder names, so they must not repeat those of earlier runs.
     pub first_job: Option<u64>,
-    /// When it loses patience.
     pub timings: Timings,
-    /// Whether a shutdown ends the agents too: the cluster ends with this process.
-    pub shutdown_ends_agents: bool,
-    /// Whether it causes faults, in itself and on nodes, when it is asked to.
+    /// Set if the whole cluster ends with this process.
+    pub shutdown_stops_agents: bool,
+    /// Whether clients may inject faults into this coordinator and into nodes.
     pub allow_chaos: bool,
-    /// Where spans of jobs go: the OpenTelemetry collector that the environment of this process names. Needs the feature `otlp`.
+    /// The OpenTelemetry collector for job spans, taken from the environment. Needs the `otlp`
+    /// feature.
     pub collector: Option<String>,
-    /// Its replica of the log.
     pub replica: ReplicaSettings,
-    /// Told why this coordinator can't go on, if it can't. Without it the process ends then, with the reason on standard
-    /// error; which is right wherever the process is nothing but a coordinator.
+    /// Receives fatal errors. If `None`, a fatal error is printed to standard error and exits the
+    /// process, which suits a standalone coordinator.
     pub failures: Option<mpsc::UnboundedSender<String>>,
 }
 
-/// One coordinator's replica of the log.
+/// The settings of a coordinator's Raft replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaSettings {
-    /// Which one it is, unique in the cluster for all time.
+    /// Unique in the cluster, and never reused.
     pub id: ReplicaId,
-    /// The number of the cluster; coordinators and folders of another are refused.
+    /// The cluster's number. Peers and data folders with a different number are rejected.
     pub cluster: u64,
-    /// Log and snapshots; no other coordinator may use it.
+    /// Holds the log and snapshots. Must not be shared with another coordinator.
     pub data_dir: PathBuf,
-    /// What is expected of that folder.
-    pub begin: Begin,
-    /// Where the others are; this one may be among them. With [`Begin::Create`], all voters of the new cluster.
+    pub start_mode: StartMode,
+    /// The other coordinators; may include this one. With [`StartMode::Create`], all voters of the
+    /// new cluster.
     pub peers: BTreeMap<ReplicaId, CoordinatorAddress>,
     /// One tick of Raft.
     pub raft_tick: Duration,
-    /// Ticks without a word of the leader before another is elected; up to twice as many, by chance.
+    /// Ticks without a message from the leader before an election. Randomized up to twice this
+    /// value.
     pub election_ticks: u32,
-    /// Ticks between two signs of life of the leader.
+    /// Ticks between the leader's heartbeats.
     pub heartbeat_ticks: u32,
-    /// Sizes and counts.
     pub limits: ReplicaLimits,
 }
 
-/// What is expected of a data folder.
+/// How a coordinator starts, which determines what its data folder must contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Begin {
-    /// It holds nothing yet, and neither do those of the other voters: the cluster is new.
+pub enum StartMode {
+    /// Creates a new cluster. The folders of all voters must be empty.
     Create,
-    /// It may hold nothing yet: the coordinator joins a cluster that runs.
+    /// Joins a running cluster. The folder may be empty.
     Join,
-    /// It holds this coordinator's data.
+    /// Restarts. The folder must hold this coordinator's data.
     Open,
 }
 
 impl CoordinatorSettings {
-    /// A cluster of one inside another process, with its data in `data_dir`, which is empty. It ends with that process.
+    /// A single-coordinator cluster that runs inside another process and ends with it. `data_dir`
+    /// must be empty.
     #[must_use]
     pub fn embedded(data_dir: PathBuf) -> Self {
         Self {
@@ -97,14 +97,14 @@ impl CoordinatorSettings {
             cluster_name: String::new(),
             first_job: Some(1),
             timings: Timings::default(),
-            shutdown_ends_agents: true,
+            shutdown_stops_agents: true,
             allow_chaos: false,
             collector: collector(),
             replica: ReplicaSettings {
                 id: ReplicaId(1),
                 cluster: EMBEDDED_CLUSTER,
                 data_dir,
-                begin: Begin::Create,
+                start_mode: StartMode::Create,
                 peers: BTreeMap::new(),
                 raft_tick: Duration::from_millis(50),
                 election_ticks: 6,
@@ -115,21 +115,22 @@ impl CoordinatorSettings {
         }
     }
 
-    /// The same for data that an embedded one left whose process was interrupted or killed; [`Self::first_job`] is what it was.
+    /// Like [`Self::embedded`], but reopens the data of an interrupted or killed process.
+    /// [`Self::first_job`] must be the same as before.
     #[must_use]
-    pub fn embedded_again(data_dir: PathBuf) -> Self {
+    pub fn embedded_reopened(data_dir: PathBuf) -> Self {
         let mut settings = Self::embedded(data_dir);
-        settings.replica.begin = Begin::Open;
+        settings.replica.start_mode = StartMode::Open;
         settings
     }
 
-    /// As its configuration file says. `create`: it is the first start of a new cluster.
+    /// Settings from a configuration file. `create` is set on the first start of a new cluster.
     #[must_use]
     pub fn from_file(file: &CoordinatorConfig, access: Access, create: bool) -> Self {
-        let begin = match (create, file.join) {
-            (true, _) => Begin::Create,
-            (false, true) => Begin::Join,
-            (false, false) => Begin::Open,
+        let start_mode = match (create, file.join) {
+            (true, _) => StartMode::Create,
+            (false, true) => StartMode::Join,
+            (false, false) => StartMode::Open,
         };
         let timings = &file.timings;
         let peers = file.peers.iter();
@@ -141,28 +142,28 @@ impl CoordinatorSettings {
             cluster_name: file.cluster.clone(),
             first_job: None,
             timings: Timings {
-                silence: Duration::from_millis(timings.silence_ms),
-                grace: Duration::from_millis(timings.silence_ms),
-                hello: Duration::from_millis(timings.hello_ms),
-                attach: timings
+                heartbeat_timeout: Duration::from_millis(timings.silence_ms),
+                failover_grace: Duration::from_millis(timings.silence_ms),
+                hello_timeout: Duration::from_millis(timings.hello_ms),
+                attach_timeout: timings
                     .attach_ms
                     .map_or_else(startup_timeout, Duration::from_millis),
-                forming: timings
+                forming_timeout: timings
                     .forming_ms
                     .map_or_else(startup_timeout, Duration::from_millis),
-                finish: Duration::from_millis(timings.finish_ms),
-                other_hardware: Duration::from_millis(timings.other_hardware_ms),
-                resize: Duration::from_millis(timings.resize_ms),
+                finish_timeout: Duration::from_millis(timings.finish_ms),
+                hardware_wait: Duration::from_millis(timings.other_hardware_ms),
+                resize_cooldown: Duration::from_millis(timings.resize_ms),
                 ..Timings::default()
             },
-            shutdown_ends_agents: false,
+            shutdown_stops_agents: false,
             allow_chaos: file.allow_chaos,
             collector: collector(),
             replica: ReplicaSettings {
                 id: ReplicaId(file.id),
                 cluster: file.cluster_id(),
                 data_dir: file.data_dir.clone(),
-                begin,
+                start_mode,
                 peers: peers
                     .map(|peer| (ReplicaId(peer.id), peer.address.clone()))
                     .collect(),
@@ -177,20 +178,20 @@ impl CoordinatorSettings {
 }
 
 fn collector() -> Option<String> {
-    told(&[
+    first_nonempty_var(&[
         "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
         "OTEL_EXPORTER_OTLP_ENDPOINT",
     ])
 }
 
-/// As every program with OpenTelemetry is told: by the first of these variables that is not empty ("OpenTelemetry Protocol Exporter" of
-/// its specification).
-pub(crate) fn told(variables: &[&str]) -> Option<String> {
-    let mut told = variables.iter().filter_map(|name| env::var(name).ok());
-    told.find(|text| !text.is_empty())
+/// The first non-empty environment variable of `variables`, as the "OpenTelemetry Protocol
+/// Exporter" specification prescribes.
+pub(crate) fn first_nonempty_var(variables: &[&str]) -> Option<String> {
+    let mut values = variables.iter().filter_map(|name| env::var(name).ok());
+    values.find(|text| !text.is_empty())
 }
 
-/// Everything that fits into one message of a client fits into one entry.
+/// Limits under which any client message fits into one log entry.
 pub(crate) fn replica_limits() -> ReplicaLimits {
     ReplicaLimits {
         max_entry_bytes: MAX_MESSAGE_BYTES as u64 + (64 << 10),
@@ -198,7 +199,8 @@ pub(crate) fn replica_limits() -> ReplicaLimits {
     }
 }
 
-/// One job's log is a few hundred kilobytes; less is written in advance, so that the start takes no longer than it must.
+/// One job's log is only a few hundred kilobytes, so less space is preallocated to speed up the
+/// start.
 fn embedded_limits() -> ReplicaLimits {
     ReplicaLimits {
         journal: JournalLimits {
@@ -210,69 +212,70 @@ fn embedded_limits() -> ReplicaLimits {
     }
 }
 
-/// When the coordinator loses patience.
+/// The leader loop's timeouts and intervals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// How often it looks at the time.
+    /// How often deadlines are checked.
     pub tick: Duration,
-    /// A peer of which nothing was heard for so long is lost. Peers send a heartbeat every 500 ms.
-    pub silence: Duration,
-    /// Whom the leader before heard is borne in silence for so much longer, until the next one hears it.
-    pub grace: Duration,
+    /// A peer that is silent for this long is lost. Peers send a heartbeat every 500 ms.
+    pub heartbeat_timeout: Duration,
+    /// The extra time that a new leader gives peers until their first message.
+    pub failover_grace: Duration,
     /// A session's first message must come within this time.
-    pub hello: Duration,
-    /// After a worker's end, its own last words may still be on their way on another connection.
-    pub settle: Duration,
-    /// After a broken collective, the end or failure of a worker that explains it must be reported within this time.
-    pub symptom: Duration,
-    /// From its placement to its first session: a worker starts, loads libtorch and opens its data.
-    pub attach: Duration,
-    /// From Stop to the last Ready.
-    pub forming: Duration,
-    /// From PrepareNext to the last `NextReady`. Nobody stops meanwhile.
-    pub switch: Duration,
-    /// How long workers that could begin wait for others that still load the job.
-    pub gather: Duration,
-    /// From the last worker's Trained to the final checkpoint's manifest.
-    pub last_checkpoint: Duration,
-    /// From a job's end to the end of its workers, before the agent ends them.
-    pub finish: Duration,
-    /// How long a job waits for a node of its kind before it moves to other hardware unasked.
-    pub other_hardware: Duration,
-    /// The least time between two changes of a job's size.
-    pub resize: Duration,
-    /// Between two progress records in the log.
-    pub progress_record: Duration,
+    pub hello_timeout: Duration,
+    /// How long to wait after a worker's exit for its final report, which uses another connection.
+    pub settle_time: Duration,
+    /// How long to wait, after a collective breaks, for a worker exit or failure that explains it.
+    pub symptom_timeout: Duration,
+    /// From a worker's placement to its first session: it starts, loads libtorch and opens its
+    /// data.
+    pub attach_timeout: Duration,
+    /// From `Stop` to the last `Ready`.
+    pub forming_timeout: Duration,
+    /// From `PrepareNext` to the last `NextReady`. Training continues meanwhile.
+    pub switch_timeout: Duration,
+    /// How long ready workers wait for others that are still loading the job.
+    pub gather_timeout: Duration,
+    /// From the last worker's `Trained` to the final checkpoint's manifest.
+    pub final_checkpoint_timeout: Duration,
+    /// How long the workers of an ended job have to exit before their agent terminates them.
+    pub finish_timeout: Duration,
+    /// How long a job waits for a node of its kind before it moves to other hardware automatically.
+    pub hardware_wait: Duration,
+    /// The minimum time between changes of a job's size.
+    pub resize_cooldown: Duration,
+    /// The time between progress records in the log.
+    pub progress_period: Duration,
 }
 
 impl Default for Timings {
     fn default() -> Self {
         Self {
             tick: Duration::from_millis(100),
-            silence: HEARTBEAT_TIMEOUT.get(),
-            grace: HEARTBEAT_TIMEOUT.get(),
-            hello: Duration::from_secs(5),
-            settle: Duration::from_millis(300),
-            symptom: Duration::from_secs(5),
-            attach: startup_timeout(),
-            forming: startup_timeout(),
-            switch: Duration::from_secs(15),
-            gather: Duration::from_secs(3),
-            last_checkpoint: Duration::from_secs(300),
-            finish: Duration::from_secs(10),
-            other_hardware: Duration::from_secs(600),
-            resize: Duration::from_secs(30),
-            progress_record: Duration::from_secs(5),
+            heartbeat_timeout: HEARTBEAT_TIMEOUT.get(),
+            failover_grace: HEARTBEAT_TIMEOUT.get(),
+            hello_timeout: Duration::from_secs(5),
+            settle_time: Duration::from_millis(300),
+            symptom_timeout: Duration::from_secs(5),
+            attach_timeout: startup_timeout(),
+            forming_timeout: startup_timeout(),
+            switch_timeout: Duration::from_secs(15),
+            gather_timeout: Duration::from_secs(3),
+            final_checkpoint_timeout: Duration::from_secs(300),
+            finish_timeout: Duration::from_secs(10),
+            hardware_wait: Duration::from_secs(600),
+            resize_cooldown: Duration::from_secs(30),
+            progress_period: Duration::from_secs(5),
         }
     }
 }
 
-/// Longer than that of agents and workers, whose errors say more.
+/// Longer than the agents' and workers' own startup timeout, whose errors are more informative.
 fn startup_timeout() -> Duration {
     STARTUP_TIMEOUT.get() + Duration::from_secs(60)
 }
 
-/// Whole milliseconds of a duration.
+/// A duration in milliseconds, saturating at `u64::MAX`.
 pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

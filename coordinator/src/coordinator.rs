@@ -1,13 +1,13 @@
-//! A coordinator as its owner sees it: start, address, end.
+//! The handle that starts and stops a coordinator.
 //!
-//! Everything of a coordinator runs on one thread, its own ([`parts`]). What a client writes passes from the server to the
-//! leader loop, to the replica and to the tasks that speak with the others, and all of it back; on one thread these are
-//! turns of its scheduler, and no other thread has to wake up for any of them.
+//! A coordinator runs entirely on one dedicated thread ([`components`]). A write passes from the
+//! server to the leader loop, the replica and the peer connections, and back, without waking
+//! another thread.
 //!
-//! The thread waits for the disk too. A coordinator whose disk stalls is silent to everyone, and is left for another; one that
-//! still answered pings would be waited for.
+//! Disk I/O deliberately blocks that thread too. A coordinator with a stalled disk then goes silent
+//! and everyone fails over; if it still answered pings, they would keep waiting for it.
 
-mod parts;
+mod components;
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,57 +19,52 @@ use tokio::sync::oneshot;
 
 use crate::config::CoordinatorSettings;
 use crate::replication::ReplicationError;
-use parts::Parts;
+use components::Components;
 
-/// How long threads of its own may go on that nobody waits for any more.
-const LEFT_OVERS: Duration = Duration::from_millis(500);
+/// How long a shutdown waits for leftover blocking tasks.
+const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A running coordinator. Dropped without [`Coordinator::shutdown`], it ends at once and without a word, as if it was killed.
+/// A running coordinator. Dropping it without [`Coordinator::shutdown`] stops it abruptly, like a
+/// kill.
 #[derive(Debug)]
 pub struct Coordinator {
     address: SocketAddr,
-    /// Dropped, it asks for an end without any order.
-    shutdown: oneshot::Sender<Successor>,
+    /// Dropping this stops the thread without a graceful shutdown.
+    shutdown: oneshot::Sender<ShutdownMode>,
     thread: JoinHandle<()>,
 }
 
-/// Who is to lead after a coordinator that shuts down.
+/// Whether another coordinator should take over after a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Successor {
-    Another,
-    Nobody,
+enum ShutdownMode {
+    TransferLeadership,
+    WithCluster,
 }
 
 /// Why a coordinator did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Another process listens there.
     #[error(
         "{address} is in use: stop the process that holds it, or have the coordinator listen elsewhere (`listen` in its \
          configuration file, --listen of `convoy run`)"
     )]
-    AddressInUse {
-        /// Where it was to listen.
-        address: SocketAddr,
-    },
-    /// Strangers could come in.
+    AddressInUse { address: SocketAddr },
+    /// The address would be open to unauthenticated peers.
     #[error(transparent)]
-    Open(#[from] ExposedListenerError),
-    /// The system refused.
+    Unprotected(#[from] ExposedListenerError),
+    /// Listening failed for another reason.
     #[error(
         "can't listen on {address}: {source}; have the coordinator listen elsewhere (`listen` in its configuration file, \
          --listen of `convoy run`)"
     )]
     Listen {
-        /// Where it was to listen.
         address: SocketAddr,
-        /// What the system said.
         source: io::Error,
     },
-    /// Its replica of the log did not come up.
+    /// The Raft replica failed to start.
     #[error(transparent)]
     Replication(#[from] ReplicationError),
-    /// No thread could be started, or it has no timers and sockets.
+    /// The thread or its runtime couldn't be created.
     #[error("no thread for the coordinator: {0}")]
     Thread(io::Error),
 }
@@ -78,17 +73,17 @@ impl Coordinator {
     /// Binds the address, opens the data folder and starts to serve, on a thread of its own.
     ///
     /// # Errors
-    /// If strangers could come in at the address, it is in use or can't be listened on; if the data folder can't be used; if
-    /// the system has no thread left.
+    /// If the address is unprotected or can't be bound, the data folder is unusable, or the thread
+    /// can't be started.
     pub async fn start(settings: CoordinatorSettings) -> Result<Self, StartError> {
-        let (started, starting) = oneshot::channel();
-        let (shutdown, asked) = oneshot::channel();
+        let (started, start_result) = oneshot::channel();
+        let (shutdown, shutdown_rx) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("coordinator".to_owned())
-            .spawn(move || run(settings, started, asked))
+            .spawn(move || run(settings, started, shutdown_rx))
             .map_err(StartError::Thread)?;
-        let ended = |_| StartError::Thread(io::Error::other("it ended while it started"));
-        let address = starting.await.map_err(ended)??;
+        let thread_exited = |_| StartError::Thread(io::Error::other("it ended while it started"));
+        let address = start_result.await.map_err(thread_exited)??;
         Ok(Self {
             address,
             shutdown,
@@ -96,26 +91,27 @@ impl Coordinator {
         })
     }
 
-    /// Where it listens, with the port that the system chose if it was asked to.
+    /// The listening address, with the actual port if port 0 was requested.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Hands leadership over if it leads others, ends all sessions, and frees port and data folder. Takes a few seconds at
-    /// most: connections that don't end by themselves are cut.
+    /// Transfers leadership if needed, closes all sessions, and releases the port and the data
+    /// folder. Takes a few seconds at most: lingering connections are cut.
     pub async fn shutdown(self) {
-        self.end(Successor::Another).await;
+        self.stop(ShutdownMode::TransferLeadership).await;
     }
 
-    /// The same when all coordinators end together, so that none would take over.
+    /// Like [`Self::shutdown`], but without a leadership transfer, for when all coordinators stop
+    /// together.
     pub async fn shutdown_with_cluster(self) {
-        self.end(Successor::Nobody).await;
+        self.stop(ShutdownMode::WithCluster).await;
     }
 
-    async fn end(self, successor: Successor) {
-        // It may have ended already, because its replica could not go on.
-        let _ = self.shutdown.send(successor);
+    async fn stop(self, mode: ShutdownMode) {
+        // The thread may already have exited after a fatal replica error.
+        let _ = self.shutdown.send(mode);
         let joined = tokio::task::spawn_blocking(move || self.thread.join()).await;
         if !matches!(joined, Ok(Ok(()))) {
             tracing::error!("the thread of the coordinator panicked");
@@ -123,16 +119,16 @@ impl Coordinator {
     }
 }
 
-/// The thread. Whatever still runs on it when it ends is dropped.
+/// The body of the coordinator's thread. Tasks that are still running at its end are dropped.
 fn run(
     settings: CoordinatorSettings,
     started: oneshot::Sender<Result<SocketAddr, StartError>>,
-    asked: oneshot::Receiver<Successor>,
+    shutdown_rx: oneshot::Receiver<ShutdownMode>,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    // Whoever started it may have given up; then `asked` is closed too.
+    // Sending on `started` fails if the caller gave up; `shutdown_rx` is then closed too.
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -140,25 +136,25 @@ fn run(
             return;
         }
     };
-    runtime.block_on(serve(settings, started, asked));
-    // Files that are read and names that are looked up for nobody any more.
-    runtime.shutdown_timeout(LEFT_OVERS);
+    runtime.block_on(serve(settings, started, shutdown_rx));
+    // Abandoned file reads and DNS lookups may still be running.
+    runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
 }
 
 async fn serve(
     settings: CoordinatorSettings,
     started: oneshot::Sender<Result<SocketAddr, StartError>>,
-    asked: oneshot::Receiver<Successor>,
+    shutdown_rx: oneshot::Receiver<ShutdownMode>,
 ) {
-    let parts = match Parts::start(settings).await {
-        Ok(parts) => parts,
+    let components = match Components::start(settings).await {
+        Ok(components) => components,
         Err(error) => {
             let _ = started.send(Err(error));
             return;
         }
     };
-    let _ = started.send(Ok(parts.address()));
-    if let Ok(successor) = asked.await {
-        parts.shutdown(successor).await;
+    let _ = started.send(Ok(components.address()));
+    if let Ok(mode) = shutdown_rx.await {
+        components.shutdown(mode).await;
     }
 }

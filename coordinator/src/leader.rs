@@ -1,20 +1,24 @@
-//! The leader loop: one task owns the state, and everything that happens reaches it as an [`Event`].
+//! The leader loop: one task owns the state, and everything that happens reaches it as an
+//! [`Event`].
 //!
-//! [`Leader::handle`] is a plain function of the event and the time: it applies committed commands, and while this
-//! coordinator leads it decides what follows, serves sessions and tells peers what the state owes them. It never waits;
-//! [`run`] around it does.
+//! [`Leader::handle`] depends only on the event and the time, and never blocks; [`run`] does the
+//! waiting. It applies committed commands on every coordinator. On the Raft leader it also makes
+//! decisions, serves sessions and sends directives.
 //!
-//! Each part of the [`Leader`] owns what it knows, in a file or folder of its name, and is handed what else it needs. What no part can do
-//! alone is done here, in [`decide`], and where words are handed to whom they concern: [`peers`], [`clients`] and [`log_events`].
+//! Each component of [`Leader`] owns its data, has a module of the same name, and receives its
+//! other dependencies as arguments. Work that spans components is done here, in [`decide`], and in
+//! the dispatchers [`peers`], [`clients`] and [`log_events`].
 //!
-//! **Invariant:** only a leader that has applied an entry of its own term acts ([`leadership`]); what it knows beyond the
-//! state ends with its term.
+//! **Invariant:** a leader acts only after it has applied an entry of its own term
+//! ([`leadership`]). Its volatile (unreplicated) state is dropped when the term ends.
 
+mod checkpoint_search;
 mod clients;
 mod clock;
 mod coordinators;
 mod copies;
 mod decide;
+mod error;
 mod event;
 mod inputs;
 mod jobs;
@@ -25,8 +29,6 @@ mod peers;
 mod planner;
 mod proposals;
 mod queue;
-mod refused;
-mod searches;
 mod sessions;
 mod views;
 
@@ -47,107 +49,108 @@ use tokio::time::MissedTickBehavior;
 
 use crate::command_log::{Log, LogEvent};
 use crate::config::{Timings, ms};
-use crate::replication::{Directory, Failure};
+use crate::replication::{Directory, FatalErrorHandler};
 
+pub(crate) use checkpoint_search::CheckpointQuery;
+use checkpoint_search::CheckpointSearches;
 use clients::Clients;
 pub(crate) use clients::{
-    Clean, CleanOptions, CleanWanted, EventPage, EventsWanted, JobsWanted, ListedNode, LogFrom,
-    LogPart, LogWanted, Page, RemovedJob, Selection, SliceFile, SliceWanted, SubmittedSpec,
-    WireFault,
+    CleanDirective, CleanOptions, CleanupRequest, EventPage, EventQuery, JobFilter, JobQuery,
+    ListedNode, LogPart, LogQuery, LogStart, Page, RemovedJob, SliceFile, SliceQuery,
+    SubmittedSpec, WireFault,
 };
-use clock::{PatientClock, Reading};
+use clock::{ClockReading, LeaderClock};
 use coordinators::Coordinators;
 use copies::Copies;
-pub(crate) use copies::{Copied, CopyOutcome, CopySource, ExpectedCopy, KeptCheckpoint};
-use decide::Duty;
+pub(crate) use copies::{CheckpointRef, CopyOutcome, CopyReport, CopySource, ExpectedCopy};
+use decide::RoundTask;
+pub(crate) use error::LeaderError;
 pub(crate) use event::{
-    AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, CoordinatorRequest,
-    DesiredWorker, Detached, Event, JobOrder, KnownCoordinators, Note, ReplaceProgress, Reply,
+    AgentAttach, AgentDirective, AgentHello, AgentReport, Annotation, ClientRequest, ClusterInfo,
+    CoordinatorRequest, DesiredWorker, DetachReason, Event, JobAction, ReplaceProgress, Reply,
     SliceWritten, Submission, WireLoad, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport,
 };
 use inputs::Inputs;
 use jobs::LiveJob;
-pub(crate) use jobs::{Activity, ShardComputed, StateHeld, SwitchReport};
+pub(crate) use jobs::{Activity, ShardDigestReport, StateDigestReport, SwitchReport};
 use leadership::Leadership;
 use proposals::Proposals;
 use queue::Queue;
-pub(crate) use refused::Refused;
-pub(crate) use searches::CheckpointQuery;
-use searches::Searches;
 use sessions::Sessions;
-pub(crate) use sessions::{Next, Outbound, Outgoing, SessionId, channel};
+pub(crate) use sessions::{DirectiveReceiver, DirectiveSender, SessionId, SessionItem, channel};
 pub(crate) use views::NumberedView;
 use views::Views;
 
-/// Owner of the state and of everything a leader knows beyond it.
+/// Owns the replicated state (`cluster`) and the leader's volatile state.
 pub(crate) struct Leader<L> {
     cluster: Cluster,
-    /// The state is the one after this entry.
+    /// The index of the last log entry applied to `cluster`.
     applied: u64,
-    /// The log, and who waits for what was proposed to it.
+    /// The log and the proposals in flight.
     proposals: Proposals<L>,
     leadership: Leadership,
-    /// Who belongs to the cluster, and who joins and leaves.
+    /// Raft membership and changes to it.
     coordinators: Coordinators,
-    /// Agents and workers that are there.
+    /// The connected agents and workers.
     sessions: Sessions,
-    /// What is known about jobs beyond the state.
+    /// The volatile state of each job.
     jobs: BTreeMap<JobId, LiveJob>,
-    /// Which job gets which slots.
+    /// The scheduler's latest plan.
     queue: Queue,
-    /// Second copies of checkpoints, which agents make.
+    /// The replication of checkpoints between nodes.
     copies: Copies,
-    /// Which agents were asked for checkpoints after a recovery.
-    searches: Searches,
-    /// Who holds and fetches which input.
+    /// The search for checkpoints on agents after a cluster recovery.
+    searches: CheckpointSearches,
+    /// Which nodes hold or fetch each input.
     inputs: Inputs,
-    /// What clients wait for.
+    /// Client requests in flight.
     clients: Clients,
-    /// What watchers of jobs see.
+    /// The job views published to watchers.
     views: Views,
-    /// The number of the newest event, for whoever waits for the next.
+    /// Publishes the number of the newest cluster event to long polls.
     newest_event: watch::Sender<u64>,
-    /// Those of the state, for the gate.
+    /// Publishes the state's accounts for authentication.
     accounts: watch::Sender<Accounts>,
-    /// Where the coordinators are, and which of them leads.
+    /// The coordinators' addresses and the current leader.
     directory: Directory,
-    failure: Failure,
+    failure: FatalErrorHandler,
     timings: Timings,
-    clock: PatientClock,
-    /// See [`Beginning::is_run`].
-    is_run: bool,
-    /// Whether decisions and what is owed must be looked at again: not after every heartbeat.
-    attention: bool,
-    /// What is left of the present look. In a large cluster, events are handled in between.
-    round: VecDeque<Duty>,
+    clock: LeaderClock,
+    /// See [`LeaderParams::is_ephemeral`].
+    is_ephemeral: bool,
+    /// Set when something changed that calls for a new round: a pass over all jobs and sessions.
+    /// Heartbeats don't set it.
+    needs_round: bool,
+    /// The remaining tasks of the current round. In a large cluster, events are handled in between.
+    round: VecDeque<RoundTask>,
 }
 
-/// What a leader loop begins with.
-pub(crate) struct Beginning<L> {
+/// The arguments of [`Leader::new`].
+pub(crate) struct LeaderParams<L> {
     pub(crate) log: L,
     pub(crate) cluster: Cluster,
     pub(crate) directory: Directory,
-    /// This coordinator, as the others should know it.
+    /// The id and description that this coordinator sends to the others.
     pub(crate) introduction: (ReplicaId, Replica),
     pub(crate) timings: Timings,
-    pub(crate) shutdown_ends_agents: bool,
-    /// Whether the cluster lives only as long as a `convoy run`. Nobody would add or repair a node,
-    /// so no job waits for that, and single copies are no warning.
-    pub(crate) is_run: bool,
-    pub(crate) failure: Failure,
-    /// Told the number of the newest event, also where another leads.
+    pub(crate) shutdown_stops_agents: bool,
+    /// Whether the cluster lasts only as long as a `convoy run`. Then no job waits for a node to be
+    /// added or repaired, and a checkpoint with a single copy causes no warning.
+    pub(crate) is_ephemeral: bool,
+    pub(crate) failure: FatalErrorHandler,
+    /// Receives the number of the newest cluster event, on followers too.
     pub(crate) newest_event: watch::Sender<u64>,
-    /// Kept equal to those of the state.
+    /// Kept equal to the accounts in the state.
     pub(crate) accounts: watch::Sender<Accounts>,
 }
 
-/// Drives `leader` until it is told to shut down, or log or peers can't reach it any more.
+/// Drives `leader` until [`Event::Shutdown`], or until either channel closes.
 pub(crate) async fn run<L: Log>(
     mut leader: Leader<L>,
     mut log: mpsc::Receiver<Vec<LogEvent>>,
     mut inbox: mpsc::Receiver<Event>,
 ) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut ticks = tokio::time::interval(leader.timings.tick);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut planner = JoinSet::new();
@@ -157,16 +160,16 @@ pub(crate) async fn run<L: Log>(
         }
         let event = tokio::select! {
             biased;
-            // What is committed comes first: answers wait for it.
+            // Log events come first, because responses are waiting for them.
             events = log.recv() => match events {
                 None => return leader.sessions.shutdown(),
                 Some(events) => Event::Log(events),
             },
             _ = ticks.tick() => Event::Tick,
-            Some(planned) = planner.join_next() => match planned.map_err(JoinError::try_into_panic) {
-                Ok(planned) => Event::Planned(planned),
+            Some(plan_result) = planner.join_next() => match plan_result.map_err(JoinError::try_into_panic) {
+                Ok(plan_result) => Event::Planned(plan_result),
                 Err(Ok(panic)) => std::panic::resume_unwind(panic),
-                // The runtime shuts down.
+                // The runtime is shutting down.
                 Err(Err(_)) => return leader.sessions.shutdown(),
             },
             event = inbox.recv() => match event {
@@ -175,134 +178,142 @@ pub(crate) async fn run<L: Log>(
             },
             () = yield_now(), if !leader.round.is_empty() => Event::Idle,
         };
-        leader.handle(event, Reading::since(began));
+        leader.handle(event, ClockReading::since(started_at));
     }
 }
 
 impl<L: Log> Leader<L> {
-    /// A coordinator that has not heard yet who leads.
-    pub(crate) fn new(beginning: Beginning<L>) -> Self {
-        let Beginning {
+    /// Creates the loop's state, as a follower with no known leader.
+    pub(crate) fn new(params: LeaderParams<L>) -> Self {
+        let LeaderParams {
             mut log,
             cluster,
             directory,
             introduction,
             timings,
-            shutdown_ends_agents,
-            is_run,
-            failure,
+            shutdown_stops_agents,
+            is_ephemeral,
+            failure: fatal_error_handler,
             newest_event,
             accounts,
-        } = beginning;
+        } = params;
         log.publish_addresses(&cluster);
         accounts.send_replace(cluster.accounts().clone());
         Self {
             cluster,
             applied: 0,
-            proposals: Proposals::to(log),
+            proposals: Proposals::new(log),
             leadership: Leadership::default(),
-            coordinators: Coordinators::of(introduction),
-            sessions: Sessions::new(ms(timings.silence), shutdown_ends_agents),
+            coordinators: Coordinators::new(introduction),
+            sessions: Sessions::new(ms(timings.heartbeat_timeout), shutdown_stops_agents),
             jobs: BTreeMap::new(),
             queue: Queue::default(),
             copies: Copies::default(),
-            searches: Searches::default(),
+            searches: CheckpointSearches::default(),
             inputs: Inputs::default(),
             clients: Clients::default(),
             views: Views::default(),
             newest_event,
             accounts,
             directory,
-            failure,
-            clock: PatientClock::new(ms(timings.tick)),
+            failure: fatal_error_handler,
+            clock: LeaderClock::new(ms(timings.tick)),
             timings,
-            is_run,
-            attention: false,
+            is_ephemeral,
+            needs_round: false,
             round: VecDeque::new(),
         }
     }
 
-    /// Takes one event at `now`, and does everything that follows from it. Ticks come regularly; a gap means that this process
-    /// did not run.
-    pub(crate) fn handle(&mut self, event: Event, now: impl Into<Reading>) {
-        let Reading { moment, unix_ms } = now.into();
-        self.clock.at(moment);
+    /// Handles one event and its consequences. Ticks must arrive regularly: a gap is taken as a
+    /// stall of this process.
+    pub(crate) fn handle(&mut self, event: Event, now: impl Into<ClockReading>) {
+        let ClockReading { monotonic, unix_ms } = now.into();
+        self.clock.advance_to(monotonic);
         self.proposals.set_unix_ms(unix_ms);
-        self.hear_log();
-        self.take(event);
-        self.settle();
+        self.drain_log_events();
+        self.dispatch(event);
+        self.reconcile();
     }
 
-    fn take(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         let Some(event) = self.leadership.admit(event, &self.directory) else {
             return;
         };
         match event {
             Event::Log(events) => {
                 for event in events {
-                    self.log_says(event);
+                    self.on_log_event(event);
                 }
             }
-            Event::Client(request) => self.client(request),
+            Event::Client(request) => self.on_client_request(request),
             Event::StaleRead(request) => self.serve_stale(request),
             Event::Coordinator(request) => {
                 let (cluster, directory) = (&self.cluster, &self.directory);
                 let proposals = &mut self.proposals;
                 self.coordinators
-                    .requested(request, cluster, directory, proposals);
+                    .on_request(request, cluster, directory, proposals);
             }
-            Event::Introduced { id, replica, reply } => {
+            Event::Introduction { id, replica, reply } => {
                 self.proposals
                     .log
                     .introduce(id, &replica.raft_address, &self.cluster);
-                reply.give(self.coordinators.introduced(id, replica, &self.cluster));
+                reply.send(
+                    self.coordinators
+                        .on_introduction(id, replica, &self.cluster),
+                );
             }
-            Event::AgentAttach(attach) => self.agent_attaches(attach),
+            Event::AgentAttach(attach) => self.on_agent_attach(attach),
             Event::AgentReport {
                 node,
                 session,
                 report,
-            } => self.agent_reports(&node, session, report),
-            Event::AgentDetached { node, session, why } => {
+            } => self.on_agent_report(&node, session, report),
+            Event::AgentDetached {
+                node,
+                session,
+                reason,
+            } => {
                 let proposals = &mut self.proposals;
                 self.sessions
-                    .agent_detached(&node, session, &why, proposals);
+                    .on_agent_detached(&node, session, &reason, proposals);
             }
-            Event::WorkerAttach(attach) => self.worker_attaches(attach),
+            Event::WorkerAttach(attach) => self.on_worker_attach(attach),
             Event::WorkerReport {
                 worker,
                 session,
                 report,
-            } => self.worker_reports(&worker, session, report),
+            } => self.on_worker_report(&worker, session, report),
             Event::WorkerDetached {
                 worker,
                 session,
-                why,
-            } => self.worker_detached(&worker, session, &why),
+                reason,
+            } => self.on_worker_detached(&worker, session, &reason),
             Event::Tick => self.tick(),
-            Event::Planned(planned) => self.plan_arrived(*planned),
+            Event::Planned(plan_result) => self.on_plan_ready(*plan_result),
             Event::Idle | Event::Shutdown => {}
         }
     }
 
-    fn hear_log(&mut self) {
+    fn drain_log_events(&mut self) {
         while let Some(event) = self.proposals.log.next_event() {
-            self.log_says(event);
+            self.on_log_event(event);
         }
     }
 
-    /// Applies what is committed and decides what follows, until nothing does; then tells everyone.
-    fn settle(&mut self) {
+    /// Applies committed commands and runs rounds until nothing changes or a long round has to
+    /// yield. Then notifies watchers.
+    fn reconcile(&mut self) {
         loop {
-            self.hear_log();
-            if !self.leadership.leads() {
+            self.drain_log_events();
+            if !self.leadership.is_leader() {
                 break;
             }
             if self.round.is_empty() {
-                if !std::mem::take(&mut self.attention) {
+                if !std::mem::take(&mut self.needs_round) {
                     break;
                 }
-                self.begin_round();
+                self.start_round();
             }
             self.continue_round();
             if !self.round.is_empty() {
@@ -310,31 +321,32 @@ impl<L: Log> Leader<L> {
             }
         }
         self.publish_changed();
-        self.announce_events();
+        self.publish_newest_event();
     }
 
     fn tick(&mut self) {
         let now = self.clock.now();
-        if self.sessions.must_part(now) {
-            self.sessions.part(&Refused::NotLeader { leader: None });
+        if self.sessions.redirect_timed_out(now) {
+            self.sessions
+                .close_stale(&LeaderError::NotLeader { leader: None });
         }
-        if !self.leadership.leads() {
+        if !self.leadership.is_leader() {
             return;
         }
-        self.proposals.propose_again();
+        self.proposals.retry_deferred();
         self.sessions.adjust_slowdown(&self.cluster);
         self.coordinators
             .tick(&self.cluster, &self.directory, &mut self.proposals);
-        self.clients.give_up(&self.cluster, &self.sessions, now);
-        for (peer, silent_ms) in self.sessions.lost(now) {
-            self.lost(peer, silent_ms);
+        self.clients.expire(&self.cluster, &self.sessions, now);
+        for (peer, silent_ms) in self.sessions.take_timed_out(now) {
+            self.on_peer_timeout(peer, silent_ms);
         }
         for attach in self.sessions.admit_waiting(&self.cluster, now) {
             self.register(attach);
         }
         let jobs = self.jobs.iter().filter(|(_, job)| job.needs_ticks());
         for id in jobs.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            if let Some((job, mut cx)) = self.job(&id) {
+            if let Some((job, mut cx)) = self.job_context(&id) {
                 job.tick(&mut cx);
             }
         }
@@ -344,21 +356,21 @@ impl<L: Log> Leader<L> {
                 .inventory
                 .poll(&self.cluster, &self.sessions, now);
         }
-        self.views.mark_slow();
-        self.attention = true;
+        self.views.on_tick();
+        self.needs_round = true;
     }
 
     fn verifies_copies(&self) -> bool {
-        !self.is_run && self.cluster.version() >= ClusterVersion::DURABLE
+        !self.is_ephemeral && self.cluster.version() >= ClusterVersion::DURABLE
     }
 
-    /// The state that this coordinator holds.
+    /// This coordinator's copy of the replicated state.
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Commands that are on their way into the state, and would not come again by themselves.
-    pub(crate) fn commands_under_way(&self) -> impl Iterator<Item = &Command> {
-        self.proposals.under_way()
+    /// Proposed commands that aren't applied yet and that no peer would resend.
+    pub(crate) fn commands_in_flight(&self) -> impl Iterator<Item = &Command> {
+        self.proposals.in_flight()
     }
 }

@@ -1,12 +1,12 @@
 //! The coordinator: consensus, leader loop and API around the pure state machine.
 //!
-//! One task owns the state and is driven by one closed enum of events ([`leader`]); it never waits for network or disk.
-//! Another owns this coordinator's replica of the log ([`replication`]). All of a coordinator shares one thread
-//! ([`coordinator`](mod@coordinator)). Peers talk to the leader through sessions with
-//! bounded queues ([`api`]): whoever is too slow is dropped with a reason.
+//! One task owns the state and is driven by a closed enum of events ([`leader`]); it never waits
+//! for network or disk. A second task owns this coordinator's replica of the log ([`replication`]).
+//! All tasks share one thread ([`coordinator`](mod@coordinator)). Peers talk to the leader through
+//! sessions with bounded queues ([`api`]); a peer that is too slow is disconnected with an error.
 //!
-//! **Boundary:** the leader loop sees the log through [`command_log`] alone.
-//! **Boundary:** protobuf types appear in [`api`] alone, and those of Raft in [`replication`].
+//! **Boundary:** the leader loop accesses the log only through [`command_log`].
+//! **Boundary:** protobuf types appear only in [`api`], and Raft's only in [`replication`].
 
 mod api;
 pub mod backup;
@@ -23,17 +23,17 @@ mod traces;
 
 pub use api::simulation;
 pub use certificates::CertificateSettings;
-pub use config::{Begin, CoordinatorSettings, ReplicaSettings, Timings};
+pub use config::{CoordinatorSettings, ReplicaSettings, StartMode, Timings};
 pub use convoy_consensus::{ReplicaId, ReplicaLimits};
 pub use convoy_journal::{JOURNAL_VERSION, LOCK_FILE, SNAPSHOT_VERSION};
 pub use convoy_state_machine::version::ClusterVersion;
 pub use coordinator::{Coordinator, StartError};
 pub use replication::ReplicationError;
 
-/// What a process logs that is a coordinator, unless somebody says otherwise. Of what `opentelemetry-otlp` says at each try, the coordinator
-/// says all but what a collector refused of spans that it took.
+/// The default log filter of a coordinator process. `opentelemetry-otlp` is silenced because the
+/// coordinator logs export errors itself, except for warnings about partially rejected spans.
 pub const LOG_FILTER: &str =
     "info,opentelemetry-otlp=off,opentelemetry-otlp[{rejected_spans}]=warn";
 
-/// How this build names itself.
+/// The version of this build.
 const BUILD: &str = env!("CARGO_PKG_VERSION");

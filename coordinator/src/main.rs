@@ -1,4 +1,5 @@
-//! A coordinator as a process of its own.
+//! The `convoy-coordinator` binary: runs a standalone coordinator, checks its configuration or
+//! recovers a cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -13,7 +14,7 @@ use convoy_process::listen_for_shutdown;
 use convoy_telemetry::LogTarget;
 use tokio::sync::mpsc;
 
-/// Thousands of small values a second come and go: a tenth faster than the C library's.
+/// About 10% faster than the C library's allocator on the coordinator's many small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -21,21 +22,23 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// Its configuration, a TOML file; relative paths in it start from its folder.
+    /// The TOML configuration file. Relative paths in it are resolved against its folder.
     #[arg(long)]
     config: PathBuf,
-    /// Check the configuration and its credentials, and end.
+    /// Check the configuration and its credentials, then exit.
     #[arg(long)]
     check: bool,
-    /// The first start of a new cluster: say it once, for each of its coordinators, and never again. A coordinator that lost
-    /// its data must not take part in a second beginning of its cluster.
+    /// Bootstrap a new cluster. Pass this only on the very first start of each of its coordinators:
+    /// a coordinator that lost its data must not bootstrap the cluster again.
     #[arg(long)]
     create_cluster: bool,
-    /// After the loss of a majority: fill the empty `data_dir` from a backup file, or from the data folder of a stopped
-    /// coordinator, and end. Do it on one host only; the result is a new cluster of one.
+    /// Recover from the loss of a majority: fill the empty `data_dir` from a backup file or a
+    /// stopped coordinator's data folder, then exit. Run this on one host only; it creates a new
+    /// cluster with one coordinator.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["check", "create_cluster"])]
     recover_from: Option<PathBuf>,
-    /// Let chaos tests kill, pause and cut off this coordinator, and pass faults on to nodes; as `allow_chaos` of the file.
+    /// Let chaos tests kill, pause and isolate this coordinator, and forward faults to nodes. Same
+    /// as `allow_chaos` in the configuration.
     #[arg(long)]
     allow_chaos: bool,
 }
@@ -59,7 +62,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     let mut config: CoordinatorConfig = convoy_documents::read(&arguments.config)?;
     config.allow_chaos |= arguments.allow_chaos;
-    // Before the key is read: the packaged unit provides it only while it runs.
+    // Recover before reading the cluster key: the packaged systemd unit provides the key only while
+    // it runs.
     if let Some(source) = &arguments.recover_from {
         return recover(&config, source);
     }
@@ -79,20 +83,20 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         return Ok(());
     }
     let settings = CoordinatorSettings::from_file(&config, access, arguments.create_cluster);
-    // For signals; the coordinator has a thread of its own.
+    // This runtime only waits for signals; the coordinator has its own thread.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
     runtime.block_on(async {
-        let (told, mut ends) = mpsc::unbounded_channel();
-        let tell = move |request| {
-            // It may be ending already.
-            let _ = told.send(request);
+        let (signal_sender, mut signals) = mpsc::unbounded_channel();
+        let on_signal = move |request| {
+            // The receiver is gone if the process is already exiting.
+            let _ = signal_sender.send(request);
         };
-        listen_for_shutdown(tell).context("cannot listen for signals")?;
+        listen_for_shutdown(on_signal).context("cannot listen for signals")?;
         let coordinator = Coordinator::start(settings).await?;
-        ends.recv().await;
+        signals.recv().await;
         coordinator.shutdown().await;
         Ok(())
     })
@@ -104,7 +108,7 @@ fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<()> {
         "recovered {} into {}, as a new cluster whose only coordinator is {}\n\
          put this line into its configuration, and into that of each coordinator that joins it; then start it as usual:\n\
          cluster = {name:?}",
-        backup::contents(&cluster),
+        backup::summarize_state(&cluster),
         config.data_dir.display(),
         config.id
     ));

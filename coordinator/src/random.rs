@@ -1,10 +1,9 @@
-//! Numbers that nobody can foresee, from the standard library's own source.
+//! Unpredictable random numbers, derived from the standard library's hash seeds.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-/// A random number, another one each time.
 pub(crate) fn random_u64() -> u64 {
-    // Every RandomState has keys of its own; the first pair of a thread comes from the operating system.
+    // Each `RandomState` has different keys; a thread's first keys come from the operating system.
     let mut hasher = RandomState::new().build_hasher();
     hasher.write_u32(std::process::id());
     hasher.finish()

@@ -1,4 +1,5 @@
-//! `convoy-coordinator --recover-from`: a new cluster of one, from a backup or a survivor's folder.
+//! Disaster recovery (`convoy-coordinator --recover-from`): creates a new single-coordinator
+//! cluster from a backup or from a surviving coordinator's data folder.
 //!
 //! The new cluster has a new name, which keeps old coordinators out of its Raft group, and a higher
 //! epoch, which keeps them away from its agents and workers.
@@ -25,24 +26,24 @@ use crate::random::random_u64;
 
 pub use run::{archive_runs, continue_run};
 
-/// In a recovered data folder: the name of its cluster, for whoever starts it under the old one.
+/// File in a recovered data folder that holds the new cluster name, to detect a start under the old
+/// one.
 const NAME_FILE: &str = "cluster-name";
 
-/// In a data folder: the network files of jobs that older builds submitted.
+/// Subfolder of a data folder with the neural network files of jobs submitted by older builds.
 const NETWORKS_FOLDER: &str = "networks";
 
-/// Stands between the old name of a cluster and the eight digits that make it a new one.
+/// Separates the old cluster name from the eight random hex digits in the new name.
 const NAME_INFIX: &str = "-recovered-";
 
-/// What a name of at most 64 bytes has left for the old one.
+/// How much of the old name fits into a cluster name of at most 64 bytes.
 const MAX_STEM_BYTES: usize = 64 - NAME_INFIX.len() - 8;
 
-/// A data folder that is ready to be started.
+/// The result of a successful recovery.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The `cluster` that its configuration needs.
+    /// The new cluster name, to be set as `cluster` in the configuration.
     pub name: String,
-    /// Its state.
     pub cluster: Cluster,
 }
 
@@ -54,12 +55,12 @@ pub struct Recovered {
 pub fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<Recovered> {
     let (target, limits) = (&config.data_dir, replica_limits().journal);
     check_empty(target)?;
-    let read = match source.is_dir() {
+    let loaded = match source.is_dir() {
         true => read_survivor(source, limits).map(|cluster| (cluster, None)),
         false => Backup::read(source).map(|backup| (backup.cluster, backup.authority)),
     };
     let (mut cluster, authority) =
-        read.with_context(|| format!("cannot recover from {}", source.display()))?;
+        loaded.with_context(|| format!("cannot recover from {}", source.display()))?;
     if let Some(authority) = authority {
         restore_authority(config, &authority)?;
     }
@@ -68,7 +69,7 @@ pub fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<Reco
         cluster: new_name(&config.cluster, random_u64()),
         ..config.clone()
     };
-    let founder = BootstrapVoter {
+    let bootstrap_voter = BootstrapVoter {
         identity: Identity {
             cluster: renamed.cluster_id(),
             replica: config.id,
@@ -77,26 +78,26 @@ pub fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<Reco
         storage_id: random_u64(),
     };
     let disk = Arc::new(RealDisk::open(target)?);
-    // Again, now that nobody else can fill it.
+    // Check again, now that the folder is locked.
     check_empty(target)?;
     let name = renamed.cluster;
-    let written = copy_networks(source, target).and_then(|()| {
+    let result = copy_networks(source, target).and_then(|()| {
         convoy_files::replace(&target.join(NAME_FILE), |file| writeln!(file, "{name}"))?;
-        founder.create(Arc::clone(&disk), limits, |writer| {
+        bootstrap_voter.create(Arc::clone(&disk), limits, |writer| {
             anyhow::Ok(codec::write_snapshot(&cluster, writer)?)
         })
     });
-    if written.is_err() {
-        remove_unfinished(target);
+    if result.is_err() {
+        remove_partial_files(target);
     }
-    written.with_context(|| format!("cannot write to {}", target.display()))?;
+    result.with_context(|| format!("cannot write to {}", target.display()))?;
     Ok(Recovered { name, cluster })
 }
 
-/// Checks before a start that a recovered data folder is opened under the name that it was given.
+/// Checks at startup that a recovered data folder is opened under its new cluster name.
 ///
 /// # Errors
-/// If the configuration has another one.
+/// If the configuration has a different name.
 pub fn check_name(config: &CoordinatorConfig) -> anyhow::Result<()> {
     // Whatever else is wrong with the folder is reported when its log is opened.
     let name = fs::read_to_string(config.data_dir.join(NAME_FILE)).unwrap_or_default();
@@ -110,8 +111,8 @@ pub fn check_name(config: &CoordinatorConfig) -> anyhow::Result<()> {
 }
 
 pub(crate) fn unix_ms() -> u64 {
-    let since = std::time::UNIX_EPOCH.elapsed();
-    since.map_or(0, crate::config::ms)
+    let since_epoch = std::time::UNIX_EPOCH.elapsed();
+    since_epoch.map_or(0, crate::config::ms)
 }
 
 fn new_name(old: &str, random: u64) -> String {
@@ -141,10 +142,10 @@ fn check_empty(target: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The folder was empty, so all that it holds is from the recovery that failed.
-fn remove_unfinished(target: &Path) {
+/// Cleans up after a failed recovery. The folder was empty before, so every file can go.
+fn remove_partial_files(target: &Path) {
     for file in data_files(target).unwrap_or_default() {
-        // What stays is refused by the next start and by the next recovery.
+        // A leftover file makes both the next start and the next recovery fail.
         let _ = fs::remove_file(file.path());
     }
 }
@@ -154,7 +155,7 @@ fn restore_authority(config: &CoordinatorConfig, authority: &Authority) -> anyho
         "the backup has a certificate authority: add credentials = \"FOLDER\" to the configuration, where it is written",
     )?;
     ensure!(
-        fingerprint_in(folder).is_none_or(|there| there == authority.fingerprint()),
+        fingerprint_in(folder).is_none_or(|existing| existing == authority.fingerprint()),
         "{} holds the credentials of another cluster than the backup: move it aside",
         folder.display()
     );
@@ -162,7 +163,7 @@ fn restore_authority(config: &CoordinatorConfig, authority: &Authority) -> anyho
 }
 
 fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster> {
-    // To open a folder leaves a lock file in it.
+    // Check first, because opening the folder would leave a lock file in it.
     ensure!(!data_files(folder)?.is_empty(), "it holds no log");
     let disk = Arc::new(RealDisk::open(folder)?);
     let survivor = SurvivorLog::read(Arc::clone(&disk), limits)?;
@@ -173,7 +174,7 @@ fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster
     replay(&survivor, disk, Cluster::default())
 }
 
-/// The state at the end of a log that began with `initial`.
+/// Applies the log's commands to its snapshot, or to `initial` if there is none.
 fn replay(
     survivor: &SurvivorLog,
     disk: Arc<RealDisk>,
@@ -186,7 +187,7 @@ fn replay(
     for bytes in &survivor.commands {
         let envelope = codec::decode_command(bytes)?;
         cluster.check_build(&envelope.command)?;
-        // A command that is refused here was refused by the lost cluster too.
+        // A command that is rejected here was rejected by the lost cluster too.
         let _ = cluster.apply(envelope);
     }
     Ok(cluster)

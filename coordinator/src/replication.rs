@@ -1,18 +1,20 @@
-//! Replication: the driver that owns this coordinator's replica of the log, and its ways to the others.
+//! Raft replication: the driver task that owns this coordinator's replica of the log, and the
+//! transport to the other replicas.
 //!
-//! The driver takes everything that waits for it and then does what is due at once, so that all of it shares one fsync.
-//! What comes of it goes to the leader loop as [`LogEvent`]s, in order. Messages to others go through one bounded queue
-//! for each; one that does not fit is dropped, which Raft bears, and the replica is told that its peer is unreachable.
+//! The driver processes all queued requests as a batch, so that they share one fsync, and sends the
+//! results to the leader loop as ordered [`LogEvent`]s. Each peer has a bounded queue of outgoing
+//! messages. If it is full, the message is dropped, which Raft tolerates, and the peer is reported
+//! as unreachable.
 //!
-//! **Invariant:** a replica that can't go on ends its process, with the reason ([`failure`]); it never tries again.
-//! **Boundary:** the only module that knows the messages of Raft on the wire.
+//! **Invariant:** a fatal replica error terminates the process with the reason ([`failure`]); it is
+//! never retried.
+//! **Boundary:** the only module that knows Raft's wire messages.
 
-mod carry;
+mod adapter;
 mod dial;
 mod directory;
 mod driver;
 mod failure;
-mod keeper;
 mod log;
 mod outbox;
 mod peer;
@@ -21,18 +23,19 @@ mod request;
 mod service;
 mod simulated;
 mod snapshot_files;
+mod snapshot_sender;
 mod start;
 mod streams;
 
 pub(crate) use directory::Directory;
-pub(crate) use failure::Failure;
+pub(crate) use failure::FatalErrorHandler;
 pub(crate) use log::ReplicatedLog;
 pub(crate) use service::{MAX_DELIVERY_BYTES, RaftService};
-pub(crate) use simulated::{Ends, SimulatedReplica, address_of};
-pub(crate) use start::{ReplicaHandle, Replication, StartReplication};
+pub(crate) use simulated::{SimulatedHandles, SimulatedReplica, simulated_address};
+pub(crate) use start::{ReplicaHandle, Replication, ReplicationParams};
 
-pub use simulated::Broken;
-pub use snapshot_files::Writing;
+pub use simulated::CoordinatorFailure;
+pub use snapshot_files::SnapshotInProgress;
 pub use start::ReplicationError;
 
 #[cfg(doc)]

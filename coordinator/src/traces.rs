@@ -1,9 +1,10 @@
-//! Jobs as OpenTelemetry traces: the leader sends their spans to a collector (OTLP).
+//! Exports jobs as OpenTelemetry traces: the leader sends their spans to a collector over OTLP.
 //!
-//! Spans are made of events alone (`spans.rs`), which every coordinator has under the same numbers. So each makes the same ones with the
-//! same ids, and whoever comes to lead sends the newest again, in case that the one before it no longer could.
+//! Spans are derived only from the cluster's numbered events (`spans.rs`), so every coordinator
+//! builds identical spans with identical ids. A new leader resends the newest ones, in case its
+//! predecessor could not.
 //!
-//! **Invariant:** nobody waits for a collector but the task of [`exporter`].
+//! **Invariant:** only the [`exporter`] task ever waits for the collector.
 
 #[cfg(feature = "otlp")]
 mod collector;
@@ -18,10 +19,10 @@ use tokio::task::JoinHandle;
 use crate::leader::Event;
 use crate::replication::Directory;
 
-/// What spans are made of, and who sends them.
+/// The exporter's access to the cluster's events and to the current leader.
 #[cfg_attr(not(feature = "otlp"), expect(dead_code, reason = "nobody sends any"))]
-pub(crate) struct Source {
-    /// The number of the cluster: jobs of others may have the same ids.
+pub(crate) struct TraceSource {
+    /// The cluster id, which distinguishes jobs with equal ids in different clusters.
     pub(crate) cluster: u64,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) newest_event: watch::Receiver<u64>,
@@ -35,24 +36,25 @@ pub(crate) struct Traces {
 }
 
 impl Traces {
-    /// Sends spans to the collector at this address from now on. Where that is none, or this build can't, it says so and training goes on.
+    /// Starts sending spans to the address `collector`. If it is invalid, or this build lacks OTLP,
+    /// logs that and returns `None`; training is unaffected.
     #[cfg(feature = "otlp")]
-    pub(crate) fn start(collector: &str, source: Source) -> Option<Self> {
+    pub(crate) fn start(collector: &str, source: TraceSource) -> Option<Self> {
         let (stop, stopped) = oneshot::channel();
         match exporter::Exporter::new(collector, source) {
             Ok(exporter) => Some(Self {
                 stop,
                 task: tokio::spawn(exporter.run(stopped)),
             }),
-            Err(why) => {
-                tracing::error!(%why, collector, "no spans are sent: this collector can't be reached like that");
+            Err(error) => {
+                tracing::error!(why = %error, collector, "no spans are sent: this collector can't be reached like that");
                 None
             }
         }
     }
 
     #[cfg(not(feature = "otlp"))]
-    pub(crate) fn start(collector: &str, _: Source) -> Option<Self> {
+    pub(crate) fn start(collector: &str, _: TraceSource) -> Option<Self> {
         tracing::warn!(
             collector,
             "no spans are sent: this build lacks the feature `otlp`"
@@ -60,9 +62,9 @@ impl Traces {
         None
     }
 
-    /// Sends what is left, if the collector takes it in time.
+    /// Flushes the remaining spans, with a timeout, and stops the task.
     pub(crate) async fn finish(self) {
-        // It ended already if it panicked.
+        // The task is already gone if it panicked.
         let _ = self.stop.send(());
         let _ = self.task.await;
     }

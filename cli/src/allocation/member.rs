@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use convoy_client::{Caller, CoordinatorAddress, CoordinatorsClient, Endpoints, JobsClient};
 use convoy_common::ids::NodeId;
-use convoy_coordinator::{Begin, Coordinator, CoordinatorSettings, ReplicaId};
+use convoy_coordinator::{Coordinator, CoordinatorSettings, ReplicaId, StartMode};
 use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_telemetry::LogTarget;
@@ -287,9 +287,10 @@ fn settings(
     settings.listen = roster.coordinators[index].1;
     settings.access = launch.access()?;
     settings.first_job = Some(roster.job_number);
-    settings.shutdown_ends_agents = false;
+    settings.shutdown_stops_agents = false;
     let replica = &mut settings.replica;
-    (replica.id, replica.cluster, replica.begin) = (ReplicaId(id), roster.cluster, Begin::Join);
+    (replica.id, replica.cluster, replica.start_mode) =
+        (ReplicaId(id), roster.cluster, StartMode::Join);
     let peers = (1..).zip(&roster.coordinators);
     replica.peers = peers
         .map(|(id, (_, address))| (ReplicaId(id), CoordinatorAddress::from(*address)))

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use convoy_cli::result_file;
 use convoy_cli::words::grouped;
 use convoy_client::{BackupDownload, Caller};
-use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, contents};
+use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, summarize_state};
 use convoy_output::{eprint_line, print_line};
 
 /// Writes `file` once all of the backup is here and verified; until then an older one stays whole.
@@ -28,7 +28,7 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
     }
     print_line(format_args!(
         "saved {} to {} ({} bytes)",
-        contents(&backup.cluster),
+        summarize_state(&backup.cluster),
         file.display(),
         grouped(bytes.len() as u64)
     ));

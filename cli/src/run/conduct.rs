@@ -62,7 +62,7 @@ pub(crate) async fn conduct(
     let mut data = CoordinatorData::of(checked);
     let folder = data.folder.clone();
     let mut settings = if checked.resumes {
-        CoordinatorSettings::embedded_again(folder)
+        CoordinatorSettings::embedded_reopened(folder)
     } else {
         CoordinatorSettings::embedded(folder)
     };

@@ -1,5 +1,5 @@
-//! Users, tokens, joining and certificates. Whatever needs only a signature is answered by any
-//! coordinator, also one without a leader.
+//! The `Accounts` gRPC service: users, tokens, joining hosts and certificates. Any coordinator can
+//! serve the calls that only need a signature, even when there is no leader.
 
 use convoy_access::gate::{Audience, Claims, Principal, Rule};
 use convoy_access::tls::{Authority, Identity};
@@ -16,8 +16,8 @@ use tonic::{Code, Request, Response, Status};
 use super::{Api, callers, convert};
 use crate::leader::{ClientRequest, Event};
 
-/// Tries for a free id; each one is lost only to another host that joins at the same moment.
-const MAX_RESERVATIONS: u32 = 32;
+/// An attempt to reserve a coordinator id fails only if another host joins at the same time.
+const MAX_RESERVE_ATTEMPTS: u32 = 32;
 
 #[tonic::async_trait]
 impl Accounts for Api {
@@ -25,7 +25,7 @@ impl Accounts for Api {
         &self,
         request: Request<v1::IdentifyRequest>,
     ) -> Result<Response<v1::IdentifyReply>, Status> {
-        let (caller, _) = self.open(request)?;
+        let (caller, _) = self.split_request(request)?;
         let members = self.coordinator_addresses().await?;
         Ok(Response::new(v1::IdentifyReply {
             user: caller
@@ -46,7 +46,7 @@ impl Accounts for Api {
         _: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersReply>, Status> {
         let cluster = self
-            .ask(|reply| Event::Client(ClientRequest::State { reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
             .await?;
         Ok(Response::new(convert::users(cluster.accounts())))
     }
@@ -55,7 +55,7 @@ impl Accounts for Api {
         &self,
         request: Request<v1::AccountChange>,
     ) -> Result<Response<v1::AccountChanged>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let change = convert::account_change(request.change, unix_seconds())?;
         self.await_first_version().await?;
         self.change_accounts(
@@ -71,26 +71,27 @@ impl Accounts for Api {
         _: Request<v1::ReserveCoordinatorRequest>,
     ) -> Result<Response<v1::ReserveCoordinatorReply>, Status> {
         let departed = self.replica_status().await?.departed;
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
             let cluster = self
-                .ask(|reply| Event::Client(ClientRequest::State { reply }))
+                .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
                 .await?;
-            let used = cluster
+            let used_ids = cluster
                 .replicas()
                 .map(|(id, _)| id)
                 .chain(departed.iter().copied());
-            let newest = used.fold(cluster.accounts().newest_coordinator(), ReplicaId::max);
-            let id = newest.max(self.directory.own_id()).next();
-            tries += 1;
+            let highest_id = used_ids.fold(cluster.accounts().newest_coordinator(), ReplicaId::max);
+            let id = highest_id.max(self.directory.own_id()).next();
+            attempts += 1;
             match self
                 .change_accounts(AccountChange::ReserveCoordinator { id }, None)
                 .await
             {
-                Err(taken)
-                    if taken.code() == Code::FailedPrecondition && tries < MAX_RESERVATIONS => {}
-                reserved => {
-                    return reserved
+                Err(status)
+                    if status.code() == Code::FailedPrecondition
+                        && attempts < MAX_RESERVE_ATTEMPTS => {}
+                result => {
+                    return result
                         .map(|()| Response::new(v1::ReserveCoordinatorReply { id: id.0 }));
                 }
             }
@@ -101,7 +102,7 @@ impl Accounts for Api {
         &self,
         request: Request<v1::IssueTokenRequest>,
     ) -> Result<Response<v1::IssueTokenReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let Principal::User {
             mut actor,
             epoch,
@@ -115,8 +116,8 @@ impl Accounts for Api {
         if request.read_only {
             actor.role = Role::Viewer;
         }
-        let wanted = unix_seconds() + request.lifetime_s.min(MAX_LIFETIME_S);
-        let expires_unix_s = Some(wanted.min(expires_unix_s.unwrap_or(wanted)));
+        let requested_expiry = unix_seconds() + request.lifetime_s.min(MAX_LIFETIME_S);
+        let expires_unix_s = Some(requested_expiry.min(expires_unix_s.unwrap_or(requested_expiry)));
         let claims = Claims {
             principal: Principal::User {
                 actor,
@@ -143,7 +144,7 @@ impl Accounts for Api {
         request: Request<v1::JoinRequest>,
     ) -> Result<Response<v1::JoinReply>, Status> {
         let from = super::peer_address(&request);
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let credentials = if caller == Principal::Joining(HostRole::Coordinator) {
             tracing::info!(?from, "gave the authority to a joining coordinator");
             Credentials::Authority(self.signer()?.to_pem().to_string())
@@ -169,7 +170,7 @@ impl Accounts for Api {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::NodeCertificate>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let Principal::Node { node, epoch } = &caller else {
             // Another coordinator may have a certificate already.
             return Err(match caller == Principal::Unrestricted {
@@ -211,7 +212,8 @@ impl Api {
         Ok(v1::NodeCertificate { chain, lifetime_s })
     }
 
-    /// The directory also remembers those that were removed, whose address another may have now.
+    /// The ids and addresses of the current coordinators. The directory also lists removed ones,
+    /// whose addresses may have been reused.
     async fn coordinator_addresses(&self) -> Result<Vec<(u64, String)>, Status> {
         let departed = self.replica_status().await?.departed;
         let addresses = self.directory.addresses().into_iter();
@@ -226,7 +228,7 @@ impl Api {
         origin: Option<Origin>,
     ) -> Result<(), Status> {
         let change = Box::new(change);
-        self.ask(|reply| {
+        self.call_leader(|reply| {
             Event::Client(ClientRequest::ChangeAccounts {
                 change,
                 origin,

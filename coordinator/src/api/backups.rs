@@ -1,4 +1,4 @@
-//! Backups: the state as of one moment, sent as the bytes of a file.
+//! The `Backups` gRPC service: streams a snapshot of the cluster state as a backup file.
 
 use convoy_access::gate::Principal;
 use convoy_proto::v1;
@@ -7,7 +7,7 @@ use futures::{TryStreamExt, stream};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use super::{Answers, Api};
+use super::{Api, ResponseStream};
 use crate::backup::Backup;
 use crate::leader::{ClientRequest, Event};
 use crate::recovery::unix_ms;
@@ -17,14 +17,15 @@ const PART_BYTES: usize = 256 << 10;
 
 #[tonic::async_trait]
 impl Backups for Api {
-    type SaveStream = Answers<v1::BackupPart>;
+    type SaveStream = ResponseStream<v1::BackupPart>;
 
     async fn save(
         &self,
         request: Request<v1::SaveBackupRequest>,
     ) -> Result<Response<Self::SaveStream>, Status> {
-        let (caller, request) = self.open(request)?;
-        // The cluster key travels in plaintext, and must not lead to what replaces it.
+        let (caller, request) = self.split_request(request)?;
+        // The cluster key is sent in plaintext, so it must not give access to the certificate
+        // authority that replaces it.
         let authority = self
             .authority()
             .filter(|_| caller != Principal::Unrestricted);
@@ -32,18 +33,20 @@ impl Backups for Api {
             true => Event::StaleRead,
             false => Event::Client,
         };
-        let cluster = self.ask(|reply| event(ClientRequest::State { reply }));
+        let cluster = self.call_leader(|reply| event(ClientRequest::State { reply }));
         let backup = Backup {
             cluster: cluster.await?,
             unix_ms: unix_ms(),
             authority: authority.cloned(),
         };
-        // Inside the stream: a client that waits long for the response tries another coordinator.
+        // Encode inside the stream: a client tries another coordinator if the response is slow to
+        // start.
         let parts = async move {
-            let failed = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
+            let internal_error =
+                |error: &dyn std::fmt::Display| Status::internal(error.to_string());
             let encoded = spawn_blocking(move || backup.encode()).await;
-            let bytes = encoded.map_err(|error| failed(&error))?;
-            let bytes = bytes.map_err(|error| failed(&error))?;
+            let bytes = encoded.map_err(|error| internal_error(&error))?;
+            let bytes = bytes.map_err(|error| internal_error(&error))?;
             let starts = (0..bytes.len()).step_by(PART_BYTES);
             Ok::<_, Status>(stream::iter(starts.map(move |start| {
                 let end = bytes.len().min(start + PART_BYTES);

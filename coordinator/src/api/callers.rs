@@ -1,4 +1,4 @@
-//! What a handler knows of its caller, whom the gate has let in.
+//! Identifies the authenticated caller of a request, and checks what the caller may do and see.
 
 use axum::http::Extensions;
 use convoy_access::gate::{AccessDenied, Principal};
@@ -27,12 +27,13 @@ impl Api {
     }
 
     /// The caller and the message of a gRPC call.
-    pub(super) fn open<T>(&self, request: Request<T>) -> Result<(Principal, T), Status> {
+    pub(super) fn split_request<T>(&self, request: Request<T>) -> Result<(Principal, T), Status> {
         Ok((self.caller(request.extensions())?, request.into_inner()))
     }
 
-    /// For requests that are no commands; those are checked when they are applied.
-    pub(super) async fn check_manages(
+    /// Fails unless `caller` may manage `job`. Needed only for requests that don't become commands,
+    /// since commands are checked when they are applied.
+    pub(super) async fn check_manages_job(
         &self,
         caller: &Principal,
         job: &JobId,
@@ -40,13 +41,13 @@ impl Api {
         if caller.manages(None) {
             return Ok(());
         }
-        let ask = |reply| {
+        let spec_request = |reply| {
             Event::Client(ClientRequest::Spec {
                 job: job.clone(),
                 reply,
             })
         };
-        match caller.manages(self.ask(ask).await?.owner.as_ref()) {
+        match caller.manages(self.call_leader(spec_request).await?.owner.as_ref()) {
             true => Ok(()),
             false => Err(Status::permission_denied(format!(
                 "job {job} is not a job of {caller}: ask its owner or an admin"
@@ -55,7 +56,8 @@ impl Api {
     }
 }
 
-/// Who wants a command and how often they wanted one before; none without a client's id or a user.
+/// Identifies a command's sender and sequence number. `None` if there is neither a client id nor a
+/// user.
 pub(super) fn origin(caller: &Principal, client_id: String, sequence: u64) -> Option<Origin> {
     let actor = caller.actor().cloned();
     let client_id = match (client_id.is_empty(), &actor) {
@@ -70,8 +72,9 @@ pub(super) fn origin(caller: &Principal, client_id: String, sequence: u64) -> Op
     })
 }
 
-/// Refuses an invalid spec, and at once what the agents would refuse a member.
-pub(super) fn accepted_spec(
+/// Rejects an invalid spec. For non-admins, also rejects up front what the agents would reject
+/// later.
+pub(super) fn validate_spec(
     caller: &Principal,
     spec: Result<JobSpec, SpecErrors>,
 ) -> Result<StoredSpec, Status> {
@@ -84,7 +87,11 @@ pub(super) fn accepted_spec(
 }
 
 /// The spec without its secrets, if it has any that the caller may not see.
-pub(super) fn masked(caller: &Principal, owner: Option<&UserName>, json: &str) -> Option<String> {
+pub(super) fn mask_secrets(
+    caller: &Principal,
+    owner: Option<&UserName>,
+    json: &str,
+) -> Option<String> {
     (!caller.manages(owner))
         .then(|| masked_spec(json))
         .filter(|masked| masked != json)

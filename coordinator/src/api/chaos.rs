@@ -1,4 +1,5 @@
-//! Faults that are caused on purpose: on nodes by their agents, and in this coordinator by itself.
+//! The `Chaos` gRPC service: injects faults into a node (through its agent) or into this
+//! coordinator.
 
 use convoy_proto::v1;
 use convoy_proto::v1::chaos_server::Chaos;
@@ -6,7 +7,7 @@ use convoy_wire::redirect::Redirect;
 use tonic::{Request, Response, Status};
 
 use super::{Api, convert};
-use crate::chaos::Refused;
+use crate::chaos::ChaosError;
 use crate::leader::{ClientRequest, Event};
 
 #[tonic::async_trait]
@@ -15,31 +16,31 @@ impl Chaos for Api {
         &self,
         request: Request<v1::DisturbNodeRequest>,
     ) -> Result<Response<v1::DisturbReply>, Status> {
-        if !self.directory.leads() {
-            let leader = self.directory.other_leader();
+        if !self.directory.is_leader() {
+            let leader = self.directory.remote_leader_address();
             return Err(Redirect { leader }.status());
         }
-        self.chaos.check().map_err(refused)?;
+        self.chaos.check_allowed().map_err(to_status)?;
         let v1::DisturbNodeRequest { node_id, fault } = request.into_inner();
         let node = convert::node_id(node_id)?;
         let fault = convert::node_fault(fault)?;
-        let done = self
-            .ask(|reply| Event::Client(ClientRequest::Disturb { node, fault, reply }))
+        let description = self
+            .call_leader(|reply| Event::Client(ClientRequest::InjectFault { node, fault, reply }))
             .await?;
-        Ok(Response::new(v1::DisturbReply { done }))
+        Ok(Response::new(v1::DisturbReply { done: description }))
     }
 
     async fn disturb_coordinator(
         &self,
         request: Request<v1::DisturbCoordinatorRequest>,
     ) -> Result<Response<v1::DisturbReply>, Status> {
-        self.chaos.check().map_err(refused)?;
+        self.chaos.check_allowed().map_err(to_status)?;
         let fault = convert::coordinator_fault(request.into_inner().fault)?;
-        let done = self.chaos.cause(fault).await.map_err(refused)?;
-        Ok(Response::new(v1::DisturbReply { done }))
+        let description = self.chaos.inject(fault).await.map_err(to_status)?;
+        Ok(Response::new(v1::DisturbReply { done: description }))
     }
 }
 
-fn refused(reason: Refused) -> Status {
+fn to_status(reason: ChaosError) -> Status {
     Status::failed_precondition(reason.to_string())
 }

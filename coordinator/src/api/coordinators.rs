@@ -1,4 +1,4 @@
-//! The coordinators themselves: how they are doing, and changes of who they are.
+//! The `Coordinators` gRPC service: Raft status, membership changes and leadership transfer.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{Api, convert};
-use crate::leader::{CoordinatorRequest, Event, KnownCoordinators, Refused, ReplaceProgress};
+use crate::leader::{ClusterInfo, CoordinatorRequest, Event, LeaderError, ReplaceProgress};
 
-/// Another leads within an election timeout of the offer, or none does.
-const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
+/// A leadership transfer completes within one election timeout, or not at all.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tonic::async_trait]
 impl Coordinators for Api {
@@ -24,15 +24,15 @@ impl Coordinators for Api {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
-        if !request.into_inner().any && !self.directory.leads() {
-            let leader = self.directory.other_leader();
+        if !request.into_inner().any && !self.directory.is_leader() {
+            let leader = self.directory.remote_leader_address();
             return Err(Redirect { leader }.status());
         }
-        let known = self
-            .ask(|reply| Event::Coordinator(CoordinatorRequest::Known { reply }))
+        let info = self
+            .call_leader(|reply| Event::Coordinator(CoordinatorRequest::Info { reply }))
             .await?;
         let replica = self.replica_status().await?;
-        Ok(Response::new(self.status_reply(&replica, &known)))
+        Ok(Response::new(self.status_reply(&replica, &info)))
     }
 
     async fn add(
@@ -42,7 +42,7 @@ impl Coordinators for Api {
         let v1::AddRequest { id, address } = request.into_inner();
         let (replica, address) = (replica_id(id)?, host_and_port(&address)?);
         let departed = self.replica_status().await?.departed;
-        self.ask(|reply| {
+        self.call_leader(|reply| {
             Event::Coordinator(CoordinatorRequest::Add {
                 replica,
                 address,
@@ -60,7 +60,7 @@ impl Coordinators for Api {
     ) -> Result<Response<v1::RemoveReply>, Status> {
         let replica = replica_id(request.into_inner().id)?;
         let departed = self.replica_status().await?.departed;
-        self.ask(|reply| {
+        self.call_leader(|reply| {
             Event::Coordinator(CoordinatorRequest::Remove {
                 replica,
                 departed,
@@ -82,13 +82,13 @@ impl Coordinators for Api {
         } = request.into_inner();
         let (old, new) = (replica_id(old_id)?, replica_id(new_id)?);
         if old == new {
-            let why = format!("{old} cannot take its own place: an id is not used again");
-            return Err(Status::invalid_argument(why));
+            let reason = format!("{old} cannot take its own place: an id is not used again");
+            return Err(Status::invalid_argument(reason));
         }
         let address = host_and_port(&address)?;
         let departed = self.replica_status().await?.departed;
         let progress = self
-            .ask(|reply| {
+            .call_leader(|reply| {
                 Event::Coordinator(CoordinatorRequest::Replace {
                     old,
                     new,
@@ -100,7 +100,7 @@ impl Coordinators for Api {
             .await?;
         let (is_done, waits_for) = match progress {
             ReplaceProgress::Done => (true, String::new()),
-            ReplaceProgress::WaitsFor(what) => (false, what),
+            ReplaceProgress::WaitsFor(condition) => (false, condition),
         };
         Ok(Response::new(v1::ReplaceReply { is_done, waits_for }))
     }
@@ -111,19 +111,19 @@ impl Coordinators for Api {
     ) -> Result<Response<v1::TransferLeaderReply>, Status> {
         let to = request.into_inner().to.map(ReplicaId);
         let mut directory = self.directory.clone();
-        // Asked again after it was done, by a client whose answer was lost.
+        // Already done: the client is retrying because its response was lost.
         if let Some(leader) = directory.leader().filter(|leader| Some(*leader) == to) {
             return Ok(Response::new(v1::TransferLeaderReply { leader: leader.0 }));
         }
         self.replica
             .transfer(to)
             .await
-            .map_err(|why| self.no_transfer(&why))?;
-        match timeout(TRANSFER_LIMIT, directory.another_leads()).await {
+            .map_err(|reason| self.transfer_error(&reason))?;
+        match timeout(TRANSFER_TIMEOUT, directory.wait_for_other_leader()).await {
             Ok(Some(leader)) => Ok(Response::new(v1::TransferLeaderReply { leader: leader.0 })),
-            Ok(None) => Err(over()),
+            Ok(None) => Err(shutting_down()),
             Err(_) => Err(Status::deadline_exceeded(format!(
-                "nobody took over within {TRANSFER_LIMIT:?}"
+                "nobody took over within {TRANSFER_TIMEOUT:?}"
             ))),
         }
     }
@@ -131,24 +131,24 @@ impl Coordinators for Api {
 
 impl Api {
     pub(super) async fn replica_status(&self) -> Result<ReplicaStatus, Status> {
-        self.replica.status().await.ok_or_else(over)
+        self.replica.status().await.ok_or_else(shutting_down)
     }
 
-    fn no_transfer(&self, why: &ProposalError) -> Status {
-        if matches!(why, ProposalError::NotLeader { .. }) {
-            let leader = self.directory.other_leader();
+    fn transfer_error(&self, reason: &ProposalError) -> Status {
+        if matches!(reason, ProposalError::NotLeader { .. }) {
+            let leader = self.directory.remote_leader_address();
             return Redirect { leader }.status();
         }
-        Status::failed_precondition(why.to_string())
+        Status::failed_precondition(reason.to_string())
     }
 
-    fn status_reply(&self, replica: &ReplicaStatus, known: &KnownCoordinators) -> v1::StatusReply {
+    fn status_reply(&self, replica: &ReplicaStatus, info: &ClusterInfo) -> v1::StatusReply {
         let role = match replica.role {
             Role::Leader { .. } => v1::CoordinatorRole::Leader,
             Role::Follower { .. } => v1::CoordinatorRole::Follower,
             Role::Candidate { .. } => v1::CoordinatorRole::Candidate,
         };
-        let members = everyone(&replica.members).into_iter();
+        let members = member_standings(&replica.members).into_iter();
         v1::StatusReply {
             id: replica.id.0,
             role: role.into(),
@@ -159,36 +159,36 @@ impl Api {
             last_index: replica.last_index,
             snapshot_index: replica.snapshot_index,
             log_bytes: replica.journal_bytes,
-            version: known.version.0,
+            version: info.version.0,
             members: members
-                .map(|(id, standing)| self.member(id, standing, replica, known))
+                .map(|(id, standing)| self.member_status(id, standing, replica, info))
                 .collect(),
         }
     }
 
-    fn member(
+    fn member_status(
         &self,
         id: ReplicaId,
         standing: v1::CoordinatorStanding,
         replica: &ReplicaStatus,
-        known: &KnownCoordinators,
+        known: &ClusterInfo,
     ) -> v1::CoordinatorMember {
-        let described = known.replicas.iter().find(|(known, _)| *known == id);
-        let described = described.map(|(_, replica)| replica);
+        let record = known.replicas.iter().find(|(known, _)| *known == id);
+        let record = record.map(|(_, replica)| replica);
         let address = self.directory.address_of(id);
         let progress = replica.peers.iter().find(|peer| peer.id == id);
         v1::CoordinatorMember {
             id: id.0,
             standing: standing.into(),
             address: address.map_or_else(String::new, |address| address.to_string()),
-            build: described.map_or_else(String::new, |replica| replica.build.clone()),
-            supports: described.map_or(0, |replica| replica.supports.0),
-            progress: progress.map(progress_of),
+            build: record.map_or_else(String::new, |replica| replica.build.clone()),
+            supports: record.map_or(0, |replica| replica.supports.0),
+            progress: progress.map(peer_progress),
         }
     }
 }
 
-fn progress_of(peer: &PeerStatus) -> v1::MemberProgress {
+fn peer_progress(peer: &PeerStatus) -> v1::MemberProgress {
     v1::MemberProgress {
         matched: peer.matched,
         is_active: peer.is_active,
@@ -196,19 +196,19 @@ fn progress_of(peer: &PeerStatus) -> v1::MemberProgress {
     }
 }
 
-fn everyone(members: &Replicas) -> Vec<(ReplicaId, v1::CoordinatorStanding)> {
+fn member_standings(members: &Replicas) -> Vec<(ReplicaId, v1::CoordinatorStanding)> {
     let voters = members.voters.iter();
-    let mut everyone: Vec<_> = voters
+    let mut standings: Vec<_> = voters
         .map(|id| (*id, v1::CoordinatorStanding::Voter))
         .collect();
     let leaving = members.voters_outgoing.iter();
     let leaving = leaving.filter(|id| !members.voters.contains(id));
-    everyone.extend(leaving.map(|id| (*id, v1::CoordinatorStanding::Leaving)));
+    standings.extend(leaving.map(|id| (*id, v1::CoordinatorStanding::Leaving)));
     let learners = members.learners.iter().chain(&members.learners_next);
-    everyone.extend(learners.map(|id| (*id, v1::CoordinatorStanding::Learner)));
-    everyone.sort_unstable_by_key(|(id, _)| *id);
-    everyone.dedup_by_key(|(id, _)| *id);
-    everyone
+    standings.extend(learners.map(|id| (*id, v1::CoordinatorStanding::Learner)));
+    standings.sort_unstable_by_key(|(id, _)| *id);
+    standings.dedup_by_key(|(id, _)| *id);
+    standings
 }
 
 fn replica_id(id: u64) -> Result<ReplicaId, Status> {
@@ -228,6 +228,6 @@ fn host_and_port(address: &str) -> Result<String, Status> {
     Ok(format!("{}:{}", address.host(), address.port()))
 }
 
-fn over() -> Status {
-    convert::status(&Refused::ShuttingDown)
+fn shutting_down() -> Status {
+    convert::status(&LeaderError::ShuttingDown)
 }

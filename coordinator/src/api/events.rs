@@ -1,4 +1,4 @@
-//! Events: who wants the next one waits here, beside the leader loop.
+//! Long polling for cluster events. Callers wait here, outside the leader loop.
 
 use std::time::Duration;
 
@@ -9,53 +9,54 @@ use tonic::Status;
 use super::{Api, convert};
 use crate::leader::{ClientRequest, Event};
 
-/// Nobody waits longer for an answer: who wants to asks again. Shorter than what proxies bear.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(20);
+/// Shorter than the timeouts of proxies. A client that wants to wait longer polls again.
+pub(super) const MAX_POLL_WAIT: Duration = Duration::from_secs(20);
 
-/// Whose state an answer is made of.
+/// Which coordinator's state a read is served from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
-    /// The leader's: it holds all that was acknowledged before.
+pub(super) enum ReadSource {
+    /// The leader's state, which includes every acknowledged write.
     Leader,
-    /// This coordinator's, which may be behind.
-    Here,
+    /// This coordinator's state, which may be stale.
+    Local,
 }
 
-impl Source {
+impl ReadSource {
     pub(super) fn event(self, request: ClientRequest) -> Event {
         match self {
             Self::Leader => Event::Client(request),
-            Self::Here => Event::StaleRead(request),
+            Self::Local => Event::StaleRead(request),
         }
     }
 }
 
 impl Api {
-    /// Events as they were asked for; where there are none yet, once there are, or when the time that the client has is over.
+    /// Returns the requested events. If there are none yet, waits for one for up to
+    /// `request.wait_ms`.
     pub(super) async fn events_page(
         &self,
         request: &v1::EventsRequest,
-        source: Source,
+        source: ReadSource,
     ) -> Result<v1::EventsReply, Status> {
-        let mut wanted = convert::events_wanted(request)?;
-        let wait = Duration::from_millis(request.wait_ms.into()).min(LONGEST_WAIT);
+        let mut query = convert::event_query(request)?;
+        let wait = Duration::from_millis(request.wait_ms.into()).min(MAX_POLL_WAIT);
         let deadline = Instant::now() + wait;
         let mut newest = self.newest_event.clone();
         loop {
             newest.mark_unchanged();
-            let question = wanted.clone();
+            let page_query = query.clone();
             let page = self
-                .ask(|reply| {
+                .call_leader(|reply| {
                     source.event(ClientRequest::Events {
-                        wanted: question,
+                        query: page_query,
                         reply,
                     })
                 })
                 .await?;
-            // Those of other jobs need not be looked at again.
-            wanted.after = page.next;
-            let is_over = !page.events.is_empty() || wait.is_zero();
-            if is_over || !matches!(timeout_at(deadline, newest.changed()).await, Ok(Ok(()))) {
+            // Don't rescan the events that were filtered out.
+            query.after = page.next;
+            let is_done = !page.events.is_empty() || wait.is_zero();
+            if is_done || !matches!(timeout_at(deadline, newest.changed()).await, Ok(Ok(()))) {
                 return Ok(convert::events(page));
             }
         }

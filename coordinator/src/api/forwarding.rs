@@ -1,6 +1,7 @@
-//! Passes requests on to the leader, for clients that reach only this coordinator.
+//! Forwards requests to the leader, for clients that can reach only this coordinator.
 //!
-//! **Invariant:** a request keeps the credentials that it came with and gains none; the leader checks them.
+//! **Invariant:** a request keeps the credentials that it came with and gains none; the leader
+//! checks them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::replication::Directory;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How the leader is reached.
+/// Sends requests to the leader.
 #[derive(Clone)]
 pub(super) struct Forwarder {
     directory: Directory,
@@ -34,8 +35,8 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(super) fn new(directory: Directory, own: Credentials) -> Self {
-        let credentials = own.anonymous();
+    pub(super) fn new(directory: Directory, own_credentials: Credentials) -> Self {
+        let credentials = own_credentials.anonymous();
         Self {
             directory,
             credentials,
@@ -44,11 +45,13 @@ impl Forwarder {
 
     /// The leader, if that is another coordinator.
     pub(super) fn leader(&self) -> Option<(ReplicaId, CoordinatorAddress)> {
-        self.directory.leader().zip(self.directory.other_leader())
+        self.directory
+            .leader()
+            .zip(self.directory.remote_leader_address())
     }
 
-    /// The beginning of the answer. Each request has a connection of its own, so that a slow reader
-    /// holds up nobody else.
+    /// Returns as soon as the response headers arrive. Each request gets its own connection, so a
+    /// slow reader blocks no other request.
     pub(super) async fn send(
         &self,
         leader: &CoordinatorAddress,
@@ -70,76 +73,81 @@ impl Forwarder {
                 "it has no certificate yet, and a token is not sent without TLS".to_owned(),
             );
         }
-        let answer = channel.oneshot(request.map(Body::new)).await;
-        answer.map_err(|error| with_sources(&error))
+        let response = channel.oneshot(request.map(Body::new)).await;
+        response.map_err(|error| with_sources(&error))
     }
 
-    /// Ends when this one no longer leads.
-    pub(super) fn replaced(&self, leader: ReplicaId) -> impl Future<Output = ()> + use<> {
+    /// Completes when `leader` is no longer the leader.
+    pub(super) fn wait_until_replaced(
+        &self,
+        leader: ReplicaId,
+    ) -> impl Future<Output = ()> + use<> {
         let mut directory = self.directory.clone();
-        async move { directory.leads_no_longer(leader).await }
+        async move { directory.wait_for_step_down(leader).await }
     }
 }
 
 fn has_token(request: &Request) -> bool {
-    let shown = request
+    let authorization = request
         .headers()
         .get(AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
-    shown
+    authorization
         .and_then(bearer)
         .is_some_and(|token| token.parse::<Token>().is_ok())
 }
 
-/// A token that came in plaintext is refused here: the leader could not know that.
-fn may_be_passed_on(request: &Request) -> bool {
+/// A token that arrived in plaintext must be rejected here, because the leader couldn't detect
+/// that.
+fn may_forward(request: &Request) -> bool {
     let is_tls = request.extensions().get().is_some_and(Peer::is_tls);
     method_policy(request.uri().path()).is_some_and(|method| method.route == Route::Leader)
         && (is_tls || !has_token(request))
 }
 
-/// Passes a gRPC call on if its client asks for that and only the leader can answer it.
-pub(super) async fn calls(
+/// Middleware that forwards a gRPC call if the client requests it and only the leader can serve the
+/// call.
+pub(super) async fn forward_grpc(
     State(shared): State<Arc<(Forwarder, Gate)>>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let (forwarder, gate) = &*shared;
-    let is_asked = request.headers_mut().remove(FORWARD_HEADER).is_some();
-    let leader = (is_asked && may_be_passed_on(&request)).then(|| forwarder.leader());
+    let wants_forwarding = request.headers_mut().remove(FORWARD_HEADER).is_some();
+    let leader = (wants_forwarding && may_forward(&request)).then(|| forwarder.leader());
     let Some((leader, address)) = leader.flatten() else {
         return next.run(request).await;
     };
-    // A stranger must not cost a connection to the leader.
+    // Authenticate first, so that an unknown peer can't cause a connection to the leader.
     let (head, body) = request.into_parts();
     let proof = match gate.check_call(&head).await {
         Ok(proof) => proof,
         Err(status) => return status.into_http(),
     };
     let request = Request::from_parts(head, body);
-    let lost = || Redirect { leader: None }.undecided_status();
-    let sent = tokio::select! {
-        sent = forwarder.send(&address, request) => sent,
-        () = forwarder.replaced(leader) => Err("it was replaced".to_owned()),
+    let leader_lost = || Redirect { leader: None }.undecided_status();
+    let result = tokio::select! {
+        result = forwarder.send(&address, request) => result,
+        () = forwarder.wait_until_replaced(leader) => Err("it was replaced".to_owned()),
     };
-    match sent {
-        Ok(mut answer) => {
+    match result {
+        Ok(mut response) => {
             // The client can't reach any other coordinator.
-            answer.headers_mut().remove(LEADER);
-            let replaced = forwarder.replaced(leader);
+            response.headers_mut().remove(LEADER);
+            let replaced = forwarder.wait_until_replaced(leader);
             let end = async move {
                 replaced.await;
-                lost()
+                leader_lost()
             };
-            answer
+            response
                 .map(|body| interruptible(body, end, InterruptMode::Trailers))
                 .into_response()
         }
         Err(reason) => {
             tracing::debug!(%address, reason, "a call was not passed on to the leader");
-            let mut answer: Response = lost().into_http();
-            answer.headers_mut().extend(proof);
-            answer
+            let mut response: Response = leader_lost().into_http();
+            response.headers_mut().extend(proof);
+            response
         }
     }
 }

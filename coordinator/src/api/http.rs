@@ -1,9 +1,11 @@
-//! The status API: JSON over HTTP on the port of the gRPC services, and the dashboard that is made of it.
+//! The status API (JSON over HTTP, on the gRPC port) and the dashboard built on it.
 //!
-//! A handler asks the leader loop what a gRPC call would ask, and answers with the types of `convoy_status`; its description becomes
-//! `/openapi.json`. Every coordinator answers: [`forward`] passes on to the leader what only that can say.
+//! Handlers query the leader loop like their gRPC counterparts and respond with `convoy_status`
+//! types. Their doc comments become `/openapi.json`. Any coordinator accepts requests: [`forward`]
+//! proxies those that need the leader.
 //!
-//! **Invariant:** [`guard`] stands before everything but the dashboard's own files, the description and the two health checks.
+//! **Invariant:** [`guard`] protects everything except the dashboard's files, `/openapi.json` and
+//! the two health checks.
 //! **Invariant:** nothing is decided here.
 
 mod cluster;
@@ -34,11 +36,11 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::forwarding::Forwarder;
-pub(super) use events::MOST_STREAMS;
-use guard::Door;
-use problem::Refusal;
+pub(super) use events::MAX_STREAMS;
+use guard::AccessGuard;
+use problem::ApiError;
 
-/// A submission with its wrapping; everything else is shorter.
+/// The largest body is a submission: a spec plus its envelope.
 const MAX_BODY_BYTES: usize = MAX_SPEC_BYTES + (64 << 10);
 
 #[derive(OpenApi)]
@@ -58,10 +60,10 @@ const MAX_BODY_BYTES: usize = MAX_SPEC_BYTES + (64 << 10);
 )]
 struct Description;
 
-/// Everything that is not gRPC.
+/// All routes other than gRPC.
 pub(super) fn routes(api: Api, forwarder: Forwarder) -> Router {
-    let door = Door::new(api.gate.clone());
-    let (described, document) = OpenApiRouter::with_openapi(Description::openapi())
+    let access_guard = AccessGuard::new(api.gate.clone());
+    let (documented_routes, document) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(cluster::cluster))
         .routes(routes!(events::events))
         .routes(routes!(nodes::nodes))
@@ -84,33 +86,35 @@ pub(super) fn routes(api: Api, forwarder: Forwarder) -> Router {
         .routes(routes!(queue::set_quota))
         .split_for_parts();
     let document = Json(document);
-    let guarded = described
-        .layer(from_fn_with_state(forwarder, forward::to_the_leader))
+    let guarded = documented_routes
+        .layer(from_fn_with_state(forwarder, forward::to_leader))
         .route("/metrics", get(metrics::metrics))
-        .layer(from_fn_with_state(door.clone(), guard::guard));
+        .layer(from_fn_with_state(access_guard.clone(), guard::guard));
     guarded
         .route("/livez", get(cluster::livez))
         .route("/readyz", get(cluster::readyz))
         .route("/openapi.json", get(async move || document.clone()))
-        .merge(dashboard::files(door))
-        .fallback(nothing_there)
-        .method_not_allowed_fallback(async || Refusal::wrong_method())
+        .merge(dashboard::files(access_guard))
+        .fallback(not_found)
+        .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(from_fn(dashboard::secured))
-        .layer(from_fn(guard::name_host))
+        .layer(from_fn(dashboard::add_security_headers))
+        .layer(from_fn(guard::ensure_host_header))
         .with_state(api)
 }
 
-/// Calls of a gRPC service that this build does not have are told so in their own way.
-async fn nothing_there(request: Request) -> Response {
-    let kind = request.headers().get(CONTENT_TYPE);
-    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        let unknown = Status::unimplemented(format!("no call {}", request.uri().path()));
-        return unknown.into_http();
+/// The fallback route. Unknown gRPC calls get `Unimplemented` instead of a 404.
+async fn not_found(request: Request) -> Response {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    if content_type
+        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
+    {
+        let status = Status::unimplemented(format!("no call {}", request.uri().path()));
+        return status.into_http();
     }
-    let what = request.uri().path();
-    Refusal::not_found(format!(
-        "there is nothing at {what}; /openapi.json lists what there is"
+    let path = request.uri().path();
+    ApiError::not_found(format!(
+        "there is nothing at {path}; /openapi.json lists what there is"
     ))
     .into_response()
 }

@@ -1,4 +1,4 @@
-//! The service `Jobs`: submitting, changing and reading jobs.
+//! The `Jobs` gRPC service: submitting, changing and reading jobs.
 
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_server::Jobs;
@@ -8,9 +8,9 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
-use super::events::Source;
-use super::{Answers, Api, callers, convert};
-use crate::leader::{ClientRequest, Event, JobOrder};
+use super::events::ReadSource;
+use super::{Api, ResponseStream, callers, convert};
+use crate::leader::{ClientRequest, Event, JobAction};
 
 #[tonic::async_trait]
 impl Jobs for Api {
@@ -18,11 +18,11 @@ impl Jobs for Api {
         &self,
         request: Request<v1::SubmitRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let submission = Box::new(convert::submission(&caller, request)?);
         self.await_first_version().await?;
         let job = self
-            .ask(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
             .await?;
         Ok(Response::new(v1::SubmitReply {
             job_id: job.to_string(),
@@ -33,7 +33,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::CancelRequest>,
     ) -> Result<Response<v1::CancelReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let v1::CancelRequest {
             job_id,
             reason,
@@ -41,7 +41,7 @@ impl Jobs for Api {
             sequence,
         } = request;
         let origin = callers::origin(&caller, client_id, sequence);
-        self.order(&job_id, JobOrder::Cancel { reason }, origin)
+        self.control_job(&job_id, JobAction::Cancel { reason }, origin)
             .await?;
         Ok(Response::new(v1::CancelReply {}))
     }
@@ -50,7 +50,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::PauseRequest>,
     ) -> Result<Response<v1::PauseReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let v1::PauseRequest {
             job_id,
             reason,
@@ -58,7 +58,7 @@ impl Jobs for Api {
             sequence,
         } = request;
         let origin = callers::origin(&caller, client_id, sequence);
-        self.order(&job_id, JobOrder::Pause { reason }, origin)
+        self.control_job(&job_id, JobAction::Pause { reason }, origin)
             .await?;
         Ok(Response::new(v1::PauseReply {}))
     }
@@ -67,7 +67,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let v1::ResumeRequest {
             job_id,
             from_start,
@@ -75,7 +75,7 @@ impl Jobs for Api {
             sequence,
         } = request;
         let origin = callers::origin(&caller, client_id, sequence);
-        self.order(&job_id, JobOrder::Resume { from_start }, origin)
+        self.control_job(&job_id, JobAction::Resume { from_start }, origin)
             .await?;
         Ok(Response::new(v1::ResumeReply {}))
     }
@@ -84,9 +84,9 @@ impl Jobs for Api {
         &self,
         request: Request<v1::AnnotateRequest>,
     ) -> Result<Response<v1::AnnotateReply>, Status> {
-        let (caller, request) = self.open(request)?;
-        let note = Box::new(convert::note(&caller, request)?);
-        self.ask(|reply| Event::Client(ClientRequest::Annotate { note, reply }))
+        let (caller, request) = self.split_request(request)?;
+        let annotation = Box::new(convert::annotation(&caller, request)?);
+        self.call_leader(|reply| Event::Client(ClientRequest::Annotate { annotation, reply }))
             .await?;
         Ok(Response::new(v1::AnnotateReply {}))
     }
@@ -95,7 +95,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let v1::DrainNodeRequest {
             node_id,
             reason,
@@ -111,9 +111,9 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ListJobsRequest>,
     ) -> Result<Response<v1::ListJobsReply>, Status> {
-        let wanted = convert::jobs_wanted(&request.into_inner());
+        let query = convert::job_query(&request.into_inner());
         let page = self
-            .ask(|reply| Event::Client(ClientRequest::ListJobs { wanted, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::ListJobs { query, reply }))
             .await?;
         Ok(Response::new(convert::jobs(page)))
     }
@@ -128,9 +128,15 @@ impl Jobs for Api {
         } else {
             Some(convert::node_id(after)?)
         };
-        let most = None;
+        let limit = None;
         let page = self
-            .ask(|reply| Event::Client(ClientRequest::ListNodes { after, most, reply }))
+            .call_leader(|reply| {
+                Event::Client(ClientRequest::ListNodes {
+                    after,
+                    limit,
+                    reply,
+                })
+            })
             .await?;
         Ok(Response::new(convert::nodes(page)))
     }
@@ -139,10 +145,10 @@ impl Jobs for Api {
         &self,
         request: Request<v1::JobSpecRequest>,
     ) -> Result<Response<v1::JobSpecReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let job = convert::job_id(&request.job_id)?;
         let spec = self
-            .ask(|reply| Event::Client(ClientRequest::Spec { job, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::Spec { job, reply }))
             .await?;
         Ok(Response::new(convert::submitted_spec(&caller, &spec)))
     }
@@ -151,12 +157,14 @@ impl Jobs for Api {
         &self,
         request: Request<v1::LedgerRequest>,
     ) -> Result<Response<v1::LedgerReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let job = convert::job_id(&request.job_id)?;
         let mut ledger = self
-            .ask(|reply| Event::Client(ClientRequest::Ledger { job, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::Ledger { job, reply }))
             .await?;
-        if let Some(masked) = callers::masked(&caller, ledger.owner.as_ref(), &ledger.spec_json) {
+        if let Some(masked) =
+            callers::mask_secrets(&caller, ledger.owner.as_ref(), &ledger.spec_json)
+        {
             ledger.spec_json = masked.into();
         }
         Ok(Response::new(convert::ledger(ledger)))
@@ -167,7 +175,7 @@ impl Jobs for Api {
         request: Request<v1::EventsRequest>,
     ) -> Result<Response<v1::EventsReply>, Status> {
         let request = request.into_inner();
-        let page = self.events_page(&request, Source::Leader).await?;
+        let page = self.events_page(&request, ReadSource::Leader).await?;
         Ok(Response::new(page))
     }
 
@@ -177,7 +185,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::CurveReply>, Status> {
         let job = convert::job_id(&request.into_inner().job_id)?;
         let points = self
-            .ask(|reply| Event::Client(ClientRequest::Curve { job, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::Curve { job, reply }))
             .await?;
         Ok(Response::new(convert::curve(&points)))
     }
@@ -186,9 +194,9 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ReadLogRequest>,
     ) -> Result<Response<v1::LogPart>, Status> {
-        let wanted = convert::log_wanted(request.into_inner())?;
+        let query = convert::parse_log_request(request.into_inner())?;
         let part = self
-            .ask(|reply| Event::Client(ClientRequest::ReadLog { wanted, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::ReadLog { query, reply }))
             .await?;
         Ok(Response::new(convert::log_part(part)))
     }
@@ -197,9 +205,9 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ReadSliceRequest>,
     ) -> Result<Response<v1::SlicePart>, Status> {
-        let wanted = convert::slice_wanted(request.into_inner())?;
+        let query = convert::parse_slice_request(request.into_inner())?;
         let part = self
-            .ask(|reply| Event::Client(ClientRequest::ReadSlice { wanted, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::ReadSlice { query, reply }))
             .await?;
         let bytes = part.bytes;
         Ok(Response::new(v1::SlicePart { bytes }))
@@ -211,12 +219,12 @@ impl Jobs for Api {
     ) -> Result<Response<v1::JobView>, Status> {
         let job = convert::job_id(&request.into_inner().job_id)?;
         let view = self
-            .ask(|reply| Event::Client(ClientRequest::Describe { job, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::Describe { job, reply }))
             .await?;
         Ok(Response::new(convert::job_view(&view)))
     }
 
-    type WatchStream = Answers<v1::JobView>;
+    type WatchStream = ResponseStream<v1::JobView>;
 
     async fn watch(
         &self,
@@ -224,15 +232,15 @@ impl Jobs for Api {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let job = convert::job_id(&request.into_inner().job_id)?;
         let views = self
-            .ask(|reply| Event::Client(ClientRequest::Watch { job, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::Watch { job, reply }))
             .await?;
-        let answers = WatchStream::new(views).map(|view| Ok(convert::job_view(&view)));
-        // Views end with the leadership of whoever shows them.
+        let responses = WatchStream::new(views).map(|view| Ok(convert::job_view(&view)));
+        // The views end when this coordinator loses leadership, so redirect the client then.
         let directory = self.directory.clone();
-        let end = stream::once(async move {
-            let leader = directory.other_leader();
+        let redirect = stream::once(async move {
+            let leader = directory.remote_leader_address();
             Err(Redirect { leader }.status())
         });
-        Ok(Response::new(Box::pin(answers.chain(end))))
+        Ok(Response::new(Box::pin(responses.chain(redirect))))
     }
 }

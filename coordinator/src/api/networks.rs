@@ -1,7 +1,9 @@
-//! Files of users' networks where no input store took them: from older command lines, for older agents, or before any node has joined. Each
-//! coordinator keeps what it is given, by the SHA-256 of its bytes, and agents move it into their stores.
+//! The `Networks` gRPC service: a fallback store for users' network (model) files. It is used when
+//! no node's input store can take an upload: with older CLIs or agents, or before any node has
+//! joined. Each coordinator stores the files it receives under their SHA-256, and agents move them
+//! into their own stores.
 //!
-//! **Invariant:** a file is there whole, with the bytes that its name says, or not at all.
+//! **Invariant:** a stored file is complete and matches the hash in its name.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -24,35 +26,34 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Sent at a time: large enough for a disk, small enough for a message.
+/// Large enough for efficient disk I/O, small enough for one message.
 const PART_BYTES: usize = 1 << 20;
-/// Parts between the network and the disk.
-const PARTS_AHEAD: usize = 4;
-/// Files that are read and written at the same time. Who comes later waits.
-const MOST_AT_ONCE: usize = 8;
-/// For the next part of a file, in both directions.
-const PART_LIMIT: Duration = Duration::from_secs(60);
-/// Of all files. Where there are more, those go that were wanted longest ago.
-const MOST_KEPT_BYTES: u64 = 2 * MAX_MODEL_BYTES;
-/// Of the disk, which nothing is written to beyond.
+/// Parts buffered between the socket and the disk.
+const BUFFERED_PARTS: usize = 4;
+/// Further uploads and downloads wait.
+const MAX_CONCURRENT_TRANSFERS: usize = 8;
+/// Applies to both receiving and sending a part.
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
+/// Above this total, the least recently used files are deleted.
+const MAX_STORED_BYTES: u64 = 2 * MAX_MODEL_BYTES;
+/// Disk space that uploads must leave free.
 const RESERVED_BYTES: u64 = 1 << 30;
 
 /// The files of one coordinator.
 #[derive(Clone, Debug)]
-pub(super) struct Shelf {
+pub(super) struct NetworkStore {
     folder: PathBuf,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-impl Shelf {
+impl NetworkStore {
     pub(super) fn new(folder: PathBuf) -> Self {
         Self {
             folder,
-            places: Arc::new(Semaphore::new(MOST_AT_ONCE)),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_TRANSFERS)),
         }
     }
 
-    /// Where the file of this name is.
     fn path(&self, sha256: &str) -> Result<PathBuf, Status> {
         match is_sha256(sha256) {
             true => Ok(self.folder.join(sha256)),
@@ -62,25 +63,25 @@ impl Shelf {
 }
 
 #[tonic::async_trait]
-impl Networks for Shelf {
+impl Networks for NetworkStore {
     async fn keep(
         &self,
         request: Request<Streaming<v1::NetworkPart>>,
     ) -> Result<Response<v1::NetworkKept>, Status> {
-        let _place = self.places.acquire().await;
+        let _permit = self.permits.acquire().await;
         let mut parts = request.into_inner();
-        let first = next(&mut parts).await?.unwrap_or_default();
+        let first = next_part(&mut parts).await?.unwrap_or_default();
         let path = self.path(&first.sha256)?;
-        let (sender, received) = mpsc::channel(PARTS_AHEAD);
+        let (sender, receiver) = mpsc::channel(BUFFERED_PARTS);
         let (sha256, bytes) = (first.sha256.clone(), first.bytes);
-        let written = spawn_blocking(move || write(&path, (&sha256, bytes), received));
+        let written = spawn_blocking(move || write_file(&path, (&sha256, bytes), receiver));
         let mut part = Some(first);
-        while let Some(taken) = part {
-            // Nobody takes it where the file is there already, and where it can't be written.
-            if sender.send(taken.content).await.is_err() {
+        while let Some(current) = part {
+            // The writer stops early if the file already exists or can't be written.
+            if sender.send(current.content).await.is_err() {
                 break;
             }
-            part = next(&mut parts).await?;
+            part = next_part(&mut parts).await?;
         }
         drop(sender);
         let written = written.await;
@@ -96,8 +97,8 @@ impl Networks for Shelf {
         request: Request<v1::NetworkWanted>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let path = self.path(&request.into_inner().sha256)?;
-        let place = Arc::clone(&self.places).acquire_owned().await;
-        let place = place.map_err(|_| Status::unavailable("this coordinator ends"))?;
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let permit = permit.map_err(|_| Status::unavailable("this coordinator ends"))?;
         let opened = spawn_blocking(move || {
             mark_used(&path)?;
             File::open(path)
@@ -105,61 +106,63 @@ impl Networks for Shelf {
         let opened = opened.await;
         let opened = opened.map_err(|error| Status::internal(error.to_string()))?;
         let file = opened.map_err(|_| Status::not_found("this coordinator has no such network"))?;
-        let (parts, sent) = mpsc::channel(PARTS_AHEAD);
+        let (parts, receiver) = mpsc::channel(BUFFERED_PARTS);
         tokio::spawn(async move {
-            send(file, parts).await;
-            drop(place);
+            send_file(file, parts).await;
+            drop(permit);
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(sent))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }
 
-/// Whoever stands still must not keep the place of others.
-async fn next(parts: &mut Streaming<v1::NetworkPart>) -> Result<Option<v1::NetworkPart>, Status> {
-    let part = timeout(PART_LIMIT, parts.message()).await;
+/// Times out so that a stalled client doesn't hold its permit forever.
+async fn next_part(
+    parts: &mut Streaming<v1::NetworkPart>,
+) -> Result<Option<v1::NetworkPart>, Status> {
+    let part = timeout(PART_TIMEOUT, parts.message()).await;
     part.map_err(|_| Status::deadline_exceeded("the next part did not come"))?
 }
 
-/// Writes what comes, if it is what its name says.
-fn write(
+/// Writes the received parts to `path`, provided that they match `sha256`.
+fn write_file(
     path: &Path,
-    (sha256, expected): (&str, u64),
-    mut received: mpsc::Receiver<Vec<u8>>,
+    (sha256, expected_bytes): (&str, u64),
+    mut receiver: mpsc::Receiver<Vec<u8>>,
 ) -> Result<(), String> {
     let folder = path.parent().unwrap_or(Path::new("."));
     ensure_folder(folder).map_err(|error| error.to_string())?;
-    if expected > MAX_MODEL_BYTES {
+    if expected_bytes > MAX_MODEL_BYTES {
         return Err(format!(
-            "it has {expected} bytes, at most {MAX_MODEL_BYTES} are kept"
+            "it has {expected_bytes} bytes, at most {MAX_MODEL_BYTES} are kept"
         ));
     }
-    // The log of decisions lies on the same disk.
+    // The Raft log is on the same disk.
     let free = free_bytes(folder).unwrap_or(u64::MAX);
-    if free < expected + RESERVED_BYTES && !path.exists() {
+    if free < expected_bytes + RESERVED_BYTES && !path.exists() {
         return Err(format!(
             "its disk has {free} free bytes, and {RESERVED_BYTES} of them are for the log of decisions"
         ));
     }
-    let created = create_with_sha256(path, sha256, |file| {
+    let create_outcome = create_with_sha256(path, sha256, |file| {
         let mut bytes = 0;
-        while let Some(part) = received.blocking_recv() {
+        while let Some(part) = receiver.blocking_recv() {
             bytes += part.len() as u64;
-            if bytes > expected {
+            if bytes > expected_bytes {
                 return Err(io::Error::other("it is longer than it was said to be"));
             }
             file.write_all(&part)?;
         }
         Ok(())
     });
-    match created.map_err(|error| error.to_string())? {
-        CreateOutcome::New => evict_lru(folder, MOST_KEPT_BYTES),
+    match create_outcome.map_err(|error| error.to_string())? {
+        CreateOutcome::New => evict_lru(folder, MAX_STORED_BYTES),
         CreateOutcome::AlreadyExists => mark_used(path).map_err(|error| error.to_string())?,
     }
     Ok(())
 }
 
-/// Sends all of it, until nobody takes it any more.
-async fn send(mut file: File, parts: mpsc::Sender<Result<v1::NetworkPart, Status>>) {
+/// Sends the file in parts. Stops early if the receiver disconnects or stalls.
+async fn send_file(mut file: File, parts: mpsc::Sender<Result<v1::NetworkPart, Status>>) {
     loop {
         let read = spawn_blocking(move || {
             let mut content = Vec::with_capacity(PART_BYTES);
@@ -167,10 +170,10 @@ async fn send(mut file: File, parts: mpsc::Sender<Result<v1::NetworkPart, Status
             let read = { read }.read_to_end(&mut content);
             (file, read.map(|_| content))
         });
-        let Ok((read_from, content)) = read.await else {
+        let Ok((returned_file, content)) = read.await else {
             return;
         };
-        file = read_from;
+        file = returned_file;
         let part = match content {
             Ok(content) if content.is_empty() => return,
             Ok(content) => Ok(v1::NetworkPart {
@@ -180,7 +183,7 @@ async fn send(mut file: File, parts: mpsc::Sender<Result<v1::NetworkPart, Status
             Err(error) => Err(Status::internal(error.to_string())),
         };
         let is_last = part.is_err();
-        if !matches!(timeout(PART_LIMIT, parts.send(part)).await, Ok(Ok(()))) || is_last {
+        if !matches!(timeout(PART_TIMEOUT, parts.send(part)).await, Ok(Ok(()))) || is_last {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! Single nodes: how they are doing, and to take them off the list.
+//! The `Nodes` gRPC service: describes or removes a single node.
 
 use convoy_proto::v1;
 use convoy_proto::v1::nodes_server::Nodes;
@@ -15,7 +15,7 @@ impl Nodes for Api {
     ) -> Result<Response<v1::NodeView>, Status> {
         let node = convert::node_id(request.into_inner().node_id)?;
         let node = self
-            .ask(|reply| Event::Client(ClientRequest::Node { node, reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::Node { node, reply }))
             .await?;
         Ok(Response::new(convert::node(node)))
     }
@@ -24,7 +24,7 @@ impl Nodes for Api {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let v1::RemoveNodeRequest {
             node_id,
             client_id,
@@ -33,7 +33,7 @@ impl Nodes for Api {
         } = request;
         let node = convert::node_id(node_id)?;
         let origin = callers::origin(&caller, client_id, sequence);
-        self.ask(|reply| {
+        self.call_leader(|reply| {
             Event::Client(ClientRequest::RemoveNode {
                 node,
                 force,

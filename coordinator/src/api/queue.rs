@@ -1,4 +1,4 @@
-//! The service `Queue`: sizes and priorities of jobs, and quotas of users.
+//! The `Queue` gRPC service: job sizes and priorities, and user quotas.
 
 use convoy_common::ids::UserName;
 use convoy_proto::v1;
@@ -10,7 +10,7 @@ use super::{Api, callers, convert};
 use crate::leader::{ClientRequest, Event};
 
 impl Api {
-    /// 0 slots remove the quota.
+    /// Zero `slots` removes the quota.
     pub(super) async fn change_quota(
         &self,
         user: String,
@@ -19,7 +19,7 @@ impl Api {
     ) -> Result<(), Status> {
         let user = UserName::try_from(user)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.ask(|reply| {
+        self.call_leader(|reply| {
             Event::Client(ClientRequest::SetQuota {
                 user,
                 slots,
@@ -37,14 +37,14 @@ impl Queue for Api {
         &self,
         request: Request<v1::ChangeJobRequest>,
     ) -> Result<Response<v1::ChangeJobReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let change = convert::job_change(
             request.workers,
             request.min_workers,
             request.priority.as_deref(),
         )?;
         let origin = callers::origin(&caller, request.client_id, request.sequence);
-        self.order(&request.job_id, change, origin).await?;
+        self.control_job(&request.job_id, change, origin).await?;
         Ok(Response::new(v1::ChangeJobReply {}))
     }
 
@@ -52,7 +52,7 @@ impl Queue for Api {
         &self,
         request: Request<v1::SetQuotaRequest>,
     ) -> Result<Response<v1::SetQuotaReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let origin = callers::origin(&caller, request.client_id, request.sequence);
         self.change_quota(request.user, request.slots, origin)
             .await?;
@@ -64,7 +64,7 @@ impl Queue for Api {
         _: Request<v1::UsageRequest>,
     ) -> Result<Response<v1::UsageReply>, Status> {
         let cluster = self
-            .ask(|reply| Event::Client(ClientRequest::State { reply }))
+            .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
             .await?;
         Ok(Response::new(convert::usage(&cluster)))
     }

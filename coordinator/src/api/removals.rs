@@ -1,4 +1,4 @@
-//! Frees the disks from jobs that have ended.
+//! The `Removals` gRPC service: removes ended jobs and deletes their files from nodes.
 
 use convoy_access::gate::Rule;
 use convoy_common::accounts::Role;
@@ -9,7 +9,9 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::{Api, callers, convert};
-use crate::leader::{Clean, CleanOptions, CleanWanted, ClientRequest, Event, JobOrder, RemovedJob};
+use crate::leader::{
+    CleanDirective, CleanOptions, CleanupRequest, ClientRequest, Event, JobAction, RemovedJob,
+};
 
 #[tonic::async_trait]
 impl Removals for Api {
@@ -17,10 +19,10 @@ impl Removals for Api {
         &self,
         request: Request<v1::RemoveJobRequest>,
     ) -> Result<Response<v1::RemoveJobReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let origin = callers::origin(&caller, request.client_id, request.sequence);
         let models = request.models;
-        self.order(&request.job_id, JobOrder::Remove { models }, origin)
+        self.control_job(&request.job_id, JobAction::Remove { models }, origin)
             .await?;
         Ok(Response::new(v1::RemoveJobReply {}))
     }
@@ -29,13 +31,13 @@ impl Removals for Api {
         &self,
         request: Request<v1::CleanNodeRequest>,
     ) -> Result<Response<v1::CleanNodeReply>, Status> {
-        let (caller, request) = self.open(request)?;
+        let (caller, request) = self.split_request(request)?;
         let options = request.options.unwrap_or_default();
         if !options.list_after.is_empty() {
             convert::job_id(&options.list_after)?;
         }
         let jobs = request.job_ids.iter().take(MAX_NAMED_JOBS);
-        let wanted = CleanWanted {
+        let clean_request = CleanupRequest {
             node: convert::node_id(request.node_id)?,
             jobs: jobs
                 .map(|job| convert::job_id(job))
@@ -48,14 +50,21 @@ impl Removals for Api {
                 uploads_idle_s: options.uploads_idle_s,
             },
         };
-        if wanted.options.forgotten_idle_s.is_some() || wanted.options.uploads_idle_s.is_some() {
+        if clean_request.options.forgotten_idle_s.is_some()
+            || clean_request.options.uploads_idle_s.is_some()
+        {
             Rule::User(Role::Admin).check(&caller)?;
         }
-        for job in &wanted.jobs {
-            self.check_manages(&caller, job).await?;
+        for job in &clean_request.jobs {
+            self.check_manages_job(&caller, job).await?;
         }
-        let clean = |reply| Event::Client(ClientRequest::Clean { wanted, reply });
-        let reply = v1::CleanNodeReply::decode(self.ask(clean).await?.as_slice());
+        let clean = |reply| {
+            Event::Client(ClientRequest::Clean {
+                cleanup: clean_request,
+                reply,
+            })
+        };
+        let reply = v1::CleanNodeReply::decode(self.call_leader(clean).await?.as_slice());
         let malformed = |error| format!("the agent's answer is malformed: {error}");
         let reply = reply.map_err(|error| Status::failed_precondition(malformed(error)))?;
         Ok(Response::new(reply))
@@ -63,12 +72,12 @@ impl Removals for Api {
 }
 
 pub(super) fn directive(
-    Clean {
+    CleanDirective {
         request,
         jobs,
         options,
         known_inputs,
-    }: Clean,
+    }: CleanDirective,
 ) -> v1::Clean {
     let removed_job = |job: RemovedJob| v1::RemovedJob {
         spec_json: job.spec_json.to_string(),
@@ -76,7 +85,7 @@ pub(super) fn directive(
         inputs: job.inputs.iter().map(|id| id.0.to_vec()).collect(),
         adopts_logs: job.adopts_logs,
         keeps_models: job.removed.keeps_models,
-        kept_steps: job.kept_steps.iter().map(|step| step.0).collect(),
+        kept_steps: job.retained_steps.iter().map(|step| step.0).collect(),
         weights_sha256: job
             .removed
             .weights_sha256
@@ -90,9 +99,9 @@ pub(super) fn directive(
             .map(|(_, folder)| folder)
             .collect(),
     };
-    let jobs = jobs.into_iter().map(|(id, known)| v1::JobToClean {
+    let jobs = jobs.into_iter().map(|(id, record)| v1::JobToClean {
         job_id: id.to_string(),
-        known: known.map(removed_job),
+        known: record.map(removed_job),
     });
     v1::Clean {
         request,

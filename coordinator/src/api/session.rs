@@ -1,4 +1,5 @@
-//! Sessions of agents and workers: the first message is a hello, then reports come and directives go until either side ends.
+//! The gRPC sessions of agents and workers. The peer sends a hello, then streams reports and
+//! receives directives until either side closes the session.
 
 mod secrets;
 
@@ -13,75 +14,78 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answers, Api, convert};
-use crate::leader::{AgentAttach, Detached, Event, Next, Outgoing, WorkerAttach, channel};
+use super::{Api, ResponseStream, convert};
+use crate::leader::{
+    AgentAttach, DetachReason, DirectiveReceiver, Event, SessionItem, WorkerAttach, channel,
+};
 use secrets::{AgentSecrets, ring_key, with_ring_key};
 
 #[tonic::async_trait]
 impl Agents for Api {
-    type SessionStream = Answers<v1::AgentDirective>;
+    type SessionStream = ResponseStream<v1::AgentDirective>;
 
     async fn session(
         &self,
         request: Request<Streaming<v1::AgentReport>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let from = super::peer_address(&request);
-        let (caller, reports) = self.open(request)?;
-        self.with_epoch(agent(self, &caller, from, reports).await)
+        let (caller, reports) = self.split_request(request)?;
+        self.with_epoch(open_agent_session(self, &caller, from, reports).await)
     }
 }
 
 #[tonic::async_trait]
 impl Workers for Api {
-    type SessionStream = Answers<v1::WorkerDirective>;
+    type SessionStream = ResponseStream<v1::WorkerDirective>;
 
     async fn session(
         &self,
         request: Request<Streaming<v1::WorkerReport>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (caller, reports) = self.open(request)?;
-        self.with_epoch(worker(self, &caller, reports).await)
+        let (caller, reports) = self.split_request(request)?;
+        self.with_epoch(open_worker_session(self, &caller, reports).await)
     }
 }
 
 impl Api {
-    /// Refusals name the epoch too, since a replaced cluster's must not end an agent or a worker.
-    fn with_epoch<T>(&self, opened: Result<T, Status>) -> Result<Response<T>, Status> {
-        let mut opened = opened.map(Response::new);
-        let metadata = match &mut opened {
+    /// Adds the cluster epoch to the metadata. Errors carry it too, so that an agent or worker
+    /// doesn't exit on an error from a cluster that has been replaced.
+    fn with_epoch<T>(&self, result: Result<T, Status>) -> Result<Response<T>, Status> {
+        let mut result = result.map(Response::new);
+        let metadata = match &mut result {
             Ok(response) => response.metadata_mut(),
             Err(status) => status.metadata_mut(),
         };
         convoy_wire::epoch::insert(metadata, self.directory.epoch());
-        opened
+        result
     }
 }
 
-async fn agent(
+async fn open_agent_session(
     api: &Api,
     caller: &Principal,
-    from: Option<SocketAddr>,
+    remote_address: Option<SocketAddr>,
     mut reports: Streaming<v1::AgentReport>,
-) -> Result<Answers<v1::AgentDirective>, Status> {
-    let mut hello = convert::agent_hello(first(api, &mut reports).await?)?;
+) -> Result<ResponseStream<v1::AgentDirective>, Status> {
+    let mut hello = convert::agent_hello(read_hello(api, &mut reports).await?)?;
     let secrets = AgentSecrets::new(api, caller, &hello.agent.node)?;
     hello.offer.has_certificate = secrets.is_some();
     let (node, session) = (hello.agent.node.clone(), api.next_session());
-    let (outbound, outgoing, gone) = channel();
-    api.ask(|reply| {
+    let (directive_sender, directive_receiver, closed) = channel();
+    api.call_leader(|reply| {
         Event::AgentAttach(AgentAttach {
             hello,
-            from,
+            remote_address,
             session,
-            outbound,
+            outbound: directive_sender,
             reply,
         })
     })
     .await?;
-    let ended = node.clone();
-    tokio::spawn(read(
+    let detached_node = node.clone();
+    tokio::spawn(forward_reports(
         reports,
-        gone,
+        closed,
         api.events.clone(),
         move |message| {
             convert::agent_report(message).map(|report| Event::AgentReport {
@@ -90,44 +94,44 @@ async fn agent(
                 report,
             })
         },
-        move |why| Event::AgentDetached {
-            node: ended,
+        move |reason| Event::AgentDetached {
+            node: detached_node,
             session,
-            why,
+            reason,
         },
     ));
-    let directives = answers(outgoing, convert::agent_directive);
+    let directives = directive_stream(directive_receiver, convert::agent_directive);
     Ok(match secrets {
-        Some(secrets) => secrets.added_to(directives),
+        Some(secrets) => secrets.add_to(directives),
         None => directives,
     })
 }
 
-async fn worker(
+async fn open_worker_session(
     api: &Api,
     caller: &Principal,
     mut reports: Streaming<v1::WorkerReport>,
-) -> Result<Answers<v1::WorkerDirective>, Status> {
-    let mut hello = convert::worker_hello(first(api, &mut reports).await?)?;
+) -> Result<ResponseStream<v1::WorkerDirective>, Status> {
+    let mut hello = convert::worker_hello(read_hello(api, &mut reports).await?)?;
     let ring_key = ring_key(api, caller, &hello.worker.job)?;
     if let Principal::Worker { node, .. } = caller {
         hello.token_node = Some(node.clone());
     }
     let (worker, session) = (hello.worker.clone(), api.next_session());
-    let (outbound, outgoing, gone) = channel();
-    api.ask(|reply| {
+    let (directive_sender, directive_receiver, closed) = channel();
+    api.call_leader(|reply| {
         Event::WorkerAttach(WorkerAttach {
             hello,
             session,
-            outbound,
+            outbound: directive_sender,
             reply,
         })
     })
     .await?;
-    let ended = worker.clone();
-    tokio::spawn(read(
+    let detached_worker = worker.clone();
+    tokio::spawn(forward_reports(
         reports,
-        gone,
+        closed,
         api.events.clone(),
         move |message| {
             convert::worker_report(message).map(|report| Event::WorkerReport {
@@ -136,43 +140,44 @@ async fn worker(
                 report,
             })
         },
-        move |why| Event::WorkerDetached {
-            worker: ended,
+        move |reason| Event::WorkerDetached {
+            worker: detached_worker,
             session,
-            why,
+            reason,
         },
     ));
-    Ok(answers(outgoing, move |directive| {
+    Ok(directive_stream(directive_receiver, move |directive| {
         with_ring_key(directive, ring_key)
     }))
 }
 
-async fn first<M>(api: &Api, reports: &mut Streaming<M>) -> Result<M, Status> {
-    let limit = api.hello;
-    let late = |_| {
+async fn read_hello<M>(api: &Api, reports: &mut Streaming<M>) -> Result<M, Status> {
+    let hello_timeout = api.hello_timeout;
+    let timed_out = |_| {
         Status::deadline_exceeded(format!(
-            "the session's first message, its hello, did not come within {limit:?}"
+            "the session's first message, its hello, did not come within {hello_timeout:?}"
         ))
     };
     let ended = || Status::invalid_argument("the session ended before its hello");
-    timeout(limit, reports.message())
+    timeout(hello_timeout, reports.message())
         .await
-        .map_err(late)??
+        .map_err(timed_out)??
         .ok_or_else(ended)
 }
 
-/// Passes reports on until the peer ends the session, says something malformed, or is no longer served.
-async fn read<M>(
+/// Forwards reports to the leader loop until the peer disconnects or sends a malformed message, or
+/// the session is closed.
+async fn forward_reports<M>(
     mut reports: Streaming<M>,
-    mut gone: oneshot::Receiver<()>,
+    mut closed: oneshot::Receiver<()>,
     events: mpsc::Sender<Event>,
     event: impl Fn(M) -> Result<Event, Status> + Send,
-    ended: impl FnOnce(Detached) -> Event + Send,
+    detach_event: impl FnOnce(DetachReason) -> Event + Send,
 ) {
-    let why = loop {
+    let reason = loop {
         let message = tokio::select! {
             message = reports.message() => message,
-            _ = &mut gone => break Detached::Ended("its connection ended".to_owned()),
+            _ = &mut closed => break DetachReason::Closed("its connection ended".to_owned()),
         };
         match message.map(|message| message.map(&event)) {
             Ok(Some(Ok(event))) => {
@@ -180,27 +185,34 @@ async fn read<M>(
                     return;
                 }
             }
-            Ok(Some(Err(malformed))) => break Detached::Invalid(malformed.message().to_owned()),
-            Ok(None) => break Detached::Ended("it closed the session".to_owned()),
+            Ok(Some(Err(malformed))) => {
+                break DetachReason::Invalid(malformed.message().to_owned());
+            }
+            Ok(None) => break DetachReason::Closed("it closed the session".to_owned()),
             Err(status) => {
-                break Detached::Ended(format!("its connection broke: {}", status.message()));
+                break DetachReason::Closed(format!("its connection broke: {}", status.message()));
             }
         }
     };
-    // Without a leader nobody needs to know.
-    let _ = events.send(ended(why)).await;
+    // Fails only if the leader loop has ended.
+    let _ = events.send(detach_event(reason)).await;
 }
 
-fn answers<D: Send + 'static, M: Send + 'static>(
-    outgoing: Outgoing<D>,
+fn directive_stream<D: Send + 'static, M: Send + 'static>(
+    directive_receiver: DirectiveReceiver<D>,
     to_wire: impl Fn(D) -> M + Copy + Send + 'static,
-) -> Answers<M> {
-    Box::pin(stream::unfold(Some(outgoing), move |outgoing| async move {
-        let mut outgoing = outgoing?;
-        match outgoing.next().await {
-            Next::Directive(directive) => Some((Ok(to_wire(directive)), Some(outgoing))),
-            Next::Closed(why) => Some((Err(convert::status(&why)), None)),
-            Next::End => None,
-        }
-    }))
+) -> ResponseStream<M> {
+    Box::pin(stream::unfold(
+        Some(directive_receiver),
+        move |directive_receiver| async move {
+            let mut directive_receiver = directive_receiver?;
+            match directive_receiver.next().await {
+                SessionItem::Directive(directive) => {
+                    Some((Ok(to_wire(directive)), Some(directive_receiver)))
+                }
+                SessionItem::Closed(reason) => Some((Err(convert::status(&reason)), None)),
+                SessionItem::End => None,
+            }
+        },
+    ))
 }

@@ -1,7 +1,7 @@
-//! A coordinator without network, threads and clock, for simulations.
+//! A coordinator without sockets, threads or a clock, for deterministic simulations.
 //!
-//! Behind [`Coordinator`] are the replica, the leader loop and the calls of every real one, with the messages that agents, workers,
-//! clients and other coordinators send and get. Who drives it is its clock, its disk and its network.
+//! [`Coordinator`] runs the production Raft replica, leader loop and API handlers, and exchanges
+//! the real protobuf messages. The caller supplies time, disk and network.
 
 mod calls;
 mod sessions;
@@ -24,76 +24,79 @@ pub use calls::{Call, coordinator_at};
 pub use convoy_wire::redirect::Redirect;
 pub use sessions::{AgentSession, Session, WorkerSession};
 
-pub use crate::replication::{Broken, Writing};
+pub use crate::replication::{CoordinatorFailure, SnapshotInProgress};
 
 use super::Api;
 use crate::chaos::Chaos;
 use crate::config::Timings;
-use crate::leader::{Beginning, Event, Leader, Reply};
-use crate::replication::{Ends, Failure, ReplicatedLog, SimulatedReplica, address_of};
+use crate::leader::{Event, Leader, LeaderParams, Reply};
+use crate::replication::{
+    FatalErrorHandler, ReplicatedLog, SimulatedHandles, SimulatedReplica, simulated_address,
+};
 
-/// Calls that wait for the leader loop; it takes them at the end of each turn.
-const QUEUED_CALLS: usize = 1_024;
+/// The capacity of the leader loop's inbox, which is drained at the end of each simulated turn.
+const MAX_QUEUED_CALLS: usize = 1_024;
 
-/// One coordinator.
+/// A simulated coordinator.
 pub struct Coordinator<D: Disk> {
     leader: Leader<ReplicatedLog>,
     replica: SimulatedReplica<D>,
     introduction: (ReplicaId, replica::Replica),
     api: Api,
     calls: mpsc::Receiver<Event>,
-    sessions: u64,
+    session_counter: u64,
 }
 
 impl<D: Disk> Coordinator<D> {
-    /// A coordinator that goes on from what `replica` found on its disk. `supports`: the newest cluster version that its build knows.
+    /// Starts a coordinator from what `replica` recovered from its disk. `max_version` is the
+    /// newest cluster version that its build supports.
     ///
     /// # Errors
     /// If its snapshot can't be read.
     pub fn new(
         replica: Replica<D>,
         start: &ReplicaStartup,
-        supports: ClusterVersion,
+        max_version: ClusterVersion,
         timings: Timings,
-    ) -> Result<Self, Broken> {
-        let own = replica.id();
-        let (replica, ends) = SimulatedReplica::new(replica, start, supports)?;
-        let Ends {
+    ) -> Result<Self, CoordinatorFailure> {
+        let own_id = replica.id();
+        let (replica, handles) = SimulatedReplica::new(replica, start, max_version)?;
+        let SimulatedHandles {
             log,
             directory,
             handle,
             cluster,
             introduction,
-        } = ends;
-        let (events, calls) = mpsc::channel(QUEUED_CALLS);
-        let (newest_event, events_known) = watch::channel(0);
-        let (accounts, accounts_known) = watch::channel(Default::default());
+        } = handles;
+        let (events, calls) = mpsc::channel(MAX_QUEUED_CALLS);
+        let (newest_event, newest_event_rx) = watch::channel(0);
+        let (accounts, accounts_rx) = watch::channel(Default::default());
         let api = Api {
-            gate: Gate::new(Access::Loopback, accounts_known),
+            gate: Gate::new(Access::Loopback, accounts_rx),
             cluster_name: Arc::default(),
             certificate_lifetime_s: 0,
             events,
-            hello: timings.hello,
-            sessions: Default::default(),
-            // Simulated calls have no timers to wait with.
+            hello_timeout: timings.hello_timeout,
+            session_counter: Default::default(),
+            // Skip waiting for the cluster version: simulated calls have no timers.
             has_version: Arc::new(().into()),
             directory: directory.clone(),
-            chaos: Chaos::of(false, own, handle.clone()),
+            chaos: Chaos::new(false, own_id, handle.clone()),
             replica: handle,
-            newest_event: events_known,
-            streams: Arc::new(Semaphore::new(0)),
+            newest_event: newest_event_rx,
+            stream_permits: Arc::new(Semaphore::new(0)),
         };
-        // Nobody listens: what it would say is a panic as well.
-        let (told, _) = mpsc::unbounded_channel();
-        let leader = Leader::new(Beginning {
+        // The receiver isn't needed: every reported failure also panics.
+        let (failures, _) = mpsc::unbounded_channel();
+        let leader = Leader::new(LeaderParams {
             log,
             cluster,
             directory,
             introduction: introduction.clone(),
             timings,
-            shutdown_ends_agents: false,
-            is_run: false,
-            failure: Failure::Tell(told),
+            shutdown_stops_agents: false,
+            is_ephemeral: false,
+            failure: FatalErrorHandler::Notify(failures),
             newest_event,
             accounts,
         });
@@ -103,97 +106,96 @@ impl<D: Disk> Coordinator<D> {
             introduction,
             api,
             calls,
-            sessions: 0,
+            session_counter: 0,
         })
     }
 
-    /// The state that it holds.
+    /// This coordinator's copy of the replicated state.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         self.leader.cluster()
     }
 
-    /// What it is in its term.
+    /// The current Raft role.
     #[must_use]
     pub fn role(&self) -> Role {
-        self.replica.keeper.known().role()
+        self.replica.adapter.replica_ref().role()
     }
 
-    /// Who belongs to the cluster, as far as it knows.
+    /// The Raft membership, as this coordinator knows it.
     #[must_use]
     pub fn members(&self) -> &Replicas {
-        self.replica.keeper.known().members()
+        self.replica.adapter.replica_ref().members()
     }
 
-    /// How its replica of the log is doing.
+    /// The status of the Raft replica.
     #[must_use]
     pub fn status(&self) -> convoy_consensus::Status {
-        self.replica.keeper.known().status()
+        self.replica.adapter.replica_ref().status()
     }
 
-    /// Whether a checkpoint that is complete waits for the log.
+    /// Whether a `CommitCheckpoint` command is in flight.
     #[must_use]
     pub fn is_committing_a_checkpoint(&self) -> bool {
-        let mut commands = self.leader.commands_under_way();
+        let mut commands = self.leader.commands_in_flight();
         commands.any(|command| matches!(command, Command::CommitCheckpoint { .. }))
     }
 
-    /// Puts a command into the log that its leader loop did not decide.
+    /// Proposes a command directly, bypassing the leader loop.
     pub fn propose(&mut self, command: Command) {
         let data =
             codec::encode_command(&command.into()).expect("commands of simulations are short");
-        // The leader loop counts its proposals from 1 on.
+        // Can't clash with the leader loop's proposal ids, which count up from 1.
         self.replica().propose(ProposalId(u64::MAX), data);
     }
 
-    /// Its replica of the log.
     pub fn replica(&mut self) -> &mut Replica<D> {
-        self.replica.keeper.replica()
+        self.replica.adapter.replica_mut()
     }
 
-    /// The leader loop looks at the time, as it does regularly.
+    /// Sends a timer tick to the leader loop.
     pub fn tick(&mut self, now: MonotonicTime) {
         self.leader.handle(Event::Tick, now);
     }
 
-    /// Time passes for the replica.
+    /// Advances the Raft replica by one tick.
     pub fn tick_replica(&mut self) {
-        self.replica.keeper.tick();
+        self.replica.adapter.tick();
     }
 
-    /// Whether something waits for [`advance`](Self::advance).
+    /// Whether [`advance`](Self::advance) has work to do.
     #[must_use]
-    pub fn is_due(&self) -> bool {
-        self.replica.is_asked()
+    pub fn has_pending_work(&self) -> bool {
+        self.replica.has_requests()
     }
 
-    /// Another coordinator says who it is, which it does with each new connection. Whether it is heard: one whose build is too old
-    /// for the cluster is not.
-    pub fn meets(
+    /// Delivers the introduction that another coordinator sends on each new connection. Returns
+    /// false if that coordinator's build is too old for the cluster.
+    pub fn accept_introduction(
         &mut self,
         (id, replica): (ReplicaId, replica::Replica),
         now: MonotonicTime,
     ) -> bool {
-        let (reply, mut answer) = oneshot::channel();
-        let introduced = Event::Introduced {
+        let (reply, mut response) = oneshot::channel();
+        let introduced = Event::Introduction {
             id,
             replica,
             reply: Reply(reply),
         };
         self.leader.handle(introduced, now);
-        matches!(answer.try_recv(), Ok(Ok(())))
+        matches!(response.try_recv(), Ok(Ok(())))
     }
 
-    /// Who it says it is.
+    /// The id and description that this coordinator sends to the others.
     #[must_use]
     pub fn introduction(&self) -> (ReplicaId, replica::Replica) {
         self.introduction.clone()
     }
 
-    /// A message of another coordinator's replica.
+    /// Delivers a Raft message from another coordinator.
     ///
     /// # Errors
-    /// If it is not handed to Raft.
+    /// If the message is rejected before it reaches Raft.
     pub fn receive(
         &mut self,
         message: raft::v1::RaftMessage,
@@ -201,15 +203,16 @@ impl<D: Disk> Coordinator<D> {
         self.replica.receive(message)
     }
 
-    /// Does what is due in the log, and what follows from it. Messages for other coordinators go to `send`.
+    /// Processes pending Raft work and the resulting log events. Messages for other coordinators go
+    /// to `send`.
     ///
     /// # Errors
-    /// If it can't go on: its process ends.
+    /// On a fatal error, at which a real process would exit.
     pub fn advance(
         &mut self,
         send: &mut dyn FnMut(ReplicaId, raft::v1::RaftMessage),
         now: MonotonicTime,
-    ) -> Result<Output, Broken> {
+    ) -> Result<Output, CoordinatorFailure> {
         let (output, events) = self.replica.advance(send)?;
         if !events.is_empty() {
             self.leader.handle(Event::Log(events), now);
@@ -217,33 +220,41 @@ impl<D: Disk> Coordinator<D> {
         Ok(output)
     }
 
-    /// Begins to write a state that it wants to have written; [`end_save`](Self::end_save) is the rest.
-    pub fn begin_save(&mut self) -> Option<Writing<D>> {
-        self.replica.begin_save()
+    /// Starts writing a requested snapshot, if any. Complete it with [`Self::finish_snapshot`].
+    pub fn start_snapshot(&mut self) -> Option<SnapshotInProgress<D>> {
+        self.replica.start_snapshot()
     }
 
-    /// Puts a state in its place. Returns the last entry that it contains, or why it was not written, which is no harm.
+    /// Completes a snapshot. Returns the index of its last entry, or a non-fatal write error.
     ///
     /// # Errors
-    /// If it can't go on: its process ends.
-    pub fn end_save(&mut self, writing: Writing<D>) -> Result<Result<u64, String>, Broken> {
-        let written = writing.end();
-        let told = match &written {
+    /// On a fatal error, at which a real process would exit.
+    pub fn finish_snapshot(
+        &mut self,
+        write: SnapshotInProgress<D>,
+    ) -> Result<Result<u64, String>, CoordinatorFailure> {
+        let written = write.finish();
+        let result = match &written {
             Ok(meta) => Ok(meta.index),
             Err(error) => Err(error.to_string()),
         };
-        self.replica.keeper.snapshot_written(written)?;
-        Ok(told)
+        self.replica.adapter.on_snapshot_written(written)?;
+        Ok(result)
     }
 
-    /// Puts a leader's snapshot in its place, before its message is [received](Self::receive). Returns why, if that was not possible.
+    /// Stores a leader's snapshot, before its message is [received](Self::receive). The inner error
+    /// is non-fatal.
     ///
     /// # Errors
-    /// If it can't go on: its process ends.
-    pub fn install(&self, meta: SnapshotMeta, state: Bytes) -> Result<Result<(), String>, Broken> {
+    /// On a fatal error, at which a real process would exit.
+    pub fn install_snapshot(
+        &self,
+        meta: SnapshotMeta,
+        state: Bytes,
+    ) -> Result<Result<(), String>, CoordinatorFailure> {
         match self.replica.install(meta, state) {
             Ok(()) => Ok(Ok(())),
-            Err(error) => Ok(Err(error.borne()?)),
+            Err(error) => Ok(Err(error.into_recoverable()?)),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Passes a connection on to an agent, for a command line that can't reach it. Uploads go through
-//! memory only, and never near the log.
+//! The `Tunnels` gRPC service: relays a TCP connection to an agent, for a CLI that can't reach the
+//! agent directly. Uploads pass through memory only, and never enter the Raft log.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,37 +15,36 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answers, Api, convert};
+use super::{Api, ResponseStream, convert};
 use crate::leader::{ClientRequest, Event};
 
-/// Open at the same time: a submission takes up to 16.
+/// One submission uses up to 16 tunnels at once.
 const MAX_TUNNELS: usize = 256;
-/// For the first message, and for the agent to accept.
+/// Applies to the client's first message, and to connecting to the agent.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Read at a time, so that the log's messages never wait long behind them.
+/// Small, so that Raft messages never wait long behind a part.
 const PART_BYTES: usize = 64 << 10;
 
-/// The tunnels of one coordinator.
 pub(super) struct TunnelService {
     api: Api,
-    open: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl TunnelService {
     pub(super) fn new(api: Api) -> Self {
-        let open = Arc::new(Semaphore::new(MAX_TUNNELS));
-        Self { api, open }
+        let permits = Arc::new(Semaphore::new(MAX_TUNNELS));
+        Self { api, permits }
     }
 
-    /// Only to where an agent of the cluster said that it listens.
+    /// Connects only to the address that the node's agent advertised.
     async fn connect(&self, node_id: String) -> Result<TcpStream, Status> {
         let node = convert::node_id(node_id)?;
-        let ask = |reply| Event::StaleRead(ClientRequest::Node { node, reply });
-        let view = self.api.ask(ask).await?.view;
-        let unreachable = |why: String| {
+        let node_request = |reply| Event::StaleRead(ClientRequest::Node { node, reply });
+        let view = self.api.call_leader(node_request).await?.view;
+        let unreachable = |reason: String| {
             let (node, address) = (&view.id, &view.copies_address);
             Status::failed_precondition(format!(
-                "the coordinator can't reach node {node} at {address:?}: {why}"
+                "the coordinator can't reach node {node} at {address:?}: {reason}"
             ))
         };
         let address = view.copies_address.parse::<SocketAddr>();
@@ -60,13 +59,13 @@ impl TunnelService {
 
 #[tonic::async_trait]
 impl Tunnels for TunnelService {
-    type OpenStream = Answers<v1::TunnelBytes>;
+    type OpenStream = ResponseStream<v1::TunnelBytes>;
 
     async fn open(
         &self,
         request: Request<Streaming<v1::TunnelBytes>>,
     ) -> Result<Response<Self::OpenStream>, Status> {
-        let permit = Arc::clone(&self.open).try_acquire_owned();
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit = permit.map_err(|_| {
             Status::resource_exhausted(format!("{MAX_TUNNELS} tunnels are open; try again later"))
         })?;
@@ -76,13 +75,13 @@ impl Tunnels for TunnelService {
         let socket = self.connect(first.unwrap_or_default().node_id).await?;
         let (from_agent, to_agent) = socket.into_split();
         tokio::spawn(forward(parts, to_agent));
-        let back = stream::unfold((from_agent, permit), |(mut from_agent, permit)| async {
+        let responses = stream::unfold((from_agent, permit), |(mut from_agent, permit)| async {
             let mut part = v1::TunnelBytes::default();
             part.bytes.reserve(PART_BYTES);
             let read = from_agent.read_buf(&mut part.bytes).await.ok()?;
             (read > 0).then_some((Ok(part), (from_agent, permit)))
         });
-        Ok(Response::new(Box::pin(back)))
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
@@ -91,7 +90,7 @@ async fn forward(mut parts: Streaming<v1::TunnelBytes>, mut to_agent: OwnedWrite
         if to_agent.write_all(&part.bytes).await.is_err() {
             return;
         }
-        // The log runs on this thread too.
+        // Raft runs on this thread too.
         tokio::task::yield_now().await;
     }
 }

@@ -1,4 +1,4 @@
-//! A log of one node that forgets: commands are committed at once and kept nowhere but in the state.
+//! A single-node log for tests of the leader loop: commands commit immediately and aren't stored.
 
 use std::collections::VecDeque;
 
@@ -8,50 +8,49 @@ use convoy_state_machine::{Cluster, Envelope};
 
 use super::{Log, LogEvent, ProposalId, ReadId};
 
-/// The term of its leader, which it has from the beginning.
+/// The coordinator is the leader from the start, in this term.
 pub(crate) const TERM: u64 = 1;
 
-/// A log for stories about one leader.
 #[derive(Debug)]
 pub(crate) struct InMemoryLog {
-    /// Nothing is told until a story goes on, as where a disk or another coordinator is slow.
-    pub(crate) is_held: bool,
-    numbers: u64,
+    /// While set, no events are delivered, as with a slow disk or follower.
+    pub(crate) is_stalled: bool,
+    last_id: u64,
     index: u64,
     events: VecDeque<LogEvent>,
 }
 
 impl Default for InMemoryLog {
     fn default() -> Self {
-        let leads = LogEvent::RoleChanged(Role::Leader {
+        let elected = LogEvent::RoleChanged(Role::Leader {
             term: TERM,
             is_settled: true,
         });
         Self {
-            is_held: false,
-            numbers: 0,
+            is_stalled: false,
+            last_id: 0,
             index: 0,
-            events: [leads].into(),
+            events: [elected].into(),
         }
     }
 }
 
 impl InMemoryLog {
-    /// What was proposed while nothing was told never gets into the log.
-    pub(crate) fn lose_all(&mut self) {
+    /// Discards everything that was proposed during a stall, and ends the stall.
+    pub(crate) fn drop_pending(&mut self) {
         self.events.clear();
-        self.is_held = false;
+        self.is_stalled = false;
     }
 
-    fn next(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 }
 
 impl Log for InMemoryLog {
     fn propose(&mut self, envelope: Envelope) -> ProposalId {
-        let id = ProposalId(self.next());
+        let id = ProposalId(self.next_id());
         self.index += 1;
         let proposal = Some(id);
         self.events
@@ -60,27 +59,27 @@ impl Log for InMemoryLog {
         id
     }
 
-    fn read(&mut self) -> ReadId {
-        let id = ReadId(self.next());
+    fn read_index(&mut self) -> ReadId {
+        let id = ReadId(self.next_id());
         let ready = LogEvent::ReadReady(id, Ok(self.index));
         self.events.push_back(ready);
         id
     }
 
-    fn change(&mut self, _: MembershipChange) -> ProposalId {
-        let id = ProposalId(self.next());
-        self.events.push_back(LogEvent::Changed(id));
+    fn change_membership(&mut self, _: MembershipChange) -> ProposalId {
+        let id = ProposalId(self.next_id());
+        self.events.push_back(LogEvent::MembershipCommitted(id));
         id
     }
 
-    fn hand_over(&mut self) {}
+    fn transfer_leadership(&mut self) {}
 
-    fn save(&mut self, _: SnapshotMeta, _: Cluster) {}
+    fn save_snapshot(&mut self, _: SnapshotMeta, _: Cluster) {}
 
     fn publish_addresses(&mut self, _: &Cluster) {}
 
     fn next_event(&mut self) -> Option<LogEvent> {
-        if self.is_held {
+        if self.is_stalled {
             return None;
         }
         self.events.pop_front()

@@ -1,12 +1,13 @@
-//! What clients ask.
+//! Handles client requests in the leader loop.
 //!
-//! Orders become commands. Everything else is read from the state, from what this leader knows beyond it, or by an agent for us.
+//! Writes become commands in the log. Reads are served from the replicated state or the leader's
+//! volatile state, or are relayed to an agent.
 
+mod agent_calls;
 mod chaos;
 mod events;
 mod lists;
 mod logs;
-mod questions;
 mod reads;
 mod removals;
 mod slices;
@@ -19,58 +20,59 @@ use convoy_state_machine::{Cluster, Command, CommandResult, Outcome};
 use tokio::sync::watch;
 
 use super::jobs::may_move;
-use super::proposals::Waiting;
+use super::proposals::Waiter;
 use super::sessions::Sessions;
-use super::{ClientRequest, JobOrder, Leader, NumberedView, Refused, Reply, Submission};
+use super::{ClientRequest, JobAction, Leader, LeaderError, NumberedView, Reply, Submission};
 use crate::command_log::Log;
-use chaos::Disturbances;
+use chaos::FaultRequests;
 use logs::FileReads;
-use reads::Reads;
-use removals::Cleanings;
+use reads::PendingReads;
+use removals::Cleanups;
 
 pub(crate) use chaos::WireFault;
-pub(crate) use events::{EventPage, EventsWanted};
-pub(crate) use lists::{JobsWanted, ListedNode, Page, Selection, SubmittedSpec};
-pub(crate) use logs::{LogFrom, LogPart, LogWanted};
-pub(crate) use removals::{Clean, CleanOptions, CleanWanted, RemovedJob};
-pub(crate) use slices::{SliceFile, SliceWanted};
+pub(crate) use events::{EventPage, EventQuery};
+pub(crate) use lists::{JobFilter, JobQuery, ListedNode, Page, SubmittedSpec};
+pub(crate) use logs::{LogPart, LogQuery, LogStart};
+pub(crate) use removals::{CleanDirective, CleanOptions, CleanupRequest, RemovedJob};
+pub(crate) use slices::{SliceFile, SliceQuery};
 
-/// What clients wait for.
+/// The client requests that are waiting for the log or for an agent.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    reads: Reads,
+    reads: PendingReads,
     pub(super) files: FileReads,
-    pub(super) disturbances: Disturbances,
-    pub(super) cleanings: Cleanings,
+    pub(super) faults: FaultRequests,
+    pub(super) cleanups: Cleanups,
 }
 
 impl Clients {
     pub(super) fn begin_term(&mut self, term: u64) {
         self.files.begin_term(term);
-        self.cleanings.begin_term(term);
-        self.disturbances.begin_term(term);
+        self.cleanups.begin_term(term);
+        self.faults.begin_term(term);
     }
 
-    /// This coordinator leads no longer. Agents may have done what they were told to do.
-    pub(super) fn end_term(&mut self, refused: &Refused, undecided: &Refused) {
-        self.reads.refuse_all(refused);
-        self.files.end_term(refused);
-        self.cleanings.end_term(refused);
-        self.disturbances.end_term(undecided);
+    /// Fails all pending requests on loss of leadership. Agents may already have injected their
+    /// faults.
+    pub(super) fn end_term(&mut self, error: &LeaderError, outcome_unknown: &LeaderError) {
+        self.reads.reject_all(error);
+        self.files.end_term(error);
+        self.cleanups.end_term(error);
+        self.faults.end_term(outcome_unknown);
     }
 
-    /// Waits no longer for agents that went away or take too long.
-    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
-        self.files.give_up(cluster, sessions, now);
-        self.cleanings.give_up(cluster, sessions, now);
-        self.disturbances.give_up(cluster, sessions, now);
+    /// Fails the requests whose agent disconnected or timed out.
+    pub(super) fn expire(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
+        self.files.expire(cluster, sessions, now);
+        self.cleanups.expire(cluster, sessions, now);
+        self.faults.expire(cluster, sessions, now);
     }
 }
 
 impl<L: Log> Leader<L> {
     #[expect(clippy::too_many_lines, reason = "one arm for each request")]
-    pub(super) fn client(&mut self, request: ClientRequest) {
-        let (command, waiting) = match request {
+    pub(super) fn on_client_request(&mut self, request: ClientRequest) {
+        let (command, waiter) = match request {
             ClientRequest::Submit { submission, reply } => {
                 let Submission {
                     origin,
@@ -83,21 +85,24 @@ impl<L: Log> Leader<L> {
                     workers,
                     request,
                 };
-                (command.with_origin(Some(origin)), Waiting::Submit(reply))
+                (command.with_origin(Some(origin)), Waiter::Submit(reply))
             }
-            ClientRequest::Order {
+            ClientRequest::ControlJob {
                 job,
-                order,
+                action,
                 origin,
                 reply,
             } => (
-                self.ordered(job, order).with_origin(origin),
-                Waiting::Client(reply),
+                self.job_command(job, action).with_origin(origin),
+                Waiter::Client(reply),
             ),
-            ClientRequest::Annotate { note, reply } => {
-                let (job, key, value) = (note.job, note.key, note.value);
+            ClientRequest::Annotate { annotation, reply } => {
+                let (job, key, value) = (annotation.job, annotation.key, annotation.value);
                 let command = Command::AnnotateJob { job, key, value };
-                (command.with_origin(note.origin), Waiting::Client(reply))
+                (
+                    command.with_origin(annotation.origin),
+                    Waiter::Client(reply),
+                )
             }
             ClientRequest::Drain {
                 node,
@@ -106,7 +111,7 @@ impl<L: Log> Leader<L> {
                 reply,
             } => {
                 let command = Command::DrainNode { node, reason };
-                (command.with_origin(origin), Waiting::Client(reply))
+                (command.with_origin(origin), Waiter::Client(reply))
             }
             ClientRequest::RemoveNode {
                 node,
@@ -117,11 +122,13 @@ impl<L: Log> Leader<L> {
                 let command = match self.cluster.version() >= ClusterVersion::DURABLE {
                     true => Command::ForgetNode(NodeRemoval { node, force }),
                     false => match self.cluster.check_last_copies(&node) {
-                        Err(refusal) if !force => return reply.give(Err(Refused::State(refusal))),
+                        Err(rejection) if !force => {
+                            return reply.send(Err(LeaderError::State(rejection)));
+                        }
                         Ok(()) | Err(_) => Command::RemoveNode { node },
                     },
                 };
-                (command.with_origin(origin), Waiting::Client(reply))
+                (command.with_origin(origin), Waiter::Client(reply))
             }
             ClientRequest::ChangeAccounts {
                 change,
@@ -129,7 +136,7 @@ impl<L: Log> Leader<L> {
                 reply,
             } => {
                 let command = Command::ChangeAccounts(*change);
-                (command.with_origin(origin), Waiting::Client(reply))
+                (command.with_origin(origin), Waiter::Client(reply))
             }
             ClientRequest::SetQuota {
                 user,
@@ -138,7 +145,7 @@ impl<L: Log> Leader<L> {
                 reply,
             } => (
                 Command::SetQuota { user, slots }.with_origin(origin),
-                Waiting::Client(reply),
+                Waiter::Client(reply),
             ),
             read @ (ClientRequest::Describe { .. }
             | ClientRequest::Watch { .. }
@@ -150,42 +157,42 @@ impl<L: Log> Leader<L> {
             | ClientRequest::ReadLog { .. }
             | ClientRequest::ReadSlice { .. }
             | ClientRequest::Clean { .. }
-            | ClientRequest::Disturb { .. }
+            | ClientRequest::InjectFault { .. }
             | ClientRequest::ListJobs { .. }
             | ClientRequest::State { .. }
-            | ClientRequest::ListNodes { .. }) => return self.read(read),
+            | ClientRequest::ListNodes { .. }) => return self.start_read(read),
         };
-        self.proposals.propose(command, waiting);
+        self.proposals.propose(command, waiter);
     }
 
-    fn ordered(&mut self, job: JobId, order: JobOrder) -> Command {
+    fn job_command(&mut self, job: JobId, order: JobAction) -> Command {
         match order {
-            JobOrder::Cancel { reason } => Command::CancelJob { job, reason },
-            JobOrder::Remove { models } => Command::RemoveJob { job, models },
-            JobOrder::Change { workers, priority } => Command::ChangeJob {
+            JobAction::Cancel { reason } => Command::CancelJob { job, reason },
+            JobAction::Remove { models } => Command::RemoveJob { job, models },
+            JobAction::Change { workers, priority } => Command::ChangeJob {
                 job,
                 workers,
                 priority,
             },
-            JobOrder::Pause { reason } => Command::PauseJob { job, reason },
-            JobOrder::Resume { from_start } => {
-                let anew = from_start.then(|| self.leadership.next_attempt());
-                let known = self.cluster.job(&job);
+            JobAction::Pause { reason } => Command::PauseJob { job, reason },
+            JobAction::Resume { from_start } => {
+                let restart_attempt = from_start.then(|| self.leadership.next_attempt());
+                let record = self.cluster.job(&job);
                 let may_move =
-                    known.is_some_and(|job| may_move(&self.cluster, job, &self.sessions));
+                    record.is_some_and(|job| may_move(&self.cluster, job, &self.sessions));
                 Command::ResumeJob {
                     job,
-                    from_start: anew,
+                    from_start: restart_attempt,
                     may_move,
                 }
             }
         }
     }
 
-    /// Answers from the state as this coordinator has it, whoever leads. What only the leader knows is missing then, and who wants
-    /// something done is sent to it.
+    /// Serves a read from the local state, even on a follower, which lacks the leader's volatile
+    /// state. Requests that need the leader are redirected.
     pub(super) fn serve_stale(&mut self, request: ClientRequest) {
-        if self.leadership.leads() {
+        if self.leadership.is_leader() {
             return self.serve(request);
         }
         if matches!(
@@ -195,7 +202,7 @@ impl<L: Log> Leader<L> {
             self.replan();
         }
         match request {
-            ClientRequest::Describe { job, reply } => reply.give(self.view_here(job)),
+            ClientRequest::Describe { job, reply } => reply.send(self.local_view(job)),
             read @ (ClientRequest::Spec { .. }
             | ClientRequest::Ledger { .. }
             | ClientRequest::Node { .. }
@@ -205,7 +212,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::State { .. }
             | ClientRequest::ListNodes { .. }) => self.serve(read),
             other @ (ClientRequest::Submit { .. }
-            | ClientRequest::Order { .. }
+            | ClientRequest::ControlJob { .. }
             | ClientRequest::Annotate { .. }
             | ClientRequest::Drain { .. }
             | ClientRequest::ChangeAccounts { .. }
@@ -215,73 +222,81 @@ impl<L: Log> Leader<L> {
             | ClientRequest::ReadLog { .. }
             | ClientRequest::ReadSlice { .. }
             | ClientRequest::Clean { .. }
-            | ClientRequest::Disturb { .. }) => other.refuse(Refused::not_leader(&self.directory)),
+            | ClientRequest::InjectFault { .. }) => {
+                other.reject(LeaderError::not_leader(&self.directory))
+            }
         }
     }
 
-    /// Answers a read from the state as it is.
+    /// Serves a read from the current state, without confirming leadership.
     fn serve(&mut self, request: ClientRequest) {
         let now = self.clock.now();
         match request {
             ClientRequest::Describe { job, reply } => {
-                reply.give(self.newest_view(job, |newest| newest.borrow().clone()));
+                reply.send(self.with_latest_view(job, |sender| sender.borrow().clone()));
             }
             ClientRequest::Watch { job, reply } => {
-                reply.give(self.newest_view(job, watch::Sender::subscribe));
+                reply.send(self.with_latest_view(job, watch::Sender::subscribe));
             }
-            ClientRequest::Spec { job, reply } => reply.give(self.submitted_spec(job)),
-            ClientRequest::Ledger { job, reply } => reply.give(self.ledger(job)),
-            ClientRequest::Events { wanted, reply } => reply.give(Ok(self.events(&wanted))),
-            ClientRequest::Curve { job, reply } => reply.give(self.curve(job)),
-            ClientRequest::ReadLog { wanted, reply } => {
+            ClientRequest::Spec { job, reply } => reply.send(self.submitted_spec(job)),
+            ClientRequest::Ledger { job, reply } => reply.send(self.ledger(job)),
+            ClientRequest::Events { query, reply } => reply.send(Ok(self.events(&query))),
+            ClientRequest::Curve { job, reply } => reply.send(self.curve(job)),
+            ClientRequest::ReadLog { query, reply } => {
                 let files = &mut self.clients.files;
-                files.read_log(wanted, reply, &self.cluster, &self.sessions, now);
+                files.read_log(query, reply, &self.cluster, &self.sessions, now);
             }
-            ClientRequest::ReadSlice { wanted, reply } => {
+            ClientRequest::ReadSlice { query, reply } => {
                 let files = &mut self.clients.files;
-                files.read_slice(wanted, reply, &self.cluster, &self.sessions, now);
+                files.read_slice(query, reply, &self.cluster, &self.sessions, now);
             }
-            ClientRequest::Disturb { node, fault, reply } => {
-                let disturbances = &mut self.clients.disturbances;
-                disturbances.disturb(node, fault, reply, &self.cluster, &self.sessions, now);
+            ClientRequest::InjectFault { node, fault, reply } => {
+                let faults = &mut self.clients.faults;
+                faults.inject(node, fault, reply, &self.cluster, &self.sessions, now);
             }
-            ClientRequest::Clean { wanted, reply } => {
-                let cleanings = &mut self.clients.cleanings;
-                cleanings.clean(wanted, reply, &self.cluster, &self.sessions, now);
+            ClientRequest::Clean {
+                cleanup: query,
+                reply,
+            } => {
+                let cleanups = &mut self.clients.cleanups;
+                cleanups.clean(query, reply, &self.cluster, &self.sessions, now);
             }
-            ClientRequest::ListJobs { wanted, reply } => reply.give(Ok(self.list_jobs(wanted))),
-            ClientRequest::State { reply } => reply.give(Ok(self.cluster.clone())),
-            ClientRequest::Node { node, reply } => reply.give(self.listed_node(node)),
-            ClientRequest::ListNodes { after, most, reply } => {
-                reply.give(Ok(self.list_nodes(after.as_ref(), most)));
+            ClientRequest::ListJobs { query, reply } => reply.send(Ok(self.list_jobs(query))),
+            ClientRequest::State { reply } => reply.send(Ok(self.cluster.clone())),
+            ClientRequest::Node { node, reply } => reply.send(self.listed_node(node)),
+            ClientRequest::ListNodes {
+                after,
+                limit,
+                reply,
+            } => {
+                reply.send(Ok(self.list_nodes(after.as_ref(), limit)));
             }
             write @ (ClientRequest::Submit { .. }
-            | ClientRequest::Order { .. }
+            | ClientRequest::ControlJob { .. }
             | ClientRequest::Annotate { .. }
             | ClientRequest::Drain { .. }
             | ClientRequest::ChangeAccounts { .. }
             | ClientRequest::SetQuota { .. }
-            | ClientRequest::RemoveNode { .. }) => self.client(write),
+            | ClientRequest::RemoveNode { .. }) => self.on_client_request(write),
         }
     }
 
-    fn newest_view<T>(
+    fn with_latest_view<T>(
         &mut self,
         job: JobId,
-        take: impl FnOnce(&watch::Sender<NumberedView>) -> T,
-    ) -> Result<T, Refused> {
-        // A view is made when it is asked for.
+        extract: impl FnOnce(&watch::Sender<NumberedView>) -> T,
+    ) -> Result<T, LeaderError> {
+        // Views are built on demand.
         self.publish_now(&job);
         self.views
             .newest(&job)
-            .map(take)
-            .ok_or(Refused::NoSuchJob { job })
+            .map(extract)
+            .ok_or(LeaderError::NoSuchJob { job })
     }
 }
 
-/// The answer to who submitted a job.
-pub(super) fn submitted(reply: Reply<JobId>, answer: CommandResult) {
-    let answer = match answer {
+pub(super) fn reply_to_submit(reply: Reply<JobId>, result: CommandResult) {
+    let result = match result {
         Ok(Outcome::Submitted(job)) => {
             tracing::info!(%job, "job submitted");
             Ok(job)
@@ -292,22 +307,22 @@ pub(super) fn submitted(reply: Reply<JobId>, answer: CommandResult) {
             | Outcome::Placed(_)
             | Outcome::Formed(_)
             | Outcome::Planned(_)),
-        ) => Err(Refused::SequenceReused { outcome }),
-        Err(refusal) => Err(Refused::State(refusal)),
+        ) => Err(LeaderError::SequenceReused { outcome }),
+        Err(rejection) => Err(LeaderError::State(rejection)),
     };
-    reply.give(answer);
+    reply.send(result);
 }
 
-/// What a client hears that only needs to know that its command is done.
-pub(super) fn done(answer: CommandResult) -> Result<(), Refused> {
-    match answer {
+/// Converts the result of a command that returns no value.
+pub(super) fn expect_done(result: CommandResult) -> Result<(), LeaderError> {
+    match result {
         Ok(Outcome::Done | Outcome::Unchanged) => Ok(()),
         Ok(
             outcome @ (Outcome::Submitted(_)
             | Outcome::Placed(_)
             | Outcome::Formed(_)
             | Outcome::Planned(_)),
-        ) => Err(Refused::SequenceReused { outcome }),
-        Err(refusal) => Err(Refused::State(refusal)),
+        ) => Err(LeaderError::SequenceReused { outcome }),
+        Err(rejection) => Err(LeaderError::State(rejection)),
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's sense of time.
+//! The leader loop's clock, which leaves the leader's own stalls out of all timeouts.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -6,66 +6,66 @@ use convoy_state_machine::time::MonotonicTime;
 
 use crate::config::ms;
 
-/// What the clocks outside say.
+/// A reading of the system's clocks.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reading {
-    /// Of a clock that only goes on: deadlines are by this one.
-    pub(super) moment: MonotonicTime,
-    /// For people, in milliseconds.
+pub(crate) struct ClockReading {
+    /// Used for deadlines.
+    pub(super) monotonic: MonotonicTime,
+    /// Wall-clock time, shown to users.
     pub(super) unix_ms: u64,
 }
 
-impl Reading {
-    /// Now, in a leader loop that began then.
-    pub(super) fn since(began: Instant) -> Self {
+impl ClockReading {
+    /// Reads the clocks, counting monotonic time from `started_at`.
+    pub(super) fn since(started_at: Instant) -> Self {
         let unix = SystemTime::now().duration_since(UNIX_EPOCH);
         Self {
-            moment: MonotonicTime::from_ms(ms(began.elapsed())),
+            monotonic: MonotonicTime::from_ms(ms(started_at.elapsed())),
             unix_ms: unix.map_or(0, ms),
         }
     }
 }
 
-/// Simulated time, which begins with 1970.
-impl From<MonotonicTime> for Reading {
-    fn from(moment: MonotonicTime) -> Self {
+/// Simulated time starts at the Unix epoch.
+impl From<MonotonicTime> for ClockReading {
+    fn from(monotonic: MonotonicTime) -> Self {
         Self {
-            moment,
-            unix_ms: moment.ms,
+            monotonic,
+            unix_ms: monotonic.ms,
         }
     }
 }
 
-/// Time as the leader lives through it. While it did not run itself, because its process was stopped or its machine slept, it
-/// could hear nobody, and holds that against nobody: the clock goes on by one bounded step, so that every deadline moves by
-/// the rest.
+/// A monotonic clock that advances by a bounded step per reading. A leader whose process was
+/// stopped or whose machine slept couldn't receive messages, so the rest of such a gap doesn't
+/// count against its peers.
 #[derive(Debug)]
-pub(super) struct PatientClock {
-    /// What the clock outside said last.
-    outside: MonotonicTime,
+pub(super) struct LeaderClock {
+    /// The latest reading of the system's monotonic clock.
+    real_time: MonotonicTime,
     now: MonotonicTime,
-    longest_step_ms: u64,
+    max_step_ms: u64,
 }
 
-impl PatientClock {
-    /// For a leader that looks at the time every `tick_ms`; twice as long is late.
+impl LeaderClock {
+    /// For a leader that ticks every `tick_ms`. A gap of more than two ticks is a stall.
     pub(super) fn new(tick_ms: u64) -> Self {
         Self {
-            outside: MonotonicTime::default(),
+            real_time: MonotonicTime::default(),
             now: MonotonicTime::default(),
-            longest_step_ms: tick_ms.saturating_mul(2),
+            max_step_ms: tick_ms.saturating_mul(2),
         }
     }
 
-    /// What time it was for the leader when it looked last.
+    /// The leader's time as of the last [`Self::advance_to`].
     pub(super) fn now(&self) -> MonotonicTime {
         self.now
     }
 
-    /// What time it is for the leader when the clock outside says `outside`.
-    pub(super) fn at(&mut self, outside: MonotonicTime) -> MonotonicTime {
-        let step_ms = outside.ms_since(self.outside).min(self.longest_step_ms);
-        self.outside = self.outside.max(outside);
+    /// Advances the clock for a new system reading, and returns the leader's time.
+    pub(super) fn advance_to(&mut self, real_time: MonotonicTime) -> MonotonicTime {
+        let step_ms = real_time.ms_since(self.real_time).min(self.max_step_ms);
+        self.real_time = self.real_time.max(real_time);
         self.now = self.now.plus_ms(step_ms);
         self.now
     }
@@ -76,9 +76,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_that_the_leader_slept_through_does_not_count() {
-        let mut clock = PatientClock::new(100);
-        let mut at = |ms| clock.at(MonotonicTime::from_ms(ms)).ms;
+    fn leader_stall_does_not_count() {
+        let mut clock = LeaderClock::new(100);
+        let mut at = |ms| clock.advance_to(MonotonicTime::from_ms(ms)).ms;
         assert_eq!(at(100), 100);
         assert_eq!(at(300), 300, "a tick that is a little late counts in full");
         assert_eq!(at(60_300), 500);
@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn clock_never_goes_back() {
-        let mut clock = PatientClock::new(100);
-        let mut at = |ms| clock.at(MonotonicTime::from_ms(ms)).ms;
+        let mut clock = LeaderClock::new(100);
+        let mut at = |ms| clock.advance_to(MonotonicTime::from_ms(ms)).ms;
         assert_eq!([at(150), at(50), at(150), at(200)], [150, 150, 150, 200]);
     }
 }

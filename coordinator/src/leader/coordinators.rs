@@ -1,4 +1,5 @@
-//! The coordinators themselves: who joins and leaves, where they are, and what all of them support.
+//! The leader's management of the coordinators: adds, promotes and removes Raft members, records
+//! their addresses and builds, and raises the cluster version once all of them support it.
 
 mod requests;
 
@@ -9,68 +10,68 @@ use convoy_state_machine::replica::Replica;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command, CommandResult, Rejection};
 
-use super::clients::done;
-use super::proposals::{Proposals, Waiting};
-use super::{Refused, Reply};
+use super::clients::expect_done;
+use super::proposals::{Proposals, Waiter};
+use super::{LeaderError, Reply};
 use crate::replication::Directory;
 
-/// Ticks between two tries to make a learner a voter: it takes a second to catch up, or hours.
+/// Ticks between attempts to promote a learner. Catching up can take a second or hours.
 const PROMOTION_TICKS: u32 = 5;
 
-/// How the build of a coordinator is named that was added and not heard yet.
-const UNHEARD_BUILD: &str = "unknown";
+/// The placeholder build of a coordinator that was added but hasn't introduced itself yet.
+const UNKNOWN_BUILD: &str = "unknown";
 
-/// What a leader knows of the coordinators beyond the state.
+/// The leader's volatile state about the coordinators.
 #[derive(Debug, Default)]
 pub(super) struct Coordinators {
-    /// Who votes and learns, from consensus.
+    /// The Raft voters and learners.
     members: Replicas,
-    /// As each said of itself.
+    /// The description that each coordinator sent when it connected.
     introductions: BTreeMap<ReplicaId, Replica>,
-    /// What was proposed of it in this term.
-    announced: BTreeMap<ReplicaId, Replica>,
-    /// Newcomers, each with whose place it takes.
+    /// The introductions already proposed to the log in this term.
+    proposed: BTreeMap<ReplicaId, Replica>,
+    /// Maps a joining coordinator to the one that it replaces.
     replacements: BTreeMap<ReplicaId, ReplicaId>,
-    /// Newcomers, each with the `HOST:PORT` under which it was added.
-    asked: BTreeMap<ReplicaId, String>,
+    /// The `HOST:PORT` under which each joining coordinator was added.
+    requested_addresses: BTreeMap<ReplicaId, String>,
     is_promoting: bool,
     ticks: u32,
 }
 
-/// What a change of coordinators waits for.
+/// A step of a membership change that is waiting to be committed.
 #[derive(Debug)]
 pub(super) enum CoordinatorStep {
-    /// The newcomer's address is in the state; then it is added.
-    Known {
+    /// Records the joiner's address in the state. `AddLearner` follows.
+    RecordAddress {
         replica: ReplicaId,
         reply: Option<Reply<()>>,
     },
-    Added {
+    AddLearner {
         reply: Option<Reply<()>>,
     },
-    Removed {
+    Remove {
         replica: ReplicaId,
         reply: Option<Reply<()>>,
     },
-    /// A newcomer votes, perhaps in the place of another.
-    Promoted {
+    /// Makes a learner a voter, possibly replacing another voter.
+    Promote {
         replaced: Option<ReplicaId>,
     },
 }
 
 impl Coordinators {
-    pub(super) fn of(own: (ReplicaId, Replica)) -> Self {
+    pub(super) fn new(own_introduction: (ReplicaId, Replica)) -> Self {
         Self {
-            introductions: [own].into(),
+            introductions: [own_introduction].into(),
             ..Self::default()
         }
     }
 
-    /// What was begun in a term is begun anew in the next.
+    /// Drops the changes in progress; they start over in the next term.
     pub(super) fn end_term(&mut self) {
-        self.announced.clear();
+        self.proposed.clear();
         self.replacements.clear();
-        self.asked.clear();
+        self.requested_addresses.clear();
         self.is_promoting = false;
     }
 
@@ -78,18 +79,19 @@ impl Coordinators {
         self.members = members;
     }
 
-    /// Remembers what another coordinator said of itself.
+    /// Records another coordinator's description of itself.
     ///
-    /// One whose build is too old for the cluster can't apply what is committed, and is no part of it until it is upgraded.
-    pub(super) fn introduced(
+    /// Rejects a build that is too old for the cluster version, because it couldn't apply committed
+    /// commands.
+    pub(super) fn on_introduction(
         &mut self,
         id: ReplicaId,
         replica: Replica,
         cluster: &Cluster,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), LeaderError> {
         let (needed, supports) = (cluster.version(), replica.supports);
         if supports < needed {
-            return Err(Refused::State(Rejection::ReplicaTooOld {
+            return Err(LeaderError::State(Rejection::ReplicaTooOld {
                 replica: id,
                 build: replica.build,
                 supports,
@@ -100,7 +102,7 @@ impl Coordinators {
         Ok(())
     }
 
-    fn announce_newcomer(
+    fn start_adding(
         &mut self,
         replica: ReplicaId,
         address: String,
@@ -108,73 +110,72 @@ impl Coordinators {
         cluster: &Cluster,
         proposals: &mut Proposals,
     ) {
-        self.asked.insert(replica, address.clone());
+        self.requested_addresses.insert(replica, address.clone());
         let command = Command::SetCoordinator {
             replica,
             description: Replica {
                 raft_address: address.clone(),
                 api_address: address,
-                build: UNHEARD_BUILD.to_owned(),
+                build: UNKNOWN_BUILD.to_owned(),
                 supports: cluster.version(),
             },
         };
-        let step = CoordinatorStep::Known { replica, reply };
-        proposals.propose(command, Waiting::Coordinator(step));
+        let step = CoordinatorStep::RecordAddress { replica, reply };
+        proposals.propose(command, Waiter::Coordinator(step));
     }
 
-    /// The change of a step is committed.
-    pub(super) fn changed(&mut self, step: CoordinatorStep, proposals: &mut Proposals) {
+    pub(super) fn on_change_committed(&mut self, step: CoordinatorStep, proposals: &mut Proposals) {
         match step {
-            CoordinatorStep::Known { .. } => {}
-            CoordinatorStep::Added { reply } => {
-                // A short log is copied by the next tick.
+            CoordinatorStep::RecordAddress { .. } => {}
+            CoordinatorStep::AddLearner { reply } => {
+                // Try to promote at the next tick: a short log is replicated by then.
                 self.ticks = PROMOTION_TICKS;
-                tell(reply, Ok(()));
+                reply_if_awaited(reply, Ok(()));
             }
-            CoordinatorStep::Removed { replica, reply } => {
-                let waiting = reply.map_or(Waiting::Nobody, Waiting::Client);
-                proposals.propose(Command::RemoveCoordinator { replica }, waiting);
+            CoordinatorStep::Remove { replica, reply } => {
+                let waiter = reply.map_or(Waiter::Nobody, Waiter::Client);
+                proposals.propose(Command::RemoveCoordinator { replica }, waiter);
             }
-            CoordinatorStep::Promoted { replaced } => {
+            CoordinatorStep::Promote { replaced } => {
                 (self.is_promoting, self.ticks) = (false, PROMOTION_TICKS);
                 if let Some(replica) = replaced {
-                    proposals.propose(Command::RemoveCoordinator { replica }, Waiting::Nobody);
+                    proposals.propose(Command::RemoveCoordinator { replica }, Waiter::Nobody);
                 }
             }
         }
     }
 
-    pub(super) fn rejected(
+    pub(super) fn on_rejected(
         &mut self,
         step: CoordinatorStep,
-        why: ProposalError,
+        reason: ProposalError,
         directory: &Directory,
     ) {
         match step {
-            CoordinatorStep::Known { reply, .. }
-            | CoordinatorStep::Added { reply }
-            | CoordinatorStep::Removed { reply, .. } => {
-                tracing::info!(%why, "change of coordinators rejected");
-                tell(reply, Err(Refused::by_log(why, directory)));
+            CoordinatorStep::RecordAddress { reply, .. }
+            | CoordinatorStep::AddLearner { reply }
+            | CoordinatorStep::Remove { reply, .. } => {
+                tracing::info!(why = %reason, "change of coordinators rejected");
+                reply_if_awaited(reply, Err(LeaderError::from_log_error(reason, directory)));
             }
-            CoordinatorStep::Promoted { .. } => {
-                tracing::debug!(%why, "no learner is promoted");
+            CoordinatorStep::Promote { .. } => {
+                tracing::debug!(why = %reason, "no learner is promoted");
                 self.is_promoting = false;
             }
         }
     }
 
-    /// What a leader does about the coordinators as time goes by.
+    /// Proposes new introductions, version upgrades and promotions.
     pub(super) fn tick(
         &mut self,
         cluster: &Cluster,
         directory: &Directory,
         proposals: &mut Proposals,
     ) {
-        self.announce(cluster, proposals);
+        self.propose_introductions(cluster, proposals);
         if let Some(version) = next_version(cluster, &self.members) {
             tracing::info!(%version, "all coordinators support a newer cluster version");
-            proposals.propose(Command::SetClusterVersion { version }, Waiting::Nobody);
+            proposals.propose(Command::SetClusterVersion { version }, Waiter::Nobody);
         }
         self.ticks += 1;
         if self.ticks >= PROMOTION_TICKS {
@@ -183,22 +184,23 @@ impl Coordinators {
         }
     }
 
-    /// Writes down what coordinators said of themselves, where it is new.
-    fn announce(&mut self, cluster: &Cluster, proposals: &mut Proposals) {
+    /// Proposes the members' introductions that differ from the state.
+    fn propose_introductions(&mut self, cluster: &Cluster, proposals: &mut Proposals) {
         for (id, replica) in &self.introductions {
-            let is_known = cluster.replica(*id) == Some(replica);
-            if self.members.contains(*id) && !is_known && self.announced.get(id) != Some(replica) {
-                self.announced.insert(*id, replica.clone());
+            let is_recorded = cluster.replica(*id) == Some(replica);
+            if self.members.contains(*id) && !is_recorded && self.proposed.get(id) != Some(replica)
+            {
+                self.proposed.insert(*id, replica.clone());
                 let command = Command::SetCoordinator {
                     replica: *id,
                     description: replica.clone(),
                 };
-                proposals.propose(command, Waiting::Nobody);
+                proposals.propose(command, Waiter::Nobody);
             }
         }
     }
 
-    /// Tries to make a learner a voter; consensus says whether it has caught up.
+    /// Tries to make a learner a voter. The log rejects that until the learner has caught up.
     fn promote(&mut self, directory: &Directory, proposals: &mut Proposals) {
         let members = &self.members;
         let Some(&promote) = members.learners.first() else {
@@ -210,42 +212,46 @@ impl Coordinators {
         let replaced = self.replacements.get(&promote).copied();
         let replaced = replaced.filter(|old| members.contains(*old));
         if replaced == Some(directory.own_id()) {
-            return proposals.log.hand_over();
+            return proposals.log.transfer_leadership();
         }
         self.is_promoting = true;
         let change = match replaced {
             Some(remove) => MembershipChange::Replace { remove, promote },
             None => MembershipChange::Promote(promote),
         };
-        proposals.change_coordinators(change, CoordinatorStep::Promoted { replaced });
+        proposals.change_coordinators(change, CoordinatorStep::Promote { replaced });
     }
 }
 
-/// The command of a step was applied, or refused.
-pub(super) fn answered(step: CoordinatorStep, answer: CommandResult, proposals: &mut Proposals) {
-    let CoordinatorStep::Known { replica, reply } = step else {
+/// Continues after the command of a `RecordAddress` step was applied or rejected.
+pub(super) fn on_command_applied(
+    step: CoordinatorStep,
+    result: CommandResult,
+    proposals: &mut Proposals,
+) {
+    let CoordinatorStep::RecordAddress { replica, reply } = step else {
         return tracing::error!(?step, "is no step that a command ends");
     };
-    match done(answer) {
+    match expect_done(result) {
         Ok(()) => {
-            let step = CoordinatorStep::Added { reply };
+            let step = CoordinatorStep::AddLearner { reply };
             proposals.change_coordinators(MembershipChange::AddLearner(replica), step);
         }
-        Err(refused) => tell(reply, Err(refused)),
+        Err(error) => reply_if_awaited(reply, Err(error)),
     }
 }
 
-fn tell(reply: Option<Reply<()>>, answer: Result<(), Refused>) {
+fn reply_if_awaited(reply: Option<Reply<()>>, result: Result<(), LeaderError>) {
     if let Some(reply) = reply {
-        reply.give(answer);
+        reply.send(result);
     }
 }
 
-/// The cluster version to go on to: the newest one that all members support, and all others that the state knows, if that is newer than the
-/// committed one.
+/// The newest cluster version that all members and all other recorded coordinators support, if it
+/// is newer than the committed one.
 fn next_version(cluster: &Cluster, members: &Replicas) -> Option<ClusterVersion> {
-    let mut everyone = members.voters.iter().chain(&members.learners);
-    if !everyone.all(|id| cluster.replica(*id).is_some()) {
+    let mut member_ids = members.voters.iter().chain(&members.learners);
+    if !member_ids.all(|id| cluster.replica(*id).is_some()) {
         return None;
     }
     let supported = cluster.replicas().map(|(_, replica)| replica.supports);

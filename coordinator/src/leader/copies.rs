@@ -1,5 +1,6 @@
-//! Keeps every checkpoint on two nodes. Agents make the copies, verify them, and delete those that
-//! no worker could. Their bytes go from node to node, never through here.
+//! Keeps every checkpoint on two nodes. The leader orders agents to create and verify copies, and
+//! to delete those that no worker could. The bytes go from node to node, never through the
+//! coordinator.
 
 mod inventory;
 mod status;
@@ -24,16 +25,16 @@ use super::sessions::{SessionId, Sessions};
 pub(crate) use inventory::ExpectedCopy;
 use inventory::Inventory;
 
-/// Jobs of the backlog that are checked at a time, on the thread that Raft needs too.
+/// The number of backlog jobs checked per sweep. Bounded, because Raft shares this thread.
 const SWEEP_JOBS: usize = 64;
 
-/// Which checkpoint, for an agent that knows nothing of its job.
+/// Identifies a checkpoint to an agent that may know nothing about its job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeptCheckpoint {
+pub(crate) struct CheckpointRef {
     pub(crate) job: JobId,
     pub(crate) spec_json: Arc<str>,
     pub(crate) key: CheckpointKey,
-    /// On the node that is asked.
+    /// The job's owner on the receiving node.
     pub(crate) owner: JobOwner,
 }
 
@@ -45,77 +46,85 @@ pub(crate) struct CopySource {
     pub(crate) folder: String,
 }
 
-/// What became of a copy.
+/// An agent's response to an order to create or delete a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Copied {
+pub(crate) struct CopyReport {
     pub(crate) job: JobId,
     pub(crate) step: StepIndex,
-    /// All about the checkpoint; older agents don't say it.
-    pub(crate) which: Option<KeptCheckpoint>,
+    /// `None` from older agents.
+    pub(crate) target: Option<CheckpointRef>,
     pub(crate) outcome: CopyOutcome,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CopyOutcome {
-    /// It lies in this folder, which the node may share with a holder.
-    Kept { folder: String, is_shared: bool },
-    /// It is gone, as far as that was possible.
+    /// The copy is in this folder, which the node may share with another holder.
+    Stored {
+        folder: String,
+        is_shared: bool,
+    },
+    /// The copy was deleted, as far as possible.
     Deleted,
-    /// Why there is none.
-    Failed { why: String },
+    Failed {
+        reason: String,
+    },
 }
 
-/// What the leader knows about copies beyond the state.
+/// The leader's volatile state about checkpoint copies.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    planner: Planner<(JobId, StepIndex), Asked>,
+    planner: Planner<(JobId, StepIndex), CopyOrder>,
     pub(super) inventory: Inventory,
-    /// The numbers of all jobs that lack a copy, and of some that did or might.
+    /// The numbers of all jobs that lack a copy. May also contain jobs that don't.
     backlog: BTreeSet<u64>,
     /// The job number at which the next sweep of the backlog begins.
     cursor: u64,
-    /// Copies that agents made or should have deleted, until the state says who has them, or they are gone.
-    made: Vec<(NodeId, KeptCheckpoint)>,
+    /// Copies that agents created or should have deleted. An entry stays until the state records
+    /// the copy or the copy is deleted.
+    untracked: Vec<(NodeId, CheckpointRef)>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct CopyOrder {
     session: SessionId,
-    which: KeptCheckpoint,
-    /// Who has to stay for it.
-    from: Vec<NodeId>,
+    target: CheckpointRef,
+    /// The nodes that are copied from, which must stay meanwhile. Empty for a deletion.
+    sources: Vec<NodeId>,
 }
 
 impl Copies {
-    /// Forgets what agents were asked in sessions that are over, and has copies deleted that came when their checkpoints were not kept any
-    /// more: the state never knew of them.
-    pub(super) fn look_after(&mut self, cluster: &Cluster, sessions: &Sessions) {
+    /// Drops the orders of ended sessions, and deletes the copies that the state never recorded
+    /// because their checkpoint was no longer retained when they arrived.
+    pub(super) fn collect_garbage(&mut self, cluster: &Cluster, sessions: &Sessions) {
         self.planner
-            .retain(|node, asked| sessions.agent_in(node, asked.session).is_some());
-        let mut made = std::mem::take(&mut self.made);
-        made.retain(|(node, which)| !is_recorded(node, which, cluster));
-        for (node, which) in &made {
-            if !is_kept(which, cluster) && self.may_ask(node, cluster, sessions) {
-                let directive = AgentDirective::DeleteCopy(which.clone());
-                self.ask(node, which.clone(), Vec::new(), directive, sessions);
+            .retain(|node, order| sessions.agent_with_session(node, order.session).is_some());
+        let mut untracked = std::mem::take(&mut self.untracked);
+        untracked.retain(|(node, target)| !is_recorded(node, target, cluster));
+        for (node, target) in &untracked {
+            if !is_retained(target, cluster) && self.is_available(node, cluster, sessions) {
+                let directive = AgentDirective::DeleteCopy(target.clone());
+                self.send_order(node, target.clone(), Vec::new(), directive, sessions);
             }
         }
-        self.made = made;
+        self.untracked = untracked;
     }
 
-    /// What jobs that are over do not keep lies on as long as the node was gone when they ended.
-    pub(super) fn note_left(&mut self, node: &NodeId, cluster: &Cluster) {
-        let over = cluster.jobs().filter(|job| job.phase.is_over());
-        let released = over.flat_map(|job| job.released.iter().map(move |known| (job, known)));
-        let left = released.filter(|(_, known)| {
-            let mut holders = known.holders.iter();
-            holders.any(|holder| holder.node == *node)
+    /// Marks for deletion the released checkpoints of ended jobs that `node` still holds because it
+    /// was away when they ended.
+    pub(super) fn note_leftovers(&mut self, node: &NodeId, cluster: &Cluster) {
+        let ended_jobs = cluster.jobs().filter(|job| job.phase.is_over());
+        let released =
+            ended_jobs.flat_map(|job| job.released.iter().map(move |record| (job, record)));
+        let leftovers = released.filter(|(_, record)| {
+            let mut holders = record.holders.iter();
+            holders.any(|node_owner| node_owner.node == *node)
         });
-        let left = left.map(|(job, known)| (node.clone(), kept(job, known, node)));
-        self.made.extend(left);
+        let leftovers =
+            leftovers.map(|(job, record)| (node.clone(), checkpoint_ref(job, record, node)));
+        self.untracked.extend(leftovers);
     }
 
-    /// Asks for the copies that a job lacks, and for the deletion of those that it does not keep.
+    /// Orders the deletion of a copy that the job no longer retains, or else a copy that it lacks.
     pub(super) fn back_up(
         &mut self,
         job: &Job,
@@ -124,30 +133,31 @@ impl Copies {
         now: MonotonicTime,
     ) {
         let mut orphans = job.orphaned_copies();
-        let orphan = orphans.find(|(_, holder)| self.may_ask(&holder.node, cluster, sessions));
-        if let Some((checkpoint, holder)) = orphan {
-            let which = kept(job, checkpoint, &holder.node);
-            let directive = AgentDirective::DeleteCopy(which.clone());
-            return self.ask(&holder.node, which, Vec::new(), directive, sessions);
+        let orphan =
+            orphans.find(|(_, node_owner)| self.is_available(&node_owner.node, cluster, sessions));
+        if let Some((checkpoint, node_owner)) = orphan {
+            let target = checkpoint_ref(job, checkpoint, &node_owner.node);
+            let directive = AgentDirective::DeleteCopy(target.clone());
+            return self.send_order(&node_owner.node, target, Vec::new(), directive, sessions);
         }
         self.repair(job, shortfalls(cluster, job), cluster, sessions, now);
     }
 
     /// Call when the job's checkpoints or workers may have changed.
-    pub(super) fn job_changed(&mut self, job: &Job) {
+    pub(super) fn on_job_changed(&mut self, job: &Job) {
         if self.inventory.index(job) {
             self.backlog.insert(job.number);
         }
     }
 
-    /// Call when a node came, went, or changed its offer.
-    pub(super) fn node_changed(&mut self, node: &NodeId) {
-        self.planner.forget_failures();
+    /// Call when a node has joined, left or changed its offer.
+    pub(super) fn on_node_changed(&mut self, node: &NodeId) {
+        self.planner.clear_failures();
         self.backlog.extend(self.inventory.jobs_on(node));
     }
 
-    /// Goes through the next part of the backlog, and repairs ended jobs. Open ones are repaired
-    /// with the decisions about them.
+    /// Checks the next part of the backlog and repairs ended jobs. Open jobs are repaired through
+    /// [`Self::back_up`].
     pub(super) fn sweep(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
         let next = self
             .backlog
@@ -156,32 +166,32 @@ impl Copies {
         for number in Vec::from_iter(next.take(SWEEP_JOBS).copied()) {
             self.cursor = number + 1;
             let job = cluster.job_by_number(number);
-            let lacking = job.map_or_else(Vec::new, |job| shortfalls(cluster, job));
-            if lacking.is_empty() {
+            let missing = job.map_or_else(Vec::new, |job| shortfalls(cluster, job));
+            if missing.is_empty() {
                 self.backlog.remove(&number);
             } else if let Some(job) = job.filter(|job| job.phase.is_over()) {
-                self.repair(job, lacking, cluster, sessions, now);
+                self.repair(job, missing, cluster, sessions, now);
             }
         }
     }
 
-    /// Orders the most urgent copy that can be made, unless an agent works for this job already.
+    /// Orders the most urgent copy that is possible, unless the job already has an order in flight.
     fn repair(
         &mut self,
         job: &Job,
-        mut lacking: Vec<Shortfall<'_>>,
+        mut missing: Vec<Shortfall<'_>>,
         cluster: &Cluster,
         sessions: &Sessions,
         now: MonotonicTime,
     ) {
-        if lacking.is_empty() || self.is_busy(&job.id) {
+        if missing.is_empty() || self.is_busy(&job.id) {
             return;
         }
-        sort_by_urgency(job, &mut lacking);
-        let chosen = lacking.iter().find_map(|shortfall| {
+        sort_by_urgency(job, &mut missing);
+        let chosen = missing.iter().find_map(|shortfall| {
             let candidates = shortfall
                 .candidates()
-                .filter(|(node, _)| self.may_ask(node, cluster, sessions));
+                .filter(|(node, _)| self.is_available(node, cluster, sessions));
             let candidates = candidates
                 .map(|(node, rank)| (node, (rank, Reverse(self.inventory.jobs_on(node).len()))));
             let subject = (job.id.clone(), shortfall.checkpoint.key.step);
@@ -190,32 +200,33 @@ impl Copies {
         let Some((shortfall, node)) = chosen else {
             return;
         };
-        let which = kept(job, shortfall.checkpoint, node);
-        let from = shortfall.sources().filter_map(|holder| {
-            let offer = &cluster.node(&holder.node)?.offer;
+        let target = checkpoint_ref(job, shortfall.checkpoint, node);
+        let from = shortfall.sources().filter_map(|node_owner| {
+            let offer = &cluster.node(&node_owner.node)?.offer;
             Some(CopySource {
-                node: holder.node.clone(),
+                node: node_owner.node.clone(),
                 address: offer.copies_address.clone(),
-                folder: holder.folder.clone(),
+                folder: node_owner.folder.clone(),
             })
         });
         let from: Vec<CopySource> = from.collect();
         let sources = from.iter().map(|source| source.node.clone()).collect();
         let directive = AgentDirective::KeepCopy {
-            which: which.clone(),
-            from,
+            target: target.clone(),
+            sources: from,
         };
-        self.ask(node, which, sources, directive, sessions);
+        self.send_order(node, target, sources, directive, sessions);
     }
 
-    /// Whether an agent makes or deletes a copy for this job.
+    /// Whether an agent is creating or deleting a copy for this job.
     pub(super) fn is_busy(&self, job: &JobId) -> bool {
         self.planner
             .orders()
-            .any(|(_, asked)| asked.which.job == *job)
+            .any(|(_, order)| order.target.job == *job)
     }
 
-    /// Whether nobody could copy the newest checkpoint of this job a moment ago: where it lies it may be damaged.
+    /// Whether copying the job's newest checkpoint failed recently, which suggests that it is
+    /// corrupt.
     pub(super) fn has_failed(&self, job: &Job, now: MonotonicTime) -> bool {
         let newest = job
             .restorable_checkpoint(None)
@@ -223,10 +234,10 @@ impl Copies {
         newest.is_some_and(|step| self.planner.has_failed(&(job.id.clone(), step), now))
     }
 
-    /// Whether the agent of this node copies checkpoints and has nothing else to do.
-    fn may_ask(&self, node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> bool {
-        let offer = cluster.node(node).map(|known| &known.offer);
-        // Until then what comes of it could not be recorded.
+    /// Whether the node's agent is connected, supports copies and has no order in flight.
+    fn is_available(&self, node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> bool {
+        let offer = cluster.node(node).map(|record| &record.offer);
+        // An older cluster version couldn't record the result.
         cluster.version() >= ClusterVersion::RESUMABLE
             && sessions.agent(node).is_some()
             && offer.is_some_and(|offer| !offer.copies_address.is_empty())
@@ -236,58 +247,59 @@ impl Copies {
     /// Whether an agent is about to delete copies of this job.
     pub(super) fn is_deleting(&self, job: &Job, cluster: &Cluster, sessions: &Sessions) -> bool {
         job.orphaned_copies()
-            .any(|(_, holder)| self.may_ask(&holder.node, cluster, sessions))
+            .any(|(_, node_owner)| self.is_available(&node_owner.node, cluster, sessions))
     }
 
-    fn ask(
+    fn send_order(
         &mut self,
         node: &NodeId,
-        which: KeptCheckpoint,
-        from: Vec<NodeId>,
+        target: CheckpointRef,
+        sources: Vec<NodeId>,
         directive: AgentDirective,
         sessions: &Sessions,
     ) {
         let Some(agent) = sessions.agent(node) else {
             return;
         };
-        tracing::info!(job = %which.job, step = %which.key.step, %node, ?from, "asks for a copy, or for its deletion");
-        // Who does not read, or is gone, is found out by its session.
+        tracing::info!(job = %target.job, step = %target.key.step, %node, from = ?sources, "asks for a copy, or for its deletion");
+        // A slow or disconnected agent is detected by its session.
         if agent.outbound.send(directive).is_ok() {
-            let subject = (which.job.clone(), which.key.step);
-            let asked = Asked {
+            let subject = (target.job.clone(), target.key.step);
+            let order = CopyOrder {
                 session: agent.id,
-                which,
-                from,
+                target,
+                sources,
             };
-            self.planner.start(node, subject, asked);
+            self.planner.start(node, subject, order);
         }
     }
 
-    /// An agent made a copy, deleted one, or could not. What it was asked for is to be recorded.
-    pub(super) fn copied(
+    /// Handles an agent's report. Returns the command that records it, if it completes the agent's
+    /// current order.
+    pub(super) fn on_report(
         &mut self,
         agent: AgentRef,
         session: SessionId,
-        copied: Copied,
+        report: CopyReport,
         now: MonotonicTime,
     ) -> Option<Command> {
-        let is_it = |asked: &&Asked| {
-            let which = (&asked.which.job, asked.which.key.step);
-            asked.session == session && which == (&copied.job, copied.step)
+        let matches_report = |order: &&CopyOrder| {
+            let target = (&order.target.job, order.target.key.step);
+            order.session == session && target == (&report.job, report.step)
         };
-        let asked = self.planner.order(&agent.node).filter(is_it);
-        let sources = asked.map(|asked| asked.from.clone()).unwrap_or_default();
-        let asked = asked.map(|asked| asked.which.clone());
-        if let Some(which) = asked.as_ref().or(copied.which.as_ref()) {
-            self.note_made(&agent.node, which, &copied.outcome);
+        let order = self.planner.order(&agent.node).filter(matches_report);
+        let sources = order.map(|order| order.sources.clone()).unwrap_or_default();
+        let order = order.map(|order| order.target.clone());
+        if let Some(target) = order.as_ref().or(report.target.as_ref()) {
+            self.update_untracked(&agent.node, target, &report.outcome);
         }
-        let which = asked?;
-        let (job, generation, step) = (which.job, which.key.generation, which.key.step);
-        if sources.is_empty() || matches!(copied.outcome, CopyOutcome::Kept { .. }) {
+        let target = order?;
+        let (job, generation, step) = (target.job, target.key.generation, target.key.step);
+        if sources.is_empty() || matches!(report.outcome, CopyOutcome::Stored { .. }) {
             self.planner.clear_streak(&agent.node);
         }
-        match copied.outcome {
-            CopyOutcome::Kept { folder, is_shared } => Some(Command::CopyKept {
+        match report.outcome {
+            CopyOutcome::Stored { folder, is_shared } => Some(Command::CopyKept {
                 agent,
                 job,
                 generation,
@@ -301,79 +313,99 @@ impl Copies {
                 generation,
                 step,
             }),
-            CopyOutcome::Failed { why } => {
-                tracing::warn!(%job, %step, node = %agent.node, why, "no copy of a checkpoint was made");
-                if self.planner.fail(&agent.node, &why, now) {
-                    self.inventory.suspect(&job, &sources);
+            CopyOutcome::Failed { reason } => {
+                tracing::warn!(%job, %step, node = %agent.node, why = reason, "no copy of a checkpoint was made");
+                if self.planner.fail(&agent.node, &reason, now) {
+                    self.inventory.mark_suspect(&job, &sources);
                 }
                 None
             }
         }
     }
 
-    fn note_made(&mut self, node: &NodeId, which: &KeptCheckpoint, outcome: &CopyOutcome) {
-        self.made
-            .retain(|(by, known)| by != node || !known.is_same(which));
-        if let CopyOutcome::Kept { .. } = outcome {
-            self.made.push((node.clone(), which.clone()));
+    fn update_untracked(&mut self, node: &NodeId, target: &CheckpointRef, outcome: &CopyOutcome) {
+        self.untracked
+            .retain(|(holder, record)| holder != node || !record.is_same(target));
+        if let CopyOutcome::Stored { .. } = outcome {
+            self.untracked.push((node.clone(), target.clone()));
         }
     }
 
-    /// What an agent did about this checkpoint is recorded: it may be asked for something else.
-    pub(super) fn settled(&mut self, node: &NodeId, job: &JobId, step: StepIndex) {
-        self.planner.retain(|busy, asked| {
-            (busy, &asked.which.job, asked.which.key.step) != (node, job, step)
+    /// Frees the node for another order, once the result of this one is committed.
+    pub(super) fn finish_order(&mut self, node: &NodeId, job: &JobId, step: StepIndex) {
+        self.planner.retain(|order_node, order| {
+            (order_node, &order.target.job, order.target.key.step) != (node, job, step)
         });
     }
 
-    /// Checkpoints of this job that are being copied, and have to stay meanwhile.
-    pub(super) fn copied_steps(&self, job: &JobId) -> impl Iterator<Item = StepIndex> {
-        let under_way = self.planner.orders().map(|(_, asked)| asked);
-        let own = under_way.filter(move |asked| asked.which.job == *job && !asked.from.is_empty());
-        own.map(|asked| asked.which.key.step)
+    /// The steps of the job's checkpoints that are being copied, and so must not be deleted.
+    pub(super) fn steps_being_copied(&self, job: &JobId) -> impl Iterator<Item = StepIndex> {
+        let in_flight = self.planner.orders().map(|(_, order)| order);
+        let job_orders =
+            in_flight.filter(move |order| order.target.job == *job && !order.sources.is_empty());
+        job_orders.map(|order| order.target.key.step)
     }
 }
 
-impl KeptCheckpoint {
-    fn is(&self, known: &Checkpoint) -> bool {
-        (self.key.generation, self.key.step) == (known.key.generation, known.key.step)
+impl CheckpointRef {
+    fn refers_to(&self, record: &Checkpoint) -> bool {
+        (self.key.generation, self.key.step) == (record.key.generation, record.key.step)
     }
 
     fn is_same(&self, other: &Self) -> bool {
-        let of = |one: &Self| (one.job.clone(), one.key.generation, one.key.step);
-        of(self) == of(other)
+        let identity = |reference: &Self| {
+            (
+                reference.job.clone(),
+                reference.key.generation,
+                reference.key.step,
+            )
+        };
+        identity(self) == identity(other)
     }
 }
 
-/// Whether the state says that this node has a copy, which is deleted in time if it is not kept: by whoever works on the job, or for it.
-fn is_recorded(node: &NodeId, which: &KeptCheckpoint, cluster: &Cluster) -> bool {
-    let job = cluster.job(&which.job);
+/// Whether the state lists the node's copy, so that it is deleted the normal way once it is no
+/// longer retained.
+fn is_recorded(node: &NodeId, target: &CheckpointRef, cluster: &Cluster) -> bool {
+    let job = cluster.job(&target.job);
     let released = job.filter(|job| !job.phase.is_over()).into_iter();
     let released = released.flat_map(|job| &job.released);
-    let kept = job.into_iter().flat_map(|job| &job.checkpoints);
-    let mut known = kept.chain(released);
-    known.any(|known| which.is(known) && known.holders.iter().any(|holder| holder.node == *node))
-}
-
-/// Of a job that is forgotten, or is another cluster's, all is that there is.
-fn is_kept(which: &KeptCheckpoint, cluster: &Cluster) -> bool {
-    let job = cluster.job(&which.job);
-    let job = job.filter(|job| job.token() == which.owner.token);
-    // What a lost cluster wrote after the recovered state is unknown here, not superfluous.
-    let first_term = cluster.recovery().map_or(0, |recovery| recovery.first_term);
-    job.is_none_or(|job| {
-        let is_released = job.released.iter().any(|known| which.is(known));
-        let is_unknown = which.key.attempt.term < first_term && !is_released;
-        let is_lost = job
-            .lost_copies
-            .iter()
-            .any(|lost| which.is(&lost.checkpoint));
-        is_unknown || is_lost || job.checkpoints.iter().any(|known| which.is(known))
+    let retained = job.into_iter().flat_map(|job| &job.checkpoints);
+    let mut record = retained.chain(released);
+    record.any(|record| {
+        target.refers_to(record)
+            && record
+                .holders
+                .iter()
+                .any(|node_owner| node_owner.node == *node)
     })
 }
 
-fn kept(job: &Job, checkpoint: &Checkpoint, node: &NodeId) -> KeptCheckpoint {
-    KeptCheckpoint {
+/// Whether the checkpoint must not be deleted. Always true if the job is unknown or belongs to
+/// another cluster.
+fn is_retained(target: &CheckpointRef, cluster: &Cluster) -> bool {
+    let job = cluster.job(&target.job);
+    let job = job.filter(|job| job.token() == target.owner.token);
+    // After a recovery, checkpoints that the old cluster wrote later are unknown but not garbage.
+    let first_term = cluster.recovery().map_or(0, |recovery| recovery.first_term);
+    job.is_none_or(|job| {
+        let is_released = job.released.iter().any(|record| target.refers_to(record));
+        let is_unknown = target.key.attempt.term < first_term && !is_released;
+        let is_lost = job
+            .lost_copies
+            .iter()
+            .any(|lost| target.refers_to(&lost.checkpoint));
+        is_unknown
+            || is_lost
+            || job
+                .checkpoints
+                .iter()
+                .any(|record| target.refers_to(record))
+    })
+}
+
+fn checkpoint_ref(job: &Job, checkpoint: &Checkpoint, node: &NodeId) -> CheckpointRef {
+    CheckpointRef {
         job: job.id.clone(),
         spec_json: Arc::clone(job.spec.json()),
         key: checkpoint.key.clone(),

@@ -1,4 +1,5 @@
-//! Everything that can happen to the leader, in its own words.
+//! The events that the leader loop handles and the directives that it sends, as plain Rust types.
+//! The `api` module converts them from and to protobuf.
 
 mod clients;
 mod coordinators;
@@ -25,25 +26,27 @@ use convoy_state_machine::replica::Replica;
 use tokio::sync::oneshot;
 
 use super::{
-    Activity, CheckpointQuery, Copied, CopySource, KeptCheckpoint, LogPart, LogWanted, Outbound,
-    Refused, SessionId, ShardComputed, SliceFile, StateHeld, SwitchReport, WireFault,
+    Activity, CheckpointQuery, CheckpointRef, CopyReport, CopySource, DirectiveSender, LeaderError,
+    LogPart, LogQuery, SessionId, ShardDigestReport, SliceFile, StateDigestReport, SwitchReport,
+    WireFault,
 };
 use crate::command_log::LogEvent;
 
-pub(crate) use clients::{ClientRequest, JobOrder, Note, Submission};
-pub(crate) use coordinators::{CoordinatorRequest, KnownCoordinators, ReplaceProgress};
+pub(crate) use clients::{Annotation, ClientRequest, JobAction, Submission};
+pub(crate) use coordinators::{ClusterInfo, CoordinatorRequest, ReplaceProgress};
 
-/// Everything that can happen.
+/// An input to the leader loop.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The log has something to say, in this order.
+    /// Events of the replicated log, in order.
     Log(Vec<LogEvent>),
     Client(ClientRequest),
-    /// A read that any coordinator answers from its own copy of the state, which may be behind.
+    /// A read that any coordinator serves from its local state, which may be stale.
     StaleRead(ClientRequest),
     Coordinator(CoordinatorRequest),
-    /// Another coordinator says who it is; one that is too old for the cluster is refused.
-    Introduced {
+    /// Another coordinator has connected and described itself. It is rejected if its build is too
+    /// old.
+    Introduction {
         id: ReplicaId,
         replica: Replica,
         reply: Reply<()>,
@@ -57,7 +60,7 @@ pub(crate) enum Event {
     AgentDetached {
         node: NodeId,
         session: SessionId,
-        why: Detached,
+        reason: DetachReason,
     },
     WorkerAttach(WorkerAttach),
     WorkerReport {
@@ -68,29 +71,29 @@ pub(crate) enum Event {
     WorkerDetached {
         worker: WorkerRef,
         session: SessionId,
-        why: Detached,
+        reason: DetachReason,
     },
     Tick,
-    /// A plan that was made on another thread.
-    Planned(Box<super::queue::Planned>),
-    /// Nothing else has happened, and a round is unfinished.
+    /// A scheduler plan that was computed on another thread.
+    Planned(Box<super::queue::PlanResult>),
+    /// Continues an unfinished round while no other event is pending.
     Idle,
     Shutdown,
 }
 
-/// Where an answer goes. Whoever asked may have gone away meanwhile.
+/// The channel for a response. The caller may have disconnected meanwhile.
 #[derive(Debug)]
-pub(crate) struct Reply<T>(pub(crate) oneshot::Sender<Result<T, Refused>>);
+pub(crate) struct Reply<T>(pub(crate) oneshot::Sender<Result<T, LeaderError>>);
 
 impl Event {
-    /// Tells whoever waits for an answer that there is none here.
-    pub(super) fn refuse(self, why: Refused) {
+    /// Sends `error` to the caller, if the event has one.
+    pub(super) fn reject(self, error: LeaderError) {
         match self {
-            Self::Client(request) | Self::StaleRead(request) => request.refuse(why),
-            Self::Coordinator(request) => request.refuse(why),
-            Self::AgentAttach(attach) => attach.reply.give(Err(why)),
-            Self::WorkerAttach(attach) => attach.reply.give(Err(why)),
-            Self::Introduced { reply, .. } => reply.give(Err(why)),
+            Self::Client(request) | Self::StaleRead(request) => request.reject(error),
+            Self::Coordinator(request) => request.reject(error),
+            Self::AgentAttach(attach) => attach.reply.send(Err(error)),
+            Self::WorkerAttach(attach) => attach.reply.send(Err(error)),
+            Self::Introduction { reply, .. } => reply.send(Err(error)),
             Self::Log(_)
             | Self::AgentReport { .. }
             | Self::AgentDetached { .. }
@@ -105,32 +108,31 @@ impl Event {
 }
 
 impl<T> Reply<T> {
-    /// Whether whoever asked still waits.
+    /// Whether the caller is still waiting.
     pub(super) fn is_awaited(&self) -> bool {
         !self.0.is_closed()
     }
 
-    pub(super) fn give(self, answer: Result<T, Refused>) {
-        let _ = self.0.send(answer);
+    pub(super) fn send(self, result: Result<T, LeaderError>) {
+        let _ = self.0.send(result);
     }
 }
 
 /// How a session ended on the peer's side.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Detached {
-    /// It closed, or its connection did.
-    Ended(String),
-    /// It said something that can't be understood.
+pub(crate) enum DetachReason {
+    /// The peer closed the session, or its connection broke.
+    Closed(String),
+    /// The peer sent a malformed message.
     Invalid(String),
 }
 
 #[derive(Debug)]
 pub(crate) struct AgentAttach {
     pub(crate) hello: AgentHello,
-    /// The other end of its connection, where that is known.
-    pub(crate) from: Option<SocketAddr>,
+    pub(crate) remote_address: Option<SocketAddr>,
     pub(crate) session: SessionId,
-    pub(crate) outbound: Outbound<AgentDirective>,
+    pub(crate) outbound: DirectiveSender<AgentDirective>,
     pub(crate) reply: Reply<()>,
 }
 
@@ -138,31 +140,30 @@ pub(crate) struct AgentAttach {
 pub(crate) struct AgentHello {
     pub(crate) agent: AgentRef,
     pub(crate) offer: NodeOffer,
-    /// Whether it knows and obeys [`AgentDirective::Disturb`].
+    /// Whether the agent supports and allows [`AgentDirective::InjectFault`].
     pub(crate) allows_chaos: bool,
-    /// The highest that it has met; none from an older build.
+    /// The highest cluster epoch that the agent has seen. `None` from older builds.
     pub(crate) epoch: Option<ClusterEpoch>,
-    /// Whether it knows [`AgentDirective::Clean`].
-    pub(crate) cleans: bool,
-    /// Whether it knows [`AgentDirective::VerifyCopies`].
+    /// Whether the agent supports [`AgentDirective::Clean`].
+    pub(crate) supports_cleanup: bool,
+    /// Whether the agent supports [`AgentDirective::VerifyCopies`].
     pub(crate) verifies_copies: bool,
 }
 
-/// How busy a node is, as it came over the wire: only shown.
+/// A node's encoded load report. Used only for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WireLoad(pub(crate) Vec<u8>);
 
 #[derive(Clone, Debug)]
 pub(crate) enum AgentReport {
     Heartbeat {
-        /// How busy its node is, if it says so.
         load: Option<WireLoad>,
-        /// Which slots can't be used now, if it says so; none where all can.
+        /// The currently unusable slots: `None` if not reported, `Some(None)` if all are usable.
         withheld: Option<Option<WithheldSlots>>,
     },
     Started {
         worker: WorkerRef,
-        /// Of its job; none from older agents.
+        /// The job's owner token. `None` from older agents.
         token: Option<OwnerToken>,
         pid: u32,
         log_path: String,
@@ -170,22 +171,21 @@ pub(crate) enum AgentReport {
     Exited {
         worker: WorkerRef,
         token: Option<OwnerToken>,
-        obituary: ExitReport,
+        exit_report: ExitReport,
     },
     Leaving {
         reason: String,
     },
     LogRead {
         request: u64,
-        /// Or why there is nothing.
         part: Result<LogPart, String>,
     },
-    Disturbed {
+    FaultInjected {
         request: u64,
-        /// What was done, or why nothing was.
-        done: Result<String, String>,
+        /// A description of the injected fault, or an error.
+        outcome: Result<String, String>,
     },
-    Copied(Copied),
+    Copied(CopyReport),
     /// What is wrong with each copy of the request; empty for an intact one.
     CopiesVerified(Vec<String>),
     CheckpointFound {
@@ -195,7 +195,7 @@ pub(crate) enum AgentReport {
     Inputs(InputReport),
     Cleaned {
         request: u64,
-        /// An encoded `CleanNodeReply`, or why there is none.
+        /// An encoded `CleanNodeReply`, or an error.
         reply: Result<Vec<u8>, String>,
     },
 }
@@ -212,36 +212,36 @@ pub(crate) enum AgentDirective {
     FindCheckpoint(CheckpointQuery),
     Desired {
         workers: Vec<DesiredWorker>,
-        /// Those that hold slots, and should not run any more.
+        /// Workers that still hold slots but should no longer run.
         departing: Vec<WorkerRef>,
-        /// An agent that is to leave may do so.
-        may_go: bool,
+        /// Allows an agent that is shutting down to exit.
+        may_leave: bool,
     },
     Shutdown {
         reason: String,
     },
     ReadLog {
         request: u64,
-        wanted: LogWanted,
+        query: LogQuery,
         owner: JobOwner,
     },
     ReadSlice {
         request: u64,
         file: SliceFile,
     },
-    Disturb {
+    InjectFault {
         request: u64,
         fault: WireFault,
     },
-    /// Keep this checkpoint, read from whoever of these has it.
+    /// Store a copy of the checkpoint, fetched from any of `sources`.
     KeepCopy {
-        which: KeptCheckpoint,
-        from: Vec<CopySource>,
+        target: CheckpointRef,
+        sources: Vec<CopySource>,
     },
-    DeleteCopy(KeptCheckpoint),
+    DeleteCopy(CheckpointRef),
     VerifyCopies(Vec<super::ExpectedCopy>),
     Inputs(InputOrders),
-    Clean(super::Clean),
+    Clean(super::CleanDirective),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -257,7 +257,7 @@ pub(crate) struct DesiredWorker {
 pub(crate) struct WorkerAttach {
     pub(crate) hello: WorkerHello,
     pub(crate) session: SessionId,
-    pub(crate) outbound: Outbound<WorkerDirective>,
+    pub(crate) outbound: DirectiveSender<WorkerDirective>,
     pub(crate) reply: Reply<()>,
 }
 
@@ -268,17 +268,17 @@ pub(crate) struct WorkerHello {
     pub(crate) worker: WorkerRef,
     pub(crate) pid: u32,
     pub(crate) data_address: String,
-    /// The node that was given its token; none if it came with the cluster key.
+    /// The node that the worker's token was issued to. `None` if the worker used the cluster key.
     pub(crate) token_node: Option<NodeId>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum WorkerReport {
     Heartbeat {
-        /// What it can't write at the moment, if that changed.
-        unwritten: Option<Vec<String>>,
+        /// The worker's failing writes, if they have changed.
+        write_errors: Option<Vec<String>>,
     },
-    /// It got on with loading its job.
+    /// The worker has made progress in loading its job.
     Loading,
     Stopped {
         attempt: Attempt,
@@ -293,19 +293,19 @@ pub(crate) enum WorkerReport {
         attempt: Attempt,
         generation: Generation,
         reason: String,
-        /// Neighbours that it could not reach.
+        /// The ring neighbours that the worker couldn't reach.
         unreachable: Vec<Rank>,
     },
     Loaded {
         dataset: DatasetFingerprint,
-        /// What its bits depend on, if it says so.
+        /// The properties that determine the worker's results bit for bit, if reported.
         numerics: Option<NumericsClass>,
     },
-    StateHeld(StateHeld),
-    ShardComputed(ShardComputed),
+    StateHeld(StateDigestReport),
+    ShardComputed(ShardDigestReport),
     RestoreFailed {
         attempt: Attempt,
-        /// Of the checkpoint.
+        /// The checkpoint's step.
         step: StepIndex,
         reason: String,
     },
@@ -314,15 +314,15 @@ pub(crate) enum WorkerReport {
     Evaluated {
         generation: Generation,
         evaluation: Evaluation,
-        /// By one member.
+        /// Per-class results, reported by only one member.
         classes: Vec<ClassResult>,
     },
     SliceWritten(SliceWritten),
-    /// All of a checkpoint.
+    /// The worker wrote a complete checkpoint instead of a slice.
     CopyWritten {
         copy: SliceWritten,
-        /// The ranks that each write one.
-        keepers: Vec<Rank>,
+        /// The ranks that each write a complete copy.
+        holders: Vec<Rank>,
     },
     ManifestWritten {
         generation: Generation,
@@ -366,7 +366,7 @@ pub(crate) enum WorkerDirective {
     },
     PrepareNext {
         attempt: Attempt,
-        succession: Arc<NextGeneration>,
+        next_generation: Arc<NextGeneration>,
         uses_job_key: bool,
     },
     Go {

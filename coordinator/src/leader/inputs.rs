@@ -1,7 +1,8 @@
-//! Who holds which input, who pins and fetches which, and how far they are. Their bytes go from
-//! node to node, never through here.
+//! Tracks which nodes hold, pin and fetch each input (a job's network, starting weights or data).
+//! One node per job, the *pinner*, lists and hashes the inputs that aren't pinned yet; nodes then
+//! *stage* them, that is, fetch a local copy. The bytes never pass through the coordinator.
 //!
-//! Agents report what they hold in every session, so none of this is in the state but the pins.
+//! Only the pins are replicated. Agents report what they hold again in every session.
 
 mod orders;
 mod repair;
@@ -17,24 +18,26 @@ use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Command};
 
 use super::Leader;
-use super::proposals::Waiting;
+use super::proposals::Waiter;
 use super::sessions::{SessionId, Sessions};
 use crate::command_log::Log;
-use repair::{Repairs, Unreported};
+use repair::{Repairs, UnreportedNodes};
 
-/// What a leader knows about inputs.
+/// The leader's volatile state about inputs.
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
-    /// The nodes whose agents have a store, and reported on it in their session.
+    /// The nodes whose agents have reported an input store in their current session.
     stores: BTreeMap<NodeId, Store>,
-    /// The same by input.
+    /// An index of `stores`: the nodes that hold each input.
     holders: BTreeMap<Digest, BTreeSet<NodeId>>,
-    /// The nodes that were told something else than empty orders, or nothing yet.
-    told: BTreeMap<NodeId, Option<InputOrders>>,
-    /// When a node last got on with staging or loading a job; without a node, its pinner did.
-    moved: BTreeMap<JobId, BTreeMap<Option<NodeId>, MonotonicTime>>,
+    /// The orders last sent to each node, or `None` if none were sent yet. A node whose orders were
+    /// empty has no entry.
+    sent_orders: BTreeMap<NodeId, Option<InputOrders>>,
+    /// When each node last made progress staging or loading a job. The key `None` is for the job's
+    /// pinner.
+    last_progress: BTreeMap<JobId, BTreeMap<Option<NodeId>, MonotonicTime>>,
     repairs: Repairs,
-    unreported: Unreported,
+    unreported: UnreportedNodes,
 }
 
 #[derive(Debug)]
@@ -53,9 +56,9 @@ impl Inputs {
         &self.holders
     }
 
-    /// Whether a node that is to leave has the last copy of an input, which another is about to get,
-    /// or whether that is not known yet.
-    pub(super) fn needs(&self, node: &NodeId) -> bool {
+    /// Whether a leaving node has the last copy of an input that another node is about to fetch, or
+    /// that isn't known yet.
+    pub(super) fn must_stay(&self, node: &NodeId) -> bool {
         let may_hold = self
             .stores
             .get(node)
@@ -63,25 +66,31 @@ impl Inputs {
         self.repairs.needs(node) || (self.unreported.is_awaited && may_hold)
     }
 
-    /// A node came, went, or changed its offer.
-    pub(super) fn node_changed(&mut self) {
-        self.repairs.planner.forget_failures();
+    /// Call when a node has joined, left or changed its offer.
+    pub(super) fn on_node_changed(&mut self) {
+        self.repairs.planner.clear_failures();
     }
 
-    /// A worker of `job` on `node` got on with loading it.
-    pub(super) fn note_move(&mut self, job: &JobId, node: Option<&NodeId>, now: MonotonicTime) {
-        let moved = self.moved.entry(job.clone()).or_default();
-        moved.insert(node.cloned(), now);
+    /// Records progress in staging or loading `job` on `node`, or in pinning it if `node` is
+    /// `None`.
+    pub(super) fn record_progress(
+        &mut self,
+        job: &JobId,
+        node: Option<&NodeId>,
+        now: MonotonicTime,
+    ) {
+        let last_progress = self.last_progress.entry(job.clone()).or_default();
+        last_progress.insert(node.cloned(), now);
     }
 
-    /// When the last thing happened that brings a worker of `job` on `node` nearer to being loaded.
-    pub(super) fn moved_at(&self, job: &JobId, node: &NodeId) -> Option<MonotonicTime> {
-        let moved = self.moved.get(job)?;
-        let own = moved.get(&Some(node.clone()));
-        own.max(moved.get(&None)).copied()
+    /// When `node` or the job's pinner last made progress.
+    pub(super) fn last_progress_at(&self, job: &JobId, node: &NodeId) -> Option<MonotonicTime> {
+        let last_progress = self.last_progress.get(job)?;
+        let node_progress = last_progress.get(&Some(node.clone()));
+        node_progress.max(last_progress.get(&None)).copied()
     }
 
-    /// What `node` does for `job`, if it says so.
+    /// The staging status that `node` reported for `job`.
     pub(super) fn status_on(&self, job: &JobId, node: &NodeId) -> Option<&StagingStatus> {
         self.stores
             .get(node)?
@@ -92,7 +101,7 @@ impl Inputs {
             .as_ref()
     }
 
-    /// What the nodes of `job` do for it.
+    /// The status of one node that is staging `job`, and the number of such nodes.
     pub(super) fn status(&self, job: &Job) -> Option<StagingView> {
         let status = |node| Some((node, self.status_on(&job.id, node)?));
         let mut busy = job.busy_nodes().into_iter().filter_map(status);
@@ -104,46 +113,55 @@ impl Inputs {
         })
     }
 
-    /// Forgets what agents said in sessions that are over.
-    fn forget_gone(&mut self, cluster: &Cluster, sessions: &Sessions) {
+    /// Drops the reports of ended sessions and the progress of ended jobs.
+    fn prune(&mut self, cluster: &Cluster, sessions: &Sessions) {
         let stores = self.stores.iter();
-        let gone = stores.filter(|(node, store)| sessions.agent_in(node, store.session).is_none());
-        for node in gone.map(|(node, _)| node.clone()).collect::<Vec<_>>() {
-            self.forget(&node);
+        let disconnected = stores
+            .filter(|(node, store)| sessions.agent_with_session(node, store.session).is_none());
+        for node in disconnected
+            .map(|(node, _)| node.clone())
+            .collect::<Vec<_>>()
+        {
+            self.remove_node(&node);
         }
         let is_open = |job: &JobId| cluster.job(job).is_some_and(|job| !job.phase.is_over());
-        self.moved.retain(|job, _| is_open(job));
+        self.last_progress.retain(|job, _| is_open(job));
     }
 
-    fn forget(&mut self, node: &NodeId) {
-        self.told.remove(node);
+    fn remove_node(&mut self, node: &NodeId) {
+        self.sent_orders.remove(node);
         if let Some(store) = self.stores.remove(node) {
             self.reindex(node, &store.report.held, &BTreeSet::new());
         }
     }
 
-    fn reindex(&mut self, node: &NodeId, before: &BTreeSet<Digest>, now: &BTreeSet<Digest>) {
-        for id in before.difference(now) {
+    fn reindex(&mut self, node: &NodeId, before: &BTreeSet<Digest>, after: &BTreeSet<Digest>) {
+        for id in before.difference(after) {
             let holders = self.holders.entry(*id).or_default();
             holders.remove(node);
             if holders.is_empty() {
                 self.holders.remove(id);
             }
         }
-        for id in now.difference(before) {
+        for id in after.difference(before) {
             self.holders.entry(*id).or_default().insert(node.clone());
         }
     }
 
-    /// Keeps a report, and returns the one before it in its session.
-    fn keep(&mut self, node: &NodeId, session: SessionId, report: &InputReport) -> InputReport {
+    /// Stores a report, and returns the previous one of the same session.
+    fn record_report(
+        &mut self,
+        node: &NodeId,
+        session: SessionId,
+        report: &InputReport,
+    ) -> InputReport {
         if self
             .stores
             .get(node)
-            .is_none_or(|known| known.session != session)
+            .is_none_or(|existing| existing.session != session)
         {
-            self.forget(node);
-            self.told.insert(node.clone(), None);
+            self.remove_node(node);
+            self.sent_orders.insert(node.clone(), None);
         }
         let report = report.clone();
         let held = report.held.clone();
@@ -158,20 +176,25 @@ impl Inputs {
     }
 
     pub(super) fn is_pinner(&self, node: &NodeId, job: &JobId) -> bool {
-        let told = self.told.get(node).and_then(Option::as_ref);
-        told.is_some_and(|told| told.jobs.get(job).is_some_and(|order| order.is_pinner))
+        let sent_orders = self.sent_orders.get(node).and_then(Option::as_ref);
+        sent_orders.is_some_and(|sent_orders| {
+            sent_orders
+                .jobs
+                .get(job)
+                .is_some_and(|order| order.is_pinner)
+        })
     }
 }
 
 impl<L: Log> Leader<L> {
-    pub(super) fn inputs_reported(
+    pub(super) fn on_input_report(
         &mut self,
         node: &NodeId,
         session: SessionId,
         report: &InputReport,
     ) {
         let now = self.clock.now();
-        let before = self.inputs.keep(node, session, report);
+        let before = self.inputs.record_report(node, session, report);
         for (id, staging) in &report.staging {
             let Some(job) = self.cluster.job(id).filter(|job| !job.phase.is_over()) else {
                 continue;
@@ -183,32 +206,33 @@ impl<L: Log> Leader<L> {
                 .map_or(0, |before| before.progress_counter)
                 != staging.progress_counter
             {
-                self.inputs.note_move(id, Some(node), now);
-                // Once its data are pinned, nobody waits for the pinner.
+                self.inputs.record_progress(id, Some(node), now);
+                // Once the job's data are pinned, no node waits for the pinner.
                 if self.inputs.is_pinner(node, id) && orders::awaits_pin(job, &unpinned) {
-                    self.inputs.note_move(id, None, now);
+                    self.inputs.record_progress(id, None, now);
                 }
             }
             if staging.proposed.keys().any(|kind| unpinned.contains(kind)) {
                 let (job, pins) = (id.clone(), staging.proposed.clone());
                 self.proposals
-                    .propose(Command::PinInputs { job, pins }, Waiting::Nobody);
+                    .propose(Command::PinInputs { job, pins }, Waiter::Nobody);
             }
         }
         for job in before.staging.keys().chain(report.staging.keys()) {
-            self.views.mark(job);
+            self.views.mark_changed(job);
         }
-        if let Some((subject, why)) = &report.failed {
-            self.inputs.repairs.failed(node, subject, why, now);
+        if let Some((subject, reason)) = &report.failed {
+            self.inputs.repairs.on_failed(node, subject, reason, now);
         }
         if before.held != report.held {
             self.inputs.repairs.planner.clear_streak(node);
             self.cluster
                 .started_jobs()
-                .for_each(|job| self.views.mark(&job.id));
+                .for_each(|job| self.views.mark_changed(&job.id));
         }
-        let is_same = before.held == report.held && before.staging.keys().eq(report.staging.keys());
-        self.attention |= !is_same || self.inputs.told.get(node) == Some(&None);
+        let is_unchanged =
+            before.held == report.held && before.staging.keys().eq(report.staging.keys());
+        self.needs_round |= !is_unchanged || self.inputs.sent_orders.get(node) == Some(&None);
     }
 }
 

@@ -1,25 +1,26 @@
-//! Jobs: what a leader knows about each beyond the state, and what it decides about it.
+//! The leader's volatile state and decisions for each job.
 //!
-//! All of it may be lost with the leader: the next one finds the same from the state, and from what workers say again. Each part of a
-//! [`LiveJob`] stands in a file with what changes it. Each decision becomes a command, which `apply` checks again; about one job, one
-//! decision is in flight at a time.
+//! All of it may be lost with the leader: the next one rebuilds it from the replicated state and
+//! from resent worker reports. Each field of [`LiveJob`] has a submodule with the code that updates
+//! it. Decisions become commands, which `apply` validates again. A job has one decision in flight
+//! at a time.
 
 mod activity;
 mod attempts;
-mod beginning;
 mod breaks;
 mod collective;
 mod comparisons;
 mod context;
-mod deaths;
 mod ending;
 mod hardware;
+mod losses;
 mod poison;
 mod progress;
 mod recovery;
 mod reports;
 mod restores;
 mod results;
+mod startup;
 mod stragglers;
 mod switch;
 mod workers;
@@ -37,87 +38,87 @@ use convoy_state_machine::{Command, Outcome, Rejection};
 use super::inputs::Inputs;
 use super::sessions::Sessions;
 use crate::config::ms;
-use activity::Activities;
+use activity::ActivityTracker;
 use attempts::Attempts;
-use breaks::{BreakWatch, GroupState};
+use breaks::{BreakTracker, GroupState};
 use comparisons::Comparisons;
-use deaths::DeathWatch;
 use ending::Ending;
 use hardware::HardwareWait;
+use losses::LossTracker;
 use progress::LiveProgress;
 use recovery::Recovery;
 use restores::FailedRestore;
-use results::Results;
-use stragglers::Stragglers;
+use results::PendingResults;
+use stragglers::StragglerDetector;
 use switch::Switch;
 
 pub(crate) use activity::Activity;
-pub(crate) use comparisons::{ShardComputed, StateHeld};
-pub(super) use context::Context;
+pub(crate) use comparisons::{ShardDigestReport, StateDigestReport};
+pub(super) use context::JobContext;
 pub(super) use hardware::may_move;
 pub(crate) use switch::SwitchReport;
-pub(super) use workers::check_life;
+pub(super) use workers::check_incarnation;
 
-/// What a leader knows about one job beyond the state.
+/// The leader's volatile state about one job.
 #[derive(Debug, Default)]
 pub(super) struct LiveJob {
-    /// At the next generation.
+    /// Attempts to form the next generation.
     attempts: Attempts,
-    /// What its recovery needs, once it outlives its workers.
+    /// Recovery from lost workers, once the job is training.
     recovery: Recovery,
-    /// What goes over from one generation to the next need.
+    /// Planned switches from one generation to the next.
     switch: Switch,
-    /// Where its members stand at this moment.
-    activities: Activities,
-    /// What its members said of what should be the same for all.
+    /// The latest position and speed of each member.
+    activities: ActivityTracker,
+    /// The digests that members reported, which should agree.
     comparisons: Comparisons,
-    breaks: BreakWatch,
-    stragglers: Stragglers,
+    breaks: BreakTracker,
+    stragglers: StragglerDetector,
     failed_restore: Option<FailedRestore>,
-    deaths: DeathWatch,
+    losses: LossTracker,
     hardware: HardwareWait,
     progress: LiveProgress,
     /// Evaluations and checkpoints that are not in the state yet.
-    results: Results,
+    results: PendingResults,
     ending: Ending,
-    /// What is known about its trouble.
+    /// The faults that may fail the job.
     evidence: Evidence,
-    /// Why the leader's last decision was refused, if it was.
-    refused: Option<Rejection>,
+    /// Why the leader's last decision was rejected, if it was.
+    last_rejection: Option<Rejection>,
 }
 
 impl LiveJob {
     /// Decides what the job needs now.
-    pub(super) fn decide(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn decide(&mut self, cx: &mut JobContext<'_>) {
         cx.copies.back_up(cx.job, cx.cluster, cx.sessions, cx.now);
-        let goes_on = cx.outlives_workers();
-        if goes_on {
-            self.note_hopeless(cx);
+        let is_elastic = cx.survives_worker_loss();
+        if is_elastic {
+            self.record_unrecoverable(cx);
         } else {
-            self.note_losses(cx);
+            self.record_losses(cx);
         }
-        self.note_delays(cx);
+        self.record_timeouts(cx);
         let decision = self
-            .verdict(cx)
-            .or_else(|| release(cx))
+            .resolve_faults(cx)
+            .or_else(|| release_checkpoint(cx))
             .or_else(|| self.finish(cx));
         if let Some(command) = decision {
-            cx.decide(command);
-        } else if goes_on {
-            self.keep_going(cx);
+            cx.propose_decision(command);
+        } else if is_elastic {
+            self.decide_recovery(cx);
         } else {
-            self.begin_first_attempt(cx);
+            self.start_first_attempt(cx);
         }
     }
 
-    /// What takes longer than it may is a cause of its own: no job waits for ever.
-    fn note_delays(&mut self, cx: &mut Context<'_>) {
+    /// Records overdue stages as faults, so that no job waits forever.
+    fn record_timeouts(&mut self, cx: &mut JobContext<'_>) {
         let overdue = match cx.job.phase {
             JobPhase::Forming => {
                 let late = self.late_workers(cx);
                 late.or_else(|| {
                     self.attempts
-                        .late_answers(cx)
+                        .timeout_reason(cx)
                         .map(Cause::CoordinatorDecision)
                 })
             }
@@ -130,117 +131,116 @@ impl LiveJob {
             | JobPhase::Cancelled { .. } => None,
         };
         if let Some(cause) = overdue {
-            self.note_once(cx, cause);
+            self.record_fault_once(cx, cause);
         }
     }
 
-    fn verdict(&mut self, cx: &Context<'_>) -> Option<Command> {
+    /// Once the recorded faults are conclusive, retries on other nodes or fails the job.
+    fn resolve_faults(&mut self, cx: &JobContext<'_>) -> Option<Command> {
         // Only a current plan shows whether other nodes can be tried.
         if cx.job.phase == JobPhase::Forming && cx.plan.is_none() {
             return None;
         }
-        let patience = GracePeriods {
-            settle_ms: ms(cx.timings.settle),
-            symptom_ms: ms(cx.timings.symptom),
+        let grace_periods = GracePeriods {
+            settle_ms: ms(cx.timings.settle_time),
+            symptom_ms: ms(cx.timings.symptom_timeout),
         };
-        let reason = self.evidence.verdict(cx.job, patience, cx.now)?;
-        let elsewhere = self.elsewhere(cx, &reason);
-        Some(elsewhere.unwrap_or_else(|| Command::FailJob {
+        let reason = self.evidence.verdict(cx.job, grace_periods, cx.now)?;
+        let retry = self.retry_elsewhere(cx, &reason);
+        Some(retry.unwrap_or_else(|| Command::FailJob {
             job: cx.job.id.clone(),
             reason,
         }))
     }
 
-    /// Adds evidence about the trouble of a job that is not over.
-    pub(super) fn note(&mut self, cx: &mut Context<'_>, cause: Cause) {
+    /// Records a fault, unless the job has ended.
+    pub(super) fn record_fault(&mut self, cx: &mut JobContext<'_>, cause: Cause) {
         if cx.job.phase.is_over() {
             return;
         }
         tracing::warn!(job = %cx.job.id, ?cause, "trouble");
         self.evidence.record(cause, cx.now);
-        cx.changed();
+        cx.request_round();
     }
 
-    /// The same, of what is found again each time that the leader looks.
-    fn note_once(&mut self, cx: &mut Context<'_>, cause: Cause) {
+    /// Like [`Self::record_fault`], for faults that are detected again in every round.
+    fn record_fault_once(&mut self, cx: &mut JobContext<'_>, cause: Cause) {
         if self.evidence.record(cause, cx.now) {
-            cx.mark();
+            cx.invalidate_view();
         }
     }
 
-    pub(super) fn is_in_trouble(&self) -> bool {
+    pub(super) fn has_faults(&self) -> bool {
         !self.evidence.is_empty()
     }
 
-    /// Whether more workers would be of use: it is not in trouble, forming or ending.
+    /// Whether the job could use more workers: it has no faults and isn't forming or ending.
     pub(super) fn is_steady(&self) -> bool {
-        !self.is_in_trouble()
-            && self.attempts.current().is_none()
-            && self.ending.trained().is_empty()
+        !self.has_faults() && self.attempts.current().is_none() && self.ending.trained().is_empty()
     }
 
-    /// A decision of this leader is in the state.
-    pub(super) fn decided(&mut self, cx: &Context<'_>, outcome: &Outcome) {
+    pub(super) fn on_decision_applied(&mut self, cx: &JobContext<'_>, outcome: &Outcome) {
         let (job, id) = (cx.job, &cx.job.id);
-        self.refused = None;
-        self.recovery.note_tried(job);
+        self.last_rejection = None;
+        self.recovery.update_tried_nodes(job);
         match outcome {
             Outcome::Placed(workers) => {
-                self.attempts.placed(cx.now);
-                if !cx.outlives_workers() {
-                    // Those that did not get going have other places, and the first generation is formed with them.
+                self.attempts.on_placed(cx.now);
+                if !cx.survives_worker_loss() {
+                    // The workers that failed to start have been placed elsewhere, so forming
+                    // starts over.
                     self.evidence.clear_worker_causes();
-                    self.attempts.begin_anew();
+                    self.attempts.reset();
                 }
                 tracing::info!(job = %id, workers = workers.len(), "job placed");
             }
             Outcome::Formed(generation) => {
                 let newest = job.newest_generation();
                 if newest.is_some_and(|newest| newest.restored.is_some()) {
-                    self.comparisons.went_back();
+                    self.comparisons.on_rolled_back();
                 }
                 self.attempts.end();
-                self.recovery.formed();
+                self.recovery.on_formed();
                 self.failed_restore = None;
-                if cx.outlives_workers() {
-                    // Someone may have died while this was on its way.
+                if cx.survives_worker_loss() {
+                    // A worker may have crashed while the command was in flight.
                     self.evidence.clear_worker_causes();
                 }
-                self.ending.formed();
+                self.ending.on_formed();
                 tracing::info!(job = %id, %generation, "generation formed");
             }
             Outcome::Planned(generation) => {
-                self.switch.planned();
+                self.switch.on_committed();
                 tracing::info!(job = %id, %generation, "next generation committed");
             }
             Outcome::Done | Outcome::Unchanged | Outcome::Submitted(_) => {}
         }
     }
 
-    /// The state changed between decision and commit; what holds now is decided anew. The same refusal a second time is
-    /// a fault of ours, and deciding on would never end.
-    pub(super) fn decision_refused(&mut self, cx: &mut Context<'_>, refusal: &Rejection) {
-        tracing::warn!(job = %cx.job.id, %refusal, "decision refused");
-        self.form_anew();
-        let before = self.refused.replace(refusal.clone());
-        if before.as_ref() == Some(refusal) {
-            let text = format!("the coordinator's own decision was refused twice: {refusal}");
-            self.note(cx, Cause::CoordinatorDecision(text));
+    /// Normally the state changed between decision and commit, and the leader decides again. The
+    /// same rejection twice is a bug, and is recorded as a fault to avoid an endless loop.
+    pub(super) fn on_decision_rejected(&mut self, cx: &mut JobContext<'_>, rejection: &Rejection) {
+        tracing::warn!(job = %cx.job.id, refusal = %rejection, "decision refused");
+        self.restart_forming();
+        let previous = self.last_rejection.replace(rejection.clone());
+        if previous.as_ref() == Some(rejection) {
+            let text = format!("the coordinator's own decision was refused twice: {rejection}");
+            self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
     }
 
-    /// The state changed: that a decision was refused before says nothing about the next.
-    pub(super) fn forget_refusal(&mut self) {
-        self.refused = None;
+    /// Call when the state changes, after which the last rejection is irrelevant.
+    pub(super) fn clear_rejection(&mut self) {
+        self.last_rejection = None;
     }
 
-    /// What was decided about the members came to nothing. The next tick decides, in an attempt of its own.
-    pub(super) fn form_anew(&mut self) {
+    /// Abandons the current attempt and any planned switch. The next tick starts a new one.
+    pub(super) fn restart_forming(&mut self) {
         self.attempts.drop_current();
         self.switch.drop_plan();
     }
 
-    /// How the job's training went since this leader sees it, finer than the state has it.
+    /// The training curve that this leader has observed. It is denser than the replicated one.
     pub(super) fn curve(&self) -> &Curve {
         self.progress.curve()
     }
@@ -254,17 +254,17 @@ impl LiveJob {
         GroupState::new(job, sessions, self.progress.newest())
     }
 
-    /// Shows what is known beyond the state.
-    pub(super) fn look_at<T>(
+    /// Calls `read` with the volatile state that job views need.
+    pub(super) fn with_live_state<T>(
         &self,
         job: &Job,
         sessions: &Sessions,
         inputs: &Inputs,
         plan: &Plan,
-        look: impl FnOnce(LiveState<'_>) -> T,
+        read: impl FnOnce(LiveState<'_>) -> T,
     ) -> T {
         let repeated_breaks = self.breaks.describe(|| self.group_state(job, sessions));
-        look(LiveState {
+        read(LiveState {
             repeated_breaks: repeated_breaks.as_deref(),
             attached: &sessions.attached(&job.id),
             loaded: &sessions.loaded(&job.id),
@@ -273,7 +273,7 @@ impl LiveJob {
             forming: self.attempts.current(),
             planning: self.switch.planning(),
             paces: &self.activities.paces(),
-            write_errors: &self.ending.unwritten(job),
+            write_errors: &self.ending.write_errors(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,
             warnings: &[],
@@ -286,32 +286,36 @@ impl LiveJob {
     }
 }
 
-/// A checkpoint that the job's spec does not keep.
-fn release(cx: &Context<'_>) -> Option<Command> {
-    if !cx.outlives_workers() {
+/// Releases a checkpoint that is neither in use nor covered by the spec's retention rule.
+fn release_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
+    if !cx.survives_worker_loss() {
         return None;
     }
     let job = cx.job;
     let newest = job.newest_generation()?;
-    // Members of a generation that did not begin yet may still read the checkpoint that the job went back to.
+    // The members of a generation that hasn't started may still be reading the restored checkpoint.
     let restored = job.last_rollback().map(|point| point.start);
-    let is_beginning = newest.restored.is_some() || !newest.started;
-    let in_use = restored.filter(|_| is_beginning);
-    let rule = job.spec.retention()?;
-    // As long as the job may have to go back to it.
-    let right = job.restorable_checkpoint(job.verified);
-    let right = right.filter(|_| job.final_checkpoint().is_none());
-    let in_use = in_use.into_iter().chain(right.map(|known| known.key.step));
-    let in_use = in_use.chain(cx.copies.copied_steps(&job.id));
-    // Otherwise the loss of one node could take all checkpoints, while a newer one is being copied.
-    let replicated = job.checkpoints.iter().rfind(|kept| {
-        kept.manifest_written
-            && (kept.holders.is_empty() || healthy_holders(cx.cluster, job, kept).count() >= COPIES)
+    let is_starting = newest.restored.is_some() || !newest.started;
+    let in_use = restored.filter(|_| is_starting);
+    let retention = job.spec.retention()?;
+    // Keep the newest verified checkpoint while the job may have to roll back to it.
+    let verified = job.restorable_checkpoint(job.verified);
+    let verified = verified.filter(|_| job.final_checkpoint().is_none());
+    let in_use = in_use
+        .into_iter()
+        .chain(verified.map(|candidate| candidate.key.step));
+    let in_use = in_use.chain(cx.copies.steps_being_copied(&job.id));
+    // Keep the newest fully replicated one, or losing a node while a newer one is being copied
+    // could lose them all.
+    let replicated = job.checkpoints.iter().rfind(|checkpoint| {
+        checkpoint.manifest_written
+            && (checkpoint.holders.is_empty()
+                || healthy_holders(cx.cluster, job, checkpoint).count() >= COPIES)
     });
     let replicated =
         replicated.filter(|_| job.final_checkpoint().is_none() || cx.copies.is_busy(&job.id));
-    let in_use = in_use.chain(replicated.map(|kept| kept.key.step));
-    let superfluous = expired_checkpoints(&job.checkpoints, &job.evaluations, rule, in_use);
+    let in_use = in_use.chain(replicated.map(|checkpoint| checkpoint.key.step));
+    let superfluous = expired_checkpoints(&job.checkpoints, &job.evaluations, retention, in_use);
     superfluous.first().map(|key| Command::ReleaseCheckpoint {
         job: job.id.clone(),
         step: key.step,

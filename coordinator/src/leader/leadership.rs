@@ -1,75 +1,77 @@
-//! Whether this coordinator leads, and what begins and ends with that.
+//! Tracks whether this coordinator is the leader, and sets up or drops the leader's volatile state
+//! when that changes.
 
 use convoy_common::ids::Attempt;
 use convoy_consensus::Role;
 use convoy_state_machine::Command;
 use convoy_state_machine::version::ClusterVersion;
 
+use super::checkpoint_search::CheckpointSearches;
 use super::copies::Copies;
 use super::inputs::Inputs;
-use super::proposals::Waiting;
-use super::searches::Searches;
+use super::proposals::Waiter;
 use super::views::Views;
-use super::{Event, Leader, Refused};
+use super::{Event, Leader, LeaderError};
 use crate::command_log::Log;
 use crate::config::ms;
 use crate::replication::Directory;
 
-/// What came before this leader may act is kept for it, up to so many events: more than one each from many peers is a flood.
-const MOST_EARLY: usize = 4_096;
+/// Enough for one event from each of many peers. Further events are rejected.
+const MAX_DEFERRED_EVENTS: usize = 4_096;
 
-/// This coordinator's part in leading.
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
     stage: Stage,
-    /// Attempts at generations so far.
-    attempts: u64,
-    /// What came before this leader may act.
-    early: Vec<Event>,
+    /// The number of attempts to form a generation in this term.
+    attempt_counter: u64,
+    /// Events that arrived in the `Elected` stage.
+    deferred: Vec<Event>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
-    Follows,
-    /// Elected, but what earlier leaders acknowledged may not be applied yet.
+    Follower,
+    /// Elected, but entries that earlier leaders acknowledged may not be applied yet.
     Elected { term: u64 },
-    /// Acts.
-    Leads { term: u64 },
+    /// Has applied an entry of its own term, and may act as the leader.
+    Active { term: u64 },
 }
 
 impl Leadership {
-    pub(super) fn leads(&self) -> bool {
-        matches!(self.stage, Stage::Leads { .. })
+    pub(super) fn is_leader(&self) -> bool {
+        matches!(self.stage, Stage::Active { .. })
     }
 
-    /// The term of this leadership; of none, 0.
+    /// The leader's term, or 0 on a follower.
     pub(super) fn term(&self) -> u64 {
         match self.stage {
-            Stage::Follows => 0,
-            Stage::Elected { term } | Stage::Leads { term } => term,
+            Stage::Follower => 0,
+            Stage::Elected { term } | Stage::Active { term } => term,
         }
     }
 
-    /// An attempt that is newer than all before.
+    /// An attempt id greater than all earlier ones.
     pub(super) fn next_attempt(&mut self) -> Attempt {
-        self.attempts += 1;
+        self.attempt_counter += 1;
         Attempt {
             term: self.term(),
-            counter: self.attempts,
+            counter: self.attempt_counter,
         }
     }
 
-    /// What is to be handled now: what only a leader may do is kept for it, or refused.
+    /// Returns `event` if it can be handled now. An event that needs an active leader is otherwise
+    /// deferred or rejected.
     pub(super) fn admit(&mut self, event: Event, directory: &Directory) -> Option<Event> {
         match (self.stage, &event) {
-            (Stage::Leads { .. }, _) => return Some(event),
-            // Everyone may know the coordinators; of sessions, none is left to hear of.
+            (Stage::Active { .. }, _) => return Some(event),
+            // These need no leader. Session events are harmless, because a follower has no
+            // sessions.
             (
                 _,
                 Event::Log(_)
                 | Event::StaleRead(_)
-                | Event::Introduced { .. }
+                | Event::Introduction { .. }
                 | Event::Tick
                 | Event::Planned(_)
                 | Event::Idle
@@ -79,35 +81,35 @@ impl Leadership {
                 | Event::WorkerReport { .. }
                 | Event::WorkerDetached { .. },
             ) => return Some(event),
-            (_, Event::Coordinator(request)) if request.is_for_anyone() => return Some(event),
-            (Stage::Elected { .. }, _) if self.early.len() < MOST_EARLY => {
-                self.early.push(event);
+            (_, Event::Coordinator(request)) if request.works_on_followers() => return Some(event),
+            (Stage::Elected { .. }, _) if self.deferred.len() < MAX_DEFERRED_EVENTS => {
+                self.deferred.push(event);
                 return None;
             }
             (
-                Stage::Elected { .. } | Stage::Follows,
+                Stage::Elected { .. } | Stage::Follower,
                 Event::Client(_)
                 | Event::Coordinator(_)
                 | Event::AgentAttach(_)
                 | Event::WorkerAttach(_),
             ) => {}
         }
-        event.refuse(Refused::not_leader(directory));
+        event.reject(LeaderError::not_leader(directory));
         None
     }
 }
 
 impl<L: Log> Leader<L> {
-    pub(super) fn role_changed(&mut self, role: Role) {
+    pub(super) fn on_role_changed(&mut self, role: Role) {
         match role {
             Role::Leader {
                 term,
                 is_settled: true,
             } => {
-                if self.leadership.stage == (Stage::Leads { term }) {
+                if self.leadership.stage == (Stage::Active { term }) {
                     return;
                 }
-                // Who was elected keeps what came meanwhile.
+                // Keep the events that were deferred since this term's election.
                 if self.leadership.stage != (Stage::Elected { term }) {
                     self.step_down();
                 }
@@ -125,46 +127,47 @@ impl<L: Log> Leader<L> {
                 let other = leader.filter(|leader| *leader != self.directory.own_id());
                 if let Some(leader) = other {
                     let leader = self.directory.address_of(leader);
-                    self.sessions.part(&Refused::NotLeader { leader });
+                    self.sessions
+                        .close_stale(&LeaderError::NotLeader { leader });
                 }
             }
             Role::Candidate { .. } => self.step_down(),
         }
     }
 
-    /// Begins to act.
+    /// Starts acting as the leader.
     fn take_over(&mut self, term: u64) {
         tracing::info!(term, jobs = self.cluster.job_count(), "leads");
-        let (grace_ms, now) = (ms(self.timings.grace), self.clock.now());
-        self.leadership.stage = Stage::Leads { term };
-        self.leadership.attempts = 0;
-        self.views = Views::of_term(term);
+        let (grace_ms, now) = (ms(self.timings.failover_grace), self.clock.now());
+        self.leadership.stage = Stage::Active { term };
+        self.leadership.attempt_counter = 0;
+        self.views = Views::for_term(term);
         self.clients.begin_term(term);
         self.sessions.begin_term(&self.cluster, grace_ms, now);
         self.cluster
             .jobs_from(0)
-            .for_each(|job| self.copies.job_changed(job));
+            .for_each(|job| self.copies.on_job_changed(job));
         for (_, _, worker) in self.cluster.slot_holders() {
             let job = self.cluster.job(&worker.job);
             if job.is_some_and(|job| job.phase.is_over()) {
                 let live = self.jobs.entry(worker.job.clone()).or_default();
-                live.is_over_since(now);
+                live.set_ended_at(now);
             }
         }
-        self.attention = true;
+        self.needs_round = true;
         if self.cluster.version() >= ClusterVersion::OBSERVED {
             let replica = self.directory.own_id();
             let elected = Command::LeaderElected { replica, term };
-            self.proposals.propose(elected, Waiting::Nobody);
+            self.proposals.propose(elected, Waiter::Nobody);
         }
-        for event in std::mem::take(&mut self.leadership.early) {
-            self.take(event);
+        for event in std::mem::take(&mut self.leadership.deferred) {
+            self.dispatch(event);
         }
     }
 
-    /// Ends what a leadership knows beyond the state. Proposals that wait are rejected by the log.
+    /// Drops the leader's volatile state. The log rejects the pending proposals.
     fn step_down(&mut self) {
-        if self.leadership.leads() {
+        if self.leadership.is_leader() {
             tracing::info!(
                 term = self.leadership.term(),
                 agents = self.sessions.agents().count(),
@@ -173,24 +176,24 @@ impl<L: Log> Leader<L> {
             );
             self.sessions.end_term(self.clock.now());
         }
-        self.leadership.stage = Stage::Follows;
+        self.leadership.stage = Stage::Follower;
         self.jobs.clear();
         self.copies = Copies::default();
-        self.searches = Searches::default();
+        self.searches = CheckpointSearches::default();
         self.inputs = Inputs::default();
         self.views = Views::default();
         self.proposals.end_term();
         self.coordinators.end_term();
-        self.attention = false;
+        self.needs_round = false;
         self.round.clear();
         self.queue.end_term();
-        let leader = self.directory.other_leader();
-        let refused = Refused::not_leader(&self.directory);
-        for event in std::mem::take(&mut self.leadership.early) {
-            event.refuse(refused.clone());
+        let leader = self.directory.remote_leader_address();
+        let error = LeaderError::not_leader(&self.directory);
+        for event in std::mem::take(&mut self.leadership.deferred) {
+            event.reject(error.clone());
         }
-        self.sessions.refuse_waiting(&refused);
-        let undecided = Refused::Undecided { leader };
-        self.clients.end_term(&refused, &undecided);
+        self.sessions.reject_waiting(&error);
+        let outcome_unknown = LeaderError::OutcomeUnknown { leader };
+        self.clients.end_term(&error, &outcome_unknown);
     }
 }

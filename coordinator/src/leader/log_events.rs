@@ -1,4 +1,5 @@
-//! What the log says: what is applied, and what became of proposals.
+//! Handles the events of the replicated log: applies committed commands, updates the leader's
+//! volatile state, and passes each proposal's result to its waiter.
 
 use convoy_common::ids::{JobId, NodeId, StepIndex};
 use convoy_consensus::ProposalError;
@@ -6,39 +7,39 @@ use convoy_state_machine::command::{CommandImpact, Resize};
 use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, Outcome};
 
 use super::jobs::LiveJob;
-use super::proposals::{Pending, Waiting};
-use super::{Leader, Refused, clients, coordinators};
+use super::proposals::{PendingProposal, Waiter};
+use super::{Leader, LeaderError, clients, coordinators};
 use crate::command_log::{Log, LogEvent, ProposalId};
 
-/// What a command means to the leader loop beside the new state, from the state before it.
-struct Aftermath {
+/// How a command affects the leader loop, apart from the state. Computed before the command is
+/// applied.
+struct CommandEffects {
     job: Option<JobId>,
     node: Option<NodeId>,
     reach: CommandImpact,
     changes_members: bool,
     changes_accounts: bool,
     is_upgrade: bool,
-    /// A node whose agent is given up on.
-    lost: Option<NodeId>,
-    /// A node whose word on a copy is recorded.
-    copied: Option<(NodeId, StepIndex)>,
+    lost_node: Option<NodeId>,
+    /// The node and checkpoint step whose copy or deletion the command records.
+    completed_copy: Option<(NodeId, StepIndex)>,
     is_copy_loss: bool,
-    /// Whether a job goes on that nobody worked on.
+    /// Whether the command starts or resumes a job that had no workers.
     revives_job: bool,
 }
 
-impl Aftermath {
-    fn of(command: &Command, cluster: &Cluster) -> Self {
-        let is_resting = |job: &JobId| {
+impl CommandEffects {
+    fn new(command: &Command, cluster: &Cluster) -> Self {
+        let is_idle = |job: &JobId| {
             let job = cluster.job(job);
             job.is_some_and(|job| job.phase.is_over() || job.live_workers().next().is_none())
         };
-        let lost = if let Command::NodeLost { agent, .. } = command {
+        let lost_node = if let Command::NodeLost { agent, .. } = command {
             Some(agent.node.clone())
         } else {
             None
         };
-        let copied = if let Command::CopyKept { agent, step, .. }
+        let completed_copy = if let Command::CopyKept { agent, step, .. }
         | Command::CopyDeleted { agent, step, .. } = command
         {
             Some((agent.node.clone(), *step))
@@ -55,10 +56,10 @@ impl Aftermath {
             ),
             changes_accounts: matches!(command, Command::ChangeAccounts(_)),
             is_upgrade: matches!(command, Command::SetClusterVersion { .. }),
-            lost,
-            copied,
+            lost_node,
+            completed_copy,
             is_copy_loss: matches!(command, Command::CopyLost(_)),
-            revives_job: matches!(command, Command::ResumeJob { job, .. } if is_resting(job))
+            revives_job: matches!(command, Command::ResumeJob { job, .. } if is_idle(job))
                 || matches!(
                     command,
                     Command::PlaceWorkers { .. }
@@ -72,7 +73,7 @@ impl Aftermath {
 }
 
 impl<L: Log> Leader<L> {
-    pub(super) fn log_says(&mut self, event: LogEvent) {
+    pub(super) fn on_log_event(&mut self, event: LogEvent) {
         match event {
             LogEvent::Restored(cluster) => {
                 // Only a follower's state is ever replaced.
@@ -85,19 +86,20 @@ impl<L: Log> Leader<L> {
                 self.applied = index;
                 self.serve_reads();
             }
-            LogEvent::Changed(proposal) => {
+            LogEvent::MembershipCommitted(proposal) => {
                 let pending = self.proposals.take(proposal);
-                if let Some(Waiting::Coordinator(step)) = pending.map(|pending| pending.waiting) {
-                    self.coordinators.changed(step, &mut self.proposals);
+                if let Some(Waiter::Coordinator(step)) = pending.map(|pending| pending.waiter) {
+                    self.coordinators
+                        .on_change_committed(step, &mut self.proposals);
                 }
             }
-            LogEvent::Rejected(proposal, why) => self.rejected(proposal, why),
-            LogEvent::ReadReady(read, answer) => self.read_ready(read, answer),
+            LogEvent::Rejected(proposal, reason) => self.on_rejected(proposal, reason),
+            LogEvent::ReadReady(read, result) => self.on_read_ready(read, result),
             LogEvent::ReplicasChanged(members) => self.coordinators.set_members(members),
-            LogEvent::RoleChanged(role) => self.role_changed(role),
-            LogEvent::SnapshotWanted(meta) => {
+            LogEvent::RoleChanged(role) => self.on_role_changed(role),
+            LogEvent::SnapshotRequested(meta) => {
                 debug_assert_eq!(self.applied, meta.index, "the state is the one to save");
-                self.proposals.log.save(meta, self.cluster.clone());
+                self.proposals.log.save_snapshot(meta, self.cluster.clone());
             }
         }
     }
@@ -105,184 +107,194 @@ impl<L: Log> Leader<L> {
     fn apply(&mut self, proposal: Option<ProposalId>, envelope: Envelope) {
         let command = &envelope.command;
         if let Err(too_old) = self.cluster.check_build(command) {
-            // To skip it would make this replica differ from the others.
-            self.failure.end(&too_old.to_string());
+            // Skipping the command would make this replica diverge.
+            self.failure.fail(&too_old.to_string());
             panic!("{too_old}");
         }
         tracing::debug!(?command, "applies");
-        let after = Aftermath::of(command, &self.cluster);
-        let leads = self.leadership.leads();
-        if let Some(node) = after.node.as_ref().filter(|_| leads) {
+        let effects = CommandEffects::new(command, &self.cluster);
+        let is_leader = self.leadership.is_leader();
+        if let Some(node) = effects.node.as_ref().filter(|_| is_leader) {
             self.mark_node(node);
         }
-        let members = after.changes_members.then(|| self.member_addresses());
-        let answer = self.cluster.apply(envelope);
-        if after.changes_accounts {
+        let members = effects.changes_members.then(|| self.member_addresses());
+        let result = self.cluster.apply(envelope);
+        if effects.changes_accounts {
             self.accounts.send_replace(self.cluster.accounts().clone());
         }
         if let Some(before) = members {
             self.announce_members(&before);
             self.proposals.log.publish_addresses(&self.cluster);
         }
-        if let Some(node) = &after.lost {
-            self.sessions.call_again(node, &self.cluster);
+        if let Some(node) = &effects.lost_node {
+            self.sessions.force_reregistration(node, &self.cluster);
         }
-        if leads {
-            self.lead_on(&after, &answer);
-            self.update_copies(&after, &answer);
+        if is_leader {
+            self.update_leader_state(&effects, &result);
+            self.update_copies(&effects, &result);
         }
         let pending = proposal.and_then(|proposal| self.proposals.take(proposal));
-        let waiting = pending.map_or(Waiting::Nobody, |pending| pending.waiting);
-        self.answer(waiting, answer);
-        if let Some(job) = after.job.filter(|_| self.leadership.leads())
-            && let Some((job, cx)) = self.job(&job)
+        let waiter = pending.map_or(Waiter::Nobody, |pending| pending.waiter);
+        self.deliver_result(waiter, result);
+        if let Some(job) = effects.job.filter(|_| self.leadership.is_leader())
+            && let Some((job, cx)) = self.job_context(&job)
         {
-            job.note_end(&cx);
+            job.record_end(&cx);
         }
     }
 
-    fn update_copies(&mut self, after: &Aftermath, answer: &CommandResult) {
-        if after.is_upgrade {
+    fn update_copies(&mut self, effects: &CommandEffects, result: &CommandResult) {
+        if effects.is_upgrade {
             self.cluster
                 .jobs_from(0)
-                .for_each(|job| self.copies.job_changed(job));
+                .for_each(|job| self.copies.on_job_changed(job));
         }
-        if let Some(node) = &after.node {
-            self.copies.node_changed(node);
-            self.inputs.node_changed();
-            // Not for a repeated request, or a script that repeats it would never see the end.
+        if let Some(node) = &effects.node {
+            self.copies.on_node_changed(node);
+            self.inputs.on_node_changed();
+            // Not for a repeated drain request, or a script that repeats it would never see the
+            // drain finish.
             let is_draining = self
                 .cluster
                 .node(node)
-                .is_some_and(|known| known.drain_reason().is_some());
-            if is_draining && *answer == Ok(Outcome::Done) {
+                .is_some_and(|record| record.drain_reason().is_some());
+            if is_draining && *result == Ok(Outcome::Done) {
                 self.copies.inventory.verify_partners(node);
             }
         }
-        let job = after
+        let job = effects
             .job
             .as_ref()
-            .filter(|_| after.reach == CommandImpact::Decisions);
+            .filter(|_| effects.reach == CommandImpact::Decisions);
         let Some(id) = job else {
             return;
         };
         if let Some(job) = self.cluster.job(id) {
-            self.copies.job_changed(job);
+            self.copies.on_job_changed(job);
         }
-        if let Some(live) = self.jobs.get_mut(id).filter(|_| after.is_copy_loss) {
-            live.copy_lost();
+        if let Some(live) = self.jobs.get_mut(id).filter(|_| effects.is_copy_loss) {
+            live.on_copy_lost();
         }
-        if let Some((node, step)) = &after.copied {
-            self.copies.settled(node, id, *step);
+        if let Some((node, step)) = &effects.completed_copy {
+            self.copies.finish_order(node, id, *step);
             self.copies
                 .sweep(&self.cluster, &self.sessions, self.clock.now());
         }
     }
 
-    /// What a command means to who leads.
-    fn lead_on(&mut self, after: &Aftermath, answer: &CommandResult) {
-        if after.is_upgrade {
+    /// Updates the leader's volatile state after a command was applied.
+    fn update_leader_state(&mut self, effects: &CommandEffects, result: &CommandResult) {
+        if effects.is_upgrade {
             self.sessions
-                .offer_again(&self.cluster, &mut self.proposals);
+                .sync_offers(&self.cluster, &mut self.proposals);
         }
-        let job = after.job.as_ref();
+        let job = effects.job.as_ref();
         if let Some(job) = job {
-            self.views.mark(job);
+            self.views.mark_changed(job);
         }
-        self.attention |= after.reach == CommandImpact::Decisions;
-        if let Ok(Outcome::Submitted(job)) = answer {
-            self.views.mark(job);
-            if self.views.forget_old(&self.cluster) {
+        self.needs_round |= effects.reach == CommandImpact::Decisions;
+        if let Ok(Outcome::Submitted(job)) = result {
+            self.views.mark_changed(job);
+            if self.views.prune(&self.cluster) {
                 self.jobs.retain(|id, _| self.cluster.job(id).is_some());
             }
         }
-        if answer
+        if result
             .as_ref()
-            .is_ok_and(|done| *done != Outcome::Unchanged)
+            .is_ok_and(|outcome| *outcome != Outcome::Unchanged)
         {
-            // For all jobs or for one.
+            // The state changed, so rejected decisions may succeed now.
             match job {
                 Some(job) => self
                     .jobs
                     .get_mut(job)
                     .into_iter()
-                    .for_each(LiveJob::forget_refusal),
-                None => self.jobs.values_mut().for_each(LiveJob::forget_refusal),
+                    .for_each(LiveJob::clear_rejection),
+                None => self.jobs.values_mut().for_each(LiveJob::clear_rejection),
             }
-            if let Some(job) = job.filter(|_| after.revives_job) {
-                // What was known of its trouble, or of its end, is of the past.
+            if let Some(job) = job.filter(|_| effects.revives_job) {
+                // The job's volatile state describes its previous run.
                 self.jobs.remove(job);
             }
         }
     }
 
-    fn answer(&mut self, waiting: Waiting, answer: CommandResult) {
-        match (waiting, answer) {
-            (Waiting::Submit(reply), answer) => clients::submitted(reply, answer),
-            (Waiting::Client(reply), answer) => reply.give(clients::done(answer)),
-            (Waiting::Register(attach), answer) => self.registered(*attach, answer),
-            (Waiting::Decision(id), answer) => {
-                if let Some((job, mut cx)) = self.job(&id) {
-                    match answer {
-                        Ok(outcome) => job.decided(&cx, &outcome),
-                        Err(refusal) => job.decision_refused(&mut cx, &refusal),
+    fn deliver_result(&mut self, waiter: Waiter, result: CommandResult) {
+        match (waiter, result) {
+            (Waiter::Submit(reply), result) => clients::reply_to_submit(reply, result),
+            (Waiter::Client(reply), result) => reply.send(clients::expect_done(result)),
+            (Waiter::Register(attach), result) => self.on_registered(*attach, result),
+            (Waiter::Decision(id), result) => {
+                if let Some((job, mut cx)) = self.job_context(&id) {
+                    match result {
+                        Ok(outcome) => job.on_decision_applied(&cx, &outcome),
+                        Err(rejection) => job.on_decision_rejected(&mut cx, &rejection),
                     }
                 }
             }
-            (Waiting::Formation(formation), answer) => {
-                if let Some((job, mut cx)) = self.job(&formation.job) {
-                    job.began(&mut cx, *formation, answer);
+            (Waiter::Formation(formation), result) => {
+                if let Some((job, mut cx)) = self.job_context(&formation.job) {
+                    job.on_parent_started(&mut cx, *formation, result);
                 }
             }
-            (Waiting::Report(worker), answer) => {
-                if let Some((job, mut cx)) = self.job(&worker.job) {
-                    job.report_answered(&mut cx, &worker, answer);
+            (Waiter::Report(worker), result) => {
+                if let Some((job, mut cx)) = self.job_context(&worker.job) {
+                    job.on_report_applied(&mut cx, &worker, result);
                 }
             }
-            (Waiting::Coordinator(step), answer) => {
-                coordinators::answered(step, answer, &mut self.proposals);
+            (Waiter::Coordinator(step), result) => {
+                coordinators::on_command_applied(step, result, &mut self.proposals);
             }
-            (Waiting::Nobody, Err(refusal)) if refusal.is_stale() => {
-                tracing::info!(%refusal, "command of the past refused");
+            (Waiter::Nobody, Err(rejection)) if rejection.is_stale() => {
+                tracing::info!(refusal = %rejection, "command of the past refused");
             }
-            (Waiting::Nobody, Err(refusal)) => tracing::warn!(%refusal, "command refused"),
-            (Waiting::Nobody, Ok(_)) => {}
+            (Waiter::Nobody, Err(rejection)) => {
+                tracing::warn!(refusal = %rejection, "command refused")
+            }
+            (Waiter::Nobody, Ok(_)) => {}
         }
     }
 
-    fn rejected(&mut self, proposal: ProposalId, why: ProposalError) {
-        let Some(Pending { waiting, command }) = self.proposals.take(proposal) else {
+    fn on_rejected(&mut self, proposal: ProposalId, log_error: ProposalError) {
+        let Some(PendingProposal { waiter, command }) = self.proposals.take(proposal) else {
             return;
         };
-        tracing::debug!(%why, "proposal rejected");
-        match waiting {
-            Waiting::Submit(reply) => reply.give(Err(Refused::by_log(why, &self.directory))),
-            Waiting::Client(reply) => reply.give(Err(Refused::by_log(why, &self.directory))),
-            Waiting::Register(attach) => {
-                // An agent tries again whatever the reason.
-                let mut refused = Refused::by_log(why, &self.directory);
-                if let Refused::DiskFull { reason } = refused {
-                    refused = Refused::NotNow(reason);
-                }
-                attach.reply.give(Err(refused));
+        tracing::debug!(why = %log_error, "proposal rejected");
+        match waiter {
+            Waiter::Submit(reply) => {
+                reply.send(Err(LeaderError::from_log_error(log_error, &self.directory)))
             }
-            Waiting::Decision(job) => self.form_anew(&job),
-            Waiting::Formation(formation) => self.form_anew(&formation.job),
-            Waiting::Coordinator(step) => self.coordinators.rejected(step, why, &self.directory),
-            Waiting::Report(_) | Waiting::Nobody => {
-                if self.leadership.leads()
+            Waiter::Client(reply) => {
+                reply.send(Err(LeaderError::from_log_error(log_error, &self.directory)))
+            }
+            Waiter::Register(attach) => {
+                // An agent should retry whatever the reason, so make the error retryable.
+                let mut error = LeaderError::from_log_error(log_error, &self.directory);
+                if let LeaderError::DiskFull { reason } = error {
+                    error = LeaderError::RetryLater(reason);
+                }
+                attach.reply.send(Err(error));
+            }
+            Waiter::Decision(job) => self.restart_forming(&job),
+            Waiter::Formation(formation) => self.restart_forming(&formation.job),
+            Waiter::Coordinator(step) => {
+                self.coordinators
+                    .on_rejected(step, log_error, &self.directory)
+            }
+            Waiter::Report(_) | Waiter::Nobody => {
+                if self.leadership.is_leader()
                     && let Some(command) = command
                 {
-                    tracing::warn!(%why, command = ?command.command, "proposed again later");
-                    self.proposals.put_off(command, waiting);
+                    tracing::warn!(why = %log_error, command = ?command.command, "proposed again later");
+                    self.proposals.defer(command, waiter);
                 }
             }
         }
     }
 
-    fn form_anew(&mut self, job: &JobId) {
+    fn restart_forming(&mut self, job: &JobId) {
         if let Some(live) = self.jobs.get_mut(job) {
-            live.form_anew();
+            live.restart_forming();
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Agents and workers are sent the addresses of all coordinators, and agents their slowdown: when
-//! their sessions open, and again after a change.
+//! Keeps agents and workers up to date with the coordinators' addresses, and agents with their
+//! slowdown: the factor that stretches their heartbeat period in a large cluster.
 
 use std::sync::Arc;
 
@@ -9,19 +9,19 @@ use super::Leader;
 use crate::command_log::Log;
 
 impl<L: Log> Leader<L> {
-    /// `http://HOST:PORT` of each. A cluster inside `convoy run` ends with its command, and has no
-    /// address worth remembering.
+    /// The `http://HOST:PORT` of each coordinator. Empty inside `convoy run`, whose addresses don't
+    /// outlive the command.
     pub(super) fn member_addresses(&self) -> Arc<[String]> {
         let replicas = self.cluster.replicas();
-        let replicas = replicas.filter(|_| !self.sessions.ends_agents());
+        let replicas = replicas.filter(|_| !self.sessions.stops_agents());
         let address = |address: &str| format!("http://{address}");
         replicas
             .map(|(_, replica)| address(&replica.api_address))
             .collect()
     }
 
-    /// Sends a new slowdown to an agent that has just sent a heartbeat. To send it to thousands at
-    /// once would hold up Raft for longer than an election timeout.
+    /// Sends a changed slowdown to an agent that has just sent a heartbeat. Sending it to thousands
+    /// at once would block Raft for longer than an election timeout.
     pub(super) fn update_slowdown(&mut self, node: &NodeId) {
         let slowdown = self.sessions.slowdown();
         if self
@@ -31,18 +31,18 @@ impl<L: Log> Leader<L> {
         {
             let members = self.member_addresses();
             if let Some(agent) = self.sessions.agent_mut(node) {
-                agent.welcome(self.leadership.term(), members, slowdown);
+                agent.send_welcome(self.leadership.term(), members, slowdown);
             }
         }
     }
 
-    /// The state's list of coordinators has changed from `before`.
+    /// Sends the coordinators' addresses to all sessions if they differ from `before`.
     pub(super) fn announce_members(&mut self, before: &[String]) {
         let members = self.member_addresses();
         if *members != *before {
             self.sessions
-                .welcome_again(self.leadership.term(), &members);
-            self.attention = true;
+                .resend_welcome(self.leadership.term(), &members);
+            self.needs_round = true;
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What agents and workers say, and which part of the leader hears it.
+//! Admits the sessions of agents and workers, and dispatches their reports to the leader's
+//! components.
 
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_common::owner::OwnerToken;
@@ -9,36 +10,36 @@ use convoy_state_machine::node::WithheldSlots;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult};
 
-use super::copies::{Copied, CopyOutcome};
-use super::jobs::check_life;
-use super::proposals::Waiting;
+use super::copies::{CopyOutcome, CopyReport};
+use super::jobs::check_incarnation;
+use super::proposals::Waiter;
 use super::sessions::{AgentSession, Peer, WorkerSession, agent_name};
 use super::{
-    AgentAttach, AgentDirective, AgentHello, AgentReport, Detached, Leader, Refused, SessionId,
-    WireLoad, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport,
+    AgentAttach, AgentDirective, AgentHello, AgentReport, DetachReason, Leader, LeaderError,
+    SessionId, WireLoad, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport,
 };
 use crate::command_log::Log;
 
 impl<L: Log> Leader<L> {
-    pub(super) fn agent_attaches(&mut self, attach: AgentAttach) {
+    pub(super) fn on_agent_attach(&mut self, attach: AgentAttach) {
         let AgentHello { agent, offer, .. } = &attach.hello;
         if offer.protocol_version != PROTOCOL_VERSION {
-            let (theirs, ours) = (offer.protocol_version, PROTOCOL_VERSION);
+            let (peer_version, own_version) = (offer.protocol_version, PROTOCOL_VERSION);
             let (peer, build) = (agent_name(&agent.node), offer.build.clone());
-            tracing::warn!(%peer, theirs, ours, "protocol versions differ");
-            return attach.reply.give(Err(Refused::Protocol {
+            tracing::warn!(%peer, theirs = peer_version, ours = own_version, "protocol versions differ");
+            return attach.reply.send(Err(LeaderError::Protocol {
                 peer,
                 build,
-                theirs,
-                ours,
+                peer_version,
+                own_version,
             }));
         }
         if attach.hello.epoch > Some(self.cluster.epoch()) {
             let peer = agent_name(&agent.node);
-            let why =
+            let reason =
                 format!("{peer} has been with a cluster that was recovered to replace this one");
-            tracing::warn!("{why}: stop this coordinator");
-            return attach.reply.give(Err(Refused::NotNow(why)));
+            tracing::warn!("{reason}: stop this coordinator");
+            return attach.reply.send(Err(LeaderError::RetryLater(reason)));
         }
         let now = self.clock.now();
         if let Some(attach) = self.sessions.admit(attach, &self.cluster, now) {
@@ -46,76 +47,85 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// An agent has its session once its node is in the state.
+    /// Proposes the node's registration. The session opens once that is applied.
     pub(super) fn register(&mut self, attach: AgentAttach) {
         let command = Command::RegisterNode {
             agent: attach.hello.agent.clone(),
             offer: attach.hello.offer.clone(),
         };
-        let waiting = Waiting::Register(Box::new(attach));
-        self.proposals.propose(command, waiting);
+        let waiter = Waiter::Register(Box::new(attach));
+        self.proposals.propose(command, waiter);
     }
 
-    pub(super) fn registered(&mut self, attach: AgentAttach, answer: CommandResult) {
+    pub(super) fn on_registered(&mut self, attach: AgentAttach, result: CommandResult) {
         let AgentAttach {
             hello,
-            from,
+            remote_address,
             session,
-            outbound,
+            outbound: directive_sender,
             reply,
         } = attach;
         let (node, offer) = (hello.agent.node, hello.offer);
-        if let Err(refusal) = answer {
-            tracing::warn!(%node, %refusal, "agent refused");
-            return reply.give(Err(Refused::State(refusal)));
+        if let Err(rejection) = result {
+            tracing::warn!(%node, refusal = %rejection, "agent refused");
+            return reply.send(Err(LeaderError::State(rejection)));
         }
-        // The queue is empty, so this can only fail when the agent is gone, which its session will tell.
+        // The queue is empty, so sending fails only if the agent has disconnected, which its
+        // session reports.
         let (term, members) = (self.leadership.term(), self.member_addresses());
         let slowdown = self.sessions.slowdown();
-        let _ = outbound.send(AgentDirective::Welcome {
+        let _ = directive_sender.send(AgentDirective::Welcome {
             term,
             members,
             slowdown,
         });
-        reply.give(Ok(()));
-        // Builds may differ, as they do while a cluster is upgraded node by node: the protocol is the same.
+        reply.send(Ok(()));
+        // Builds may differ, as in a rolling upgrade, as long as the protocol is the same.
         tracing::info!(%node, slots = offer.slots, build = %offer.build, own_build = crate::BUILD, "agent attached");
-        let new = AgentSession {
+        let new_session = AgentSession {
             id: session,
             incarnation: hello.agent.incarnation,
-            from,
-            outbound,
+            remote_address,
+            outbound: directive_sender,
             allows_chaos: hello.allows_chaos,
             finds_checkpoints: hello.epoch.is_some(),
-            cleans: hello.cleans,
+            supports_cleanup: hello.supports_cleanup,
             verifies_copies: hello.verifies_copies,
             offer,
             load: None,
-            leaves: None,
+            leave_reason: None,
             desired: None,
             departing: Vec::new(),
-            may_go: false,
+            may_leave: false,
             slowdown,
         };
-        self.sessions.attach_agent(&node, new, self.clock.now());
-        self.copies.note_left(&node, &self.cluster);
-        self.attention = true;
+        self.sessions
+            .attach_agent(&node, new_session, self.clock.now());
+        self.copies.note_leftovers(&node, &self.cluster);
+        self.needs_round = true;
     }
 
-    pub(super) fn agent_reports(&mut self, node: &NodeId, session: SessionId, report: AgentReport) {
-        let Some(agent) = self.sessions.agent_in(node, session) else {
+    pub(super) fn on_agent_report(
+        &mut self,
+        node: &NodeId,
+        session: SessionId,
+        report: AgentReport,
+    ) {
+        let Some(agent) = self.sessions.agent_with_session(node, session) else {
             return;
         };
         let (agent, now) = (agent.agent_ref(node), self.clock.now());
-        self.sessions.heard(Peer::Node(node.clone()), now);
+        self.sessions.mark_seen(Peer::Node(node.clone()), now);
         if let AgentReport::Started { worker, token, .. }
         | AgentReport::Exited { worker, token, .. } = &report
-            && (!self.is_placed_on(worker, node) || self.is_of_another_job(worker, *token, node))
+            && (!self.is_placed_on(worker, node) || self.belongs_to_other_job(worker, *token, node))
         {
             return tracing::info!(%node, %worker, "report about a worker that has no slot here is not used");
         }
         match report {
-            AgentReport::Heartbeat { load, withheld } => self.agent_beats(node, load, withheld),
+            AgentReport::Heartbeat { load, withheld } => {
+                self.on_agent_heartbeat(node, load, withheld)
+            }
             AgentReport::Started {
                 worker,
                 pid,
@@ -129,82 +139,92 @@ impl<L: Log> Leader<L> {
                     pid,
                     log_path,
                 };
-                self.proposals.propose(command, Waiting::Nobody);
+                self.proposals.propose(command, Waiter::Nobody);
             }
             AgentReport::Exited {
-                worker, obituary, ..
-            } => self.worker_exited(agent, worker, obituary),
+                worker,
+                exit_report,
+                ..
+            } => self.on_worker_exited(agent, worker, exit_report),
             AgentReport::LogRead { request, part } => {
-                self.clients.files.answered(node, session, request, part);
+                self.clients.files.on_response(node, session, request, part);
             }
-            AgentReport::Disturbed { request, done } => {
-                let disturbances = &mut self.clients.disturbances;
-                disturbances.answered(node, session, request, done);
+            AgentReport::FaultInjected { request, outcome } => {
+                let faults = &mut self.clients.faults;
+                faults.on_response(node, session, request, outcome);
             }
             AgentReport::Cleaned { request, reply } => {
-                let cleanings = &mut self.clients.cleanings;
-                cleanings.answered(node, session, request, reply);
+                let cleanups = &mut self.clients.cleanups;
+                cleanups.on_response(node, session, request, reply);
             }
-            AgentReport::Copied(copied) => self.copied(agent, session, copied),
-            AgentReport::CopiesVerified(problems) => self.copies_verified(node, problems),
+            AgentReport::Copied(copy_report) => self.on_copy_report(agent, session, copy_report),
+            AgentReport::CopiesVerified(problems) => self.on_copies_verified(node, problems),
             AgentReport::CheckpointFound { job, newest } => {
-                self.checkpoint_found(agent, job, newest)
+                self.on_checkpoint_found(agent, job, newest)
             }
-            AgentReport::Inputs(report) => self.inputs_reported(node, session, &report),
+            AgentReport::Inputs(report) => self.on_input_report(node, session, &report),
             AgentReport::Leaving { reason } => {
                 self.sessions
-                    .agent_leaves(agent, &reason, &self.cluster, &mut self.proposals);
+                    .on_agent_leaving(agent, &reason, &self.cluster, &mut self.proposals);
             }
         }
     }
 
-    fn copied(&mut self, agent: AgentRef, session: SessionId, mut copied: Copied) {
-        let answer = self.sessions.agent(&agent.node).and_then(|asked| {
+    fn on_copy_report(&mut self, agent: AgentRef, session: SessionId, mut copy_report: CopyReport) {
+        let legacy_problem = self.sessions.agent(&agent.node).and_then(|agent_session| {
             self.copies
                 .inventory
-                .older_answer(&agent.node, asked, &copied)
+                .legacy_response(&agent.node, agent_session, &copy_report)
         });
-        if let Some(problem) = answer {
-            return self.copies_verified(&agent.node, vec![problem]);
+        if let Some(problem) = legacy_problem {
+            return self.on_copies_verified(&agent.node, vec![problem]);
         }
-        if let CopyOutcome::Kept { is_shared, .. } = &mut copied.outcome {
+        if let CopyOutcome::Stored { is_shared, .. } = &mut copy_report.outcome {
             *is_shared &= self.cluster.version() >= ClusterVersion::PORTABLE;
         }
-        self.views.mark(&copied.job);
-        if let Some(command) = self.copies.copied(agent, session, copied, self.clock.now()) {
-            self.proposals.propose(command, Waiting::Nobody);
+        self.views.mark_changed(&copy_report.job);
+        if let Some(command) = self
+            .copies
+            .on_report(agent, session, copy_report, self.clock.now())
+        {
+            self.proposals.propose(command, Waiter::Nobody);
         }
-        self.attention = true;
+        self.needs_round = true;
     }
 
-    fn copies_verified(&mut self, node: &NodeId, problems: Vec<String>) {
+    fn on_copies_verified(&mut self, node: &NodeId, problems: Vec<String>) {
         let Some(agent) = self.sessions.agent(node) else {
             return;
         };
         let (inventory, now) = (&mut self.copies.inventory, self.clock.now());
-        for command in inventory.verified(node, agent, problems, &self.cluster, now) {
-            self.proposals.propose(command, Waiting::Nobody);
+        for command in inventory.on_verified(node, agent, problems, &self.cluster, now) {
+            self.proposals.propose(command, Waiter::Nobody);
         }
     }
 
-    fn worker_exited(&mut self, agent: AgentRef, worker: WorkerRef, mut obituary: ExitReport) {
-        tracing::info!(%worker, how = %obituary.description, cause = ?obituary.cause(), "worker ended");
+    fn on_worker_exited(
+        &mut self,
+        agent: AgentRef,
+        worker: WorkerRef,
+        mut exit_report: ExitReport,
+    ) {
+        tracing::info!(%worker, how = %exit_report.description, cause = ?exit_report.cause(), "worker ended");
         if self.cluster.version() < ClusterVersion::PORTABLE {
-            obituary.cause = None;
+            exit_report.cause = None;
         }
-        self.sessions.expect_no_more(&Peer::Worker(worker.clone()));
-        if let Some((job, mut cx)) = self.job(&worker.job) {
-            job.exited(&mut cx, &worker);
+        self.sessions.stop_monitoring(&Peer::Worker(worker.clone()));
+        if let Some((job, mut cx)) = self.job_context(&worker.job) {
+            job.on_exited(&mut cx, &worker);
         }
         let command = Command::WorkerEnded {
             agent,
             worker,
-            exit_report: obituary,
+            exit_report,
         };
-        self.proposals.propose(command, Waiting::Nobody);
+        self.proposals.propose(command, Waiter::Nobody);
     }
 
-    fn agent_beats(
+    fn on_agent_heartbeat(
         &mut self,
         node: &NodeId,
         load: Option<WireLoad>,
@@ -212,41 +232,41 @@ impl<L: Log> Leader<L> {
     ) {
         self.update_slowdown(node);
         let (cluster, proposals) = (&self.cluster, &mut self.proposals);
-        self.sessions.keep_load(node, load);
+        self.sessions.record_load(node, load);
         self.sessions
-            .keep_withheld(node, withheld, cluster, proposals);
+            .update_withheld(node, withheld, cluster, proposals);
     }
 
-    /// Whether it holds a slot there, also if it was replaced.
+    /// Whether `worker` holds a slot on `node`, even if it has been replaced.
     fn is_placed_on(&self, worker: &WorkerRef, node: &NodeId) -> bool {
         let mut holders = self.cluster.holders_on(node);
         holders.any(|(_, holder)| holder == worker)
     }
 
-    /// Whether the agent means a worker of an earlier cluster, which gave out the same ids. An agent
-    /// that is asked for the end of a worker may never have learned the token of its job.
-    fn is_of_another_job(
+    /// Whether the report is about a worker of an earlier cluster that used the same ids. Departing
+    /// workers are exempt, because their agent may never have received the job's token.
+    fn belongs_to_other_job(
         &self,
         worker: &WorkerRef,
         token: Option<OwnerToken>,
         node: &NodeId,
     ) -> bool {
         let agent = self.sessions.agent(node);
-        let is_asked_for = agent.is_some_and(|agent| agent.departing.contains(worker));
+        let is_departing = agent.is_some_and(|agent| agent.departing.contains(worker));
         let tokens = token.zip(self.cluster.job(&worker.job).map(Job::token));
-        !is_asked_for && tokens.is_some_and(|(reported, own)| reported != own)
+        !is_departing && tokens.is_some_and(|(reported, expected)| reported != expected)
     }
 
-    pub(super) fn worker_attaches(&mut self, attach: WorkerAttach) {
+    pub(super) fn on_worker_attach(&mut self, attach: WorkerAttach) {
         let WorkerAttach {
             hello,
             session,
-            outbound,
+            outbound: directive_sender,
             reply,
         } = attach;
-        if let Err(refused) = self.admit_worker(&hello) {
-            tracing::warn!(worker = %hello.worker, %refused, "worker refused");
-            return reply.give(Err(refused));
+        if let Err(error) = self.admit_worker(&hello) {
+            tracing::warn!(worker = %hello.worker, refused = %error, "worker refused");
+            return reply.send(Err(error));
         }
         let WorkerHello {
             worker,
@@ -257,91 +277,91 @@ impl<L: Log> Leader<L> {
             ..
         } = hello;
         let (term, members) = (self.leadership.term(), self.member_addresses());
-        let _ = outbound.send(WorkerDirective::Welcome { term, members });
-        reply.give(Ok(()));
+        let _ = directive_sender.send(WorkerDirective::Welcome { term, members });
+        reply.send(Ok(()));
         tracing::info!(%worker, pid, %build, %data_address, "worker attached");
-        let new = WorkerSession {
+        let new_session = WorkerSession {
             id: session,
-            outbound,
+            outbound: directive_sender,
             data_address,
             has_token: token_node.is_some(),
             build,
             numerics: None,
             has_loaded: false,
-            told: Vec::new(),
+            sent_actions: Vec::new(),
         };
-        self.sessions.attach_worker(&worker, new, self.clock.now());
-        if let Some((job, mut cx)) = self.job(&worker.job) {
-            job.attached(&mut cx, &worker);
+        self.sessions
+            .attach_worker(&worker, new_session, self.clock.now());
+        if let Some((job, mut cx)) = self.job_context(&worker.job) {
+            job.on_attached(&mut cx, &worker);
         }
     }
 
-    fn admit_worker(&mut self, hello: &WorkerHello) -> Result<(), Refused> {
-        check_life(&self.cluster, &hello.worker)?;
+    fn admit_worker(&mut self, hello: &WorkerHello) -> Result<(), LeaderError> {
+        check_incarnation(&self.cluster, &hello.worker)?;
         if let Some(node) = &hello.token_node
             && !self.is_placed_on(&hello.worker, node)
         {
-            return Err(Refused::Invalid(format!(
+            return Err(LeaderError::Invalid(format!(
                 "{} does not run on node {node}, whose token it shows",
                 hello.worker
             )));
         }
-        match self.job(&hello.worker.job) {
-            Some((job, mut cx)) => job.admits(&mut cx, hello),
+        match self.job_context(&hello.worker.job) {
+            Some((job, mut cx)) => job.admit(&mut cx, hello),
             None => Ok(()),
         }
     }
 
-    pub(super) fn worker_reports(
+    pub(super) fn on_worker_report(
         &mut self,
         worker: &WorkerRef,
         session: SessionId,
         report: WorkerReport,
     ) {
-        if self.sessions.worker_in(worker, session).is_none() {
+        if self.sessions.worker_with_session(worker, session).is_none() {
             return;
         }
         let now = self.clock.now();
-        self.sessions.heard(Peer::Worker(worker.clone()), now);
-        if let Some((job, mut cx)) = self.job(&worker.job) {
-            job.reported(&mut cx, worker, report);
+        self.sessions.mark_seen(Peer::Worker(worker.clone()), now);
+        if let Some((job, mut cx)) = self.job_context(&worker.job) {
+            job.on_report(&mut cx, worker, report);
         }
     }
 
-    pub(super) fn worker_detached(
+    pub(super) fn on_worker_detached(
         &mut self,
         worker: &WorkerRef,
         session: SessionId,
-        why: &Detached,
+        cause: &DetachReason,
     ) {
-        if self.sessions.worker_in(worker, session).is_none() {
+        if self.sessions.worker_with_session(worker, session).is_none() {
             return;
         }
-        match why {
-            Detached::Ended(_) => self.sessions.end_worker(worker),
-            Detached::Invalid(reason) => {
-                let why = Refused::Invalid(reason.clone());
-                self.sessions.close_worker(worker, why);
+        match cause {
+            DetachReason::Closed(_) => self.sessions.remove_worker(worker),
+            DetachReason::Invalid(reason) => {
+                let cause = LeaderError::Invalid(reason.clone());
+                self.sessions.close_worker(worker, cause);
             }
         }
-        if let Some((job, mut cx)) = self.job(&worker.job) {
-            job.detached(&mut cx, worker, why);
+        if let Some((job, mut cx)) = self.job_context(&worker.job) {
+            job.on_detached(&mut cx, worker, cause);
         }
     }
 
-    /// Nothing was heard of someone for too long.
-    pub(super) fn lost(&mut self, peer: Peer, silent_ms: u64) {
+    pub(super) fn on_peer_timeout(&mut self, peer: Peer, silent_ms: u64) {
         match peer {
             Peer::Node(node) => {
                 self.sessions
-                    .agent_silent(node, silent_ms, &self.cluster, &mut self.proposals);
+                    .on_agent_timeout(node, silent_ms, &self.cluster, &mut self.proposals);
             }
             Peer::Worker(worker) => {
                 let peer = worker.to_string();
                 self.sessions
-                    .close_worker(&worker, Refused::Silent { peer, silent_ms });
-                if let Some((job, mut cx)) = self.job(&worker.job) {
-                    job.silent(&mut cx, &worker, silent_ms);
+                    .close_worker(&worker, LeaderError::Silent { peer, silent_ms });
+                if let Some((job, mut cx)) = self.job_context(&worker.job) {
+                    job.on_timeout(&mut cx, &worker, silent_ms);
                 }
             }
         }

@@ -1,7 +1,8 @@
 //! Chooses the node that makes the next copy of a checkpoint or an input, and backs off from nodes
 //! that fail to.
 //!
-//! **Invariant:** a node has one order at a time, and so has a subject.
+//! **Invariant:** each node and each subject (the thing being copied) has at most one order at a
+//! time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,21 +11,20 @@ use convoy_common::ids::NodeId;
 use convoy_state_machine::limits::MAX_SUMMARY_REASON_BYTES;
 use convoy_state_machine::time::MonotonicTime;
 
-/// Before a node is asked again for a copy that it failed to make; multiplied by its failures.
+/// The backoff before a node retries a copy, multiplied by its number of failures.
 const RETRY_MS: u64 = 10_000;
-/// The longest such delay.
 const MAX_RETRY_MS: u64 = 60_000;
 
-/// A node that fails this often in a row is expected to fail at other subjects too, as with a full
-/// disk. It is still asked, but nobody waits for it.
+/// A node that fails this often in a row is expected to fail for other subjects too, as with a full
+/// disk. It still gets orders, but nothing waits for it.
 const FAILING_STREAK: u32 = 16;
 
-/// The running and failed copies of subjects `S`; `O` is what the owner keeps about an order.
+/// Tracks the running and failed copies of subjects `S`. `O` is the caller's data about an order.
 #[derive(Debug)]
 pub(super) struct Planner<S, O> {
     running: BTreeMap<NodeId, (S, O)>,
     failures: BTreeMap<(S, NodeId), Failure>,
-    /// How often each node has failed in a row, and why it last did.
+    /// Each node's number of consecutive failures, and the latest reason.
     streaks: BTreeMap<NodeId, (u32, String)>,
 }
 
@@ -77,8 +77,8 @@ impl<S: Clone + Ord, O> Planner<S, O> {
                 .streaks
                 .get(node)
                 .filter(|(streak, _)| *streak >= FAILING_STREAK);
-            let own = self.failure(subject, node).map(|failure| &failure.reason);
-            let reason = own.or(streak.map(|(_, reason)| reason))?;
+            let subject_reason = self.failure(subject, node).map(|failure| &failure.reason);
+            let reason = subject_reason.or(streak.map(|(_, reason)| reason))?;
             obstacle = format!("node {node} could not make a copy: {reason}");
         }
         Some(obstacle)
@@ -100,12 +100,13 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         self.running.values().any(|(running, _)| running == subject)
     }
 
-    /// Ends the orders for which `goes_on` is false.
-    pub(super) fn retain(&mut self, goes_on: impl Fn(&NodeId, &O) -> bool) {
-        self.running.retain(|node, (_, order)| goes_on(node, order));
+    /// Drops the orders for which `keep` is false.
+    pub(super) fn retain(&mut self, keep: impl Fn(&NodeId, &O) -> bool) {
+        self.running.retain(|node, (_, order)| keep(node, order));
     }
 
-    /// Ends the node's order. Returns whether the failure is new, and may be the source's.
+    /// Records that the node's order failed. Returns whether this is a first failure that the
+    /// source may have caused.
     pub(super) fn fail(&mut self, node: &NodeId, reason: &str, now: MonotonicTime) -> bool {
         let Some((subject, _)) = self.running.remove(node) else {
             return false;
@@ -114,7 +115,7 @@ impl<S: Clone + Ord, O> Planner<S, O> {
             .failure(&subject, node)
             .map_or(0, |before| before.count)
             + 1;
-        // What was not retried long after it was due is no longer needed.
+        // Prune the failures that weren't retried long after they were due.
         self.failures
             .retain(|_, failure| now.ms_since(failure.retry_at) < MAX_RETRY_MS);
         let failure = Failure {
@@ -133,7 +134,7 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         count == 1 && streak < FAILING_STREAK
     }
 
-    /// Call when a node has made a copy, or had no source to fail at.
+    /// Call when a node has created a copy, or finished an order that had no sources.
     pub(super) fn clear_streak(&mut self, node: &NodeId) {
         self.streaks.remove(node);
     }
@@ -144,8 +145,8 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         failures.any(|((failed, _), failure)| failed == subject && now < failure.retry_at)
     }
 
-    /// Call when a node has changed: a source may be back, or a disk have room.
-    pub(super) fn forget_failures(&mut self) {
+    /// Call when a node has changed: a source may be back, or a disk may have free space again.
+    pub(super) fn clear_failures(&mut self) {
         self.failures.clear();
         self.streaks.clear();
     }
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_waits_for_a_node_that_keeps_failing_until_it_succeeds() {
+    fn repeatedly_failing_node_is_an_obstacle_until_it_succeeds() {
         let node = NodeId::try_from("a".to_owned()).unwrap();
         let (mut planner, now) = (Planner::default(), MonotonicTime::default());
         let (candidates, untried) = (|| [(&node, 0)].into_iter(), FAILING_STREAK);

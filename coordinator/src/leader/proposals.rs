@@ -1,4 +1,5 @@
-//! What was proposed to the log, and what is to be done once its fate is known.
+//! Tracks the commands proposed to the log and who is waiting for each result. Commands that no
+//! peer would resend are proposed again if the log rejects them.
 
 use std::collections::BTreeMap;
 
@@ -11,27 +12,28 @@ use super::coordinators::CoordinatorStep;
 use super::{AgentAttach, Reply};
 use crate::command_log::{Log, ProposalId};
 
-/// Who waits for a proposal's fate.
-pub(super) enum Waiting {
+/// The recipient of a proposal's result.
+pub(super) enum Waiter {
     Submit(Reply<JobId>),
-    /// A client that only needs to know that it is done.
+    /// A client that only needs to know whether the command succeeded.
     Client(Reply<()>),
     Register(Box<AgentAttach>),
-    /// The leader's own decision about a job; no other is made about it meanwhile.
+    /// The leader's own decision about a job. It blocks further decisions about that job.
     Decision(JobId),
-    /// The same, about a group whose turn comes once it is recorded that the generation before began.
+    /// Like `Decision`, for a group that is formed once the previous generation's start is
+    /// recorded.
     Formation(Box<Formation>),
-    /// A worker's report that the job can't go on without.
+    /// A worker's report that the job needs in order to continue.
     Report(WorkerRef),
-    /// A step of a change of coordinators.
+    /// A step of a coordinator membership change.
     Coordinator(CoordinatorStep),
-    /// Nobody; a refusal is only logged.
+    /// A rejection is only logged.
     Nobody,
 }
 
-impl Waiting {
-    /// The job about which the leader decides.
-    fn decides(&self) -> Option<&JobId> {
+impl Waiter {
+    /// The job, if this proposal is a decision of the leader.
+    fn decided_job(&self) -> Option<&JobId> {
         match self {
             Self::Decision(job) => Some(job),
             Self::Formation(formation) => Some(&formation.job),
@@ -45,29 +47,29 @@ impl Waiting {
     }
 }
 
-/// A proposal whose fate is not known.
-pub(super) struct Pending {
-    pub(super) waiting: Waiting,
-    /// The command, where it must not be lost although nobody would send it again.
+pub(super) struct PendingProposal {
+    pub(super) waiter: Waiter,
+    /// Stored for a retry, if no peer would resend it.
     pub(super) command: Option<Envelope>,
 }
 
-/// The log, and what was proposed to it. The parts of a leader propose without knowing which log it is.
+/// The log and the proposals in flight. Through `dyn Log`, the leader's components propose without
+/// being generic over the log.
 pub(super) struct Proposals<L: ?Sized = dyn Log> {
-    pending: BTreeMap<ProposalId, Pending>,
+    pending: BTreeMap<ProposalId, PendingProposal>,
     /// Commands that were not accepted and must not be lost; proposed again at the next tick.
-    again: Vec<(Envelope, Waiting)>,
-    /// Jobs about which a decision of this leader is in flight, with their number.
+    deferred: Vec<(Envelope, Waiter)>,
+    /// The number of this leader's decisions in flight for each job.
     deciding: BTreeMap<JobId, u32>,
     unix_ms: u64,
     pub(super) log: L,
 }
 
 impl<L: Log> Proposals<L> {
-    pub(super) fn to(log: L) -> Self {
+    pub(super) fn new(log: L) -> Self {
         Self {
             pending: BTreeMap::new(),
-            again: Vec::new(),
+            deferred: Vec::new(),
             deciding: BTreeMap::new(),
             unix_ms: 0,
             log,
@@ -76,58 +78,58 @@ impl<L: Log> Proposals<L> {
 }
 
 impl<L: Log + ?Sized> Proposals<L> {
-    /// Milliseconds of Unix time, which are written down for people.
+    /// The wall-clock time that proposals are stamped with.
     pub(super) fn unix_ms(&self) -> u64 {
         self.unix_ms
     }
 
-    /// What is proposed from now on has this time.
     pub(super) fn set_unix_ms(&mut self, unix_ms: u64) {
         self.unix_ms = unix_ms;
     }
 
-    /// Hands a command to the log. What must not be lost never overtakes what was put off: it may follow from that.
-    pub(super) fn propose(&mut self, envelope: impl Into<Envelope>, waiting: Waiting) {
+    /// Proposes a command. A command that must be retried queues behind the deferred ones, because
+    /// it may depend on them.
+    pub(super) fn propose(&mut self, envelope: impl Into<Envelope>, waiter: Waiter) {
         let mut envelope = envelope.into();
-        // One that is proposed again keeps its time.
+        // A retried command keeps its original time.
         envelope.unix_ms.get_or_insert(self.unix_ms);
-        let is_kept = matches!(waiting, Waiting::Report(_) | Waiting::Nobody);
-        if is_kept && !self.again.is_empty() {
-            return self.put_off(envelope, waiting);
+        let must_retry = matches!(waiter, Waiter::Report(_) | Waiter::Nobody);
+        if must_retry && !self.deferred.is_empty() {
+            return self.defer(envelope, waiter);
         }
-        if let Some(job) = waiting.decides() {
+        if let Some(job) = waiter.decided_job() {
             *self.deciding.entry(job.clone()).or_default() += 1;
         }
-        let command = is_kept.then(|| envelope.clone());
+        let command = must_retry.then(|| envelope.clone());
         let proposal = self.log.propose(envelope);
-        self.pending.insert(proposal, Pending { waiting, command });
+        self.pending
+            .insert(proposal, PendingProposal { waiter, command });
     }
 
-    /// Asks the log for other coordinators than there are.
     pub(super) fn change_coordinators(&mut self, change: MembershipChange, step: CoordinatorStep) {
-        let proposal = self.log.change(change);
-        let pending = Pending {
-            waiting: Waiting::Coordinator(step),
+        let proposal = self.log.change_membership(change);
+        let pending = PendingProposal {
+            waiter: Waiter::Coordinator(step),
             command: None,
         };
         self.pending.insert(proposal, pending);
     }
 
     /// Keeps a command for the next tick.
-    pub(super) fn put_off(&mut self, envelope: Envelope, waiting: Waiting) {
-        self.again.push((envelope, waiting));
+    pub(super) fn defer(&mut self, envelope: Envelope, waiter: Waiter) {
+        self.deferred.push((envelope, waiter));
     }
 
-    pub(super) fn propose_again(&mut self) {
-        for (envelope, waiting) in std::mem::take(&mut self.again) {
-            self.propose(envelope, waiting);
+    pub(super) fn retry_deferred(&mut self) {
+        for (envelope, waiter) in std::mem::take(&mut self.deferred) {
+            self.propose(envelope, waiter);
         }
     }
 
-    /// The fate of this one is known.
-    pub(super) fn take(&mut self, proposal: ProposalId) -> Option<Pending> {
+    /// Removes a proposal whose result has arrived.
+    pub(super) fn take(&mut self, proposal: ProposalId) -> Option<PendingProposal> {
         let pending = self.pending.remove(&proposal)?;
-        if let Some(job) = pending.waiting.decides() {
+        if let Some(job) = pending.waiter.decided_job() {
             let is_last = |count: &mut u32| {
                 *count -= 1;
                 *count == 0
@@ -144,28 +146,28 @@ impl<L: Log + ?Sized> Proposals<L> {
         self.deciding.contains_key(job)
     }
 
-    /// What is on its way into the state or was put off, and would not come again by itself.
-    pub(super) fn under_way(&self) -> impl Iterator<Item = &Command> {
+    /// The pending and deferred commands that no peer would resend.
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Command> {
         let pending = self.pending.values();
         let pending = pending.filter_map(|pending| pending.command.as_ref());
-        let again = self.again.iter().map(|(envelope, _)| envelope);
-        pending.chain(again).map(|envelope| &envelope.command)
+        let deferred = self.deferred.iter().map(|(envelope, _)| envelope);
+        pending.chain(deferred).map(|envelope| &envelope.command)
     }
 
     /// Whether the state still lists a copy on this node that is known to be lost.
     pub(super) fn has_copy_loss(&self, node: &NodeId) -> bool {
-        self.under_way()
+        self.in_flight()
             .any(|command| matches!(command, Command::CopyLost(loss) if loss.node == *node))
     }
 
-    /// This leadership is over. The log rejects what still waits for it.
+    /// Call on loss of leadership. The log rejects the pending proposals.
     pub(super) fn end_term(&mut self) {
         self.deciding.clear();
-        self.again.clear();
+        self.deferred.clear();
     }
 
     #[cfg(test)]
-    pub(super) fn pending(&self) -> &BTreeMap<ProposalId, Pending> {
+    pub(super) fn pending(&self) -> &BTreeMap<ProposalId, PendingProposal> {
         &self.pending
     }
 }
@@ -181,12 +183,12 @@ mod tests {
     }
 
     #[test]
-    fn what_must_not_be_lost_does_not_overtake_what_was_put_off() {
-        let mut proposals = Proposals::to(InMemoryLog::default());
-        proposals.put_off(remove("first").into(), Waiting::Nobody);
-        proposals.propose(remove("second"), Waiting::Nobody);
+    fn retryable_command_does_not_overtake_deferred_ones() {
+        let mut proposals = Proposals::new(InMemoryLog::default());
+        proposals.defer(remove("first").into(), Waiter::Nobody);
+        proposals.propose(remove("second"), Waiter::Nobody);
         assert!(proposals.pending().is_empty(), "both wait for the tick");
-        proposals.propose_again();
+        proposals.retry_deferred();
         let pending = proposals.pending().values();
         let commands = pending.map(|pending| pending.command.clone().unwrap().command);
         let commands: Vec<Command> = commands.collect();
@@ -194,11 +196,11 @@ mod tests {
     }
 
     #[test]
-    fn job_is_decided_about_until_no_decision_is_in_flight() {
-        let mut proposals = Proposals::to(InMemoryLog::default());
+    fn job_is_deciding_until_its_last_decision_completes() {
+        let mut proposals = Proposals::new(InMemoryLog::default());
         let job = JobId::try_from("talk-1".to_owned()).unwrap();
         for node in ["one", "other"] {
-            proposals.propose(remove(node), Waiting::Decision(job.clone()));
+            proposals.propose(remove(node), Waiter::Decision(job.clone()));
         }
         let ids: Vec<ProposalId> = proposals.pending().keys().copied().collect();
         for id in ids {

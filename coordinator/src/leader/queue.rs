@@ -1,7 +1,7 @@
 //! Runs the scheduler, and proposes the commands of its plan.
 //!
-//! The plan of a large cluster is made on another thread, from a snapshot of the state, since Raft
-//! needs this one. It may be stale when it arrives: its commands for jobs that have changed are
+//! In a large cluster the plan is computed on another thread, from a snapshot of the state, so as
+//! not to block Raft. It may be stale when it arrives: its commands for jobs that have changed are
 //! dropped, and `apply` checks the others.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,32 +15,32 @@ use convoy_state_machine::{Cluster, Command};
 
 use super::Leader;
 use super::jobs::LiveJob;
-use super::proposals::Waiting;
+use super::proposals::Waiter;
 use crate::command_log::Log;
 use crate::config::ms;
 
-/// For so many open jobs and nodes, a millisecond passes between two plans. A plan takes one or two
-/// microseconds for each.
+/// The time between plans is one millisecond per this many open jobs and nodes. Planning takes one
+/// or two microseconds for each.
 const ITEMS_PER_MS: usize = 50;
 
-/// From so many open jobs and nodes on, a plan takes about as long as a commit.
+/// With this many open jobs and nodes, planning takes about as long as a commit.
 const MIN_BACKGROUND_ITEMS: usize = 256;
 
-/// The newest plan.
+/// The scheduler's latest plan, and the progress of the next one.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     pub(super) plan: Plan,
-    /// Whether it was made for this round of decisions, so that slots may be given out by it.
+    /// Whether the plan was made for the current round, so that its commands may be proposed.
     pub(super) is_current: bool,
-    next_at: MonotonicTime,
-    /// For another thread to take.
+    next_plan_at: MonotonicTime,
+    /// Waiting to be started on another thread.
     pub(super) task: Option<PlanTask>,
     is_planning: bool,
-    /// The snapshot behind a plan that has arrived and was not enacted yet.
-    basis: Option<Cluster>,
+    /// The state that a background plan was computed from, until that plan is proposed.
+    snapshot: Option<Cluster>,
 }
 
-/// All that a plan depends on.
+/// The inputs of one scheduler run.
 #[derive(Debug)]
 pub(crate) struct PlanTask {
     cluster: Cluster,
@@ -49,59 +49,58 @@ pub(crate) struct PlanTask {
     holders: BTreeMap<Digest, BTreeSet<NodeId>>,
 }
 
-/// What came of a [`PlanTask`].
 #[derive(Debug)]
-pub(crate) struct Planned {
+pub(crate) struct PlanResult {
     plan: Plan,
-    basis: Cluster,
+    snapshot: Cluster,
 }
 
 impl PlanTask {
-    pub(super) fn run(self) -> Planned {
-        let conditions = SchedulerContext {
+    pub(super) fn run(self) -> PlanResult {
+        let scheduler_context = SchedulerContext {
             now_unix_ms: self.now_unix_ms,
             resize_ms: self.resize_ms,
             holders: &self.holders,
         };
-        Planned {
-            plan: schedule(&self.cluster, conditions),
-            basis: self.cluster,
+        PlanResult {
+            plan: schedule(&self.cluster, scheduler_context),
+            snapshot: self.cluster,
         }
     }
 }
 
 impl Queue {
     pub(super) fn end_term(&mut self) {
-        self.basis = None;
+        self.snapshot = None;
     }
 }
 
 impl<L: Log> Leader<L> {
-    /// Makes a new plan or asks for one, unless a large cluster has had one a moment ago.
+    /// Computes a new plan or starts one in the background. Rate-limited in a large cluster.
     pub(super) fn replan(&mut self) {
         let (now, queue) = (self.clock.now(), &mut self.queue);
-        queue.is_current = queue.basis.is_some();
-        if let Some(basis) = queue.basis.take() {
-            // A job that changes while a snapshot holds it is copied.
+        queue.is_current = queue.snapshot.is_some();
+        if let Some(snapshot) = queue.snapshot.take() {
+            // Jobs are copy-on-write, so an equal pointer means that the job is unchanged.
             queue.plan.commands.retain(|command| {
                 let job = command
                     .job()
-                    .and_then(|id| basis.job(id).zip(self.cluster.job(id)));
-                job.is_some_and(|(then, now)| std::ptr::eq(then, now))
+                    .and_then(|id| snapshot.job(id).zip(self.cluster.job(id)));
+                job.is_some_and(|(before, now)| std::ptr::eq(before, now))
             });
             return;
         }
-        if queue.is_planning || now < queue.next_at {
+        if queue.is_planning || now < queue.next_plan_at {
             return;
         }
         let items = self.cluster.open_job_count() + self.cluster.node_count();
-        queue.next_at = now.plus_ms((items / ITEMS_PER_MS) as u64);
+        queue.next_plan_at = now.plus_ms((items / ITEMS_PER_MS) as u64);
         let offers = self.sessions.agents();
         let offers = offers.map(|(node, agent)| (node, &agent.offer));
         let task = PlanTask {
             cluster: self.cluster.with_current_offers(offers),
             now_unix_ms: self.proposals.unix_ms(),
-            resize_ms: ms(self.timings.resize),
+            resize_ms: ms(self.timings.resize_cooldown),
             holders: self.inputs.holders().clone(),
         };
         if items >= MIN_BACKGROUND_ITEMS {
@@ -112,16 +111,16 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    pub(super) fn plan_arrived(&mut self, planned: Planned) {
+    pub(super) fn on_plan_ready(&mut self, result: PlanResult) {
         self.queue.is_planning = false;
-        self.queue.plan = planned.plan;
-        self.queue.basis = Some(planned.basis).filter(|_| self.leadership.leads());
+        self.queue.plan = result.plan;
+        self.queue.snapshot = Some(result.snapshot).filter(|_| self.leadership.is_leader());
         self.views.mark_queued(&self.cluster);
-        self.attention = true;
+        self.needs_round = true;
     }
 
-    /// A command that is left out here is in the next plan again, if it is still due.
-    pub(super) fn enact(&mut self) {
+    /// A command that is skipped here reappears in the next plan if it is still due.
+    pub(super) fn propose_plan(&mut self) {
         for command in self.queue.plan.commands.clone() {
             let Some(job) = command.job().cloned() else {
                 continue;
@@ -135,7 +134,7 @@ impl<L: Log> Leader<L> {
             );
             let is_busy = grows && !self.jobs.get(&job).is_none_or(LiveJob::is_steady);
             if !is_busy && !self.proposals.is_deciding(&job) {
-                self.proposals.propose(command, Waiting::Decision(job));
+                self.proposals.propose(command, Waiter::Decision(job));
             }
         }
     }

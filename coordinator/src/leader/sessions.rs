@@ -1,9 +1,10 @@
-//! Agents and workers in session with this leader, and who of them is silent for too long.
+//! The leader's open sessions with agents and workers, and their heartbeat timeouts. A session is a
+//! stream on which the leader sends directives and receives reports.
 
 mod agents;
 mod channel;
-mod rivals;
-mod silence;
+mod conflicts;
+mod failure_detector;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,175 +18,182 @@ use convoy_state_machine::node::{AgentIncarnation, NodeOffer, NodeState};
 use convoy_state_machine::numerics::NumericsClass;
 use convoy_state_machine::time::MonotonicTime;
 
-use super::{AgentDirective, DesiredWorker, Refused, WireLoad, WorkerDirective};
-use rivals::Rivals;
-use silence::SilenceDetector;
+use super::{AgentDirective, DesiredWorker, LeaderError, WireLoad, WorkerDirective};
+use conflicts::AgentConflicts;
+use failure_detector::FailureDetector;
 
 pub(super) use agents::agent_name;
-pub(crate) use channel::{Next, Outbound, Outgoing, SessionId, channel};
-pub(super) use channel::{QUEUED_DIRECTIVES, Unsent};
-pub(super) use silence::Peer;
+pub(crate) use channel::{DirectiveReceiver, DirectiveSender, SessionId, SessionItem, channel};
+pub(super) use channel::{DirectiveSendError, MAX_QUEUED_DIRECTIVES};
+pub(super) use failure_detector::Peer;
 
-/// Several times what the handshakes of their agents take.
+/// Extra grace period after an election: several times what 1,000 agents' handshakes take.
 const GRACE_PER_THOUSAND_NODES_MS: u64 = 2_000;
 
-/// Heartbeats and handshakes of so many nodes take a twentieth of the thread that Raft runs on.
-/// More nodes are slowed down to that load.
+/// Heartbeats and handshakes of this many nodes take 5% of the Raft thread. Larger clusters send
+/// heartbeats less often to stay at that load.
 const NODES_AT_FULL_RATE: usize = 1_000;
 
-/// Sessions wait so long to be told who leads now.
-const PARTING_MS: u64 = 500;
+/// How long a former leader keeps its sessions open in order to redirect them to the new leader.
+const REDIRECT_TIMEOUT_MS: u64 = 500;
 
-/// Everyone who is in session.
+/// All open agent and worker sessions.
 #[derive(Debug)]
 pub(super) struct Sessions {
     agents: BTreeMap<NodeId, AgentSession>,
-    /// Agents that were not told yet to run no worker, or that leave. All others need no word.
-    unsettled: BTreeSet<NodeId>,
+    /// Agents that may need a directive: all but those that were last sent an empty worker list and
+    /// are not leaving.
+    agents_to_sync: BTreeSet<NodeId>,
     workers: BTreeMap<WorkerRef, WorkerSession>,
-    silence: SilenceDetector,
-    rivals: Rivals,
-    parting: Parting,
-    /// Whether agents end when this coordinator shuts down.
-    ends_agents: bool,
+    failure_detector: FailureDetector,
+    conflicts: AgentConflicts,
+    stale: StaleSessions,
+    /// Whether agents are shut down along with this coordinator.
+    stops_agents: bool,
 }
 
-/// An agent that is attached.
 #[derive(Debug)]
 pub(super) struct AgentSession {
     pub(super) id: SessionId,
     pub(super) incarnation: AgentIncarnation,
-    /// The other end of its connection, where that is known.
-    pub(super) from: Option<SocketAddr>,
-    pub(super) outbound: Outbound<AgentDirective>,
+    pub(super) remote_address: Option<SocketAddr>,
+    pub(super) outbound: DirectiveSender<AgentDirective>,
     pub(super) allows_chaos: bool,
-    /// Whether its build knows [`AgentDirective::FindCheckpoint`].
+    /// Whether the agent's build supports [`AgentDirective::FindCheckpoint`].
     pub(super) finds_checkpoints: bool,
-    pub(super) cleans: bool,
+    pub(super) supports_cleanup: bool,
     pub(super) verifies_copies: bool,
-    /// What it offers, of which clusters of an older version don't keep all.
+    /// The agent's full offer. At older cluster versions the replicated state stores only part of
+    /// it.
     pub(super) offer: NodeOffer,
-    /// How busy its node is, as it said last.
+    /// The node's last reported load.
     pub(super) load: Option<WireLoad>,
-    /// Why it will go, if it said so.
-    pub(super) leaves: Option<String>,
-    /// What it was told to run, if it was told.
+    /// Set once the agent has announced that it is leaving.
+    pub(super) leave_reason: Option<String>,
+    /// The workers that the agent was last instructed to run.
     pub(super) desired: Option<Vec<DesiredWorker>>,
-    /// Whose ends it was told to report.
+    /// The workers whose exit the agent was instructed to report.
     pub(super) departing: Vec<WorkerRef>,
-    /// Whether it was told that it may leave.
-    pub(super) may_go: bool,
-    /// As it was sent last.
+    /// Whether the agent was notified that it may leave.
+    pub(super) may_leave: bool,
+    /// The heartbeat slowdown factor last sent to the agent.
     pub(super) slowdown: u32,
 }
 
 impl AgentSession {
-    /// Fails only when the agent is gone or about to be dropped, which its session reports.
-    pub(super) fn welcome(&mut self, term: u64, members: Arc<[String]>, slowdown: u32) {
+    /// Ignores send errors: they mean that the agent is gone or about to be dropped, which its
+    /// session reports.
+    pub(super) fn send_welcome(&mut self, term: u64, members: Arc<[String]>, slowdown: u32) {
         let _ = self.outbound.send(AgentDirective::Welcome {
             term,
             members,
             slowdown,
         });
-        // A welcome makes an agent forget that it may leave.
-        (self.may_go, self.slowdown) = (false, slowdown);
+        // A `Welcome` resets the agent's permission to leave.
+        (self.may_leave, self.slowdown) = (false, slowdown);
     }
 }
 
-/// A worker that is attached.
 #[derive(Debug)]
 pub(super) struct WorkerSession {
     pub(super) id: SessionId,
-    pub(super) outbound: Outbound<WorkerDirective>,
+    pub(super) outbound: DirectiveSender<WorkerDirective>,
     pub(super) data_address: String,
-    /// Whether it came with the token of its job, and not with the cluster key.
+    /// Whether the worker authenticated with its job's token rather than the cluster key.
     pub(super) has_token: bool,
-    /// How its build names itself.
+    /// The worker's build version.
     pub(super) build: String,
-    /// What its bits depend on, once it has loaded.
+    /// Identifies the worker's numerical behaviour. Known once it has loaded the job.
     pub(super) numerics: Option<NumericsClass>,
-    /// Whether it said that it has loaded the job.
+    /// Whether the worker has reported that it loaded the job.
     pub(super) has_loaded: bool,
-    /// What it was told in this session and is still owed.
-    pub(super) told: Vec<WorkerAction>,
+    /// Pending actions that were already sent in this session.
+    pub(super) sent_actions: Vec<WorkerAction>,
 }
 
-/// Sessions of a leadership that is over, until it is known who leads now.
+/// Sessions of an ended term, kept open until the new leader is known.
 #[derive(Debug, Default)]
-struct Parting {
-    agents: Vec<Outbound<AgentDirective>>,
-    workers: Vec<Outbound<WorkerDirective>>,
+struct StaleSessions {
+    agents: Vec<DirectiveSender<AgentDirective>>,
+    workers: Vec<DirectiveSender<WorkerDirective>>,
     since: MonotonicTime,
 }
 
 impl Sessions {
-    /// None yet. Peers are lost after `silence_ms` without a word.
-    pub(super) fn new(silence_ms: u64, ends_agents: bool) -> Self {
+    /// A peer is considered lost after `timeout_ms` without a message.
+    pub(super) fn new(timeout_ms: u64, stops_agents: bool) -> Self {
         Self {
             agents: BTreeMap::new(),
-            unsettled: BTreeSet::new(),
+            agents_to_sync: BTreeSet::new(),
             workers: BTreeMap::new(),
-            silence: SilenceDetector::new(silence_ms),
-            rivals: Rivals::default(),
-            parting: Parting::default(),
-            ends_agents,
+            failure_detector: FailureDetector::new(timeout_ms),
+            conflicts: AgentConflicts::default(),
+            stale: StaleSessions::default(),
+            stops_agents,
         }
     }
 
-    /// This coordinator begins to lead. Whoever was heard by the leader before gets one extra grace period to be heard here.
+    /// Called on becoming leader. Peers of the previous leader get an extra grace period to
+    /// reconnect.
     pub(super) fn begin_term(&mut self, cluster: &Cluster, grace_ms: u64, now: MonotonicTime) {
-        // Their TLS handshakes queue up.
+        // In a large cluster, the agents' TLS handshakes queue up.
         let thousands = cluster.node_count() as u64 / 1_000;
         let grace_ms = grace_ms + thousands * GRACE_PER_THOUSAND_NODES_MS;
-        self.rivals.begin_term(now);
-        self.silence.forget_all();
+        self.conflicts.begin_term(now);
+        self.failure_detector.clear();
         self.adjust_slowdown(cluster);
-        for (node, known) in cluster.nodes() {
-            match known.state {
-                NodeState::Alive => self.silence.expect(Peer::Node(node.clone()), grace_ms, now),
+        for (node, record) in cluster.nodes() {
+            match record.state {
+                NodeState::Alive => self.failure_detector.monitor_with_grace(
+                    Peer::Node(node.clone()),
+                    grace_ms,
+                    now,
+                ),
                 NodeState::Lost { .. } => {}
             }
         }
-        let training = cluster.open_jobs();
-        for job in training.filter(|job| job.phase == JobPhase::Training) {
-            // One that has no part in a generation may still be starting, and has its own deadline.
-            let heard = job.needed_workers();
-            for worker in job.live_workers().filter(|worker| heard.contains(worker)) {
-                self.silence.expect(Peer::Worker(worker), grace_ms, now);
+        let open_jobs = cluster.open_jobs();
+        for job in open_jobs.filter(|job| job.phase == JobPhase::Training) {
+            // A worker that is in no generation may still be starting, and has its own deadline.
+            let needed = job.needed_workers();
+            for worker in job.live_workers().filter(|worker| needed.contains(worker)) {
+                self.failure_detector
+                    .monitor_with_grace(Peer::Worker(worker), grace_ms, now);
             }
         }
     }
 
-    /// This coordinator leads no longer; its sessions stay open until they can be told who does.
+    /// Called on losing leadership. Sessions stay open until they can be redirected to the new
+    /// leader.
     pub(super) fn end_term(&mut self, now: MonotonicTime) {
         let agents = std::mem::take(&mut self.agents).into_values();
         let workers = std::mem::take(&mut self.workers).into_values();
-        let parting = &mut self.parting;
-        parting.agents.extend(agents.map(|agent| agent.outbound));
+        let stale = &mut self.stale;
+        stale.agents.extend(agents.map(|agent| agent.outbound));
         let workers = workers.map(|worker| worker.outbound);
-        parting.workers.extend(workers);
-        parting.since = now;
+        stale.workers.extend(workers);
+        stale.since = now;
     }
 
-    /// Whether sessions of a leadership that is over have waited long enough to be told who leads now.
-    pub(super) fn must_part(&self, now: MonotonicTime) -> bool {
-        now.ms_since(self.parting.since) >= PARTING_MS
+    /// Whether stale sessions should be closed even though the new leader is unknown.
+    pub(super) fn redirect_timed_out(&self, now: MonotonicTime) -> bool {
+        now.ms_since(self.stale.since) >= REDIRECT_TIMEOUT_MS
     }
 
-    /// Ends the sessions of a leadership that is over.
-    pub(super) fn part(&mut self, why: &Refused) {
-        let parting = std::mem::take(&mut self.parting);
-        for agent in parting.agents {
-            agent.close(why.clone());
+    /// Closes the sessions of an ended term.
+    pub(super) fn close_stale(&mut self, error: &LeaderError) {
+        let stale = std::mem::take(&mut self.stale);
+        for agent in stale.agents {
+            agent.close(error.clone());
         }
-        for worker in parting.workers {
-            worker.close(why.clone());
+        for worker in stale.workers {
+            worker.close(error.clone());
         }
     }
 
     /// Queued directives still reach their peers, then the streams end.
     pub(super) fn shutdown(self) {
-        if self.ends_agents {
+        if self.stops_agents {
             for agent in self.agents.values() {
                 let reason = "the coordinator shuts down".to_owned();
                 let _ = agent.outbound.send(AgentDirective::Shutdown { reason });
@@ -195,35 +203,36 @@ impl Sessions {
         tracing::info!(agents, workers, "coordinator shuts down");
     }
 
-    /// The agents that may have to be told something, given the nodes that have workers now.
-    pub(super) fn unsettled_agents<'a>(
+    /// Returns the agents that may need a directive. `in_use` lists the nodes that currently have
+    /// workers.
+    pub(super) fn agents_to_sync<'a>(
         &mut self,
         in_use: impl Iterator<Item = &'a NodeId>,
     ) -> Vec<NodeId> {
-        self.unsettled.retain(|node| {
+        self.agents_to_sync.retain(|node| {
             self.agents.get(node).is_some_and(|agent| {
                 let runs_none = agent.desired.as_ref().is_some_and(Vec::is_empty);
-                !runs_none || agent.leaves.is_some()
+                !runs_none || agent.leave_reason.is_some()
             })
         });
         for node in in_use {
-            if !self.unsettled.contains(node) {
-                self.unsettled.insert(node.clone());
+            if !self.agents_to_sync.contains(node) {
+                self.agents_to_sync.insert(node.clone());
             }
         }
-        self.unsettled.iter().cloned().collect()
+        self.agents_to_sync.iter().cloned().collect()
     }
 
-    pub(super) fn ends_agents(&self) -> bool {
-        self.ends_agents
+    pub(super) fn stops_agents(&self) -> bool {
+        self.stops_agents
     }
 
-    /// Sends everyone the addresses of the coordinators. Whoever has a full queue is about to be
-    /// dropped, and gets them with its next session.
-    pub(super) fn welcome_again(&mut self, term: u64, members: &Arc<[String]>) {
+    /// Sends the coordinators' addresses to all peers. A peer with a full queue is about to be
+    /// dropped, and gets them in its next session.
+    pub(super) fn resend_welcome(&mut self, term: u64, members: &Arc<[String]>) {
         let slowdown = self.slowdown();
         for agent in self.agents.values_mut() {
-            agent.welcome(term, Arc::clone(members), slowdown);
+            agent.send_welcome(term, Arc::clone(members), slowdown);
         }
         for worker in self.workers.values() {
             let members = Arc::clone(members);
@@ -235,37 +244,37 @@ impl Sessions {
 
     /// The factor by which agents lengthen their heartbeat period, and this leader its timeout.
     pub(super) fn slowdown(&self) -> u32 {
-        self.silence.node_slowdown
+        self.failure_detector.node_slowdown
     }
 
-    /// Fits the slowdown to the number of nodes.
+    /// Scales the slowdown factor with the number of nodes.
     pub(super) fn adjust_slowdown(&mut self, cluster: &Cluster) {
-        let wanted = cluster.node_count().div_ceil(NODES_AT_FULL_RATE).max(1);
-        self.silence.node_slowdown = u32::try_from(wanted).unwrap_or(u32::MAX);
+        let slowdown = cluster.node_count().div_ceil(NODES_AT_FULL_RATE).max(1);
+        self.failure_detector.node_slowdown = u32::try_from(slowdown).unwrap_or(u32::MAX);
     }
 
-    /// Tells agents that wait to register that they can't here.
-    pub(super) fn refuse_waiting(&mut self, why: &Refused) {
-        self.rivals.refuse_all(why);
+    /// Rejects all agents that are waiting to register.
+    pub(super) fn reject_waiting(&mut self, error: &LeaderError) {
+        self.conflicts.reject_all(error);
     }
 
-    pub(super) fn heard(&mut self, peer: Peer, now: MonotonicTime) {
-        self.silence.heard(peer, now);
+    pub(super) fn mark_seen(&mut self, peer: Peer, now: MonotonicTime) {
+        self.failure_detector.mark_seen(peer, now);
     }
 
-    /// Nobody waits for a word of this one any more.
-    pub(super) fn expect_no_more(&mut self, peer: &Peer) {
-        self.silence.forget(peer);
+    pub(super) fn stop_monitoring(&mut self, peer: &Peer) {
+        self.failure_detector.remove(peer);
     }
 
-    /// For how long nothing was heard of the node's agent, if that is watched.
+    /// Time since the last message from the node's agent, if it is monitored.
     pub(super) fn silent_ms(&self, node: &NodeId, now: MonotonicTime) -> Option<u64> {
-        self.silence.silent_ms(&Peer::Node(node.clone()), now)
+        self.failure_detector
+            .silent_ms(&Peer::Node(node.clone()), now)
     }
 
-    /// Who is lost, with the milliseconds of their silence; they are watched no longer.
-    pub(super) fn lost(&mut self, now: MonotonicTime) -> Vec<(Peer, u64)> {
-        self.silence.lost(now)
+    /// Returns the peers that timed out, each with its silence in ms, and stops monitoring them.
+    pub(super) fn take_timed_out(&mut self, now: MonotonicTime) -> Vec<(Peer, u64)> {
+        self.failure_detector.take_timed_out(now)
     }
 
     pub(super) fn worker(&self, worker: &WorkerRef) -> Option<&WorkerSession> {
@@ -280,61 +289,63 @@ impl Sessions {
         self.workers.keys()
     }
 
-    /// A session takes the place of the worker's older one, if there is one.
+    /// Registers a worker's session and closes its previous one, if any.
     pub(super) fn attach_worker(
         &mut self,
         worker: &WorkerRef,
         new: WorkerSession,
         now: MonotonicTime,
     ) {
-        self.heard(Peer::Worker(worker.clone()), now);
+        self.mark_seen(Peer::Worker(worker.clone()), now);
         if let Some(old) = self.workers.insert(worker.clone(), new) {
             let peer = worker.to_string();
-            old.outbound.close(Refused::Replaced { peer });
+            old.outbound.close(LeaderError::Replaced { peer });
         }
     }
 
-    /// The worker's session, if it is this one.
-    pub(super) fn worker_in(
+    /// The worker's current session, if its id is `session`.
+    pub(super) fn worker_with_session(
         &self,
         worker: &WorkerRef,
         session: SessionId,
     ) -> Option<&WorkerSession> {
-        self.worker(worker).filter(|known| known.id == session)
+        self.worker(worker).filter(|current| current.id == session)
     }
 
-    /// The worker's session ended on its side.
-    pub(super) fn end_worker(&mut self, worker: &WorkerRef) {
+    /// Removes a session that the worker has closed.
+    pub(super) fn remove_worker(&mut self, worker: &WorkerRef) {
         self.workers.remove(worker);
     }
 
-    pub(super) fn close_worker(&mut self, worker: &WorkerRef, why: Refused) {
+    pub(super) fn close_worker(&mut self, worker: &WorkerRef, error: LeaderError) {
         if let Some(session) = self.workers.remove(worker) {
-            session.outbound.close(why);
+            session.outbound.close(error);
         }
     }
 
-    /// Tells a worker something. One that does not read is dropped, for this reason.
-    pub(super) fn tell(
+    /// Sends a directive. If the worker's queue is full, closes its session and returns the error.
+    pub(super) fn send_to_worker(
         &mut self,
         worker: &WorkerRef,
         directive: WorkerDirective,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), LeaderError> {
         let session = self.workers.get(worker);
-        // A peer that is gone is reported by its session.
-        if session.map(|session| session.outbound.send(directive)) != Some(Err(Unsent::Slow)) {
+        // A disconnect is not handled here: the session reports it separately.
+        if session.map(|session| session.outbound.send(directive))
+            != Some(Err(DirectiveSendError::Full))
+        {
             return Ok(());
         }
-        let refused = Refused::Slow {
+        let error = LeaderError::Slow {
             peer: worker.to_string(),
-            queued: QUEUED_DIRECTIVES,
+            queued: MAX_QUEUED_DIRECTIVES,
         };
-        tracing::warn!(%worker, %refused, "dropped");
-        self.close_worker(worker, refused.clone());
-        Err(refused)
+        tracing::warn!(%worker, refused = %error, "dropped");
+        self.close_worker(worker, error.clone());
+        Err(error)
     }
 
-    /// Whether a worker is heard and has loaded its job.
+    /// Whether the worker is connected and has loaded its job.
     pub(super) fn is_present(&self, worker: &WorkerRef) -> bool {
         let session = self.workers.get(worker);
         session.is_some_and(|session| session.has_loaded)
@@ -346,7 +357,7 @@ impl Sessions {
         sessions.map(|(worker, _)| worker.worker).collect()
     }
 
-    /// Of these, those that have loaded the job.
+    /// The job's workers that have a session and have loaded the job.
     pub(super) fn loaded(&self, job: &JobId) -> BTreeSet<WorkerId> {
         let sessions = self.workers_of(job);
         let loaded = sessions.filter(|(_, session)| session.has_loaded);
@@ -362,7 +373,7 @@ impl Sessions {
             worker: WorkerId(0),
             incarnation: Incarnation(0),
         };
-        let from = self.workers.range(first..);
-        from.take_while(|(worker, _)| worker.job == *job)
+        let sessions = self.workers.range(first..);
+        sessions.take_while(|(worker, _)| worker.job == *job)
     }
 }

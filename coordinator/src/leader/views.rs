@@ -1,5 +1,5 @@
-//! What watchers see: the newest view of each job, conflated. A slow watcher misses views, never the newest one. A view that
-//! nobody watches is made when somebody asks for it.
+//! Publishes each job's view (its status as clients see it) on a watch channel. A slow watcher may
+//! skip views, but always gets the newest. Views of unwatched jobs are built on demand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use convoy_state_machine::view::{JobView, LiveState, job_view};
 use tokio::sync::watch;
 
 use super::jobs::LiveJob;
-use super::{Leader, Refused};
+use super::{Leader, LeaderError};
 use crate::command_log::Log;
 
-/// A view with the number of its change.
+/// A job view with its revision number.
 #[derive(Clone, Debug)]
 pub(crate) struct NumberedView {
-    /// Of the leader that shows it.
+    /// The term of the leader that published the view.
     pub(crate) term: u64,
     pub(crate) revision: u64,
     pub(crate) view: Arc<JobView>,
@@ -28,40 +28,38 @@ pub(crate) struct NumberedView {
 pub(super) struct Views {
     term: u64,
     newest: BTreeMap<JobId, watch::Sender<NumberedView>>,
-    /// Of these the newest view is out of date, and nobody watched when it became so.
+    /// Jobs that changed while unwatched, so their published view is stale.
     outdated: BTreeSet<JobId>,
     changed: BTreeSet<JobId>,
-    /// Changes that come with every step: published once per tick.
-    slowly_changed: BTreeSet<JobId>,
+    /// Jobs with per-step changes, which are published only once per tick.
+    deferred: BTreeSet<JobId>,
 }
 
 impl Views {
-    pub(super) fn of_term(term: u64) -> Self {
+    pub(super) fn for_term(term: u64) -> Self {
         Self {
             term,
             ..Self::default()
         }
     }
 
-    pub(super) fn mark(&mut self, job: &JobId) {
+    pub(super) fn mark_changed(&mut self, job: &JobId) {
         self.changed.insert(job.clone());
     }
 
-    /// The job's view changes at the next tick.
+    /// Marks the job's view for publishing at the next tick.
     pub(super) fn mark_for_tick(&mut self, job: &JobId) {
-        self.slowly_changed.insert(job.clone());
+        self.deferred.insert(job.clone());
     }
 
-    /// A tick has come.
-    pub(super) fn mark_slow(&mut self) {
-        self.changed.append(&mut self.slowly_changed);
+    pub(super) fn on_tick(&mut self) {
+        self.changed.append(&mut self.deferred);
     }
 
     pub(super) fn newest(&self, job: &JobId) -> Option<&watch::Sender<NumberedView>> {
         self.newest.get(job)
     }
 
-    /// Whether somebody sees the job's view change.
     fn is_watched(&self, job: &JobId) -> bool {
         let newest = self.newest.get(job);
         newest.is_some_and(|newest| newest.receiver_count() > 0)
@@ -81,19 +79,19 @@ impl Views {
             return;
         };
         newest.send_if_modified(|numbered| {
-            let changes = *numbered.view != view;
-            if changes {
+            let has_changed = *numbered.view != view;
+            if has_changed {
                 *numbered = NumberedView {
                     term: numbered.term,
                     revision: numbered.revision + 1,
                     view: Arc::new(view),
                 };
             }
-            changes
+            has_changed
         });
     }
 
-    /// After a new plan: the queued jobs that somebody watches.
+    /// Marks all watched, queued jobs as changed. Called after a new scheduler plan.
     pub(super) fn mark_queued(&mut self, cluster: &Cluster) {
         let watched = self
             .newest
@@ -103,19 +101,20 @@ impl Views {
         self.changed.extend(queued.map(|(id, _)| id.clone()));
     }
 
-    /// Forgets jobs that the state forgot; says whether there were any.
-    pub(super) fn forget_old(&mut self, cluster: &Cluster) -> bool {
-        let is_any_old = self.newest.len() > cluster.job_count();
-        if is_any_old {
+    /// Drops the views of jobs that were removed from the cluster state. Returns whether there were
+    /// any.
+    pub(super) fn prune(&mut self, cluster: &Cluster) -> bool {
+        let has_removed_jobs = self.newest.len() > cluster.job_count();
+        if has_removed_jobs {
             self.newest.retain(|id, _| cluster.job(id).is_some());
             self.outdated.retain(|id| cluster.job(id).is_some());
         }
-        is_any_old
+        has_removed_jobs
     }
 }
 
 impl<L: Log> Leader<L> {
-    /// Publishes the views of jobs that changed, where somebody watches them.
+    /// Publishes the views of changed jobs that have watchers.
     pub(super) fn publish_changed(&mut self) {
         for id in std::mem::take(&mut self.views.changed) {
             if self.views.is_watched(&id) {
@@ -126,23 +125,24 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// Before a command about a node: marks the jobs that have workers or copies there.
+    /// Marks the jobs that have workers or checkpoint copies on `node`. Called before a command
+    /// about that node is applied.
     pub(super) fn mark_node(&mut self, node: &NodeId) {
         for (_, worker) in self.cluster.holders_on(node) {
-            self.views.mark(&worker.job);
+            self.views.mark_changed(&worker.job);
         }
         let numbers = self.copies.inventory.jobs_on(node).iter();
         for job in numbers.filter_map(|number| self.cluster.job_by_number(*number)) {
-            self.views.mark(&job.id);
+            self.views.mark_changed(&job.id);
         }
     }
 
-    /// The job as this coordinator has it, also where it does not lead.
-    pub(super) fn view_here(&self, id: JobId) -> Result<NumberedView, Refused> {
+    /// Builds the job's view from this coordinator's local state. Also works on a follower.
+    pub(super) fn local_view(&self, id: JobId) -> Result<NumberedView, LeaderError> {
         let Some(job) = self.cluster.job(&id) else {
-            return Err(Refused::NoSuchJob { job: id });
+            return Err(LeaderError::NoSuchJob { job: id });
         };
-        let view = self.look_at(job, |live| job_view(&self.cluster, job, live));
+        let view = self.with_live_state(job, |live| job_view(&self.cluster, job, live));
         Ok(NumberedView {
             term: 0,
             revision: 0,
@@ -150,11 +150,11 @@ impl<L: Log> Leader<L> {
         })
     }
 
-    /// Publishes the view of a job that has none yet, or an old one.
+    /// Publishes the job's view if it is missing or may be stale.
     pub(super) fn publish_now(&mut self, id: &JobId) {
         let is_outdated = self.views.outdated.remove(id) || self.views.changed.contains(id);
-        // Nothing marks a job that is over when its inputs are evicted, one that moves up the
-        // queue, or one that was paused before its start when its inputs are copied.
+        // Some changes do not mark the job: an ended job's inputs are evicted, a queued job moves
+        // up, or the inputs of a job paused before its start are copied.
         let is_unmarked = self
             .cluster
             .job(id)
@@ -166,27 +166,35 @@ impl<L: Log> Leader<L> {
 
     fn publish(&mut self, id: &JobId) {
         if let Some(job) = self.cluster.job(id) {
-            let view = self.look_at(job, |live| job_view(&self.cluster, job, live));
+            let view = self.with_live_state(job, |live| job_view(&self.cluster, job, live));
             self.views.publish(view);
         }
     }
 
-    /// Looks at a job with what this leader knows beyond the state.
-    pub(super) fn look_at<T>(&self, job: &Job, look: impl FnOnce(LiveState<'_>) -> T) -> T {
-        let nothing = LiveJob::default();
-        let live = self.jobs.get(&job.id).unwrap_or(&nothing);
-        // No worker reports to a follower, and whoever asks one accepts an old step.
-        let logged = job.progress.as_ref().filter(|_| !self.leadership.leads());
-        let slow = live.slow_worker(job).map(|(_, warning)| warning);
-        let warnings = &Vec::from_iter(self.job_copy_warning(job).into_iter().chain(slow));
-        live.look_at(
+    /// Calls `read` with the leader's in-memory (unreplicated) information about the job.
+    pub(super) fn with_live_state<T>(&self, job: &Job, read: impl FnOnce(LiveState<'_>) -> T) -> T {
+        let empty = LiveJob::default();
+        let live = self.jobs.get(&job.id).unwrap_or(&empty);
+        // Followers get no worker reports, so they show the committed progress. Their clients
+        // accept stale data.
+        let committed_progress = job
+            .progress
+            .as_ref()
+            .filter(|_| !self.leadership.is_leader());
+        let straggler_warning = live.slow_worker(job).map(|(_, warning)| warning);
+        let warnings = &Vec::from_iter(
+            self.job_copy_warning(job)
+                .into_iter()
+                .chain(straggler_warning),
+        );
+        live.with_live_state(
             job,
             &self.sessions,
             &self.inputs,
             &self.queue.plan,
             |live| {
-                let progress = live.progress.or(logged);
-                look(LiveState {
+                let progress = live.progress.or(committed_progress);
+                read(LiveState {
                     progress,
                     warnings,
                     ..live

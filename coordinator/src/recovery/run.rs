@@ -1,4 +1,5 @@
-//! New logs from what `convoy run` left: to continue its cluster on other hosts, or to show its job.
+//! Creates a new Raft log from the data of earlier `convoy run` invocations, either to resume a run
+//! on other hosts or to inspect finished runs.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,24 +14,24 @@ use crate::backup::Backup;
 use crate::config::{ReplicaSettings, replica_limits};
 use crate::random::random_u64;
 
-/// Makes `replica` the only coordinator of a cluster that continues the one with the job of this
-/// number. `earlier` has the data folders of each earlier cluster, the newest first.
+/// Initializes `replica` as the only coordinator of a cluster that resumes job `job_number`.
+/// `previous_clusters` lists the data folders of each earlier cluster, newest first.
 ///
-/// Returns false, and writes nothing, if the job never began to train.
+/// Returns false, and writes nothing, if the job never started training.
 ///
 /// # Errors
-/// If a cluster still uses its folders, all logs of a cluster are damaged, or the disk refuses.
+/// If a cluster still uses its folders, all logs of a cluster are corrupt, or I/O fails.
 pub fn continue_run(
-    earlier: &[Vec<PathBuf>],
+    previous_clusters: &[Vec<PathBuf>],
     job_number: u64,
     replica: &ReplicaSettings,
 ) -> anyhow::Result<bool> {
-    let mut states = earlier
+    let mut states = previous_clusters
         .iter()
         .map(|folders| newest_state(folders, job_number));
-    let found = states.find_map(Result::transpose).transpose()?;
+    let newest = states.find_map(Result::transpose).transpose()?;
     let has_trained = |cluster: &Cluster| cluster.jobs().any(|job| !job.generations.is_empty());
-    let Some(mut cluster) = found.filter(has_trained) else {
+    let Some(mut cluster) = newest.filter(has_trained) else {
         return Ok(false);
     };
     let term = cluster.recover(unix_ms()).first_term;
@@ -38,11 +39,11 @@ pub fn continue_run(
     Ok(true)
 }
 
-/// Makes `replica` the only coordinator of a cluster with the jobs of these runs; see
+/// Initializes `replica` as the only coordinator of a cluster with the jobs of `runs`; see
 /// [`Cluster::archive`].
 ///
 /// # Errors
-/// If the disk refuses.
+/// If the log cannot be written.
 pub fn archive_runs(runs: Vec<Backup>, replica: &ReplicaSettings) -> anyhow::Result<()> {
     let cluster = Cluster::archive(runs.into_iter().map(|run| run.cluster).collect());
     let terms = cluster.jobs().map(|job| job.newest_attempt().term);
@@ -54,7 +55,7 @@ pub fn archive_runs(runs: Vec<Backup>, replica: &ReplicaSettings) -> anyhow::Res
 }
 
 fn create_log(cluster: &Cluster, term: u64, replica: &ReplicaSettings) -> anyhow::Result<()> {
-    let founder = BootstrapVoter {
+    let bootstrap_voter = BootstrapVoter {
         identity: Identity {
             cluster: replica.cluster,
             replica: replica.id.0,
@@ -63,15 +64,16 @@ fn create_log(cluster: &Cluster, term: u64, replica: &ReplicaSettings) -> anyhow
         storage_id: random_u64(),
     };
     let disk = Arc::new(RealDisk::open(&replica.data_dir)?);
-    let written = founder.create(disk, replica.limits.journal, |writer| {
+    let result = bootstrap_voter.create(disk, replica.limits.journal, |writer| {
         anyhow::Ok(codec::write_snapshot(cluster, writer)?)
     });
-    written.with_context(|| format!("cannot write to {}", replica.data_dir.display()))
+    result.with_context(|| format!("cannot write to {}", replica.data_dir.display()))
 }
 
-/// None if no folder has a log, as when that cluster ended while it started.
+/// Replays the most advanced readable log in `folders`. Returns `None` if there is no log, as when
+/// the cluster stopped during startup.
 fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<Cluster>> {
-    let (mut logs, mut damage) = (Vec::new(), None);
+    let (mut logs, mut last_error) = (Vec::new(), None);
     let mut locked = Vec::new();
     for folder in folders {
         if data_files(folder)?.is_empty() {
@@ -87,10 +89,11 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
         match SurvivorLog::read(Arc::clone(&disk), replica_limits().journal) {
             Ok(survivor) => logs.push((survivor, disk, folder)),
             Err(SurvivorError::Empty) => {}
-            Err(error) => damage = Some((anyhow::Error::from(error), folder)),
+            Err(error) => last_error = Some((anyhow::Error::from(error), folder)),
         }
     }
-    // A file server keeps the lock of a dead host for a while. One coordinator of three is no cluster.
+    // A file server keeps a dead host's lock for a while. Tolerate a locked minority, which cannot
+    // be a working cluster.
     if let Some(folder) = locked.first().filter(|_| logs.len() <= locked.len()) {
         bail!(
             "{} is locked, so another run trains this job: wait for its end, or stop it. After a crash, a file server may keep the lock for some minutes",
@@ -101,10 +104,10 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
     while let Some((survivor, disk, folder)) = logs.pop() {
         match replay(&survivor, disk, Cluster::for_single_run(job_number)) {
             Ok(cluster) => return Ok(Some(cluster)),
-            Err(error) => damage = Some((error, folder)),
+            Err(error) => last_error = Some((error, folder)),
         }
     }
-    match damage {
+    match last_error {
         Some((error, folder)) => Err(error.context(format!("cannot read {}", folder.display()))),
         None => Ok(None),
     }

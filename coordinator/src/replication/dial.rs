@@ -1,4 +1,4 @@
-//! Connections to other coordinators.
+//! Opens gRPC connections to the Raft service of other coordinators.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use convoy_proto::raft::v1::raft_client::RaftClient;
 use convoy_wire::sources::with_sources;
 use tonic::transport::{Channel, Endpoint};
 
-/// A host that does not answer within this is tried again; in the meantime nothing is lost but messages for it.
+/// Connecting is retried after this timeout. Only the messages for that host are lost meanwhile.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A peer that vanished without a word is noticed after both together, and dialled anew: after a partition is repaired, an old
-/// connection may hang for as long again as it lasted.
+/// A peer that silently vanished is detected and redialled after `PING_PERIOD + PING_TIMEOUT`.
+/// Without pings, a connection may hang after a partition for as long as the partition lasted.
 const PING_PERIOD: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bytes on their way without an answer of the other end: a few messages full of entries.
+/// The HTTP/2 flow control window: enough for a few messages full of log entries.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
 
 pub(super) type Client = RaftClient<AuthenticatedChannel<Channel>>;

@@ -1,4 +1,4 @@
-//! Who leads, and where everybody is reached.
+//! Looks up the current Raft leader and the addresses of the coordinators.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,16 +8,16 @@ use convoy_common::ids::ClusterEpoch;
 use convoy_consensus::{ReplicaId, Role};
 use tokio::sync::watch;
 
-/// Where each coordinator is reached, as far as is known.
+/// The known addresses of the coordinators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Addresses {
     by_id: Arc<BTreeMap<ReplicaId, CoordinatorAddress>>,
-    /// Of the cluster that they form.
+    /// The epoch of the cluster that these coordinators form.
     pub(super) epoch: ClusterEpoch,
 }
 
 impl Addresses {
-    pub(crate) fn of(&self, id: ReplicaId) -> Option<&CoordinatorAddress> {
+    pub(crate) fn get(&self, id: ReplicaId) -> Option<&CoordinatorAddress> {
         self.by_id.get(&id)
     }
 }
@@ -31,25 +31,25 @@ impl FromIterator<(ReplicaId, CoordinatorAddress)> for Addresses {
     }
 }
 
-/// Who leads and where everybody is reached, always as of now. Clones see the same.
+/// A live view of the current leader and the coordinators' addresses, shared by all clones.
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
-    own: ReplicaId,
+    own_id: ReplicaId,
     roles: watch::Receiver<Role>,
     addresses: watch::Receiver<Addresses>,
 }
 
 #[cfg(test)]
 impl Directory {
-    /// Of a coordinator that nobody knows.
-    pub(crate) fn of_one(own: ReplicaId) -> Self {
-        let follows = Role::Follower {
+    /// A directory with no leader and no addresses.
+    pub(crate) fn isolated(own_id: ReplicaId) -> Self {
+        let follower = Role::Follower {
             term: 0,
             leader: None,
         };
         Self {
-            own,
-            roles: watch::channel(follows).1,
+            own_id,
+            roles: watch::channel(follower).1,
             addresses: watch::channel(Addresses::default()).1,
         }
     }
@@ -57,65 +57,66 @@ impl Directory {
 
 impl Directory {
     pub(super) fn new(
-        own: ReplicaId,
+        own_id: ReplicaId,
         roles: watch::Receiver<Role>,
         addresses: watch::Receiver<Addresses>,
     ) -> Self {
         Self {
-            own,
+            own_id,
             roles,
             addresses,
         }
     }
 
     pub(crate) fn own_id(&self) -> ReplicaId {
-        self.own
+        self.own_id
     }
 
-    /// The first one while a coordinator that joins has no state yet.
+    /// The cluster epoch. A joining coordinator that has no state yet returns the first epoch.
     pub(crate) fn epoch(&self) -> ClusterEpoch {
         self.addresses.borrow().epoch
     }
 
     pub(crate) fn leader(&self) -> Option<ReplicaId> {
-        self.roles.borrow().leader(self.own)
+        self.roles.borrow().leader(self.own_id)
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         matches!(*self.roles.borrow(), Role::Leader { .. })
     }
 
-    /// Where the leader is reached; none while there is none, or where it is this coordinator itself, which then is about to
-    /// lead or no longer does.
-    pub(crate) fn other_leader(&self) -> Option<CoordinatorAddress> {
-        let leader = self.leader().filter(|leader| *leader != self.own)?;
+    /// The leader's address, for redirects. `None` if there is no leader, or if it is this
+    /// coordinator (which is then just gaining or losing leadership).
+    pub(crate) fn remote_leader_address(&self) -> Option<CoordinatorAddress> {
+        let leader = self.leader().filter(|leader| *leader != self.own_id)?;
         self.address_of(leader)
     }
 
     pub(crate) fn address_of(&self, id: ReplicaId) -> Option<CoordinatorAddress> {
-        self.addresses.borrow().of(id).cloned()
+        self.addresses.borrow().get(id).cloned()
     }
 
-    /// All that are known, this one too.
+    /// All known addresses, including this coordinator's.
     pub(crate) fn addresses(&self) -> BTreeMap<ReplicaId, CoordinatorAddress> {
         BTreeMap::clone(&self.addresses.borrow().by_id)
     }
 
-    /// Waits until this one is known no longer to lead.
-    pub(crate) async fn leads_no_longer(&mut self, leader: ReplicaId) {
-        let own = self.own;
-        // An error means that this coordinator ends.
+    /// Waits until `leader` is no longer the leader.
+    pub(crate) async fn wait_for_step_down(&mut self, leader: ReplicaId) {
+        let own_id = self.own_id;
+        // An error means that this coordinator is shutting down.
         let _ = self
             .roles
-            .wait_for(|role| role.leader(own) != Some(leader))
+            .wait_for(|role| role.leader(own_id) != Some(leader))
             .await;
     }
 
-    /// Waits until another coordinator leads. For ever, if none does.
-    pub(crate) async fn another_leads(&mut self) -> Option<ReplicaId> {
-        let own = self.own;
-        let other = |role: &Role| role.leader(own).is_some_and(|leader| leader != own);
-        let role = *self.roles.wait_for(other).await.ok()?;
-        role.leader(own)
+    /// Waits, without a timeout, until another coordinator is the leader.
+    pub(crate) async fn wait_for_other_leader(&mut self) -> Option<ReplicaId> {
+        let own_id = self.own_id;
+        let has_other_leader =
+            |role: &Role| role.leader(own_id).is_some_and(|leader| leader != own_id);
+        let role = *self.roles.wait_for(has_other_leader).await.ok()?;
+        role.leader(own_id)
     }
 }

@@ -1,5 +1,6 @@
-//! Drives the replica. It shares its thread with everything else of its coordinator, and lets go of it where others have
-//! something to send before the disk is waited for.
+//! The task that drives the Raft replica with ticks and requests. It shares its thread with the
+//! rest of the coordinator, so it yields to let queued messages be sent before it blocks on the
+//! disk.
 
 use std::time::{Duration, Instant};
 
@@ -9,97 +10,99 @@ use convoy_state_machine::Cluster;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
-use super::failure::Failure;
-use super::keeper::{End, Keeper};
+use super::adapter::{ReplicaAdapter, StopReason};
+use super::failure::FatalErrorHandler;
 use super::outbox::Outbox;
-use super::request::Request;
+use super::request::DriverRequest;
 use super::snapshot_files;
 use crate::command_log::LogEvent;
 
-/// Requests that share one fsync, at most: ticks and heartbeats should not wait longer than they take.
-const MOST_AT_ONCE: usize = 4_096;
+/// Limit on the requests that share one fsync, so that a batch does not delay ticks and heartbeats
+/// too long.
+const MAX_BATCH_REQUESTS: usize = 4_096;
 
-/// A disk that takes longer to write a few bytes is busy with others' data, and holds up every decision.
-const SLOW_DISK: Duration = Duration::from_millis(250);
+/// A small write that takes this long means that other I/O saturates the disk and delays every
+/// commit.
+const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// Owner of the replica.
 pub(super) struct Driver {
-    pub(super) keeper: Keeper<RealDisk>,
-    pub(super) tick: Duration,
-    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) adapter: ReplicaAdapter<RealDisk>,
+    pub(super) tick_period: Duration,
+    pub(super) requests: mpsc::Receiver<DriverRequest>,
     pub(super) events: mpsc::Sender<Vec<LogEvent>>,
     pub(super) roles: watch::Sender<Role>,
     pub(super) outbox: Outbox,
-    pub(super) failure: Failure,
+    pub(super) failure: FatalErrorHandler,
 }
 
 impl Driver {
-    /// Until it is told to stop, or the replica can't go on.
+    /// Runs until it is asked to stop or the replica fails.
     pub(super) async fn run(mut self) {
-        if let Err(End::Failed(reason)) = self.serve().await {
-            self.failure.end(&reason);
+        if let Err(StopReason::Failed(reason)) = self.serve().await {
+            self.failure.fail(&reason);
         }
     }
 
-    async fn serve(&mut self) -> Result<(), End> {
+    async fn serve(&mut self) -> Result<(), StopReason> {
         // A replica knows its members after its first `advance`.
         self.advance().await?;
-        let replica = self.keeper.replica();
+        let replica = self.adapter.replica_mut();
         if replica.members().voters == [replica.id()] {
-            // Nobody else can lead, so there is no reason to wait for one.
+            // The only voter need not wait for an election timeout.
             replica.campaign();
             self.advance().await?;
         }
-        let mut ticks = tokio::time::interval(self.tick);
-        // A driver that ran late counts what it missed as one tick: it heard nobody for its own fault.
+        let mut ticks = tokio::time::interval(self.tick_period);
+        // Missed ticks count as one, so that the driver's own stall is not mistaken for silent
+        // peers.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             let is_tick = tokio::select! {
                 biased;
                 _ = ticks.tick() => true,
                 request = self.requests.recv() => {
-                    self.take(request.ok_or(End::Asked)?)?;
+                    self.handle_request(request.ok_or(StopReason::Requested)?)?;
                     false
                 }
             };
-            for _ in 0..MOST_AT_ONCE {
+            for _ in 0..MAX_BATCH_REQUESTS {
                 let Ok(request) = self.requests.try_recv() else {
                     break;
                 };
-                self.take(request)?;
+                self.handle_request(request)?;
             }
             if is_tick {
-                self.keeper.tick();
+                self.adapter.tick();
             }
             self.advance().await?;
         }
     }
 
-    /// Chaos tests may cut the ways to others; all else is the replica's.
-    fn take(&mut self, request: Request) -> Result<(), End> {
-        if let Request::Isolate(time) = request {
-            self.outbox.isolate(time);
+    /// Applies the network isolation of chaos tests, and passes all other requests to the replica.
+    fn handle_request(&mut self, request: DriverRequest) -> Result<(), StopReason> {
+        if let DriverRequest::Isolate(duration) = request {
+            self.outbox.isolate(duration);
             return Ok(());
         }
-        let is_from_others = matches!(
+        let is_from_peer = matches!(
             request,
-            Request::Receive(_) | Request::ConnectionLost { .. }
+            DriverRequest::Receive(_) | DriverRequest::ConnectionLost { .. }
         );
-        if is_from_others && self.outbox.is_isolated() {
+        if is_from_peer && self.outbox.is_isolated() {
             return Ok(());
         }
-        self.keeper.take(request)
+        self.adapter.handle_request(request)
     }
 
-    /// Does what is due, and hands on what comes of it.
-    async fn advance(&mut self) -> Result<(), End> {
+    /// Performs the replica's pending work and forwards the results to peers and the leader loop.
+    async fn advance(&mut self) -> Result<(), StopReason> {
         let mut output = Output::default();
-        let advanced = self.take_steps(&mut output).await;
-        let replica = self.keeper.replica();
+        let result = self.run_steps(&mut output).await;
+        let replica = self.adapter.replica_mut();
         for id in self.outbox.take_unreachable() {
             replica.report_unreachable(id);
         }
-        advanced?;
+        result?;
         for snapshot in output.snapshots_to_send.drain(..) {
             self.outbox.send_snapshot(replica.snapshots(), snapshot);
         }
@@ -108,37 +111,38 @@ impl Driver {
             None => None,
         };
         if let Some(members) = &output.members {
-            self.outbox.keep(members);
+            self.outbox.retain_members(members);
         }
-        let events = self.keeper.events_of(&output, restored)?;
+        let events = self.adapter.translate_output(&output, restored)?;
         if !events.is_empty() && self.events.send(events).await.is_err() {
-            return Err(End::Asked);
+            return Err(StopReason::Requested);
         }
         if let Some(role) = output.role {
             self.roles.send_replace(role);
         }
-        // Also where requests wait already: what was promised to others is on their way first.
-        self.outbox.let_go().await;
+        // Send the queued messages first, even if more requests are waiting.
+        self.outbox.yield_to_senders().await;
         Ok(())
     }
 
-    /// What goes to others leaves before the disk is waited for, wherever it may: they write at the same time.
-    async fn take_steps(&mut self, output: &mut Output) -> Result<(), FatalError> {
+    /// Where Raft allows it, sends messages before blocking on the disk, so that peers write in
+    /// parallel.
+    async fn run_steps(&mut self, output: &mut Output) -> Result<(), FatalError> {
         let outbox = &mut self.outbox;
         loop {
             let send = &mut |to, message| outbox.send(to, message);
-            let Some(step) = self.keeper.replica().next_step(send, output)? else {
+            let Some(step) = self.adapter.replica_mut().next_step(send, output)? else {
                 return Ok(());
             };
             if step.waits_for_disk() {
-                outbox.let_go().await;
+                outbox.yield_to_senders().await;
             }
-            let began = Instant::now();
+            let started = Instant::now();
             step.complete(&mut |to, message| outbox.send(to, message), output)?;
-            let took = began.elapsed();
-            if took >= SLOW_DISK {
+            let elapsed = started.elapsed();
+            if elapsed >= SLOW_DISK_THRESHOLD {
                 tracing::warn!(
-                    ?took,
+                    took = ?elapsed,
                     "the disk of `data_dir` is busy with other data: decisions waited for it"
                 );
             }
@@ -146,16 +150,19 @@ impl Driver {
     }
 }
 
-/// On another thread: this one serves, and a state may be large.
-async fn read_state(snapshots: Snapshots<RealDisk>, meta: SnapshotMeta) -> Result<Cluster, End> {
+/// Reads a snapshot on a blocking thread, because a large one would stall the coordinator.
+async fn read_state(
+    snapshots: Snapshots<RealDisk>,
+    meta: SnapshotMeta,
+) -> Result<Cluster, StopReason> {
     let index = meta.index;
-    let read = tokio::task::spawn_blocking(move || snapshot_files::read(&snapshots, &meta));
-    match read.await {
+    let read_task = tokio::task::spawn_blocking(move || snapshot_files::read(&snapshots, &meta));
+    match read_task.await {
         Ok(Ok(cluster)) => {
             tracing::info!(index, "state replaced by the leader's snapshot");
             Ok(cluster)
         }
-        Ok(Err(error)) => Err(End::Failed(error.to_string())),
-        Err(error) => Err(End::Failed(error.to_string())),
+        Ok(Err(error)) => Err(StopReason::Failed(error.to_string())),
+        Err(error) => Err(StopReason::Failed(error.to_string())),
     }
 }

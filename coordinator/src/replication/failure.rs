@@ -1,4 +1,4 @@
-//! The end of a replica that can't go on.
+//! Handles a coordinator's fatal errors, including panics of its essential tasks.
 
 use std::panic::AssertUnwindSafe;
 
@@ -6,49 +6,51 @@ use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// What happens when this coordinator can't go on: its disk failed, its folder was replaced by an empty one, or the log holds
-/// what this build does not know.
+/// What to do when the coordinator cannot continue: its disk failed, its data folder was replaced
+/// by an empty one, or the log has an entry that this build does not understand.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum Failure {
-    /// The process ends at once, without any of its destructors: nothing that it still holds may be written.
+pub(crate) enum FatalErrorHandler {
+    /// Abort the process without running destructors, so that nothing buffered gets written.
     #[default]
     Abort,
-    /// Someone else is told, and the coordinator ends by itself.
-    Tell(mpsc::UnboundedSender<String>),
+    /// Send the reason on this channel. The coordinator then stops by itself.
+    Notify(mpsc::UnboundedSender<String>),
 }
 
-impl Failure {
-    /// Tells whoever listens; where nobody does, the process ends.
-    pub(crate) fn of(listener: Option<mpsc::UnboundedSender<String>>) -> Self {
-        listener.map_or(Self::Abort, Self::Tell)
+impl FatalErrorHandler {
+    /// Notifies `listener` if there is one, and aborts otherwise.
+    pub(crate) fn new(listener: Option<mpsc::UnboundedSender<String>>) -> Self {
+        listener.map_or(Self::Abort, Self::Notify)
     }
 
-    /// Spawns a part without which a coordinator is none. It must not panic, and one that does takes the others with it: what
-    /// is left would look alive to its peers.
+    /// Spawns an essential task. A panic in it is fatal, because the rest of the coordinator would
+    /// still appear alive to its peers.
     pub(crate) fn supervise(
         &self,
-        part: &'static str,
-        work: impl Future<Output = ()> + Send + 'static,
+        task_name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        let failure = self.clone();
+        let fatal_error_handler = self.clone();
         tokio::spawn(async move {
-            if AssertUnwindSafe(work).catch_unwind().await.is_err() {
-                failure.end(&format!("its {part} panicked, which is an error in Convoy"));
+            if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+                fatal_error_handler.fail(&format!(
+                    "its {task_name} panicked, which is an error in Convoy"
+                ));
             }
         })
     }
 
-    /// Says why, in the log and on standard error.
-    pub(crate) fn end(&self, reason: &str) {
+    /// Logs `reason`, then aborts or notifies the listener.
+    pub(crate) fn fail(&self, reason: &str) {
         tracing::error!(reason, "this coordinator can't go on");
         match self {
             Self::Abort => {
                 convoy_output::eprint_line(format_args!("error: {reason}"));
                 std::process::abort();
             }
-            Self::Tell(told) => {
-                // Nobody may listen any more.
-                let _ = told.send(reason.to_owned());
+            Self::Notify(sender) => {
+                // The listener may be gone.
+                let _ = sender.send(reason.to_owned());
             }
         }
     }
@@ -59,12 +61,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn part_that_panics_ends_its_coordinator_with_its_name() {
-        let (told, mut heard) = mpsc::unbounded_channel();
-        let failure = Failure::of(Some(told));
-        let part = failure.supervise("leader loop", async { panic!("on purpose") });
-        part.await.unwrap();
-        let reason = heard.recv().await.unwrap();
+    async fn panic_is_reported_as_fatal_with_the_task_name() {
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let fatal_error_handler = FatalErrorHandler::new(Some(sender));
+        let task = fatal_error_handler.supervise("leader loop", async { panic!("on purpose") });
+        task.await.unwrap();
+        let reason = receiver.recv().await.unwrap();
         assert!(reason.contains("its leader loop panicked"), "{reason}");
     }
 }

@@ -1,4 +1,4 @@
-//! The log as the leader loop sees it: requests to the replica's driver.
+//! Implements the leader loop's [`Log`] interface by sending requests to the Raft driver task.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,33 +12,35 @@ use convoy_state_machine::{Cluster, Envelope};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::directory::Addresses;
-use super::request::Request;
+use super::request::DriverRequest;
 use crate::command_log::{Log, LogEvent, ProposalId, ReadId};
 
-/// Requests that wait for the replica's driver. More means that the disk can't keep up, and clients should wait.
-pub(super) const QUEUED_REQUESTS: usize = 8_192;
+/// Capacity of the driver's request queue. If it fills up, the disk cannot keep up and clients
+/// should back off.
+pub(super) const MAX_QUEUED_REQUESTS: usize = 8_192;
 
-/// Writes a state beside everything else.
-pub(super) type Save = Box<dyn FnMut(SnapshotMeta, Cluster) + Send>;
+/// Writes a snapshot of the state in the background.
+pub(super) type SaveSnapshot = Box<dyn FnMut(SnapshotMeta, Cluster) + Send>;
 
-/// The leader loop's end.
+/// The leader loop's handle to the Raft log.
 pub(crate) struct ReplicatedLog {
-    requests: mpsc::Sender<Request>,
-    save: Save,
+    requests: mpsc::Sender<DriverRequest>,
+    save: SaveSnapshot,
     addresses: watch::Sender<Addresses>,
-    /// From the configuration: whoever moves a coordinator writes it there first.
+    /// Addresses from the configuration. They take precedence, since an operator who moves a
+    /// coordinator updates them first.
     configured: BTreeMap<ReplicaId, CoordinatorAddress>,
-    /// As others have named themselves; the last resort.
+    /// Addresses that peers announced for themselves. Used only as a last resort.
     introduced: BTreeMap<ReplicaId, CoordinatorAddress>,
-    named: u64,
-    /// What needs no driver to be known.
-    events: VecDeque<LogEvent>,
+    last_id: u64,
+    /// Errors of requests that never reached the driver.
+    local_events: VecDeque<LogEvent>,
 }
 
 impl ReplicatedLog {
     pub(super) fn new(
-        requests: mpsc::Sender<Request>,
-        save: Save,
+        requests: mpsc::Sender<DriverRequest>,
+        save: SaveSnapshot,
         addresses: watch::Sender<Addresses>,
         configured: BTreeMap<ReplicaId, CoordinatorAddress>,
     ) -> Self {
@@ -48,18 +50,17 @@ impl ReplicatedLog {
             addresses,
             configured,
             introduced: BTreeMap::new(),
-            named: 0,
-            events: VecDeque::new(),
+            last_id: 0,
+            local_events: VecDeque::new(),
         }
     }
 
-    fn name(&mut self) -> u64 {
-        self.named += 1;
-        self.named
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    /// Whether the driver will hear of it.
-    fn ask(&self, request: Request) -> Result<(), ProposalError> {
+    fn enqueue(&self, request: DriverRequest) -> Result<(), ProposalError> {
         self.requests
             .try_send(request)
             .map_err(|error| match error {
@@ -73,11 +74,11 @@ impl ReplicatedLog {
 
     fn try_propose(&self, id: ProposalId, envelope: &Envelope) -> Result<(), ProposalError> {
         let data = codec::encode_command(envelope).map_err(|error| too_large(&error))?;
-        self.ask(Request::Propose { id, data })
+        self.enqueue(DriverRequest::Propose { id, data })
     }
 }
 
-/// There is no other reason for which a command can't be encoded.
+/// Encoding a command fails only if it is too large.
 fn too_large(error: &CodecError) -> ProposalError {
     tracing::warn!(%error, "command refused");
     let limit_bytes = MAX_COMMAND_BYTES as u64;
@@ -89,54 +90,55 @@ fn too_large(error: &CodecError) -> ProposalError {
 
 impl Log for ReplicatedLog {
     fn propose(&mut self, envelope: Envelope) -> ProposalId {
-        let id = ProposalId(self.name());
-        if let Err(why) = self.try_propose(id, &envelope) {
-            self.events.push_back(LogEvent::Rejected(id, why));
+        let id = ProposalId(self.next_id());
+        if let Err(error) = self.try_propose(id, &envelope) {
+            self.local_events.push_back(LogEvent::Rejected(id, error));
         }
         id
     }
 
-    fn read(&mut self) -> ReadId {
-        let id = ReadId(self.name());
-        if let Err(why) = self.ask(Request::Read(id)) {
-            self.events.push_back(LogEvent::ReadReady(id, Err(why)));
+    fn read_index(&mut self) -> ReadId {
+        let id = ReadId(self.next_id());
+        if let Err(error) = self.enqueue(DriverRequest::Read(id)) {
+            self.local_events
+                .push_back(LogEvent::ReadReady(id, Err(error)));
         }
         id
     }
 
-    fn change(&mut self, change: MembershipChange) -> ProposalId {
-        let id = ProposalId(self.name());
-        if let Err(why) = self.ask(Request::Change { id, change }) {
-            self.events.push_back(LogEvent::Rejected(id, why));
+    fn change_membership(&mut self, change: MembershipChange) -> ProposalId {
+        let id = ProposalId(self.next_id());
+        if let Err(error) = self.enqueue(DriverRequest::Change { id, change }) {
+            self.local_events.push_back(LogEvent::Rejected(id, error));
         }
         id
     }
 
-    fn hand_over(&mut self) {
-        let (reply, _unheard) = oneshot::channel();
-        if let Err(why) = self.ask(Request::Transfer { to: None, reply }) {
-            tracing::warn!(%why, "leadership can't be handed over");
+    fn transfer_leadership(&mut self) {
+        let (reply, _response) = oneshot::channel();
+        if let Err(error) = self.enqueue(DriverRequest::Transfer { to: None, reply }) {
+            tracing::warn!(why = %error, "leadership can't be handed over");
         }
     }
 
-    fn save(&mut self, meta: SnapshotMeta, cluster: Cluster) {
+    fn save_snapshot(&mut self, meta: SnapshotMeta, cluster: Cluster) {
         (self.save)(meta, cluster);
     }
 
     fn publish_addresses(&mut self, cluster: &Cluster) {
-        let known = cluster.replicas().filter_map(|(id, replica)| {
+        let committed = cluster.replicas().filter_map(|(id, replica)| {
             let address = format!("http://{}", replica.raft_address).parse();
             Some((ReplicaId(id.0), address.ok()?))
         });
         let introduced = self.introduced.clone().into_iter();
         let configured = self.configured.iter();
         let configured = configured.map(|(id, address)| (*id, address.clone()));
-        let mut addresses: Addresses = introduced.chain(known).chain(configured).collect();
+        let mut addresses: Addresses = introduced.chain(committed).chain(configured).collect();
         addresses.epoch = cluster.epoch();
         self.addresses.send_if_modified(|published| {
-            let changes = *published != addresses;
+            let has_changed = *published != addresses;
             *published = addresses;
-            changes
+            has_changed
         });
     }
 
@@ -152,6 +154,6 @@ impl Log for ReplicatedLog {
     }
 
     fn next_event(&mut self) -> Option<LogEvent> {
-        self.events.pop_front()
+        self.local_events.pop_front()
     }
 }

@@ -1,4 +1,4 @@
-//! Messages on their way to the other replicas: a bounded queue for each.
+//! Outgoing Raft messages, with one bounded queue and one sender task per peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,37 +9,37 @@ use convoy_journal::{RealDisk, Snapshots};
 use convoy_proto::raft::v1;
 use tokio::sync::{mpsc, watch};
 
-use super::carry;
 use super::directory::Addresses;
-use super::peer::Peer;
-use super::request::Request;
+use super::peer::PeerSender;
+use super::request::DriverRequest;
+use super::snapshot_sender;
 
-/// Messages that wait for one peer. More means that it does not read, and Raft sends anew whatever matters.
-const QUEUED_MESSAGES: usize = 512;
+/// Capacity of a peer's queue. It fills up only if the peer is not reading, and Raft resends
+/// whatever matters.
+const MAX_QUEUED_MESSAGES: usize = 512;
 
-/// What everything that speaks with other replicas needs.
+/// Shared by all tasks that send to other replicas.
 #[derive(Clone)]
-pub(super) struct Network {
+pub(super) struct TransportContext {
     pub(super) introduction: v1::Introduction,
     pub(super) addresses: watch::Receiver<Addresses>,
     pub(super) credentials: Credentials,
-    pub(super) requests: mpsc::Sender<Request>,
+    pub(super) requests: mpsc::Sender<DriverRequest>,
 }
 
-/// Queues to the others.
 pub(super) struct Outbox {
-    network: Network,
+    transport: TransportContext,
     queues: BTreeMap<ReplicaId, mpsc::Sender<v1::RaftMessage>>,
     unreachable: BTreeSet<ReplicaId>,
     is_any_queued: bool,
-    /// Until then nobody hears this replica, and nobody is heard; on purpose.
+    /// For chaos tests: all traffic to and from peers is dropped until this time.
     isolated_until: Option<Instant>,
 }
 
 impl Outbox {
-    pub(super) fn new(network: Network) -> Self {
+    pub(super) fn new(transport: TransportContext) -> Self {
         Self {
-            network,
+            transport,
             queues: BTreeMap::new(),
             unreachable: BTreeSet::new(),
             is_any_queued: false,
@@ -47,15 +47,15 @@ impl Outbox {
         }
     }
 
-    /// Never waits: what does not fit is dropped. Only on a runtime.
+    /// Never blocks: drops the message if the queue is full. Must be called within a tokio runtime.
     pub(super) fn send(&mut self, to: ReplicaId, message: v1::RaftMessage) {
         if self.is_isolated() {
             return;
         }
-        let network = &self.network;
+        let transport = &self.transport;
         let queue = self.queues.entry(to).or_insert_with(|| {
-            let (queue, waiting) = mpsc::channel(QUEUED_MESSAGES);
-            tokio::spawn(Peer::new(to, waiting, network.clone()).run());
+            let (queue, receiver) = mpsc::channel(MAX_QUEUED_MESSAGES);
+            tokio::spawn(PeerSender::new(to, receiver, transport.clone()).run());
             queue
         });
         self.is_any_queued = true;
@@ -64,11 +64,11 @@ impl Outbox {
         }
     }
 
-    /// Loses everything that is sent from now on, for so long, or for longer where that was asked for before; what came in is for the
-    /// driver to lose. None ends it.
-    pub(super) fn isolate(&mut self, time: Option<Duration>) {
+    /// Drops all outgoing messages for `duration`; the driver drops the incoming ones. Never
+    /// shortens an earlier isolation, but `None` ends it.
+    pub(super) fn isolate(&mut self, duration: Option<Duration>) {
         self.isolated_until =
-            time.and_then(|time| self.isolated_until.max(Some(Instant::now() + time)));
+            duration.and_then(|duration| self.isolated_until.max(Some(Instant::now() + duration)));
     }
 
     pub(super) fn is_isolated(&self) -> bool {
@@ -76,38 +76,42 @@ impl Outbox {
             .is_some_and(|until| Instant::now() < until)
     }
 
-    /// Lets other tasks of this thread run, until none has anything to do or a few dozen had their turn. Unless many sessions
-    /// are busy, what was queued has left then, or waits for the network.
-    pub(super) async fn let_go(&mut self) {
+    /// If messages were queued, yields until the thread's other tasks are idle or a few dozen have
+    /// run. Unless many sessions are busy, the messages are then sent or waiting for the network.
+    pub(super) async fn yield_to_senders(&mut self) {
         if std::mem::take(&mut self.is_any_queued) {
             tokio::task::yield_now().await;
         }
     }
 
-    /// To whom messages were dropped since the last time.
+    /// The peers whose messages were dropped since the last call.
     pub(super) fn take_unreachable(&mut self) -> BTreeSet<ReplicaId> {
         std::mem::take(&mut self.unreachable)
     }
 
-    /// Hangs up on whoever is no member any more.
-    pub(super) fn keep(&mut self, members: &Replicas) {
+    /// Disconnects from replicas that are no longer members.
+    pub(super) fn retain_members(&mut self, members: &Replicas) {
         self.queues.retain(|id, _| members.contains(*id));
     }
 
-    /// Sends a snapshot beside everything else; the replica's driver hears what became of it.
+    /// Sends a snapshot in the background and reports the outcome to the driver.
     pub(super) fn send_snapshot(&self, snapshots: Snapshots<RealDisk>, snapshot: SnapshotToSend) {
         if self.is_isolated() {
-            let (requests, to) = (self.network.requests.clone(), snapshot.to);
-            let is_in_place = false;
-            // The driver that would want to know may have ended.
+            let (requests, to) = (self.transport.requests.clone(), snapshot.to);
+            let is_installed = false;
+            // The driver may have stopped.
             tokio::spawn(async move {
                 let _ = requests
-                    .send(Request::SnapshotSent { to, is_in_place })
+                    .send(DriverRequest::SnapshotSent { to, is_installed })
                     .await;
             });
             return;
         }
-        tokio::spawn(carry::carry(self.network.clone(), snapshots, snapshot));
+        tokio::spawn(snapshot_sender::send_snapshot(
+            self.transport.clone(),
+            snapshots,
+            snapshot,
+        ));
     }
 }
 
@@ -116,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cut_is_not_shortened_by_a_later_one() {
-        let mut outbox = Outbox::new(Network {
+    fn isolation_is_not_shortened_by_a_later_request() {
+        let mut outbox = Outbox::new(TransportContext {
             introduction: v1::Introduction::default(),
             addresses: watch::channel(Addresses::default()).1,
             credentials: Credentials::default(),

@@ -1,4 +1,5 @@
-//! The way to one other replica: one long stream, opened again when it breaks.
+//! Sends Raft messages to one peer over a long-lived gRPC stream, and reconnects when the stream
+//! breaks.
 
 use std::time::Duration;
 
@@ -12,154 +13,154 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::dial::dial;
-use super::outbox::Network;
-use super::request::Request;
+use super::outbox::TransportContext;
+use super::request::DriverRequest;
 
-/// Between two tries. Short beside an election timeout: a replica that comes back is heard at once.
+/// Delay between connection attempts. Much shorter than an election timeout, so that a restarted
+/// replica is reached promptly.
 const REDIAL_PERIOD: Duration = Duration::from_millis(100);
 
-/// Messages are put together up to so many bytes, so that small ones share a frame.
-const BATCH_BYTES: usize = 1 << 20;
+/// Messages are batched up to this size, so that small ones share a frame.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Batches that are ready to be sent; beyond, messages wait in the queue.
-const READY_BATCHES: usize = 2;
+/// Limit on batches waiting to be sent. Further messages stay in the queue.
+const MAX_BUFFERED_BATCHES: usize = 2;
 
-/// Sends what is queued to one replica.
-pub(super) struct Peer {
+pub(super) struct PeerSender {
     to: ReplicaId,
     queue: mpsc::Receiver<v1::RaftMessage>,
-    network: Network,
-    /// Why nothing gets through; told once.
-    trouble: Option<String>,
+    transport: TransportContext,
+    /// The last connection error, kept to log it only once.
+    last_error: Option<String>,
 }
 
-/// Why a stream is over.
-enum End {
-    /// Nothing will be sent any more.
-    Unused,
-    /// The replica is somewhere else now.
-    Moved,
+/// Why a stream ended.
+enum StreamEnd {
+    QueueClosed,
+    AddressChanged,
     Broken(String),
 }
 
-impl Peer {
+impl PeerSender {
     pub(super) fn new(
         to: ReplicaId,
         queue: mpsc::Receiver<v1::RaftMessage>,
-        network: Network,
+        transport: TransportContext,
     ) -> Self {
         Self {
             to,
             queue,
-            network,
-            trouble: None,
+            transport,
+            last_error: None,
         }
     }
 
-    /// Until nothing will be sent any more.
+    /// Runs until the queue is closed.
     pub(super) async fn run(mut self) {
         while let Some(first) = self.queue.recv().await {
             let address = self.address();
             let end = match &address {
                 Some(address) => self.deliver(first, address).await,
-                None => End::Broken("its address is not known".to_owned()),
+                None => StreamEnd::Broken("its address is not known".to_owned()),
             };
             match end {
-                End::Unused => return,
-                End::Moved => {}
-                End::Broken(reason) => {
+                StreamEnd::QueueClosed => return,
+                StreamEnd::AddressChanged => {}
+                StreamEnd::Broken(reason) => {
                     let address = address.map_or_else(String::new, |address| address.to_string());
-                    if self.trouble.as_ref() != Some(&reason) {
+                    if self.last_error.as_ref() != Some(&reason) {
                         tracing::warn!(to = %self.to, address, reason, "nothing gets through to a coordinator");
-                        self.trouble = Some(reason);
+                        self.last_error = Some(reason);
                     }
-                    self.pause().await;
+                    self.back_off().await;
                 }
             }
         }
     }
 
     fn address(&self) -> Option<CoordinatorAddress> {
-        self.network.addresses.borrow().of(self.to).cloned()
+        self.transport.addresses.borrow().get(self.to).cloned()
     }
 
-    /// What waits meanwhile is of no use later.
-    async fn pause(&mut self) {
-        // The replica's driver may have ended, or have more urgent things to read.
+    /// Reports the peer as unreachable, waits, and discards the queued messages, which are now
+    /// stale.
+    async fn back_off(&mut self) {
+        // Best effort: the driver may have stopped, or its queue may be full.
         let _ = self
-            .network
+            .transport
             .requests
-            .try_send(Request::Unreachable(self.to));
+            .try_send(DriverRequest::Unreachable(self.to));
         sleep(REDIAL_PERIOD).await;
         while self.queue.try_recv().is_ok() {}
     }
 
-    async fn deliver(&mut self, first: v1::RaftMessage, address: &CoordinatorAddress) -> End {
-        let (batches, ready) = mpsc::channel(READY_BATCHES);
+    async fn deliver(&mut self, first: v1::RaftMessage, address: &CoordinatorAddress) -> StreamEnd {
+        let (batches, receiver) = mpsc::channel(MAX_BUFFERED_BATCHES);
         let hello = v1::Delivery {
-            introduction: Some(self.network.introduction.clone()),
+            introduction: Some(self.transport.introduction.clone()),
             messages: vec![first],
         };
-        // The queue is empty.
+        // Cannot fail: the channel is still empty.
         let _ = batches.try_send(hello);
         let opened = async {
-            let mut client = dial(address, &self.network.credentials).await?;
-            let answers = client.deliver(ReceiverStream::new(ready)).await;
-            answers.map_err(|status| status.message().to_owned())
+            let mut client = dial(address, &self.transport.credentials).await?;
+            let responses = client.deliver(ReceiverStream::new(receiver)).await;
+            responses.map_err(|status| status.message().to_owned())
         };
         match opened.await {
-            Err(reason) => End::Broken(reason),
-            Ok(answers) => {
+            Err(reason) => StreamEnd::Broken(reason),
+            Ok(responses) => {
                 tracing::info!(to = %self.to, %address, "connected");
-                self.trouble = None;
-                self.pass_on(answers.into_inner(), &batches, address).await
+                self.last_error = None;
+                self.forward_messages(responses.into_inner(), &batches, address)
+                    .await
             }
         }
     }
 
-    async fn pass_on(
+    async fn forward_messages(
         &mut self,
-        mut answers: Streaming<v1::Delivered>,
+        mut responses: Streaming<v1::Delivered>,
         batches: &mpsc::Sender<v1::Delivery>,
         address: &CoordinatorAddress,
-    ) -> End {
-        let mut addresses = self.network.addresses.clone();
+    ) -> StreamEnd {
+        let mut addresses = self.transport.addresses.clone();
         loop {
             let first = tokio::select! {
                 biased;
-                answer = answers.message() => return ended(answer),
+                response = responses.message() => return stream_end(response),
                 Ok(()) = addresses.changed() => {
-                    if addresses.borrow().of(self.to) == Some(address) {
+                    if addresses.borrow().get(self.to) == Some(address) {
                         continue;
                     }
-                    return End::Moved;
+                    return StreamEnd::AddressChanged;
                 }
                 first = self.queue.recv() => first,
             };
             let Some(first) = first else {
-                return End::Unused;
+                return StreamEnd::QueueClosed;
             };
             let delivery = v1::Delivery {
                 introduction: None,
-                messages: self.batch(first),
+                messages: self.collect_batch(first),
             };
             tokio::select! {
                 biased;
-                answer = answers.message() => return ended(answer),
+                response = responses.message() => return stream_end(response),
                 sent = batches.send(delivery) => {
                     if sent.is_err() {
-                        return End::Broken("the connection broke".to_owned());
+                        return StreamEnd::Broken("the connection broke".to_owned());
                     }
                 }
             }
         }
     }
 
-    /// What waits, up to a limit.
-    fn batch(&mut self, first: v1::RaftMessage) -> Vec<v1::RaftMessage> {
+    /// Appends queued messages to `first` until the batch reaches `MAX_BATCH_BYTES`.
+    fn collect_batch(&mut self, first: v1::RaftMessage) -> Vec<v1::RaftMessage> {
         let mut bytes = first.encoded_len();
         let mut messages = vec![first];
-        while bytes < BATCH_BYTES
+        while bytes < MAX_BATCH_BYTES
             && let Ok(message) = self.queue.try_recv()
         {
             bytes += message.encoded_len();
@@ -169,8 +170,8 @@ impl Peer {
     }
 }
 
-fn ended(answer: Result<Option<v1::Delivered>, tonic::Status>) -> End {
-    End::Broken(match answer {
+fn stream_end(response: Result<Option<v1::Delivered>, tonic::Status>) -> StreamEnd {
+    StreamEnd::Broken(match response {
         Ok(_) => "it reads no further".to_owned(),
         Err(status) => status.message().to_owned(),
     })

@@ -1,4 +1,5 @@
-//! Whether the process of a coordinator whose connection broke has ended, or only the connection.
+//! Probes a coordinator's port after its connection broke, to distinguish an exited process from a
+//! network failure.
 
 use std::io;
 use std::time::Duration;
@@ -8,27 +9,28 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// True only if its host says that nobody listens there any more. A host that says nothing within `limit`, and whatever else
-/// goes wrong, proves nothing.
-pub(super) async fn has_ended(address: &CoordinatorAddress, limit: Duration) -> bool {
-    let tried = timeout(limit, async {
+/// True only if the host refuses or resets the connection. A timeout or any other error is
+/// inconclusive and returns false.
+pub(super) async fn has_exited(address: &CoordinatorAddress, max_wait: Duration) -> bool {
+    let probe = timeout(max_wait, async {
         let host = address.host().trim_matches(['[', ']']);
         let stream = TcpStream::connect((host, address.port())).await?;
-        first_word(stream).await
+        read_first_byte(stream).await
     });
-    match tried.await {
-        Ok(Err(error)) => says_nobody_listens(&error),
+    match probe.await {
+        Ok(Err(error)) => is_port_closed(&error),
         Ok(Ok(())) | Err(_) => false,
     }
 }
 
-/// The queue of a listener takes connections until its process, which may be ending, has closed it; then they are reset.
-async fn first_word(mut stream: TcpStream) -> io::Result<()> {
-    // What it says does not matter, and its hanging up is no proof: something in between may have.
+/// Connecting is not enough: an exiting process still queues connections until its listener is
+/// closed, and then resets them.
+async fn read_first_byte(mut stream: TcpStream) -> io::Result<()> {
+    // The data is irrelevant. EOF is inconclusive, since a proxy may have closed the connection.
     stream.read(&mut [0]).await.map(drop)
 }
 
-fn says_nobody_listens(error: &io::Error) -> bool {
+fn is_port_closed(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset
@@ -41,9 +43,9 @@ mod tests {
 
     use super::*;
 
-    /// Far beyond what a machine takes to answer itself.
-    const LONG: Duration = Duration::from_secs(60);
-    const SHORT: Duration = Duration::from_millis(20);
+    /// Far longer than a loopback connection takes.
+    const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+    const SHORT_TIMEOUT: Duration = Duration::from_millis(20);
 
     fn listener() -> (TcpListener, CoordinatorAddress) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -52,34 +54,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_nobody_listens_a_process_has_ended() {
+    async fn closed_port_means_the_process_has_exited() {
         let (listener, address) = listener();
         drop(listener);
-        assert!(has_ended(&address, LONG).await);
+        assert!(has_exited(&address, LONG_TIMEOUT).await);
     }
 
     #[tokio::test]
-    async fn listener_that_takes_a_connection_and_says_nothing_proves_nothing() {
+    async fn silent_listener_is_inconclusive() {
         let (_listener, address) = listener();
-        assert!(!has_ended(&address, SHORT).await);
+        assert!(!has_exited(&address, SHORT_TIMEOUT).await);
     }
 
     #[tokio::test]
-    async fn listener_that_hangs_up_proves_nothing() {
+    async fn listener_that_closes_the_connection_is_inconclusive() {
         let (listener, address) = listener();
-        let hanging_up = std::thread::spawn(move || drop(listener.accept().unwrap()));
-        assert!(!has_ended(&address, LONG).await);
-        hanging_up.join().unwrap();
+        let acceptor = std::thread::spawn(move || drop(listener.accept().unwrap()));
+        assert!(!has_exited(&address, LONG_TIMEOUT).await);
+        acceptor.join().unwrap();
     }
 
     #[tokio::test]
-    async fn connection_that_a_process_never_took_is_reset_when_it_ends() {
+    async fn unaccepted_connection_is_reset_when_the_listener_closes() {
         let (listener, _) = listener();
-        let waiting = Connection::connect(listener.local_addr().unwrap()).unwrap();
+        let pending = Connection::connect(listener.local_addr().unwrap()).unwrap();
         drop(listener);
-        waiting.set_nonblocking(true).unwrap();
-        let waiting = TcpStream::from_std(waiting).unwrap();
-        let error = first_word(waiting).await.unwrap_err();
-        assert!(says_nobody_listens(&error), "{error}");
+        pending.set_nonblocking(true).unwrap();
+        let pending = TcpStream::from_std(pending).unwrap();
+        let error = read_first_byte(pending).await.unwrap_err();
+        assert!(is_port_closed(&error), "{error}");
     }
 }

@@ -1,4 +1,5 @@
-//! What the replica's driver is told.
+//! The requests and notifications that the Raft driver task receives from the rest of the
+//! coordinator.
 
 use std::time::Duration;
 
@@ -9,9 +10,8 @@ use tokio::sync::oneshot;
 
 use super::snapshot_files::SnapshotError;
 
-/// What the replica's driver is told.
 #[derive(Debug)]
-pub(crate) enum Request {
+pub(crate) enum DriverRequest {
     Propose {
         id: ProposalId,
         data: Vec<u8>,
@@ -21,33 +21,33 @@ pub(crate) enum Request {
         id: ProposalId,
         change: MembershipChange,
     },
-    /// Hands leadership over, to whoever has caught up best if nobody is named. Answered with whom it was offered to.
+    /// Transfers leadership to `to`, or else to the most up-to-date voter. Replies with the target.
     Transfer {
         to: Option<ReplicaId>,
         reply: oneshot::Sender<Result<ReplicaId, ProposalError>>,
     },
-    /// Messages of another replica, in order.
+    /// Messages from another replica, in order.
     Receive(Vec<v1::RaftMessage>),
-    /// Messages to this one are lost.
+    /// Messages to this replica were lost.
     Unreachable(ReplicaId),
-    /// The connection on which this one sent broke, since its process ended.
+    /// The connection from replica `from` broke because its process exited.
     ConnectionLost {
         from: ReplicaId,
-        /// Of the folder that its messages came from.
-        birth: u64,
+        /// Identifies the sender's data folder.
+        storage_id: u64,
     },
-    /// What became of a snapshot to a follower.
+    /// The outcome of sending a snapshot to a follower.
     SnapshotSent {
         to: ReplicaId,
-        is_in_place: bool,
+        is_installed: bool,
     },
-    /// What became of a snapshot of our own state.
+    /// The outcome of writing a snapshot of the local state.
     SnapshotWritten(Result<SnapshotMeta, SnapshotError>),
     Status(oneshot::Sender<Status>),
-    /// Neither hear others nor be heard for so long, as behind a cut cable; none ends that.
+    /// For chaos tests: drop all traffic to and from peers for this long. `None` ends the
+    /// isolation.
     Isolate(Option<Duration>),
-    /// The disk failed somewhere else in this process, so that nobody knows what is durable.
+    /// A disk operation failed elsewhere in this process, so it is unknown what is durable.
     Fail(String),
-    /// The driver ends.
     Stop,
 }

@@ -1,4 +1,4 @@
-//! What other replicas send: messages, and snapshots.
+//! The gRPC service that receives Raft messages and snapshots from other coordinators.
 
 use std::iter;
 use std::sync::Arc;
@@ -19,35 +19,36 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request as Call, Response, Status, Streaming};
 
 use super::directory::Directory;
-use super::probe::has_ended;
-use super::request::Request;
+use super::probe::has_exited;
+use super::request::DriverRequest;
 use super::snapshot_files;
-use super::streams::{Sender, Stream, Streams};
+use super::streams::{IncomingStreams, SenderId, StreamId};
 use crate::leader::{Event, Reply};
 
-/// Pieces of a snapshot that wait for the disk.
-const WAITING_PIECES: usize = 2;
+/// Limit on snapshot pieces waiting to be written.
+const MAX_BUFFERED_PIECES: usize = 2;
 
-/// A stream's first delivery leaves with its call; only a sender that is no coordinator lets it be waited for.
-const INTRODUCTION_LIMIT: Duration = Duration::from_secs(5);
+/// A coordinator sends its introduction along with the call, so only other senders hit this
+/// timeout.
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest delivery: a batch, and the message that was too much for it.
+/// The largest delivery: a full batch plus the message that exceeded the batch limit.
 pub(crate) const MAX_DELIVERY_BYTES: usize = 16 << 20;
 
-/// Serves the other replicas.
 #[derive(Clone)]
 pub(crate) struct RaftService {
     pub(super) cluster: u64,
-    pub(super) requests: mpsc::Sender<Request>,
+    pub(super) requests: mpsc::Sender<DriverRequest>,
     pub(super) events: mpsc::Sender<Event>,
     pub(super) snapshots: Snapshots<RealDisk>,
-    /// One snapshot at a time: a second one is newer, and comes again.
+    /// Allows one incoming snapshot at a time. A second, newer one is rejected and sent again
+    /// later.
     pub(super) installing: Arc<Semaphore>,
-    pub(super) streams: Streams,
+    pub(super) streams: IncomingStreams,
     pub(super) directory: Directory,
-    /// The least time without a word of the leader after which another is elected.
+    /// The minimum time without a message from the leader before an election starts.
     pub(super) election_timeout: Duration,
-    /// True when this coordinator ends: streams of others don't end by themselves.
+    /// Becomes true on shutdown, to close incoming streams, which would otherwise stay open.
     pub(super) stopping: watch::Receiver<bool>,
 }
 
@@ -59,55 +60,59 @@ impl Raft for RaftService {
         &self,
         call: Call<Streaming<v1::Delivery>>,
     ) -> Result<Response<Self::DeliverStream>, Status> {
-        let (ended, answers) = mpsc::channel(1);
+        let (status_sender, responses) = mpsc::channel(1);
         let mut service = self.clone();
         let mut deliveries = call.into_inner();
-        let (stream, first) = service.first(&mut deliveries).await?;
-        // Answered before anything else is read, so that the sender knows whom it speaks with.
+        let (stream, first) = service.handshake(&mut deliveries).await?;
+        // Respond before reading further, so that the sender knows that the handshake succeeded.
         tokio::spawn(async move {
-            let read = service.read(first, deliveries).await;
+            let result = service.forward_messages(first, deliveries).await;
             let lost = stream.filter(|stream| service.streams.close(*stream));
-            if let Err(status) = read {
+            if let Err(status) = result {
                 // The sender may be gone.
-                let _ = ended.send(Err(status)).await;
+                let _ = status_sender.send(Err(status)).await;
             }
-            drop(ended);
+            drop(status_sender);
             if let Some(stream) = lost {
-                service.connection_lost(stream).await;
+                service.on_connection_lost(stream).await;
             }
         });
-        Ok(Response::new(ReceiverStream::new(answers)))
+        Ok(Response::new(ReceiverStream::new(responses)))
     }
 
     async fn install(
         &self,
         call: Call<Streaming<v1::SnapshotPiece>>,
     ) -> Result<Response<v1::Installed>, Status> {
-        let Ok(_alone) = self.installing.try_acquire() else {
+        let Ok(_permit) = self.installing.try_acquire() else {
             return Err(Status::resource_exhausted("another snapshot is coming in"));
         };
         let mut pieces = call.into_inner();
-        let (meta, message) = self.announced(pieces.message().await?)?;
-        self.receive(meta, pieces).await?;
-        let announcement = Request::Receive(vec![message]);
-        self.requests.send(announcement).await.map_err(|_| over())?;
+        let (meta, message) = self.parse_snapshot_header(pieces.message().await?)?;
+        self.receive_snapshot(meta, pieces).await?;
+        let announcement = DriverRequest::Receive(vec![message]);
+        self.requests
+            .send(announcement)
+            .await
+            .map_err(|_| shutting_down())?;
         Ok(Response::new(v1::Installed {}))
     }
 }
 
 impl RaftService {
-    /// Whose stream it is, once its sender was found to fit in here, and the messages of its first delivery.
-    async fn first(
+    /// Reads the first delivery and validates its introduction. Returns the stream's id, if it is
+    /// tracked, and the delivery's messages.
+    async fn handshake(
         &self,
         deliveries: &mut Streaming<v1::Delivery>,
-    ) -> Result<(Option<Stream>, Vec<v1::RaftMessage>), Status> {
-        let late = |_| {
+    ) -> Result<(Option<StreamId>, Vec<v1::RaftMessage>), Status> {
+        let timed_out = |_| {
             Status::deadline_exceeded(format!(
-                "the introduction did not come within {INTRODUCTION_LIMIT:?}"
+                "the introduction did not come within {INTRODUCTION_TIMEOUT:?}"
             ))
         };
-        let first = timeout(INTRODUCTION_LIMIT, deliveries.message());
-        let first = first.await.map_err(late)??;
+        let first = timeout(INTRODUCTION_TIMEOUT, deliveries.message());
+        let first = first.await.map_err(timed_out)??;
         let Some(v1::Delivery {
             introduction: Some(introduction),
             messages,
@@ -116,28 +121,31 @@ impl RaftService {
             return Err(malformed("a stream begins with an introduction"));
         };
         let replica = ReplicaId(introduction.replica);
-        self.introduced(introduction).await?;
-        let own = messages.first().filter(|message| message.from == replica.0);
-        let stream = own.and_then(|message| {
-            let birth = message.birth;
-            self.streams.open(Sender { replica, birth })
+        self.handle_introduction(introduction).await?;
+        let first_message = messages.first().filter(|message| message.from == replica.0);
+        let stream = first_message.and_then(|message| {
+            let storage_id = message.birth;
+            self.streams.open(SenderId {
+                replica,
+                storage_id,
+            })
         });
         Ok((stream, messages))
     }
 
-    /// Until the stream ends.
-    async fn read(
+    /// Forwards messages to the driver until the stream ends.
+    async fn forward_messages(
         &mut self,
         first: Vec<v1::RaftMessage>,
         mut deliveries: Streaming<v1::Delivery>,
     ) -> Result<(), Status> {
         let mut messages = first;
         loop {
-            let received = self.requests.send(Request::Receive(messages)).await;
-            received.map_err(|_| over())?;
+            let received = self.requests.send(DriverRequest::Receive(messages)).await;
+            received.map_err(|_| shutting_down())?;
             let delivery = tokio::select! {
                 delivery = deliveries.message() => delivery?,
-                _ = self.stopping.wait_for(|stopping| *stopping) => return Err(over()),
+                _ = self.stopping.wait_for(|stopping| *stopping) => return Err(shutting_down()),
             };
             match delivery {
                 None => return Ok(()),
@@ -149,13 +157,14 @@ impl RaftService {
         }
     }
 
-    /// Nobody waits for a leader whose process ended. Of one whose connections broke, all of them together perhaps, that is
-    /// not known: it dials again, and if it does not, its silence tells. Who claimed to be the leader and hangs up is asked for at
-    /// the leader's address, and so changes nothing.
-    async fn connection_lost(&self, Stream { from, .. }: Stream) {
-        let Sender {
+    /// Notifies the driver if the leader's process has exited, so that it need not wait for the
+    /// election timeout. Broken connections alone prove nothing: a live leader redials or times
+    /// out. The probe uses the leader's known address, so an impostor that disconnects has no
+    /// effect.
+    async fn on_connection_lost(&self, StreamId { from, .. }: StreamId) {
+        let SenderId {
             replica: from,
-            birth,
+            storage_id,
         } = from;
         if *self.stopping.borrow() || self.directory.leader() != Some(from) {
             return;
@@ -163,42 +172,42 @@ impl RaftService {
         let Some(address) = self.directory.address_of(from) else {
             return;
         };
-        // What is known later than its silence brings another leader is of no use.
-        if has_ended(&address, self.election_timeout).await {
+        // A result that arrives after the election timeout would be useless.
+        if has_exited(&address, self.election_timeout).await {
             tracing::info!(leader = %from, %address, "the leader's process has ended");
-            let lost = Request::ConnectionLost { from, birth };
-            // The driver that would want to know may have ended.
+            let lost = DriverRequest::ConnectionLost { from, storage_id };
+            // The driver may have stopped.
             let _ = self.requests.send(lost).await;
         }
     }
 
-    async fn introduced(&self, introduction: v1::Introduction) -> Result<(), Status> {
+    async fn handle_introduction(&self, introduction: v1::Introduction) -> Result<(), Status> {
         self.check_cluster(introduction.cluster)?;
         check_protocol(&introduction)?;
         let id = ReplicaId(introduction.replica);
-        let (reply, answer) = oneshot::channel();
-        let event = Event::Introduced {
+        let (reply, response) = oneshot::channel();
+        let event = Event::Introduction {
             id,
-            replica: described(introduction),
+            replica: replica_from_introduction(introduction),
             reply: Reply(reply),
         };
-        self.events.send(event).await.map_err(|_| over())?;
-        let answered = answer.await.map_err(|_| over())?;
-        answered.map_err(|refused| Status::failed_precondition(refused.to_string()))
+        self.events.send(event).await.map_err(|_| shutting_down())?;
+        let result = response.await.map_err(|_| shutting_down())?;
+        result.map_err(|error| Status::failed_precondition(error.to_string()))
     }
 
-    fn check_cluster(&self, given: u64) -> Result<(), Status> {
-        let own = self.cluster;
-        if given == own {
+    fn check_cluster(&self, peer_cluster: u64) -> Result<(), Status> {
+        let own_cluster = self.cluster;
+        if peer_cluster == own_cluster {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "this is a coordinator of cluster {own:016x}, not of {given:016x}: the name of the cluster differs"
+            "this is a coordinator of cluster {own_cluster:016x}, not of {peer_cluster:016x}: the name of the cluster differs"
         )))
     }
 
-    /// The first piece of a snapshot, checked.
-    fn announced(
+    /// Validates the first piece of a snapshot and extracts the metadata.
+    fn parse_snapshot_header(
         &self,
         first: Option<v1::SnapshotPiece>,
     ) -> Result<(SnapshotMeta, v1::RaftMessage), Status> {
@@ -206,53 +215,53 @@ impl RaftService {
             return Err(malformed("a snapshot begins with its message"));
         };
         self.check_cluster(message.cluster)?;
-        let own = self.directory.own_id().0;
-        if message.to != own {
+        let own_id = self.directory.own_id().0;
+        if message.to != own_id {
             let to = message.to;
             return Err(malformed(&format!(
-                "a snapshot for replica {to} came to replica {own}"
+                "a snapshot for replica {to} came to replica {own_id}"
             )));
         }
-        let Some(Body::InstallSnapshot(announced)) = &message.body else {
+        let Some(Body::InstallSnapshot(header)) = &message.body else {
             return Err(malformed("a snapshot's message announces a snapshot"));
         };
         let meta = SnapshotMeta {
-            index: announced.index,
-            term: announced.term,
-            voters: announced.voters.clone(),
-            learners: announced.learners.clone(),
-            voters_outgoing: announced.voters_outgoing.clone(),
-            learners_next: announced.learners_next.clone(),
-            auto_leave: announced.auto_leave,
+            index: header.index,
+            term: header.term,
+            voters: header.voters.clone(),
+            learners: header.learners.clone(),
+            voters_outgoing: header.voters_outgoing.clone(),
+            learners_next: header.learners_next.clone(),
+            auto_leave: header.auto_leave,
         };
         Ok((meta, message))
     }
 
-    /// Puts a snapshot's file in place.
-    async fn receive(
+    /// Writes the snapshot's content to disk and installs the file.
+    async fn receive_snapshot(
         &self,
         meta: SnapshotMeta,
         mut pieces: Streaming<v1::SnapshotPiece>,
     ) -> Result<(), Status> {
-        let (contents, mut waiting) = mpsc::channel(WAITING_PIECES);
+        let (contents, mut receiver) = mpsc::channel(MAX_BUFFERED_PIECES);
         let snapshots = self.snapshots.clone();
-        let writing = tokio::task::spawn_blocking(move || {
-            let pieces = iter::from_fn(|| waiting.blocking_recv());
+        let write_task = tokio::task::spawn_blocking(move || {
+            let pieces = iter::from_fn(|| receiver.blocking_recv());
             snapshot_files::install(&snapshots, meta, pieces)
         });
         let mut received = 0;
-        let whole = loop {
+        let transfer_result = loop {
             let piece = pieces.message().await;
             match piece.map(|piece| piece.and_then(|piece| piece.piece)) {
                 Ok(Some(Piece::Content(content))) => {
                     received += content.len() as u64;
                     if contents.send(content).await.is_err() {
-                        // The writer says why.
+                        // The write task has failed; its error is returned below.
                         break Ok(());
                     }
                 }
                 Ok(Some(Piece::ContentBytes(sent))) if sent == received => {
-                    // An empty piece stands for the end: without it nothing is put in place.
+                    // An empty piece marks the end. Without it the file is not installed.
                     let _ = contents.send(Bytes::new()).await;
                     break Ok(());
                 }
@@ -267,17 +276,20 @@ impl RaftService {
             }
         };
         drop(contents);
-        let written = writing.await;
-        whole?;
+        let written = write_task.await;
+        transfer_result?;
         match written {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => {
-                let reason = match error.borne() {
+                let reason = match error.into_recoverable() {
                     Ok(reason) => reason,
                     Err(fatal) => {
                         let reason = fatal.to_string();
-                        // The driver that would have to stop may have stopped already.
-                        let _ = self.requests.send(Request::Fail(reason.clone())).await;
+                        // The driver may have stopped already.
+                        let _ = self
+                            .requests
+                            .send(DriverRequest::Fail(reason.clone()))
+                            .await;
                         reason
                     }
                 };
@@ -289,20 +301,19 @@ impl RaftService {
 }
 
 fn check_protocol(introduction: &v1::Introduction) -> Result<(), Status> {
-    let (theirs, ours) = (introduction.protocol_version, PROTOCOL_VERSION);
-    if theirs == ours {
+    let (peer_version, own_version) = (introduction.protocol_version, PROTOCOL_VERSION);
+    if peer_version == own_version {
         return Ok(());
     }
     let v1::Introduction { replica, build, .. } = introduction;
     Err(Status::failed_precondition(format!(
-        "coordinator {replica} (build {build}) speaks protocol {theirs} with other coordinators, this one (build {}) speaks \
-         {ours}: use the same version of Convoy for both",
+        "coordinator {replica} (build {build}) speaks protocol {peer_version} with other coordinators, this one (build {}) speaks \
+         {own_version}: use the same version of Convoy for both",
         crate::BUILD
     )))
 }
 
-/// A coordinator as it described itself.
-pub(super) fn described(introduction: v1::Introduction) -> Replica {
+pub(super) fn replica_from_introduction(introduction: v1::Introduction) -> Replica {
     Replica {
         raft_address: introduction.raft_address,
         api_address: introduction.api_address,
@@ -311,10 +322,10 @@ pub(super) fn described(introduction: v1::Introduction) -> Replica {
     }
 }
 
-fn malformed(what: &str) -> Status {
-    Status::invalid_argument(what)
+fn malformed(message: &str) -> Status {
+    Status::invalid_argument(message)
 }
 
-fn over() -> Status {
+fn shutting_down() -> Status {
     Status::unavailable("this coordinator shuts down")
 }

@@ -1,4 +1,5 @@
-//! A replica whose time, disk and ways to others are a simulation's.
+//! Replaces the Raft driver task in simulations, which provide the replica's time, disk and
+//! network.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +14,24 @@ use convoy_state_machine::replica;
 use convoy_state_machine::version::ClusterVersion;
 use tokio::sync::{mpsc, watch};
 
+use super::adapter::{ReplicaAdapter, StopReason};
 use super::directory::{Addresses, Directory};
-use super::keeper::{End, Keeper};
-use super::log::{QUEUED_REQUESTS, ReplicatedLog};
-use super::request::Request;
-use super::snapshot_files::{SnapshotError, Writing};
+use super::log::{MAX_QUEUED_REQUESTS, ReplicatedLog};
+use super::request::DriverRequest;
+use super::snapshot_files::{SnapshotError, SnapshotInProgress};
 use super::{ReplicaHandle, snapshot_files};
 use crate::command_log::LogEvent;
 
-/// A replica with its keeper, and what its coordinator asks of them.
+/// A replica with its queues of requests and of snapshots to write.
 pub(crate) struct SimulatedReplica<D: Disk> {
-    pub(crate) keeper: Keeper<D>,
-    requests: mpsc::Receiver<Request>,
+    pub(crate) adapter: ReplicaAdapter<D>,
+    requests: mpsc::Receiver<DriverRequest>,
     saves: mpsc::UnboundedReceiver<(SnapshotMeta, Cluster)>,
     roles: watch::Sender<Role>,
 }
 
-/// Everybody's end of it.
-pub(crate) struct Ends {
+/// The initial state and the handles that the rest of the coordinator needs.
+pub(crate) struct SimulatedHandles {
     pub(crate) log: ReplicatedLog,
     pub(crate) directory: Directory,
     pub(crate) handle: ReplicaHandle,
@@ -38,127 +39,129 @@ pub(crate) struct Ends {
     pub(crate) introduction: (ReplicaId, replica::Replica),
 }
 
-/// Why a coordinator can't go on, which ends its process.
+/// A fatal error that terminates a simulated coordinator.
 #[derive(Debug, thiserror::Error)]
-pub enum Broken {
-    /// Its replica can't.
+pub enum CoordinatorFailure {
+    /// The Raft replica failed.
     #[error(transparent)]
     Replica(#[from] FatalError),
     /// A snapshot can't be read.
     #[error("{0}")]
     Snapshot(String),
-    /// The log holds what it does not know, or it was told to end.
+    /// The log has an entry that this build does not understand, or the replica was asked to stop.
     #[error("{0}")]
     Log(String),
 }
 
-/// Where a coordinator of a simulation is reached: `HOST:PORT`.
-pub(crate) fn address_of(id: ReplicaId) -> String {
+/// The `HOST:PORT` of a simulated coordinator.
+pub(crate) fn simulated_address(id: ReplicaId) -> String {
     format!("coordinator-{}:7700", id.0)
 }
 
 impl<D: Disk> SimulatedReplica<D> {
-    /// On what its disk held.
+    /// Starts from the snapshot on the replica's disk, if there is one.
     pub(crate) fn new(
         replica: Replica<D>,
         start: &ReplicaStartup,
         supports: ClusterVersion,
-    ) -> Result<(Self, Ends), Broken> {
-        let own = replica.id();
+    ) -> Result<(Self, SimulatedHandles), CoordinatorFailure> {
+        let own_id = replica.id();
         let cluster = match &start.restore {
-            Some(meta) => read(&replica, meta)?,
+            Some(meta) => read_snapshot(&replica, meta)?,
             None => Cluster::default(),
         };
-        let (requests, inbox) = mpsc::channel(QUEUED_REQUESTS);
+        let (requests, inbox) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let (save, saves) = mpsc::unbounded_channel();
         let (roles, role) = watch::channel(replica.role());
-        let (addresses, known) = watch::channel(Addresses::default());
+        let (addresses, address_receiver) = watch::channel(Addresses::default());
         let save = move |meta, cluster| {
-            // Whoever takes it lives as long as the log.
+            // The receiver exists as long as the log does.
             let _ = save.send((meta, cluster));
         };
-        let described = replica::Replica {
-            raft_address: address_of(own),
-            api_address: address_of(own),
+        let description = replica::Replica {
+            raft_address: simulated_address(own_id),
+            api_address: simulated_address(own_id),
             build: crate::BUILD.to_owned(),
             supports,
         };
-        let ends = Ends {
+        let handles = SimulatedHandles {
             log: ReplicatedLog::new(
                 requests.clone(),
                 Box::new(save),
                 addresses,
                 BTreeMap::default(),
             ),
-            directory: Directory::new(own, role, known),
+            directory: Directory::new(own_id, role, address_receiver),
             handle: ReplicaHandle::new(requests),
             cluster,
-            introduction: (own, described),
+            introduction: (own_id, description),
         };
         let replica = Self {
-            keeper: Keeper::new(replica),
+            adapter: ReplicaAdapter::new(replica),
             requests: inbox,
             saves,
             roles,
         };
-        Ok((replica, ends))
+        Ok((replica, handles))
     }
 
-    /// Whether its coordinator asked for something that was not looked at yet.
-    pub(crate) fn is_asked(&self) -> bool {
+    pub(crate) fn has_requests(&self) -> bool {
         !self.requests.is_empty()
     }
 
     pub(crate) fn receive(&mut self, message: v1::RaftMessage) -> Result<(), MessageError> {
-        self.keeper.receive(message)
+        self.adapter.receive(message)
     }
 
-    /// Does what is due, as the driver of a real one does.
+    /// Handles the queued requests and performs the pending work, like the real driver.
     pub(crate) fn advance(
         &mut self,
         send: &mut dyn FnMut(ReplicaId, v1::RaftMessage),
-    ) -> Result<(Output, Vec<LogEvent>), Broken> {
+    ) -> Result<(Output, Vec<LogEvent>), CoordinatorFailure> {
         while let Ok(request) = self.requests.try_recv() {
-            self.keeper.take(request)?;
+            self.adapter.handle_request(request)?;
         }
         let mut output = Output::default();
-        let replica = self.keeper.replica();
+        let replica = self.adapter.replica_mut();
         replica.advance(send, &mut output)?;
         let restored = match &output.restore {
-            Some(meta) => Some(read(replica, meta)?),
+            Some(meta) => Some(read_snapshot(replica, meta)?),
             None => None,
         };
-        let events = self.keeper.events_of(&output, restored)?;
+        let events = self.adapter.translate_output(&output, restored)?;
         if let Some(role) = output.role {
             self.roles.send_replace(role);
         }
         Ok((output, events))
     }
 
-    /// Begins to write a state that is to be written beside everything else.
-    pub(crate) fn begin_save(&mut self) -> Option<Writing<D>> {
+    /// Starts the next queued background snapshot write, if any.
+    pub(crate) fn start_snapshot(&mut self) -> Option<SnapshotInProgress<D>> {
         let (meta, cluster) = self.saves.try_recv().ok()?;
-        let snapshots = self.keeper.known().snapshots();
-        Some(Writing::begin(&snapshots, meta, &cluster))
+        let snapshots = self.adapter.replica_ref().snapshots();
+        Some(SnapshotInProgress::start(&snapshots, meta, &cluster))
     }
 
-    /// A leader's snapshot came.
+    /// Installs a snapshot received from the leader.
     pub(crate) fn install(&self, meta: SnapshotMeta, state: Bytes) -> Result<(), SnapshotError> {
         let pieces = [state, Bytes::new()].into_iter();
-        snapshot_files::install(&self.keeper.known().snapshots(), meta, pieces)
+        snapshot_files::install(&self.adapter.replica_ref().snapshots(), meta, pieces)
     }
 }
 
-fn read<D: Disk>(replica: &Replica<D>, meta: &SnapshotMeta) -> Result<Cluster, Broken> {
+fn read_snapshot<D: Disk>(
+    replica: &Replica<D>,
+    meta: &SnapshotMeta,
+) -> Result<Cluster, CoordinatorFailure> {
     snapshot_files::read(&replica.snapshots(), meta)
-        .map_err(|error| Broken::Snapshot(error.to_string()))
+        .map_err(|error| CoordinatorFailure::Snapshot(error.to_string()))
 }
 
-impl From<End> for Broken {
-    fn from(end: End) -> Self {
-        match end {
-            End::Asked => Self::Log("it was told to end".to_owned()),
-            End::Failed(reason) => Self::Log(reason),
+impl From<StopReason> for CoordinatorFailure {
+    fn from(stop: StopReason) -> Self {
+        match stop {
+            StopReason::Requested => Self::Log("it was told to end".to_owned()),
+            StopReason::Failed(reason) => Self::Log(reason),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The state in snapshot files.
+//! Reads and writes snapshot files of the cluster state.
 
 use std::io::{self, Write as _};
 
@@ -9,8 +9,8 @@ use convoy_state_machine::Cluster;
 use convoy_state_machine::codec::{self, CodecError};
 use tokio::sync::mpsc;
 
-use super::log::Save;
-use super::request::Request;
+use super::log::SaveSnapshot;
+use super::request::DriverRequest;
 
 /// A snapshot that could not be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -22,36 +22,36 @@ pub(crate) enum SnapshotError {
     #[error("the snapshot of entry {index} could not be written: {source}")]
     Content { index: u64, source: io::Error },
     #[error("the snapshot of entry {index} broke off")]
-    BrokenOff { index: u64 },
+    Truncated { index: u64 },
     #[error("there is no thread to write a snapshot: {0}")]
     NoThread(io::Error),
 }
 
 impl SnapshotError {
-    /// The reason, if the replica can go on all the same: another snapshot is tried.
+    /// Returns the error message if the replica can continue and try another snapshot.
     ///
     /// # Errors
-    /// If nobody knows any more what is durable.
-    pub(crate) fn borne(self) -> Result<String, FatalError> {
+    /// If the error is fatal, because it is no longer known what is durable.
+    pub(crate) fn into_recoverable(self) -> Result<String, FatalError> {
         match self {
             Self::File { source, .. } if source.is_fatal() => Err(FatalError::Journal(source)),
             error @ (Self::File { .. }
             | Self::State { .. }
             | Self::Content { .. }
-            | Self::BrokenOff { .. }
+            | Self::Truncated { .. }
             | Self::NoThread(_)) => Ok(error.to_string()),
         }
     }
 }
 
-/// A state on its way to the disk. All of it is written but the end, which puts it in its place.
-pub struct Writing<D: Disk> {
+/// A snapshot whose content is written, but which is not installed until `finish` is called.
+pub struct SnapshotInProgress<D: Disk> {
     meta: SnapshotMeta,
     writer: Result<SnapshotWriter<D>, SnapshotError>,
 }
 
-impl<D: Disk> Writing<D> {
-    pub(super) fn begin(snapshots: &Snapshots<D>, meta: SnapshotMeta, cluster: &Cluster) -> Self {
+impl<D: Disk> SnapshotInProgress<D> {
+    pub(super) fn start(snapshots: &Snapshots<D>, meta: SnapshotMeta, cluster: &Cluster) -> Self {
         let index = meta.index;
         let writer = snapshots.writer(meta.clone());
         let writer = writer.map_err(|source| SnapshotError::File { index, source });
@@ -66,37 +66,37 @@ impl<D: Disk> Writing<D> {
         }
     }
 
-    /// Whether there is an end to be written.
+    /// Whether the write has succeeded so far.
     #[must_use]
-    pub fn is_begun(&self) -> bool {
+    pub fn is_started(&self) -> bool {
         self.writer.is_ok()
     }
 
-    pub(crate) fn end(self) -> Result<SnapshotMeta, SnapshotError> {
+    pub(crate) fn finish(self) -> Result<SnapshotMeta, SnapshotError> {
         let index = self.meta.index;
-        let ended = self.writer?.finish();
-        ended.map_err(|source| SnapshotError::File { index, source })?;
+        let result = self.writer?.finish();
+        result.map_err(|source| SnapshotError::File { index, source })?;
         Ok(self.meta)
     }
 }
 
-/// Puts a leader's snapshot in its place: everything up to an empty piece.
+/// Writes and installs a snapshot from the leader. An empty piece marks its end.
 pub(super) fn install<D: Disk>(
     snapshots: &Snapshots<D>,
     meta: SnapshotMeta,
     pieces: impl Iterator<Item = Bytes>,
 ) -> Result<(), SnapshotError> {
     let index = meta.index;
-    let failed = |source| SnapshotError::File { index, source };
-    let mut writer = snapshots.writer(meta).map_err(failed)?;
+    let file_error = |source| SnapshotError::File { index, source };
+    let mut writer = snapshots.writer(meta).map_err(file_error)?;
     for piece in pieces {
         if piece.is_empty() {
-            return writer.finish().map_err(failed);
+            return writer.finish().map_err(file_error);
         }
         let written = writer.write_all(&piece);
         written.map_err(|source| SnapshotError::Content { index, source })?;
     }
-    Err(SnapshotError::BrokenOff { index })
+    Err(SnapshotError::Truncated { index })
 }
 
 pub(super) fn read<D: Disk>(
@@ -110,29 +110,34 @@ pub(super) fn read<D: Disk>(
     codec::read_snapshot(reader).map_err(|source| SnapshotError::State { index, source })
 }
 
-/// Writes states, each on a thread of its own; the replica's driver hears what became of it.
-pub(super) fn beside(snapshots: Snapshots<RealDisk>, requests: mpsc::Sender<Request>) -> Save {
+/// Returns a callback that writes each snapshot on a new thread and reports the outcome to the
+/// driver.
+pub(super) fn background_writer(
+    snapshots: Snapshots<RealDisk>,
+    requests: mpsc::Sender<DriverRequest>,
+) -> SaveSnapshot {
     Box::new(move |meta, cluster| {
-        write_aside(snapshots.clone(), meta, cluster, requests.clone());
+        write_in_background(snapshots.clone(), meta, cluster, requests.clone());
     })
 }
 
-fn write_aside(
+fn write_in_background(
     snapshots: Snapshots<RealDisk>,
     meta: SnapshotMeta,
     cluster: Cluster,
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<DriverRequest>,
 ) {
-    let for_want_of_a_thread = requests.clone();
+    let error_sender = requests.clone();
     let work = move || {
-        let written = Writing::begin(&snapshots, meta, &cluster).end();
-        // The driver that would want to know may have ended.
-        let _ = requests.blocking_send(Request::SnapshotWritten(written));
+        let written = SnapshotInProgress::start(&snapshots, meta, &cluster).finish();
+        // The driver may have stopped.
+        let _ = requests.blocking_send(DriverRequest::SnapshotWritten(written));
     };
     let thread = std::thread::Builder::new().name("snapshot".to_owned());
     if let Err(error) = thread.spawn(work) {
         let failed = Err(SnapshotError::NoThread(error));
-        // If the queue is full too, none is written until the next start, and the log grows.
-        let _ = for_want_of_a_thread.try_send(Request::SnapshotWritten(failed));
+        // If the queue is also full, no snapshot is written until a restart, and the log keeps
+        // growing.
+        let _ = error_sender.try_send(DriverRequest::SnapshotWritten(failed));
     }
 }

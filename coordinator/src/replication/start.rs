@@ -1,4 +1,4 @@
-//! Brings up the replica: its folder, its state, its driver.
+//! Starts the Raft replica: opens its data folder, loads the state and spawns the driver task.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,142 +17,121 @@ use convoy_state_machine::version::ClusterVersion;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use super::adapter::ReplicaAdapter;
 use super::directory::{Addresses, Directory};
 use super::driver::Driver;
-use super::failure::Failure;
-use super::keeper::Keeper;
-use super::log::{QUEUED_REQUESTS, ReplicatedLog};
-use super::outbox::{Network, Outbox};
-use super::request::Request;
+use super::failure::FatalErrorHandler;
+use super::log::{MAX_QUEUED_REQUESTS, ReplicatedLog};
+use super::outbox::{Outbox, TransportContext};
+use super::request::DriverRequest;
 use super::service::{self, RaftService};
 use super::snapshot_files;
-use super::streams::Streams;
+use super::streams::IncomingStreams;
 use crate::command_log::LogEvent;
-use crate::config::{Begin, ReplicaSettings};
+use crate::config::{ReplicaSettings, StartMode};
 use crate::leader::Event;
 
-/// Groups of events that wait for the leader loop; the replica waits when it is full.
-const QUEUED_GROUPS: usize = 256;
+/// Capacity of the event queue to the leader loop. The driver waits when it is full.
+const MAX_QUEUED_EVENT_BATCHES: usize = 256;
 
-/// Why the replica did not come up.
+/// Why the replica failed to start. `folder` is its data folder.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicationError {
-    /// The folder, or what is in it.
+    /// The data folder or its contents cannot be accessed.
     #[error("{}: {source}", folder.display())]
     Disk {
-        /// The data folder.
         folder: PathBuf,
-        /// What is wrong.
         source: JournalError,
     },
-    /// It can't be opened, or not as this replica.
+    /// The log cannot be opened, or belongs to a different replica.
     #[error("{}: {source}", folder.display())]
     Replica {
-        /// The data folder.
         folder: PathBuf,
-        /// What is wrong.
         source: ReplicaError,
     },
-    /// A coordinator that was told to create its cluster has a folder with data.
+    /// `--create-cluster` was given, but the folder already holds data.
     #[error(
         "{} holds data of {id} already, so the cluster is not created again: start without --create-cluster", folder.display()
     )]
-    AlreadyCreated {
-        /// The data folder.
-        folder: PathBuf,
-        /// Whose it is.
-        id: ReplicaId,
-    },
-    /// A coordinator that was not told to create its cluster has an empty folder.
+    AlreadyCreated { folder: PathBuf, id: ReplicaId },
+    /// The folder is empty, but `--create-cluster` was not given.
     #[error(
         "{} is empty. If this is the first start of a new cluster, start each of its coordinators once with --create-cluster. \
          If {id} was here before, its data is lost and it must not come back under this id: `convoy cluster replace {} NEW_ID \
          ADDRESS`, then start it with the new id and `join = true`", folder.display(), id.0
     )]
-    Empty {
-        /// The data folder.
-        folder: PathBuf,
-        /// Who was to start.
-        id: ReplicaId,
-    },
+    Empty { folder: PathBuf, id: ReplicaId },
     /// The state can't be read.
     #[error("{}: {reason}", folder.display())]
-    State {
-        /// The data folder.
-        folder: PathBuf,
-        /// What is wrong.
-        reason: String,
-    },
+    State { folder: PathBuf, reason: String },
 }
 
-/// What the replica needs.
-pub(crate) struct StartReplication {
+pub(crate) struct ReplicationParams {
     pub(crate) settings: ReplicaSettings,
-    /// The state of a cluster to which nothing has happened.
+    /// The state of a new cluster, used if there is no snapshot.
     pub(crate) initial: Cluster,
-    /// Where the others reach this coordinator.
+    /// The address at which peers reach this coordinator.
     pub(crate) advertised: CoordinatorAddress,
     pub(crate) credentials: Credentials,
-    pub(crate) failure: Failure,
-    /// Of the leader loop.
+    pub(crate) failure: FatalErrorHandler,
     pub(crate) leader_inbox: mpsc::Sender<Event>,
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
-/// A replica that runs, and everybody's end of it.
-pub(crate) struct Started {
+/// A running replica, with the handles that the rest of the coordinator needs.
+pub(crate) struct StartedReplica {
     pub(crate) replication: Replication,
     pub(crate) log: ReplicatedLog,
     pub(crate) events: mpsc::Receiver<Vec<LogEvent>>,
     pub(crate) cluster: Cluster,
     pub(crate) service: RaftService,
     pub(crate) directory: Directory,
-    /// This coordinator, as the others should know it.
+    /// The id and description that this coordinator announces to its peers.
     pub(crate) introduction: (ReplicaId, replica::Replica),
 }
 
-/// The driver, as the coordinator around it sees it.
+/// Owns the driver task.
 #[derive(Debug)]
 pub(crate) struct Replication {
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<DriverRequest>,
     driver: JoinHandle<()>,
 }
 
-/// Asks the replica's driver from elsewhere. Clones ask the same.
+/// A cloneable handle for sending requests to the driver.
 #[derive(Clone, Debug)]
-pub(crate) struct ReplicaHandle(mpsc::Sender<Request>);
+pub(crate) struct ReplicaHandle(mpsc::Sender<DriverRequest>);
 
 impl ReplicaHandle {
-    pub(super) fn new(requests: mpsc::Sender<Request>) -> Self {
+    pub(super) fn new(requests: mpsc::Sender<DriverRequest>) -> Self {
         Self(requests)
     }
 
-    /// None once the driver has ended.
+    /// `None` once the driver has stopped.
     pub(crate) async fn status(&self) -> Option<Status> {
-        let (reply, answer) = oneshot::channel();
-        self.0.send(Request::Status(reply)).await.ok()?;
-        answer.await.ok()
+        let (reply, response) = oneshot::channel();
+        self.0.send(DriverRequest::Status(reply)).await.ok()?;
+        response.await.ok()
     }
 
-    /// Begins to hand leadership over; whom it is offered to.
+    /// Starts a leadership transfer and returns its target.
     pub(crate) async fn transfer(&self, to: Option<ReplicaId>) -> Result<ReplicaId, ProposalError> {
-        let (reply, answer) = oneshot::channel();
-        let asked = self.0.send(Request::Transfer { to, reply }).await;
-        asked.map_err(|_| ProposalError::Stopped)?;
-        answer.await.map_err(|_| ProposalError::Stopped)?
+        let (reply, response) = oneshot::channel();
+        let sent = self.0.send(DriverRequest::Transfer { to, reply }).await;
+        sent.map_err(|_| ProposalError::Stopped)?;
+        response.await.map_err(|_| ProposalError::Stopped)?
     }
 
-    /// Cuts the replica off from all others for so long, or ends that.
-    pub(crate) async fn isolate(&self, time: Option<Duration>) {
-        // A driver that has ended hears nobody.
-        let _ = self.0.send(Request::Isolate(time)).await;
+    /// Isolates the replica from its peers for `duration`. `None` ends the isolation.
+    pub(crate) async fn isolate(&self, duration: Option<Duration>) {
+        // A stopped driver is isolated anyway.
+        let _ = self.0.send(DriverRequest::Isolate(duration)).await;
     }
 }
 
 impl Replication {
-    fn of(driver: Driver, requests: mpsc::Sender<Request>) -> Self {
-        let failure = driver.failure.clone();
-        let driver = failure.supervise("replica of the log", driver.run());
+    fn spawn(driver: Driver, requests: mpsc::Sender<DriverRequest>) -> Self {
+        let fatal_error_handler = driver.failure.clone();
+        let driver = fatal_error_handler.supervise("replica of the log", driver.run());
         Self { requests, driver }
     }
 
@@ -160,77 +139,78 @@ impl Replication {
         ReplicaHandle(self.requests.clone())
     }
 
-    /// Ends the driver; its folder is free when this returns.
+    /// Stops the driver. The data folder is unlocked when this returns.
     pub(crate) async fn stop(self) {
-        // It may have ended already.
-        let _ = self.requests.send(Request::Stop).await;
-        // Whatever it came to, it has said so.
+        // The driver may have stopped already.
+        let _ = self.requests.send(DriverRequest::Stop).await;
+        // The driver reports its own errors.
         let _ = self.driver.await;
     }
 }
 
-impl StartReplication {
-    /// On the current tokio runtime.
+impl ReplicationParams {
+    /// Starts the replica on the current tokio runtime.
     ///
     /// # Errors
-    /// If the folder can't be used, or not in this way.
-    pub(crate) fn start(self) -> Result<Started, ReplicationError> {
+    /// If the data folder is unusable, or does not match the start mode.
+    pub(crate) fn start(self) -> Result<StartedReplica, ReplicationError> {
         let Self {
             settings,
             initial,
             advertised,
             credentials,
-            failure,
+            failure: fatal_error_handler,
             leader_inbox,
             stopping,
         } = self;
         let (replica, start) = open(&settings)?;
         let snapshots = replica.snapshots();
-        let cluster = state(&settings, &start, &snapshots, initial)?;
-        let own = replica.id();
-        let (requests, inbox) = mpsc::channel(QUEUED_REQUESTS);
-        let (events, told) = mpsc::channel(QUEUED_GROUPS);
+        let cluster = load_state(&settings, &start, &snapshots, initial)?;
+        let own_id = replica.id();
+        let (requests, inbox) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let (events, event_receiver) = mpsc::channel(MAX_QUEUED_EVENT_BATCHES);
         let (roles, role) = watch::channel(replica.role());
         let mut configured = settings.peers.clone();
-        configured.insert(own, advertised.clone());
-        let (addresses, known) = watch::channel(Addresses::from_iter(configured.clone()));
+        configured.insert(own_id, advertised.clone());
+        let (addresses, address_receiver) =
+            watch::channel(Addresses::from_iter(configured.clone()));
         let introduction = introduction(&settings, &advertised);
-        let network = Network {
+        let transport = TransportContext {
             introduction: introduction.clone(),
-            addresses: known.clone(),
+            addresses: address_receiver.clone(),
             credentials,
             requests: requests.clone(),
         };
-        let directory = Directory::new(own, role, known);
+        let directory = Directory::new(own_id, role, address_receiver);
         let raft = RaftService {
             cluster: settings.cluster,
             requests: requests.clone(),
             events: leader_inbox,
             snapshots: snapshots.clone(),
             installing: Arc::new(Semaphore::new(1)),
-            streams: Streams::default(),
+            streams: IncomingStreams::default(),
             directory: directory.clone(),
             election_timeout: settings.raft_tick * settings.election_ticks,
             stopping,
         };
         let driver = Driver {
-            keeper: Keeper::new(replica),
-            tick: settings.raft_tick,
+            adapter: ReplicaAdapter::new(replica),
+            tick_period: settings.raft_tick,
             requests: inbox,
             events,
             roles,
-            outbox: Outbox::new(network),
-            failure,
+            outbox: Outbox::new(transport),
+            failure: fatal_error_handler,
         };
-        let save = snapshot_files::beside(snapshots, requests.clone());
-        Ok(Started {
+        let save = snapshot_files::background_writer(snapshots, requests.clone());
+        Ok(StartedReplica {
             log: ReplicatedLog::new(requests.clone(), save, addresses, configured),
-            replication: Replication::of(driver, requests),
-            events: told,
+            replication: Replication::spawn(driver, requests),
+            events: event_receiver,
             cluster,
             service: raft,
             directory,
-            introduction: (own, service::described(introduction)),
+            introduction: (own_id, service::replica_from_introduction(introduction)),
         })
     }
 }
@@ -244,14 +224,14 @@ fn open(
         source,
     })?;
     let (disk, config) = (Arc::new(disk), config(settings));
-    let opened = match settings.begin {
-        Begin::Create => {
+    let opened = match settings.start_mode {
+        StartMode::Create => {
             let mut voters: Vec<ReplicaId> = settings.peers.keys().copied().collect();
             voters.push(settings.id);
             Replica::create(disk, config, &voters)
         }
-        Begin::Open => Replica::open(disk, config),
-        Begin::Join => match Replica::open(Arc::clone(&disk), config) {
+        StartMode::Open => Replica::open(disk, config),
+        StartMode::Join => match Replica::open(Arc::clone(&disk), config) {
             Err(ReplicaError::NotCreated { .. }) => Replica::create(disk, config, &[]),
             opened => opened,
         },
@@ -280,7 +260,7 @@ fn config(settings: &ReplicaSettings) -> ReplicaConfig {
     }
 }
 
-fn state(
+fn load_state(
     settings: &ReplicaSettings,
     start: &ReplicaStartup,
     snapshots: &Snapshots<RealDisk>,

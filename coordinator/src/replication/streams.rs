@@ -1,4 +1,5 @@
-//! Whose streams come in: what the end of one says.
+//! Tracks the incoming Raft streams, to determine whether a closed stream means that its sender is
+//! disconnected.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,46 +7,47 @@ use std::sync::{Arc, Mutex, PoisonError};
 use convoy_common::limits::MAX_COORDINATORS;
 use convoy_consensus::ReplicaId;
 
-/// The newest stream of each sender that has one: the end of an older one says nothing about it.
+/// The newest open stream of each sender. Closing an older stream is not a disconnect.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Streams(Arc<Mutex<OpenStreams>>);
+pub(super) struct IncomingStreams(Arc<Mutex<OpenStreams>>);
 
 #[derive(Debug, Default)]
 struct OpenStreams {
-    opened: u64,
-    newest: BTreeMap<Sender, u64>,
+    last_number: u64,
+    newest: BTreeMap<SenderId, u64>,
 }
 
-/// Who sends: a replica, and the folder that it says it runs on. Another that claims its id has another folder.
+/// A replica id and the id of its data folder. Another process that claims the same replica id has
+/// a different `storage_id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Sender {
+pub(super) struct SenderId {
     pub(super) replica: ReplicaId,
-    pub(super) birth: u64,
+    pub(super) storage_id: u64,
 }
 
-/// A stream whose sender is known.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stream {
-    pub(super) from: Sender,
+pub(super) struct StreamId {
+    pub(super) from: SenderId,
     number: u64,
 }
 
-impl Streams {
-    /// None if there are streams of as many others as a cluster can have: this one is served, and its end means nothing.
-    pub(super) fn open(&self, from: Sender) -> Option<Stream> {
+impl IncomingStreams {
+    /// Registers a stream. Returns `None` if `MAX_COORDINATORS` other senders are tracked: the
+    /// stream is then still served, but its closing is ignored.
+    pub(super) fn open(&self, from: SenderId) -> Option<StreamId> {
         let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_room = streams.newest.len() < MAX_COORDINATORS;
-        if !has_room && !streams.newest.contains_key(&from) {
+        let has_capacity = streams.newest.len() < MAX_COORDINATORS;
+        if !has_capacity && !streams.newest.contains_key(&from) {
             return None;
         }
-        streams.opened += 1;
-        let number = streams.opened;
+        streams.last_number += 1;
+        let number = streams.last_number;
         streams.newest.insert(from, number);
-        Some(Stream { from, number })
+        Some(StreamId { from, number })
     }
 
-    /// Whether nothing comes from its sender any more.
-    pub(super) fn close(&self, stream: Stream) -> bool {
+    /// Returns whether this was the sender's newest stream, so that the sender is now disconnected.
+    pub(super) fn close(&self, stream: StreamId) -> bool {
         let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_newest = streams.newest.get(&stream.from) == Some(&stream.number);
         if is_newest {
@@ -59,16 +61,16 @@ impl Streams {
 mod tests {
     use super::*;
 
-    fn sender(id: u64) -> Sender {
-        Sender {
+    fn sender(id: u64) -> SenderId {
+        SenderId {
             replica: ReplicaId(id),
-            birth: 7,
+            storage_id: 7,
         }
     }
 
     #[test]
-    fn only_the_end_of_the_newest_stream_says_that_nothing_comes_any_more() {
-        let streams = Streams::default();
+    fn only_closing_the_newest_stream_is_a_disconnect() {
+        let streams = IncomingStreams::default();
         let old = streams.open(sender(2)).unwrap();
         let new = streams.open(sender(2)).unwrap();
         assert!(!streams.close(old));
@@ -79,26 +81,29 @@ mod tests {
     }
 
     #[test]
-    fn streams_of_more_replicas_than_a_cluster_has_are_not_kept() {
-        let streams = Streams::default();
-        let most = MAX_COORDINATORS as u64;
+    fn senders_beyond_the_coordinator_limit_are_not_tracked() {
+        let streams = IncomingStreams::default();
+        let max = MAX_COORDINATORS as u64;
         let first = streams.open(sender(1)).unwrap();
-        assert!((2..=most).all(|id| streams.open(sender(id)).is_some()));
-        assert!(streams.open(sender(most + 1)).is_none());
+        assert!((2..=max).all(|id| streams.open(sender(id)).is_some()));
+        assert!(streams.open(sender(max + 1)).is_none());
         assert!(streams.close(first));
-        assert!(streams.open(sender(most + 1)).is_some());
+        assert!(streams.open(sender(max + 1)).is_some());
     }
 
     #[test]
-    fn stream_of_another_folder_does_not_take_the_place_of_its_ids_own() {
-        let streams = Streams::default();
-        let own = streams.open(sender(2)).unwrap();
-        let claimed = Sender {
-            birth: 8,
+    fn stream_with_another_storage_id_does_not_replace_the_genuine_one() {
+        let streams = IncomingStreams::default();
+        let genuine = streams.open(sender(2)).unwrap();
+        let impostor = SenderId {
+            storage_id: 8,
             ..sender(2)
         };
-        let claimed = streams.open(claimed).unwrap();
-        assert!(streams.close(claimed));
-        assert!(streams.close(own), "it is still the newest of its folder");
+        let impostor = streams.open(impostor).unwrap();
+        assert!(streams.close(impostor));
+        assert!(
+            streams.close(genuine),
+            "it is still the newest of its folder"
+        );
     }
 }

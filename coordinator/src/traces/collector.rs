@@ -1,4 +1,5 @@
-//! The connection to a collector. What is not said here `opentelemetry_otlp` reads from the environment itself: headers and time limits.
+//! Configures the protocol and TLS of the connection to an OTLP collector. `opentelemetry_otlp`
+//! reads the other settings, such as headers and timeouts, from the environment.
 
 use hyper_rustls::HttpsConnectorBuilder;
 use opentelemetry_http::hyper::HyperClient;
@@ -8,20 +9,20 @@ use opentelemetry_otlp::{
     OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, SpanExporter, WithHttpConfig, WithTonicConfig,
 };
 
-use crate::config::told;
+use crate::config::first_nonempty_var;
 
-/// Prepares to send spans to the collector that the environment names; this is its address.
+/// Builds an exporter for the collector configured in the environment, whose endpoint is `address`.
 pub(super) fn connect(address: &str) -> Result<SpanExporter, ExporterBuildError> {
-    // Certificates are looked for where they are needed: some machines have none.
-    let is_plain = address.starts_with("http://");
-    let protocol = told(&[
+    // Load root certificates only for TLS, because some machines have none.
+    let is_plaintext = address.starts_with("http://");
+    let protocol = first_nonempty_var(&[
         OTEL_EXPORTER_OTLP_TRACES_PROTOCOL,
         OTEL_EXPORTER_OTLP_PROTOCOL,
     ]);
     match protocol.as_deref() {
         None | Some("grpc") => {
             let exporter = SpanExporter::builder().with_tonic();
-            if is_plain {
+            if is_plaintext {
                 return exporter.build();
             }
             let tls = ClientTlsConfig::new().with_enabled_roots();
@@ -29,24 +30,24 @@ pub(super) fn connect(address: &str) -> Result<SpanExporter, ExporterBuildError>
         }
         Some("http/protobuf") => {
             let exporter = SpanExporter::builder().with_http();
-            if is_plain {
+            if is_plaintext {
                 return exporter.build();
             }
             #[expect(deprecated, reason = "ring, which needs a C compiler only")]
             let tls = HttpsConnectorBuilder::new().with_native_roots();
             let tls = tls.map_err(|error| {
-                let why = format!("no certificates to trust: {error}");
-                ExporterBuildError::InvalidConfiguration(why)
+                let message = format!("no certificates to trust: {error}");
+                ExporterBuildError::InvalidConfiguration(message)
             })?;
             let connector = tls.https_only().enable_http1().build();
-            let limit = OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT;
-            let client = HyperClient::new(connector, limit, None);
+            let timeout = OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT;
+            let client = HyperClient::new(connector, timeout, None);
             exporter.with_http_client(client).build()
         }
         Some(other) => {
-            let why =
+            let message =
                 format!("{OTEL_EXPORTER_OTLP_PROTOCOL} is {other}, not grpc or http/protobuf");
-            Err(ExporterBuildError::InvalidConfiguration(why))
+            Err(ExporterBuildError::InvalidConfiguration(message))
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The task that makes spans and sends them.
+//! The task that turns cluster events into spans and, on the leader, sends them to the OTLP
+//! collector.
 
 use std::time::Duration;
 
@@ -10,157 +11,164 @@ use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::Source;
+use super::TraceSource;
 use super::collector::connect;
-use super::spans::Spans;
-use crate::leader::{ClientRequest, Event, EventPage, EventsWanted, Reply};
+use super::spans::JobTraces;
+use crate::leader::{ClientRequest, Event, EventPage, EventQuery, Reply};
 
-/// What is left at the end gets so long: less than the exporter bears, as somebody waits for it.
-const LAST_WORDS: Duration = Duration::from_secs(3);
+/// Time allowed for the final flush. Shorter than the OTLP client's own timeout, because shutdown
+/// waits for it.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Until spans are sent again that the exporter gave up on. It tries a few times by itself, and gives up on a collector that wants to be
-/// left alone for longer; it believes none that wants more than this.
-const AGAIN: Duration = Duration::from_secs(30);
+/// Delay before resending spans that the OTLP client gave up on. The client retries a few times
+/// itself, but gives up if the collector requests a long backoff, which it caps at this value.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Events asked for at once.
-const PAGE: usize = 1_000;
+/// Events fetched per request.
+const PAGE_EVENTS: usize = 1_000;
 
-/// Spans sent at once: with all that can happen in each, they stay below the 4 MiB that collectors take.
-const BATCH: usize = 64;
+/// Spans per export. Even at their maximum size, they stay below the 4 MiB that collectors accept.
+const BATCH_SPANS: usize = 64;
 
-/// Spans that wait for a collector. The oldest go when there are more.
-const MOST_WAITING: usize = 10_000;
+/// Limit on unsent spans. The oldest are dropped beyond it.
+const MAX_PENDING_SPANS: usize = 10_000;
 
-/// A new leader sends what ended so shortly before the newest event.
-const OVERLAP: Duration = Duration::from_mins(1);
+/// A new leader resends the spans that ended within this time before the newest event.
+const RESEND_WINDOW: Duration = Duration::from_mins(1);
 
 pub(super) struct Exporter {
     collector: SpanExporter,
-    source: Source,
-    spans: Spans,
-    /// The number of the newest event that the spans are made of.
-    heard: u64,
-    waiting: Vec<SpanData>,
-    /// Said once, until one is taken again.
-    is_refused: bool,
+    source: TraceSource,
+    spans: JobTraces,
+    /// The number of the last event processed.
+    last_event: u64,
+    pending: Vec<SpanData>,
+    /// Whether the last export failed. Used to log only the first of consecutive failures.
+    is_failing: bool,
 }
 
 impl Exporter {
-    pub(super) fn new(address: &str, source: Source) -> Result<Self, ExporterBuildError> {
+    pub(super) fn new(address: &str, source: TraceSource) -> Result<Self, ExporterBuildError> {
         let mut collector = connect(address)?;
         let build = KeyValue::new("service.version", crate::BUILD);
         let service = Resource::builder().with_service_name("convoy");
         collector.set_resource(&service.with_attribute(build).build());
         Ok(Self {
             collector,
-            spans: Spans::of(source.cluster),
+            spans: JobTraces::new(source.cluster),
             source,
-            heard: 0,
-            waiting: Vec::new(),
-            is_refused: false,
+            last_event: 0,
+            pending: Vec::new(),
+            is_failing: false,
         })
     }
 
-    /// Sends spans until it is told to stop, and then what is left.
+    /// Sends spans until `stopped` fires, then flushes the rest.
     pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
         loop {
-            let is_complete = self.hear().await;
+            let is_caught_up = self.read_events().await;
             tokio::select! {
-                () = self.send_and_rest(is_complete) => {}
+                () = self.send_and_wait(is_caught_up) => {}
                 _ = &mut stopped => break,
             }
         }
-        self.hear().await;
-        let _ = timeout(LAST_WORDS, self.send()).await;
+        self.read_events().await;
+        let _ = timeout(FLUSH_TIMEOUT, self.send()).await;
     }
 
-    /// Sends what there is, and waits until there may be more.
-    async fn send_and_rest(&mut self, is_complete: bool) {
-        if !self.send().await || !is_complete {
-            // The collector is gone, or the leader loop.
-            return sleep(AGAIN).await;
+    /// Sends the pending spans, then waits for a new event or for the retry delay.
+    async fn send_and_wait(&mut self, is_caught_up: bool) {
+        if !self.send().await || !is_caught_up {
+            // The collector or the leader loop is unavailable.
+            return sleep(RETRY_DELAY).await;
         }
-        let heard = self.heard;
-        let newer = self.source.newest_event.wait_for(|newest| *newest > heard);
+        let last_event = self.last_event;
+        let newer = self
+            .source
+            .newest_event
+            .wait_for(|newest| *newest > last_event);
         let _ = newer.await;
     }
 
-    /// Makes spans of all events that there are; false where nobody tells them any more.
-    async fn hear(&mut self) -> bool {
+    /// Turns all new events into spans. Returns false if the leader loop does not respond.
+    async fn read_events(&mut self) -> bool {
         loop {
-            let Some(page) = self.page().await else {
+            let Some(page) = self.next_page().await else {
                 return false;
             };
             for (number, event) in &page.events {
-                let begun = match self.spans.unknown(event) {
+                let submitted_ms = match self.spans.untracked_job(event) {
                     Some(job) => self.submitted_ms(job).await,
                     None => None,
                 };
-                self.waiting.extend(self.spans.hear(*number, event, begun));
+                self.pending
+                    .extend(self.spans.on_event(*number, event, submitted_ms));
             }
-            self.heard = page.next;
-            self.forget();
+            self.last_event = page.next;
+            self.trim_pending();
             if !page.more {
                 return true;
             }
         }
     }
 
-    async fn page(&self) -> Option<EventPage> {
-        let wanted = EventsWanted {
-            after: self.heard,
+    async fn next_page(&self) -> Option<EventPage> {
+        let query = EventQuery {
+            after: self.last_event,
             job: None,
             node: None,
             kinds: Vec::new(),
-            most: PAGE,
+            limit: PAGE_EVENTS,
             newest: false,
         };
-        self.ask(|reply| ClientRequest::Events { wanted, reply })
+        self.stale_read(|reply| ClientRequest::Events { query, reply })
             .await
     }
 
-    /// When the job was submitted, as the state holds it: the event may be forgotten.
+    /// Reads the job's submission time from the state, since its event may have been pruned.
     async fn submitted_ms(&self, job: JobId) -> Option<u64> {
         let view = self
-            .ask(|reply| ClientRequest::Describe { job, reply })
+            .stale_read(|reply| ClientRequest::Describe { job, reply })
             .await?;
         view.view.times.submitted
     }
 
-    /// Asks this coordinator's own copy of the state.
-    async fn ask<T>(&self, question: impl FnOnce(Reply<T>) -> ClientRequest) -> Option<T> {
-        let (reply, answer) = oneshot::channel();
-        let question = Event::StaleRead(question(Reply(reply)));
-        self.source.events.send(question).await.ok()?;
-        answer.await.ok()?.ok()
+    /// Queries this coordinator's local copy of the state.
+    async fn stale_read<T>(&self, request: impl FnOnce(Reply<T>) -> ClientRequest) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        let request = Event::StaleRead(request(Reply(reply)));
+        self.source.events.send(request).await.ok()?;
+        response.await.ok()?.ok()
     }
 
-    /// Who doesn't lead keeps only what the leader may not have sent yet.
-    fn forget(&mut self) {
-        if !self.source.directory.leads() {
-            let newest = self.spans.newest();
-            self.waiting
-                .retain(|span| span.end_time + OVERLAP >= newest);
+    /// Enforces `MAX_PENDING_SPANS`. A follower keeps only the spans that the leader may not have
+    /// sent yet.
+    fn trim_pending(&mut self) {
+        if !self.source.directory.is_leader() {
+            let newest = self.spans.last_event_time();
+            self.pending
+                .retain(|span| span.end_time + RESEND_WINDOW >= newest);
         }
-        let surplus = self.waiting.len().saturating_sub(MOST_WAITING);
-        self.waiting.drain(..surplus);
+        let surplus = self.pending.len().saturating_sub(MAX_PENDING_SPANS);
+        self.pending.drain(..surplus);
     }
 
-    /// False where they are to be sent again later. Whether they may be taken then is not known.
+    /// Sends the pending spans, if this is the leader. Returns false on any failure: all are
+    /// retried, since permanent errors cannot be recognized.
     async fn send(&mut self) -> bool {
-        while !self.waiting.is_empty() && self.source.directory.leads() {
-            let batch = self.waiting.len().min(BATCH);
-            let sent = self.collector.export(self.waiting[..batch].to_vec()).await;
-            let was_refused = std::mem::replace(&mut self.is_refused, sent.is_err());
-            if let Err(why) = sent {
-                if !was_refused {
-                    tracing::warn!(%why, "the collector takes no spans");
+        while !self.pending.is_empty() && self.source.directory.is_leader() {
+            let batch = self.pending.len().min(BATCH_SPANS);
+            let result = self.collector.export(self.pending[..batch].to_vec()).await;
+            let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+            if let Err(error) = result {
+                if !was_failing {
+                    tracing::warn!(why = %error, "the collector takes no spans");
                 }
-                // Next time others come first, in case that something is wrong with these.
-                self.waiting.rotate_left(batch);
+                // Move this batch to the back, in case it caused the failure.
+                self.pending.rotate_left(batch);
                 return false;
             }
-            self.waiting.drain(..batch);
+            self.pending.drain(..batch);
         }
         true
     }

@@ -1,12 +1,13 @@
-//! Events as spans: one trace for each job, with what it did one after the other. Pure.
+//! Converts cluster events to spans, without I/O. Each job is one trace: a root span `job` with a
+//! child span for each phase.
 //!
 //! | span | from | to |
 //! |---|---|---|
-//! | `job` | submission | end |
+//! | `job` | submission | the job ends |
 //! | `waiting` | submission | its workers have slots |
-//! | `forming` | then | the first generation trains |
-//! | `training` | a generation trains | a member is lost, or another generation trains |
-//! | `recovery` | the loss | the next generation trains |
+//! | `forming` | its workers have slots | the first generation starts |
+//! | `training` | a generation starts | a member is lost, or another generation starts |
+//! | `recovery` | a member is lost | the next generation starts |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -23,116 +24,125 @@ use convoy_state_machine::event::EventKind::{
     WorkerPlaced, WorkerSlow, WorkerStarted,
 };
 use opentelemetry::trace::{
-    Event as Mark, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
+    Event as SpanEvent, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
 };
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 
-/// As many marks as SDKs allow a span (OpenTelemetry specification, "Span Limits").
-const MOST_MARKS: usize = 128;
+/// The number of events that SDKs allow per span (OpenTelemetry specification, "Span Limits").
+const MAX_SPAN_EVENTS: usize = 128;
 
-/// The jobs that are not over.
-pub(super) struct Spans {
+/// The open traces of all jobs that have not ended.
+pub(super) struct JobTraces {
     cluster: u64,
-    newest: SystemTime,
+    last_event_time: SystemTime,
     jobs: BTreeMap<JobId, Trace>,
 }
 
-/// A job whose spans have not all ended.
+/// The open spans of one job.
 struct Trace {
-    whole: SpanData,
-    part: SpanData,
-    /// Lives that no generation has trained with yet: their loss interrupts nobody.
-    newcomers: BTreeSet<WorkerId>,
-    /// The first loss of a member since the part began: when, and the event's number.
-    lost: Option<(SystemTime, u64)>,
+    root: SpanData,
+    phase: SpanData,
+    /// Workers that are not in a generation yet. Losing one does not interrupt training.
+    joiners: BTreeSet<WorkerId>,
+    /// The time and event number of the first loss of a member in the current phase.
+    first_loss: Option<(SystemTime, u64)>,
 }
 
-impl Spans {
-    pub(super) fn of(cluster: u64) -> Self {
+impl JobTraces {
+    pub(super) fn new(cluster: u64) -> Self {
         Self {
             cluster,
-            newest: SystemTime::UNIX_EPOCH,
+            last_event_time: SystemTime::UNIX_EPOCH,
             jobs: BTreeMap::new(),
         }
     }
 
-    /// When the newest event was.
-    pub(super) fn newest(&self) -> SystemTime {
-        self.newest
+    pub(super) fn last_event_time(&self) -> SystemTime {
+        self.last_event_time
     }
 
-    /// The job of this event, if its spans begin with it although its submission was not heard.
-    pub(super) fn unknown(&self, event: &Event) -> Option<JobId> {
+    /// The event's job, if this event starts its trace because the submission event was missed.
+    pub(super) fn untracked_job(&self, event: &Event) -> Option<JobId> {
         let job = event.subject.job.clone()?;
-        let begins = matches!(event.kind, JobPlaced | GenerationStarted);
-        (begins && !self.jobs.contains_key(&job)).then_some(job)
+        let starts_trace = matches!(event.kind, JobPlaced | GenerationStarted);
+        (starts_trace && !self.jobs.contains_key(&job)).then_some(job)
     }
 
-    /// Takes the event with this number, and returns the spans that end with it. A job that was [`Self::unknown`] was submitted then.
-    pub(super) fn hear(
+    /// Processes an event and returns the spans that it ends. `submitted_ms` is the submission time
+    /// of an [`Self::untracked_job`].
+    pub(super) fn on_event(
         &mut self,
         number: u64,
         event: &Event,
         submitted_ms: Option<u64>,
     ) -> Vec<SpanData> {
-        self.newest = moment(event.unix_ms);
-        let (at, Some(job)) = (self.newest, &event.subject.job) else {
+        self.last_event_time = system_time(event.unix_ms);
+        let (time, Some(job)) = (self.last_event_time, &event.subject.job) else {
             return Vec::new();
         };
-        if event.kind == JobSubmitted || self.unknown(event).is_some() {
-            let submitted = submitted_ms.map_or(at, moment);
-            let trace = Trace::begin(self.cluster, job, number, submitted);
+        if event.kind == JobSubmitted || self.untracked_job(event).is_some() {
+            let submitted = submitted_ms.map_or(time, system_time);
+            let trace = Trace::start(self.cluster, job, number, submitted);
             self.jobs.insert(job.clone(), trace);
         }
         let Some(trace) = self.jobs.get_mut(job) else {
             return Vec::new();
         };
-        trace.mark(event, at);
+        trace.add_span_event(event, time);
         if !matches!(event.kind, JobFinished | JobFailed | JobCancelled) {
-            return trace.hear(number, event, at).into_iter().collect();
+            return trace.on_event(number, event, time).into_iter().collect();
         }
         let ended = self.jobs.remove(job);
-        ended.map(|trace| trace.end(event, at)).unwrap_or_default()
+        ended
+            .map(|trace| trace.end(event, time))
+            .unwrap_or_default()
     }
 }
 
 impl Trace {
-    fn begin(cluster: u64, job: &JobId, number: u64, at: SystemTime) -> Self {
-        // With its time, since `convoy run` numbers the jobs of each folder from 1.
-        let at_ns = at.duration_since(SystemTime::UNIX_EPOCH);
-        let name = format!("{cluster} {job} {}", at_ns.unwrap_or_default().as_nanos());
+    fn start(cluster: u64, job: &JobId, number: u64, time: SystemTime) -> Self {
+        // Include the time in the trace id, since `convoy run` numbers the jobs of each folder
+        // from 1.
+        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH);
+        let name = format!(
+            "{cluster} {job} {}",
+            since_epoch.unwrap_or_default().as_nanos()
+        );
         let trace = TraceId::from_bytes(first_bytes(blake3::hash(name.as_bytes())));
-        let mut whole = span(trace, 0, SpanId::INVALID, "job", at);
-        whole.attributes = vec![KeyValue::new("convoy.job", job.to_string())];
-        let part = part(&whole, "waiting", number, at);
+        let mut root = span(trace, 0, SpanId::INVALID, "job", time);
+        root.attributes = vec![KeyValue::new("convoy.job", job.to_string())];
+        let phase = phase_span(&root, "waiting", number, time);
         Self {
-            whole,
-            part,
-            newcomers: BTreeSet::new(),
-            lost: None,
+            root,
+            phase,
+            joiners: BTreeSet::new(),
+            first_loss: None,
         }
     }
 
-    /// The part that ends with this event, or is known now to have ended.
-    fn hear(&mut self, number: u64, event: &Event, at: SystemTime) -> Option<SpanData> {
-        let about = &event.subject;
+    /// Returns the phase span that this event ends, or reveals to have ended earlier.
+    fn on_event(&mut self, number: u64, event: &Event, time: SystemTime) -> Option<SpanData> {
+        let event_subject = &event.subject;
         match event.kind {
-            JobPlaced => return Some(self.next("forming", number, at)),
-            GenerationFormed => return self.interrupted(),
+            JobPlaced => return Some(self.start_phase("forming", number, time)),
+            GenerationFormed => return self.start_recovery(),
             GenerationStarted => {
-                self.newcomers.clear();
-                let ended = self.next("training", number, at);
-                let generation = about.generation;
-                let generation = generation.map(|number| count("convoy.generation", number.0));
-                self.part.attributes.extend(generation);
+                self.joiners.clear();
+                let ended = self.start_phase("training", number, time);
+                let generation = event_subject.generation;
+                let generation =
+                    generation.map(|number| int_attribute("convoy.generation", number.0));
+                self.phase.attributes.extend(generation);
                 return Some(ended);
             }
-            WorkerPlaced => self.newcomers.extend(about.worker),
+            WorkerPlaced => self.joiners.extend(event_subject.worker),
             WorkerLost => {
-                let is_newcomer = about.worker.is_some_and(|id| self.newcomers.contains(&id));
-                if !is_newcomer {
-                    self.lost.get_or_insert((at, number));
+                let is_joiner = event_subject
+                    .worker
+                    .is_some_and(|id| self.joiners.contains(&id));
+                if !is_joiner {
+                    self.first_loss.get_or_insert((time, number));
                 }
             }
             JobSubmitted | JobRestored | JobFinished | JobFailed | JobCancelled | WorkerStarted
@@ -146,60 +156,65 @@ impl Trace {
         None
     }
 
-    /// Notes the event at the part in which it happens.
-    fn mark(&mut self, event: &Event, at: SystemTime) {
-        let marks = &mut self.part.events;
-        if marks.len() == MOST_MARKS {
-            marks.dropped_count += 1;
+    /// Attaches the event to the current phase span.
+    fn add_span_event(&mut self, event: &Event, time: SystemTime) {
+        let span_events = &mut self.phase.events;
+        if span_events.len() == MAX_SPAN_EVENTS {
+            span_events.dropped_count += 1;
             return;
         }
-        let about = &event.subject;
-        let node = about.node.as_ref();
-        let step = about.step.map(|step| count("convoy.step", step.0));
+        let event_subject = &event.subject;
+        let node = event_subject.node.as_ref();
+        let step = event_subject
+            .step
+            .map(|step| int_attribute("convoy.step", step.0));
         let attributes = [KeyValue::new("message", event.text())]
             .into_iter()
             .chain(node.map(|node| KeyValue::new("convoy.node", node.to_string())))
             .chain(step);
-        let mark = Mark::new(event.kind.to_string(), at, attributes.collect(), 0);
-        marks.events.push(mark);
+        let span_event = SpanEvent::new(event.kind.to_string(), time, attributes.collect(), 0);
+        span_events.events.push(span_event);
     }
 
-    /// The part that ends now, where another begins.
-    fn next(&mut self, name: &'static str, number: u64, at: SystemTime) -> SpanData {
-        self.lost = None;
-        let next = part(&self.whole, name, number, at);
-        let mut ended = std::mem::replace(&mut self.part, next);
-        ended.end_time = at;
+    /// Starts a new phase and returns the span of the previous one.
+    fn start_phase(&mut self, name: &'static str, number: u64, time: SystemTime) -> SpanData {
+        self.first_loss = None;
+        let next = phase_span(&self.root, name, number, time);
+        let mut ended = std::mem::replace(&mut self.phase, next);
+        ended.end_time = time;
         ended
     }
 
-    /// Training that ended with the loss of a member, as is known once the others form a group without it.
-    fn interrupted(&mut self) -> Option<SpanData> {
-        let (at, number) = self.lost.take()?;
-        if self.part.name != "training" {
+    /// Called when a generation is formed. If a member was lost during training, ends the
+    /// `training` span retroactively at that loss and returns it.
+    fn start_recovery(&mut self) -> Option<SpanData> {
+        let (time, number) = self.first_loss.take()?;
+        if self.phase.name != "training" {
             return None;
         }
-        let mut ended = self.next("recovery", number, at);
-        let marks = &mut ended.events.events;
-        let first_later = marks.iter().position(|mark| mark.timestamp >= at);
-        self.part.events.events = marks.split_off(first_later.unwrap_or(marks.len()));
+        let mut ended = self.start_phase("recovery", number, time);
+        let span_events = &mut ended.events.events;
+        let first_later = span_events
+            .iter()
+            .position(|span_event| span_event.timestamp >= time);
+        self.phase.events.events = span_events.split_off(first_later.unwrap_or(span_events.len()));
         Some(ended)
     }
 
-    fn end(mut self, event: &Event, at: SystemTime) -> Vec<SpanData> {
-        self.part.end_time = at;
-        self.whole.end_time = at;
+    fn end(mut self, event: &Event, time: SystemTime) -> Vec<SpanData> {
+        self.phase.end_time = time;
+        self.root.end_time = time;
         if event.kind == JobFailed {
-            self.whole.status = Status::error(event.text());
+            self.root.status = Status::error(event.text());
         }
-        vec![self.part, self.whole]
+        vec![self.phase, self.root]
     }
 }
 
-/// A span within `whole` that begins with the event of this number.
-fn part(whole: &SpanData, name: &'static str, number: u64, at: SystemTime) -> SpanData {
-    let context = &whole.span_context;
-    span(context.trace_id(), number, context.span_id(), name, at)
+/// A child span of `root` that starts with event `number`.
+fn phase_span(root: &SpanData, name: &'static str, number: u64, time: SystemTime) -> SpanData {
+    let context = &root.span_context;
+    span(context.trace_id(), number, context.span_id(), name, time)
 }
 
 fn span(
@@ -207,7 +222,7 @@ fn span(
     number: u64,
     parent: SpanId,
     name: &'static str,
-    at: SystemTime,
+    time: SystemTime,
 ) -> SpanData {
     let mut id = blake3::Hasher::new();
     id.update(&trace.to_bytes()).update(&number.to_le_bytes());
@@ -219,8 +234,8 @@ fn span(
         parent_span_is_remote: false,
         span_kind: SpanKind::Internal,
         name: name.into(),
-        start_time: at,
-        end_time: at,
+        start_time: time,
+        end_time: time,
         attributes: Vec::new(),
         dropped_attributes_count: 0,
         events: SpanEvents::default(),
@@ -231,14 +246,14 @@ fn span(
 }
 
 fn first_bytes<const N: usize>(hash: blake3::Hash) -> [u8; N] {
-    std::array::from_fn(|at| hash.as_bytes()[at])
+    std::array::from_fn(|index| hash.as_bytes()[index])
 }
 
-fn moment(unix_ms: u64) -> SystemTime {
+fn system_time(unix_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)
 }
 
-fn count(key: &'static str, value: u64) -> KeyValue {
+fn int_attribute(key: &'static str, value: u64) -> KeyValue {
     KeyValue::new(key, i64::try_from(value).unwrap_or(i64::MAX))
 }
 
@@ -249,35 +264,35 @@ mod tests {
 
     use super::*;
 
-    /// Each a second after the one before, from the first second on.
-    type Story = [(EventKind, Option<u64>)];
+    /// Events at seconds 1, 2, ..., each with an optional worker id or generation.
+    type Scenario = [(EventKind, Option<u64>)];
 
-    /// What a coordinator tells that heard all events but the first few.
-    fn told_from(heard: usize, events: &Story) -> Vec<SpanData> {
-        let mut spans = Spans::of(1);
-        let mut told = Vec::new();
-        for (number, (kind, detail)) in (1..).zip(events).skip(heard) {
-            let about = EventSubject {
+    /// The spans built by a coordinator that missed the first `skipped` events.
+    fn spans_skipping(skipped: usize, events: &Scenario) -> Vec<SpanData> {
+        let mut job_traces = JobTraces::new(1);
+        let mut ended = Vec::new();
+        for (number, (kind, detail)) in (1..).zip(events).skip(skipped) {
+            let event_subject = EventSubject {
                 job: Some("tiny-1".to_owned().try_into().unwrap()),
                 worker: detail.map(|id| WorkerId(u32::try_from(id).unwrap())),
                 generation: detail.map(Generation),
                 ..EventSubject::default()
             };
-            let event = Event::from_text(number * 1_000, *kind, "told".to_owned(), about);
-            let submitted = spans.unknown(&event).map(|_| 1_000);
-            told.extend(spans.hear(number, &event, submitted));
+            let event = Event::from_text(number * 1_000, *kind, "told".to_owned(), event_subject);
+            let submitted = job_traces.untracked_job(&event).map(|_| 1_000);
+            ended.extend(job_traces.on_event(number, &event, submitted));
         }
-        told
+        ended
     }
 
-    fn spans_of(events: &Story) -> Vec<SpanData> {
-        told_from(0, events)
+    fn spans_of(events: &Scenario) -> Vec<SpanData> {
+        spans_skipping(0, events)
     }
 
     fn seconds(spans: &[SpanData]) -> Vec<(&str, u64, u64)> {
-        let second = |at: SystemTime| at.duration_since(moment(0)).unwrap().as_secs();
-        let shown = |span: &SpanData| (second(span.start_time), second(span.end_time));
-        let spans = spans.iter().map(|span| (&*span.name, shown(span)));
+        let second = |time: SystemTime| time.duration_since(system_time(0)).unwrap().as_secs();
+        let interval = |span: &SpanData| (second(span.start_time), second(span.end_time));
+        let spans = spans.iter().map(|span| (&*span.name, interval(span)));
         spans.map(|(name, (from, to))| (name, from, to)).collect()
     }
 
@@ -293,7 +308,7 @@ mod tests {
             (GenerationStarted, Some(2)),
             (JobFinished, None),
         ]);
-        let told = [
+        let expected = [
             ("waiting", 1, 2),
             ("forming", 2, 4),
             ("training", 4, 5),
@@ -301,24 +316,24 @@ mod tests {
             ("training", 7, 8),
             ("job", 1, 8),
         ];
-        assert_eq!(seconds(&spans), told);
-        let (whole, parts) = spans.split_last().unwrap();
-        for part in parts {
-            let (part_of, whole) = (&part.span_context, &whole.span_context);
-            assert_eq!(part.parent_span_id, whole.span_id());
-            assert_eq!(part_of.trace_id(), whole.trace_id());
-            assert!(part_of.is_valid());
+        assert_eq!(seconds(&spans), expected);
+        let (root, phases) = spans.split_last().unwrap();
+        for phase in phases {
+            let (context, root) = (&phase.span_context, &root.span_context);
+            assert_eq!(phase.parent_span_id, root.span_id());
+            assert_eq!(context.trace_id(), root.trace_id());
+            assert!(context.is_valid());
         }
         let ids = spans
             .iter()
             .map(|span| span.span_context.span_id().to_bytes());
         let ids: BTreeSet<_> = ids.collect();
         assert_eq!(ids.len(), spans.len());
-        assert_eq!(parts[3].events[0].name, "worker-lost");
+        assert_eq!(phases[3].events[0].name, "worker-lost");
     }
 
     #[test]
-    fn a_newcomer_that_is_lost_interrupts_nobody() {
+    fn lost_joiner_does_not_interrupt_training() {
         let spans = spans_of(&[
             (JobSubmitted, None),
             (JobPlaced, None),
@@ -337,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn coordinator_that_came_later_tells_the_same_trace() {
+    fn coordinator_that_joined_later_builds_the_same_trace() {
         let events = [
             (JobSubmitted, None),
             (JobPlaced, None),
@@ -345,11 +360,11 @@ mod tests {
             (GenerationStarted, Some(2)),
             (JobFinished, None),
         ];
-        let (all, later) = (spans_of(&events), told_from(3, &events));
-        // The part in which it came begins too early.
+        let (all, later) = (spans_of(&events), spans_skipping(3, &events));
+        // Skip `later[0]`: the phase during which the coordinator joined starts too early.
         assert_eq!(later[1], all[3]);
-        let (last, same) = (later.last().unwrap(), all.last().unwrap());
-        assert_eq!(last.span_context, same.span_context);
+        let (last, expected) = (later.last().unwrap(), all.last().unwrap());
+        assert_eq!(last.span_context, expected.span_context);
         assert_eq!(seconds(&later).last(), Some(&("job", 1, 5)));
     }
 }

@@ -1,4 +1,5 @@
-//! A few coordinators that can be killed, and short ways to speak with them.
+//! Test fixture: a group of in-process coordinators that can be killed and restarted, with helpers
+//! to query them.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -10,7 +11,8 @@ use std::time::{Duration, Instant};
 use convoy_client::{CoordinatorAddress, Endpoints, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_coordinator::{
-    Begin, Coordinator, CoordinatorSettings, ReplicaId, ReplicaLimits, ReplicationError, StartError,
+    Coordinator, CoordinatorSettings, ReplicaId, ReplicaLimits, ReplicationError, StartError,
+    StartMode,
 };
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_client::CoordinatorsClient;
@@ -20,11 +22,10 @@ use tonic::transport::Channel;
 
 use crate::proxy::Proxy;
 
-/// Far beyond what anything here takes; only a hang reaches it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Far longer than any operation takes; only a hang reaches it.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two looks at something that is waited for.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 pub(crate) const SPEC: &str = r#"{
   "name": "talk", "model": {"name": "small_cnn", "classes": 4},
@@ -35,35 +36,34 @@ pub(crate) const SPEC: &str = r#"{
   "checkpoints": {"folder": "/checkpoints"}
 }"#;
 
-/// Ticks without a word of the leader before another is elected, where no test should wait for that or be surprised by it.
-const PATIENT_TICKS: u32 = 40;
+/// An election timeout long enough that no test waits for it or triggers it by accident.
+const LONG_ELECTION_TICKS: u32 = 40;
 
 /// One coordinator, running or not.
 pub(crate) struct Member {
     pub(crate) settings: CoordinatorSettings,
     running: Option<Coordinator>,
-    /// Why it could not go on.
+    /// Receives the coordinator's fatal errors.
     pub(crate) failures: mpsc::UnboundedReceiver<String>,
 }
 
 pub(crate) struct Group {
     pub(crate) members: BTreeMap<u64, Member>,
-    /// Every group has loopback addresses of its own, so that a port is always free, also after a restart.
-    host: u8,
-    /// By who dials and who is dialled.
+    /// Each group has its own loopback addresses, so that its ports are free even after a restart.
+    subnet: u8,
+    /// Keyed by the ids of (source, destination).
     proxies: BTreeMap<(u64, u64), Proxy>,
     folder: TempDir,
 }
 
 impl Group {
-    /// Three, of which one leads.
-    pub(crate) async fn three() -> Self {
-        Self::with(ReplicaLimits::default()).await
+    pub(crate) async fn start_three() -> Self {
+        Self::with_limits(ReplicaLimits::default()).await
     }
 
-    /// The same, which can be disturbed on purpose.
-    pub(crate) async fn that_allows_chaos() -> Self {
-        let mut group = Self::of_three(ReplicaLimits::default());
+    /// Starts three coordinators that allow fault injection.
+    pub(crate) async fn with_chaos() -> Self {
+        let mut group = Self::unstarted(ReplicaLimits::default());
         for member in group.members.values_mut() {
             member.settings.allow_chaos = true;
         }
@@ -71,30 +71,30 @@ impl Group {
         group
     }
 
-    pub(crate) async fn with(limits: ReplicaLimits) -> Self {
-        let mut group = Self::of_three(limits);
+    pub(crate) async fn with_limits(limits: ReplicaLimits) -> Self {
+        let mut group = Self::unstarted(limits);
         group.start_all().await;
         group
     }
 
-    /// Three that reach each other through proxies, and are patient with a leader that is silent.
+    /// Starts three coordinators that connect through proxies and have a long election timeout.
     pub(crate) async fn through_proxies() -> Self {
-        let mut group = Self::of_three(ReplicaLimits::default());
+        let mut group = Self::unstarted(ReplicaLimits::default());
         for from in 1..=3 {
             for to in (1..=3).filter(|to| *to != from) {
-                let (listen, address) = (group.host(10 * from + to), group.address(to));
+                let (listen, address) = (group.loopback_address(10 * from + to), group.address(to));
                 let proxy = Proxy::start(listen, address).await;
                 group.proxies.insert((from, to), proxy);
                 let replica = &mut group.members.get_mut(&from).unwrap().settings.replica;
                 replica.peers.insert(ReplicaId(to), listen.into());
-                replica.election_ticks = PATIENT_TICKS;
+                replica.election_ticks = LONG_ELECTION_TICKS;
             }
         }
         group.start_all().await;
         group
     }
 
-    /// Breaks everything on which this one sends to the others.
+    /// Breaks all outgoing Raft connections of coordinator `id`.
     pub(crate) fn break_connections_from(&self, id: u64) {
         let proxies = self.proxies.iter();
         for (_, proxy) in proxies.filter(|((from, _), _)| *from == id) {
@@ -102,16 +102,16 @@ impl Group {
         }
     }
 
-    fn of_three(limits: ReplicaLimits) -> Self {
-        static HOSTS: AtomicU8 = AtomicU8::new(1);
+    fn unstarted(limits: ReplicaLimits) -> Self {
+        static NEXT_SUBNET: AtomicU8 = AtomicU8::new(1);
         let mut group = Self {
             folder: tempfile::tempdir().unwrap(),
-            host: HOSTS.fetch_add(1, Ordering::Relaxed),
+            subnet: NEXT_SUBNET.fetch_add(1, Ordering::Relaxed),
             members: BTreeMap::new(),
             proxies: BTreeMap::new(),
         };
         for id in 1..=3 {
-            group.add_member(id, Begin::Create, limits);
+            group.add_member(id, StartMode::Create, limits);
         }
         group
     }
@@ -123,17 +123,17 @@ impl Group {
     }
 
     pub(crate) fn address(&self, id: u64) -> SocketAddr {
-        self.host(id)
+        self.loopback_address(id)
     }
 
-    fn host(&self, number: u64) -> SocketAddr {
-        // Processes of tests that run at the same time have different ones as well.
+    fn loopback_address(&self, number: u64) -> SocketAddr {
+        // Mix in the pid, so that concurrent test processes use different addresses.
         let [_, process, ..] = std::process::id().to_be_bytes();
         let last = std::process::id().to_le_bytes()[0];
         let host = Ipv4Addr::new(
             127,
             1 + last % 200,
-            process.wrapping_add(self.host),
+            process.wrapping_add(self.subnet),
             number as u8,
         );
         (host, 7_700).into()
@@ -143,14 +143,14 @@ impl Group {
         self.folder.path().join(name)
     }
 
-    /// A coordinator that is not started yet. It knows the first three.
-    pub(crate) fn add_member(&mut self, id: u64, begin: Begin, limits: ReplicaLimits) {
+    /// Adds a coordinator without starting it. Its configured peers are 1 to 3.
+    pub(crate) fn add_member(&mut self, id: u64, start_mode: StartMode, limits: ReplicaLimits) {
         let mut settings = CoordinatorSettings::embedded(self.folder(&id.to_string()));
         settings.listen = self.address(id);
-        settings.shutdown_ends_agents = false;
+        settings.shutdown_stops_agents = false;
         let replica = &mut settings.replica;
         replica.id = ReplicaId(id);
-        replica.begin = begin;
+        replica.start_mode = start_mode;
         replica.limits = ReplicaLimits {
             journal: replica.limits.journal,
             max_entry_bytes: replica.limits.max_entry_bytes,
@@ -159,30 +159,30 @@ impl Group {
         replica.peers = (1..=3)
             .map(|id| (ReplicaId(id), self.address(id).into()))
             .collect();
-        let (failures, told) = mpsc::unbounded_channel();
+        let (failures, receiver) = mpsc::unbounded_channel();
         settings.failures = Some(failures);
         let member = Member {
             settings,
             running: None,
-            failures: told,
+            failures: receiver,
         };
         self.members.insert(id, member);
     }
 
-    /// Starts it; a folder that a killed one has not let go of is waited for.
+    /// Starts coordinator `id`, waiting for a killed instance to release the data folder.
     pub(crate) async fn start(&mut self, id: u64) -> Result<(), StartError> {
         let member = self.members.get_mut(&id).unwrap();
-        member.running = Some(eventually(&member.settings).await?);
-        member.settings.replica.begin = Begin::Open;
+        member.running = Some(start_with_retry(&member.settings).await?);
+        member.settings.replica.start_mode = StartMode::Open;
         Ok(())
     }
 
-    /// All at once and without a word, as far as the others can tell.
+    /// Stops the coordinator abruptly, so that its peers see a crash.
     pub(crate) fn kill(&mut self, id: u64) {
         drop(self.members.get_mut(&id).unwrap().running.take().unwrap());
     }
 
-    /// As SIGTERM does.
+    /// Shuts the coordinator down gracefully, as SIGTERM does.
     pub(crate) async fn shut_down(&mut self, id: u64) {
         let coordinator = self.members.get_mut(&id).unwrap().running.take();
         coordinator.unwrap().shutdown().await;
@@ -203,7 +203,7 @@ impl Group {
     }
 
     pub(crate) async fn jobs(&self) -> JobsClient {
-        JobsClient::connect(&self.endpoints(), PATIENCE)
+        JobsClient::connect(&self.endpoints(), TIMEOUT)
             .await
             .unwrap()
     }
@@ -213,15 +213,15 @@ impl Group {
         endpoint.unwrap().connect().await.ok()
     }
 
-    /// As the coordinator itself says; none if it does not answer.
+    /// The coordinator's own status, or `None` if it does not respond.
     pub(crate) async fn status(&self, id: u64) -> Option<v1::StatusReply> {
         let mut client = CoordinatorsClient::new(self.channel(id).await?);
         let reply = client.status(v1::StatusRequest { any: true }).await;
         reply.ok().map(tonic::Response::into_inner)
     }
 
-    /// Who leads now, if one does.
-    pub(crate) async fn leader_now(&self) -> Option<v1::StatusReply> {
+    /// The status of the leader with the highest term, if any.
+    pub(crate) async fn leader_status(&self) -> Option<v1::StatusReply> {
         let mut newest: Option<v1::StatusReply> = None;
         for id in self.running() {
             if let Some(status) = self.status(id).await
@@ -237,7 +237,7 @@ impl Group {
     }
 
     pub(crate) async fn leader(&self) -> u64 {
-        self.eventually("a leader", || async { self.leader_now().await })
+        self.eventually("a leader", || async { self.leader_status().await })
             .await
             .id
     }
@@ -248,37 +248,40 @@ impl Group {
         running.find(|id| *id != leader).unwrap()
     }
 
-    /// Waits until it has applied at least so much.
-    pub(crate) async fn applied(&self, id: u64, index: u64) -> v1::StatusReply {
-        let what = format!("coordinator {id} to apply entry {index}");
-        self.eventually(&what, || async {
+    /// Waits until coordinator `id` has applied log entry `index`.
+    pub(crate) async fn wait_for_applied(&self, id: u64, index: u64) -> v1::StatusReply {
+        let description = format!("coordinator {id} to apply entry {index}");
+        self.eventually(&description, || async {
             let status = self.status(id).await?;
             (status.applied >= index).then_some(status)
         })
         .await
     }
 
-    /// Writes something, and waits until every coordinator of three has got it.
+    /// Submits a job and waits until all three coordinators have applied it.
     pub(crate) async fn write_to_all(&self, jobs: &JobsClient) {
         submit(jobs).await;
-        let applied = self.leader_now().await.unwrap().applied;
+        let applied = self.leader_status().await.unwrap().applied;
         for id in 1..=3 {
-            self.applied(id, applied).await;
+            self.wait_for_applied(id, applied).await;
         }
     }
 
-    /// Looks again and again until there is something.
-    pub(crate) async fn eventually<T, F>(&self, what: &str, look: impl Fn() -> F) -> T
+    /// Calls `poll` until it returns `Some`. Panics after `TIMEOUT`.
+    pub(crate) async fn eventually<T, F>(&self, description: &str, poll: impl Fn() -> F) -> T
     where
         F: Future<Output = Option<T>>,
     {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            if let Some(found) = look().await {
-                return found;
+            if let Some(value) = poll().await {
+                return value;
             }
-            assert!(Instant::now() < deadline, "waited in vain for {what}");
-            tokio::time::sleep(LOOK).await;
+            assert!(
+                Instant::now() < deadline,
+                "waited in vain for {description}"
+            );
+            tokio::time::sleep(POLL_PERIOD).await;
         }
     }
 }
@@ -287,31 +290,30 @@ pub(crate) async fn submit(jobs: &JobsClient) -> JobId {
     jobs.submit(SPEC.to_owned(), 2).await.unwrap()
 }
 
-/// That all of them are there.
-pub(crate) async fn assert_known(jobs: &JobsClient, ids: &[&JobId]) {
+pub(crate) async fn assert_jobs_exist(jobs: &JobsClient, ids: &[&JobId]) {
     for id in ids {
         let view = jobs.describe(id).await.unwrap();
         assert_eq!(view.job_id, id.as_str());
     }
 }
 
-pub(crate) fn assert_mentions(text: &impl Debug, words: &[&str]) {
+pub(crate) fn assert_mentions(text: &impl Debug, expected: &[&str]) {
     let text = format!("{text:?}");
-    for word in words {
-        assert!(text.contains(word), "{word:?} is missing in {text}");
+    for part in expected {
+        assert!(text.contains(part), "{part:?} is missing in {text}");
     }
 }
 
-/// Tries while a killed one has not let go of folder and port.
-async fn eventually(settings: &CoordinatorSettings) -> Result<Coordinator, StartError> {
-    let deadline = Instant::now() + PATIENCE;
+/// Retries while a killed instance still holds the data folder or the port.
+async fn start_with_retry(settings: &CoordinatorSettings) -> Result<Coordinator, StartError> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match Coordinator::start(settings.clone()).await {
             Err(
                 StartError::Replication(ReplicationError::Disk { .. })
                 | StartError::AddressInUse { .. },
             ) if Instant::now() < deadline => {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_PERIOD).await;
             }
             started => return started,
         }

@@ -1,4 +1,4 @@
-//! Leaders come and go.
+//! Tests leader failover and how clients and agents follow it.
 
 use convoy_client::{AgentSide, Link, LinkEvent};
 use convoy_proto::v1::jobs_client::JobsClient as Stub;
@@ -6,11 +6,11 @@ use convoy_proto::{PROTOCOL_VERSION, v1};
 use convoy_wire::redirect::Redirect;
 use tokio::time::timeout;
 
-use crate::group::{Group, PATIENCE, SPEC, assert_known, submit};
+use crate::group::{Group, SPEC, TIMEOUT, assert_jobs_exist, submit};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_go_on_when_the_leader_is_killed() {
-    let mut group = Group::three().await;
+async fn writes_continue_when_the_leader_is_killed() {
+    let mut group = Group::start_three().await;
     let jobs = group.jobs().await;
     let first = submit(&jobs).await;
     for _ in 0..2 {
@@ -18,58 +18,58 @@ async fn writes_go_on_when_the_leader_is_killed() {
         group.kill(leader);
         let next = submit(&jobs).await;
         assert_ne!(first, next);
-        assert_known(&jobs, &[&first, &next]).await;
+        assert_jobs_exist(&jobs, &[&first, &next]).await;
         group.start(leader).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_that_lives_leads_on_when_all_its_connections_break_together() {
+async fn live_leader_keeps_leading_when_all_its_connections_break() {
     let group = Group::through_proxies().await;
     let jobs = group.jobs().await;
     submit(&jobs).await;
-    let leader = group.eventually("a leader", || group.leader_now()).await;
+    let leader = group.eventually("a leader", || group.leader_status()).await;
     for _ in 0..3 {
         group.break_connections_from(leader.id);
-        // What both followers have got came on new connections.
+        // This write can reach the followers only over new connections.
         group.write_to_all(&jobs).await;
     }
-    let now = group.leader_now().await.unwrap();
-    assert_eq!((now.id, now.term), (leader.id, leader.term));
+    let current = group.leader_status().await.unwrap();
+    assert_eq!((current.id, current.term), (leader.id, leader.term));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn follower_names_the_leader() {
-    let group = Group::three().await;
+async fn follower_redirects_to_the_leader() {
+    let group = Group::start_three().await;
     let (leader, follower) = (group.leader().await, group.follower().await);
-    let known = || async {
+    let knows_leader = || async {
         let status = group.status(follower).await?;
         (status.leader == Some(leader)).then_some(())
     };
     group
-        .eventually("the follower to hear of the leader", known)
+        .eventually("the follower to hear of the leader", knows_leader)
         .await;
     let mut stub = Stub::new(group.channel(follower).await.unwrap());
-    let refused = stub.submit(submission(1)).await.unwrap_err();
+    let error = stub.submit(submission(1)).await.unwrap_err();
     let expected = Redirect {
         leader: Some(group.endpoint(leader)),
     };
-    assert_eq!(Redirect::from_status(&refused), Some(expected), "{refused}");
+    assert_eq!(Redirect::from_status(&error), Some(expected), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn submission_that_is_sent_again_to_the_next_leader_runs_once() {
-    let mut group = Group::three().await;
+async fn submission_retried_on_the_next_leader_is_applied_once() {
+    let mut group = Group::start_three().await;
     let leader = group.leader().await;
-    let first = submitted(&group, leader, 7).await.unwrap();
+    let first = try_submit(&group, leader, 7).await.unwrap();
     group.kill(leader);
-    let again = || async {
+    let retry = || async {
         let leader = group.leader().await;
-        submitted(&group, leader, 7).await
+        try_submit(&group, leader, 7).await
     };
-    let again = group.eventually("the next leader's answer", again).await;
-    assert_eq!(first, again);
-    let next = || async { submitted(&group, group.leader().await, 8).await };
+    let retry = group.eventually("the next leader's answer", retry).await;
+    assert_eq!(first, retry);
+    let next = || async { try_submit(&group, group.leader().await, 8).await };
     let next = group.eventually("another submission", next).await;
     assert_eq!((first.as_str(), next.as_str()), ("talk-1", "talk-2"));
 }
@@ -84,27 +84,30 @@ fn submission(sequence: u64) -> v1::SubmitRequest {
     }
 }
 
-async fn submitted(group: &Group, id: u64, sequence: u64) -> Option<String> {
+async fn try_submit(group: &Group, id: u64, sequence: u64) -> Option<String> {
     let mut stub = Stub::new(group.channel(id).await?);
     let reply = stub.submit(submission(sequence)).await.ok()?;
     Some(reply.into_inner().job_id)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_leads_before_a_leader_that_shuts_down_has_ended() {
-    let mut group = Group::three().await;
+async fn leader_transfers_leadership_before_it_shuts_down() {
+    let mut group = Group::start_three().await;
     let jobs = group.jobs().await;
     let first = submit(&jobs).await;
     let leader = group.leader().await;
     group.shut_down(leader).await;
-    let next = group.leader_now().await.expect("no election is waited for");
+    let next = group
+        .leader_status()
+        .await
+        .expect("no election is waited for");
     assert_ne!(next.id, leader);
-    assert_known(&jobs, &[&first]).await;
+    assert_jobs_exist(&jobs, &[&first]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn session_goes_on_at_the_next_leader_and_its_node_is_not_lost() {
-    let mut group = Group::three().await;
+async fn agent_reconnects_to_the_next_leader_and_its_node_is_not_lost() {
+    let mut group = Group::start_three().await;
     let hello = v1::AgentHello {
         protocol_version: PROTOCOL_VERSION,
         build: "test".to_owned(),
@@ -114,12 +117,12 @@ async fn session_goes_on_at_the_next_leader_and_its_node_is_not_lost() {
         advertised_host: "127.0.0.1".to_owned(),
         ..Default::default()
     };
-    let mut link = Link::<AgentSide>::start(group.endpoints(), hello, PATIENCE);
-    let first = opened(&mut link).await;
+    let mut link = Link::<AgentSide>::start(group.endpoints(), hello, TIMEOUT);
+    let first = wait_for_session(&mut link).await;
     let leader = group.leader().await;
     assert_eq!(first, group.endpoint(leader).to_string());
     group.kill(leader);
-    let second = opened(&mut link).await;
+    let second = wait_for_session(&mut link).await;
     assert_ne!(first, second);
     let nodes = || async {
         let mut stub = Stub::new(group.channel(group.leader().await).await?);
@@ -132,10 +135,10 @@ async fn session_goes_on_at_the_next_leader_and_its_node_is_not_lost() {
     link.close().await;
 }
 
-/// Where the next session is open.
-async fn opened(link: &mut Link<AgentSide>) -> String {
+/// Waits until the link opens a session, and returns the coordinator's address.
+async fn wait_for_session(link: &mut Link<AgentSide>) -> String {
     loop {
-        match timeout(PATIENCE, link.next()).await.unwrap() {
+        match timeout(TIMEOUT, link.next()).await.unwrap() {
             LinkEvent::Opened { coordinator, .. } => return coordinator.to_string(),
             LinkEvent::Directive(_) | LinkEvent::Lost { .. } => {}
             LinkEvent::Failed { reason } => panic!("{reason}"),

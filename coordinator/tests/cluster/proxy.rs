@@ -1,4 +1,5 @@
-//! A way from one coordinator to another whose connections can be broken while both live.
+//! A TCP proxy between two coordinators, which lets tests break their connections while both keep
+//! running.
 
 use std::net::SocketAddr;
 
@@ -7,45 +8,52 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Passes on what comes, both ways.
 pub(crate) struct Proxy {
-    breaks: watch::Sender<()>,
-    accepting: JoinHandle<()>,
+    break_sender: watch::Sender<()>,
+    accept_task: JoinHandle<()>,
 }
 
 impl Proxy {
-    pub(crate) async fn start(listen: SocketAddr, to: SocketAddr) -> Self {
+    pub(crate) async fn start(listen: SocketAddr, target: SocketAddr) -> Self {
         let listener = TcpListener::bind(listen).await.unwrap();
-        let (breaks, broken) = watch::channel(());
-        let accepting = tokio::spawn(async move {
+        let (break_sender, break_signal) = watch::channel(());
+        let accept_task = tokio::spawn(async move {
             while let Ok((incoming, _)) = listener.accept().await {
-                tokio::spawn(pass_on(incoming, to, broken.clone()));
+                tokio::spawn(forward(incoming, target, break_signal.clone()));
             }
         });
-        Self { breaks, accepting }
+        Self {
+            break_sender,
+            accept_task,
+        }
     }
 
-    /// Breaks all connections; new ones are accepted.
+    /// Breaks all current connections. New ones are still accepted.
     pub(crate) fn break_connections(&self) {
-        self.breaks.send_replace(());
+        self.break_sender.send_replace(());
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.accepting.abort();
+        self.accept_task.abort();
     }
 }
 
-/// Until either end hangs up, or the connection is broken, or its proxy is gone.
-async fn pass_on(mut incoming: TcpStream, to: SocketAddr, mut broken: watch::Receiver<()>) {
-    broken.mark_unchanged();
-    let Ok(mut outgoing) = TcpStream::connect(to).await else {
+/// Copies in both directions until either side closes, the test breaks the connection, or the proxy
+/// is dropped.
+async fn forward(
+    mut incoming: TcpStream,
+    target: SocketAddr,
+    mut break_signal: watch::Receiver<()>,
+) {
+    break_signal.mark_unchanged();
+    let Ok(mut outgoing) = TcpStream::connect(target).await else {
         return;
     };
     tokio::select! {
-        _ = broken.changed() => {}
-        // Either end may break off at any time.
+        _ = break_signal.changed() => {}
+        // Ignore errors: either side may disconnect at any time.
         _ = copy_bidirectional(&mut incoming, &mut outgoing) => {}
     }
 }

@@ -1,4 +1,4 @@
-//! Faults that are caused on purpose, over the wire.
+//! Tests fault injection through the gRPC API.
 
 use convoy_client::{AgentSession, Caller, ChaosClient, ClientError, CoordinatorAddress};
 use convoy_common::ids::NodeId;
@@ -11,72 +11,75 @@ use convoy_proto::v1::disturbed::Outcome;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 use tokio::time::timeout;
 
-use super::queue::agent;
-use super::{PATIENCE, settings, start};
+use super::queue::connect_agent;
+use super::{TIMEOUT, settings, start};
 
 fn node() -> NodeId {
     NodeId::try_from("n1".to_owned()).unwrap()
 }
 
-/// Answers the next fault that the agent is told to cause; which one it is.
-async fn obey(agent: &mut AgentSession, outcome: Outcome) -> Option<NodeFault> {
+/// Waits for the agent's next fault directive, responds with `outcome`, and returns the fault.
+async fn respond_to_fault(agent: &mut AgentSession, outcome: Outcome) -> Option<NodeFault> {
     loop {
-        let directive = timeout(PATIENCE, agent.next_directive()).await.unwrap();
+        let directive = timeout(TIMEOUT, agent.next_directive()).await.unwrap();
         if let ToAgent::Disturb(v1::Disturb { request, fault }) = directive.unwrap().unwrap() {
             let outcome = Some(outcome);
-            let disturbed = v1::Disturbed { request, outcome };
-            agent.send(FromAgent::Disturbed(disturbed)).await.unwrap();
+            let report = v1::Disturbed { request, outcome };
+            agent.send(FromAgent::Disturbed(report)).await.unwrap();
             return fault.and_then(|fault| fault.fault);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_is_disturbed_by_its_agent_which_may_refuse() {
+async fn node_fault_is_forwarded_to_the_agent_which_may_reject_it() {
     let (mut settings, _folder) = settings();
     settings.allow_chaos = true;
     let coordinator = Coordinator::start(settings).await.unwrap();
     let address = CoordinatorAddress::from(coordinator.address()).into();
-    let mut agent = agent(&address, "n1", 1).await;
+    let mut agent = connect_agent(&address, "n1", 1).await;
     let chaos = ChaosClient::new(Caller::new(address));
     let fault = NodeFault::KillAgent(v1::KillAgent {});
     let node = node();
 
     let done = Outcome::Done("killed it".to_owned());
-    let (answered, told) = tokio::join!(
+    let (result, received) = tokio::join!(
         chaos.inject_node_fault(&node, fault.clone()),
-        obey(&mut agent, done)
+        respond_to_fault(&mut agent, done)
     );
-    assert_eq!(answered.unwrap(), "killed it");
-    assert_eq!(told.as_ref(), Some(&fault));
+    assert_eq!(result.unwrap(), "killed it");
+    assert_eq!(received.as_ref(), Some(&fault));
 
-    let no = Outcome::Failure("it is not allowed".to_owned());
-    let (answered, _) = tokio::join!(chaos.inject_node_fault(&node, fault), obey(&mut agent, no));
-    let refused = answered.unwrap_err();
-    assert!(matches!(refused, ClientError::Rejected { .. }), "{refused}");
-    let words = "node n1 was not disturbed: it is not allowed";
-    assert!(refused.to_string().ends_with(words), "{refused}");
+    let failure = Outcome::Failure("it is not allowed".to_owned());
+    let (result, _) = tokio::join!(
+        chaos.inject_node_fault(&node, fault),
+        respond_to_fault(&mut agent, failure)
+    );
+    let error = result.unwrap_err();
+    assert!(matches!(error, ClientError::Rejected { .. }), "{error}");
+    let expected = "node n1 was not disturbed: it is not allowed";
+    assert!(error.to_string().ends_with(expected), "{error}");
     coordinator.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn coordinator_that_does_not_allow_chaos_says_what_to_change() {
+async fn coordinator_without_allow_chaos_rejects_faults_with_a_hint() {
     let (coordinator, address, _folder) = start().await;
     let chaos = ChaosClient::new(Caller::new(address));
-    let itself = CoordinatorAddress::from(coordinator.address());
+    let coordinator_address = CoordinatorAddress::from(coordinator.address());
     let kill = CoordinatorFault::Kill(v1::KillCoordinator {});
-    let mend = NodeFault::Mend(v1::Mend {});
-    for refused in [
+    let repair = NodeFault::Mend(v1::Mend {});
+    for error in [
         chaos
-            .inject_coordinator_fault(&itself, kill)
+            .inject_coordinator_fault(&coordinator_address, kill)
             .await
             .unwrap_err(),
-        chaos.inject_node_fault(&node(), mend).await.unwrap_err(),
+        chaos.inject_node_fault(&node(), repair).await.unwrap_err(),
     ] {
-        let words = "coordinator 1 does not allow chaos: start it with --allow-chaos, or set allow_chaos = true";
-        assert!(refused.to_string().contains(words), "{refused}");
-        let ClientError::Rejected { code, .. } = refused else {
-            panic!("{refused}")
+        let expected = "coordinator 1 does not allow chaos: start it with --allow-chaos, or set allow_chaos = true";
+        assert!(error.to_string().contains(expected), "{error}");
+        let ClientError::Rejected { code, .. } = error else {
+            panic!("{error}")
         };
         assert_eq!(code, tonic::Code::FailedPrecondition);
     }

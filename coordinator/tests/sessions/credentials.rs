@@ -1,4 +1,5 @@
-//! What credentials allow beyond the rule of a method, and how they end.
+//! Tests authorization beyond the per-method role check (ownership, secrets, identity), and the
+//! expiry and revocation of credentials.
 
 use convoy_access::tls::{Authority, Credentials, generate_key};
 use convoy_access::{Token, TokenKind};
@@ -13,28 +14,28 @@ use convoy_proto::{PROTOCOL_VERSION, v1};
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
-use super::secured::{HOUR_S, Secured, first_error};
-use super::{PATIENCE, SPEC, agent_hello, cluster_key, support};
+use super::secured::{HOUR_S, SecuredCluster, first_error};
+use super::{SPEC, TIMEOUT, agent_hello, cluster_key, support};
 
 const SECRET: &str = "hf_secret_of_the_owner";
 
-fn spec_with(name: &str, value: &str) -> String {
+fn spec_with_env(name: &str, value: &str) -> String {
     SPEC.replacen('{', &format!(r#"{{"env": {{"{name}": "{value}"}},"#), 1)
 }
 
-fn jobs(cluster: &Secured, credentials: &Credentials) -> JobsClient {
+fn jobs(cluster: &SecuredCluster, credentials: &Credentials) -> JobsClient {
     JobsClient::new(cluster.caller(credentials))
 }
 
-async fn submit(cluster: &Secured, credentials: &Credentials) -> JobId {
+async fn submit(cluster: &SecuredCluster, credentials: &Credentials) -> JobId {
     jobs(cluster, credentials)
-        .submit(spec_with("HF_TOKEN", SECRET), 1)
+        .submit(spec_with_env("HF_TOKEN", SECRET), 1)
         .await
         .unwrap()
 }
 
-async fn issue(
-    cluster: &Secured,
+async fn issue_token(
+    cluster: &SecuredCluster,
     user: &Credentials,
     read_only: bool,
     lifetime_s: u64,
@@ -50,19 +51,22 @@ async fn issue(
     Credentials::default().with_token(token.unwrap())
 }
 
-async fn open_agent(cluster: &Secured, credentials: &Credentials) -> Result<AgentSession, String> {
+async fn open_agent(
+    cluster: &SecuredCluster,
+    credentials: &Credentials,
+) -> Result<AgentSession, String> {
     let opened = AgentSession::open(
         &cluster.endpoints(credentials),
         agent_hello(PROTOCOL_VERSION),
-        PATIENCE,
+        TIMEOUT,
     )
     .await;
     opened.map_err(|error| error.to_string())
 }
 
-async fn assignment(agent: &mut AgentSession) -> v1::Assignment {
+async fn next_assignment(agent: &mut AgentSession) -> v1::Assignment {
     loop {
-        let next = timeout(PATIENCE, agent.next_directive())
+        let next = timeout(TIMEOUT, agent.next_directive())
             .await
             .unwrap()
             .unwrap();
@@ -75,7 +79,7 @@ async fn assignment(agent: &mut AgentSession) -> v1::Assignment {
 }
 
 async fn open_worker(
-    cluster: &Secured,
+    cluster: &SecuredCluster,
     credentials: &Credentials,
     worker: Option<v1::WorkerRef>,
 ) -> Result<WorkerSession, String> {
@@ -85,67 +89,82 @@ async fn open_worker(
         data_address: "127.0.0.1:1".to_owned(),
         ..Default::default()
     };
-    let opened = WorkerSession::open(&cluster.endpoints(credentials), hello, PATIENCE).await;
+    let opened = WorkerSession::open(&cluster.endpoints(credentials), hello, TIMEOUT).await;
     opened.map_err(|error| error.to_string())
 }
 
 #[track_caller]
-fn assert_says(text: impl ToString, part: &str) {
+fn assert_contains(text: impl ToString, part: &str) {
     let text = text.to_string();
     assert!(text.contains(part), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_manages_only_their_own_jobs_and_sets_no_loader_variable() {
-    let cluster = Secured::start(false).await;
-    let (one, two) = (
+    let cluster = SecuredCluster::start(false).await;
+    let (owner, other_user) = (
         cluster.user("one", "member").await,
         cluster.user("two", "member").await,
     );
-    let job = submit(&cluster, &one).await;
-    assert_says(
-        jobs(&cluster, &two).cancel(&job, "mine").await.unwrap_err(),
+    let job = submit(&cluster, &owner).await;
+    assert_contains(
+        jobs(&cluster, &other_user)
+            .cancel(&job, "mine")
+            .await
+            .unwrap_err(),
         "not a job of user two",
     );
     assert_eq!(
-        cluster.http(&two, "POST", "/v1/jobs/talk-1/pause").await.0,
+        cluster
+            .http(&other_user, "POST", "/v1/jobs/talk-1/pause")
+            .await
+            .0,
         403
     );
     assert_eq!(
-        cluster.http(&one, "POST", "/v1/jobs/talk-1/cancel").await.0,
+        cluster
+            .http(&owner, "POST", "/v1/jobs/talk-1/cancel")
+            .await
+            .0,
         204
     );
-    assert_says(
-        cluster.http(&two, "GET", "/v1/jobs/talk-1").await.1,
+    assert_contains(
+        cluster.http(&other_user, "GET", "/v1/jobs/talk-1").await.1,
         r#""owner":"one""#,
     );
-    assert_says(
+    assert_contains(
         cluster
-            .http(&two, "GET", "/v1/events?kinds=job-cancelled")
+            .http(&other_user, "GET", "/v1/events?kinds=job-cancelled")
             .await
             .1,
         r#""actor":"one""#,
     );
 
-    let loading = || spec_with("LD_PRELOAD", "/tmp/x.so");
-    assert_says(
-        jobs(&cluster, &one).submit(loading(), 1).await.unwrap_err(),
+    let preload_spec = || spec_with_env("LD_PRELOAD", "/tmp/x.so");
+    assert_contains(
+        jobs(&cluster, &owner)
+            .submit(preload_spec(), 1)
+            .await
+            .unwrap_err(),
         "LD_PRELOAD",
     );
     let admin = cluster.user("root", "admin").await;
-    jobs(&cluster, &admin).submit(loading(), 1).await.unwrap();
+    jobs(&cluster, &admin)
+        .submit(preload_spec(), 1)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_of_env_reach_only_the_owner_and_admins() {
-    let cluster = Secured::start(false).await;
+    let cluster = SecuredCluster::start(false).await;
     let owner = cluster.user("one", "member").await;
     let job = jobs(&cluster, &owner)
-        .submit(spec_with("NCCL_DEBUG", SECRET), 1)
+        .submit(spec_with_env("NCCL_DEBUG", SECRET), 1)
         .await
         .unwrap();
     for (credentials, may_see) in [
-        (issue(&cluster, &owner, true, HOUR_S).await, false),
+        (issue_token(&cluster, &owner, true, HOUR_S).await, false),
         (cluster.user("two", "member").await, false),
         (cluster.user("three", "viewer").await, false),
         (cluster.user("root", "admin").await, true),
@@ -166,12 +185,12 @@ async fn values_of_env_reach_only_the_owner_and_admins() {
             .await
             .unwrap()
             .into_inner();
-        let (status, shown) = cluster
+        let (status, body) = cluster
             .http(&credentials, "GET", "/v1/jobs/talk-1/spec")
             .await;
         assert_eq!((status, spec.is_masked), (200, !may_see));
-        for text in [spec.spec_json, ledger.spec_json, shown] {
-            assert_says(&text, "NCCL_DEBUG");
+        for text in [spec.spec_json, ledger.spec_json, body] {
+            assert_contains(&text, "NCCL_DEBUG");
             assert_eq!(text.contains(SECRET), may_see, "{text}");
         }
     }
@@ -179,11 +198,11 @@ async fn values_of_env_reach_only_the_owner_and_admins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_a_user_ends_their_streams_and_all_their_tokens() {
-    let cluster = Secured::start(false).await;
+    let cluster = SecuredCluster::start(false).await;
     let user = cluster.user("one", "member").await;
     let (job, browser) = (
         submit(&cluster, &user).await,
-        issue(&cluster, &user, false, HOUR_S).await,
+        issue_token(&cluster, &user, false, HOUR_S).await,
     );
     let watch = v1::WatchRequest {
         job_id: job.to_string(),
@@ -195,36 +214,40 @@ async fn revoking_a_user_ends_their_streams_and_all_their_tokens() {
         .unwrap()
         .into_inner();
     views.message().await.unwrap();
-    let events = cluster.open(&browser, "GET", "/v1/jobs/talk-1/live").await;
+    let events = cluster
+        .http_stream(&browser, "GET", "/v1/jobs/talk-1/live")
+        .await;
     assert_eq!(events.status(), 200);
 
-    cluster.change(Change::RevokeUser("one".to_owned())).await;
+    cluster
+        .change_accounts(Change::RevokeUser("one".to_owned()))
+        .await;
     let views = tokio::sync::Mutex::new(views);
-    assert_says(
+    assert_contains(
         first_error(async || views.lock().await.message().await).await,
         "user one was revoked",
     );
     assert!(
-        timeout(PATIENCE, events.into_body().collect())
+        timeout(TIMEOUT, events.into_body().collect())
             .await
             .unwrap()
             .is_err()
     );
-    assert_says(
+    assert_contains(
         jobs(&cluster, &user).list_jobs(true).await.unwrap_err(),
         "user one was revoked",
     );
 
-    let again = cluster.user("one", "member").await;
-    jobs(&cluster, &again)
+    let recreated_user = cluster.user("one", "member").await;
+    jobs(&cluster, &recreated_user)
         .cancel(&job, "still mine")
         .await
         .unwrap();
-    assert_says(
+    assert_contains(
         cluster.http(&browser, "GET", "/v1/jobs").await.1,
         "user one was revoked",
     );
-    assert_says(
+    assert_contains(
         cluster.http(&user, "GET", "/v1/jobs").await.1,
         "unknown or was revoked",
     );
@@ -232,29 +255,31 @@ async fn revoking_a_user_ends_their_streams_and_all_their_tokens() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_and_worker_act_only_as_themselves_until_the_node_is_revoked() {
-    let cluster = Secured::start(false).await;
-    assert_says(
+    let cluster = SecuredCluster::start(false).await;
+    assert_contains(
         open_agent(&cluster, &cluster.node("n2")).await.unwrap_err(),
         "that of node n2, not of n1",
     );
     let mut agent = open_agent(&cluster, &cluster.node("n1")).await.unwrap();
     submit(&cluster, &cluster.user("one", "member").await).await;
-    let assigned = assignment(&mut agent).await;
+    let assigned = next_assignment(&mut agent).await;
     assert!(assigned.is_confined);
-    for (job, node, refusal) in [
+    for (job, node, expected) in [
         ("talk-2", "n1", "a worker of job talk-2 may not"),
         ("talk-1", "n2", "does not run on node n2"),
     ] {
         let token = cluster.worker(job, node);
         let opened = open_worker(&cluster, &token, assigned.worker.clone()).await;
-        assert_says(opened.unwrap_err(), refusal);
+        assert_contains(opened.unwrap_err(), expected);
     }
     let token = Credentials::default().with_token(assigned.token.parse().unwrap());
     let worker = open_worker(&cluster, &token, assigned.worker)
         .await
         .unwrap();
 
-    cluster.change(Change::RevokeNode("n1".to_owned())).await;
+    cluster
+        .change_accounts(Change::RevokeNode("n1".to_owned()))
+        .await;
     let (agent, worker) = (
         tokio::sync::Mutex::new(agent),
         tokio::sync::Mutex::new(worker),
@@ -264,22 +289,22 @@ async fn node_and_worker_act_only_as_themselves_until_the_node_is_revoked() {
         first_error(async || worker.lock().await.next_directive().await).await,
         open_agent(&cluster, &cluster.node("n1")).await.unwrap_err(),
     ] {
-        assert_says(error, "node n1 was revoked: run `convoy join` again");
+        assert_contains(error, "node n1 was revoked: run `convoy join` again");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_credentials_say_so_with_their_cure() {
-    let cluster = Secured::start(false).await;
-    let short = cluster.user_for("one", "viewer", 0).await;
-    let signed = issue(&cluster, &cluster.user("two", "viewer").await, false, 0).await;
-    let joining = cluster.join_token(HostRole::Coordinator, 0).await;
+async fn expired_credentials_are_rejected_with_a_hint() {
+    let cluster = SecuredCluster::start(false).await;
+    let expired_user = cluster.user_with_lifetime("one", "viewer", 0).await;
+    let signed = issue_token(&cluster, &cluster.user("two", "viewer").await, false, 0).await;
+    let join_token = cluster.join_token(HostRole::Coordinator, 0).await;
     let node = Credentials::default().with_identity(cluster.node_identity("n1", 0));
     let accounts = |credentials| AccountsClient::new(cluster.caller(credentials));
     let key = generate_key().unwrap();
-    for (error, cure) in [
+    for (error, hint) in [
         (
-            first_error(async || accounts(&short).identify().await).await,
+            first_error(async || accounts(&expired_user).identify().await).await,
             "ask an admin",
         ),
         (
@@ -287,7 +312,7 @@ async fn expired_credentials_say_so_with_their_cure() {
             "`convoy token`",
         ),
         (
-            first_error(async || accounts(&joining).join(&Default::default()).await).await,
+            first_error(async || accounts(&join_token).join(&Default::default()).await).await,
             "`convoy cluster token coordinator`",
         ),
         (
@@ -295,46 +320,53 @@ async fn expired_credentials_say_so_with_their_cure() {
             "`convoy join`",
         ),
     ] {
-        assert_says(&error, "expired");
-        assert_says(&error, cure);
+        assert_contains(&error, "expired");
+        assert_contains(&error, hint);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn foreign_credentials_say_so() {
-    let (cluster, other) = (Secured::start(false).await, Secured::start(false).await);
-    let refusal = async |credentials: Credentials| {
+async fn foreign_credentials_are_rejected_with_the_reason() {
+    let (cluster, other) = (
+        SecuredCluster::start(false).await,
+        SecuredCluster::start(false).await,
+    );
+    let error_with = async |credentials: Credentials| {
         jobs(&cluster, &credentials)
             .list_jobs(true)
             .await
             .unwrap_err()
     };
-    assert_says(
-        refusal(other.user("one", "admin").await).await,
+    assert_contains(
+        error_with(other.user("one", "admin").await).await,
         "belongs to another cluster",
     );
-    assert_says(
-        refusal(Credentials::default()).await,
+    assert_contains(
+        error_with(Credentials::default()).await,
         "run `convoy login ADDRESS`",
     );
-    assert_says(
-        refusal(Credentials::default().with_key(Some(cluster_key()))).await,
+    assert_contains(
+        error_with(Credentials::default().with_key(Some(cluster_key()))).await,
         "no longer accepts the cluster key",
     );
 
-    // It trusts this cluster, and shows what another authority has signed.
+    // A client that trusts this cluster, but presents a certificate signed by another authority.
     let (node, key) = ("n1".to_owned().try_into().unwrap(), generate_key().unwrap());
     let leaf = |authority: &Authority| {
         authority
             .certify_node(&node, 0, key.public_key_raw(), HOUR_S)
             .unwrap()
     };
-    let (ours, theirs) = (leaf(&cluster.authority), leaf(&other.authority));
+    let (own_chain, foreign_chain) = (leaf(&cluster.authority), leaf(&other.authority));
     let root_of = |chain: &str| chain.rfind("-----BEGIN").unwrap();
-    let mixed = format!("{}{}", &theirs[..root_of(&theirs)], &ours[root_of(&ours)..]);
+    let mixed = format!(
+        "{}{}",
+        &foreign_chain[..root_of(&foreign_chain)],
+        &own_chain[root_of(&own_chain)..]
+    );
     let mixed = convoy_access::tls::Identity::node(&key, &mixed, HOUR_S).unwrap();
-    assert_says(
-        refusal(Credentials::default().with_identity(mixed)).await,
+    assert_contains(
+        error_with(Credentials::default().with_identity(mixed)).await,
         "not signed by this cluster",
     );
     let signed = other
@@ -347,23 +379,23 @@ async fn foreign_credentials_say_so() {
         &other.authority.fingerprint().to_string(),
         &cluster.authority.fingerprint().to_string(),
     );
-    assert_says(
-        refusal(Credentials::default().with_token(forged.parse().unwrap())).await,
+    assert_contains(
+        error_with(Credentials::default().with_token(forged.parse().unwrap())).await,
         "belongs to another cluster",
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_for_agents_and_token_in_plaintext_are_refused() {
-    let cluster = Secured::start(false).await;
+    let cluster = SecuredCluster::start(false).await;
     let user = cluster.user("one", "admin").await;
     let for_nodes = AccountsClient::new(cluster.caller(&user))
         .node_credentials()
         .await
         .unwrap();
     assert_eq!(for_nodes.token().map(Token::kind), Some(TokenKind::Signed));
-    let refused = jobs(&cluster, &for_nodes).list_jobs(true).await;
-    assert_says(refused.unwrap_err(), "not meant for this server");
+    let error = jobs(&cluster, &for_nodes).list_jobs(true).await;
+    assert_contains(error.unwrap_err(), "not meant for this server");
     let header = format!("Bearer {}", user.token().unwrap().expose());
     let plain = support::send(
         cluster.coordinator.address(),
@@ -374,12 +406,12 @@ async fn token_for_agents_and_token_in_plaintext_are_refused() {
     )
     .await;
     assert_eq!(plain.status, 401);
-    assert_says(plain.text, "without TLS");
+    assert_contains(plain.text, "without TLS");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_has_the_authority_unless_it_travels_in_plaintext_and_never_a_token() {
-    let cluster = Secured::start(true).await;
+async fn backup_includes_the_authority_only_over_tls_and_never_a_token() {
+    let cluster = SecuredCluster::start(true).await;
     let admin = cluster.user("root", "admin").await;
     let secret = admin
         .token()

@@ -1,4 +1,5 @@
-//! Logs, from the agent that holds them to whoever asks.
+//! Tests reading a worker's log over gRPC: the coordinator forwards the client's request to the
+//! worker's agent.
 
 use convoy_client::{AgentSession, JobsClient, LogFrom};
 use convoy_common::ids::WorkerRef;
@@ -10,20 +11,19 @@ use convoy_proto::v1::log_read::Outcome;
 use convoy_wire::parse_worker_ref;
 use tokio::time::timeout;
 
-use super::queue::{agent, ended};
-use super::{PATIENCE, SPEC, desired, finished_view, start};
+use super::queue::{connect_agent, report_exit};
+use super::{SPEC, TIMEOUT, start, wait_for_final_view, wait_for_workers};
 
-/// What the agent is asked to read next.
-async fn asked(agent: &mut AgentSession) -> v1::ReadLog {
+async fn next_log_request(agent: &mut AgentSession) -> v1::ReadLog {
     loop {
-        let directive = timeout(PATIENCE, agent.next_directive()).await.unwrap();
+        let directive = timeout(TIMEOUT, agent.next_directive()).await.unwrap();
         if let ToAgent::ReadLog(read) = directive.unwrap().unwrap() {
             return read;
         }
     }
 }
 
-async fn answers(agent: &AgentSession, request: u64, outcome: Outcome) {
+async fn respond(agent: &AgentSession, request: u64, outcome: Outcome) {
     let read = v1::LogRead {
         request,
         outcome: Some(outcome),
@@ -31,7 +31,7 @@ async fn answers(agent: &AgentSession, request: u64, outcome: Outcome) {
     agent.send(FromAgent::LogRead(read)).await.unwrap();
 }
 
-fn part(text: &str) -> Outcome {
+fn log_part(text: &str) -> Outcome {
     Outcome::Part(v1::LogPart {
         offset: 0,
         bytes: text.as_bytes().to_vec(),
@@ -40,110 +40,115 @@ fn part(text: &str) -> Outcome {
     })
 }
 
-/// A job of one worker, placed on the agent.
-async fn placed(jobs: &JobsClient, agent: &mut AgentSession) -> (v1::WorkerRef, WorkerRef) {
+/// Submits a single-worker job and waits for its assignment to `agent`. Returns the worker in wire
+/// and parsed form.
+async fn submit_and_assign(
+    jobs: &JobsClient,
+    agent: &mut AgentSession,
+) -> (v1::WorkerRef, WorkerRef) {
     jobs.submit(SPEC.to_owned(), 1).await.unwrap();
-    let on_wire = desired(agent, 1).await.remove(0);
-    let worker = parse_worker_ref(Some(&on_wire)).unwrap();
-    (on_wire, worker)
+    let wire_ref = wait_for_workers(agent, 1).await.remove(0);
+    let worker = parse_worker_ref(Some(&wire_ref)).unwrap();
+    (wire_ref, worker)
 }
 
-/// What a read of the log answers while the agent does as `doing` says.
-async fn read(
+/// Reads the log as a client while `agent_action` runs concurrently.
+async fn read_log(
     jobs: &JobsClient,
     worker: &WorkerRef,
     from: LogFrom,
-    doing: impl Future<Output = ()>,
+    agent_action: impl Future<Output = ()>,
 ) -> Result<v1::LogPart, String> {
-    let (read, ()) = tokio::join!(jobs.read_log(worker, from), doing);
+    let (read, ()) = tokio::join!(jobs.read_log(worker, from), agent_action);
     read.map_err(|error| error.to_string())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn log_comes_from_the_agent_of_the_worker_and_is_whole_once_that_has_ended() {
+async fn log_comes_from_the_workers_agent_and_is_complete_after_the_worker_exits() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = agent(&address, "n1", 1).await;
-    let jobs = JobsClient::connect(&address, PATIENCE).await.unwrap();
-    let (on_wire, worker) = placed(&jobs, &mut agent).await;
-    let answered = read(&jobs, &worker, LogFrom::LastLines(5), async {
-        let read = asked(&mut agent).await;
-        let what = read.what.unwrap();
-        assert_eq!(what.worker.as_ref(), Some(&on_wire));
-        assert_eq!(what.from, Some(v1::read_log_request::From::LastLines(5)));
-        // What nobody asked for is not used.
-        answers(&agent, read.request + 1, part("another")).await;
-        answers(&agent, read.request, part("one\n")).await;
+    let mut agent = connect_agent(&address, "n1", 1).await;
+    let jobs = JobsClient::connect(&address, TIMEOUT).await.unwrap();
+    let (wire_ref, worker) = submit_and_assign(&jobs, &mut agent).await;
+    let result = read_log(&jobs, &worker, LogFrom::LastLines(5), async {
+        let read = next_log_request(&mut agent).await;
+        let query = read.what.unwrap();
+        assert_eq!(query.worker.as_ref(), Some(&wire_ref));
+        assert_eq!(query.from, Some(v1::read_log_request::From::LastLines(5)));
+        // A response with an unknown request id is ignored.
+        respond(&agent, read.request + 1, log_part("another")).await;
+        respond(&agent, read.request, log_part("one\n")).await;
     });
-    let answered = answered.await.unwrap();
+    let result = result.await.unwrap();
     assert_eq!(
-        (answered.bytes.as_slice(), answered.is_complete),
+        (result.bytes.as_slice(), result.is_complete),
         (b"one\n".as_slice(), false)
     );
 
-    ended(&agent, &on_wire).await;
-    // What the agent says and what is asked here come by different ways.
-    finished_view(&address, &worker.job).await;
-    let answered = read(&jobs, &worker, LogFrom::Offset(4), async {
-        let read = asked(&mut agent).await;
-        answers(&agent, read.request, part("")).await;
+    report_exit(&agent, &wire_ref).await;
+    // The exit report and the next read use different connections, so wait until the report is
+    // processed.
+    wait_for_final_view(&address, &worker.job).await;
+    let result = read_log(&jobs, &worker, LogFrom::Offset(4), async {
+        let read = next_log_request(&mut agent).await;
+        respond(&agent, read.request, log_part("")).await;
     });
-    assert!(answered.await.unwrap().is_complete);
+    assert!(result.await.unwrap().is_complete);
     coordinator.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_that_has_no_log_or_is_away_is_named_with_the_reason() {
+async fn missing_log_or_unreachable_node_is_reported_with_the_reason() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = agent(&address, "n1", 1).await;
-    let jobs = JobsClient::connect(&address, PATIENCE).await.unwrap();
-    let (_, worker) = placed(&jobs, &mut agent).await;
-    let answered = read(&jobs, &worker, LogFrom::Offset(0), async {
-        let read = asked(&mut agent).await;
-        answers(
+    let mut agent = connect_agent(&address, "n1", 1).await;
+    let jobs = JobsClient::connect(&address, TIMEOUT).await.unwrap();
+    let (_, worker) = submit_and_assign(&jobs, &mut agent).await;
+    let result = read_log(&jobs, &worker, LogFrom::Offset(0), async {
+        let read = next_log_request(&mut agent).await;
+        respond(
             &agent,
             read.request,
             Outcome::Failure("it was removed".to_owned()),
         )
         .await;
     });
-    let refused = answered.await.unwrap_err();
-    let words =
+    let error = result.await.unwrap_err();
+    let expected =
         "node n1 has no log of worker 0 of job talk-1 (incarnation 1) to show: it was removed";
-    assert!(refused.ends_with(words), "{refused}");
+    assert!(error.ends_with(expected), "{error}");
 
-    // It goes while it is asked.
-    let answered = read(&jobs, &worker, LogFrom::Offset(0), async {
-        asked(&mut agent).await;
+    // The agent disconnects while the request is in flight.
+    let result = read_log(&jobs, &worker, LogFrom::Offset(0), async {
+        next_log_request(&mut agent).await;
         drop(agent);
     });
-    let refused = answered.await.unwrap_err();
-    let words = "node n1 can't be reached, which has the log of worker 0 of job talk-1";
-    assert!(refused.contains(words), "{refused}");
+    let error = result.await.unwrap_err();
+    let expected = "node n1 can't be reached, which has the log of worker 0 of job talk-1";
+    assert!(error.contains(expected), "{error}");
 
-    let stranger = WorkerRef {
+    let unknown_worker = WorkerRef {
         worker: convoy_common::ids::WorkerId(7),
         ..worker
     };
-    let refused = jobs
-        .read_log(&stranger, LogFrom::Offset(0))
+    let error = jobs
+        .read_log(&unknown_worker, LogFrom::Offset(0))
         .await
         .unwrap_err();
-    assert!(refused.to_string().contains("worker 7"), "{refused}");
+    assert!(error.to_string().contains("worker 7"), "{error}");
     coordinator.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agent_that_sends_more_than_was_asked_for_is_not_served() {
+async fn agent_that_sends_an_oversized_log_part_is_disconnected() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = agent(&address, "n1", 1).await;
-    let jobs = JobsClient::connect(&address, PATIENCE).await.unwrap();
-    let (_, worker) = placed(&jobs, &mut agent).await;
-    let answered = read(&jobs, &worker, LogFrom::Offset(0), async {
-        let read = asked(&mut agent).await;
-        let flood = part(&"x".repeat(MAX_LOG_PART_BYTES + 1));
-        answers(&agent, read.request, flood).await;
+    let mut agent = connect_agent(&address, "n1", 1).await;
+    let jobs = JobsClient::connect(&address, TIMEOUT).await.unwrap();
+    let (_, worker) = submit_and_assign(&jobs, &mut agent).await;
+    let result = read_log(&jobs, &worker, LogFrom::Offset(0), async {
+        let read = next_log_request(&mut agent).await;
+        let oversized = log_part(&"x".repeat(MAX_LOG_PART_BYTES + 1));
+        respond(&agent, read.request, oversized).await;
     });
-    let refused = answered.await.unwrap_err();
-    assert!(refused.contains("node n1 can't be reached"), "{refused}");
+    let error = result.await.unwrap_err();
+    assert!(error.contains("node n1 can't be reached"), "{error}");
     coordinator.shutdown().await;
 }

@@ -1,4 +1,5 @@
-//! A coordinator over real gRPC, with an agent and workers that only talk.
+//! Integration tests of one coordinator over real gRPC. The tests play the agent and the workers,
+//! so nothing is trained.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod chaos;
@@ -24,8 +25,8 @@ use convoy_proto::{PROTOCOL_VERSION, v1};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// Far beyond what anything here takes; only a hang reaches it.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Far longer than any operation takes; only a hang reaches it.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const SPEC: &str = r#"{
   "name": "talk", "model": {"name": "small_cnn", "classes": 4},
@@ -66,14 +67,14 @@ async fn start() -> (Coordinator, Endpoints, TempDir) {
 }
 
 fn cluster_key() -> ClusterKey {
-    let secret: [u8; 32] = std::array::from_fn(|at| at as u8);
+    let secret: [u8; 32] = std::array::from_fn(|index| index as u8);
     ClusterKey::new(&secret).unwrap()
 }
 
-/// The workers that the agent is told to run.
-async fn desired(agent: &mut AgentSession, count: usize) -> Vec<v1::WorkerRef> {
+/// Waits until the agent is instructed to run exactly `count` workers, and returns them.
+async fn wait_for_workers(agent: &mut AgentSession, count: usize) -> Vec<v1::WorkerRef> {
     loop {
-        if let ToAgent::Desired(desired) = timeout(PATIENCE, agent.next_directive())
+        if let ToAgent::Desired(desired) = timeout(TIMEOUT, agent.next_directive())
             .await
             .unwrap()
             .unwrap()
@@ -89,9 +90,9 @@ async fn desired(agent: &mut AgentSession, count: usize) -> Vec<v1::WorkerRef> {
     }
 }
 
-async fn next(worker: &mut WorkerSession) -> ToWorker {
+async fn next_directive(worker: &mut WorkerSession) -> ToWorker {
     loop {
-        match timeout(PATIENCE, worker.next_directive())
+        match timeout(TIMEOUT, worker.next_directive())
             .await
             .unwrap()
             .unwrap()
@@ -117,7 +118,7 @@ async fn attach(address: &Endpoints, worker: &v1::WorkerRef) -> WorkerSession {
         pid: 1,
         data_address: format!("127.0.0.1:{}", 5000 + worker.worker_id),
     };
-    let session = WorkerSession::open(address, hello, PATIENCE).await.unwrap();
+    let session = WorkerSession::open(address, hello, TIMEOUT).await.unwrap();
     let dataset = Some(dataset());
     let loaded = FromWorker::Loaded(v1::Loaded {
         dataset,
@@ -135,7 +136,7 @@ fn dataset() -> v1::DatasetFingerprint {
     }
 }
 
-fn stopped(stop: v1::Stop, position: v1::Position) -> FromWorker {
+fn stopped_report(stop: v1::Stop, position: v1::Position) -> FromWorker {
     FromWorker::Stopped(v1::Stopped {
         attempt: stop.attempt,
         position: Some(position),
@@ -145,12 +146,13 @@ fn stopped(stop: v1::Stop, position: v1::Position) -> FromWorker {
     })
 }
 
-/// Answers Stop and Prepare of all workers, who stand at the beginning, up to Go; returns the attempt and the generation.
+/// Forms a generation at step 0: all workers respond to `Stop` and `Prepare`, and wait for `Go`.
+/// Returns the attempt and the generation.
 async fn form(workers: &mut [WorkerSession]) -> (v1::Attempt, u64) {
     form_from(workers, 0, 0).await
 }
 
-/// As [`form`], by workers who made so many steps of this generation.
+/// Like [`form`], for workers that are at `step` of `generation`.
 async fn form_from(
     workers: &mut [WorkerSession],
     generation: u64,
@@ -162,17 +164,18 @@ async fn form_from(
         phase: v1::Phase::Train.into(),
     };
     for worker in workers.iter_mut() {
-        let ToWorker::Stop(stop) = next(worker).await else {
+        let ToWorker::Stop(stop) = next_directive(worker).await else {
             panic!("no Stop")
         };
-        worker.send(stopped(stop, position)).await.unwrap();
+        worker.send(stopped_report(stop, position)).await.unwrap();
     }
     for worker in workers.iter_mut() {
         let prepare = loop {
-            match next(worker).await {
+            match next_directive(worker).await {
                 ToWorker::Prepare(prepare) => break prepare,
-                // Whoever was lost was a candidate of the first attempt, unless its end came before.
-                ToWorker::Stop(stop) => worker.send(stopped(stop, position)).await.unwrap(),
+                // The attempt restarts if it included a lost worker whose exit had not been
+                // reported yet.
+                ToWorker::Stop(stop) => worker.send(stopped_report(stop, position)).await.unwrap(),
                 other @ (ToWorker::Welcome(_)
                 | ToWorker::PrepareNext(_)
                 | ToWorker::Go(_)
@@ -195,7 +198,7 @@ async fn form_from(
     }
     let mut formed = None;
     for worker in workers.iter_mut() {
-        let ToWorker::Go(go) = next(worker).await else {
+        let ToWorker::Go(go) = next_directive(worker).await else {
             panic!("no Go")
         };
         formed = Some((go.attempt.unwrap(), go.generation));
@@ -203,27 +206,30 @@ async fn form_from(
     formed.unwrap()
 }
 
-async fn finished_view(address: &Endpoints, job: &convoy_common::ids::JobId) -> v1::JobView {
-    let jobs = JobsClient::connect(address, PATIENCE).await.unwrap();
+async fn wait_for_final_view(address: &Endpoints, job: &convoy_common::ids::JobId) -> v1::JobView {
+    let jobs = JobsClient::connect(address, TIMEOUT).await.unwrap();
     let mut watch = jobs.watch(job).await.unwrap();
     loop {
-        let view = timeout(PATIENCE, watch.next())
+        let view = timeout(TIMEOUT, watch.next())
             .await
             .unwrap()
             .unwrap()
             .unwrap();
-        let over = [
+        let final_states = [
             v1::JobState::Finished,
             v1::JobState::Failed,
             v1::JobState::Cancelled,
         ];
-        if over.iter().any(|state| view.state == i32::from(*state)) {
+        if final_states
+            .iter()
+            .any(|state| view.state == i32::from(*state))
+        {
             return view;
         }
     }
 }
 
-/// Every worker reports its slice of the final checkpoint, the evaluation and its end.
+/// Every worker reports its slice of the final checkpoint, the evaluation and `Trained`.
 async fn report_all_work(workers: &[WorkerSession], attempt: v1::Attempt, generation: u64) {
     for (rank, worker) in (0u32..).zip(workers) {
         let slice = v1::Slice {
@@ -280,23 +286,23 @@ async fn report_all_work(workers: &[WorkerSession], attempt: v1::Attempt, genera
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_goes_from_submission_to_finish() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), PATIENCE)
+    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), TIMEOUT)
         .await
         .unwrap();
-    let job = JobsClient::connect(&address, PATIENCE)
+    let job = JobsClient::connect(&address, TIMEOUT)
         .await
         .unwrap()
         .submit(SPEC.to_owned(), 2)
         .await
         .unwrap();
     let mut workers = Vec::new();
-    for worker in desired(&mut agent, 2).await {
+    for worker in wait_for_workers(&mut agent, 2).await {
         workers.push(attach(&address, &worker).await);
     }
     let (attempt, generation) = form(&mut workers).await;
 
     report_all_work(&workers, attempt, generation).await;
-    let ToWorker::WriteManifest(write) = next(&mut workers[0]).await else {
+    let ToWorker::WriteManifest(write) = next_directive(&mut workers[0]).await else {
         panic!("no WriteManifest")
     };
     assert_eq!(write.manifest.unwrap().slices.len(), 2);
@@ -308,9 +314,9 @@ async fn a_job_goes_from_submission_to_finish() {
         .await
         .unwrap();
     for worker in &mut workers {
-        assert!(matches!(next(worker).await, ToWorker::Finish(_)));
+        assert!(matches!(next_directive(worker).await, ToWorker::Finish(_)));
     }
-    let view = finished_view(&address, &job).await;
+    let view = wait_for_final_view(&address, &job).await;
     assert_eq!(
         view.state,
         i32::from(v1::JobState::Finished),
@@ -327,30 +333,33 @@ async fn a_job_goes_from_submission_to_finish() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_dies_before_there_is_a_generation_fails_the_job_with_its_last_words() {
+async fn crash_before_the_first_generation_fails_the_job_with_the_last_log_lines() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), PATIENCE)
+    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), TIMEOUT)
         .await
         .unwrap();
-    let job = JobsClient::connect(&address, PATIENCE)
+    let job = JobsClient::connect(&address, TIMEOUT)
         .await
         .unwrap()
         .submit(SPEC.to_owned(), 2)
         .await
         .unwrap();
-    let refs = desired(&mut agent, 2).await;
+    let refs = wait_for_workers(&mut agent, 2).await;
     let mut workers = Vec::new();
     for worker in &refs {
         workers.push(attach(&address, worker).await);
     }
-    let ToWorker::Stop(stop) = next(&mut workers[0]).await else {
+    let ToWorker::Stop(stop) = next_directive(&mut workers[0]).await else {
         panic!("no Stop")
     };
-    // The survivor's broken ring comes first, and must not become the reason.
-    workers[0].send(broken(stop.attempt, 0)).await.unwrap();
-    agent.send(exited(&refs[1])).await.unwrap();
+    // The survivor reports its broken ring first, but that must not become the failure reason.
+    workers[0]
+        .send(broken_report(stop.attempt, 0))
+        .await
+        .unwrap();
+    agent.send(exit_report(&refs[1])).await.unwrap();
 
-    let view = finished_view(&address, &job).await;
+    let view = wait_for_final_view(&address, &job).await;
     assert_eq!(view.state, i32::from(v1::JobState::Failed));
     for part in ["SIGKILL", "the last line", "/logs/worker-1.log"] {
         assert!(
@@ -362,7 +371,7 @@ async fn a_worker_that_dies_before_there_is_a_generation_fails_the_job_with_its_
     coordinator.shutdown().await;
 }
 
-fn broken(attempt: Option<v1::Attempt>, generation: u64) -> FromWorker {
+fn broken_report(attempt: Option<v1::Attempt>, generation: u64) -> FromWorker {
     FromWorker::Broken(v1::CollectiveBroken {
         attempt,
         generation,
@@ -371,7 +380,7 @@ fn broken(attempt: Option<v1::Attempt>, generation: u64) -> FromWorker {
     })
 }
 
-fn exited(worker: &v1::WorkerRef) -> FromAgent {
+fn exit_report(worker: &v1::WorkerRef) -> FromAgent {
     FromAgent::WorkerExited(v1::WorkerExited {
         worker: Some(worker.clone()),
         pid: 77,
@@ -385,41 +394,41 @@ fn exited(worker: &v1::WorkerRef) -> FromAgent {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_dies_in_a_generation_is_replaced_and_the_others_go_on() {
+async fn crashed_member_is_replaced_and_the_others_continue() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), PATIENCE)
+    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), TIMEOUT)
         .await
         .unwrap();
-    let jobs = JobsClient::connect(&address, PATIENCE).await.unwrap();
+    let jobs = JobsClient::connect(&address, TIMEOUT).await.unwrap();
     let job = jobs.submit(SPEC.to_owned(), 2).await.unwrap();
-    let refs = desired(&mut agent, 2).await;
+    let refs = wait_for_workers(&mut agent, 2).await;
     let mut workers = Vec::new();
     for worker in &refs {
         workers.push(attach(&address, worker).await);
     }
     let (attempt, generation) = form(&mut workers).await;
     workers[0]
-        .send(broken(Some(attempt), generation))
+        .send(broken_report(Some(attempt), generation))
         .await
         .unwrap();
     workers.pop();
-    agent.send(exited(&refs[1])).await.unwrap();
+    agent.send(exit_report(&refs[1])).await.unwrap();
     let (_, second) = form_from(&mut workers, generation, 3).await;
     assert_eq!(second, generation + 1);
-    let next_lives = desired(&mut agent, 2).await;
-    assert!(next_lives.contains(&refs[0]), "{next_lives:?}");
-    assert!(!next_lives.contains(&refs[1]), "{next_lives:?}");
+    let assigned = wait_for_workers(&mut agent, 2).await;
+    assert!(assigned.contains(&refs[0]), "{assigned:?}");
+    assert!(!assigned.contains(&refs[1]), "{assigned:?}");
     let view = jobs.describe(&job).await.unwrap();
     assert_eq!(view.generation, second);
     coordinator.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_in_use_is_refused_with_what_to_do() {
+async fn port_in_use_fails_with_a_hint() {
     let (coordinator, _, _folder) = start().await;
-    let (mut taken, _other) = settings();
-    taken.listen = coordinator.address();
-    let error = Coordinator::start(taken).await.unwrap_err();
+    let (mut conflicting, _other) = settings();
+    conflicting.listen = coordinator.address();
+    let error = Coordinator::start(conflicting).await.unwrap_err();
     assert!(matches!(error, StartError::AddressInUse { .. }));
     let error = error.to_string();
     for setting in [
@@ -432,16 +441,16 @@ async fn a_port_in_use_is_refused_with_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_that_others_reach_is_refused_unless_strangers_are_kept_out_or_meant_to_come() {
+async fn listening_beyond_loopback_requires_a_key_or_insecure_mode() {
     let listening = |access| {
         let (mut listening, folder) = settings();
         listening.listen = ([0, 0, 0, 0], 0).into();
         listening.access = access;
         (listening, folder)
     };
-    let (alone, _folder) = listening(Access::Loopback);
-    let error = Coordinator::start(alone).await.unwrap_err();
-    assert!(matches!(error, StartError::Open(_)), "{error}");
+    let (unprotected, _folder) = listening(Access::Loopback);
+    let error = Coordinator::start(unprotected).await.unwrap_err();
+    assert!(matches!(error, StartError::Unprotected(_)), "{error}");
     for access in [Access::Insecure, Access::Keyed(cluster_key())] {
         let (open, _folder) = listening(access);
         let coordinator = Coordinator::start(open).await.unwrap();
@@ -450,18 +459,18 @@ async fn an_address_that_others_reach_is_refused_unless_strangers_are_kept_out_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_know_the_cluster_key_is_not_served() {
+async fn peer_without_the_cluster_key_is_rejected() {
     let (mut keyed, _folder) = settings();
     keyed.access = Access::Keyed(cluster_key());
     let coordinator = Coordinator::start(keyed).await.unwrap();
-    let stranger = Endpoints::from(CoordinatorAddress::from(coordinator.address()));
-    let error = AgentSession::open(&stranger, agent_hello(PROTOCOL_VERSION), PATIENCE)
+    let without_key = Endpoints::from(CoordinatorAddress::from(coordinator.address()));
+    let error = AgentSession::open(&without_key, agent_hello(PROTOCOL_VERSION), TIMEOUT)
         .await
         .unwrap_err()
         .to_string();
     assert!(error.contains("--cluster-key FILE"), "{error}");
-    let known = stranger.with_key(Some(cluster_key()));
-    AgentSession::open(&known, agent_hello(PROTOCOL_VERSION), PATIENCE)
+    let with_key = without_key.with_key(Some(cluster_key()));
+    AgentSession::open(&with_key, agent_hello(PROTOCOL_VERSION), TIMEOUT)
         .await
         .unwrap();
     coordinator.shutdown().await;
@@ -470,7 +479,7 @@ async fn who_does_not_know_the_cluster_key_is_not_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_of_another_protocol_is_refused_with_both_versions() {
     let (coordinator, address, _folder) = start().await;
-    let error = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION + 1), PATIENCE)
+    let error = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION + 1), TIMEOUT)
         .await
         .unwrap_err()
         .to_string();
@@ -496,14 +505,14 @@ fn submission(sequence: u64, spec_json: String) -> v1::SubmitRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn notes_lists_and_specs_come_over_the_wire() {
+async fn annotations_lists_and_specs_work_over_grpc() {
     let (coordinator, address, _folder) = start().await;
     let hello = v1::AgentHello {
         labels: [("rack".to_owned(), "r1".to_owned())].into(),
         worker_memory_bytes: Some(1 << 30),
         ..agent_hello(PROTOCOL_VERSION)
     };
-    let _agent = AgentSession::open(&address, hello, PATIENCE).await.unwrap();
+    let _agent = AgentSession::open(&address, hello, TIMEOUT).await.unwrap();
     let mut jobs =
         v1::jobs_client::JobsClient::connect(format!("http://{}", coordinator.address()))
             .await
@@ -533,27 +542,27 @@ async fn notes_lists_and_specs_come_over_the_wire() {
         .list_jobs(v1::ListJobsRequest::default())
         .await
         .unwrap();
-    let line = &list.get_ref().jobs[0];
+    let entry = &list.get_ref().jobs[0];
     assert_eq!(
-        (&line.job_id, line.workers_wanted, line.workers_live),
+        (&entry.job_id, entry.workers_wanted, entry.workers_live),
         (&job_id, 2, 2)
     );
-    assert_eq!(line.state(), v1::JobState::Forming);
+    assert_eq!(entry.state(), v1::JobState::Forming);
     let list = jobs
         .list_nodes(v1::ListNodesRequest::default())
         .await
         .unwrap();
-    let line = &list.get_ref().nodes[0];
-    assert_eq!((line.node_id.as_str(), line.used.len()), ("n1", 2));
+    let entry = &list.get_ref().nodes[0];
+    assert_eq!((entry.node_id.as_str(), entry.used.len()), ("n1", 2));
     assert_eq!(
-        (line.labels["rack"].as_str(), line.worker_memory_bytes),
+        (entry.labels["rack"].as_str(), entry.worker_memory_bytes),
         ("r1", Some(1 << 30))
     );
-    let wanted = v1::JobSpecRequest { job_id };
-    let spec = jobs.job_spec(wanted).await.unwrap().into_inner();
+    let request = v1::JobSpecRequest { job_id };
+    let spec = jobs.job_spec(request).await.unwrap().into_inner();
     assert_eq!(spec.workers, 2);
-    let again = submission(3, spec.spec_json);
-    let second = jobs.submit(again).await.unwrap().into_inner();
+    let resubmission = submission(3, spec.spec_json);
+    let second = jobs.submit(resubmission).await.unwrap().into_inner();
     assert_eq!(second.job_id, "talk-2");
     coordinator.shutdown().await;
 }

@@ -1,23 +1,23 @@
-//! Jobs of one cluster: first come, first served, each on slots of its own.
+//! Tests that jobs are scheduled in submission order and never share a slot.
 
 use convoy_client::{AgentSession, Endpoints, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_proto::v1::agent_report::Report as FromAgent;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
-use super::{PATIENCE, SPEC, agent_hello, desired, start};
+use super::{SPEC, TIMEOUT, agent_hello, start, wait_for_workers};
 
-pub(super) async fn agent(address: &Endpoints, node: &str, slots: u32) -> AgentSession {
+pub(super) async fn connect_agent(address: &Endpoints, node: &str, slots: u32) -> AgentSession {
     let hello = v1::AgentHello {
         node_id: node.to_owned(),
         slots,
         ..agent_hello(PROTOCOL_VERSION)
     };
-    AgentSession::open(address, hello, PATIENCE).await.unwrap()
+    AgentSession::open(address, hello, TIMEOUT).await.unwrap()
 }
 
-/// The agent says that a worker's process is gone.
-pub(super) async fn ended(agent: &AgentSession, worker: &v1::WorkerRef) {
+/// The agent reports a clean exit of `worker`.
+pub(super) async fn report_exit(agent: &AgentSession, worker: &v1::WorkerRef) {
     let exited = v1::WorkerExited {
         worker: Some(worker.clone()),
         pid: 7,
@@ -28,11 +28,11 @@ pub(super) async fn ended(agent: &AgentSession, worker: &v1::WorkerRef) {
     agent.send(FromAgent::WorkerExited(exited)).await.unwrap();
 }
 
-async fn submitted(jobs: &JobsClient, workers: u32) -> JobId {
+async fn submit(jobs: &JobsClient, workers: u32) -> JobId {
     jobs.submit(SPEC.to_owned(), workers).await.unwrap()
 }
 
-fn jobs_of(workers: &[v1::WorkerRef]) -> Vec<&str> {
+fn job_ids(workers: &[v1::WorkerRef]) -> Vec<&str> {
     workers
         .iter()
         .map(|worker| worker.job_id.as_str())
@@ -40,18 +40,21 @@ fn jobs_of(workers: &[v1::WorkerRef]) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_run_side_by_side_on_slots_of_their_own_and_the_rest_waits_in_order() {
+async fn jobs_run_concurrently_on_separate_slots_and_the_rest_wait_in_order() {
     let (coordinator, address, _folder) = start().await;
-    let mut roomy = agent(&address, "n1", 2).await;
-    let mut narrow = agent(&address, "n2", 1).await;
-    let jobs = JobsClient::connect(&address, PATIENCE).await.unwrap();
-    submitted(&jobs, 2).await;
-    assert_eq!(jobs_of(&desired(&mut roomy, 2).await), ["talk-1"; 2]);
-    let second = submitted(&jobs, 1).await;
-    let workers = desired(&mut narrow, 1).await;
-    assert_eq!(jobs_of(&workers), ["talk-2"]);
-    let third = submitted(&jobs, 1).await;
-    let fourth = submitted(&jobs, 1).await;
+    let mut large_node = connect_agent(&address, "n1", 2).await;
+    let mut small_node = connect_agent(&address, "n2", 1).await;
+    let jobs = JobsClient::connect(&address, TIMEOUT).await.unwrap();
+    submit(&jobs, 2).await;
+    assert_eq!(
+        job_ids(&wait_for_workers(&mut large_node, 2).await),
+        ["talk-1"; 2]
+    );
+    let second = submit(&jobs, 1).await;
+    let workers = wait_for_workers(&mut small_node, 1).await;
+    assert_eq!(job_ids(&workers), ["talk-2"]);
+    let third = submit(&jobs, 1).await;
+    let fourth = submit(&jobs, 1).await;
     let reason = async |job| jobs.describe(job).await.unwrap().reason;
     assert_eq!(
         reason(&third).await,
@@ -64,14 +67,17 @@ async fn jobs_run_side_by_side_on_slots_of_their_own_and_the_rest_waits_in_order
 
     // A cancelled job holds its slot until its worker is gone.
     jobs.cancel(&second, "enough").await.unwrap();
-    assert!(desired(&mut narrow, 0).await.is_empty());
+    assert!(wait_for_workers(&mut small_node, 0).await.is_empty());
     assert!(
         reason(&third)
             .await
             .starts_with("waits for 1 more worker slot")
     );
-    ended(&narrow, &workers[0]).await;
-    assert_eq!(jobs_of(&desired(&mut narrow, 1).await), ["talk-3"]);
+    report_exit(&small_node, &workers[0]).await;
+    assert_eq!(
+        job_ids(&wait_for_workers(&mut small_node, 1).await),
+        ["talk-3"]
+    );
     assert!(
         reason(&fourth)
             .await
@@ -79,7 +85,7 @@ async fn jobs_run_side_by_side_on_slots_of_their_own_and_the_rest_waits_in_order
     );
 
     let nodes = jobs.list_nodes().await.unwrap();
-    let held = nodes.iter().flat_map(|node| {
+    let used_slots = nodes.iter().flat_map(|node| {
         let slots = node.used.iter();
         slots.map(|used| {
             (
@@ -89,9 +95,9 @@ async fn jobs_run_side_by_side_on_slots_of_their_own_and_the_rest_waits_in_order
             )
         })
     });
-    let held: Vec<(&str, u32, String)> = held.collect();
+    let used_slots: Vec<(&str, u32, String)> = used_slots.collect();
     assert_eq!(
-        held,
+        used_slots,
         [
             ("n1", 0, "talk-1".to_owned()),
             ("n1", 1, "talk-1".to_owned()),

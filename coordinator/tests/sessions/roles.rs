@@ -1,4 +1,4 @@
-//! Every gRPC method and every route against every kind of caller.
+//! Tests authorization by calling every gRPC method and HTTP route as every kind of principal.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use super::cluster_key;
-use super::secured::{HOUR_S, Secured, connect};
+use super::secured::{HOUR_S, SecuredCluster, connect};
 
 const VIEWERS: &str = "viewer member admin coordinator key";
 const MEMBERS: &str = "member admin coordinator key";
 const ADMINS: &str = "admin coordinator key";
 
-/// Who may call, and the methods, without their package.
+/// Pairs of (allowed callers, gRPC methods without their package), both separated by spaces.
 const METHODS: [(&str, &str); 10] = [
     (
         VIEWERS,
@@ -57,7 +57,7 @@ const METHODS: [(&str, &str); 10] = [
     ("joining", "Accounts/Join"),
 ];
 
-/// The same for the status API, which takes tokens alone.
+/// Like `METHODS`, for the HTTP status API, which accepts only tokens.
 const ROUTES: [(&str, &str); 3] = [
     (
         "viewer member admin",
@@ -75,21 +75,21 @@ const ROUTES: [(&str, &str); 3] = [
     ),
 ];
 
-fn allowed<'a>(table: &[(&'a str, &str)], name: &str) -> BTreeSet<&'a str> {
+fn allowed_callers<'a>(table: &[(&'a str, &str)], name: &str) -> BTreeSet<&'a str> {
     let row = table
         .iter()
-        .find(|(_, names)| names.split_whitespace().any(|one| one == name));
+        .find(|(_, names)| names.split_whitespace().any(|entry| entry == name));
     let (callers, _) =
         row.unwrap_or_else(|| panic!("{name} is new: give it a rule, and a line in this test"));
     callers.split(' ').collect()
 }
 
-async fn callers(cluster: &Secured) -> Vec<(&'static str, Credentials)> {
+async fn callers(cluster: &SecuredCluster) -> Vec<(&'static str, Credentials)> {
     let mut callers = vec![
         ("stranger", Credentials::default()),
         ("stranger with TLS", cluster.node("n1").anonymous()),
         ("key", Credentials::default().with_key(Some(cluster_key()))),
-        ("coordinator", cluster.as_coordinator()),
+        ("coordinator", cluster.coordinator_credentials()),
         ("node", cluster.node("n1")),
         ("worker", cluster.worker("talk-1", "n1")),
         ("joining", cluster.join_token(HostRole::Node, HOUR_S).await),
@@ -100,8 +100,8 @@ async fn callers(cluster: &Secured) -> Vec<(&'static str, Credentials)> {
     callers
 }
 
-/// The gate of an agent with no service behind it.
-async fn agent(cluster: &Secured) -> CoordinatorAddress {
+/// Starts a server with an agent's access checks, but no services.
+async fn start_agent_stub(cluster: &SecuredCluster) -> CoordinatorAddress {
     let access = Access::Certified(cluster.node_identity("n2", HOUR_S), Some(cluster_key()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().into();
@@ -118,30 +118,30 @@ async fn agent(cluster: &Secured) -> CoordinatorAddress {
     address
 }
 
-/// A call without a message, which no handler carries out.
-async fn is_let_in(connection: Connection, path: &str) -> bool {
+/// Sends a call without a message, so that it is checked for access but never executed.
+async fn is_authorized(connection: Connection, path: &str) -> bool {
     let call = Request::post(path).header("content-type", "application/grpc");
-    let answer = connection
+    let response = connection
         .oneshot(call.body(Body::empty()).unwrap())
         .await
         .unwrap();
-    let code = Status::from_header_map(answer.headers()).map(|status| status.code());
+    let code = Status::from_header_map(response.headers()).map(|status| status.code());
     !matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_method_lets_in_exactly_the_callers_of_its_rule() {
-    let cluster = Secured::start(true).await;
-    let agent = agent(&cluster).await;
+async fn each_grpc_method_admits_exactly_its_allowed_callers() {
+    let cluster = SecuredCluster::start(true).await;
+    let agent = start_agent_stub(&cluster).await;
     let mut connections = Vec::new();
     for (name, credentials) in callers(&cluster).await {
-        let for_nodes = AccountsClient::new(cluster.caller(&credentials))
+        let node_credentials = AccountsClient::new(cluster.caller(&credentials))
             .node_credentials()
             .await;
         let to_agent = connect(
             &agent,
             Target::Node,
-            &for_nodes.unwrap_or(credentials.clone()),
+            &node_credentials.unwrap_or(credentials.clone()),
         )
         .await;
         connections.push((name, cluster.connect(&credentials).await, to_agent));
@@ -150,34 +150,38 @@ async fn each_method_lets_in_exactly_the_callers_of_its_rule() {
         let route = method_policy(path)
             .unwrap_or_else(|| panic!("{path} has no rule"))
             .route;
-        let mut let_in = BTreeSet::new();
+        let mut authorized = BTreeSet::new();
         for (name, to_coordinator, to_agent) in &connections {
             let connection = if route == Route::Agent {
                 to_agent
             } else {
                 to_coordinator
             };
-            let_in.extend(is_let_in(connection.clone(), path).await.then_some(*name));
+            authorized.extend(
+                is_authorized(connection.clone(), path)
+                    .await
+                    .then_some(*name),
+            );
         }
         assert_eq!(
-            let_in,
-            allowed(&METHODS, path.rsplit('.').next().unwrap()),
+            authorized,
+            allowed_callers(&METHODS, path.rsplit('.').next().unwrap()),
             "{path}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_route_lets_in_exactly_the_callers_of_its_rule() {
-    let cluster = Secured::start(false).await;
+async fn each_http_route_admits_exactly_its_allowed_callers() {
+    let cluster = SecuredCluster::start(false).await;
     let mut callers = callers(&cluster).await;
     callers.retain(|(name, _)| *name != "key");
-    let (_, described) = cluster
+    let (_, openapi) = cluster
         .http(&Credentials::default(), "GET", "/openapi.json")
         .await;
-    let described: Value = serde_json::from_str(&described).unwrap();
+    let openapi: Value = serde_json::from_str(&openapi).unwrap();
     let mut routes = vec![("GET".to_owned(), "/metrics")];
-    for (path, methods) in described["paths"].as_object().unwrap() {
+    for (path, methods) in openapi["paths"].as_object().unwrap() {
         routes.extend(
             methods
                 .as_object()
@@ -192,14 +196,17 @@ async fn each_route_lets_in_exactly_the_callers_of_its_rule() {
             .replace("{job}", "none-1")
             .replace("{node}", "none")
             .replace("{worker}", "0");
-        let mut let_in = BTreeSet::new();
+        let mut authorized = BTreeSet::new();
         for (name, credentials) in &callers {
-            let status = cluster.open(credentials, &method, &path).await.status();
-            let_in.extend((status != 401 && status != 403).then_some(*name));
+            let status = cluster
+                .http_stream(credentials, &method, &path)
+                .await
+                .status();
+            authorized.extend((status != 401 && status != 403).then_some(*name));
         }
         assert_eq!(
-            let_in,
-            allowed(&ROUTES, &format!("{method}{pattern}")),
+            authorized,
+            allowed_callers(&ROUTES, &format!("{method}{pattern}")),
             "{method} {pattern}"
         );
     }

@@ -1,4 +1,5 @@
-//! A coordinator with a certificate authority, and callers of every kind.
+//! Test fixture: a coordinator with TLS and a certificate authority, which issues credentials for
+//! every kind of principal.
 
 use std::time::Duration;
 
@@ -21,14 +22,14 @@ use super::{cluster_key, settings};
 
 pub(super) const HOUR_S: u64 = 3_600;
 
-pub(super) struct Secured {
+pub(super) struct SecuredCluster {
     pub(super) coordinator: Coordinator,
     pub(super) authority: Authority,
     _folder: TempDir,
 }
 
-impl Secured {
-    /// With `has_key` it also accepts the cluster key, as during a move to certificates.
+impl SecuredCluster {
+    /// With `has_key`, the cluster key is also accepted, as during a migration to certificates.
     pub(super) async fn start(has_key: bool) -> Self {
         let (mut settings, folder) = settings();
         let authority = Authority::generate().unwrap();
@@ -56,30 +57,35 @@ impl Secured {
         Caller::new(self.endpoints(credentials))
     }
 
-    pub(super) fn as_coordinator(&self) -> Credentials {
+    pub(super) fn coordinator_credentials(&self) -> Credentials {
         let identity = CertificateSettings::default().identity(self.authority.clone());
         Credentials::default().with_identity(identity.unwrap())
     }
 
-    pub(super) async fn change(&self, change: Change) {
-        let accounts = AccountsClient::new(self.caller(&self.as_coordinator()));
+    pub(super) async fn change_accounts(&self, change: Change) {
+        let accounts = AccountsClient::new(self.caller(&self.coordinator_credentials()));
         accounts.change("change", change).await.unwrap();
     }
 
-    /// A user with the name and the role, whose token lives so long.
-    pub(super) async fn user_for(&self, name: &str, role: &str, lifetime_s: u64) -> Credentials {
-        let (token, new) = self.token(TokenKind::User, name, role, lifetime_s);
-        self.change(Change::AddUser(new)).await;
+    /// Adds a user and returns their credentials.
+    pub(super) async fn user_with_lifetime(
+        &self,
+        name: &str,
+        role: &str,
+        lifetime_s: u64,
+    ) -> Credentials {
+        let (token, record) = self.token(TokenKind::User, name, role, lifetime_s);
+        self.change_accounts(Change::AddUser(record)).await;
         token
     }
 
     pub(super) async fn user(&self, name: &str, role: &str) -> Credentials {
-        self.user_for(name, role, HOUR_S).await
+        self.user_with_lifetime(name, role, HOUR_S).await
     }
 
     pub(super) async fn join_token(&self, role: HostRole, lifetime_s: u64) -> Credentials {
-        let (token, new) = self.token(TokenKind::Join(role), "", &role.to_string(), lifetime_s);
-        self.change(Change::AddJoinToken(new)).await;
+        let (token, record) = self.token(TokenKind::Join(role), "", &role.to_string(), lifetime_s);
+        self.change_accounts(Change::AddJoinToken(record)).await;
         token
     }
 
@@ -91,13 +97,13 @@ impl Secured {
         lifetime_s: u64,
     ) -> (Credentials, v1::NewToken) {
         let token = Token::generate(kind, self.authority.fingerprint()).unwrap();
-        let new = v1::NewToken {
+        let record = v1::NewToken {
             name: name.to_owned(),
             role: role.to_owned(),
             token_hash: token.hash().to_string(),
             lifetime_s: Some(lifetime_s),
         };
-        (Credentials::default().with_token(token), new)
+        (Credentials::default().with_token(token), record)
     }
 
     pub(super) fn node_identity(&self, name: &str, lifetime_s: u64) -> Identity {
@@ -134,20 +140,20 @@ impl Secured {
         connect(&address, Target::Coordinator(&address), credentials).await
     }
 
-    /// The status and the text of the answer to a request of the status API.
+    /// Sends a request to the status API, and returns the status code and body.
     pub(super) async fn http(
         &self,
         credentials: &Credentials,
         method: &str,
         path: &str,
     ) -> (u16, String) {
-        let answer = self.open(credentials, method, path).await;
-        let status = answer.status().as_u16();
-        let body = answer.into_body().collect().await.unwrap().to_bytes();
+        let response = self.http_stream(credentials, method, path).await;
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.unwrap().to_bytes();
         (status, String::from_utf8_lossy(&body).into_owned())
     }
 
-    pub(super) async fn open(
+    pub(super) async fn http_stream(
         &self,
         credentials: &Credentials,
         method: &str,
@@ -177,10 +183,11 @@ pub(super) async fn connect(
         .unwrap()
 }
 
-/// Tries until the attempt fails, as it must once a second has passed.
+/// Repeats `attempt` until it fails, which should happen within a second, and returns the error
+/// message.
 pub(super) async fn first_error<T, E: ToString>(attempt: impl AsyncFn() -> Result<T, E>) -> String {
     let mut ticks = tokio::time::interval(Duration::from_millis(100));
-    let failed = async {
+    let poll = async {
         loop {
             ticks.tick().await;
             if let Err(error) = attempt().await {
@@ -188,5 +195,5 @@ pub(super) async fn first_error<T, E: ToString>(attempt: impl AsyncFn() -> Resul
             }
         }
     };
-    tokio::time::timeout(super::PATIENCE, failed).await.unwrap()
+    tokio::time::timeout(super::TIMEOUT, poll).await.unwrap()
 }

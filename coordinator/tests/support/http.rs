@@ -1,4 +1,4 @@
-//! Requests as a browser or a script makes them.
+//! A minimal HTTP client for tests of the coordinator's status API.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 use tokio::time::timeout;
 
-/// Far beyond what anything here takes; only a hang reaches it.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Far longer than any request takes; only a hang reaches it.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) text: String,
 }
 
-impl Answer {
+impl HttpResponse {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|_| panic!("no JSON: {}", self.text))
     }
@@ -32,7 +32,7 @@ impl Answer {
 }
 
 async fn open(
-    to: SocketAddr,
+    server: SocketAddr,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
@@ -40,57 +40,58 @@ async fn open(
 ) -> Response<Body> {
     let mut request = Request::builder()
         .method(method)
-        .uri(format!("http://{to}{path}"));
+        .uri(format!("http://{server}{path}"));
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
     let request = request.body(Body::from(body.to_owned())).unwrap();
     let client = Client::builder(TokioExecutor::new()).build_http();
-    let response = timeout(PATIENCE, client.request(request)).await;
+    let response = timeout(TIMEOUT, client.request(request)).await;
     response.unwrap().unwrap().map(Body::new)
 }
 
 pub(crate) async fn send(
-    to: SocketAddr,
+    server: SocketAddr,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &str,
-) -> Answer {
-    let (parts, body) = open(to, method, path, headers, body).await.into_parts();
-    let body = timeout(PATIENCE, to_bytes(body, 16 << 20)).await;
-    Answer {
-        status: parts.status.as_u16(),
-        headers: parts.headers,
+) -> HttpResponse {
+    let (components, body) = open(server, method, path, headers, body).await.into_parts();
+    let body = timeout(TIMEOUT, to_bytes(body, 16 << 20)).await;
+    HttpResponse {
+        status: components.status.as_u16(),
+        headers: components.headers,
         text: String::from_utf8(body.unwrap().unwrap().to_vec()).unwrap(),
     }
 }
 
-pub(crate) async fn get(to: SocketAddr, path: &str) -> Answer {
-    send(to, "GET", path, &[], "").await
+pub(crate) async fn get(server: SocketAddr, path: &str) -> HttpResponse {
+    send(server, "GET", path, &[], "").await
 }
 
-pub(crate) async fn post(to: SocketAddr, path: &str, body: &str) -> Answer {
+pub(crate) async fn post(server: SocketAddr, path: &str, body: &str) -> HttpResponse {
     let json = ("content-type", "application/json");
-    send(to, "POST", path, &[json], body).await
+    send(server, "POST", path, &[json], body).await
 }
 
-/// What a stream says, until a message has this word in it.
+/// Reads server-sent events until a complete one contains `expected`, and returns all text
+/// received.
 pub(crate) async fn listen_for(
-    to: SocketAddr,
+    server: SocketAddr,
     path: &str,
     last_event: Option<&str>,
-    word: &str,
+    expected: &str,
 ) -> String {
     let mut headers = vec![("accept", "text/event-stream")];
     headers.extend(last_event.map(|last| ("last-event-id", last)));
-    let response = open(to, "GET", path, &headers, "").await;
+    let response = open(server, "GET", path, &headers, "").await;
     assert_eq!(response.status(), 200);
-    let mut pieces = response.into_body().into_data_stream();
-    let mut heard = String::new();
-    while !heard.contains(word) || !heard.ends_with("\n\n") {
-        let piece = timeout(PATIENCE, pieces.next()).await.unwrap();
-        heard.push_str(std::str::from_utf8(&piece.unwrap().unwrap()).unwrap());
+    let mut chunks = response.into_body().into_data_stream();
+    let mut received = String::new();
+    while !received.contains(expected) || !received.ends_with("\n\n") {
+        let chunk = timeout(TIMEOUT, chunks.next()).await.unwrap();
+        received.push_str(std::str::from_utf8(&chunk.unwrap().unwrap()).unwrap());
     }
-    heard
+    received
 }

@@ -106,7 +106,7 @@ impl Stage {
     /// The first report opens the session.
     fn agent_reports(&mut self, report: v1::AgentReport) {
         match &self.agent {
-            Some(session) => self.leader.agent_reports(session, report, self.now),
+            Some(session) => self.leader.on_agent_report(session, report, self.now),
             None => self.agent = self.leader.open_agent(report, self.now).ok(),
         }
     }
@@ -114,7 +114,7 @@ impl Stage {
     /// The first report opens the session.
     fn worker_reports(&mut self, worker: usize, report: v1::WorkerReport) {
         match &self.workers[worker] {
-            Some(session) => self.leader.worker_reports(session, report, self.now),
+            Some(session) => self.leader.on_worker_report(session, report, self.now),
             None => self.workers[worker] = self.leader.open_worker(report, self.now).ok(),
         }
     }
@@ -124,7 +124,7 @@ impl Stage {
         for _ in 0..MOST_ROUNDS {
             let advanced = self.leader.advance(&mut |_, _| {}, self.now);
             advanced.expect("its disk has no faults");
-            if !self.leader.is_due() {
+            if !self.leader.has_pending_work() {
                 return self.hear();
             }
         }
@@ -132,14 +132,14 @@ impl Stage {
     }
 
     fn hear(&mut self) {
-        while let Some(said) = self.agent.as_mut().and_then(AgentSession::hear) {
+        while let Some(said) = self.agent.as_mut().and_then(AgentSession::try_receive) {
             match said {
                 Ok(directive) => self.told_agent.push(directive),
                 Err(_ending) => self.agent = None,
             }
         }
         for (session, told) in self.workers.iter_mut().zip(&mut self.told_workers) {
-            while let Some(said) = session.as_mut().and_then(WorkerSession::hear) {
+            while let Some(said) = session.as_mut().and_then(WorkerSession::try_receive) {
                 match said {
                     Ok(directive) => told.push(directive),
                     Err(_ending) => *session = None,

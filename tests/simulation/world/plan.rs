@@ -392,15 +392,15 @@ impl Plan {
         let usual = Timings::default();
         let grace = match self.mutation {
             Some(Mutation::NoGrace) => Duration::ZERO,
-            Some(_) | None => usual.grace,
+            Some(_) | None => usual.failover_grace,
         };
         Timings {
-            grace,
-            attach: Duration::from_secs(15),
-            forming: Duration::from_secs(15),
-            last_checkpoint: Duration::from_secs(60),
-            other_hardware: Duration::from_secs(4),
-            resize: Duration::from_millis(500),
+            failover_grace: grace,
+            attach_timeout: Duration::from_secs(15),
+            forming_timeout: Duration::from_secs(15),
+            final_checkpoint_timeout: Duration::from_secs(60),
+            hardware_wait: Duration::from_secs(4),
+            resize_cooldown: Duration::from_millis(500),
             ..usual
         }
     }

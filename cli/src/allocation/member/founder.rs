@@ -3,7 +3,7 @@
 use anyhow::{Context, bail};
 use convoy_client::{CoordinatorsClient, NodesClient};
 use convoy_common::ids::NodeId;
-use convoy_coordinator::{Begin, CoordinatorSettings, recovery};
+use convoy_coordinator::{CoordinatorSettings, StartMode, recovery};
 use convoy_proto::v1;
 use tokio::time::{Instant, sleep};
 
@@ -19,10 +19,10 @@ pub(super) fn prepare(
     let (replica, earlier) = (&mut settings.replica, replicas.before(roster.launch));
     let is_continued = recovery::continue_run(&earlier, roster.job_number, replica)?;
     replica.peers.clear();
-    replica.begin = if is_continued {
-        Begin::Open
+    replica.start_mode = if is_continued {
+        StartMode::Open
     } else {
-        Begin::Create
+        StartMode::Create
     };
     if is_continued {
         replicas.note_step(roster.launch, replica.id.0, 0)?;

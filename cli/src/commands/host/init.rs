@@ -14,7 +14,7 @@ use convoy_client::{AccountsClient, Caller, Endpoints};
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::config::CoordinatorConfig;
 use convoy_common::ids::UserName;
-use convoy_coordinator::{Begin, CertificateSettings, Coordinator, CoordinatorSettings};
+use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings, StartMode};
 use convoy_output::{eprint_line, print_line};
 
 use super::{Found, Host, Start, system_key};
@@ -71,7 +71,7 @@ pub(crate) fn init(arguments: &InitArguments, cluster: &Coordinators) -> anyhow:
                 let add = async |accounts: &AccountsClient| {
                     first_tokens(accounts, fingerprint, arguments).await
                 };
-                create_cluster(&config, Begin::Create, authority, add).await
+                create_cluster(&config, StartMode::Create, authority, add).await
             }
         }
     });
@@ -120,14 +120,14 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
 /// The coordinator runs inside this process until the accounts are committed.
 pub(crate) async fn create_cluster<T>(
     config: &CoordinatorConfig,
-    begin: Begin,
+    begin: StartMode,
     authority: Authority,
     add_accounts: impl AsyncFnOnce(&AccountsClient) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let identity = CertificateSettings::from_file(config).identity(authority)?;
     let access = Access::Certified(identity, None);
     let mut settings = CoordinatorSettings::from_file(config, access.clone(), true);
-    settings.replica.begin = begin;
+    settings.replica.start_mode = begin;
     settings.listen = ([127, 0, 0, 1], 0).into();
     let coordinator = Coordinator::start(settings).await?;
     let endpoints = Endpoints::from(convoy_client::CoordinatorAddress::from(

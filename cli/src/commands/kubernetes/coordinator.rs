@@ -20,7 +20,7 @@ use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClie
 use convoy_common::accounts::HostRole;
 use convoy_common::config::CoordinatorConfig;
 use convoy_coordinator::recovery::recover;
-use convoy_coordinator::{Begin, CertificateSettings};
+use convoy_coordinator::{CertificateSettings, StartMode};
 use convoy_output::eprint_line;
 use serde::{Deserialize, Serialize};
 
@@ -164,10 +164,10 @@ async fn create(
         // An earlier attempt may have left another authority; `recover` reports one that stays.
         drop(fs::remove_dir_all(&credentials));
         let name = recover(config, &backup)?.name;
-        (Membership::founder(Some(name)), Begin::Open)
+        (Membership::founder(Some(name)), StartMode::Open)
     } else {
         Authority::generate()?.write(&credentials)?;
-        (Membership::founder(None), Begin::Create)
+        (Membership::founder(None), StartMode::Create)
     };
     let config: CoordinatorConfig = configuration(pod, &membership)?.checked()?;
     let authority = Authority::read(&credentials)?;

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, contents};
+use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, summarize_state};
 use convoy_output::print_line;
 
 /// In the pod's folder. It exists only while the pod accepts a backup.
@@ -35,7 +35,7 @@ pub(super) fn receive(dir: &Path) -> anyhow::Result<()> {
     convoy_files::replace_private(&dir.join(INBOX).join(BACKUP), |file| file.write_all(&bytes))?;
     print_line(format_args!(
         "received {}; this pod's log shows the recovery",
-        contents(&backup.cluster)
+        summarize_state(&backup.cluster)
     ));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Users, join tokens and revocations.
+//! Protobuf conversions for users, join tokens and revocations.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -57,14 +57,14 @@ pub(in crate::api) fn users(accounts: &Accounts) -> v1::ListUsersReply {
     }
 }
 
-pub(in crate::api) fn revocations(all: &Revocations) -> v1::AgentDirective {
+pub(in crate::api) fn revocations(revoked: &Revocations) -> v1::AgentDirective {
     let revocations = v1::Revocations {
-        users: all
+        users: revoked
             .users
             .iter()
             .map(|(name, count)| (name.to_string(), *count))
             .collect(),
-        nodes: all
+        nodes: revoked
             .nodes
             .iter()
             .map(|(node, count)| (node.to_string(), *count))
@@ -75,7 +75,7 @@ pub(in crate::api) fn revocations(all: &Revocations) -> v1::AgentDirective {
     }
 }
 
-/// Empty for none.
+/// The user's name, or an empty string for `None`.
 pub(super) fn user(name: Option<&UserName>) -> String {
     name.map(UserName::to_string).unwrap_or_default()
 }
@@ -88,6 +88,6 @@ fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Status>
     text.parse().map_err(|error| invalid(field, error))
 }
 
-fn invalid(field: &str, why: impl Display) -> Status {
-    Status::invalid_argument(format!("{field}: {why}"))
+fn invalid(field: &str, reason: impl Display) -> Status {
+    Status::invalid_argument(format!("{field}: {reason}"))
 }

@@ -1,69 +1,71 @@
-//! Checkpoints, and the copies that agents make, verify and delete.
+//! Protobuf conversions for checkpoints and for the copies that agents create, verify and delete.
 
 use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex};
 use convoy_proto::v1;
 use convoy_proto::v1::copied::Outcome;
 use convoy_state_machine::limits::MAX_REASON_BYTES;
 use convoy_state_machine::records::{Checkpoint, CheckpointKey, Holder, Slice};
-use convoy_wire as words;
+use convoy_wire as common_wire;
 use convoy_wire::owner::{job_owner, parse_owner_or_derive};
 use tonic::Status;
 
 use super::incoming::{job_id, malformed};
-use crate::leader::{AgentReport, Copied, CopyOutcome, CopySource, ExpectedCopy, KeptCheckpoint};
+use crate::leader::{
+    AgentReport, CheckpointRef, CopyOutcome, CopyReport, CopySource, ExpectedCopy,
+};
 
-pub(super) fn which(which: &KeptCheckpoint) -> v1::KeptCheckpoint {
+pub(super) fn checkpoint_ref(checkpoint: &CheckpointRef) -> v1::KeptCheckpoint {
     v1::KeptCheckpoint {
-        job_id: which.job.to_string(),
-        spec_json: which.spec_json.to_string(),
-        generation: which.key.generation.0,
-        attempt: Some(words::attempt(which.key.attempt)),
-        step: which.key.step.0,
-        owner: Some(job_owner(which.owner)),
+        job_id: checkpoint.job.to_string(),
+        spec_json: checkpoint.spec_json.to_string(),
+        generation: checkpoint.key.generation.0,
+        attempt: Some(common_wire::attempt(checkpoint.key.attempt)),
+        step: checkpoint.key.step.0,
+        owner: Some(job_owner(checkpoint.owner)),
     }
 }
 
-pub(super) fn keep(checkpoint: &KeptCheckpoint, from: Vec<CopySource>) -> v1::KeepCopy {
+pub(super) fn keep_copy(checkpoint: &CheckpointRef, sources: Vec<CopySource>) -> v1::KeepCopy {
     let source = |source: CopySource| v1::CopySource {
         node_id: source.node.to_string(),
         address: source.address,
         folder: source.folder,
     };
     v1::KeepCopy {
-        which: Some(which(checkpoint)),
-        from: from.into_iter().map(source).collect(),
+        which: Some(checkpoint_ref(checkpoint)),
+        from: sources.into_iter().map(source).collect(),
     }
 }
 
-pub(super) fn copied(copied: v1::Copied) -> Result<Copied, Status> {
+pub(super) fn parse_copied(copied: v1::Copied) -> Result<CopyReport, Status> {
     let outcome = match copied.outcome {
-        Some(Outcome::Folder(folder)) => CopyOutcome::Kept {
+        Some(Outcome::Folder(folder)) => CopyOutcome::Stored {
             folder,
             is_shared: copied.is_shared,
         },
         Some(Outcome::Deleted(_)) => CopyOutcome::Deleted,
-        Some(Outcome::Failure(why)) => CopyOutcome::Failed { why },
+        Some(Outcome::Failure(reason)) => CopyOutcome::Failed { reason },
         None => return Err(Status::invalid_argument("no outcome of a copy")),
     };
-    Ok(Copied {
+    Ok(CopyReport {
         job: job_id(&copied.job_id)?,
         step: StepIndex(copied.step),
-        which: copied.which.map(kept).transpose()?,
+        target: copied.which.map(parse_checkpoint_ref).transpose()?,
         outcome,
     })
 }
 
-/// As far as it is told: nothing else is needed to delete it.
-fn kept(which: v1::KeptCheckpoint) -> Result<KeptCheckpoint, Status> {
-    let job = job_id(&which.job_id)?;
-    Ok(KeptCheckpoint {
-        owner: parse_owner_or_derive(which.owner, &job, &which.spec_json),
+/// Fields that the message lacks get defaults; they aren't needed to delete the copy.
+fn parse_checkpoint_ref(checkpoint: v1::KeptCheckpoint) -> Result<CheckpointRef, Status> {
+    let job = job_id(&checkpoint.job_id)?;
+    Ok(CheckpointRef {
+        owner: parse_owner_or_derive(checkpoint.owner, &job, &checkpoint.spec_json),
         job,
-        spec_json: which.spec_json.into(),
+        spec_json: checkpoint.spec_json.into(),
         key: CheckpointKey {
-            generation: Generation(which.generation),
-            attempt: words::parse_attempt(which.attempt.as_ref()).map_err(malformed)?,
-            step: StepIndex(which.step),
+            generation: Generation(checkpoint.generation),
+            attempt: common_wire::parse_attempt(checkpoint.attempt.as_ref()).map_err(malformed)?,
+            step: StepIndex(checkpoint.step),
             epoch: EpochIndex(0),
             folder: String::new(),
             last: false,
@@ -71,9 +73,9 @@ fn kept(which: v1::KeptCheckpoint) -> Result<KeptCheckpoint, Status> {
     })
 }
 
-pub(super) fn verify(copies: &[ExpectedCopy]) -> v1::VerifyCopies {
+pub(super) fn verify_copies(copies: &[ExpectedCopy]) -> v1::VerifyCopies {
     let copies = copies.iter().map(|copy| v1::ExpectedCopy {
-        checkpoint: Some(manifest(&copy.which.job, &copy.checkpoint)),
+        checkpoint: Some(manifest(&copy.target.job, &copy.checkpoint)),
         has_manifest: copy.checkpoint.manifest_written,
         rehash: copy.rehash,
         write_manifest: copy.write_manifest,
@@ -83,7 +85,9 @@ pub(super) fn verify(copies: &[ExpectedCopy]) -> v1::VerifyCopies {
     }
 }
 
-pub(super) fn verified(v1::CopiesVerified { mut problems }: v1::CopiesVerified) -> AgentReport {
+pub(super) fn parse_verified(
+    v1::CopiesVerified { mut problems }: v1::CopiesVerified,
+) -> AgentReport {
     for problem in &mut problems {
         problem.truncate(problem.floor_char_boundary(MAX_REASON_BYTES));
     }
@@ -97,7 +101,7 @@ pub(super) fn manifest(job: &JobId, checkpoint: &Checkpoint) -> v1::Manifest {
         step: key.step.0,
         epoch: key.epoch.0,
         generation: key.generation.0,
-        attempt: Some(words::attempt(key.attempt)),
+        attempt: Some(common_wire::attempt(key.attempt)),
         slices: checkpoint.slices.iter().map(slice).collect(),
         weights_sha256: checkpoint.weights_sha256.0.clone(),
         folder: key.folder.clone(),

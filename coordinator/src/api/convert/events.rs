@@ -1,4 +1,4 @@
-//! Events and curves.
+//! Protobuf conversions for cluster events and training curves.
 
 use convoy_proto::v1;
 use convoy_state_machine::curve::CurvePoint;
@@ -6,30 +6,29 @@ use convoy_state_machine::event::{Event, EventKind};
 use tonic::Status;
 
 use super::incoming::{job_id, node_id};
-use crate::leader::{EventPage, EventsWanted};
+use crate::leader::{EventPage, EventQuery};
 
-/// Where a client does not say how many it wants.
-const USUAL_EVENTS: u32 = 100;
+const DEFAULT_EVENT_LIMIT: u32 = 100;
 
-pub(in crate::api) fn events_wanted(request: &v1::EventsRequest) -> Result<EventsWanted, Status> {
+pub(in crate::api) fn event_query(request: &v1::EventsRequest) -> Result<EventQuery, Status> {
     let mut kinds = request.kinds.iter();
     if let Some(unknown) = kinds.find(|kind| !EventKind::NAMES.contains(&kind.as_str())) {
         let (unknown, known) = (format!("{unknown:.64}"), EventKind::NAMES.join(", "));
         let reason = format!("kinds: unknown kind {unknown:?}, expected one of {known}");
         return Err(Status::invalid_argument(reason));
     }
-    let most = match request.most {
-        0 => USUAL_EVENTS,
-        most => most,
+    let limit = match request.most {
+        0 => DEFAULT_EVENT_LIMIT,
+        limit => limit,
     };
     let job = Some(request.job_id.as_str()).filter(|job| !job.is_empty());
     let node = Some(request.node_id.clone()).filter(|node| !node.is_empty());
-    Ok(EventsWanted {
+    Ok(EventQuery {
         after: request.after,
         job: job.map(job_id).transpose()?,
         node: node.map(node_id).transpose()?,
         kinds: request.kinds.clone(),
-        most: most as usize,
+        limit: limit as usize,
         newest: request.newest,
     })
 }
@@ -37,7 +36,7 @@ pub(in crate::api) fn events_wanted(request: &v1::EventsRequest) -> Result<Event
 pub(in crate::api) fn events(page: EventPage) -> v1::EventsReply {
     let events = page.events.into_iter();
     v1::EventsReply {
-        events: events.map(|(number, told)| event(number, told)).collect(),
+        events: events.map(|(number, entry)| event(number, entry)).collect(),
         next: page.next,
         more: page.more,
         oldest: page.oldest,
@@ -46,18 +45,20 @@ pub(in crate::api) fn events(page: EventPage) -> v1::EventsReply {
 
 fn event(number: u64, event: Event) -> v1::Event {
     let (kind, text) = (event.kind.to_string(), event.text());
-    let about = event.subject;
+    let subject = event.subject;
     v1::Event {
         number,
         unix_ms: event.unix_ms,
         kind,
         text,
         actor: super::accounts::user(event.actor.as_ref()),
-        job_id: about.job.map_or_else(String::new, |job| job.to_string()),
-        node_id: about.node.map_or_else(String::new, |node| node.to_string()),
-        worker_id: about.worker.map(|worker| worker.0),
-        generation: about.generation.map(|generation| generation.0),
-        step: about.step.map(|step| step.0),
+        job_id: subject.job.map_or_else(String::new, |job| job.to_string()),
+        node_id: subject
+            .node
+            .map_or_else(String::new, |node| node.to_string()),
+        worker_id: subject.worker.map(|worker| worker.0),
+        generation: subject.generation.map(|generation| generation.0),
+        step: subject.step.map(|step| step.0),
     }
 }
 

@@ -1,4 +1,4 @@
-//! An agent's report that a worker's process ended.
+//! Parses an agent's report that a worker process has exited.
 
 use convoy_common::owner::OwnerToken;
 use convoy_proto::v1;
@@ -10,11 +10,11 @@ use tonic::Status;
 use super::incoming::malformed;
 use crate::leader::AgentReport;
 
-pub(super) fn exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
+pub(super) fn parse_exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
     Ok(AgentReport::Exited {
         worker: parse_worker_ref(wire.worker.as_ref()).map_err(malformed)?,
         token: wire.owner_token.map(OwnerToken),
-        obituary: ExitReport {
+        exit_report: ExitReport {
             pid: wire.pid,
             description: wire.how,
             clean: wire.clean,

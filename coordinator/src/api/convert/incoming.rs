@@ -1,4 +1,5 @@
-//! What peers send: parsed once, here; what is missing or malformed is an invalid argument that names it.
+//! Parses the protobuf messages of agents, workers and clients. A missing or malformed field yields
+//! an `InvalidArgument` status that names it.
 
 use convoy_access::gate::Principal;
 use convoy_common::ids::{ClusterEpoch, EpochIndex, Generation, JobId, NodeId, Rank, StepIndex};
@@ -15,13 +16,14 @@ use convoy_state_machine::records::{
     CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Progress, Slice,
     SliceReport,
 };
-use convoy_wire::{self as words};
+use convoy_wire::{self as common_wire};
 use tonic::Status;
 
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, switch};
 use crate::api::callers;
 use crate::leader::{
-    Activity, AgentHello, AgentReport, Note, SliceWritten, Submission, WorkerHello, WorkerReport,
+    Activity, AgentHello, AgentReport, Annotation, SliceWritten, Submission, WorkerHello,
+    WorkerReport,
 };
 
 /// Bytes of a SHA-256 or BLAKE3.
@@ -33,12 +35,12 @@ pub(super) fn malformed(error: impl std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn missing(what: &str) -> Status {
-    Status::invalid_argument(format!("malformed message: no {what}"))
+fn missing(field: &str) -> Status {
+    Status::invalid_argument(format!("malformed message: no {field}"))
 }
 
 pub(in crate::api) fn job_id(text: &str) -> Result<JobId, Status> {
-    words::parse_job_id(text).map_err(malformed)
+    common_wire::parse_job_id(text).map_err(malformed)
 }
 
 pub(in crate::api) fn submission(
@@ -52,19 +54,19 @@ pub(in crate::api) fn submission(
         workers,
         request,
     } = request;
-    let spec = callers::accepted_spec(caller, JobSpec::from_json(&spec_json))?;
+    let spec = callers::validate_spec(caller, JobSpec::from_json(&spec_json))?;
     Ok(Submission {
         origin: callers::origin(caller, client_id, sequence).ok_or_else(|| missing("client_id"))?,
         spec,
         workers,
-        request: words::scheduling::parse_request(request).map_err(malformed)?,
+        request: common_wire::scheduling::parse_request(request).map_err(malformed)?,
     })
 }
 
-pub(in crate::api) fn note(
+pub(in crate::api) fn annotation(
     caller: &Principal,
     request: v1::AnnotateRequest,
-) -> Result<Note, Status> {
+) -> Result<Annotation, Status> {
     let v1::AnnotateRequest {
         job_id: job,
         key,
@@ -72,7 +74,7 @@ pub(in crate::api) fn note(
         client_id,
         sequence,
     } = request;
-    Ok(Note {
+    Ok(Annotation {
         job: job_id(&job)?,
         key,
         value,
@@ -108,7 +110,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
         },
         allows_chaos: hello.allows_chaos,
         epoch: hello.epoch.map(ClusterEpoch),
-        cleans: hello.cleans,
+        supports_cleanup: hello.cleans,
         verifies_copies: hello.verifies_copies,
     })
 }
@@ -128,7 +130,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                 return Err(Status::invalid_argument("a second hello in one session"));
             }
             FromAgent::Heartbeat(heartbeat) => AgentReport::Heartbeat {
-                load: heartbeat.load.map(load::kept),
+                load: heartbeat.load.map(load::encode),
                 withheld: heartbeat.withheld.map(withheld),
             },
             FromAgent::WorkerStarted(v1::WorkerStarted {
@@ -138,24 +140,26 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                 owner_token,
             }) => AgentReport::Started {
                 token: owner_token.map(OwnerToken),
-                worker: words::parse_worker_ref(worker.as_ref()).map_err(malformed)?,
+                worker: common_wire::parse_worker_ref(worker.as_ref()).map_err(malformed)?,
                 pid,
                 log_path,
             },
-            FromAgent::WorkerExited(exited) => super::exits::exited(exited)?,
+            FromAgent::WorkerExited(exited) => super::exits::parse_exited(exited)?,
             FromAgent::Leaving(v1::AgentLeaving { reason }) => AgentReport::Leaving { reason },
-            FromAgent::Disturbed(v1::Disturbed { request, outcome }) => AgentReport::Disturbed {
-                request,
-                done: chaos::outcome(outcome.ok_or_else(|| missing("outcome of a fault"))?),
-            },
-            FromAgent::CheckpointFound(found) => recovery::found(found)?,
+            FromAgent::Disturbed(v1::Disturbed { request, outcome }) => {
+                AgentReport::FaultInjected {
+                    request,
+                    outcome: chaos::outcome(outcome.ok_or_else(|| missing("outcome of a fault"))?),
+                }
+            }
+            FromAgent::CheckpointFound(found) => recovery::parse_found(found)?,
             FromAgent::Inputs(report) => inputs::report(report)?,
             FromAgent::Cleaned(cleaned) => AgentReport::Cleaned {
                 request: cleaned.request,
                 reply: cleaned.failure.map_or(Ok(cleaned.reply), Err),
             },
-            FromAgent::Copied(copied) => AgentReport::Copied(copies::copied(copied)?),
-            FromAgent::CopiesVerified(verified) => copies::verified(verified),
+            FromAgent::Copied(copied) => AgentReport::Copied(copies::parse_copied(copied)?),
+            FromAgent::CopiesVerified(verified) => copies::parse_verified(verified),
             FromAgent::LogRead(v1::LogRead { request, outcome }) => AgentReport::LogRead {
                 request,
                 part: logs::outcome(outcome.ok_or_else(|| missing("outcome"))?)?,
@@ -174,7 +178,7 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
         token_node: None,
         protocol_version: hello.protocol_version,
         build: hello.build,
-        worker: words::parse_worker_ref(hello.worker.as_ref()).map_err(malformed)?,
+        worker: common_wire::parse_worker_ref(hello.worker.as_ref()).map_err(malformed)?,
         pid: hello.pid,
         data_address: hello.data_address,
     })
@@ -191,14 +195,16 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
             }
             FromWorker::Heartbeat(heartbeat) if heartbeat.is_loading => WorkerReport::Loading,
             FromWorker::Heartbeat(heartbeat) => WorkerReport::Heartbeat {
-                unwritten: heartbeat.unwritten.map(|unwritten| unwritten.sentences),
+                write_errors: heartbeat
+                    .unwritten
+                    .map(|write_errors| write_errors.sentences),
             },
             FromWorker::Stopped(stopped) => WorkerReport::Stopped {
-                attempt: words::parse_attempt(stopped.attempt.as_ref()).map_err(malformed)?,
+                attempt: common_wire::parse_attempt(stopped.attempt.as_ref()).map_err(malformed)?,
                 state: worker_state(stopped)?,
             },
             FromWorker::Ready(ready) => WorkerReport::Ready {
-                attempt: words::parse_attempt(ready.attempt.as_ref()).map_err(malformed)?,
+                attempt: common_wire::parse_attempt(ready.attempt.as_ref()).map_err(malformed)?,
                 state_digest: state_digest(ready.state_digest)?,
             },
             FromWorker::Broken(wire) => broken(wire)?,
@@ -206,7 +212,7 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
             FromWorker::StateHeld(held) => numerics::state_held(held)?,
             FromWorker::ShardComputed(computed) => numerics::shard_computed(computed)?,
             FromWorker::RestoreFailed(failed) => WorkerReport::RestoreFailed {
-                attempt: words::parse_attempt(failed.attempt.as_ref()).map_err(malformed)?,
+                attempt: common_wire::parse_attempt(failed.attempt.as_ref()).map_err(malformed)?,
                 step: StepIndex(failed.step),
                 reason: failed.reason,
             },
@@ -228,7 +234,8 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
             },
             FromWorker::Trained(trained) => WorkerReport::Trained {
                 generation: Generation(trained.generation),
-                position: words::parse_position(trained.position.as_ref()).map_err(malformed)?,
+                position: common_wire::parse_position(trained.position.as_ref())
+                    .map_err(malformed)?,
             },
             FromWorker::NextReady(ready) => WorkerReport::Switch(switch::next_ready(&ready)?),
             FromWorker::Entered(entered) => WorkerReport::Switch(switch::entered(&entered)?),
@@ -241,21 +248,21 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
 }
 
 fn slice_or_copy(mut written: v1::SliceWritten) -> Result<WorkerReport, Status> {
-    let keepers = std::mem::take(&mut written.copy_ranks);
+    let holders = std::mem::take(&mut written.copy_ranks);
     let written = slice_written(written)?;
-    if keepers.is_empty() {
+    if holders.is_empty() {
         return Ok(WorkerReport::SliceWritten(written));
     }
-    let keepers = keepers.into_iter().map(Rank).collect();
+    let holders = holders.into_iter().map(Rank).collect();
     Ok(WorkerReport::CopyWritten {
         copy: written,
-        keepers,
+        holders,
     })
 }
 
 fn worker_state(stopped: v1::Stopped) -> Result<WorkerState, Status> {
     Ok(WorkerState {
-        position: words::parse_position(stopped.position.as_ref()).map_err(malformed)?,
+        position: common_wire::parse_position(stopped.position.as_ref()).map_err(malformed)?,
         dataset: dataset(stopped.dataset)?,
         state_digest: state_digest(stopped.state_digest)?,
         generation_start: StepIndex(stopped.generation_start),
@@ -274,7 +281,7 @@ pub(super) fn dataset(wire: Option<v1::DatasetFingerprint>) -> Result<DatasetFin
 fn broken(broken: v1::CollectiveBroken) -> Result<WorkerReport, Status> {
     Ok(WorkerReport::Broken {
         generation: Generation(broken.generation),
-        attempt: words::parse_attempt(broken.attempt.as_ref()).map_err(malformed)?,
+        attempt: common_wire::parse_attempt(broken.attempt.as_ref()).map_err(malformed)?,
         reason: broken.reason,
         unreachable: broken.unreachable_ranks.into_iter().map(Rank).collect(),
     })
@@ -282,7 +289,7 @@ fn broken(broken: v1::CollectiveBroken) -> Result<WorkerReport, Status> {
 
 fn progress(wire: v1::Progress) -> Result<Progress, Status> {
     Ok(Progress {
-        position: words::parse_position(wire.position.as_ref()).map_err(malformed)?,
+        position: common_wire::parse_position(wire.position.as_ref()).map_err(malformed)?,
         epoch: EpochIndex(wire.epoch),
         epochs: wire.epochs,
         steps: wire.steps,
@@ -303,16 +310,16 @@ fn progress(wire: v1::Progress) -> Result<Progress, Status> {
         time: wire
             .time
             .as_ref()
-            .map(words::parse_time_account)
+            .map(common_wire::parse_time_account)
             .map(Box::new),
     })
 }
 
 fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {
     Ok(Activity {
-        position: words::parse_position(wire.position.as_ref()).map_err(malformed)?,
+        position: common_wire::parse_position(wire.position.as_ref()).map_err(malformed)?,
         waits_for_others: wire.waits_for_others,
-        moves: wire.moves,
+        progress_count: wire.moves,
         reductions: wire.reductions,
         shard_us: wire.shard_us,
         step_times: wire.step_times.as_ref().map(load::step_times),
@@ -320,11 +327,11 @@ fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {
 }
 
 fn evaluation(wire: v1::Evaluation) -> Evaluation {
-    let (step, epoch) = (wire.step, wire.epoch.as_ref().map(words::parse_epoch));
+    let (step, epoch) = (wire.step, wire.epoch.as_ref().map(common_wire::parse_epoch));
     let skipped = wire
         .skipped_samples
-        .map(words::metrics::parse_skipped_samples);
-    let encoded = words::metrics::parse_evaluation(wire);
+        .map(common_wire::metrics::parse_skipped_samples);
+    let encoded = common_wire::metrics::parse_evaluation(wire);
     Evaluation {
         step: StepIndex(step),
         samples: encoded.test.samples,
@@ -353,7 +360,7 @@ fn slice_written(wire: v1::SliceWritten) -> Result<SliceWritten, Status> {
     let slice = wire.slice.ok_or_else(|| missing("slice"))?;
     let key = CheckpointKey {
         generation: Generation(wire.generation),
-        attempt: words::parse_attempt(wire.attempt.as_ref()).map_err(malformed)?,
+        attempt: common_wire::parse_attempt(wire.attempt.as_ref()).map_err(malformed)?,
         step: StepIndex(wire.step),
         epoch: EpochIndex(wire.epoch),
         folder: wire.folder,
@@ -375,14 +382,14 @@ fn slice_written(wire: v1::SliceWritten) -> Result<SliceWritten, Status> {
 }
 
 fn digest(bytes: Vec<u8>) -> Result<Digest, Status> {
-    digest_of(DIGEST_BYTES, bytes)
+    digest_with_length(DIGEST_BYTES, bytes)
 }
 
 pub(super) fn state_digest(bytes: Vec<u8>) -> Result<Digest, Status> {
-    digest_of(STATE_DIGEST_BYTES, bytes)
+    digest_with_length(STATE_DIGEST_BYTES, bytes)
 }
 
-fn digest_of(length: usize, bytes: Vec<u8>) -> Result<Digest, Status> {
+fn digest_with_length(length: usize, bytes: Vec<u8>) -> Result<Digest, Status> {
     if bytes.len() == length {
         return Ok(Digest(bytes));
     }

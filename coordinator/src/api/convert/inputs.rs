@@ -1,4 +1,4 @@
-//! Inputs of jobs.
+//! Protobuf conversions for job inputs (networks, starting weights and data).
 
 use convoy_proto::v1;
 use convoy_state_machine::view::InputView;

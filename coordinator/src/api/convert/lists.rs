@@ -1,50 +1,50 @@
-//! Lists of jobs and nodes.
+//! Protobuf conversions for job and node lists, submitted specs and ledgers.
 
 use convoy_access::gate::Principal;
 use convoy_common::metrics::ACCURACY;
 use convoy_proto::v1;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::view::{JobSummary, SlotUse};
-use convoy_wire as words;
+use convoy_wire as common_wire;
 
 use super::load;
 use super::outgoing::{job_state, times};
 use crate::api::callers;
-use crate::leader::{JobsWanted, ListedNode, Page, Selection, SubmittedSpec};
+use crate::leader::{JobFilter, JobQuery, ListedNode, Page, SubmittedSpec};
 
 pub(in crate::api) fn jobs(page: Page<JobSummary>) -> v1::ListJobsReply {
     v1::ListJobsReply {
-        jobs: page.lines.into_iter().map(job_summary).collect(),
+        jobs: page.items.into_iter().map(job_summary).collect(),
         more: page.more,
     }
 }
 
-pub(in crate::api) fn jobs_wanted(request: &v1::ListJobsRequest) -> JobsWanted {
-    JobsWanted {
-        selection: match request.open_only {
-            true => Selection::Open,
-            false => Selection::All,
+pub(in crate::api) fn job_query(request: &v1::ListJobsRequest) -> JobQuery {
+    JobQuery {
+        filter: match request.open_only {
+            true => JobFilter::Open,
+            false => JobFilter::All,
         },
         after: Some(request.after_number),
-        most: None,
+        limit: None,
         newest_first: false,
     }
 }
 
 pub(in crate::api) fn nodes(page: Page<ListedNode>) -> v1::ListNodesReply {
     v1::ListNodesReply {
-        nodes: page.lines.into_iter().map(node).collect(),
+        nodes: page.items.into_iter().map(node).collect(),
         more: page.more,
     }
 }
 
 pub(in crate::api) fn submitted_spec(caller: &Principal, spec: &SubmittedSpec) -> v1::JobSpecReply {
-    let masked = callers::masked(caller, spec.owner.as_ref(), &spec.json);
+    let masked = callers::mask_secrets(caller, spec.owner.as_ref(), &spec.json);
     v1::JobSpecReply {
         is_masked: masked.is_some(),
         spec_json: masked.unwrap_or_else(|| spec.json.to_string()),
         workers: spec.workers,
-        request: Some(words::scheduling::request(&spec.request)),
+        request: Some(common_wire::scheduling::request(&spec.request)),
     }
 }
 
@@ -55,23 +55,25 @@ pub(in crate::api) fn ledger(ledger: JobLedger) -> v1::LedgerReply {
         generations: ledger
             .generations
             .into_iter()
-            .map(|known| v1::LedgerGeneration {
-                number: known.number.0,
-                parent: known.parent.0,
-                start_step: known.start.0,
-                restored: known.restored,
-                reached_step: known.reached.map(|reached| reached.0),
+            .map(|generation| v1::LedgerGeneration {
+                number: generation.number.0,
+                parent: generation.parent.0,
+                start_step: generation.start.0,
+                restored: generation.restored,
+                reached_step: generation.reached.map(|reached| reached.0),
             })
             .collect(),
         epochs: ledger
             .ends
             .into_iter()
-            .map(|end| words::epoch(end.step, &end.sums))
+            .map(|end| common_wire::epoch(end.step, &end.sums))
             .collect(),
         reached_step: ledger.reached.0,
         skipped_steps: ledger.skipped_steps.iter().map(|step| step.0).collect(),
         skipped: ledger.skipped,
-        skipped_samples: ledger.skipped_samples.map(words::metrics::skipped_samples),
+        skipped_samples: ledger
+            .skipped_samples
+            .map(common_wire::metrics::skipped_samples),
         spec_json: ledger.spec_json.to_string(),
         forgotten_epochs: ledger.forgotten_epochs,
         comparable_until_step: ledger.comparable_until.map(|step| step.0),
@@ -79,7 +81,7 @@ pub(in crate::api) fn ledger(ledger: JobLedger) -> v1::LedgerReply {
 }
 
 fn job_summary(job: JobSummary) -> v1::JobSummary {
-    let newest = job.evaluation.as_ref();
+    let latest_evaluation = job.evaluation.as_ref();
     v1::JobSummary {
         job_id: job.id.to_string(),
         number: job.number,
@@ -101,8 +103,9 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         images_per_second: job.images_per_second,
         times: Some(times(job.times)),
         loss: job.loss,
-        test_accuracy: newest.and_then(|one| one.all_metrics().get(ACCURACY)),
-        evaluation: newest.map(super::outgoing::evaluation),
+        test_accuracy: latest_evaluation
+            .and_then(|evaluation| evaluation.all_metrics().get(ACCURACY)),
+        evaluation: latest_evaluation.map(super::outgoing::evaluation),
         staging: job.staging.as_ref().map(convoy_wire::inputs::staging),
     }
 }
@@ -112,7 +115,7 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
         view: node,
         silent_ms,
         load,
-        takes_uploads,
+        accepts_uploads,
         warnings,
         drain_waits_for,
         would_lose,
@@ -134,19 +137,19 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
             slots: withheld.slots,
             reason: withheld.reason,
         }),
-        load: load.as_ref().and_then(load::shown),
+        load: load.as_ref().and_then(load::decode),
         silent_ms,
         is_drained: node.is_drained,
         warnings,
         drain_waits_for,
         would_lose,
-        takes_uploads,
+        takes_uploads: accepts_uploads,
     }
 }
 
 fn slot_use(used: &SlotUse) -> v1::SlotUse {
     v1::SlotUse {
         slot: used.slot.0,
-        worker: Some(words::worker_ref(&used.worker)),
+        worker: Some(common_wire::worker_ref(&used.worker)),
     }
 }

@@ -1,4 +1,4 @@
-//! How busy nodes and workers are.
+//! Protobuf conversions for node load and worker step times.
 
 use convoy_proto::v1;
 use convoy_state_machine::view::StepTimes;
@@ -6,11 +6,12 @@ use prost::Message as _;
 
 use crate::leader::WireLoad;
 
-/// What an agent says about its node: some dozen devices and workers. A page of nodes with as much of each fits into a message.
+/// The limit on a node's load report. Allows a few dozen devices and workers, and a page of nodes
+/// still fits into one message.
 const MAX_LOAD_BYTES: usize = 4 << 10;
 
-/// As much of it as is kept: nothing is decided by it.
-pub(super) fn kept(mut load: v1::NodeLoad) -> WireLoad {
+/// Drops details if the report is too large. That is safe because no decision depends on it.
+pub(super) fn encode(mut load: v1::NodeLoad) -> WireLoad {
     if load.encoded_len() > MAX_LOAD_BYTES {
         load.workers.clear();
     }
@@ -20,8 +21,8 @@ pub(super) fn kept(mut load: v1::NodeLoad) -> WireLoad {
     WireLoad(load.encode_to_vec())
 }
 
-pub(super) fn shown(WireLoad(bytes): &WireLoad) -> Option<v1::NodeLoad> {
-    // It was encoded by this process.
+pub(super) fn decode(WireLoad(bytes): &WireLoad) -> Option<v1::NodeLoad> {
+    // Decoding can't fail: this process encoded the bytes.
     v1::NodeLoad::decode(bytes.as_slice()).ok()
 }
 

@@ -1,47 +1,47 @@
-//! Parts of logs.
+//! Protobuf conversions for reading worker logs in parts.
 
 use convoy_common::limits::{MAX_LOG_PART_BYTES, MAX_TAIL_LINES};
 use convoy_proto::v1;
 use convoy_proto::v1::log_read::Outcome;
 use convoy_proto::v1::read_log_request::From as WireFrom;
-use convoy_wire as words;
+use convoy_wire as common_wire;
 use tonic::Status;
 
 use super::incoming::malformed;
-use crate::leader::{LogFrom, LogPart, LogWanted};
+use crate::leader::{LogPart, LogQuery, LogStart};
 
-pub(in crate::api) fn parse_wanted(request: v1::ReadLogRequest) -> Result<LogWanted, Status> {
+pub(in crate::api) fn parse_query(request: v1::ReadLogRequest) -> Result<LogQuery, Status> {
     let from = match request.from {
-        None => LogFrom::Offset(0),
-        Some(WireFrom::Offset(offset)) => LogFrom::Offset(offset),
-        Some(WireFrom::LastLines(lines)) if lines <= MAX_TAIL_LINES => LogFrom::LastLines(lines),
+        None => LogStart::Offset(0),
+        Some(WireFrom::Offset(offset)) => LogStart::Offset(offset),
+        Some(WireFrom::LastLines(lines)) if lines <= MAX_TAIL_LINES => LogStart::LastLines(lines),
         Some(WireFrom::LastLines(lines)) => {
             return Err(Status::invalid_argument(format!(
                 "the last {lines} lines of a log are wanted: at most {MAX_TAIL_LINES} are looked for"
             )));
         }
     };
-    Ok(LogWanted {
-        worker: words::parse_worker_ref(request.worker.as_ref()).map_err(malformed)?,
+    Ok(LogQuery {
+        worker: common_wire::parse_worker_ref(request.worker.as_ref()).map_err(malformed)?,
         from,
     })
 }
 
-pub(super) fn wanted(wanted: &LogWanted) -> v1::ReadLogRequest {
-    let from = match wanted.from {
-        LogFrom::Offset(offset) => WireFrom::Offset(offset),
-        LogFrom::LastLines(lines) => WireFrom::LastLines(lines),
+pub(super) fn read_request(query: &LogQuery) -> v1::ReadLogRequest {
+    let from = match query.from {
+        LogStart::Offset(offset) => WireFrom::Offset(offset),
+        LogStart::LastLines(lines) => WireFrom::LastLines(lines),
     };
     v1::ReadLogRequest {
-        worker: Some(words::worker_ref(&wanted.worker)),
+        worker: Some(common_wire::worker_ref(&query.worker)),
         from: Some(from),
     }
 }
 
-/// What an agent read, or why it read nothing.
+/// The part that an agent read, or the agent's error. The outer error means an invalid message.
 pub(super) fn outcome(outcome: Outcome) -> Result<Result<LogPart, String>, Status> {
     let part = match outcome {
-        Outcome::Failure(why) => return Ok(Err(why)),
+        Outcome::Failure(reason) => return Ok(Err(reason)),
         Outcome::Part(part) => part,
     };
     if part.bytes.len() > MAX_LOG_PART_BYTES {

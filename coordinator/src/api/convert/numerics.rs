@@ -1,4 +1,5 @@
-//! What workers say of the bits that they hold and compute, and the machines that a job does without for it.
+//! Protobuf conversions for numerics checks: the digests that workers report of their state and
+//! results, and the nodes excluded from a job as a result.
 
 use convoy_common::ids::{Generation, ShardIndex, StepIndex};
 use convoy_proto::v1;
@@ -6,12 +7,12 @@ use convoy_state_machine::numerics::{NodeExclusion, NumericsClass};
 use tonic::Status;
 
 use super::incoming::{dataset, state_digest};
-use crate::leader::{ShardComputed, StateHeld, WorkerReport};
+use crate::leader::{ShardDigestReport, StateDigestReport, WorkerReport};
 
-pub(super) fn barred(barred: &NodeExclusion) -> v1::BarredNode {
+pub(super) fn excluded_node(exclusion: &NodeExclusion) -> v1::BarredNode {
     v1::BarredNode {
-        node_id: barred.node.to_string(),
-        reason: barred.reason.clone(),
+        node_id: exclusion.node.to_string(),
+        reason: exclusion.reason.clone(),
     }
 }
 
@@ -31,7 +32,7 @@ fn class(wire: v1::NumericsClass) -> Result<NumericsClass, Status> {
 }
 
 pub(super) fn state_held(wire: v1::StateHeld) -> Result<WorkerReport, Status> {
-    Ok(WorkerReport::StateHeld(StateHeld {
+    Ok(WorkerReport::StateHeld(StateDigestReport {
         generation: Generation(wire.generation),
         step: StepIndex(wire.step),
         digest: state_digest(wire.state_digest)?,
@@ -40,12 +41,12 @@ pub(super) fn state_held(wire: v1::StateHeld) -> Result<WorkerReport, Status> {
 }
 
 pub(super) fn shard_computed(wire: v1::ShardComputed) -> Result<WorkerReport, Status> {
-    Ok(WorkerReport::ShardComputed(ShardComputed {
+    Ok(WorkerReport::ShardComputed(ShardDigestReport {
         generation: Generation(wire.generation),
         step: StepIndex(wire.step),
         shard: ShardIndex(wire.shard),
         digest: state_digest(wire.digest)?,
-        before: wire.before.map(state_digest).transpose()?,
+        original: wire.before.map(state_digest).transpose()?,
         verified: StepIndex(wire.verified_step),
     }))
 }

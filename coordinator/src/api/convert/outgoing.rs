@@ -1,4 +1,5 @@
-//! What peers and clients are told.
+//! Converts errors, directives and job views to the protobuf messages sent to agents, workers and
+//! clients.
 
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::{Attempt, JobId};
@@ -11,52 +12,54 @@ use convoy_state_machine::membership::{FormationPlan, NextGeneration, StartPoint
 use convoy_state_machine::records::{ClassResult, Evaluation, Member, Progress};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
 use convoy_state_machine::view::{WorkerStage, WorkerView};
-use convoy_wire as words;
+use convoy_wire as common_wire;
 use convoy_wire::redirect::Redirect;
 use tonic::Status;
 
 use super::copies::manifest;
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, slices};
 use crate::api::removals;
-use crate::leader::{AgentDirective, DesiredWorker, NumberedView, Refused, WorkerDirective};
+use crate::leader::{AgentDirective, DesiredWorker, LeaderError, NumberedView, WorkerDirective};
 
-pub(in crate::api) fn status(refused: &Refused) -> Status {
-    let text = refused.to_string();
-    match refused {
-        Refused::NotLeader { leader } => {
+pub(in crate::api) fn status(error: &LeaderError) -> Status {
+    let text = error.to_string();
+    match error {
+        LeaderError::NotLeader { leader } => {
             let leader = leader.clone();
             Redirect { leader }.status()
         }
-        Refused::Undecided { leader } => {
+        LeaderError::OutcomeUnknown { leader } => {
             let leader = leader.clone();
             Redirect { leader }.undecided_status()
         }
-        Refused::NoSuchJob { .. }
-        | Refused::State(Rejection::UnknownJob { .. } | Rejection::UnknownNode { .. }) => {
+        LeaderError::NoSuchJob { .. }
+        | LeaderError::State(Rejection::UnknownJob { .. } | Rejection::UnknownNode { .. }) => {
             Status::not_found(text)
         }
-        Refused::State(Rejection::NotOwner { .. }) => Status::permission_denied(text),
-        Refused::Invalid(_) | Refused::SequenceReused { .. } => Status::invalid_argument(text),
-        Refused::DiskFull { .. } => Status::resource_exhausted(text),
-        // Who was silent or slow comes back: it was paused or cut off, and its next session begins anew.
-        Refused::ShuttingDown
-        | Refused::Silent { .. }
-        | Refused::Slow { .. }
-        | Refused::GivenUp { .. }
-        | Refused::NotNow(_) => Status::unavailable(text),
-        // By its definition, what was asked for may be done all the same.
-        Refused::PerhapsDisturbed { .. } => Status::deadline_exceeded(text),
-        // Which says nothing of an earlier try: an agent may have been told then.
-        Refused::Untold { .. } => Status::aborted(text),
-        Refused::Replaced { .. } | Refused::SameNode { .. } => Status::aborted(text),
-        Refused::State(_)
-        | Refused::Protocol { .. }
-        | Refused::Change(_)
-        | Refused::NodeAway { .. }
-        | Refused::Undisturbed { .. }
-        | Refused::NotCleaned(_)
-        | Refused::NoLog { .. }
-        | Refused::NoSlice { .. } => Status::failed_precondition(text),
+        LeaderError::State(Rejection::NotOwner { .. }) => Status::permission_denied(text),
+        LeaderError::Invalid(_) | LeaderError::SequenceReused { .. } => {
+            Status::invalid_argument(text)
+        }
+        LeaderError::DiskFull { .. } => Status::resource_exhausted(text),
+        // Retryable: a silent or slow peer was paused or partitioned, and will open a new session.
+        LeaderError::ShuttingDown
+        | LeaderError::Silent { .. }
+        | LeaderError::Slow { .. }
+        | LeaderError::Evicted { .. }
+        | LeaderError::RetryLater(_) => Status::unavailable(text),
+        // gRPC defines this code to mean that the operation may still have been performed.
+        LeaderError::FaultOutcomeUnknown { .. } => Status::deadline_exceeded(text),
+        // This attempt reached no agent, but an earlier one may have.
+        LeaderError::FaultNotSent { .. } => Status::aborted(text),
+        LeaderError::Replaced { .. } | LeaderError::DuplicateAgent { .. } => Status::aborted(text),
+        LeaderError::State(_)
+        | LeaderError::Protocol { .. }
+        | LeaderError::MembershipChange(_)
+        | LeaderError::NodeUnreachable { .. }
+        | LeaderError::FaultNotInjected { .. }
+        | LeaderError::CleanupFailed(_)
+        | LeaderError::NoLog { .. }
+        | LeaderError::NoSlice { .. } => Status::failed_precondition(text),
     }
 }
 
@@ -77,22 +80,22 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
         AgentDirective::Desired {
             workers,
             departing,
-            may_go,
+            may_leave,
         } => ToAgent::Desired(v1::DesiredWorkers {
             workers: workers.into_iter().map(assignment).collect(),
-            departing: departing.iter().map(words::worker_ref).collect(),
-            may_go,
+            departing: departing.iter().map(common_wire::worker_ref).collect(),
+            may_go: may_leave,
         }),
         AgentDirective::Shutdown { reason } => ToAgent::Shutdown(v1::Shutdown { reason }),
         AgentDirective::ReadLog {
             request,
-            wanted,
+            query: log_query,
             owner,
         } => ToAgent::ReadLog(v1::ReadLog {
             request,
-            what: Some(logs::wanted(&wanted)),
+            what: Some(logs::read_request(&log_query)),
             slice: None,
-            owner: Some(words::owner::job_owner(owner)),
+            owner: Some(common_wire::owner::job_owner(owner)),
         }),
         AgentDirective::ReadSlice { request, file } => ToAgent::ReadLog(v1::ReadLog {
             request,
@@ -100,15 +103,22 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             slice: Some(slices::file(file)),
             owner: None,
         }),
-        AgentDirective::Disturb { request, fault } => ToAgent::Disturb(v1::Disturb {
+        AgentDirective::InjectFault { request, fault } => ToAgent::Disturb(v1::Disturb {
             request,
             fault: Some(chaos::wire_fault(&fault)),
         }),
-        AgentDirective::KeepCopy { which, from } => ToAgent::KeepCopy(copies::keep(&which, from)),
-        AgentDirective::Inputs(orders) => ToAgent::Inputs(words::inputs::orders(&orders)),
+        AgentDirective::KeepCopy {
+            target: checkpoint,
+            sources,
+        } => ToAgent::KeepCopy(copies::keep_copy(&checkpoint, sources)),
+        AgentDirective::Inputs(orders) => ToAgent::Inputs(common_wire::inputs::orders(&orders)),
         AgentDirective::Clean(clean) => ToAgent::Clean(removals::directive(clean)),
-        AgentDirective::VerifyCopies(expected) => ToAgent::VerifyCopies(copies::verify(&expected)),
-        AgentDirective::DeleteCopy(which) => ToAgent::DeleteCopy(copies::which(&which)),
+        AgentDirective::VerifyCopies(expected) => {
+            ToAgent::VerifyCopies(copies::verify_copies(&expected))
+        }
+        AgentDirective::DeleteCopy(checkpoint) => {
+            ToAgent::DeleteCopy(copies::checkpoint_ref(&checkpoint))
+        }
     };
     v1::AgentDirective {
         directive: Some(directive),
@@ -117,10 +127,10 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
 
 fn assignment(desired: DesiredWorker) -> v1::Assignment {
     v1::Assignment {
-        worker: Some(words::worker_ref(&desired.worker)),
+        worker: Some(common_wire::worker_ref(&desired.worker)),
         slot: desired.slot.0,
         spec_json: desired.spec_json.to_string(),
-        owner: Some(words::owner::job_owner(desired.owner)),
+        owner: Some(common_wire::owner::job_owner(desired.owner)),
         is_confined: desired.is_confined,
         token: String::new(),
     }
@@ -136,21 +146,21 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
             slowdown: 1,
         }),
         WorkerDirective::Stop { attempt } => ToWorker::Stop(v1::Stop {
-            attempt: Some(words::attempt(attempt)),
+            attempt: Some(common_wire::attempt(attempt)),
         }),
         WorkerDirective::Prepare {
             job, attempt, plan, ..
         } => ToWorker::Prepare(prepare(&job, attempt, &plan)),
         WorkerDirective::PrepareNext {
             attempt,
-            succession,
+            next_generation,
             ..
-        } => ToWorker::PrepareNext(prepare_next(attempt, &succession)),
+        } => ToWorker::PrepareNext(prepare_next(attempt, &next_generation)),
         WorkerDirective::Go {
             attempt,
             generation,
         } => ToWorker::Go(v1::Go {
-            attempt: Some(words::attempt(attempt)),
+            attempt: Some(common_wire::attempt(attempt)),
             generation: generation.0,
         }),
         WorkerDirective::WriteManifest { job, checkpoint } => {
@@ -181,11 +191,11 @@ fn prepare(job: &JobId, attempt: Attempt, plan: &FormationPlan) -> v1::Prepare {
     let restore = source.as_ref().and_then(|source| source.restore.as_ref());
     v1::Prepare {
         ring_key: Vec::new(),
-        attempt: Some(words::attempt(attempt)),
+        attempt: Some(common_wire::attempt(attempt)),
         members: plan.members.iter().map(member).collect(),
         start_step: step.0,
         parent_generation: parent.0,
-        start_phase: words::phase(*phase).into(),
+        start_phase: common_wire::phase(*phase).into(),
         restore: restore.map(|checkpoint| manifest(job, checkpoint)),
         source_rank: source.as_ref().map(|source| source.rank.0),
         receiver_ranks: source.as_ref().map_or_else(Vec::new, |source| {
@@ -194,16 +204,16 @@ fn prepare(job: &JobId, attempt: Attempt, plan: &FormationPlan) -> v1::Prepare {
     }
 }
 
-fn prepare_next(attempt: Attempt, succession: &NextGeneration) -> v1::PrepareNext {
+fn prepare_next(attempt: Attempt, next_generation: &NextGeneration) -> v1::PrepareNext {
     let NextGeneration {
         parent,
         members,
         source,
         receivers,
-    } = succession;
+    } = next_generation;
     v1::PrepareNext {
         ring_key: Vec::new(),
-        attempt: Some(words::attempt(attempt)),
+        attempt: Some(common_wire::attempt(attempt)),
         parent_generation: parent.0,
         members: members.iter().map(member).collect(),
         source_rank: source.0,
@@ -213,7 +223,7 @@ fn prepare_next(attempt: Attempt, succession: &NextGeneration) -> v1::PrepareNex
 
 fn member(member: &Member) -> v1::Member {
     v1::Member {
-        worker: Some(words::worker_ref(&member.worker)),
+        worker: Some(common_wire::worker_ref(&member.worker)),
         rank: member.rank.0,
         data_address: member.data_address.clone(),
         shards: member.shards.iter().map(|shard| shard.0).collect(),
@@ -245,7 +255,11 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         term: numbered.term,
         annotations: view.annotations.clone(),
         goodput: view.goodput.as_ref().map(goodput),
-        barred_nodes: view.excluded_nodes.iter().map(numerics::barred).collect(),
+        barred_nodes: view
+            .excluded_nodes
+            .iter()
+            .map(numerics::excluded_node)
+            .collect(),
         repeated_breaks: view.repeated_breaks.clone(),
         comparable_until_step: view.comparable_until.map(|step| step.0),
         times: Some(times(view.times)),
@@ -261,7 +275,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
             .collect(),
         inputs: view.inputs.iter().map(inputs::view).collect(),
         best_step: best_step(&view.checkpoints, &view.evaluations).map(|step| step.0),
-        staging: view.staging.as_ref().map(words::inputs::staging),
+        staging: view.staging.as_ref().map(common_wire::inputs::staging),
         classes: view.classes.iter().map(class_result).collect(),
     }
 }
@@ -343,15 +357,15 @@ pub(super) fn evaluation(evaluation: &Evaluation) -> v1::Evaluation {
     let skipped = evaluation.skipped_samples.as_deref().copied();
     v1::Evaluation {
         step: evaluation.step.0,
-        epoch: sums.map(|sums| words::epoch(evaluation.step, sums)),
-        skipped_samples: skipped.map(words::metrics::skipped_samples),
-        ..words::metrics::evaluation(evaluation.encoded())
+        epoch: sums.map(|sums| common_wire::epoch(evaluation.step, sums)),
+        skipped_samples: skipped.map(common_wire::metrics::skipped_samples),
+        ..common_wire::metrics::evaluation(evaluation.encoded())
     }
 }
 
 fn progress(progress: &Progress) -> v1::Progress {
     v1::Progress {
-        position: Some(words::position(progress.position)),
+        position: Some(common_wire::position(progress.position)),
         epoch: progress.epoch.0,
         epochs: progress.epochs,
         steps: progress.steps,
@@ -364,7 +378,7 @@ fn progress(progress: &Progress) -> v1::Progress {
         skipped_steps: progress.skipped_steps.iter().map(|step| step.0).collect(),
         skipped: progress.skipped,
         coordinator_waits: progress.coordinator_waits,
-        // What it comes to stands in the view.
+        // The job view reports the time account as goodput instead.
         time: None,
     }
 }

@@ -1,9 +1,9 @@
-//! Checkpoints that agents find for a recovered cluster.
+//! Protobuf conversions for the checkpoint search that agents run after a cluster is recovered.
 
 use convoy_common::ids::{EpochIndex, Generation, Rank, StepIndex};
 use convoy_proto::v1;
 use convoy_state_machine::records::{Checkpoint, CheckpointKey, Digest, Slice};
-use convoy_wire as words;
+use convoy_wire as common_wire;
 use tonic::Status;
 
 use super::incoming::{job_id, malformed};
@@ -13,11 +13,11 @@ pub(super) fn query(query: &CheckpointQuery) -> v1::FindCheckpoint {
     v1::FindCheckpoint {
         job_id: query.job.to_string(),
         spec_json: query.spec_json.to_string(),
-        owner: Some(words::owner::job_owner(query.owner)),
+        owner: Some(common_wire::owner::job_owner(query.owner)),
     }
 }
 
-pub(super) fn found(found: v1::CheckpointFound) -> Result<AgentReport, Status> {
+pub(super) fn parse_found(found: v1::CheckpointFound) -> Result<AgentReport, Status> {
     Ok(AgentReport::CheckpointFound {
         job: job_id(&found.job_id)?,
         newest: found.newest.map(checkpoint).transpose()?.map(Box::new),
@@ -34,7 +34,7 @@ fn checkpoint(manifest: v1::Manifest) -> Result<Checkpoint, Status> {
     Ok(Checkpoint {
         key: CheckpointKey {
             generation: Generation(manifest.generation),
-            attempt: words::parse_attempt(manifest.attempt.as_ref()).map_err(malformed)?,
+            attempt: common_wire::parse_attempt(manifest.attempt.as_ref()).map_err(malformed)?,
             step: StepIndex(manifest.step),
             epoch: EpochIndex(manifest.epoch),
             folder: manifest.folder,

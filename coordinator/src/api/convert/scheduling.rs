@@ -1,4 +1,4 @@
-//! The queue and what steers it.
+//! Protobuf conversions for queue positions, job size and priority changes, and per-user usage.
 
 use convoy_common::scheduling::WorkerRange;
 use convoy_proto::v1;
@@ -6,7 +6,7 @@ use convoy_state_machine::Cluster;
 use convoy_state_machine::view::SchedulingView;
 use tonic::Status;
 
-use crate::leader::JobOrder;
+use crate::leader::JobAction;
 
 pub(super) fn scheduling(scheduling: &SchedulingView) -> v1::Scheduling {
     v1::Scheduling {
@@ -22,14 +22,14 @@ pub(in crate::api) fn job_change(
     max: Option<u32>,
     min: Option<u32>,
     priority: Option<&str>,
-) -> Result<JobOrder, Status> {
+) -> Result<JobAction, Status> {
     if min.is_some() && max.is_none() {
         return Err(Status::invalid_argument(
             "`min_workers` needs `workers`, the most that the job may have",
         ));
     }
     let priority = priority.map(str::parse).transpose();
-    Ok(JobOrder::Change {
+    Ok(JobAction::Change {
         workers: max.map(|max| WorkerRange { min, max }),
         priority: priority.map_err(super::incoming::malformed)?,
     })

@@ -1,14 +1,14 @@
-//! Parts of slices.
+//! Protobuf conversions for reading a slice (one worker's file of a checkpoint) in parts.
 
 use convoy_common::ids::{Rank, StepIndex};
 use convoy_proto::v1;
 use tonic::Status;
 
 use super::incoming::{job_id, node_id};
-use crate::leader::{SliceFile, SliceWanted};
+use crate::leader::{SliceFile, SliceQuery};
 
-pub(in crate::api) fn parse_wanted(request: v1::ReadSliceRequest) -> Result<SliceWanted, Status> {
-    Ok(SliceWanted {
+pub(in crate::api) fn parse_query(request: v1::ReadSliceRequest) -> Result<SliceQuery, Status> {
+    Ok(SliceQuery {
         job: job_id(&request.job_id)?,
         step: StepIndex(request.step),
         rank: Rank(request.rank),

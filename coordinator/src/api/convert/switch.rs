@@ -1,8 +1,8 @@
-//! What workers say about going over from one generation to the next.
+//! Parses the reports that workers send while switching from one generation to the next.
 
 use convoy_common::ids::{Generation, StepIndex};
 use convoy_proto::v1;
-use convoy_wire as words;
+use convoy_wire as common_wire;
 use tonic::Status;
 
 use super::incoming::malformed;
@@ -10,14 +10,14 @@ use crate::leader::SwitchReport;
 
 pub(super) fn next_ready(ready: &v1::NextReady) -> Result<SwitchReport, Status> {
     Ok(SwitchReport::NextReady {
-        attempt: words::parse_attempt(ready.attempt.as_ref()).map_err(malformed)?,
+        attempt: common_wire::parse_attempt(ready.attempt.as_ref()).map_err(malformed)?,
     })
 }
 
 pub(super) fn entered(entered: &v1::Entered) -> Result<SwitchReport, Status> {
     Ok(SwitchReport::Entered {
         generation: Generation(entered.generation),
-        attempt: words::parse_attempt(entered.attempt.as_ref()).map_err(malformed)?,
+        attempt: common_wire::parse_attempt(entered.attempt.as_ref()).map_err(malformed)?,
         start: StepIndex(entered.start_step),
     })
 }
@@ -25,7 +25,7 @@ pub(super) fn entered(entered: &v1::Entered) -> Result<SwitchReport, Status> {
 pub(super) fn left(left: &v1::Left) -> Result<SwitchReport, Status> {
     Ok(SwitchReport::Left {
         generation: Generation(left.generation),
-        attempt: words::parse_attempt(left.attempt.as_ref()).map_err(malformed)?,
-        position: words::parse_position(left.position.as_ref()).map_err(malformed)?,
+        attempt: common_wire::parse_attempt(left.attempt.as_ref()).map_err(malformed)?,
+        position: common_wire::parse_position(left.position.as_ref()).map_err(malformed)?,
     })
 }

@@ -1,4 +1,4 @@
-//! How the coordinators are doing.
+//! HTTP handlers for the coordinators' status and the health checks.
 
 use std::time::Duration;
 
@@ -12,33 +12,34 @@ use tokio::time::timeout;
 use tonic::Request;
 
 use super::super::Api;
-use super::super::events::Source;
-use super::extract::{Checked, Freshness, source};
-use super::problem::{Refusal, Refusals};
+use super::super::events::ReadSource;
+use super::extract::{Checked, Freshness, read_source};
+use super::problem::{ApiError, Refusals};
 
-/// A loop that does not turn in this time stands still.
-const TURN_LIMIT: Duration = Duration::from_secs(2);
+/// The leader loop counts as stalled if it doesn't respond within this time.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Entries that a healthy follower may be behind, while clients write.
-const MOST_BEHIND: u64 = 10_000;
+/// The number of committed entries that a healthy follower may not yet have applied under write
+/// load.
+const MAX_APPLY_LAG: u64 = 10_000;
 
-/// How the coordinators are doing
+/// Get the status of the coordinators
 ///
-/// Only the leader knows how far the others are.
+/// Only the leader knows the replication progress of the others.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", params(Freshness), responses((status = 200, body = Cluster), Refusals))]
 pub(super) async fn cluster(
     State(api): State<Api>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
-) -> Result<Json<Cluster>, Refusal> {
-    let any = source(stale) == Source::Here;
+) -> Result<Json<Cluster>, ApiError> {
+    let any = read_source(stale) == ReadSource::Local;
     let status = api.status(Request::new(v1::StatusRequest { any })).await?;
     Ok(Json(status.into_inner().into()))
 }
 
-/// Whether the process does anything at all: whoever restarts it asks this.
+/// Liveness probe: fails if the process is unresponsive and should be restarted.
 pub(super) async fn livez(State(api): State<Api>) -> (StatusCode, String) {
     let request = Request::new(v1::StatusRequest { any: true });
-    match timeout(TURN_LIMIT, api.status(request)).await {
+    match timeout(HEALTH_TIMEOUT, api.status(request)).await {
         Ok(Ok(status)) => {
             let id = status.into_inner().id;
             (StatusCode::OK, format!("coordinator {id} lives\n"))
@@ -48,27 +49,27 @@ pub(super) async fn livez(State(api): State<Api>) -> (StatusCode, String) {
             format!("{}\n", error.message()),
         ),
         Err(_) => {
-            let text = format!("nothing moved for {TURN_LIMIT:?}\n");
+            let text = format!("nothing moved for {HEALTH_TIMEOUT:?}\n");
             (StatusCode::SERVICE_UNAVAILABLE, text)
         }
     }
 }
 
-/// Whether requests are well placed here: whoever spreads them over the coordinators asks this.
+/// Readiness probe: whether a load balancer should send requests to this coordinator.
 pub(super) async fn readyz(State(api): State<Api>) -> (StatusCode, String) {
     let request = Request::new(v1::StatusRequest { any: true });
-    let status = match timeout(TURN_LIMIT, api.status(request)).await {
+    let status = match timeout(HEALTH_TIMEOUT, api.status(request)).await {
         Ok(Ok(status)) => status.into_inner(),
         Ok(Err(_)) | Err(_) => return livez(State(api)).await,
     };
-    let behind = status.commit.saturating_sub(status.applied);
+    let lag = status.commit.saturating_sub(status.applied);
     match status.leader {
         None => (
             StatusCode::SERVICE_UNAVAILABLE,
             "no leader is known: an election is under way, or there is no majority\n".to_owned(),
         ),
-        Some(_) if behind > MOST_BEHIND => {
-            let text = format!("{behind} entries behind what is committed\n");
+        Some(_) if lag > MAX_APPLY_LAG => {
+            let text = format!("{lag} entries behind what is committed\n");
             (StatusCode::SERVICE_UNAVAILABLE, text)
         }
         Some(leader) => (StatusCode::OK, format!("coordinator {leader} leads\n")),

@@ -1,4 +1,5 @@
-//! Requests that change something.
+//! HTTP handlers that change state: they submit, cancel, pause and resume jobs, and drain and
+//! remove nodes.
 
 use std::collections::BTreeMap;
 
@@ -15,60 +16,62 @@ use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
 use super::super::{Api, callers, convert};
-use super::extract::{Checked, Content, JsonBody};
+use super::extract::{Checked, JsonBody, RawBody};
 use super::forward::IDEMPOTENCY_KEY;
-use super::problem::{Refusal, Refusals};
-use crate::leader::{ClientRequest, Event, JobOrder, Submission};
+use super::problem::{ApiError, Refusals};
+use crate::leader::{ClientRequest, Event, JobAction, Submission};
 
 /// A job to train.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewJob {
-    /// The job spec with the keys that `convoy schema` lists. A relative path starts from the work folder of each node that runs the job.
+    /// The job spec with the keys that `convoy schema` lists. A relative path starts from the work
+    /// folder of each node that runs the job.
     #[schema(value_type = Object)]
     spec: Box<RawValue>,
-    /// The most workers; exactly so many without `min_workers`.
+    /// The maximum number of workers, or the exact number if `min_workers` is omitted.
     #[schema(minimum = 1)]
     workers: u32,
-    /// The fewest: the scheduler resizes the job between both.
+    /// The minimum number of workers. The scheduler resizes the job between this and `workers`.
     #[schema(minimum = 1)]
     min_workers: Option<u32>,
     /// `high`, `normal` (the default) or `low`.
     #[serde(default)]
     #[schema(value_type = String, required = false)]
     priority: Priority,
-    /// Labels that each of its nodes must have.
+    /// Labels that each of the job's nodes must have.
     #[serde(default)]
     required_labels: BTreeMap<String, String>,
 }
 
-/// What goes with a spec in TOML.
+/// Query parameters that accompany a TOML spec.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TomlJob {
-    /// The most workers; with a spec in TOML, where the body has no place for it.
+    /// The maximum number of workers. Only for a TOML body, which can't carry it.
     #[param(minimum = 1)]
     workers: Option<u32>,
-    /// As in the body of JSON.
+    /// The minimum number of workers. Only for a TOML body.
     #[param(minimum = 1)]
     min_workers: Option<u32>,
-    /// As in the body of JSON.
+    /// The job's priority. Only for a TOML body.
     #[param(value_type = Option<String>)]
     priority: Option<Priority>,
 }
 
-/// The job that came of it.
+/// The result of a submission.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct NewId {
-    /// Its id.
+    /// The id of the new job.
     job: String,
 }
 
 /// Submit a job
 ///
-/// The body is `application/json` as described, or a spec as it stands in its file, as `application/toml`. A request that is sent again
-/// with the same `Idempotency-Key` submits nothing anew.
+/// The body is either `application/json` as described, or the contents of a spec file as
+/// `application/toml`. Repeating a request with the same `Idempotency-Key` doesn't submit a second
+/// job.
 #[utoipa::path(
     post, path = "/v1/jobs", tag = "jobs",
     params(TomlJob, ("Idempotency-Key" = Option<String>, Header, description = "Names this submission")),
@@ -77,29 +80,29 @@ pub(super) struct NewId {
 )]
 pub(super) async fn submit(
     State(api): State<Api>,
-    sender: Sender,
-    Checked(Query(toml)): Checked<Query<TomlJob>>,
-    content: Content,
-) -> Result<(StatusCode, Json<NewId>), Refusal> {
-    let in_query = JobRequest {
-        min_workers: toml.min_workers,
-        priority: toml.priority.unwrap_or_default(),
+    requester: Requester,
+    Checked(Query(params)): Checked<Query<TomlJob>>,
+    body: RawBody,
+) -> Result<(StatusCode, Json<NewId>), ApiError> {
+    let query_request = JobRequest {
+        min_workers: params.min_workers,
+        priority: params.priority.unwrap_or_default(),
         ..JobRequest::default()
     };
-    let (spec, workers, request) = match (content.kind.as_str(), toml.workers) {
-        ("application/toml", Some(workers)) => (from_toml(&content)?, workers, in_query),
+    let (spec, workers, request) = match (body.media_type.as_str(), params.workers) {
+        ("application/toml", Some(workers)) => (from_toml(&body)?, workers, query_request),
         ("application/toml", None) => {
             let detail = "a spec in TOML needs the number of workers: POST /v1/jobs?workers=2";
-            return Err(Refusal::invalid(detail));
+            return Err(ApiError::invalid(detail));
         }
         (_, Some(_)) => {
             let detail = "`workers` stands in the body, beside `spec`, where that is JSON";
-            return Err(Refusal::invalid(detail));
+            return Err(ApiError::invalid(detail));
         }
-        (_, None) if !in_query.is_default() => {
+        (_, None) if !query_request.is_default() => {
             let detail =
                 "`min_workers` and `priority` stand in the body, beside `spec`, where that is JSON";
-            return Err(Refusal::invalid(detail));
+            return Err(ApiError::invalid(detail));
         }
         (_, None) => {
             let NewJob {
@@ -108,7 +111,7 @@ pub(super) async fn submit(
                 min_workers,
                 priority,
                 required_labels,
-            } = content.json()?;
+            } = body.json()?;
             (
                 JobSpec::from_json(spec.get()),
                 workers,
@@ -121,32 +124,30 @@ pub(super) async fn submit(
         }
     };
     let submission = Box::new(Submission {
-        origin: sender.origin,
-        spec: callers::accepted_spec(&sender.caller, spec)?,
+        origin: requester.origin,
+        spec: callers::validate_spec(&requester.caller, spec)?,
         workers,
         request,
     });
     api.await_first_version().await?;
     let job = api
-        .ask(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
+        .call_leader(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
         .await?;
     let job = job.to_string();
     Ok((StatusCode::CREATED, Json(NewId { job })))
 }
 
-fn from_toml(
-    content: &Content,
-) -> Result<Result<JobSpec, convoy_common::spec::SpecErrors>, Refusal> {
-    let text = std::str::from_utf8(&content.bytes);
-    let text = text.map_err(|_| Refusal::invalid("the spec is no UTF-8"))?;
+fn from_toml(body: &RawBody) -> Result<Result<JobSpec, convoy_common::spec::SpecErrors>, ApiError> {
+    let text = std::str::from_utf8(&body.bytes);
+    let text = text.map_err(|_| ApiError::invalid("the spec is no UTF-8"))?;
     Ok(JobSpec::parse(text, "job spec"))
 }
 
-/// Why something is done.
+/// The reason for an action.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Why {
-    /// For everyone who looks at it later.
+    /// Recorded and shown to other users.
     #[schema(example = "wrong learning rate")]
     reason: String,
 }
@@ -156,96 +157,96 @@ pub(super) struct Why {
 pub(super) async fn cancel(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    sender: Sender,
+    requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
-) -> Result<StatusCode, Refusal> {
-    order(&api, &job, JobOrder::Cancel { reason }, sender).await
+) -> Result<StatusCode, ApiError> {
+    control_job(&api, &job, JobAction::Cancel { reason }, requester).await
 }
 
 /// Pause a job
 ///
-/// All its workers save its state and leave; their slots are free for others.
+/// The job's workers save its state and exit, which frees their slots.
 #[utoipa::path(post, path = "/v1/jobs/{job}/pause", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), Refusals))]
 pub(super) async fn pause(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    sender: Sender,
+    requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
-) -> Result<StatusCode, Refusal> {
-    order(&api, &job, JobOrder::Pause { reason }, sender).await
+) -> Result<StatusCode, ApiError> {
+    control_job(&api, &job, JobAction::Pause { reason }, requester).await
 }
 
-/// From where a job goes on.
+/// Where a job resumes.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Resumption {
-    /// From its first step, not from its newest state; refused while workers train it.
+    /// Restart from the first step instead of the latest state. Rejected while the job is training.
     from_start: bool,
 }
 
-/// Continue a job that was paused or cancelled, or failed
+/// Resume a paused, cancelled or failed job
 #[utoipa::path(post, path = "/v1/jobs/{job}/resume", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Resumption>, responses((status = 204), Refusals))]
 pub(super) async fn resume(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    sender: Sender,
+    requester: Requester,
     JsonBody(Resumption { from_start }): JsonBody<Resumption>,
-) -> Result<StatusCode, Refusal> {
-    order(&api, &job, JobOrder::Resume { from_start }, sender).await
+) -> Result<StatusCode, ApiError> {
+    control_job(&api, &job, JobAction::Resume { from_start }, requester).await
 }
 
-async fn order(
+async fn control_job(
     api: &Api,
     job: &str,
-    order: JobOrder,
-    sender: Sender,
-) -> Result<StatusCode, Refusal> {
-    api.order(job, order, Some(sender.origin)).await?;
+    action: JobAction,
+    requester: Requester,
+) -> Result<StatusCode, ApiError> {
+    api.control_job(job, action, Some(requester.origin)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Let all workers leave a node, without a lost step, and place no others there
+/// Drain a node: move its workers away without losing a step, and schedule no new ones
 #[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), Refusals))]
 pub(super) async fn drain(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
-    sender: Sender,
+    requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
-) -> Result<StatusCode, Refusal> {
-    set_drain(&api, node, Some(reason), sender).await
+) -> Result<StatusCode, ApiError> {
+    set_drain(&api, node, Some(reason), requester).await
 }
 
-/// Let a node take workers again
+/// Let a drained node accept workers again
 #[utoipa::path(delete, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), responses((status = 204), Refusals))]
 pub(super) async fn undrain(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
-    sender: Sender,
-) -> Result<StatusCode, Refusal> {
-    set_drain(&api, node, None, sender).await
+    requester: Requester,
+) -> Result<StatusCode, ApiError> {
+    set_drain(&api, node, None, requester).await
 }
 
-/// How a node is taken off the list.
+/// Options for removing a node.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct RemovalOptions {
-    /// Also if it has the only copy of a checkpoint.
+    /// Remove the node even if it has the only copy of a checkpoint.
     force: Option<bool>,
 }
 
-/// Take a node off the list whose machine is gone
+/// Remove a node whose machine is gone
 ///
-/// Refused while its agent is heard, workers there may still belong to jobs, or it has the only
-/// copy of a checkpoint.
+/// Rejected while the node's agent is still alive, its workers may still belong to jobs, or it has
+/// the only copy of a checkpoint.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), RemovalOptions), responses((status = 204), Refusals))]
 pub(super) async fn remove_node(
     State(api): State<Api>,
     Checked(Query(options)): Checked<Query<RemovalOptions>>,
     Checked(Path(node)): Checked<Path<String>>,
-    sender: Sender,
-) -> Result<StatusCode, Refusal> {
-    let (node, origin) = (convert::node_id(node)?, Some(sender.origin));
-    api.ask(|reply| {
+    requester: Requester,
+) -> Result<StatusCode, ApiError> {
+    let (node, origin) = (convert::node_id(node)?, Some(requester.origin));
+    api.call_leader(|reply| {
         Event::Client(ClientRequest::RemoveNode {
             node,
             force: options.force.unwrap_or(false),
@@ -261,27 +262,28 @@ async fn set_drain(
     api: &Api,
     node: String,
     reason: Option<String>,
-    sender: Sender,
-) -> Result<StatusCode, Refusal> {
-    api.drain(node, reason, Some(sender.origin)).await?;
+    requester: Requester,
+) -> Result<StatusCode, ApiError> {
+    api.drain(node, reason, Some(requester.origin)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Who sent a request that changes something.
-pub(super) struct Sender {
+/// The caller of a mutating request, and the origin by which retries are deduplicated.
+pub(super) struct Requester {
     caller: Principal,
     pub(super) origin: Origin,
 }
 
-/// Each request is a client of its own, that wants one thing; [`super::forward`] names it.
-impl FromRequestParts<Api> for Sender {
-    type Rejection = Refusal;
+/// Each request counts as a separate client with a single command. The client id is the idempotency
+/// key that [`super::forward`] sets.
+impl FromRequestParts<Api> for Requester {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, ApiError> {
         let key = parts.headers.get(IDEMPOTENCY_KEY);
         let key = key.and_then(|key| key.to_str().ok()).unwrap_or_default();
         if key.is_empty() {
-            return Err(Refusal::invalid("the Idempotency-Key is no visible ASCII"));
+            return Err(ApiError::invalid("the Idempotency-Key is no visible ASCII"));
         }
         let caller = api.caller(&parts.extensions)?;
         let origin = Origin {

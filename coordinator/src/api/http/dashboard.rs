@@ -1,7 +1,7 @@
-//! The dashboard's files, which are part of the program.
+//! Serves the dashboard's files, which are embedded in the binary.
 //!
-//! A reverse proxy may serve them under a prefix that never arrives here, so pages name their
-//! assets by relative URLs.
+//! A reverse proxy may serve them under a prefix that this server never sees, so pages refer to
+//! their assets by relative URLs.
 
 use axum::Router;
 use axum::body::Body;
@@ -19,24 +19,25 @@ use rust_embed::{Embed, EmbeddedFile};
 use serde::Deserialize;
 
 use super::super::Api;
-use super::guard::Door;
-use super::problem::Refusal;
+use super::guard::AccessGuard;
+use super::problem::ApiError;
 
-/// Nothing comes from elsewhere, and no text of a job becomes a script.
+/// The content security policy: loads nothing from other origins, and keeps text from jobs from
+/// running as a script.
 const POLICY: &str = "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'; base-uri 'none'; form-action 'self'";
 
 #[derive(Embed)]
 #[folder = "dashboard/"]
 struct Files;
 
-/// What comes with a link of `convoy dashboard`.
+/// The query of a sign-in link printed by `convoy dashboard`.
 #[derive(Debug, Deserialize)]
 struct SignIn {
     token: Option<String>,
 }
 
-/// Every page is the same file, which looks at the address itself.
-pub(super) fn files(door: Door) -> Router<Api> {
+/// Every page serves `index.html`, which does its own routing in the browser.
+pub(super) fn files(guard: AccessGuard) -> Router<Api> {
     let pages = [
         "/",
         "/jobs",
@@ -48,7 +49,7 @@ pub(super) fn files(door: Door) -> Router<Api> {
         "/compare",
         "/events",
     ];
-    let page = get(page).with_state(door);
+    let page = get(page).with_state(guard);
     let pages = pages.into_iter().fold(Router::new(), |router, path| {
         router.route(path, page.clone())
     });
@@ -56,7 +57,7 @@ pub(super) fn files(door: Door) -> Router<Api> {
 }
 
 async fn page(
-    State(door): State<Door>,
+    State(guard): State<AccessGuard>,
     Query(SignIn { token }): Query<SignIn>,
     parts: Parts,
 ) -> Response {
@@ -64,20 +65,22 @@ async fn page(
     let Some(token) = token else {
         return index(uri, headers);
     };
-    match door.sign_in(&token, &parts).await {
-        // Without the token, which would stay in the browser's history.
+    match guard.sign_in(&token, &parts).await {
+        // Redirect to the URL without the token, to keep it out of the browser's history.
         Ok(cookie) => {
-            // Relative, to keep a proxy's prefix. Without `./` a colon would make a scheme.
+            // Relative, to keep a proxy's prefix. Without `./`, a name with a colon would parse as
+            // a scheme.
             let name = uri.path().rsplit('/').next().unwrap_or_default();
             let headers = [(SET_COOKIE, cookie), (LOCATION, format!("./{name}"))];
             (StatusCode::SEE_OTHER, headers).into_response()
         }
-        Err(refusal) => {
-            let problem = refusal.into_response();
+        Err(error) => {
+            let problem = error.into_response();
             if problem.status() != StatusCode::UNAUTHORIZED || !accepts_html(headers) {
                 return problem;
             }
-            // People get the dashboard, which fetches the problem and shows how to get a new link.
+            // Browsers get the dashboard, which fetches the error and explains how to get a new
+            // link.
             let page = index(uri, &HeaderMap::new());
             (problem.status(), [(CACHE_CONTROL, "no-store")], page).into_response()
         }
@@ -93,8 +96,8 @@ async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
     file(&name, &headers, |content| content)
 }
 
-/// `index.html` names its assets as seen from the root; a deeper page climbs there first. A `<base>`
-/// would need a weaker [`POLICY`], and would redirect the links to parts of a page.
+/// Serves `index.html`, prefixing its asset URLs with `../` for nested pages. A `<base>` element
+/// would need a weaker [`POLICY`] and would break fragment links.
 fn index(uri: &Uri, headers: &HeaderMap) -> Response {
     let depth = uri.path().matches('/').count().saturating_sub(1);
     let assets = format!("\"./{}assets/", "../".repeat(depth));
@@ -107,25 +110,30 @@ fn index(uri: &Uri, headers: &HeaderMap) -> Response {
 /// The `ETag` is that of the embedded file, so `render` may depend on nothing but the URL.
 fn file(name: &str, headers: &HeaderMap, render: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Response {
     let Some(EmbeddedFile { data, metadata }) = Files::get(name) else {
-        return Refusal::not_found(format!("the dashboard has no file {name}")).into_response();
+        return ApiError::not_found(format!("the dashboard has no file {name}")).into_response();
     };
     let hash = metadata.sha256_hash();
-    let tag: String = hash[..16]
+    let etag: String = hash[..16]
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
-    let tag = format!("\"{tag}\"");
-    let is_known = headers.get(IF_NONE_MATCH).map(HeaderValue::as_bytes) == Some(tag.as_bytes());
-    // Asked for each time, and sent only where it changed: an upgrade is seen at once.
-    let about = [(ETAG, tag), (CACHE_CONTROL, "no-cache".to_owned())];
-    if is_known {
-        return (StatusCode::NOT_MODIFIED, about).into_response();
+    let etag = format!("\"{etag}\"");
+    let is_cached = headers.get(IF_NONE_MATCH).map(HeaderValue::as_bytes) == Some(etag.as_bytes());
+    // Browsers revalidate on every load, so an upgrade is visible immediately.
+    let cache_headers = [(ETAG, etag), (CACHE_CONTROL, "no-cache".to_owned())];
+    if is_cached {
+        return (StatusCode::NOT_MODIFIED, cache_headers).into_response();
     }
-    let kind = [(CONTENT_TYPE, kind(name))];
-    (about, kind, Body::from(render(data.into_owned()))).into_response()
+    let content_type = [(CONTENT_TYPE, content_type(name))];
+    (
+        cache_headers,
+        content_type,
+        Body::from(render(data.into_owned())),
+    )
+        .into_response()
 }
 
-fn kind(name: &str) -> &'static str {
+fn content_type(name: &str) -> &'static str {
     match name.rsplit('.').next().unwrap_or_default() {
         "html" => "text/html; charset=utf-8",
         "css" => "text/css; charset=utf-8",
@@ -136,16 +144,15 @@ fn kind(name: &str) -> &'static str {
     }
 }
 
-/// What browsers are told with every answer.
-pub(super) async fn secured(request: Request, next: Next) -> Response {
+pub(super) async fn add_security_headers(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
-    let told = [
+    let security_headers = [
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
     ];
-    for (name, value) in told {
+    for (name, value) in security_headers {
         headers.insert(name, HeaderValue::from_static(value));
     }
     response

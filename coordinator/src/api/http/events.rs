@@ -1,4 +1,4 @@
-//! Events, page by page or as a stream, and a job as it changes.
+//! HTTP handlers for cluster events (paged or as server-sent events) and for live updates of a job.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -20,188 +20,200 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::WatchStream;
 use utoipa::IntoParams;
 
-use super::super::events::Source;
+use super::super::events::ReadSource;
 use super::super::{Api, convert};
-use super::extract::{Checked, Stale, source};
+use super::extract::{Checked, Stale, read_source};
 use super::forward::EVENT_STREAM;
-use super::problem::{Refusal, Refusals};
-use crate::leader::{ClientRequest, Event as Asked, NumberedView};
+use super::problem::{ApiError, Refusals};
+use crate::leader::{ClientRequest, Event as LeaderEvent, NumberedView};
 
-/// Streams that one coordinator serves, and requests that wait: each is a connection with something to say now and then.
-pub(in super::super) const MOST_STREAMS: usize = 2_000;
+/// The limit on open streams and long polls per coordinator. Each is a mostly idle connection.
+pub(in super::super) const MAX_STREAMS: usize = 2_000;
 
-/// A browser whose stream ended opens it again after so long.
-const RETRY: Duration = Duration::from_millis(500);
+/// How long a browser waits before it reopens a stream.
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
-/// A job is told twice a second at most: people see no more.
-const JOB_PERIOD: Duration = Duration::from_millis(500);
+/// The minimum time between updates of a job. Users can't follow faster ones.
+const JOB_UPDATE_PERIOD: Duration = Duration::from_millis(500);
 
-/// How long each look for new events waits for one.
-const LOOK_MS: u32 = 15_000;
+/// How long each poll waits for a new event.
+const POLL_WAIT_MS: u32 = 15_000;
 
-/// Which events are wanted.
+/// Filters and paging for events.
 #[derive(Clone, Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct EventsAsked {
-    /// Only events with a larger number: `next` of the page before.
+pub(super) struct EventParams {
+    /// Only events with a larger number. Pass `next` from the previous page.
     after: Option<u64>,
-    /// So many at most, 100 if it is left out.
+    /// The maximum number of events; 100 by default.
     #[param(minimum = 1)]
     limit: Option<u32>,
-    /// Only those of this job.
+    /// Only events of this job.
     job: Option<String>,
-    /// Only those of this node.
+    /// Only events of this node.
     node: Option<String>,
-    /// Only those of these kinds, with commas between them.
+    /// Only events of these comma-separated kinds.
     #[param(example = "leader-elected,coordinator-changed")]
     kinds: Option<String>,
-    /// The newest instead of the oldest, still oldest first.
+    /// Return the newest events instead of the oldest, still sorted oldest first.
     newest: Option<bool>,
-    /// `ok` lets any coordinator answer from its own copy.
+    /// `ok` lets any coordinator respond from its local state.
     stale: Option<Stale>,
 }
 
-/// What happened, oldest first
+/// List events, oldest first
 ///
-/// With `Accept: text/event-stream` the events that follow come as they happen: `id` is their number, so that `Last-Event-ID` goes on
-/// where a stream ended, at any coordinator.
-#[utoipa::path(get, path = "/v1/events", tag = "cluster", params(EventsAsked), responses((status = 200, body = EventPage), Refusals))]
+/// With `Accept: text/event-stream`, new events are streamed as they happen. `id` is the event
+/// number, so `Last-Event-ID` resumes a stream at any coordinator.
+#[utoipa::path(get, path = "/v1/events", tag = "cluster", params(EventParams), responses((status = 200, body = EventPage), Refusals))]
 pub(super) async fn events(
     State(api): State<Api>,
-    Checked(Query(asked)): Checked<Query<EventsAsked>>,
+    Checked(Query(query)): Checked<Query<EventParams>>,
     headers: HeaderMap,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let accepts = headers.get(ACCEPT).map(HeaderValue::as_bytes);
     if accepts == Some(EVENT_STREAM.as_bytes()) {
-        return stream_events(api, asked, &headers).await;
+        return stream_events(api, query, &headers).await;
     }
-    page(&api, asked).await.map(IntoResponse::into_response)
+    page(&api, query).await.map(IntoResponse::into_response)
 }
 
-/// What happened to a job, oldest first
-#[utoipa::path(get, path = "/v1/jobs/{job}/events", tag = "jobs", params(("job" = String, Path, description = "Its id"), EventsAsked), responses((status = 200, body = EventPage), Refusals))]
+/// List a job's events, oldest first
+#[utoipa::path(get, path = "/v1/jobs/{job}/events", tag = "jobs", params(("job" = String, Path, description = "Its id"), EventParams), responses((status = 200, body = EventPage), Refusals))]
 pub(super) async fn job_events(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    Checked(Query(mut asked)): Checked<Query<EventsAsked>>,
-) -> Result<Json<EventPage>, Refusal> {
-    asked.job = Some(job);
-    page(&api, asked).await
+    Checked(Query(mut query)): Checked<Query<EventParams>>,
+) -> Result<Json<EventPage>, ApiError> {
+    query.job = Some(job);
+    page(&api, query).await
 }
 
-async fn page(api: &Api, asked: EventsAsked) -> Result<Json<EventPage>, Refusal> {
-    let source = source(asked.stale);
-    let page = api.events_page(&request(asked, 0), source).await?;
+async fn page(api: &Api, query: EventParams) -> Result<Json<EventPage>, ApiError> {
+    let source = read_source(query.stale);
+    let page = api.events_page(&events_request(query, 0), source).await?;
     Ok(Json(page.into()))
 }
 
-fn request(asked: EventsAsked, wait_ms: u32) -> v1::EventsRequest {
-    let kinds = asked.kinds.as_deref().unwrap_or_default().split(',');
+fn events_request(query: EventParams, wait_ms: u32) -> v1::EventsRequest {
+    let kinds = query.kinds.as_deref().unwrap_or_default().split(',');
     let kinds = kinds.filter(|kind| !kind.is_empty());
     v1::EventsRequest {
-        after: asked.after.unwrap_or_default(),
-        job_id: asked.job.unwrap_or_default(),
-        node_id: asked.node.unwrap_or_default(),
+        after: query.after.unwrap_or_default(),
+        job_id: query.job.unwrap_or_default(),
+        node_id: query.node.unwrap_or_default(),
         kinds: kinds.map(str::to_owned).collect(),
-        most: asked.limit.unwrap_or_default(),
+        most: query.limit.unwrap_or_default(),
         wait_ms,
-        newest: asked.newest.unwrap_or_default(),
+        newest: query.newest.unwrap_or_default(),
     }
 }
 
-/// Events that are on their way to a listener.
-struct Listener {
+/// The state of one client's stream of events.
+struct EventStream {
     api: Api,
-    asked: v1::EventsRequest,
-    ready: VecDeque<Event>,
-    _place: OwnedSemaphorePermit,
+    query: v1::EventsRequest,
+    pending: VecDeque<Event>,
+    _permit: OwnedSemaphorePermit,
 }
 
 async fn stream_events(
     api: Api,
-    mut asked: EventsAsked,
+    mut query: EventParams,
     headers: &HeaderMap,
-) -> Result<Response, Refusal> {
-    let place = place(&api.streams)?;
-    let last = headers.get("last-event-id");
-    let last = last.and_then(|last| last.to_str().ok()?.parse().ok());
-    // Who names no event hears those that follow.
+) -> Result<Response, ApiError> {
+    let permit = acquire_stream_permit(&api.stream_permits)?;
+    let last_event_id = headers.get("last-event-id");
+    let last_event_id =
+        last_event_id.and_then(|last_event_id| last_event_id.to_str().ok()?.parse().ok());
+    // Without a starting point, stream only future events.
     let newest = *api.newest_event.borrow();
-    let after = last.or(asked.after).unwrap_or(newest);
-    asked.after = Some(after);
-    // Who goes on misses none.
-    asked.newest = asked.newest.filter(|_| last.is_none());
-    // Refused now, or never.
-    let mut asked = request(asked, 0);
-    let first = api.events_page(&asked, Source::Here).await?;
-    asked.wait_ms = LOOK_MS;
-    asked.after = first.next;
-    asked.newest = false;
-    let listener = Listener {
+    let after = last_event_id.or(query.after).unwrap_or(newest);
+    query.after = Some(after);
+    // A resumed stream must not skip events.
+    query.newest = query.newest.filter(|_| last_event_id.is_none());
+    // Fetch the first page now: errors can't be returned once the stream has started.
+    let mut query = events_request(query, 0);
+    let first_page = api.events_page(&query, ReadSource::Local).await?;
+    query.wait_ms = POLL_WAIT_MS;
+    query.after = first_page.next;
+    query.newest = false;
+    let event_stream = EventStream {
         api,
-        asked,
-        ready: first.events.into_iter().map(Event::from).collect(),
-        _place: place,
+        query,
+        pending: first_page.events.into_iter().map(Event::from).collect(),
+        _permit: permit,
     };
-    // With a number from the beginning: a stream that ends before its first event goes on there too.
-    let begin = Message::default().id(after.to_string());
-    Ok(streamed(begin, stream::unfold(listener, Listener::next)))
+    // Send an id immediately, so that a stream that breaks before its first event can be resumed.
+    let opening = Message::default().id(after.to_string());
+    Ok(sse_response(
+        opening,
+        stream::unfold(event_stream, EventStream::next),
+    ))
 }
 
-impl Listener {
-    /// The next event as a message; the end where this coordinator ends.
+impl EventStream {
+    /// The next event, or `None` when this coordinator shuts down.
     async fn next(mut self) -> Option<(Message, Self)> {
         loop {
-            if let Some(event) = self.ready.pop_front() {
+            if let Some(event) = self.pending.pop_front() {
                 let message = Message::default()
                     .event("event")
                     .id(event.number.to_string())
                     .json_data(&event);
                 return Some((message.ok()?, self));
             }
-            let page = self.api.events_page(&self.asked, Source::Here).await.ok()?;
-            self.asked.after = page.next;
-            self.ready.extend(page.events.into_iter().map(Event::from));
+            let page = self
+                .api
+                .events_page(&self.query, ReadSource::Local)
+                .await
+                .ok()?;
+            self.query.after = page.next;
+            self.pending
+                .extend(page.events.into_iter().map(Event::from));
         }
     }
 }
 
-/// A job at once, and again after each change
+/// Stream a job's status, now and after each change
 ///
-/// A stream of `text/event-stream`: `event` is `job`, `data` the whole job. It ends when the leader does: browsers open it again by themselves.
+/// A `text/event-stream` in which `event` is `job` and `data` is the whole job. The stream ends
+/// when the leader changes; browsers reconnect automatically.
 #[utoipa::path(get, path = "/v1/jobs/{job}/live", tag = "jobs", params(("job" = String, Path, description = "Its id")), responses((status = 200, body = Job, content_type = "text/event-stream"), Refusals))]
 pub(super) async fn live(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-) -> Result<Response, Refusal> {
-    let (place, job) = (place(&api.streams)?, convert::job_id(&job)?);
+) -> Result<Response, ApiError> {
+    let (permit, job) = (
+        acquire_stream_permit(&api.stream_permits)?,
+        convert::job_id(&job)?,
+    );
     let views = api
-        .ask(|reply| Asked::Client(ClientRequest::Watch { job, reply }))
+        .call_leader(|reply| LeaderEvent::Client(ClientRequest::Watch { job, reply }))
         .await?;
-    let watcher = Watcher {
+    let job_stream = JobStream {
         views: WatchStream::new(views),
-        told: false,
-        _place: place,
+        has_sent: false,
+        _permit: permit,
     };
-    let messages = stream::unfold(watcher, Watcher::next);
-    Ok(streamed(Message::default(), messages))
+    let messages = stream::unfold(job_stream, JobStream::next);
+    Ok(sse_response(Message::default(), messages))
 }
 
-/// A job on its way to somebody who watches it.
-struct Watcher {
+/// The state of one client's stream of job updates.
+struct JobStream {
     views: WatchStream<NumberedView>,
-    /// Whether it was told once.
-    told: bool,
-    _place: OwnedSemaphorePermit,
+    has_sent: bool,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Watcher {
-    /// The job once it has changed; the end where its leader leads no longer.
+impl JobStream {
+    /// The job after its next change, or `None` when this coordinator loses leadership.
     async fn next(mut self) -> Option<(Message, Self)> {
-        if std::mem::replace(&mut self.told, true) {
-            // What changes meanwhile is told together.
-            sleep(JOB_PERIOD).await;
+        if std::mem::replace(&mut self.has_sent, true) {
+            // Changes during the sleep are coalesced.
+            sleep(JOB_UPDATE_PERIOD).await;
         }
         let view = self.views.next().await?;
         let job = Job::from(convert::job_view(&view));
@@ -210,10 +222,13 @@ impl Watcher {
     }
 }
 
-fn streamed(begin: Message, messages: impl Stream<Item = Message> + Send + 'static) -> Response {
-    let begin = stream::once(async { begin.retry(RETRY) });
-    let messages = begin.chain(messages).map(Ok::<_, Infallible>);
-    // nginx would hold the events back.
+fn sse_response(
+    opening: Message,
+    messages: impl Stream<Item = Message> + Send + 'static,
+) -> Response {
+    let opening = stream::once(async { opening.retry(RECONNECT_DELAY) });
+    let messages = opening.chain(messages).map(Ok::<_, Infallible>);
+    // Keeps nginx from buffering the events.
     let unbuffered = [("x-accel-buffering", "no")];
     (
         unbuffered,
@@ -222,11 +237,13 @@ fn streamed(begin: Message, messages: impl Stream<Item = Message> + Send + 'stat
         .into_response()
 }
 
-pub(super) fn place(streams: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Refusal> {
-    let place = Arc::clone(streams).try_acquire_owned();
-    place.map_err(|_| {
-        Refusal::busy(format!(
-            "{MOST_STREAMS} streams are open here already: ask another coordinator"
+pub(super) fn acquire_stream_permit(
+    streams: &Arc<Semaphore>,
+) -> Result<OwnedSemaphorePermit, ApiError> {
+    let permit = Arc::clone(streams).try_acquire_owned();
+    permit.map_err(|_| {
+        ApiError::busy(format!(
+            "{MAX_STREAMS} streams are open here already: ask another coordinator"
         ))
     })
 }

@@ -1,4 +1,4 @@
-//! What requests say, read once; what makes no sense is refused as everything else is.
+//! Axum extractors for the status API that report invalid requests as an [`ApiError`].
 
 use std::fmt::Display;
 
@@ -12,11 +12,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use utoipa::{IntoParams, ToSchema};
 
-use super::super::events::Source;
+use super::super::events::ReadSource;
 use super::MAX_BODY_BYTES;
-use super::problem::Refusal;
+use super::problem::ApiError;
 
-/// One of axum's extractors, with our refusals.
+/// Wraps an axum extractor and converts its rejection to an [`ApiError`].
 pub(super) struct Checked<E>(pub(super) E);
 
 impl<S, E> FromRequestParts<S> for Checked<E>
@@ -25,90 +25,92 @@ where
     E: FromRequestParts<S>,
     E::Rejection: Display,
 {
-    type Rejection = Refusal;
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let extracted = E::from_request_parts(parts, state).await;
         extracted
             .map(Self)
-            .map_err(|error| Refusal::invalid(error.to_string()))
+            .map_err(|error| ApiError::invalid(error.to_string()))
     }
 }
 
-/// A body of a few kinds, as it came.
-pub(super) struct Content {
-    /// Without parameters, in lower case; empty where none was named.
-    pub(super) kind: String,
+/// An unparsed request body.
+pub(super) struct RawBody {
+    /// In lower case and without parameters. Empty if there is no `Content-Type`.
+    pub(super) media_type: String,
     pub(super) bytes: Bytes,
 }
 
-impl<S: Send + Sync> FromRequest<S> for Content {
-    type Rejection = Refusal;
+impl<S: Send + Sync> FromRequest<S> for RawBody {
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Refusal> {
-        let kind = request.headers().get(CONTENT_TYPE);
-        let kind = kind.and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-        let kind = kind.split(';').next().unwrap_or_default();
-        let kind = kind.trim().to_ascii_lowercase();
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let media_type = request.headers().get(CONTENT_TYPE);
+        let media_type = media_type
+            .and_then(|media_type| media_type.to_str().ok())
+            .unwrap_or_default();
+        let media_type = media_type.split(';').next().unwrap_or_default();
+        let media_type = media_type.trim().to_ascii_lowercase();
         let bytes = Bytes::from_request(request, state).await;
         let bytes = bytes.map_err(|error| match error.into_response().status() {
-            StatusCode::PAYLOAD_TOO_LARGE => Refusal::too_long(MAX_BODY_BYTES),
-            _ => Refusal::invalid("the body did not arrive as a whole"),
+            StatusCode::PAYLOAD_TOO_LARGE => ApiError::payload_too_large(MAX_BODY_BYTES),
+            _ => ApiError::invalid("the body did not arrive as a whole"),
         })?;
-        Ok(Self { kind, bytes })
+        Ok(Self { media_type, bytes })
     }
 }
 
-/// A body in JSON, which may be left out. Asked for by name, since a browser sends other kinds for every page that wants it to.
+/// An optional JSON body. The content type must be `application/json`, because browsers let any
+/// page send other types cross-origin.
 pub(super) struct JsonBody<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Default> FromRequest<S> for JsonBody<T> {
-    type Rejection = Refusal;
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Refusal> {
-        let content = Content::from_request(request, state).await?;
-        match content.bytes.is_empty() {
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let body = RawBody::from_request(request, state).await?;
+        match body.bytes.is_empty() {
             true => Ok(Self(T::default())),
-            false => content.json().map(Self),
+            false => body.json().map(Self),
         }
     }
 }
 
-impl Content {
-    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
-        if self.kind != "application/json" {
-            let kind = &self.kind;
-            let detail = format!("the body is to be application/json, not {kind:?}");
-            return Err(Refusal::other_kind(detail));
+impl RawBody {
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
+        if self.media_type != "application/json" {
+            let media_type = &self.media_type;
+            let detail = format!("the body is to be application/json, not {media_type:?}");
+            return Err(ApiError::unsupported_media_type(detail));
         }
         serde_json::from_slice(&self.bytes)
-            .map_err(|error| Refusal::invalid(format!("the body makes no sense: {error}")))
+            .map_err(|error| ApiError::invalid(format!("the body makes no sense: {error}")))
     }
 }
 
-/// Who may answer.
+/// Whether a read may be stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Stale {
-    /// Whoever is asked, from its own copy of the state, which may be a moment behind.
+    /// Any coordinator responds from its local state, which may be slightly behind.
     Ok,
-    /// The leader, which knows all that was acknowledged.
+    /// The leader responds, and includes every acknowledged write.
     No,
 }
 
-/// The question of a request that asks for one thing.
+/// The query parameters of a request for a single resource.
 #[derive(Clone, Copy, Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Freshness {
-    /// `ok` lets any coordinator answer from its own copy.
+    /// `ok` lets any coordinator respond from its local state.
     pub(super) stale: Option<Stale>,
 }
 
-/// Whose state is asked for.
-pub(super) fn source(stale: Option<Stale>) -> Source {
+pub(super) fn read_source(stale: Option<Stale>) -> ReadSource {
     match stale {
-        Some(Stale::Ok) => Source::Here,
-        Some(Stale::No) | None => Source::Leader,
+        Some(Stale::Ok) => ReadSource::Local,
+        Some(Stale::No) | None => ReadSource::Leader,
     }
 }

@@ -1,8 +1,9 @@
-//! Who is let in.
+//! Authentication and authorization for the status API.
 //!
-//! In a cluster with certificates or a key, whoever shows a token: scripts in the header `Authorization`, browsers in a cookie that they got for
-//! the link of `convoy dashboard`. Otherwise only programs of this machine can connect; but the browser among them also does what
-//! pages of others tell it. So requests must be meant for this machine by name, and changes come from no other page.
+//! A cluster with certificates or a key requires a token. Scripts send it in the `Authorization`
+//! header; browsers send a cookie set by the `convoy dashboard` link. Otherwise only local programs
+//! can connect, but a local browser also sends requests for foreign pages. So `Host` must name this
+//! machine, and cross-origin changes are rejected.
 
 use std::net::IpAddr;
 
@@ -22,33 +23,36 @@ use convoy_access::tokens::KeyTokenError;
 use convoy_common::accounts::Role;
 use tonic::Status;
 
-use super::problem::Refusal;
+use super::problem::ApiError;
 use super::rules::rule;
 
-/// Browsers say whether a page of this site asks.
+/// Set by browsers: whether the request comes from a page of this site.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// A reverse proxy says how the browser reached it.
+/// Set by a reverse proxy: the scheme that the browser used.
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// Decides who comes in.
 #[derive(Clone, Debug)]
-pub(super) struct Door {
+pub(super) struct AccessGuard {
     gate: Gate,
-    /// Whether whoever asks must mean this machine.
-    is_local: bool,
+    /// Whether the `Host` header must name this machine.
+    requires_local_host: bool,
 }
 
-impl Door {
+impl AccessGuard {
     pub(super) fn new(gate: Gate) -> Self {
-        let is_local = matches!(gate.access(), Access::Loopback);
-        Self { gate, is_local }
+        let requires_local_host = matches!(gate.access(), Access::Loopback);
+        Self {
+            gate,
+            requires_local_host,
+        }
     }
 
-    /// Lets a request in, with its token in the header where the next coordinator looks for it.
-    async fn admit(&self, request: &mut Parts) -> Result<Principal, Refusal> {
-        if !request.method.is_safe() && comes_from_elsewhere(&request.headers) {
-            return Err(Refusal::forbidden(
+    /// Authenticates and authorizes a request. Copies a cookie's token into `Authorization`, where
+    /// the leader expects it in a forwarded request.
+    async fn admit(&self, request: &mut Parts) -> Result<Principal, ApiError> {
+        if !request.method.is_safe() && is_cross_origin(&request.headers) {
+            return Err(ApiError::forbidden(
                 "the request comes from a page of another site, which may change nothing here",
             ));
         }
@@ -59,19 +63,19 @@ impl Door {
         {
             request.headers.insert(AUTHORIZATION, value);
         }
-        let shown = request.headers.get(AUTHORIZATION);
+        let authorization = request.headers.get(AUTHORIZATION);
         let caller = self
             .caller(
-                shown.map(|value| value.to_str().unwrap_or_default()),
+                authorization.map(|value| value.to_str().unwrap_or_default()),
                 request,
             )
             .await?;
         match rule(&request.method, request.uri.path()).check(&caller) {
             Ok(()) => Ok(caller),
             Err(_) if caller == Principal::Anonymous(Role::Viewer) => {
-                Err(Refusal::forbidden(KeyTokenError::ReadOnly.to_string()))
+                Err(ApiError::forbidden(KeyTokenError::ReadOnly.to_string()))
             }
-            Err(denied) => Err(Refusal::forbidden(denied.to_string())),
+            Err(denied) => Err(ApiError::forbidden(denied.to_string())),
         }
     }
 
@@ -79,7 +83,7 @@ impl Door {
         &self,
         authorization: Option<&str>,
         request: &Parts,
-    ) -> Result<Principal, Refusal> {
+    ) -> Result<Principal, ApiError> {
         let peer = request
             .extensions
             .get::<Peer>()
@@ -92,20 +96,21 @@ impl Door {
             .map_err(Status::from)?)
     }
 
-    /// The cookie for whoever comes with this token.
+    /// Returns the `Set-Cookie` value for a valid token.
     ///
     /// # Errors
-    /// If the token does not count, or none is needed.
-    pub(super) async fn sign_in(&self, token: &str, request: &Parts) -> Result<String, Refusal> {
+    /// If the token is invalid, or the cluster needs none.
+    pub(super) async fn sign_in(&self, token: &str, request: &Parts) -> Result<String, ApiError> {
         if !self.gate.requires_credentials() {
-            return Err(Refusal::invalid(
+            return Err(ApiError::invalid(
                 "this cluster has no key and needs no token",
             ));
         }
         self.caller(Some(&format!("Bearer {token}")), request)
             .await?;
         let name = cookie_name(&request.headers);
-        // Without a path the cookie is for the folder of the link: the prefix of a proxy, if any.
+        // Without `Path`, the cookie applies to the link's directory, which is the proxy's prefix,
+        // if any.
         let path = if request.uri.path().matches('/').count() > 1 {
             "; Path=/"
         } else {
@@ -127,15 +132,16 @@ impl Door {
         ))
     }
 
-    /// A name that leads here from elsewhere could be given to a page by its owner (DNS rebinding).
-    fn check_host(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+    /// Protects against DNS rebinding, in which a foreign page's own domain resolves to this
+    /// machine.
+    fn check_host(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         let host = host(headers).map(without_port).unwrap_or_default();
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        let is_meant = host == "localhost"
+        let is_loopback = host == "localhost"
             || host.ends_with(".localhost")
             || address.is_ok_and(|address| address.to_canonical().is_loopback());
-        if self.is_local && !is_meant {
-            return Err(Refusal::forbidden(format!(
+        if self.requires_local_host && !is_loopback {
+            return Err(ApiError::forbidden(format!(
                 "{host:?} is not a name of this machine, and only that is accepted without a cluster key: ask for 127.0.0.1 or localhost"
             )));
         }
@@ -143,16 +149,20 @@ impl Door {
     }
 }
 
-pub(super) async fn guard(State(door): State<Door>, request: Request, next: Next) -> Response {
+pub(super) async fn guard(
+    State(access_guard): State<AccessGuard>,
+    request: Request,
+    next: Next,
+) -> Response {
     let (mut parts, body) = request.into_parts();
-    let caller = match door.admit(&mut parts).await {
+    let caller = match access_guard.admit(&mut parts).await {
         Ok(caller) => caller,
-        Err(refusal) => return refusal.into_response(),
+        Err(error) => return error.into_response(),
     };
     parts.extensions.insert(caller.clone());
-    let answer = next.run(Request::from_parts(parts, body)).await;
-    answer.map(|body| {
-        Body::new(door.gate.until_revoked(
+    let response = next.run(Request::from_parts(parts, body)).await;
+    response.map(|body| {
+        Body::new(access_guard.gate.until_revoked(
             &caller,
             tonic::body::Body::new(body),
             InterruptMode::Error,
@@ -160,8 +170,9 @@ pub(super) async fn guard(State(door): State<Door>, request: Request, next: Next
     })
 }
 
-/// `Sec-Fetch-Site` counts first: behind a reverse proxy, `Host` need not be the page's.
-fn comes_from_elsewhere(headers: &HeaderMap) -> bool {
+/// `Sec-Fetch-Site` takes precedence: behind a reverse proxy, `Host` may differ from the page's
+/// host.
+fn is_cross_origin(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get(FETCH_SITE) {
         return site != "same-origin" && site != "none";
     }
@@ -170,12 +181,12 @@ fn comes_from_elsewhere(headers: &HeaderMap) -> bool {
     page_host.is_some_and(|page_host| Some(page_host) != host(headers))
 }
 
-/// HTTP/2 names the host in the URI. Here it always stands in the header.
-pub(super) async fn name_host(mut request: Request, next: Next) -> Response {
-    let named = request.uri().authority().map(Authority::as_str);
-    let named = named.and_then(|named| HeaderValue::try_from(named).ok());
-    if let Some(named) = named.filter(|_| !request.headers().contains_key(HOST)) {
-        request.headers_mut().insert(HOST, named);
+/// Middleware that copies the URI's authority, which HTTP/2 uses, into a missing `Host` header.
+pub(super) async fn ensure_host_header(mut request: Request, next: Next) -> Response {
+    let authority = request.uri().authority().map(Authority::as_str);
+    let authority = authority.and_then(|authority| HeaderValue::try_from(authority).ok());
+    if let Some(authority) = authority.filter(|_| !request.headers().contains_key(HOST)) {
+        request.headers_mut().insert(HOST, authority);
     }
     next.run(request).await
 }
@@ -186,13 +197,14 @@ fn host(headers: &HeaderMap) -> Option<&str> {
 
 fn without_port(host: &str) -> &str {
     match host.rsplit_once(':') {
-        // Of an address in brackets, the last colon may be its own.
+        // In a bracketed IPv6 address, the last colon may be part of the address.
         Some((name, port)) if !port.ends_with(']') => name,
         Some(_) | None => host,
     }
 }
 
-/// Browsers keep one set of cookies for all ports of a host, and several clusters may be there.
+/// Includes the port: browsers share cookies among the ports of a host, which may run several
+/// clusters.
 fn cookie_name(headers: &HeaderMap) -> String {
     let port = host(headers).and_then(|host| host.rsplit_once(':'));
     let port = port
@@ -209,7 +221,7 @@ fn cookie(headers: &HeaderMap) -> Option<&str> {
         .flat_map(|value| value.split(';'))
         .filter_map(|pair| pair.trim().split_once('='));
     pairs
-        .find(|(known, _)| *known == name)
+        .find(|(candidate, _)| *candidate == name)
         .map(|(_, token)| token)
 }
 
@@ -221,10 +233,10 @@ mod tests {
 
     use super::*;
 
-    const FAR: u64 = 9_999_999_999;
+    const FAR_FUTURE: u64 = 9_999_999_999;
 
     fn key() -> ClusterKey {
-        ClusterKey::new(&std::array::from_fn::<u8, 32, _>(|at| at as u8)).unwrap()
+        ClusterKey::new(&std::array::from_fn::<u8, 32, _>(|index| index as u8)).unwrap()
     }
 
     fn request(method: &str, headers: &[(&str, &str)]) -> Parts {
@@ -235,13 +247,13 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    fn door(access: &Access) -> Door {
+    fn access_guard(access: &Access) -> AccessGuard {
         let accounts = tokio::sync::watch::channel(Default::default()).1;
-        Door::new(Gate::new(access.clone(), accounts))
+        AccessGuard::new(Gate::new(access.clone(), accounts))
     }
 
-    fn admitted(access: &Access, method: &str, headers: &[(&str, &str)]) -> bool {
-        door(access)
+    fn is_admitted(access: &Access, method: &str, headers: &[(&str, &str)]) -> bool {
+        access_guard(access)
             .admit(&mut request(method, headers))
             .now_or_never()
             .unwrap()
@@ -259,7 +271,7 @@ mod tests {
         ];
         for name in names {
             assert!(
-                admitted(&Access::Loopback, "GET", &[("host", name)]),
+                is_admitted(&Access::Loopback, "GET", &[("host", name)]),
                 "{name}"
             );
         }
@@ -270,62 +282,62 @@ mod tests {
             "localhost.evil.example",
         ] {
             assert!(
-                !admitted(&Access::Loopback, "GET", &[("host", name)]),
+                !is_admitted(&Access::Loopback, "GET", &[("host", name)]),
                 "{name}"
             );
             assert!(
-                admitted(&Access::Insecure, "GET", &[("host", name)]),
+                is_admitted(&Access::Insecure, "GET", &[("host", name)]),
                 "{name}"
             );
         }
     }
 
     #[test]
-    fn page_of_another_site_may_change_nothing() {
+    fn cross_origin_changes_are_rejected() {
         let host = ("host", "localhost:7700");
-        let may = |method, header| admitted(&Access::Loopback, method, &[host, header]);
-        assert!(may("POST", ("origin", "http://localhost:7700")));
-        assert!(may("POST", ("sec-fetch-site", "same-origin")));
-        assert!(!may("POST", ("origin", "http://localhost:8000")));
-        assert!(!may("POST", ("origin", "null")));
-        assert!(!may("POST", ("sec-fetch-site", "cross-site")));
-        assert!(may("GET", ("origin", "http://localhost:8000")));
+        let is_allowed = |method, header| is_admitted(&Access::Loopback, method, &[host, header]);
+        assert!(is_allowed("POST", ("origin", "http://localhost:7700")));
+        assert!(is_allowed("POST", ("sec-fetch-site", "same-origin")));
+        assert!(!is_allowed("POST", ("origin", "http://localhost:8000")));
+        assert!(!is_allowed("POST", ("origin", "null")));
+        assert!(!is_allowed("POST", ("sec-fetch-site", "cross-site")));
+        assert!(is_allowed("GET", ("origin", "http://localhost:8000")));
     }
 
     #[test]
-    fn with_a_key_a_token_opens_by_header_or_cookie() {
+    fn with_a_key_a_token_is_accepted_in_a_header_or_cookie() {
         let access = Access::Keyed(key());
-        let token = |scope| KeyTokens::new(&key()).issue(scope, FAR);
+        let token = |scope| KeyTokens::new(&key()).issue(scope, FAR_FUTURE);
         let (read, write) = (token(Scope::Read), token(Scope::Write));
         let host = ("host", "c1:7700");
         let header = format!("Bearer {read}");
-        assert!(admitted(
+        assert!(is_admitted(
             &access,
             "GET",
             &[host, ("authorization", &header)]
         ));
-        assert!(!admitted(
+        assert!(!is_admitted(
             &access,
             "POST",
             &[host, ("authorization", &header)]
         ));
-        assert!(!admitted(&access, "GET", &[host]));
+        assert!(!is_admitted(&access, "GET", &[host]));
         let cookie = format!("other=1; convoy-7700={write}");
-        assert!(admitted(&access, "POST", &[host, ("cookie", &cookie)]));
-        let of_another_port = format!("convoy-7701={write}");
-        assert!(!admitted(
+        assert!(is_admitted(&access, "POST", &[host, ("cookie", &cookie)]));
+        let other_port_cookie = format!("convoy-7701={write}");
+        assert!(!is_admitted(
             &access,
             "GET",
-            &[host, ("cookie", &of_another_port)]
+            &[host, ("cookie", &other_port_cookie)]
         ));
     }
 
     #[test]
-    fn link_with_a_token_gives_a_cookie_that_no_script_reads() {
-        let door = door(&Access::Keyed(key()));
-        let token = KeyTokens::new(&key()).issue(Scope::Write, FAR);
+    fn sign_in_link_sets_an_http_only_cookie() {
+        let access_guard = access_guard(&Access::Keyed(key()));
+        let token = KeyTokens::new(&key()).issue(Scope::Write, FAR_FUTURE);
         let headers = request("GET", &[("host", "c1:7700")]);
-        let cookie = door
+        let cookie = access_guard
             .sign_in(&token, &headers)
             .now_or_never()
             .unwrap()
@@ -336,7 +348,8 @@ mod tests {
         );
         assert!(cookie.contains("HttpOnly; SameSite=Strict"), "{cookie}");
         assert!(
-            door.sign_in("convoy1.write.1.00", &headers)
+            access_guard
+                .sign_in("convoy1.write.1.00", &headers)
                 .now_or_never()
                 .unwrap()
                 .is_err()

@@ -1,4 +1,4 @@
-//! Jobs, and all that belongs to one.
+//! HTTP handlers that read jobs: lists, status, curves, history, specs, checkpoints and logs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,35 +18,35 @@ use tokio::time::timeout;
 use tonic::Request;
 use utoipa::{IntoParams, ToSchema};
 
-use super::super::events::LONGEST_WAIT;
+use super::super::events::MAX_POLL_WAIT;
 use super::super::{Api, callers, convert};
-use super::events::place;
-use super::extract::{Checked, Freshness, Stale, source};
-use super::problem::{Refusal, Refusals};
-use crate::leader::{ClientRequest, Event, JobsWanted, NumberedView, Selection};
+use super::events::acquire_stream_permit;
+use super::extract::{Checked, Freshness, Stale, read_source};
+use super::problem::{ApiError, Refusals};
+use crate::leader::{ClientRequest, Event, JobFilter, JobQuery, NumberedView};
 
-/// Which jobs are wanted.
+/// Filters and paging for jobs.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct JobsAsked {
-    /// What comes behind the job of this number: `next` of the page before.
+pub(super) struct JobListParams {
+    /// Only jobs after the one with this number. Pass `next` from the previous page.
     after: Option<u64>,
-    /// So many at most, 500 if it is left out.
+    /// The maximum number of jobs; 500 by default.
     #[param(minimum = 1)]
     limit: Option<usize>,
     /// Only jobs in this state.
     state: Option<StateAsked>,
-    /// Oldest first if it is left out.
+    /// Oldest first by default.
     order: Option<Order>,
-    /// `ok` lets any coordinator answer from its own copy.
+    /// `ok` lets any coordinator respond from its local state.
     stale: Option<Stale>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum StateAsked {
-    /// Not over.
+    /// Not finished, failed or cancelled.
     Open,
     /// Finished, failed or cancelled.
     Over,
@@ -66,100 +66,106 @@ enum Order {
     Newest,
 }
 
-/// Jobs in the order of their submission, each with the reason for what it does
-#[utoipa::path(get, path = "/v1/jobs", tag = "jobs", params(JobsAsked), responses((status = 200, body = JobPage), Refusals))]
+/// List jobs in submission order, each with the reason for its state
+#[utoipa::path(get, path = "/v1/jobs", tag = "jobs", params(JobListParams), responses((status = 200, body = JobPage), Refusals))]
 pub(super) async fn jobs(
     State(api): State<Api>,
-    Checked(Query(asked)): Checked<Query<JobsAsked>>,
-) -> Result<Json<JobPage>, Refusal> {
-    let wanted = JobsWanted {
-        selection: asked.state.map_or(Selection::All, StateAsked::selection),
-        after: asked.after,
-        most: asked.limit,
-        newest_first: asked.order == Some(Order::Newest),
+    Checked(Query(params)): Checked<Query<JobListParams>>,
+) -> Result<Json<JobPage>, ApiError> {
+    let query = JobQuery {
+        filter: params.state.map_or(JobFilter::All, StateAsked::filter),
+        after: params.after,
+        limit: params.limit,
+        newest_first: params.order == Some(Order::Newest),
     };
     let page = api
-        .ask(|reply| source(asked.stale).event(ClientRequest::ListJobs { wanted, reply }))
+        .call_leader(|reply| {
+            read_source(params.stale).event(ClientRequest::ListJobs { query, reply })
+        })
         .await?;
     Ok(Json(convert::jobs(page).into()))
 }
 
 impl StateAsked {
-    fn selection(self) -> Selection {
+    fn filter(self) -> JobFilter {
         use convoy_state_machine::job::PhaseName;
         match self {
-            Self::Open => Selection::Open,
-            Self::Over => Selection::Over,
-            Self::Waiting => Selection::In(PhaseName::Waiting),
-            Self::Forming => Selection::In(PhaseName::Forming),
-            Self::Training => Selection::In(PhaseName::Training),
-            Self::Finished => Selection::In(PhaseName::Finished),
-            Self::Failed => Selection::In(PhaseName::Failed),
-            Self::Cancelled => Selection::In(PhaseName::Cancelled),
-            Self::Paused => Selection::In(PhaseName::Paused),
+            Self::Open => JobFilter::Open,
+            Self::Over => JobFilter::Ended,
+            Self::Waiting => JobFilter::In(PhaseName::Waiting),
+            Self::Forming => JobFilter::In(PhaseName::Forming),
+            Self::Training => JobFilter::In(PhaseName::Training),
+            Self::Finished => JobFilter::In(PhaseName::Finished),
+            Self::Failed => JobFilter::In(PhaseName::Failed),
+            Self::Cancelled => JobFilter::In(PhaseName::Cancelled),
+            Self::Paused => JobFilter::In(PhaseName::Paused),
         }
     }
 }
 
-/// How a job is wanted.
+/// Options for reading a job.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct JobAsked {
-    /// Answer once the job is finished, failed or cancelled, or after so many seconds, 20 at most. Who still finds it open asks again.
+pub(super) struct JobParams {
+    /// Wait up to this many seconds (at most 20) for the job to finish, fail or be cancelled. Poll
+    /// again if it is still open.
     wait: Option<u32>,
-    /// `ok` lets any coordinator answer from its own copy.
+    /// `ok` lets any coordinator respond from its local state.
     stale: Option<Stale>,
 }
 
-/// All that is known about a job
-#[utoipa::path(get, path = "/v1/jobs/{job}", tag = "jobs", params(("job" = String, Path, description = "Its id"), JobAsked), responses((status = 200, body = Job), Refusals))]
+/// Get the full status of a job
+#[utoipa::path(get, path = "/v1/jobs/{job}", tag = "jobs", params(("job" = String, Path, description = "Its id"), JobParams), responses((status = 200, body = Job), Refusals))]
 pub(super) async fn job(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    Checked(Query(JobAsked { wait, stale })): Checked<Query<JobAsked>>,
-) -> Result<Json<Job>, Refusal> {
+    Checked(Query(JobParams { wait, stale })): Checked<Query<JobParams>>,
+) -> Result<Json<Job>, ApiError> {
     if let Some(seconds) = wait {
         if stale == Some(Stale::Ok) {
             let detail = "the leader knows first when a job ends: `wait` goes without `stale=ok`";
-            return Err(Refusal::invalid(detail));
+            return Err(ApiError::invalid(detail));
         }
-        let longest = Duration::from_secs(seconds.into()).min(LONGEST_WAIT);
-        wait_for_end(&api, &job, longest).await?;
+        let max_wait = Duration::from_secs(seconds.into()).min(MAX_POLL_WAIT);
+        wait_for_end(&api, &job, max_wait).await?;
     }
-    view(&api, &job, stale).await.map(Json)
+    fetch_job(&api, &job, stale).await.map(Json)
 }
 
-/// Returns when the job is over, or time is, or this coordinator leads no longer.
-async fn wait_for_end(api: &Api, job: &str, longest: Duration) -> Result<(), Refusal> {
-    let (_place, job) = (place(&api.streams)?, convert::job_id(job)?);
+/// Returns when the job ends, `max_wait` elapses, or this coordinator loses leadership.
+async fn wait_for_end(api: &Api, job: &str, max_wait: Duration) -> Result<(), ApiError> {
+    let (_permit, job) = (
+        acquire_stream_permit(&api.stream_permits)?,
+        convert::job_id(job)?,
+    );
     let mut views = api
-        .ask(|reply| Event::Client(ClientRequest::Watch { job, reply }))
+        .call_leader(|reply| Event::Client(ClientRequest::Watch { job, reply }))
         .await?;
-    let is_over = |newest: &NumberedView| newest.view.state.is_over();
-    let _ = timeout(longest, views.wait_for(is_over)).await;
+    let has_ended = |latest: &NumberedView| latest.view.state.is_over();
+    let _ = timeout(max_wait, views.wait_for(has_ended)).await;
     Ok(())
 }
 
-async fn view(api: &Api, job: &str, stale: Option<Stale>) -> Result<Job, Refusal> {
+async fn fetch_job(api: &Api, job: &str, stale: Option<Stale>) -> Result<Job, ApiError> {
     let job = convert::job_id(job)?;
     let view = api
-        .ask(|reply| source(stale).event(ClientRequest::Describe { job, reply }))
+        .call_leader(|reply| read_source(stale).event(ClientRequest::Describe { job, reply }))
         .await?;
     Ok(convert::job_view(&view).into())
 }
 
-/// How loss, accuracy, learning rate and speed went
+/// Get a job's loss, accuracy, learning rate and throughput over time
 #[utoipa::path(get, path = "/v1/jobs/{job}/curve", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Curve), Refusals))]
 pub(super) async fn curve(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
-) -> Result<Json<Curve>, Refusal> {
-    let schedule = schedule(&api, &job, stale).await?;
+) -> Result<Json<Curve>, ApiError> {
+    let schedule = learning_rate_schedule(&api, &job, stale).await?;
     let job = convert::job_id(&job)?;
     let points = api
-        .ask(|reply| source(stale).event(ClientRequest::Curve { job, reply }))
+        .call_leader(|reply| read_source(stale).event(ClientRequest::Curve { job, reply }))
         .await?;
     let mut curve = Curve::from(convert::curve(&points));
     for point in &mut curve.points {
@@ -171,39 +177,43 @@ pub(super) async fn curve(
 }
 
 /// None until the job's workers have reported the length of an epoch.
-async fn schedule(api: &Api, job: &str, stale: Option<Stale>) -> Result<Option<Schedule>, Refusal> {
-    let progress = view(api, job, stale).await?.progress;
+async fn learning_rate_schedule(
+    api: &Api,
+    job: &str,
+    stale: Option<Stale>,
+) -> Result<Option<Schedule>, ApiError> {
+    let progress = fetch_job(api, job, stale).await?.progress;
     let job = convert::job_id(job)?;
     let submitted = api
-        .ask(|reply| source(stale).event(ClientRequest::Spec { job, reply }))
+        .call_leader(|reply| read_source(stale).event(ClientRequest::Spec { job, reply }))
         .await?;
-    let known = JobSpec::from_json(&submitted.json).ok().zip(progress);
-    Ok(known.map(|(spec, progress)| {
+    let spec_and_progress = JobSpec::from_json(&submitted.json).ok().zip(progress);
+    Ok(spec_and_progress.map(|(spec, progress)| {
         Schedule::from_spec(&spec, progress.steps / u64::from(spec.training.epochs))
     }))
 }
 
-/// Which generation contributed which steps, and what each epoch took
+/// Get the steps that each generation contributed and the totals of each epoch
 #[utoipa::path(get, path = "/v1/jobs/{job}/history", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = History), Refusals))]
 pub(super) async fn history(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
-) -> Result<Json<History>, Refusal> {
+) -> Result<Json<History>, ApiError> {
     let job = convert::job_id(&job)?;
     let ledger = api
-        .ask(|reply| source(stale).event(ClientRequest::Ledger { job, reply }))
+        .call_leader(|reply| read_source(stale).event(ClientRequest::Ledger { job, reply }))
         .await?;
     Ok(Json(convert::ledger(ledger).into()))
 }
 
-/// What was submitted.
+/// A job as it was submitted.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Submitted {
     /// The job spec.
     #[schema(value_type = Object)]
     spec: Box<RawValue>,
-    /// The most workers; exactly so many without `min_workers`.
+    /// The maximum number of workers, or the exact number if `min_workers` is absent.
     workers: u32,
     /// Present if the job may be resized.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -212,41 +222,41 @@ pub(super) struct Submitted {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     priority: Option<Priority>,
-    /// Present if its nodes must have labels.
+    /// Present if the job requires node labels.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     required_labels: BTreeMap<String, String>,
-    /// Present if the spec lacks secrets that it was submitted with: queries and passwords of
-    /// addresses, tokens and keys in `env`, and all values of `env` unless its owner or an admin asks.
-    /// Put them back before submitting it again.
+    /// Present if secrets were removed from the spec: queries and passwords in URLs, tokens and
+    /// keys in `env`, and all `env` values unless the caller is the owner or an admin. Restore them
+    /// before resubmitting.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     redacted: bool,
 }
 
-/// What was submitted, to submit it again
+/// Get a job as it was submitted, in order to resubmit it
 #[utoipa::path(get, path = "/v1/jobs/{job}/spec", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Submitted), Refusals))]
 pub(super) async fn spec(
     State(api): State<Api>,
     extensions: Extensions,
     Checked(Path(job)): Checked<Path<String>>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
-) -> Result<Json<Submitted>, Refusal> {
+) -> Result<Json<Submitted>, ApiError> {
     let job = convert::job_id(&job)?;
     let submitted = api
-        .ask(|reply| source(stale).event(ClientRequest::Spec { job, reply }))
+        .call_leader(|reply| read_source(stale).event(ClientRequest::Spec { job, reply }))
         .await?;
-    let masked = callers::masked(
+    let masked = callers::mask_secrets(
         &api.caller(&extensions)?,
         submitted.owner.as_ref(),
         &submitted.json,
     );
-    let shown = masked.or_else(|| convoy_common::redaction::redacted_spec(&submitted.json));
-    let redacted = shown.is_some();
-    let spec = RawValue::from_string(shown.unwrap_or_else(|| submitted.json.to_string()));
+    let redacted_json = masked.or_else(|| convoy_common::redaction::redacted_spec(&submitted.json));
+    let redacted = redacted_json.is_some();
+    let spec = RawValue::from_string(redacted_json.unwrap_or_else(|| submitted.json.to_string()));
     Ok(Json(Submitted {
         redacted,
-        spec: spec.map_err(|error| Refusal::invalid(error.to_string()))?,
+        spec: spec.map_err(|error| ApiError::invalid(error.to_string()))?,
         workers: submitted.workers,
         min_workers: submitted.request.min_workers,
         priority: Some(submitted.request.priority)
@@ -258,64 +268,64 @@ pub(super) async fn spec(
 /// The checkpoints of a job.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Checkpoints {
-    /// Newest last.
+    /// Sorted from oldest to newest.
     checkpoints: Vec<Checkpoint>,
-    /// One sentence with the cure, where the best evaluation has no checkpoint; null otherwise.
+    /// A message with a hint if the best evaluation has no checkpoint; null otherwise.
     best_not_kept: Option<String>,
 }
 
-/// Checkpoints that are kept, and where
+/// List a job's retained checkpoints and their locations
 #[utoipa::path(get, path = "/v1/jobs/{job}/checkpoints", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Checkpoints), Refusals))]
 pub(super) async fn checkpoints(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
-) -> Result<Json<Checkpoints>, Refusal> {
-    let job = view(&api, &job, stale).await?;
+) -> Result<Json<Checkpoints>, ApiError> {
+    let job = fetch_job(&api, &job, stale).await?;
     Ok(Json(Checkpoints {
         checkpoints: job.checkpoints,
         best_not_kept: job.best_not_kept,
     }))
 }
 
-/// Where a part of a log begins; at the log's beginning if nothing is said.
+/// Where to start reading a log; at its beginning by default.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct LogAsked {
-    /// So many bytes after the log's beginning: `next` of the part before.
+pub(super) struct LogParams {
+    /// The byte offset to start at. Pass `next` from the previous part.
     offset: Option<u64>,
-    /// So many lines before its end.
+    /// Start this many lines before the end.
     #[param(maximum = 100_000)]
     tail: Option<u32>,
 }
 
-/// Part of a worker's log, from the node that holds it
+/// Read part of a worker's log from the node that holds it
 #[utoipa::path(
     get, path = "/v1/jobs/{job}/logs/{worker}", tag = "jobs",
-    params(("job" = String, Path, description = "Its id"), ("worker" = u32, Path, description = "Number of the worker"), LogAsked),
+    params(("job" = String, Path, description = "Its id"), ("worker" = u32, Path, description = "Number of the worker"), LogParams),
     responses((status = 200, body = LogPart), Refusals)
 )]
 pub(super) async fn log(
     State(api): State<Api>,
     Checked(Path((job, worker))): Checked<Path<(String, u32)>>,
-    Checked(Query(asked)): Checked<Query<LogAsked>>,
-) -> Result<Json<LogPart>, Refusal> {
+    Checked(Query(params)): Checked<Query<LogParams>>,
+) -> Result<Json<LogPart>, ApiError> {
     use convoy_proto::v1::read_log_request::From;
-    let from = match (asked.offset, asked.tail) {
+    let from = match (params.offset, params.tail) {
         (Some(_), Some(_)) => {
             let detail = "a part of a log begins at `offset` or at `tail`, not at both";
-            return Err(Refusal::invalid(detail));
+            return Err(ApiError::invalid(detail));
         }
         (Some(offset), None) => Some(From::Offset(offset)),
         (None, Some(lines)) => Some(From::LastLines(lines)),
         (None, None) => None,
     };
-    let workers = view(&api, &job, None).await?.workers;
-    let known = workers.iter().find(|known| known.worker == worker);
-    let known = known.ok_or_else(|| {
+    let workers = fetch_job(&api, &job, None).await?.workers;
+    let entry = workers.iter().find(|entry| entry.worker == worker);
+    let entry = entry.ok_or_else(|| {
         let workers = workers.len();
-        Refusal::not_found(format!(
+        ApiError::not_found(format!(
             "job {job} has no worker {worker}, it has {workers}"
         ))
     })?;
@@ -323,7 +333,7 @@ pub(super) async fn log(
         worker: Some(v1::WorkerRef {
             job_id: job,
             worker_id: worker,
-            incarnation: known.incarnation,
+            incarnation: entry.incarnation,
         }),
         from,
     };

@@ -1,5 +1,5 @@
-//! Figures for Prometheus, as of the moment when they are asked for. Those of jobs and nodes come from the leader alone, so that a sum over
-//! all coordinators counts nothing twice.
+//! The Prometheus `/metrics` endpoint, computed on each scrape. Only the leader reports job and
+//! node metrics, so that a sum over all coordinators counts nothing twice.
 
 mod queue;
 
@@ -24,91 +24,99 @@ use prometheus_client::registry::{Registry, Unit};
 use tonic::{Request, Status};
 
 use super::super::{Api, convert};
-use super::problem::Refusal;
-use crate::leader::{ClientRequest, CoordinatorRequest, Event, JobsWanted, Page, Selection};
+use super::problem::ApiError;
+use crate::leader::{ClientRequest, CoordinatorRequest, Event, JobFilter, JobQuery, Page};
 
-/// The last evaluation of a job comes right before its end: so long after it there is time to see it.
-const TOLD_AFTER_END: Duration = Duration::from_mins(10);
+/// How long an ended job's evaluation is still exported. The last one comes just before the end,
+/// and a scrape could otherwise miss it.
+const EVALUATION_RETENTION: Duration = Duration::from_mins(10);
 
 type Labels = Vec<(&'static str, String)>;
-type Whole = Gauge<i64, AtomicI64>;
-type Real = Gauge<f64, AtomicU64>;
+type IntGauge = Gauge<i64, AtomicI64>;
+type FloatGauge = Gauge<f64, AtomicU64>;
 
 pub(super) async fn metrics(
     State(api): State<Api>,
     headers: HeaderMap,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let mut registry = Registry::with_prefix("convoy");
     let request = Request::new(v1::StatusRequest { any: true });
     let status = api.status(request).await?.into_inner();
-    let leads = status.role() == v1::CoordinatorRole::Leader;
-    coordinator(&mut registry, &status, leads);
-    if leads {
-        // Those of the coordinator are told also where another begins to lead meanwhile.
-        let _ = nodes(&mut registry, &api).await;
-        let _ = jobs(&mut registry, &api).await;
-        let _ = queue::users(&mut registry, &api).await;
-        let _ = endings(&mut registry, &api).await;
+    let is_leader = status.role() == v1::CoordinatorRole::Leader;
+    register_coordinator(&mut registry, &status, is_leader);
+    if is_leader {
+        // Ignore errors: the coordinator's own metrics are reported even if it loses leadership
+        // meanwhile.
+        let _ = register_nodes(&mut registry, &api).await;
+        let _ = register_jobs(&mut registry, &api).await;
+        let _ = queue::register_users(&mut registry, &api).await;
+        let _ = register_ended_jobs(&mut registry, &api).await;
     }
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let page = metrics_page(&registry, accept.unwrap_or_default());
-    let (format, text) = page.map_err(|error| Refusal::invalid(error.to_string()))?;
+    let (format, text) = page.map_err(|error| ApiError::invalid(error.to_string()))?;
     Ok(([(CONTENT_TYPE, format)], text).into_response())
 }
 
-fn coordinator(registry: &mut Registry, status: &v1::StatusReply, leads: bool) {
-    let mut whole = |name, help, value: u64| {
-        let gauge = Whole::default();
+fn register_coordinator(registry: &mut Registry, status: &v1::StatusReply, is_leader: bool) {
+    let mut set_gauge = |name, help, value: u64| {
+        let gauge = IntGauge::default();
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         registry.register(name, help, gauge);
     };
-    whole(
+    set_gauge(
         "coordinator_leads",
         "1 where this coordinator leads",
-        leads.into(),
+        is_leader.into(),
     );
-    whole(
+    set_gauge(
         "coordinator_knows_leader",
         "1 where some leader is known",
         status.leader.is_some().into(),
     );
-    whole("raft_term", "Elections so far", status.term);
-    whole(
+    set_gauge("raft_term", "Elections so far", status.term);
+    set_gauge(
         "raft_commit_index",
         "Newest entry that is committed",
         status.commit,
     );
-    whole(
+    set_gauge(
         "raft_applied_index",
         "Newest entry that the state contains",
         status.applied,
     );
-    whole(
+    set_gauge(
         "raft_snapshot_index",
         "Newest entry in the newest snapshot",
         status.snapshot_index,
     );
-    whole("raft_log_bytes", "The log on disk", status.log_bytes);
-    whole(
+    set_gauge("raft_log_bytes", "The log on disk", status.log_bytes);
+    set_gauge(
         "cluster_version",
         "The committed cluster version",
         status.version.into(),
     );
 }
 
-async fn nodes(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
-    let by_state = Family::<Labels, Whole>::default();
-    let (slots, used) = (Whole::default(), Whole::default());
-    let warnings = Whole::default();
+async fn register_nodes(registry: &mut Registry, api: &Api) -> Result<(), ApiError> {
+    let by_state = Family::<Labels, IntGauge>::default();
+    let (slots, used) = (IntGauge::default(), IntGauge::default());
+    let warnings = IntGauge::default();
     let help = "Warnings of all nodes: checkpoints that lack a copy, and slow workers";
     registry.register("node_warnings", help, warnings.clone());
     let mut after = None;
     loop {
-        let most = None;
+        let limit = None;
         let page = api
-            .ask(|reply| Event::StaleRead(ClientRequest::ListNodes { after, most, reply }))
+            .call_leader(|reply| {
+                Event::StaleRead(ClientRequest::ListNodes {
+                    after,
+                    limit,
+                    reply,
+                })
+            })
             .await?;
-        after = page.lines.last().map(|last| last.view.id.clone());
+        after = page.items.last().map(|last| last.view.id.clone());
         let (more, nodes) = (
             page.more,
             convoy_status::NodePage::from(convert::nodes(page)).nodes,
@@ -141,26 +149,27 @@ async fn nodes(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
     Ok(())
 }
 
-async fn jobs(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
-    let by_state = Family::<Labels, Whole>::default();
-    let (training, evaluations) = (OfJobs::default(), Evaluations::default());
-    let queued = queue::Queued::default();
+async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiError> {
+    let by_state = Family::<Labels, IntGauge>::default();
+    let (training, evaluation_metrics) = (TrainingMetrics::default(), EvaluationMetrics::default());
+    let queue_metrics = queue::QueueMetrics::default();
     let mut after = None;
     loop {
-        let page = page(api, Selection::Open, after).await?;
-        after = page.lines.last().map(|last| last.number);
-        for line in page.lines {
-            evaluations.add(&line);
-            queued.add(&line);
-            let state = JobState::from(convert::job_state(line.phase));
+        let page = job_page(api, JobFilter::Open, after).await?;
+        after = page.items.last().map(|last| last.number);
+        for summary in page.items {
+            evaluation_metrics.add(&summary);
+            queue_metrics.add(&summary);
+            let state = JobState::from(convert::job_state(summary.phase));
             by_state
                 .get_or_create(&vec![("state", state.to_string())])
                 .inc();
-            if state == JobState::Training || (state == JobState::Waiting && line.generation.0 > 0)
+            if state == JobState::Training
+                || (state == JobState::Waiting && summary.generation.0 > 0)
             {
-                let job = line.id;
+                let job = summary.id;
                 let view = api
-                    .ask(|reply| Event::StaleRead(ClientRequest::Describe { job, reply }))
+                    .call_leader(|reply| Event::StaleRead(ClientRequest::Describe { job, reply }))
                     .await?;
                 training.add(&convert::job_view(&view).into());
             }
@@ -169,52 +178,53 @@ async fn jobs(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
             break;
         }
     }
-    let over = page(api, Selection::Over, None).await?.lines;
-    over.iter()
-        .filter(|job| has_just_ended(job))
-        .for_each(|job| evaluations.add(job));
+    let ended_jobs = job_page(api, JobFilter::Ended, None).await?.items;
+    ended_jobs
+        .iter()
+        .filter(|job| has_ended_recently(job))
+        .for_each(|job| evaluation_metrics.add(job));
     registry.register("jobs", "Jobs that are not over, by state", by_state);
-    evaluations.register(registry);
+    evaluation_metrics.register(registry);
     training.register(registry);
-    queued.register(registry);
+    queue_metrics.register(registry);
     Ok(())
 }
 
-/// Those that are open, oldest first; those that are over, newest first.
-async fn page(
+/// Lists open jobs oldest first, and ended jobs newest first.
+async fn job_page(
     api: &Api,
-    selection: Selection,
+    filter: JobFilter,
     after: Option<u64>,
 ) -> Result<Page<JobSummary>, Status> {
-    let wanted = JobsWanted {
-        selection,
+    let query = JobQuery {
+        filter,
         after,
-        most: None,
-        newest_first: selection == Selection::Over,
+        limit: None,
+        newest_first: filter == JobFilter::Ended,
     };
-    api.ask(|reply| Event::StaleRead(ClientRequest::ListJobs { wanted, reply }))
+    api.call_leader(|reply| Event::StaleRead(ClientRequest::ListJobs { query, reply }))
         .await
 }
 
-fn has_just_ended(job: &JobSummary) -> bool {
+fn has_ended_recently(job: &JobSummary) -> bool {
     let ended = job.times.ended.map(Duration::from_millis);
     let ended = ended.and_then(|ended| SystemTime::UNIX_EPOCH.checked_add(ended));
-    // One that ends in the future does so by another clock.
-    ended.is_some_and(|ended| ended.elapsed().unwrap_or_default() < TOLD_AFTER_END)
+    // An end time in the future is due to clock skew, and counts as recent.
+    ended.is_some_and(|ended| ended.elapsed().unwrap_or_default() < EVALUATION_RETENTION)
 }
 
-/// Counted in the state, so that all leaders go on with the same numbers.
-async fn endings(registry: &mut Registry, api: &Api) -> Result<(), Status> {
-    let known = api
-        .ask(|reply| Event::Coordinator(CoordinatorRequest::Known { reply }))
+/// The counts are in the replicated state, so they survive a change of leader.
+async fn register_ended_jobs(registry: &mut Registry, api: &Api) -> Result<(), Status> {
+    let info = api
+        .call_leader(|reply| Event::Coordinator(CoordinatorRequest::Info { reply }))
         .await?;
     let EndedJobCounts {
         finished,
         failed,
         cancelled,
-    } = known.endings;
+    } = info.ended_jobs;
     let ended = Family::<Labels, Counter>::default();
-    // Also where there are none: Prometheus sees no increase to the first value that it sees.
+    // Export zeros too: Prometheus doesn't count the first sample of a series as an increase.
     for (state, count) in [
         (JobState::Finished, finished),
         (JobState::Failed, failed),
@@ -229,15 +239,19 @@ async fn endings(registry: &mut Registry, api: &Api) -> Result<(), Status> {
 
 /// The newest evaluation of each job.
 #[derive(Default)]
-struct Evaluations {
-    metrics: Family<Labels, Real>,
-    accuracy: Family<Labels, Real>,
+struct EvaluationMetrics {
+    metrics: Family<Labels, FloatGauge>,
+    accuracy: Family<Labels, FloatGauge>,
 }
 
-impl Evaluations {
+impl EvaluationMetrics {
     fn add(&self, job: &JobSummary) {
         let id = ("job", job.id.to_string());
-        for metric in job.evaluation.iter().flat_map(|one| one.all_metrics().all) {
+        for metric in job
+            .evaluation
+            .iter()
+            .flat_map(|evaluation| evaluation.all_metrics().all)
+        {
             if metric.name == ACCURACY {
                 self.accuracy
                     .get_or_create(&vec![id.clone()])
@@ -267,26 +281,26 @@ impl Evaluations {
     }
 }
 
-/// Figures of each job that trains.
+/// The metrics of each training job.
 #[derive(Default)]
-struct OfJobs {
-    step: Family<Labels, Whole>,
-    steps: Family<Labels, Whole>,
-    generation: Family<Labels, Whole>,
-    workers: Family<Labels, Whole>,
-    loss: Family<Labels, Real>,
-    images: Family<Labels, Real>,
-    goodput: Family<Labels, Real>,
-    time: Family<Labels, Real>,
-    shard: Family<Labels, Real>,
-    warnings: Family<Labels, Whole>,
-    cannot_save: Family<Labels, Whole>,
+struct TrainingMetrics {
+    step: Family<Labels, IntGauge>,
+    steps: Family<Labels, IntGauge>,
+    generation: Family<Labels, IntGauge>,
+    workers: Family<Labels, IntGauge>,
+    loss: Family<Labels, FloatGauge>,
+    images_per_second: Family<Labels, FloatGauge>,
+    goodput: Family<Labels, FloatGauge>,
+    time: Family<Labels, FloatGauge>,
+    shard_time: Family<Labels, FloatGauge>,
+    warnings: Family<Labels, IntGauge>,
+    cannot_save: Family<Labels, IntGauge>,
 }
 
-impl OfJobs {
+impl TrainingMetrics {
     fn add(&self, job: &Job) {
         let labels = vec![("job", job.job.clone())];
-        let whole = |family: &Family<Labels, Whole>, value: u64| {
+        let set_gauge = |family: &Family<Labels, IntGauge>, value: u64| {
             let value = i64::try_from(value).unwrap_or(i64::MAX);
             family.get_or_create(&labels).set(value);
         };
@@ -294,27 +308,30 @@ impl OfJobs {
             .workers
             .iter()
             .filter(|worker| worker.state == "training");
-        whole(&self.generation, job.generation);
-        whole(&self.workers, members.clone().count() as u64);
-        whole(&self.cannot_save, job.cannot_save.into());
-        whole(&self.warnings, job.warnings.len() as u64);
+        set_gauge(&self.generation, job.generation);
+        set_gauge(&self.workers, members.clone().count() as u64);
+        set_gauge(&self.cannot_save, job.cannot_save.into());
+        set_gauge(&self.warnings, job.warnings.len() as u64);
         if let Some(progress) = &job.progress {
-            whole(&self.step, progress.step);
-            whole(&self.steps, progress.steps);
-            // Without a value, a loss has diverged if steps were measured, and else is unknown.
+            set_gauge(&self.step, progress.step);
+            set_gauge(&self.steps, progress.steps);
+            // A missing loss means divergence if steps were measured; otherwise the loss is
+            // unknown.
             let diverged = (progress.images_per_second > 0.0).then_some(f64::NAN);
             if let Some(loss) = progress.loss.or(diverged) {
                 self.loss.get_or_create(&labels).set(loss);
             }
             if progress.images_per_second > 0.0 {
-                self.images
+                self.images_per_second
                     .get_or_create(&labels)
                     .set(progress.images_per_second);
             }
         }
-        for (worker, shard_ms) in members.filter_map(|one| Some((one.worker, one.shard_ms?))) {
+        for (worker, shard_ms) in
+            members.filter_map(|member| Some((member.worker, member.shard_ms?)))
+        {
             let labels = vec![("job", job.job.clone()), ("worker", worker.to_string())];
-            self.shard.get_or_create(&labels).set(shard_ms / 1e3);
+            self.shard_time.get_or_create(&labels).set(shard_ms / 1e3);
         }
         let Some(goodput) = &job.goodput else {
             return;
@@ -353,7 +370,7 @@ impl OfJobs {
         registry.register(
             "job_images_per_second",
             "Images over all workers",
-            self.images,
+            self.images_per_second,
         );
         registry.register(
             "job_goodput_ratio",
@@ -364,6 +381,6 @@ impl OfJobs {
         let help = "Where the wall time went";
         registry.register_with_unit("job_time", help, seconds, self.time);
         let help = "A worker's own computing time for a data shard";
-        registry.register_with_unit("job_shard_time", help, Unit::Seconds, self.shard);
+        registry.register_with_unit("job_shard_time", help, Unit::Seconds, self.shard_time);
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes.
+//! HTTP handlers that list and describe nodes.
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -7,48 +7,54 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::super::{Api, convert};
-use super::extract::{Checked, Freshness, Stale, source};
-use super::problem::{Refusal, Refusals};
+use super::extract::{Checked, Freshness, Stale, read_source};
+use super::problem::{ApiError, Refusals};
 use crate::leader::ClientRequest;
 
-/// Which nodes are wanted.
+/// Paging for nodes.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct NodesWanted {
-    /// Only nodes with a larger id: `next` of the page before.
+pub(super) struct NodeListParams {
+    /// Only nodes with a larger id. Pass `next` from the previous page.
     after: Option<String>,
-    /// So many at most, 500 if it is left out.
+    /// The maximum number of nodes: at most 300, which is the default.
     #[param(minimum = 1)]
     limit: Option<usize>,
-    /// `ok` lets any coordinator answer from its own copy; it does not know how busy nodes are.
+    /// `ok` lets any coordinator respond from its local state, which lacks the load of nodes.
     stale: Option<Stale>,
 }
 
-/// Nodes by their ids, with what runs there
-#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(NodesWanted), responses((status = 200, body = NodePage), Refusals))]
+/// List nodes by id, with their workers
+#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(NodeListParams), responses((status = 200, body = NodePage), Refusals))]
 pub(super) async fn nodes(
     State(api): State<Api>,
-    Checked(Query(wanted)): Checked<Query<NodesWanted>>,
-) -> Result<Json<NodePage>, Refusal> {
-    let after = wanted.after.map(convert::node_id).transpose()?;
-    let most = wanted.limit;
+    Checked(Query(params)): Checked<Query<NodeListParams>>,
+) -> Result<Json<NodePage>, ApiError> {
+    let after = params.after.map(convert::node_id).transpose()?;
+    let limit = params.limit;
     let page = api
-        .ask(|reply| source(wanted.stale).event(ClientRequest::ListNodes { after, most, reply }))
+        .call_leader(|reply| {
+            read_source(params.stale).event(ClientRequest::ListNodes {
+                after,
+                limit,
+                reply,
+            })
+        })
         .await?;
     Ok(Json(convert::nodes(page).into()))
 }
 
-/// One node
+/// Get a node
 #[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Node), Refusals))]
 pub(super) async fn node(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
-) -> Result<Json<Node>, Refusal> {
+) -> Result<Json<Node>, ApiError> {
     let node = convert::node_id(node)?;
     let node = api
-        .ask(|reply| source(stale).event(ClientRequest::Node { node, reply }))
+        .call_leader(|reply| read_source(stale).event(ClientRequest::Node { node, reply }))
         .await?;
     Ok(Json(convert::node(node).into()))
 }

@@ -1,4 +1,4 @@
-//! Refusals as `application/problem+json` (RFC 9457).
+//! The errors of the status API, rendered as `application/problem+json` (RFC 9457).
 
 use axum::Json;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -9,57 +9,58 @@ use convoy_wire::redirect::Redirect;
 use tonic::{Code, Status};
 use utoipa::IntoResponses;
 
-/// Why a request is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct ApiError {
     status: StatusCode,
     detail: String,
-    /// Another coordinator would answer, or will in a moment.
-    is_moved: bool,
+    /// The request can be retried at the leader, now or after an election.
+    needs_leader: bool,
 }
 
-/// The header of an answer that another coordinator would give, or this one in a moment: whoever passed the request on tries again.
+/// The response header that makes the forwarding middleware retry the request at the current
+/// leader.
 pub(super) const MOVED: &str = "convoy-moved";
 
-/// What requests that only look may be refused for.
+/// The error responses, for the OpenAPI document.
 #[derive(IntoResponses)]
 #[expect(dead_code, reason = "describes answers, and is none")]
 pub(super) enum Refusals {
-    /// Something in the request makes no sense
+    /// The request is invalid
     #[response(status = 400, content_type = "application/problem+json")]
     Invalid(Problem),
-    /// No token came, or none that counts
+    /// The token is missing or invalid
     #[response(status = 401, content_type = "application/problem+json")]
     Stranger(Problem),
-    /// The token does not allow it, or the request comes from a page of somebody else
+    /// The token lacks permission, or the request comes from another site's page
     #[response(status = 403, content_type = "application/problem+json")]
     Forbidden(Problem),
-    /// There is no such thing
+    /// The resource doesn't exist
     #[response(status = 404, content_type = "application/problem+json")]
     Unknown(Problem),
-    /// Not possible in this state
+    /// Not possible in the current state
     #[response(status = 409, content_type = "application/problem+json")]
     Conflict(Problem),
-    /// Longer than anything that is understood
+    /// The body is too large
     #[response(status = 413, content_type = "application/problem+json")]
     TooLong(Problem),
-    /// The body is of a kind that is not understood
+    /// The body's media type is not supported
     #[response(status = 415, content_type = "application/problem+json")]
     OtherKind(Problem),
-    /// Too much at once
+    /// Too many requests at once
     #[response(status = 429, content_type = "application/problem+json")]
     Busy(Problem),
-    /// Not now: an election goes on, or the node is away for a moment. `Retry-After` says when to ask again
+    /// An election is in progress, or the node is temporarily unavailable. Retry after
+    /// `Retry-After`
     #[response(status = 503, content_type = "application/problem+json")]
     NotNow(Problem),
 }
 
-impl Refusal {
+impl ApiError {
     fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         Self {
             status,
             detail: detail.into(),
-            is_moved: false,
+            needs_leader: false,
         }
     }
 
@@ -75,12 +76,12 @@ impl Refusal {
         Self::new(StatusCode::FORBIDDEN, detail)
     }
 
-    pub(super) fn other_kind(detail: impl Into<String>) -> Self {
+    pub(super) fn unsupported_media_type(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail)
     }
 
-    pub(super) fn too_long(most: usize) -> Self {
-        let detail = format!("the body has more than {most} bytes");
+    pub(super) fn payload_too_large(max_bytes: usize) -> Self {
+        let detail = format!("the body has more than {max_bytes} bytes");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
     }
 
@@ -88,21 +89,21 @@ impl Refusal {
         Self::new(StatusCode::TOO_MANY_REQUESTS, detail)
     }
 
-    pub(super) fn wrong_method() -> Self {
+    pub(super) fn method_not_allowed() -> Self {
         let detail = "nothing is done here by this method; /openapi.json lists what there is";
         Self::new(StatusCode::METHOD_NOT_ALLOWED, detail)
     }
 
-    /// Nobody leads, or the leader can't be reached.
-    pub(super) fn leaderless(detail: impl Into<String>) -> Self {
+    /// There is no leader, or it is unreachable.
+    pub(super) fn no_leader(detail: impl Into<String>) -> Self {
         Self {
-            is_moved: true,
+            needs_leader: true,
             ..Self::new(StatusCode::SERVICE_UNAVAILABLE, detail)
         }
     }
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
         let code = match status.code() {
             Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
@@ -119,13 +120,13 @@ impl From<Status> for Refusal {
             }
         };
         Self {
-            is_moved: Redirect::from_status(&status).is_some(),
+            needs_leader: Redirect::from_status(&status).is_some(),
             ..Self::new(code, status.message())
         }
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let problem = Problem {
             r#type: "about:blank".to_owned(),
@@ -142,7 +143,7 @@ impl IntoResponse for Refusal {
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        if self.is_moved {
+        if self.needs_leader {
             headers.insert(MOVED, HeaderValue::from_static("true"));
         }
         response

@@ -1,4 +1,4 @@
-//! Sizes and priorities of jobs, and quotas of users.
+//! HTTP handlers for job sizes and priorities, and for users' quotas and usage.
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -8,19 +8,19 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::super::{Api, convert};
-use super::commands::Sender;
-use super::extract::{Checked, Content, Freshness, source};
-use super::problem::{Refusal, Refusals};
+use super::commands::Requester;
+use super::extract::{Checked, Freshness, RawBody, read_source};
+use super::problem::{ApiError, Refusals};
 use crate::leader::ClientRequest;
 
-/// What is left out stays as it is.
+/// Omitted fields are left unchanged.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct JobChange {
-    /// The most workers; exactly so many without `min_workers`.
+    /// The maximum number of workers, or the exact number if `min_workers` is omitted.
     #[schema(minimum = 1)]
     workers: Option<u32>,
-    /// The fewest; only together with `workers`.
+    /// The minimum number of workers. Requires `workers`.
     #[schema(minimum = 1)]
     min_workers: Option<u32>,
     /// `high`, `normal` or `low`.
@@ -32,32 +32,33 @@ pub(super) struct JobChange {
 pub(super) async fn change(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    sender: Sender,
-    content: Content,
-) -> Result<StatusCode, Refusal> {
-    let change: JobChange = content.json()?;
+    requester: Requester,
+    body: RawBody,
+) -> Result<StatusCode, ApiError> {
+    let change: JobChange = body.json()?;
     let change = convert::job_change(
         change.workers,
         change.min_workers,
         change.priority.as_deref(),
     )?;
-    api.order(&job, change, Some(sender.origin)).await?;
+    api.control_job(&job, change, Some(requester.origin))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// What each user holds and waits for
+/// Get the slots that each user holds and is waiting for
 #[utoipa::path(get, path = "/v1/usage", tag = "cluster", params(Freshness), responses((status = 200, body = Usage), Refusals))]
 pub(super) async fn usage(
     State(api): State<Api>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
-) -> Result<Json<Usage>, Refusal> {
+) -> Result<Json<Usage>, ApiError> {
     let cluster = api
-        .ask(|reply| source(stale).event(ClientRequest::State { reply }))
+        .call_leader(|reply| read_source(stale).event(ClientRequest::State { reply }))
         .await?;
     Ok(Json(convert::usage(&cluster).into()))
 }
 
-/// Slots that a user's jobs get before those of others.
+/// The number of slots that a user's jobs get ahead of other users' jobs.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Quota {
@@ -70,10 +71,11 @@ pub(super) struct Quota {
 pub(super) async fn set_quota(
     State(api): State<Api>,
     Checked(Path(user)): Checked<Path<String>>,
-    sender: Sender,
-    content: Content,
-) -> Result<StatusCode, Refusal> {
-    let Quota { slots } = content.json()?;
-    api.change_quota(user, slots, Some(sender.origin)).await?;
+    requester: Requester,
+    body: RawBody,
+) -> Result<StatusCode, ApiError> {
+    let Quota { slots } = body.json()?;
+    api.change_quota(user, slots, Some(requester.origin))
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }

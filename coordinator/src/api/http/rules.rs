@@ -1,10 +1,10 @@
-//! Who may use which route of the status API. Handlers check the owner of a job.
+//! The role that each route of the status API requires. Handlers check the owner of a job.
 
 use axum::http::Method;
 use convoy_access::gate::Rule;
 use convoy_common::accounts::Role;
 
-/// Any change that is not named here needs an admin.
+/// Mutating routes that aren't listed here require an admin.
 pub(super) fn rule(method: &Method, path: &str) -> Rule {
     let segments: Vec<&str> = path.splitn(6, '/').collect();
     Rule::User(match segments[..] {

@@ -1,5 +1,5 @@
-//! What only sessions with a certificate or a token are sent: revocations, the tokens of workers,
-//! and ring keys. The leader loop sees none of them.
+//! Adds revocations, worker tokens and ring keys to the directives of sessions that authenticated
+//! with a certificate or token. This keeps the secrets out of the leader loop.
 
 use convoy_access::gate::{Audience, Claims, Principal, Rule};
 use convoy_access::tls::Authority;
@@ -13,10 +13,10 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
-use crate::api::{Answers, Api, convert};
+use crate::api::{Api, ResponseStream, convert};
 use crate::leader::WorkerDirective;
 
-/// For the session of an agent with a certificate.
+/// Supplies worker tokens and revocations to the session of an agent that has a certificate.
 pub(super) struct AgentSecrets {
     authority: Authority,
     accounts: watch::Receiver<Accounts>,
@@ -28,7 +28,7 @@ impl AgentSecrets {
     /// None for an agent without a certificate.
     ///
     /// # Errors
-    /// If the agent claims another name than its certificate has.
+    /// If the claimed node id differs from the one in the certificate.
     pub(super) fn new(
         api: &Api,
         caller: &Principal,
@@ -50,19 +50,19 @@ impl AgentSecrets {
         }))
     }
 
-    /// The same directives with the tokens of their workers, and revocations between them.
-    pub(super) fn added_to(
+    /// Fills in the worker tokens of `directives`, and interleaves revocation updates.
+    pub(super) fn add_to(
         self,
-        directives: Answers<v1::AgentDirective>,
-    ) -> Answers<v1::AgentDirective> {
+        directives: ResponseStream<v1::AgentDirective>,
+    ) -> ResponseStream<v1::AgentDirective> {
         let revocations = WatchStream::new(self.accounts.clone());
         let revocations =
             revocations.map(|accounts| Some(Ok(convert::revocations(accounts.revocations()))));
-        let directives =
-            directives.map(move |directive| Some(directive.and_then(|one| self.with_tokens(one))));
-        // The session ends with the directives.
-        let both = stream::select(directives.chain(stream::iter([None])), revocations);
-        Box::pin(both.scan((), |(), next| future::ready(next)))
+        let directives = directives
+            .map(move |directive| Some(directive.and_then(|message| self.with_tokens(message))));
+        // The trailing `None` ends the merged stream when the directives end.
+        let merged = stream::select(directives.chain(stream::iter([None])), revocations);
+        Box::pin(merged.scan((), |(), next| future::ready(next)))
     }
 
     fn with_tokens(&self, mut directive: v1::AgentDirective) -> Result<v1::AgentDirective, Status> {
@@ -93,7 +93,7 @@ impl AgentSecrets {
     }
 }
 
-/// That of the job, for a worker that came with a token.
+/// The job's ring key, or `None` if the worker didn't authenticate with a token.
 ///
 /// # Errors
 /// If the token is for another job.
@@ -115,7 +115,7 @@ pub(super) fn with_ring_key(
     directive: WorkerDirective,
     key: Option<[u8; 32]>,
 ) -> v1::WorkerDirective {
-    let is_used = matches!(
+    let needs_key = matches!(
         directive,
         WorkerDirective::Prepare {
             uses_job_key: true,
@@ -130,7 +130,7 @@ pub(super) fn with_ring_key(
         ToWorker::Prepare(v1::Prepare { ring_key, .. })
         | ToWorker::PrepareNext(v1::PrepareNext { ring_key, .. }),
     ) = &mut message.directive
-        && let Some(key) = key.filter(|_| is_used)
+        && let Some(key) = key.filter(|_| needs_key)
     {
         *ring_key = key.to_vec();
     }

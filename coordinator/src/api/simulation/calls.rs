@@ -1,4 +1,4 @@
-//! Calls of clients, without a connection.
+//! Client calls to a simulated coordinator. They invoke the gRPC handlers directly.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -12,17 +12,17 @@ use convoy_proto::v1::jobs_server::Jobs;
 use convoy_state_machine::time::MonotonicTime;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Coordinator, address_of};
+use super::{Api, Coordinator, simulated_address};
 
-/// A call that a coordinator works on. Its answer comes after a turn of that coordinator, if it lives so long.
+/// A call in flight. It completes after the coordinator has run, unless that crashes first.
 pub struct Call<T>(Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send>>);
 
 impl<T> Call<T> {
-    /// The answer, once.
-    pub fn answer(&mut self) -> Option<Result<T, Status>> {
+    /// Returns the response if it is ready. Don't poll again afterwards.
+    pub fn poll_response(&mut self) -> Option<Result<T, Status>> {
         let mut context = Context::from_waker(Waker::noop());
         match self.0.as_mut().poll(&mut context) {
-            Poll::Ready(answer) => Some(answer.map(Response::into_inner)),
+            Poll::Ready(response) => Some(response.map(Response::into_inner)),
             Poll::Pending => None,
         }
     }
@@ -38,17 +38,17 @@ impl<D: Disk> Coordinator<D> {
         F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
         let mut call = Call(Box::pin(call(self.api.clone())) as Pin<Box<_>>);
-        // It hands its question over before it waits.
+        // The first poll sends the request to the leader loop.
         let mut context = Context::from_waker(Waker::noop());
-        if let Poll::Ready(answer) = call.0.as_mut().poll(&mut context) {
-            return Call(Box::pin(std::future::ready(answer)));
+        if let Poll::Ready(response) = call.0.as_mut().poll(&mut context) {
+            return Call(Box::pin(std::future::ready(response)));
         }
-        self.take_calls(now);
+        self.process_calls(now);
         call
     }
 
-    /// The leader loop hears what was asked.
-    pub fn take_calls(&mut self, now: MonotonicTime) {
+    /// Passes all queued requests to the leader loop.
+    pub fn process_calls(&mut self, now: MonotonicTime) {
         while let Ok(event) = self.calls.try_recv() {
             self.leader.handle(event, now);
         }
@@ -74,7 +74,7 @@ impl<D: Disk> Coordinator<D> {
         self.call(call, now)
     }
 
-    /// Notes something about a job.
+    /// Sets an annotation on a job.
     pub fn annotate(
         &mut self,
         request: v1::AnnotateRequest,
@@ -84,7 +84,7 @@ impl<D: Disk> Coordinator<D> {
         self.call(call, now)
     }
 
-    /// Drains a node, or ends that.
+    /// Starts or stops draining a node.
     pub fn drain_node(
         &mut self,
         request: v1::DrainNodeRequest,
@@ -110,7 +110,7 @@ impl<D: Disk> Coordinator<D> {
         self.call(|api: Api| async move { api.list_nodes(request).await }, now)
     }
 
-    /// Looks at a job.
+    /// Fetches a job's status.
     pub fn describe(
         &mut self,
         request: v1::DescribeRequest,
@@ -120,7 +120,7 @@ impl<D: Disk> Coordinator<D> {
         self.call(call, now)
     }
 
-    /// Adds a coordinator, which begins to learn.
+    /// Adds a coordinator as a Raft learner.
     pub fn add(&mut self, id: ReplicaId, now: MonotonicTime) -> Call<v1::AddReply> {
         let (id, address) = (id.0, url_of(id));
         let request = v1::AddRequest { id, address };
@@ -128,14 +128,14 @@ impl<D: Disk> Coordinator<D> {
         self.call(call, now)
     }
 
-    /// Removes a coordinator for good.
+    /// Removes a coordinator permanently.
     pub fn remove(&mut self, id: ReplicaId, now: MonotonicTime) -> Call<v1::RemoveReply> {
         let request = v1::RemoveRequest { id: id.0 };
         let call = |api: Api| async move { api.remove(Request::new(request)).await };
         self.call(call, now)
     }
 
-    /// Does the next step of putting a coordinator into another's place.
+    /// Performs the next step of replacing coordinator `old` with `new`.
     pub fn replace(
         &mut self,
         old: ReplicaId,
@@ -153,10 +153,10 @@ impl<D: Disk> Coordinator<D> {
 }
 
 fn url_of(id: ReplicaId) -> String {
-    format!("http://{}", address_of(id))
+    format!("http://{}", simulated_address(id))
 }
 
-/// Which coordinator of a simulation is reached there.
+/// The id of the simulated coordinator at `address`.
 #[must_use]
 pub fn coordinator_at(address: &CoordinatorAddress) -> Option<ReplicaId> {
     let number = address.host().strip_prefix("coordinator-")?;

@@ -1,4 +1,4 @@
-//! Sessions of agents and workers with a coordinator, without connections.
+//! In-memory sessions of agents and workers with a simulated coordinator.
 
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_journal::Disk;
@@ -12,26 +12,25 @@ use tonic::Status;
 use super::Coordinator;
 use crate::api::convert;
 use crate::leader::{
-    AgentAttach, Detached, Event, Next, Outgoing, Refused, Reply, SessionId, WorkerAttach, channel,
+    AgentAttach, DetachReason, DirectiveReceiver, Event, LeaderError, Reply, SessionId,
+    SessionItem, WorkerAttach, channel,
 };
 
-/// The peer's end of a session: `P` is who it is, `M` what it hears.
+/// The peer's end of a session. `P` is the peer's id type, and `M` the directives that it receives.
 pub struct Session<P, M> {
     id: SessionId,
     peer: P,
-    hear: Box<dyn FnMut() -> Option<Result<M, Status>> + Send>,
+    receive: Box<dyn FnMut() -> Option<Result<M, Status>> + Send>,
 }
 
-/// The session of an agent.
 pub type AgentSession = Session<NodeId, v1::AgentDirective>;
-/// The session of a worker.
 pub type WorkerSession = Session<WorkerRef, v1::WorkerDirective>;
 
 impl<D: Disk> Coordinator<D> {
-    /// An agent says hello.
+    /// Opens an agent's session.
     ///
     /// # Errors
-    /// If that is no hello.
+    /// If `hello` is not a valid hello message.
     pub fn open_agent(
         &mut self,
         hello: v1::AgentReport,
@@ -39,22 +38,21 @@ impl<D: Disk> Coordinator<D> {
     ) -> Result<AgentSession, Status> {
         let hello = convert::agent_hello(hello)?;
         let (id, peer) = (self.next_session(), hello.agent.node.clone());
-        let (outbound, outgoing, _) = channel();
-        let (reply, answer) = oneshot::channel();
+        let (directive_sender, outgoing, _) = channel();
+        let (reply, response) = oneshot::channel();
         let attach = AgentAttach {
             hello,
-            from: None,
+            remote_address: None,
             session: id,
-            outbound,
+            outbound: directive_sender,
             reply: Reply(reply),
         };
         self.leader.handle(Event::AgentAttach(attach), now);
-        let hear = ear(answer, outgoing, convert::agent_directive);
-        Ok(Session { id, peer, hear })
+        let receive = directive_receiver(response, outgoing, convert::agent_directive);
+        Ok(Session { id, peer, receive })
     }
 
-    /// An agent reports something on its session.
-    pub fn agent_reports(
+    pub fn on_agent_report(
         &mut self,
         session: &AgentSession,
         report: v1::AgentReport,
@@ -70,26 +68,25 @@ impl<D: Disk> Coordinator<D> {
             Err(malformed) => Event::AgentDetached {
                 node,
                 session,
-                why: Detached::Invalid(malformed.message().to_owned()),
+                reason: DetachReason::Invalid(malformed.message().to_owned()),
             },
         };
         self.leader.handle(event, now);
     }
 
-    /// The session of an agent ended at its side.
-    pub fn agent_hung_up(&mut self, session: &AgentSession, now: MonotonicTime) {
+    pub fn on_agent_disconnect(&mut self, session: &AgentSession, now: MonotonicTime) {
         let event = Event::AgentDetached {
             node: session.peer.clone(),
             session: session.id,
-            why: Detached::Ended("its connection ended".to_owned()),
+            reason: DetachReason::Closed("its connection ended".to_owned()),
         };
         self.leader.handle(event, now);
     }
 
-    /// A worker says hello.
+    /// Opens a worker's session.
     ///
     /// # Errors
-    /// If that is no hello.
+    /// If `hello` is not a valid hello message.
     pub fn open_worker(
         &mut self,
         hello: v1::WorkerReport,
@@ -97,21 +94,20 @@ impl<D: Disk> Coordinator<D> {
     ) -> Result<WorkerSession, Status> {
         let hello = convert::worker_hello(hello)?;
         let (id, peer) = (self.next_session(), hello.worker.clone());
-        let (outbound, outgoing, _) = channel();
-        let (reply, answer) = oneshot::channel();
+        let (directive_sender, outgoing, _) = channel();
+        let (reply, response) = oneshot::channel();
         let attach = WorkerAttach {
             hello,
             session: id,
-            outbound,
+            outbound: directive_sender,
             reply: Reply(reply),
         };
         self.leader.handle(Event::WorkerAttach(attach), now);
-        let hear = ear(answer, outgoing, convert::worker_directive);
-        Ok(Session { id, peer, hear })
+        let receive = directive_receiver(response, outgoing, convert::worker_directive);
+        Ok(Session { id, peer, receive })
     }
 
-    /// A worker reports something on its session.
-    pub fn worker_reports(
+    pub fn on_worker_report(
         &mut self,
         session: &WorkerSession,
         report: v1::WorkerReport,
@@ -127,57 +123,57 @@ impl<D: Disk> Coordinator<D> {
             Err(malformed) => Event::WorkerDetached {
                 worker,
                 session,
-                why: Detached::Invalid(malformed.message().to_owned()),
+                reason: DetachReason::Invalid(malformed.message().to_owned()),
             },
         };
         self.leader.handle(event, now);
     }
 
-    /// The session of a worker ended at its side.
-    pub fn worker_hung_up(&mut self, session: &WorkerSession, now: MonotonicTime) {
+    pub fn on_worker_disconnect(&mut self, session: &WorkerSession, now: MonotonicTime) {
         let event = Event::WorkerDetached {
             worker: session.peer.clone(),
             session: session.id,
-            why: Detached::Ended("its connection ended".to_owned()),
+            reason: DetachReason::Closed("its connection ended".to_owned()),
         };
         self.leader.handle(event, now);
     }
 
     fn next_session(&mut self) -> SessionId {
-        self.sessions += 1;
-        SessionId(self.sessions)
+        self.session_counter += 1;
+        SessionId(self.session_counter)
     }
 }
 
 impl<P, M> Session<P, M> {
-    /// The next thing that the coordinator has said, if it said any. The last is how it ended the session, or refused to open it.
-    pub fn hear(&mut self) -> Option<Result<M, Status>> {
-        (self.hear)()
+    /// The next directive, if one is ready. An error means that the coordinator rejected or closed
+    /// the session.
+    pub fn try_receive(&mut self) -> Option<Result<M, Status>> {
+        (self.receive)()
     }
 }
 
-/// Hears nothing before the coordinator has answered the hello, as a call does.
-fn ear<D: Send + 'static, M: 'static>(
-    answer: oneshot::Receiver<Result<(), Refused>>,
-    mut outgoing: Outgoing<D>,
+/// Like a real gRPC stream, yields nothing until the coordinator has responded to the hello.
+fn directive_receiver<D: Send + 'static, M: 'static>(
+    response: oneshot::Receiver<Result<(), LeaderError>>,
+    mut outgoing: DirectiveReceiver<D>,
     to_wire: fn(D) -> M,
 ) -> Box<dyn FnMut() -> Option<Result<M, Status>> + Send> {
-    let mut unanswered = Some(answer);
+    let mut pending_hello = Some(response);
     Box::new(move || {
-        if let Some(answer) = &mut unanswered {
-            match answer.try_recv() {
-                Ok(Ok(())) => unanswered = None,
-                Ok(Err(why)) => return Some(Err(convert::status(&why))),
+        if let Some(response) = &mut pending_hello {
+            match response.try_recv() {
+                Ok(Ok(())) => pending_hello = None,
+                Ok(Err(error)) => return Some(Err(convert::status(&error))),
                 Err(TryRecvError::Empty) => return None,
                 Err(TryRecvError::Closed) => {
-                    return Some(Err(convert::status(&Refused::ShuttingDown)));
+                    return Some(Err(convert::status(&LeaderError::ShuttingDown)));
                 }
             }
         }
         match outgoing.next().now_or_never()? {
-            Next::Directive(directive) => Some(Ok(to_wire(directive))),
-            Next::Closed(why) => Some(Err(convert::status(&why))),
-            Next::End => Some(Err(Status::unavailable(
+            SessionItem::Directive(directive) => Some(Ok(to_wire(directive))),
+            SessionItem::Closed(error) => Some(Err(convert::status(&error))),
+            SessionItem::End => Some(Err(Status::unavailable(
                 "the coordinator ended the session",
             ))),
         }

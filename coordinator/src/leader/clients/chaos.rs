@@ -1,37 +1,38 @@
-//! Faults that someone wants to be caused on a node: the leader passes them on to its agent, which decides whether it obeys.
+//! Relays a client's fault injection request to a node's agent, which decides whether to inject the
+//! fault.
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::node::Node;
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Rejection};
 
-use super::questions::{Question, Questions, Unasked, why_away};
+use super::agent_calls::{AgentCall, AgentCalls, CallSendError, unreachable_reason};
 use crate::leader::sessions::{SessionId, Sessions};
-use crate::leader::{AgentDirective, Refused, Reply};
+use crate::leader::{AgentDirective, LeaderError, Reply};
 
-/// A disk that has to be filled first takes seconds.
-const ANSWER_LIMIT_MS: u64 = 12_000;
+/// Long, because filling a disk takes seconds.
+const RESPONSE_TIMEOUT_MS: u64 = 12_000;
 
-/// Each ends at once or has an end, so that more are a mistake.
-const MAX_UNDER_WAY: usize = 16;
+/// Per agent. Every fault is instant or time-limited, so needing more indicates a mistake.
+const MAX_IN_FLIGHT: usize = 16;
 
 const FORBIDDEN: &str = "its agent does not allow chaos: start it with --allow-chaos, or set allow_chaos = true in its configuration file";
 
-/// A fault as it came over the wire. Only the agent has to know what it says.
+/// An encoded fault. Only the agent interprets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WireFault(pub(crate) Vec<u8>);
 
-/// Faults that agents were told to cause, to be answered with what they did.
+/// Fault requests that await an agent's description of what it did.
 #[derive(Debug, Default)]
-pub(in crate::leader) struct Disturbances(Questions<(), String>);
+pub(in crate::leader) struct FaultRequests(AgentCalls<(), String>);
 
-impl Disturbances {
+impl FaultRequests {
     pub(super) fn begin_term(&mut self, term: u64) {
         self.0.begin_term(term);
     }
 
-    /// Tells the agent of the node; the answer comes later.
-    pub(super) fn disturb(
+    /// Sends `fault` to the node's agent. `reply` is completed when the agent responds.
+    pub(super) fn inject(
         &mut self,
         node: NodeId,
         fault: WireFault,
@@ -40,68 +41,77 @@ impl Disturbances {
         sessions: &Sessions,
         now: MonotonicTime,
     ) {
-        let Some(known) = cluster.node(&node) else {
-            return reply.give(Err(Refused::State(Rejection::UnknownNode { node })));
+        let Some(record) = cluster.node(&node) else {
+            return reply.send(Err(LeaderError::State(Rejection::UnknownNode { node })));
         };
         let agent = sessions.agent(&node);
         if agent.is_some_and(|agent| !agent.allows_chaos) {
-            let why = FORBIDDEN.to_owned();
-            return reply.give(Err(Refused::Undisturbed { node, why }));
+            let reason = FORBIDDEN.to_owned();
+            return reply.send(Err(LeaderError::FaultNotInjected { node, reason }));
         }
-        let question = Question {
-            about: (),
+        let call = AgentCall {
+            subject: (),
             node: node.clone(),
-            since: now,
+            sent_at: now,
             reply,
         };
         let directive = |request| {
             tracing::warn!(%node, "a fault is caused on purpose");
-            AgentDirective::Disturb { request, fault }
+            AgentDirective::InjectFault { request, fault }
         };
-        let asked = self.0.ask(question, MAX_UNDER_WAY, directive, sessions);
-        if let Err((Question { reply, .. }, unasked)) = asked {
-            reply.give(Err(untold(node, known, &unasked, cluster)));
+        let result = self.0.send(call, MAX_IN_FLIGHT, directive, sessions);
+        if let Err((AgentCall { reply, .. }, send_error)) = result {
+            reply.send(Err(not_sent_error(node, record, &send_error, cluster)));
         }
     }
 
-    /// An agent obeyed, or says why not.
-    pub(in crate::leader) fn answered(
+    pub(in crate::leader) fn on_response(
         &mut self,
         node: &NodeId,
         session: SessionId,
         request: u64,
-        done: Result<String, String>,
+        outcome: Result<String, String>,
     ) {
-        if let Some(Question { node, reply, .. }) = self.0.answered(node, session, request) {
-            reply.give(done.map_err(|why| Refused::Undisturbed { node, why }));
+        if let Some(AgentCall { node, reply, .. }) = self.0.complete(node, session, request) {
+            reply.send(outcome.map_err(|reason| LeaderError::FaultNotInjected { node, reason }));
         }
     }
 
-    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
-        let given_up = self.0.give_up(ANSWER_LIMIT_MS, cluster, sessions, now);
-        for (Question { node, reply, .. }, why) in given_up {
-            reply.give(Err(Refused::PerhapsDisturbed { node, why }));
+    pub(super) fn expire(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
+        let expired = self
+            .0
+            .take_expired(RESPONSE_TIMEOUT_MS, cluster, sessions, now);
+        for (AgentCall { node, reply, .. }, reason) in expired {
+            reply.send(Err(LeaderError::FaultOutcomeUnknown { node, reason }));
         }
     }
 
-    /// Faults of a leadership that is over. Their agents were told, and may have obeyed.
-    pub(super) fn end_term(&mut self, undecided: &Refused) {
-        for question in self.0.take_all() {
-            question.reply.give(Err(undecided.clone()));
+    /// Fails the pending requests on loss of leadership. Their faults may still have been injected.
+    pub(super) fn end_term(&mut self, outcome_unknown: &LeaderError) {
+        for call in self.0.take_all() {
+            call.reply.send(Err(outcome_unknown.clone()));
         }
     }
 }
 
-fn untold(node: NodeId, known: &Node, unasked: &Unasked, cluster: &Cluster) -> Refused {
-    let why = match unasked {
-        // After a change of leaders agents come back within a moment; who does not is lost soon.
-        Unasked::NoSession if known.is_alive() => {
-            let why = why_away(&node, cluster);
-            return Refused::NotNow(format!("node {node} was not disturbed: {why}"));
+fn not_sent_error(
+    node: NodeId,
+    record: &Node,
+    send_error: &CallSendError,
+    cluster: &Cluster,
+) -> LeaderError {
+    let reason = match send_error {
+        // Retryable: after a leader change, an agent either reconnects shortly or is soon declared
+        // lost.
+        CallSendError::NoSession if record.is_alive() => {
+            let reason = unreachable_reason(&node, cluster);
+            return LeaderError::RetryLater(format!("node {node} was not disturbed: {reason}"));
         }
-        Unasked::NoSession | Unasked::Gone => why_away(&node, cluster),
-        Unasked::Busy => format!("its agent causes {MAX_UNDER_WAY} faults already"),
-        Unasked::Slow => "its agent has other directives to read".to_owned(),
+        CallSendError::NoSession | CallSendError::Disconnected => {
+            unreachable_reason(&node, cluster)
+        }
+        CallSendError::Busy => format!("its agent causes {MAX_IN_FLIGHT} faults already"),
+        CallSendError::QueueFull => "its agent has other directives to read".to_owned(),
     };
-    Refused::Untold { node, why }
+    LeaderError::FaultNotSent { node, reason }
 }

@@ -1,7 +1,7 @@
-//! Events and curves, for whoever looks at a cluster.
+//! Serves cluster events and training curves to clients.
 //!
-//! Every coordinator has the same events under the same numbers, and tells when there are new ones: who waits for them waits beside
-//! this loop, not in it.
+//! Every coordinator has the same events with the same numbers, and publishes the newest number.
+//! Long polls wait for it outside the leader loop.
 
 use convoy_common::ids::{JobId, NodeId};
 use convoy_state_machine::curve::{Curve, CurvePoint};
@@ -9,67 +9,64 @@ use convoy_state_machine::event::Event;
 
 use crate::command_log::Log;
 use crate::leader::jobs::LiveJob;
-use crate::leader::{Leader, Refused};
+use crate::leader::{Leader, LeaderError};
 
-/// Events of one page: with the longest sentences, well below the limit of a message.
-const PAGE_EVENTS: usize = 1_000;
+/// Keeps a page well below the message size limit, even with the longest texts.
+const MAX_PAGE_EVENTS: usize = 1_000;
 
-/// Which events somebody wants.
+/// Filters and paging for events.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EventsWanted {
-    /// Only those with a larger number.
+pub(crate) struct EventQuery {
+    /// Only events with a larger number.
     pub(crate) after: u64,
-    /// Only those of this job.
     pub(crate) job: Option<JobId>,
-    /// Only those of this node.
     pub(crate) node: Option<NodeId>,
-    /// Only those of these kinds, in their words; none for all.
+    /// The names of the kinds to include. Empty means all.
     pub(crate) kinds: Vec<String>,
-    /// So many at most.
-    pub(crate) most: usize,
-    /// The newest, if there are more; else the oldest.
+    pub(crate) limit: usize,
+    /// If more than `limit` events match, return the newest instead of the oldest.
     pub(crate) newest: bool,
 }
 
-/// Some events, oldest first.
+/// A page of numbered events, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EventPage {
     pub(crate) events: Vec<(u64, Event)>,
-    /// The newest event that was looked at.
+    /// The number of the last event scanned: `after` for the next page.
     pub(crate) next: u64,
-    /// Whether others follow.
+    /// Whether more matching events follow.
     pub(crate) more: bool,
-    /// The oldest event that is kept.
+    /// The number of the oldest retained event.
     pub(crate) oldest: u64,
 }
 
 impl<L: Log> Leader<L> {
-    pub(in crate::leader) fn announce_events(&self) {
+    pub(in crate::leader) fn publish_newest_event(&self) {
         let newest = self.cluster.events().newest();
         self.newest_event
-            .send_if_modified(|known| std::mem::replace(known, newest) != newest);
+            .send_if_modified(|published| std::mem::replace(published, newest) != newest);
     }
 
-    pub(super) fn events(&self, wanted: &EventsWanted) -> EventPage {
+    pub(super) fn events(&self, query: &EventQuery) -> EventPage {
         let log = self.cluster.events();
-        let most = wanted.most.clamp(1, PAGE_EVENTS);
-        let is_wanted = |(_, event): &(u64, &Event)| {
-            let (job, node) = (wanted.job.as_ref(), wanted.node.as_ref());
-            let mut kinds = wanted.kinds.iter();
+        let limit = query.limit.clamp(1, MAX_PAGE_EVENTS);
+        let is_match = |(_, event): &(u64, &Event)| {
+            let (job, node) = (query.job.as_ref(), query.node.as_ref());
+            let mut kinds = query.kinds.iter();
             job.is_none_or(|job| event.subject.job.as_ref() == Some(job))
                 && node.is_none_or(|node| event.subject.node.as_ref() == Some(node))
-                && (wanted.kinds.is_empty() || kinds.any(|kind| kind == event.kind.as_ref()))
+                && (query.kinds.is_empty() || kinds.any(|kind| kind == event.kind.as_ref()))
         };
-        let owned = |(number, event): (u64, &Event)| (number, event.clone());
+        let to_owned = |(number, event): (u64, &Event)| (number, event.clone());
         let mut more = false;
-        let events: Vec<_> = if wanted.newest {
-            let newest = log.newest_first(wanted.after).filter(is_wanted);
-            let mut newest: Vec<_> = newest.take(most).map(owned).collect();
+        let events: Vec<_> = if query.newest {
+            let newest = log.newest_first(query.after).filter(is_match);
+            let mut newest: Vec<_> = newest.take(limit).map(to_owned).collect();
             newest.reverse();
             newest
         } else {
-            let mut oldest = log.after(wanted.after).filter(is_wanted);
-            let page = oldest.by_ref().take(most).map(owned).collect();
+            let mut oldest = log.after(query.after).filter(is_match);
+            let page = oldest.by_ref().take(limit).map(to_owned).collect();
             more = oldest.next().is_some();
             page
         };
@@ -77,20 +74,20 @@ impl<L: Log> Leader<L> {
         EventPage {
             next: last
                 .filter(|_| more)
-                .unwrap_or(log.newest().max(wanted.after)),
+                .unwrap_or(log.newest().max(query.after)),
             events,
             more,
             oldest: log.oldest(),
         }
     }
 
-    /// By step; finer where this leader saw the job train.
-    pub(super) fn curve(&self, id: JobId) -> Result<Vec<CurvePoint>, Refused> {
+    /// A job's curve, ordered by step. It is denser for the steps that this leader observed.
+    pub(super) fn curve(&self, id: JobId) -> Result<Vec<CurvePoint>, LeaderError> {
         let Some(job) = self.cluster.job(&id) else {
-            return Err(Refused::NoSuchJob { job: id });
+            return Err(LeaderError::NoSuchJob { job: id });
         };
-        let unseen = Curve::default();
-        let seen = self.jobs.get(&id).map_or(&unseen, LiveJob::curve);
-        Ok(job.curve.continued_by(seen))
+        let empty = Curve::default();
+        let live_curve = self.jobs.get(&id).map_or(&empty, LiveJob::curve);
+        Ok(job.curve.continued_by(live_curve))
     }
 }

@@ -1,4 +1,4 @@
-//! Lists of jobs and nodes, page by page.
+//! Serves paged lists of jobs and nodes, and a job's ledger and submitted spec.
 
 use std::sync::Arc;
 
@@ -14,38 +14,40 @@ use convoy_state_machine::view::{JobSummary, NodeView, job_summary, node_view};
 
 use crate::command_log::Log;
 use crate::leader::jobs::LiveJob;
-use crate::leader::{Leader, Refused, WireLoad};
+use crate::leader::{Leader, LeaderError, WireLoad};
 
-/// Lines of one page: with the longest reasons and all labels, it stays below the limit of a message.
-const PAGE_LINES: usize = 500;
+/// Keeps a page below the message size limit, even with the longest reasons and all labels.
+const MAX_PAGE_ITEMS: usize = 500;
 
-/// The same of nodes, with all labels and loads.
-const PAGE_NODES: usize = 300;
+/// Lower, because nodes also carry their load.
+const MAX_PAGE_NODES: usize = 300;
 
-/// Some lines of a list.
+/// One page of a list.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Page<T> {
-    pub(crate) lines: Vec<T>,
-    /// Whether others follow.
+    pub(crate) items: Vec<T>,
+    /// Whether more items follow.
     pub(crate) more: bool,
 }
 
-/// A node with what this leader hears of it.
+/// A node's replicated state, plus the leader's volatile information about it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ListedNode {
     pub(crate) view: NodeView,
-    /// Since its agent was heard, if that has a session here.
+    /// The time since the agent's last message, if it has a session here.
     pub(crate) silent_ms: Option<u64>,
-    /// What its agent said last.
+    /// The agent's latest load report.
     pub(crate) load: Option<WireLoad>,
-    /// Whether a job may pin what is uploaded to it.
-    pub(crate) takes_uploads: bool,
+    /// Whether a job may pin inputs that are uploaded to this node.
+    pub(crate) accepts_uploads: bool,
     pub(crate) warnings: Vec<String>,
+    /// What a drain is still waiting for.
     pub(crate) drain_waits_for: Option<String>,
+    /// The checkpoints and inputs that would be lost with the disk of a draining node.
     pub(crate) would_lose: Option<String>,
 }
 
-/// What was submitted.
+/// A job as it was submitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SubmittedSpec {
     pub(crate) json: Arc<str>,
@@ -54,40 +56,40 @@ pub(crate) struct SubmittedSpec {
     pub(crate) owner: Option<UserName>,
 }
 
-/// Which jobs somebody wants to see.
+/// Filters and paging for jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct JobsWanted {
-    pub(crate) selection: Selection,
-    /// Only those behind the job of this number, in the order that is wanted.
+pub(crate) struct JobQuery {
+    pub(crate) filter: JobFilter,
+    /// Only jobs that follow the one with this number, in the requested order.
     pub(crate) after: Option<u64>,
-    /// So many at most, if not as many as fit.
-    pub(crate) most: Option<usize>,
+    /// Defaults to a full page.
+    pub(crate) limit: Option<usize>,
     pub(crate) newest_first: bool,
 }
 
-/// Jobs by where they stand.
+/// Selects jobs by phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Selection {
+pub(crate) enum JobFilter {
     All,
     Open,
-    Over,
+    Ended,
     In(PhaseName),
 }
 
-impl Selection {
-    fn has(self, job: &Job) -> bool {
+impl JobFilter {
+    fn matches(self, job: &Job) -> bool {
         match self {
             Self::All => true,
             Self::Open => !job.phase.is_over(),
-            Self::Over => job.phase.is_over(),
+            Self::Ended => job.phase.is_over(),
             Self::In(state) => job.state() == state,
         }
     }
 
-    /// Whether all of them are open, of which there are few among many that are over.
-    fn is_open(self) -> bool {
+    /// If so, only the open jobs need scanning, which are far fewer than the ended ones.
+    fn matches_only_open(self) -> bool {
         match self {
-            Self::All | Self::Over => false,
+            Self::All | Self::Ended => false,
             Self::Open => true,
             Self::In(name) => match name {
                 PhaseName::Waiting
@@ -101,46 +103,47 @@ impl Selection {
 }
 
 impl<T> Page<T> {
-    fn of(most: Option<usize>, mut lines: impl Iterator<Item = T>) -> Self {
-        let most = most.unwrap_or(PAGE_LINES).clamp(1, PAGE_LINES);
+    fn from_items(limit: Option<usize>, mut items: impl Iterator<Item = T>) -> Self {
+        let limit = limit.unwrap_or(MAX_PAGE_ITEMS).clamp(1, MAX_PAGE_ITEMS);
         Self {
-            lines: lines.by_ref().take(most).collect(),
-            more: lines.next().is_some(),
+            items: items.by_ref().take(limit).collect(),
+            more: items.next().is_some(),
         }
     }
 }
 
 impl<L: Log> Leader<L> {
-    /// Jobs in the order of their submission, or the other way round.
-    pub(super) fn list_jobs(&self, wanted: JobsWanted) -> Page<JobSummary> {
-        let JobsWanted {
-            selection,
+    /// Lists jobs in submission order or its reverse.
+    pub(super) fn list_jobs(&self, wanted: JobQuery) -> Page<JobSummary> {
+        let JobQuery {
+            filter,
             after,
-            most,
+            limit,
             newest_first,
         } = wanted;
         let first = after.map_or(0, |after| after.saturating_add(1));
         let jobs: Box<dyn Iterator<Item = &Job>> = if newest_first {
             Box::new(self.cluster.jobs_before(after.unwrap_or(u64::MAX)))
-        } else if selection.is_open() {
+        } else if filter.matches_only_open() {
             let open = self.cluster.open_jobs();
             Box::new(open.skip_while(move |job| job.number < first))
         } else {
             Box::new(self.cluster.jobs_from(first))
         };
-        let wanted = jobs.filter(|job| selection.has(job));
-        let line = |job: &Job| self.look_at(job, |live| job_summary(&self.cluster, job, live));
-        Page::of(most, wanted.map(line))
+        let wanted = jobs.filter(|job| filter.matches(job));
+        let summarize =
+            |job: &Job| self.with_live_state(job, |live| job_summary(&self.cluster, job, live));
+        Page::from_items(limit, wanted.map(summarize))
     }
 
-    pub(super) fn listed_node(&self, id: NodeId) -> Result<ListedNode, Refused> {
+    pub(super) fn listed_node(&self, id: NodeId) -> Result<ListedNode, LeaderError> {
         match self.cluster.node(&id) {
-            Some(node) => Ok(self.listed(&id, node)),
-            None => Err(Refused::State(Rejection::UnknownNode { node: id })),
+            Some(node) => Ok(self.describe_node(&id, node)),
+            None => Err(LeaderError::State(Rejection::UnknownNode { node: id })),
         }
     }
 
-    fn listed(&self, id: &NodeId, node: &Node) -> ListedNode {
+    fn describe_node(&self, id: &NodeId, node: &Node) -> ListedNode {
         let session = self.sessions.agent(id);
         let silent_ms = session.and_then(|_| self.sessions.silent_ms(id, self.clock.now()));
         let mut view = node_view(&self.cluster, id, node);
@@ -160,48 +163,48 @@ impl<L: Log> Leader<L> {
             warnings: warnings.take(MAX_SUMMARY_WARNINGS).collect(),
             drain_waits_for,
             would_lose,
-            takes_uploads: pins_uploads && self.inputs.has_store(id),
+            accepts_uploads: pins_uploads && self.inputs.has_store(id),
             silent_ms,
             load: session.and_then(|session| session.load.clone()),
         }
     }
 
-    /// Nodes with a larger id.
+    /// Lists the nodes whose id is greater than `after`.
     pub(super) fn list_nodes(
         &self,
         after: Option<&NodeId>,
-        most: Option<usize>,
+        limit: Option<usize>,
     ) -> Page<ListedNode> {
-        let view = |(id, node)| self.listed(id, node);
-        let most = Some(most.unwrap_or(PAGE_NODES).min(PAGE_NODES));
+        let view = |(id, node)| self.describe_node(id, node);
+        let limit = Some(limit.unwrap_or(MAX_PAGE_NODES).min(MAX_PAGE_NODES));
         match after {
-            None => Page::of(most, self.cluster.nodes().map(view)),
+            None => Page::from_items(limit, self.cluster.nodes().map(view)),
             Some(after) => {
-                let from = self.cluster.nodes_from(after);
-                Page::of(most, from.filter(|(id, _)| *id != after).map(view))
+                let remaining = self.cluster.nodes_from(after);
+                Page::from_items(limit, remaining.filter(|(id, _)| *id != after).map(view))
             }
         }
     }
 
-    /// What an audit looks at, with what is known beyond the state about how far the job is.
-    pub(super) fn ledger(&self, id: JobId) -> Result<JobLedger, Refused> {
+    /// The job's ledger for `convoy audit`, updated with progress that isn't committed yet.
+    pub(super) fn ledger(&self, id: JobId) -> Result<JobLedger, LeaderError> {
         let Some(job) = self.cluster.job(&id) else {
-            return Err(Refused::NoSuchJob { job: id });
+            return Err(LeaderError::NoSuchJob { job: id });
         };
         let mut ledger = job.ledger();
-        if let Some(newest) = self.jobs.get(&id).and_then(LiveJob::progress) {
-            ledger.skipped_steps.clone_from(&newest.skipped_steps);
-            ledger.skipped = newest.skipped;
+        if let Some(progress) = self.jobs.get(&id).and_then(LiveJob::progress) {
+            ledger.skipped_steps.clone_from(&progress.skipped_steps);
+            ledger.skipped = progress.skipped;
             if !job.phase.is_over() {
-                ledger.reached = ledger.reached.max(newest.position.step);
+                ledger.reached = ledger.reached.max(progress.position.step);
             }
         }
         Ok(ledger)
     }
 
-    pub(super) fn submitted_spec(&self, id: JobId) -> Result<SubmittedSpec, Refused> {
+    pub(super) fn submitted_spec(&self, id: JobId) -> Result<SubmittedSpec, LeaderError> {
         match self.cluster.job(&id) {
-            None => Err(Refused::NoSuchJob { job: id }),
+            None => Err(LeaderError::NoSuchJob { job: id }),
             Some(job) => Ok(SubmittedSpec {
                 json: Arc::clone(job.spec.json()),
                 workers: job.max_workers,

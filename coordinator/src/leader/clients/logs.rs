@@ -1,8 +1,8 @@
-//! Logs of workers and slices of checkpoints: a client asks the leader for a part, the leader asks the agent of the node that holds
-//! it, and passes the answer on.
+//! Relays reads of worker logs and checkpoint slices: a client requests a part, and the leader
+//! fetches it from the agent of the node that has the file.
 //!
-//! **Invariant:** a part is asked for before it is sent. So nothing piles up here, whoever reads slowly, and one agent has
-//! [`MAX_LOG_READS`] parts under way at most.
+//! **Invariant:** parts are sent only on request, so a slow client causes no buffering here. Each
+//! agent has at most [`MAX_LOG_READS`] reads in flight.
 
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_common::limits::MAX_LOG_READS;
@@ -11,98 +11,112 @@ use convoy_state_machine::job::WorkerProcess;
 use convoy_state_machine::node::Node;
 use convoy_state_machine::time::MonotonicTime;
 
-use super::questions::{Question, Questions, Unasked, why_away};
+use super::agent_calls::{AgentCall, AgentCalls, CallSendError, unreachable_reason};
 use crate::leader::sessions::{SessionId, Sessions};
-use crate::leader::{AgentDirective, Refused, Reply};
+use crate::leader::{AgentDirective, LeaderError, Reply};
 
-/// Reading 64 KiB takes milliseconds, and so does a look for the last lines; a disk that takes longer is in trouble.
-const ANSWER_LIMIT_MS: u64 = 5_000;
+/// Reading 64 KiB or finding the last lines takes milliseconds on a healthy disk.
+const RESPONSE_TIMEOUT_MS: u64 = 5_000;
 
-/// Part of a log, as it is asked for.
+/// A request for part of a worker's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LogWanted {
+pub(crate) struct LogQuery {
     pub(crate) worker: WorkerRef,
-    pub(crate) from: LogFrom,
+    pub(crate) from: LogStart,
 }
 
 /// Where a part begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogFrom {
-    /// So many bytes after the log's beginning.
+pub(crate) enum LogStart {
+    /// A byte offset from the start of the log.
     Offset(u64),
-    /// So many lines before its end.
+    /// A number of lines before the end.
     LastLines(u32),
 }
 
 /// Part of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogPart {
-    /// Of the first byte.
+    /// The offset of the first byte.
     pub(crate) offset: u64,
     pub(crate) bytes: Vec<u8>,
-    /// Of the whole log when this was read.
+    /// The length of the whole log at the time of the read.
     pub(crate) length: u64,
-    /// The worker had ended before this was read.
+    /// The worker had exited before the read, so the log won't grow.
     pub(crate) is_complete: bool,
 }
 
-/// Parts of logs and slices that agents were asked for.
+/// The log and slice reads that await an agent's response.
 #[derive(Debug, Default)]
-pub(in crate::leader) struct FileReads(Questions<ReadOf, LogPart>);
+pub(in crate::leader) struct FileReads(AgentCalls<ReadTarget, LogPart>);
 
-/// What an agent was asked to read.
 #[derive(Debug)]
-pub(super) enum ReadOf {
+pub(super) enum ReadTarget {
     Log { worker: WorkerRef, has_ended: bool },
     Slice { job: JobId, step: StepIndex },
 }
 
-/// How agents answer that know of logs alone.
-const ONLY_LOGS: &str = "malformed message: no worker";
+/// The error with which an older agent, which can only read logs, responds to a slice read.
+const OLD_AGENT_ERROR: &str = "malformed message: no worker";
 
-impl ReadOf {
-    fn unasked(self, node: NodeId, unasked: &Unasked, cluster: &Cluster) -> Refused {
-        match unasked {
-            // After a change of leaders agents come back within a moment; who does not is lost soon.
-            Unasked::NoSession if cluster.node(&node).is_some_and(Node::is_alive) => {
-                Refused::NotNow(format!(
+impl ReadTarget {
+    fn not_sent_error(
+        self,
+        node: NodeId,
+        send_error: &CallSendError,
+        cluster: &Cluster,
+    ) -> LeaderError {
+        match send_error {
+            // Retryable: after a leader change, an agent either reconnects shortly or is soon
+            // declared lost.
+            CallSendError::NoSession if cluster.node(&node).is_some_and(Node::is_alive) => {
+                LeaderError::RetryLater(format!(
                     "the agent of node {node}, which is to read for this, has no session at the moment"
                 ))
             }
-            Unasked::NoSession | Unasked::Gone => {
-                let why = why_away(&node, cluster);
-                self.away(node, why)
+            CallSendError::NoSession | CallSendError::Disconnected => {
+                let reason = unreachable_reason(&node, cluster);
+                self.unreachable_error(node, reason)
             }
-            Unasked::Busy => Refused::NotNow(format!(
+            CallSendError::Busy => LeaderError::RetryLater(format!(
                 "the agent of node {node} reads {MAX_LOG_READS} files already"
             )),
-            Unasked::Slow => Refused::NotNow(format!(
+            CallSendError::QueueFull => LeaderError::RetryLater(format!(
                 "the agent of node {node} has other directives to read"
             )),
         }
     }
 
-    /// The agent of the node can't be asked, or did not answer.
-    fn away(self, node: NodeId, why: String) -> Refused {
+    /// The error for an agent that is disconnected or didn't respond.
+    fn unreachable_error(self, node: NodeId, reason: String) -> LeaderError {
         match self {
-            Self::Log { worker, .. } => Refused::NodeAway { node, worker, why },
-            Self::Slice { .. } => self.unread(node, why),
+            Self::Log { worker, .. } => LeaderError::NodeUnreachable {
+                node,
+                worker,
+                reason,
+            },
+            Self::Slice { .. } => self.read_error(node, reason),
         }
     }
 
-    /// The agent read nothing.
-    pub(super) fn unread(self, node: NodeId, mut why: String) -> Refused {
+    /// The error for a file that couldn't be read.
+    pub(super) fn read_error(self, node: NodeId, mut reason: String) -> LeaderError {
         match self {
-            Self::Log { worker, .. } => Refused::NoLog { node, worker, why },
+            Self::Log { worker, .. } => LeaderError::NoLog {
+                node,
+                worker,
+                reason,
+            },
             Self::Slice { job, step } => {
-                if why == ONLY_LOGS {
-                    why = "its agent is of an older build, which can't read checkpoints".to_owned();
+                if reason == OLD_AGENT_ERROR {
+                    reason =
+                        "its agent is of an older build, which can't read checkpoints".to_owned();
                 }
-                Refused::NoSlice {
+                LeaderError::NoSlice {
                     node,
                     job,
                     step,
-                    why,
+                    reason,
                 }
             }
         }
@@ -121,18 +135,19 @@ impl FileReads {
         self.0.begin_term(term);
     }
 
-    /// Asks the agent of the worker's node; the answer comes later.
+    /// Sends the read to the agent of the worker's node. `reply` is completed when the agent
+    /// responds.
     pub(super) fn read_log(
         &mut self,
-        wanted: LogWanted,
+        query: LogQuery,
         reply: Reply<LogPart>,
         cluster: &Cluster,
         sessions: &Sessions,
         now: MonotonicTime,
     ) {
-        let worker = wanted.worker.clone();
+        let worker = query.worker.clone();
         let (node, has_ended, owner) = match cluster.current_worker(&worker) {
-            Err(refusal) => return reply.give(Err(Refused::State(refusal))),
+            Err(rejection) => return reply.send(Err(LeaderError::State(rejection))),
             Ok((job, assigned)) => {
                 let has_ended = match assigned.process {
                     WorkerProcess::Ended(_) => true,
@@ -147,70 +162,74 @@ impl FileReads {
                 )
             }
         };
-        let question = Question {
-            about: ReadOf::Log { worker, has_ended },
+        let call = AgentCall {
+            subject: ReadTarget::Log { worker, has_ended },
             node,
-            since: now,
+            sent_at: now,
             reply,
         };
         let directive = |request| AgentDirective::ReadLog {
             request,
-            wanted,
+            query,
             owner,
         };
-        self.ask(question, directive, cluster, sessions);
+        self.send(call, directive, cluster, sessions);
     }
 
-    /// Sends the agent of the node what `directive` makes of the question's number.
-    pub(super) fn ask(
+    /// Sends `directive(request_id)` to the node's agent, or fails the call immediately.
+    pub(super) fn send(
         &mut self,
-        question: Question<ReadOf, LogPart>,
+        call: AgentCall<ReadTarget, LogPart>,
         directive: impl FnOnce(u64) -> AgentDirective,
         cluster: &Cluster,
         sessions: &Sessions,
     ) {
-        let asked = self.0.ask(question, MAX_LOG_READS, directive, sessions);
-        if let Err((question, unasked)) = asked {
-            let Question {
-                about, node, reply, ..
-            } = question;
-            reply.give(Err(about.unasked(node, &unasked, cluster)));
+        let result = self.0.send(call, MAX_LOG_READS, directive, sessions);
+        if let Err((call, send_error)) = result {
+            let AgentCall {
+                subject,
+                node,
+                reply,
+                ..
+            } = call;
+            reply.send(Err(subject.not_sent_error(node, &send_error, cluster)));
         }
     }
 
-    /// An agent read, or could not.
-    pub(in crate::leader) fn answered(
+    pub(in crate::leader) fn on_response(
         &mut self,
         node: &NodeId,
         session: SessionId,
         request: u64,
         part: Result<LogPart, String>,
     ) {
-        let Some(question) = self.0.answered(node, session, request) else {
+        let Some(call) = self.0.complete(node, session, request) else {
             return;
         };
-        question.reply.give(match part {
+        call.reply.send(match part {
             Ok(part) => Ok(LogPart {
-                is_complete: question.about.has_ended(),
+                is_complete: call.subject.has_ended(),
                 ..part
             }),
-            Err(why) => Err(question.about.unread(question.node, why)),
+            Err(reason) => Err(call.subject.read_error(call.node, reason)),
         });
     }
 
-    /// Reads whose agent went away or takes too long.
-    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
-        let given_up = self.0.give_up(ANSWER_LIMIT_MS, cluster, sessions, now);
-        for (question, why) in given_up {
-            let refused = question.about.away(question.node, why);
-            question.reply.give(Err(refused));
+    /// Fails the reads whose agent disconnected or timed out.
+    pub(super) fn expire(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
+        let expired = self
+            .0
+            .take_expired(RESPONSE_TIMEOUT_MS, cluster, sessions, now);
+        for (call, reason) in expired {
+            let error = call.subject.unreachable_error(call.node, reason);
+            call.reply.send(Err(error));
         }
     }
 
-    /// Reads of a leadership that is over.
-    pub(super) fn end_term(&mut self, refused: &Refused) {
-        for question in self.0.take_all() {
-            question.reply.give(Err(refused.clone()));
+    /// Fails all reads on loss of leadership.
+    pub(super) fn end_term(&mut self, error: &LeaderError) {
+        for call in self.0.take_all() {
+            call.reply.send(Err(error.clone()));
         }
     }
 }

@@ -1,62 +1,62 @@
-//! Reads of clients: answered once it is sure that nothing newer was acknowledged elsewhere.
+//! Linearizable client reads. A read is served once a quorum has confirmed this leader and the
+//! state has caught up with the read index.
 
 use std::collections::BTreeMap;
 
 use convoy_consensus::ProposalError;
 
 use crate::command_log::{Log, ReadId};
-use crate::leader::{ClientRequest, Leader, Refused};
+use crate::leader::{ClientRequest, Leader, LeaderError};
 
-/// Reads that wait.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
-    /// For the others to confirm that this leader still leads.
+pub(super) struct PendingReads {
+    /// Waiting for a quorum to confirm leadership.
     unconfirmed: BTreeMap<ReadId, ClientRequest>,
-    /// For the state to be the one after an entry.
+    /// Waiting for this log index to be applied.
     confirmed: BTreeMap<u64, Vec<ClientRequest>>,
 }
 
-impl Reads {
-    /// Reads whose answer would come from a leader that is none.
-    pub(super) fn refuse_all(&mut self, refused: &Refused) {
+impl PendingReads {
+    /// Call on loss of leadership.
+    pub(super) fn reject_all(&mut self, error: &LeaderError) {
         let reads = std::mem::take(self);
         let unconfirmed = reads.unconfirmed.into_values();
         for request in unconfirmed.chain(reads.confirmed.into_values().flatten()) {
-            request.refuse(refused.clone());
+            request.reject(error.clone());
         }
     }
 }
 
 impl<L: Log> Leader<L> {
-    /// Answers `request` later, from a state that holds everything that was acknowledged before now.
-    pub(super) fn read(&mut self, request: ClientRequest) {
-        let read = self.proposals.log.read();
+    /// Serves `request` later, from a state that includes every write acknowledged so far.
+    pub(super) fn start_read(&mut self, request: ClientRequest) {
+        let read = self.proposals.log.read_index();
         self.clients.reads.unconfirmed.insert(read, request);
     }
 
-    pub(in crate::leader) fn read_ready(
+    pub(in crate::leader) fn on_read_ready(
         &mut self,
         read: ReadId,
-        answer: Result<u64, ProposalError>,
+        result: Result<u64, ProposalError>,
     ) {
         let Some(request) = self.clients.reads.unconfirmed.remove(&read) else {
             return;
         };
-        match answer {
-            // A read that was confirmed for the leader of before.
-            Ok(_) if !self.leadership.leads() => {
-                request.refuse(Refused::not_leader(&self.directory));
+        match result {
+            // Leadership was lost after the read was confirmed.
+            Ok(_) if !self.leadership.is_leader() => {
+                request.reject(LeaderError::not_leader(&self.directory));
             }
             Ok(index) if index <= self.applied => self.serve(request),
             Ok(index) => {
                 let waiting = self.clients.reads.confirmed.entry(index).or_default();
                 waiting.push(request);
             }
-            Err(why) => request.refuse(Refused::by_log(why, &self.directory)),
+            Err(reason) => request.reject(LeaderError::from_log_error(reason, &self.directory)),
         }
     }
 
-    /// The state became newer.
+    /// Serves the reads whose index has now been applied.
     pub(in crate::leader) fn serve_reads(&mut self) {
         while let Some(first) = self.clients.reads.confirmed.first_entry()
             && *first.key() <= self.applied

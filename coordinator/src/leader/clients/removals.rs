@@ -1,6 +1,7 @@
-//! Has agents delete the files of removed jobs.
+//! Asks agents to delete the files of removed jobs.
 //!
-//! **Invariant:** what is deleted follows from the state; a client only names node and jobs.
+//! **Invariant:** the replicated state determines which files are deleted; a client only names the
+//! node and the jobs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,19 +15,20 @@ use convoy_state_machine::node::Node;
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Rejection};
 
-use super::questions::{Question, Questions, Unasked, why_away};
+use super::agent_calls::{AgentCall, AgentCalls, CallSendError, unreachable_reason};
 use crate::leader::sessions::{SessionId, Sessions};
-use crate::leader::{AgentDirective, Refused, Reply};
+use crate::leader::{AgentDirective, LeaderError, Reply};
 
-/// An agent begins no further job after a second, but one job may have many large files.
-const ANSWER_LIMIT_MS: u64 = 45_000;
+/// An agent starts on no further job after one second, but a single job may have many large files.
+const RESPONSE_TIMEOUT_MS: u64 = 45_000;
 
-/// A client that gets no answer in time asks again while the first question is still open.
-const MAX_UNDER_WAY: usize = 8;
+/// Per agent. More than one, because a client that times out retries while its first call is
+/// pending.
+const MAX_IN_FLIGHT: usize = 8;
 
-/// What a client wants done on one node.
+/// A client's request to delete job files on one node.
 #[derive(Debug)]
-pub(crate) struct CleanWanted {
+pub(crate) struct CleanupRequest {
     pub(crate) node: NodeId,
     pub(crate) jobs: Vec<JobId>,
     pub(crate) options: CleanOptions,
@@ -48,134 +50,141 @@ pub(crate) struct RemovedJob {
     pub(crate) spec_json: Arc<str>,
     pub(crate) token: OwnerToken,
     pub(crate) adopts_logs: bool,
-    /// With the folders of this node only.
+    /// Lists only the folders on the target node.
     pub(crate) removed: RemovalRecord,
-    pub(crate) kept_steps: Vec<StepIndex>,
+    pub(crate) retained_steps: Vec<StepIndex>,
     pub(crate) inputs: Vec<Digest>,
 }
 
-/// Jobs for an agent to clean; a forgotten one has only its id.
+/// The jobs for an agent to clean. A job that was dropped from the state has only its id.
 type JobsToClean = Vec<(JobId, Option<RemovedJob>)>;
 
-/// The directive to an agent.
 #[derive(Clone, Debug)]
-pub(crate) struct Clean {
+pub(crate) struct CleanDirective {
     pub(crate) request: u64,
     pub(crate) jobs: JobsToClean,
     pub(crate) options: CleanOptions,
     pub(crate) known_inputs: BTreeSet<Digest>,
 }
 
-/// Questions to agents, each to be answered with an encoded `CleanNodeReply`.
+/// The cleanup calls in flight. Each response is an encoded `CleanNodeReply`.
 #[derive(Debug, Default)]
-pub(in crate::leader) struct Cleanings(Questions<(), Vec<u8>>);
+pub(in crate::leader) struct Cleanups(AgentCalls<(), Vec<u8>>);
 
-impl Cleanings {
+impl Cleanups {
     pub(super) fn begin_term(&mut self, term: u64) {
         self.0.begin_term(term);
     }
 
-    /// Asks the agent of the node; the answer comes later.
+    /// Sends the cleanup to the node's agent. `reply` is completed when the agent responds.
     pub(super) fn clean(
         &mut self,
-        wanted: CleanWanted,
+        cleanup: CleanupRequest,
         reply: Reply<Vec<u8>>,
         cluster: &Cluster,
         sessions: &Sessions,
         now: MonotonicTime,
     ) {
-        let checked = check_node(&wanted.node, cluster, sessions);
-        let jobs = match checked.and_then(|()| jobs_to_clean(&wanted, cluster)) {
+        let checked = check_node(&cleanup.node, cluster, sessions);
+        let jobs = match checked.and_then(|()| jobs_to_clean(&cleanup, cluster)) {
             Ok(jobs) => jobs,
-            Err(refused) => return reply.give(Err(refused)),
+            Err(error) => return reply.send(Err(error)),
         };
-        let CleanWanted { node, options, .. } = wanted;
+        let CleanupRequest { node, options, .. } = cleanup;
         let owners = cluster.jobs().filter(|_| options.uploads_idle_s.is_some());
         let known_inputs = owners.flat_map(|job| job.pins().into_values()).collect();
-        let question = Question {
-            about: (),
+        let call = AgentCall {
+            subject: (),
             node,
-            since: now,
+            sent_at: now,
             reply,
         };
         let directive = |request| {
-            AgentDirective::Clean(Clean {
+            AgentDirective::Clean(CleanDirective {
                 request,
                 jobs,
                 options,
                 known_inputs,
             })
         };
-        let asked = self.0.ask(question, MAX_UNDER_WAY, directive, sessions);
-        if let Err((Question { node, reply, .. }, unasked)) = asked {
-            let why = match unasked {
-                Unasked::NoSession | Unasked::Gone => why_away(&node, cluster),
-                Unasked::Busy | Unasked::Slow => "its agent is busy".to_owned(),
+        let result = self.0.send(call, MAX_IN_FLIGHT, directive, sessions);
+        if let Err((AgentCall { node, reply, .. }, send_error)) = result {
+            let reason = match send_error {
+                CallSendError::NoSession | CallSendError::Disconnected => {
+                    unreachable_reason(&node, cluster)
+                }
+                CallSendError::Busy | CallSendError::QueueFull => "its agent is busy".to_owned(),
             };
-            reply.give(Err(Refused::NotNow(format!("node {node}: {why}"))));
+            reply.send(Err(LeaderError::RetryLater(format!(
+                "node {node}: {reason}"
+            ))));
         }
     }
 
-    pub(in crate::leader) fn answered(
+    pub(in crate::leader) fn on_response(
         &mut self,
         node: &NodeId,
         session: SessionId,
         request: u64,
-        answer: Result<Vec<u8>, String>,
+        result: Result<Vec<u8>, String>,
     ) {
-        if let Some(Question { reply, .. }) = self.0.answered(node, session, request) {
-            reply.give(answer.map_err(Refused::NotCleaned));
+        if let Some(AgentCall { reply, .. }) = self.0.complete(node, session, request) {
+            reply.send(result.map_err(LeaderError::CleanupFailed));
         }
     }
 
-    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
-        for (question, why) in self.0.give_up(ANSWER_LIMIT_MS, cluster, sessions, now) {
-            question.reply.give(Err(Refused::NotCleaned(why)));
+    pub(super) fn expire(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
+        for (call, reason) in self
+            .0
+            .take_expired(RESPONSE_TIMEOUT_MS, cluster, sessions, now)
+        {
+            call.reply.send(Err(LeaderError::CleanupFailed(reason)));
         }
     }
 
-    pub(super) fn end_term(&mut self, refused: &Refused) {
-        for question in self.0.take_all() {
-            question.reply.give(Err(refused.clone()));
+    pub(super) fn end_term(&mut self, error: &LeaderError) {
+        for call in self.0.take_all() {
+            call.reply.send(Err(error.clone()));
         }
     }
 }
 
-fn check_node(node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> Result<(), Refused> {
-    let unknown = || Refused::State(Rejection::UnknownNode { node: node.clone() });
-    let known = cluster.node(node).ok_or_else(unknown)?;
-    let why = match sessions.agent(node) {
-        Some(agent) if !agent.cleans => {
+fn check_node(node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> Result<(), LeaderError> {
+    let unknown = || LeaderError::State(Rejection::UnknownNode { node: node.clone() });
+    let record = cluster.node(node).ok_or_else(unknown)?;
+    let reason = match sessions.agent(node) {
+        Some(agent) if !agent.supports_cleanup => {
             "its agent is too old to delete jobs: upgrade it".to_owned()
         }
-        None if !known.is_alive() => format!("it is down ({})", why_away(node, cluster)),
-        // The agent of a node that is not lost comes back within a moment.
+        None if !record.is_alive() => format!("it is down ({})", unreachable_reason(node, cluster)),
+        // If the node isn't lost, its agent will reconnect shortly.
         Some(_) | None => return Ok(()),
     };
-    Err(Refused::NotCleaned(why))
+    Err(LeaderError::CleanupFailed(reason))
 }
 
-/// As many of the wanted jobs as can be cleaned now and fit into a message; at least the first.
-fn jobs_to_clean(wanted: &CleanWanted, cluster: &Cluster) -> Result<JobsToClean, Refused> {
+/// The longest prefix of the requested jobs that can be cleaned now and fits into a message. Fails
+/// if the first job can't be cleaned.
+fn jobs_to_clean(cleanup: &CleanupRequest, cluster: &Cluster) -> Result<JobsToClean, LeaderError> {
     let mut jobs = Vec::new();
     let mut spec_bytes = 0;
-    let mut taken = inputs_that_stay(wanted, cluster);
-    for id in wanted.jobs.iter().take(MAX_CLEANED_JOBS) {
-        let known = match cluster.job(id) {
-            Some(job) => removed_job(job, wanted, cluster).map(Some),
-            None if wanted.options.forgotten_idle_s.is_some() => Ok(None),
-            None => Err(Refused::NoSuchJob { job: id.clone() }),
+    let mut excluded_inputs = retained_inputs(cleanup, cluster);
+    for id in cleanup.jobs.iter().take(MAX_CLEANED_JOBS) {
+        let record = match cluster.job(id) {
+            Some(job) => removed_job(job, cleanup, cluster).map(Some),
+            None if cleanup.options.forgotten_idle_s.is_some() => Ok(None),
+            None => Err(LeaderError::NoSuchJob { job: id.clone() }),
         };
-        match known {
-            Ok(mut known) => {
-                if let Some(known) = &mut known {
-                    // Each goes with the first of its jobs.
-                    known.inputs.retain(|input| taken.insert(*input));
+        match record {
+            Ok(mut record) => {
+                if let Some(record) = &mut record {
+                    // A shared input is deleted with the first job that uses it.
+                    record.inputs.retain(|input| excluded_inputs.insert(*input));
                 }
-                spec_bytes += known.as_ref().map_or(0, |known| known.spec_json.len());
-                jobs.push((id.clone(), known));
+                spec_bytes += record.as_ref().map_or(0, |record| record.spec_json.len());
+                jobs.push((id.clone(), record));
             }
-            Err(refused) if jobs.is_empty() => return Err(refused),
+            Err(error) if jobs.is_empty() => return Err(error),
             Err(_) => break,
         }
         if spec_bytes >= MAX_SPEC_BYTES {
@@ -185,58 +194,64 @@ fn jobs_to_clean(wanted: &CleanWanted, cluster: &Cluster) -> Result<JobsToClean,
     Ok(jobs)
 }
 
-/// The inputs of all jobs that are not removed, and would not be by a dry run's command.
-fn inputs_that_stay(wanted: &CleanWanted, cluster: &Cluster) -> BTreeSet<Digest> {
-    let would_go: BTreeSet<&JobId> = wanted
+/// The inputs of all jobs that aren't removed. In a dry run, the requested jobs count as removed if
+/// they have ended.
+fn retained_inputs(cleanup: &CleanupRequest, cluster: &Cluster) -> BTreeSet<Digest> {
+    let dry_run_jobs: BTreeSet<&JobId> = cleanup
         .jobs
         .iter()
-        .filter(|_| wanted.options.dry_run)
+        .filter(|_| cleanup.options.dry_run)
         .collect();
-    let goes =
-        |job: &Job| job.removed.is_some() || (job.phase.is_over() && would_go.contains(&job.id));
-    let staying = cluster.jobs().filter(|job| !goes(job));
-    staying.flat_map(|job| job.pins().into_values()).collect()
+    let is_removed = |job: &Job| {
+        job.removed.is_some() || (job.phase.is_over() && dry_run_jobs.contains(&job.id))
+    };
+    let remaining = cluster.jobs().filter(|job| !is_removed(job));
+    remaining.flat_map(|job| job.pins().into_values()).collect()
 }
 
-fn removed_job(job: &Job, wanted: &CleanWanted, cluster: &Cluster) -> Result<RemovedJob, Refused> {
+fn removed_job(
+    job: &Job,
+    cleanup: &CleanupRequest,
+    cluster: &Cluster,
+) -> Result<RemovedJob, LeaderError> {
     let CleanOptions {
         dry_run, models, ..
-    } = wanted.options;
-    let (mut removed, kept_steps) = job
+    } = cleanup.options;
+    let (mut removal_record, retained_steps) = job
         .plan_removal(dry_run && models)
-        .map_err(Refused::State)?;
-    let is_there = |node: &Option<NodeId>| node.as_ref().is_none_or(|node| *node == wanted.node);
-    removed.folders.retain(|(node, _)| is_there(node));
+        .map_err(LeaderError::State)?;
+    let is_on_node = |node: &Option<NodeId>| node.as_ref().is_none_or(|node| *node == cleanup.node);
+    removal_record.folders.retain(|(node, _)| is_on_node(node));
     let id = &job.id;
     if !dry_run && job.removed.is_none() {
-        let why = format!("job {id} was not removed: call RemoveJob first");
-        return Err(Refused::Invalid(why));
+        let reason = format!("job {id} was not removed: call RemoveJob first");
+        return Err(LeaderError::Invalid(reason));
     }
-    if let Some((node, worker)) = ending_worker(job, cluster) {
-        let why = format!(
+    if let Some((node, worker)) = exiting_worker(job, cluster) {
+        let reason = format!(
             "a worker of job {} has not ended yet on node {node}",
             worker.job
         );
-        return Err(Refused::NotNow(why));
+        return Err(LeaderError::RetryLater(reason));
     }
-    let owner = job.owner_on(&wanted.node);
-    let ran_there = job
+    let owner = job.owner_on(&cleanup.node);
+    let ran_on_node = job
         .workers
         .values()
-        .any(|worker| worker.node == wanted.node);
+        .any(|worker| worker.node == cleanup.node);
     Ok(RemovedJob {
         spec_json: Arc::clone(job.spec.json()),
         token: owner.token,
-        adopts_logs: ran_there && owner.logs == Adoption::Always,
-        removed,
-        kept_steps,
+        adopts_logs: ran_on_node && owner.logs == Adoption::Always,
+        removed: removal_record,
+        retained_steps,
         inputs: job.pins().into_values().collect(),
     })
 }
 
-/// A process that is about to end and may still write the files of `job` or hold one of its inputs.
-/// One on a lost node does not count: it must not hold up the other nodes.
-fn ending_worker<'a>(job: &Job, cluster: &'a Cluster) -> Option<(&'a NodeId, &'a WorkerRef)> {
+/// Finds a worker that is about to exit but may still write the files of `job` or hold one of its
+/// inputs. Workers on lost nodes are ignored, so that they don't block other nodes.
+fn exiting_worker<'a>(job: &Job, cluster: &'a Cluster) -> Option<(&'a NodeId, &'a WorkerRef)> {
     let inputs: BTreeSet<Digest> = job.pins().into_values().collect();
     let is_related = |other: &Job| {
         let shares_input = || other.pins().values().any(|input| inputs.contains(input));

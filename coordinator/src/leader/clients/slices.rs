@@ -1,31 +1,32 @@
-//! Slices of checkpoints, read part by part from the nodes that have them: asked for and answered as parts of logs are, and bounded
-//! together with them.
+//! Relays reads of checkpoint slices (one worker's file of a checkpoint) from the nodes that have
+//! them. Shares its mechanism and its limits with log reads.
 //!
-//! **Invariant:** folder and file are those of a committed checkpoint; a client only says which one, and whose disk.
+//! **Invariant:** the folder and file name come from a committed checkpoint; a client only selects
+//! the checkpoint and the node.
 
 use convoy_common::ids::{JobId, NodeId, Rank, StepIndex};
 use convoy_state_machine::Cluster;
 use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::time::MonotonicTime;
 
-use super::logs::{FileReads, ReadOf};
-use super::questions::Question;
+use super::agent_calls::AgentCall;
+use super::logs::{FileReads, ReadTarget};
 use crate::leader::sessions::Sessions;
-use crate::leader::{AgentDirective, LogPart, Refused, Reply};
+use crate::leader::{AgentDirective, LeaderError, LogPart, Reply};
 
-/// Part of a slice, as it is asked for.
+/// A request for part of a slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SliceWanted {
+pub(crate) struct SliceQuery {
     pub(crate) job: JobId,
-    /// Of the checkpoint.
+    /// Identifies the checkpoint.
     pub(crate) step: StepIndex,
     pub(crate) rank: Rank,
     pub(crate) offset: u64,
-    /// From whose disk.
+    /// The node to read from.
     pub(crate) node: NodeId,
 }
 
-/// Where an agent finds it.
+/// The location of the requested part on an agent's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SliceFile {
     pub(crate) job: JobId,
@@ -36,53 +37,53 @@ pub(crate) struct SliceFile {
 }
 
 impl FileReads {
-    /// Asks the agent of the node; the answer comes later.
+    /// Sends the read to the node's agent. `reply` is completed when the agent responds.
     pub(super) fn read_slice(
         &mut self,
-        wanted: SliceWanted,
+        query: SliceQuery,
         reply: Reply<LogPart>,
         cluster: &Cluster,
         sessions: &Sessions,
         now: MonotonicTime,
     ) {
-        let SliceWanted {
+        let SliceQuery {
             job, step, node, ..
-        } = wanted.clone();
-        let file = match slice_file(wanted, cluster) {
+        } = query.clone();
+        let file = match slice_file(query, cluster) {
             Ok(file) => file,
-            Err(refused) => return reply.give(Err(refused)),
+            Err(error) => return reply.send(Err(error)),
         };
-        let question = Question {
-            about: ReadOf::Slice { job, step },
+        let call = AgentCall {
+            subject: ReadTarget::Slice { job, step },
             node,
-            since: now,
+            sent_at: now,
             reply,
         };
         let directive = |request| AgentDirective::ReadSlice { request, file };
-        self.ask(question, directive, cluster, sessions);
+        self.send(call, directive, cluster, sessions);
     }
 }
 
-fn slice_file(wanted: SliceWanted, cluster: &Cluster) -> Result<SliceFile, Refused> {
-    let SliceWanted {
+fn slice_file(query: SliceQuery, cluster: &Cluster) -> Result<SliceFile, LeaderError> {
+    let SliceQuery {
         job,
         step,
         rank,
         offset,
         node,
-    } = wanted;
-    let Some(known) = cluster.job(&job) else {
-        return Err(Refused::NoSuchJob { job });
+    } = query;
+    let Some(record) = cluster.job(&job) else {
+        return Err(LeaderError::NoSuchJob { job });
     };
-    let checkpoints = known.checkpoints.iter();
+    let checkpoints = record.checkpoints.iter();
     let checkpoint = checkpoints
         .rev()
         .find(|checkpoint| checkpoint.key.step == step && checkpoint.manifest_written);
-    let place = checkpoint.and_then(|checkpoint| {
+    let location = checkpoint.and_then(|checkpoint| {
         let slice = checkpoint.slices.iter().find(|slice| slice.rank == rank)?;
         Some((folder_on(checkpoint, &node)?, slice.file.clone()))
     });
-    match place {
+    match location {
         Some((folder, file)) => Ok(SliceFile {
             job,
             step,
@@ -91,21 +92,25 @@ fn slice_file(wanted: SliceWanted, cluster: &Cluster) -> Result<SliceFile, Refus
             offset,
         }),
         None => {
-            let why = match checkpoint {
+            let reason = match checkpoint {
                 Some(_) => "it does not lie there, or has no such part",
                 None => "it is not kept",
             };
-            let why = why.to_owned();
-            Err(ReadOf::Slice { job, step }.unread(node, why))
+            let reason = reason.to_owned();
+            Err(ReadTarget::Slice { job, step }.read_error(node, reason))
         }
     }
 }
 
-/// Where the checkpoint lies on this node. Without holders all have one folder, or whoever has it is found out by asking.
+/// The checkpoint's folder on `node`. If no holders are recorded, the folder is either shared or
+/// found by trying each node.
 fn folder_on(checkpoint: &Checkpoint, node: &NodeId) -> Option<String> {
     if checkpoint.holders.is_empty() {
         return Some(checkpoint.key.folder.clone());
     }
-    let holder = checkpoint.holders.iter().find(|one| one.node == *node);
-    holder.map(|holder| holder.folder.clone())
+    let node_owner = checkpoint
+        .holders
+        .iter()
+        .find(|candidate| candidate.node == *node);
+    node_owner.map(|node_owner| node_owner.folder.clone())
 }

@@ -1,15 +1,16 @@
-//! What is asked about the coordinators. Each request is checked before anything changes: what can't be meant is refused.
+//! Handles requests to describe, add, remove or replace coordinators. Each request is validated
+//! before anything changes.
 
 use convoy_consensus::{MembershipChange, ReplicaId};
 use convoy_state_machine::{Cluster, Command};
 
 use super::{CoordinatorStep, Coordinators};
-use crate::leader::proposals::{Proposals, Waiting};
-use crate::leader::{CoordinatorRequest, KnownCoordinators, Refused, ReplaceProgress, Reply};
+use crate::leader::proposals::{Proposals, Waiter};
+use crate::leader::{ClusterInfo, CoordinatorRequest, LeaderError, ReplaceProgress, Reply};
 use crate::replication::Directory;
 
 impl Coordinators {
-    pub(in crate::leader) fn requested(
+    pub(in crate::leader) fn on_request(
         &mut self,
         request: CoordinatorRequest,
         cluster: &Cluster,
@@ -17,11 +18,11 @@ impl Coordinators {
         proposals: &mut Proposals,
     ) {
         match request {
-            CoordinatorRequest::Known { reply } => {
+            CoordinatorRequest::Info { reply } => {
                 let replicas = cluster.replicas();
-                reply.give(Ok(KnownCoordinators {
+                reply.send(Ok(ClusterInfo {
                     version: cluster.version(),
-                    endings: cluster.endings(),
+                    ended_jobs: cluster.endings(),
                     replicas: replicas
                         .map(|(id, replica)| (id, replica.clone()))
                         .collect(),
@@ -32,11 +33,11 @@ impl Coordinators {
                 address,
                 departed,
                 reply,
-            } => match self.check_newcomer(replica, &address, &departed, cluster, directory) {
-                Err(refused) => reply.give(Err(refused)),
-                Ok(()) if self.members.contains(replica) => reply.give(Ok(())),
+            } => match self.check_joiner(replica, &address, &departed, cluster, directory) {
+                Err(error) => reply.send(Err(error)),
+                Ok(()) if self.members.contains(replica) => reply.send(Ok(())),
                 Ok(()) => {
-                    self.announce_newcomer(replica, address, Some(reply), cluster, proposals);
+                    self.start_adding(replica, address, Some(reply), cluster, proposals);
                 }
             },
             CoordinatorRequest::Remove {
@@ -44,8 +45,8 @@ impl Coordinators {
                 departed,
                 reply,
             } => {
-                let was_there = was_member(replica, &departed, cluster);
-                self.remove(replica, was_there, reply, directory, proposals);
+                let is_former_member = was_member(replica, &departed, cluster);
+                self.remove(replica, is_former_member, reply, directory, proposals);
             }
             CoordinatorRequest::Replace {
                 old,
@@ -56,7 +57,7 @@ impl Coordinators {
             } => {
                 let (pair, departed) = ((old, new), departed.as_slice());
                 let progress = self.replace(pair, address, departed, cluster, directory, proposals);
-                reply.give(progress);
+                reply.send(progress);
             }
         }
     }
@@ -64,35 +65,35 @@ impl Coordinators {
     fn remove(
         &self,
         replica: ReplicaId,
-        was_there: bool,
+        is_former_member: bool,
         reply: Reply<()>,
         directory: &Directory,
         proposals: &mut Proposals,
     ) {
         if !self.members.contains(replica) {
-            if !was_there {
-                return reply.give(Err(self.no_such_member(replica)));
+            if !is_former_member {
+                return reply.send(Err(self.no_such_member(replica)));
             }
             return proposals.propose(
                 Command::RemoveCoordinator { replica },
-                Waiting::Client(reply),
+                Waiter::Client(reply),
             );
         }
         if replica == directory.own_id() {
             if self.members.voters.len() == 1 {
-                let why = format!("{replica} is the last coordinator that votes");
-                return reply.give(Err(Refused::Change(why)));
+                let reason = format!("{replica} is the last coordinator that votes");
+                return reply.send(Err(LeaderError::MembershipChange(reason)));
             }
-            // The next leader is asked again, and can.
-            proposals.log.hand_over();
-            return reply.give(Err(Refused::NotLeader { leader: None }));
+            // A leader can't remove itself. The client retries at the next leader.
+            proposals.log.transfer_leadership();
+            return reply.send(Err(LeaderError::NotLeader { leader: None }));
         }
         let reply = Some(reply);
-        let step = CoordinatorStep::Removed { replica, reply };
+        let step = CoordinatorStep::Remove { replica, reply };
         proposals.change_coordinators(MembershipChange::Remove(replica), step);
     }
 
-    /// Does the next step, whichever that is after those that were done under this leader or another.
+    /// Performs the next step of a replacement, which an earlier leader may have started.
     fn replace(
         &mut self,
         (old, new): (ReplicaId, ReplicaId),
@@ -101,27 +102,28 @@ impl Coordinators {
         cluster: &Cluster,
         directory: &Directory,
         proposals: &mut Proposals,
-    ) -> Result<ReplaceProgress, Refused> {
-        let is_old_there = self.members.contains(old);
+    ) -> Result<ReplaceProgress, LeaderError> {
+        let is_old_member = self.members.contains(old);
         let was_replaced = self.replacements.get(&new) == Some(&old);
-        if !is_old_there && !was_replaced && !was_member(old, departed, cluster) {
+        if !is_old_member && !was_replaced && !was_member(old, departed, cluster) {
             return Err(self.no_such_member(old));
         }
-        self.check_newcomer(new, &address, departed, cluster, directory)?;
-        let does_new_vote = self.members.is_voter(new);
-        if !is_old_there {
-            if does_new_vote {
+        self.check_joiner(new, &address, departed, cluster, directory)?;
+        let is_new_voter = self.members.is_voter(new);
+        if !is_old_member {
+            if is_new_voter {
                 return Ok(ReplaceProgress::Done);
             }
-            let why = format!("coordinator {old} has left already: add coordinator {new} instead");
-            return Err(Refused::Change(why));
+            let reason =
+                format!("coordinator {old} has left already: add coordinator {new} instead");
+            return Err(LeaderError::MembershipChange(reason));
         }
-        if does_new_vote {
+        if is_new_voter {
             if old == directory.own_id() {
-                proposals.log.hand_over();
-                return Err(Refused::NotLeader { leader: None });
+                proposals.log.transfer_leadership();
+                return Err(LeaderError::NotLeader { leader: None });
             }
-            let step = CoordinatorStep::Removed {
+            let step = CoordinatorStep::Remove {
                 replica: old,
                 reply: None,
             };
@@ -132,19 +134,20 @@ impl Coordinators {
         if self.members.contains(new) {
             return Ok(ReplaceProgress::WaitsFor(format!("{new} to catch up")));
         }
-        self.announce_newcomer(new, address, None, cluster, proposals);
+        self.start_adding(new, address, None, cluster, proposals);
         Ok(ReplaceProgress::WaitsFor(format!("{new} to be added")))
     }
 
-    /// That it either belongs to the group, and is known at this address, or never belonged to it.
-    fn check_newcomer(
+    /// Checks that `replica` is either already a member at `address` (a retry) or has never been
+    /// one.
+    fn check_joiner(
         &self,
         replica: ReplicaId,
         address: &str,
         departed: &[ReplicaId],
         cluster: &Cluster,
         directory: &Directory,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), LeaderError> {
         if self.members.contains(replica) {
             let known = self.known_addresses(replica, cluster, directory);
             if known.iter().any(|known| known == address) {
@@ -155,52 +158,52 @@ impl Coordinators {
                 || "an address that is not known".to_owned(),
                 |known| format!("http://{known}"),
             );
-            return Err(Refused::Change(format!(
+            return Err(LeaderError::MembershipChange(format!(
                 "coordinator {replica} is a member at {known} already, not at http://{address}: give its own address to go on with a \
                  change of it that was interrupted, or give a new coordinator an id that none ever had"
             )));
         }
         if departed.contains(&replica) {
-            return Err(Refused::Change(format!(
+            return Err(LeaderError::MembershipChange(format!(
                 "there was a coordinator {replica} before, and an id is not used again: give the new one an id that none ever had"
             )));
         }
         Ok(())
     }
 
-    /// Each as `HOST:PORT`; the one that is shown comes first.
+    /// Every `HOST:PORT` of `replica`, starting with the one displayed to users.
     fn known_addresses(
         &self,
         replica: ReplicaId,
         cluster: &Cluster,
         directory: &Directory,
     ) -> Vec<String> {
-        let shown = directory.address_of(replica);
-        let shown = shown.map(|address| format!("{}:{}", address.host(), address.port()));
-        let said = cluster.replica(replica);
-        let said = said.map(|said| [&said.raft_address, &said.api_address]);
-        // A newcomer may call itself something else than who added it does, as soon as it is heard.
-        let asked = self.asked.get(&replica);
-        let others = said.into_iter().flatten().chain(asked).cloned();
-        shown.into_iter().chain(others).collect()
+        let primary = directory.address_of(replica);
+        let primary = primary.map(|address| format!("{}:{}", address.host(), address.port()));
+        let recorded = cluster.replica(replica);
+        let recorded = recorded.map(|recorded| [&recorded.raft_address, &recorded.api_address]);
+        // A joiner may advertise a different address from the one that it was added under.
+        let requested = self.requested_addresses.get(&replica);
+        let others = recorded.into_iter().flatten().chain(requested).cloned();
+        primary.into_iter().chain(others).collect()
     }
 
-    fn no_such_member(&self, replica: ReplicaId) -> Refused {
+    fn no_such_member(&self, replica: ReplicaId) -> LeaderError {
         let members = &self.members;
         let voters = members.voters.iter().chain(&members.voters_outgoing);
         let learners = members.learners.iter().chain(&members.learners_next);
         let mut ids: Vec<ReplicaId> = voters.chain(learners).copied().collect();
         ids.sort_unstable();
         ids.dedup();
-        let there: Vec<String> = ids.iter().map(ReplicaId::to_string).collect();
-        let there = there.join(", ");
-        Refused::Change(format!(
-            "there is no coordinator {replica}, there are {there}"
+        let member_list: Vec<String> = ids.iter().map(ReplicaId::to_string).collect();
+        let member_list = member_list.join(", ");
+        LeaderError::MembershipChange(format!(
+            "there is no coordinator {replica}, there are {member_list}"
         ))
     }
 }
 
-/// Whether it belonged to the group, of which it is no part now.
+/// Whether `replica`, which isn't a member now, was one before.
 fn was_member(replica: ReplicaId, departed: &[ReplicaId], cluster: &Cluster) -> bool {
     departed.contains(&replica) || cluster.replica(replica).is_some()
 }

@@ -1,11 +1,11 @@
-//! Has agents compare the copies that the state lists with what their disks really hold.
+//! Asks agents to verify that the checkpoint copies listed in the state are really on their disks.
 //!
-//! A pass covers all copies of one node, batch by batch, also those that it has lost. It runs in
-//! each new session, periodically, and when a drain or a restore depends on it. Agents can't list
-//! their checkpoints unasked, as each job chooses its own folder.
+//! A *pass* covers all copies of one node in batches, including lost ones. It runs in each new
+//! session, periodically, and when a drain or a restore depends on it. Agents can't list their
+//! checkpoints on their own, because each job chooses its own folder.
 //!
-//! An agent of an earlier release is asked for one copy at a time, with an order to keep it that
-//! names no source. It then looks for the manifest, which reveals an emptied disk but no damage.
+//! An older agent is checked one copy at a time, with a `KeepCopy` directive without sources. It
+//! only looks for the manifest, which detects a wiped disk but not corruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Command};
 
-use super::{Copied, CopyOutcome, KeptCheckpoint};
+use super::{CheckpointRef, CopyOutcome, CopyReport};
 use crate::leader::AgentDirective;
 use crate::leader::sessions::{AgentSession, SessionId, Sessions};
 
-/// Between two passes of a node. Agents hash only files that have changed.
+/// The time between passes of a node. Agents hash only files that have changed.
 const PERIOD_MS: u64 = 10_000;
-/// Added to it for each of the node's jobs, which bounds the rate of requests.
+/// Added to the period for each of the node's jobs, which bounds the request rate.
 const PERIOD_PER_JOB_MS: u64 = 50;
 /// A request takes no further job once it has this many copies.
 const BATCH_COPIES: usize = 16;
@@ -30,12 +30,12 @@ const BATCH_COPIES: usize = 16;
 /// A copy that an agent is to verify.
 #[derive(Clone, Debug)]
 pub(crate) struct ExpectedCopy {
-    pub(crate) which: KeptCheckpoint,
-    /// With the folder of that node, and whether it has the manifest.
+    pub(crate) target: CheckpointRef,
+    /// `key.folder` and `manifest_written` describe this node's copy.
     pub(crate) checkpoint: Checkpoint,
     /// Whether the slices are read even if they seem unchanged.
     pub(crate) rehash: bool,
-    /// Whether the manifest is missing there, and no worker is going to write it.
+    /// Set if the node lacks the manifest and no worker is going to write it.
     pub(crate) write_manifest: bool,
     is_lost: bool,
     is_shared: bool,
@@ -53,26 +53,27 @@ struct NodeInventory {
     jobs: BTreeSet<u64>,
     /// Jobs whose copies could not be read.
     suspects: BTreeSet<JobId>,
-    /// The session that the rest belongs to.
+    /// The session that the fields below refer to.
     session: Option<SessionId>,
     is_verified: bool,
     /// The job number at which the pass continues.
     cursor: u64,
     next_pass: MonotonicTime,
-    /// The open request.
+    /// The copies in the request that is in flight.
     pending: Vec<ExpectedCopy>,
 }
 
 impl Inventory {
-    /// Lists the job with each node that has or had a copy. Returns whether there is one.
+    /// Records the job under each node that has or had one of its copies. Returns whether there is
+    /// such a node.
     pub(super) fn index(&mut self, job: &Job) -> bool {
         let lost = job.lost_copies.iter().map(|lost| &lost.checkpoint);
         let holders = job
             .checkpoints
             .iter()
             .chain(lost)
-            .flat_map(|one| &one.holders);
-        let nodes = BTreeSet::from_iter(holders.map(|holder| &holder.node));
+            .flat_map(|checkpoint| &checkpoint.holders);
+        let nodes = BTreeSet::from_iter(holders.map(|node_owner| &node_owner.node));
         for node in &nodes {
             self.nodes
                 .entry((*node).clone())
@@ -83,10 +84,10 @@ impl Inventory {
         !nodes.is_empty()
     }
 
-    /// The numbers of the jobs that may have copies there.
+    /// The numbers of the jobs that may have copies on `node`.
     pub(in crate::leader) fn jobs_on(&self, node: &NodeId) -> &BTreeSet<u64> {
         static NONE: BTreeSet<u64> = BTreeSet::new();
-        self.nodes.get(node).map_or(&NONE, |known| &known.jobs)
+        self.nodes.get(node).map_or(&NONE, |entry| &entry.jobs)
     }
 
     /// The other nodes that have copies of this node's jobs.
@@ -106,26 +107,26 @@ impl Inventory {
     /// These nodes count as unverified until they have completed a pass that begins now.
     pub(in crate::leader) fn verify_again(&mut self, nodes: &[NodeId]) {
         for node in nodes {
-            if let Some(known) = self.nodes.get_mut(node) {
-                (known.is_verified, known.cursor) = (false, 0);
+            if let Some(entry) = self.nodes.get_mut(node) {
+                (entry.is_verified, entry.cursor) = (false, 0);
             }
         }
     }
 
-    /// Has these nodes hash the job's copies in their next pass.
-    pub(in crate::leader) fn suspect(&mut self, job: &JobId, nodes: &[NodeId]) {
+    /// Makes these nodes rehash the job's copies in their next pass.
+    pub(in crate::leader) fn mark_suspect(&mut self, job: &JobId, nodes: &[NodeId]) {
         for node in nodes {
-            if let Some(known) = self.nodes.get_mut(node) {
-                known.suspects.insert(job.clone());
+            if let Some(entry) = self.nodes.get_mut(node) {
+                entry.suspects.insert(job.clone());
             }
         }
     }
 
-    /// True also for an agent that is too old to be asked.
+    /// Also true for an agent that is too old to verify copies.
     pub(in crate::leader) fn is_verified(&self, node: &NodeId, sessions: &Sessions) -> bool {
-        self.nodes.get(node).is_none_or(|known| {
+        self.nodes.get(node).is_none_or(|entry| {
             sessions.agent(node).is_some_and(|agent| {
-                !can_be_asked(agent) || (known.is_verified && known.session == Some(agent.id))
+                !can_verify(agent) || (entry.is_verified && entry.session == Some(agent.id))
             })
         })
     }
@@ -137,53 +138,53 @@ impl Inventory {
         sessions: &Sessions,
         now: MonotonicTime,
     ) {
-        for (node, known) in &mut self.nodes {
-            let Some(agent) = sessions.agent(node).filter(|agent| can_be_asked(agent)) else {
+        for (node, entry) in &mut self.nodes {
+            let Some(agent) = sessions.agent(node).filter(|agent| can_verify(agent)) else {
                 continue;
             };
-            if known.session.replace(agent.id) != Some(agent.id) {
-                (known.is_verified, known.cursor) = (false, 0);
-                known.suspects.extend(
-                    known
+            if entry.session.replace(agent.id) != Some(agent.id) {
+                (entry.is_verified, entry.cursor) = (false, 0);
+                entry.suspects.extend(
+                    entry
                         .pending
                         .drain(..)
                         .filter(|copy| copy.rehash)
-                        .map(|copy| copy.which.job),
+                        .map(|copy| copy.target.job),
                 );
             }
-            let is_due = agent.verifies_copies && now >= known.next_pass;
-            if known.pending.is_empty() && (!known.is_verified || is_due) {
-                known.continue_pass(node, agent, cluster, now);
+            let is_due = agent.verifies_copies && now >= entry.next_pass;
+            if entry.pending.is_empty() && (!entry.is_verified || is_due) {
+                entry.continue_pass(node, agent, cluster, now);
             }
         }
     }
 
-    /// If this answers the open request to an agent of an earlier release: the problem that it
-    /// found, as for [`Self::verified`].
-    pub(in crate::leader) fn older_answer(
+    /// If `report` is an older agent's response to a verification request, returns the problem that
+    /// it found (empty for none), to pass to [`Self::on_verified`].
+    pub(in crate::leader) fn legacy_response(
         &self,
         node: &NodeId,
         agent: &AgentSession,
-        copied: &Copied,
+        report: &CopyReport,
     ) -> Option<String> {
-        let known = self
+        let entry = self
             .nodes
             .get(node)
-            .filter(|known| !agent.verifies_copies && known.session == Some(agent.id))?;
-        let asked = known.pending.first().filter(|asked| {
-            (&asked.which.job, asked.which.key.step) == (&copied.job, copied.step)
+            .filter(|entry| !agent.verifies_copies && entry.session == Some(agent.id))?;
+        let expected = entry.pending.first().filter(|expected| {
+            (&expected.target.job, expected.target.key.step) == (&report.job, report.step)
         })?;
-        match copied.outcome {
-            CopyOutcome::Kept { .. } => Some(String::new()),
+        match report.outcome {
+            CopyOutcome::Stored { .. } => Some(String::new()),
             CopyOutcome::Failed { .. } => {
-                Some(format!("{} is missing", asked.checkpoint.key.folder))
+                Some(format!("{} is missing", expected.checkpoint.key.folder))
             }
             CopyOutcome::Deleted => None,
         }
     }
 
-    /// Takes an agent's answer, and returns the commands that correct the state.
-    pub(in crate::leader) fn verified(
+    /// Handles an agent's response, and returns the commands that correct the state.
+    pub(in crate::leader) fn on_verified(
         &mut self,
         node: &NodeId,
         agent: &AgentSession,
@@ -191,17 +192,17 @@ impl Inventory {
         cluster: &Cluster,
         now: MonotonicTime,
     ) -> Vec<Command> {
-        let is_answered = |known: &&mut NodeInventory| {
-            known.session == Some(agent.id) && (1..=known.pending.len()).contains(&problems.len())
+        let matches_request = |entry: &&mut NodeInventory| {
+            entry.session == Some(agent.id) && (1..=entry.pending.len()).contains(&problems.len())
         };
-        let Some(known) = self.nodes.get_mut(node).filter(is_answered) else {
+        let Some(entry) = self.nodes.get_mut(node).filter(matches_request) else {
             return Vec::new();
         };
-        let answers = Vec::from_iter(known.pending.drain(..problems.len()))
+        let results = Vec::from_iter(entry.pending.drain(..problems.len()))
             .into_iter()
             .zip(problems);
-        known.continue_pass(node, agent, cluster, now);
-        answers
+        entry.continue_pass(node, agent, cluster, now);
+        results
             .filter_map(|(copy, problem)| copy.correction(agent.agent_ref(node), problem))
             .collect()
     }
@@ -228,10 +229,11 @@ impl NodeInventory {
             if copies.is_empty() && job.phase.is_over() {
                 self.jobs.remove(&number);
             }
-            let is_findable = |copy: &ExpectedCopy| {
+            let is_verifiable = |copy: &ExpectedCopy| {
                 agent.verifies_copies || (!copy.is_lost && copy.checkpoint.manifest_written)
             };
-            self.pending.extend(copies.into_iter().filter(is_findable));
+            self.pending
+                .extend(copies.into_iter().filter(is_verifiable));
         }
         if self.pending.is_empty() {
             (self.is_verified, self.cursor) = (true, 0);
@@ -241,8 +243,8 @@ impl NodeInventory {
         let request = match agent.verifies_copies {
             true => AgentDirective::VerifyCopies(self.pending.clone()),
             false => AgentDirective::KeepCopy {
-                which: self.pending[0].which.clone(),
-                from: Vec::new(),
+                target: self.pending[0].target.clone(),
+                sources: Vec::new(),
             },
         };
         if agent.outbound.send(request).is_err() {
@@ -251,36 +253,37 @@ impl NodeInventory {
     }
 }
 
-fn can_be_asked(agent: &AgentSession) -> bool {
+fn can_verify(agent: &AgentSession) -> bool {
     agent.verifies_copies || !agent.offer.copies_address.is_empty()
 }
 
 fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> {
-    // Workers that end with a checkpoint would not write it again, so it is verified after them.
+    // Workers that are exiting wouldn't rewrite their last checkpoint, so it is verified only after
+    // they exit.
     let is_ending =
         (job.is_vacant() || job.final_checkpoint().is_some()) && job.has_writer_on(node);
-    let kept = job.checkpoints.iter().rev().skip(usize::from(is_ending));
+    let retained = job.checkpoints.iter().rev().skip(usize::from(is_ending));
     let lost = job
         .lost_copies
         .iter()
         .rev()
         .map(|lost| (&lost.checkpoint, true));
-    let all = lost.chain(kept.map(|kept| (kept, false)));
+    let all = lost.chain(retained.map(|retained| (retained, false)));
     all.filter_map(|(checkpoint, is_lost)| {
-        let holder = checkpoint.holder(node)?;
+        let node_owner = checkpoint.holder(node)?;
         let write_manifest = checkpoint.manifest_written
-            && !holder.manifest_written
+            && !node_owner.manifest_written
             && (is_lost || !job.has_writer_on(node));
         let mut checkpoint = checkpoint.clone();
-        checkpoint.key.folder.clone_from(&holder.folder);
-        checkpoint.manifest_written = holder.manifest_written;
+        checkpoint.key.folder.clone_from(&node_owner.folder);
+        checkpoint.manifest_written = node_owner.manifest_written;
         Some(ExpectedCopy {
-            which: super::kept(job, &checkpoint, node),
+            target: super::checkpoint_ref(job, &checkpoint, node),
             checkpoint,
             rehash,
             write_manifest,
             is_lost,
-            is_shared: holder.is_shared,
+            is_shared: node_owner.is_shared,
         })
     })
     .collect()
@@ -289,7 +292,7 @@ fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> 
 impl ExpectedCopy {
     /// None if the state is right about this copy. `problem` is empty for an intact one.
     fn correction(self, agent: AgentRef, problem: String) -> Option<Command> {
-        let (job, (generation, step)) = (self.which.job, self.checkpoint.id());
+        let (job, (generation, step)) = (self.target.job, self.checkpoint.id());
         match (self.is_lost, problem.is_empty()) {
             (false, false) => {
                 tracing::warn!(%job, %step, node = %agent.node, problem, "a copy of a checkpoint is lost");

@@ -1,4 +1,5 @@
-//! What missing copies mean: warnings about jobs and nodes, and whether a node's disk can go.
+//! Derives status from missing checkpoint copies: warnings for jobs and nodes, and whether a
+//! draining node can be removed without losing data.
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::backups::{COPIES, Shortfall, shortfalls};
@@ -10,27 +11,32 @@ use crate::command_log::Log;
 use crate::leader::Leader;
 
 impl<L: Log> Leader<L> {
-    /// Names no step, so that it stays the same while the job trains.
+    /// Warns of the job's most endangered checkpoint. Names no step, so that the text is stable
+    /// while the job trains.
     pub(in crate::leader) fn job_copy_warning(&self, job: &Job) -> Option<String> {
-        let lacking = shortfalls(&self.cluster, job);
-        let at_risk = lacking.iter().filter(|one| self.is_at_risk(job, one));
-        let worst = at_risk.min_by_key(|one| (one.copies, !one.checkpoint.key.last))?;
+        let missing = shortfalls(&self.cluster, job);
+        let at_risk = missing.iter().filter(|entry| self.is_at_risk(job, entry));
+        let worst = at_risk.min_by_key(|entry| (entry.copies, !entry.checkpoint.key.last))?;
         let subject = if worst.checkpoint.key.last {
             "the final model"
         } else {
             "a checkpoint"
         };
         let copies = match worst.holders().next() {
-            Some(holder) => format!("has only one copy, on node {}", holder.node),
+            Some(node_owner) => format!("has only one copy, on node {}", node_owner.node),
             None => {
-                let nodes = worst.checkpoint.holders.iter().map(|one| one.node.as_str());
+                let nodes = worst
+                    .checkpoint
+                    .holders
+                    .iter()
+                    .map(|entry| entry.node.as_str());
                 let nodes = Vec::from_iter(nodes).join(", ");
                 format!("is only on lost or draining nodes ({nodes})")
             }
         };
         let obstacle = self.obstacle(job, worst);
-        let outlook = obstacle.as_deref().unwrap_or("another copy is being made");
-        Some(format!("{subject} {copies}: {outlook}"))
+        let explanation = obstacle.as_deref().unwrap_or("another copy is being made");
+        Some(format!("{subject} {copies}: {explanation}"))
     }
 
     pub(in crate::leader) fn node_copy_warning(&self, node: &NodeId) -> Option<String> {
@@ -38,11 +44,14 @@ impl<L: Log> Leader<L> {
             (CheckpointList::default(), CheckpointList::default());
         let at_risk = self
             .shortfalls_on(node)
-            .filter(|(job, one)| self.is_at_risk(job, one));
-        for (job, one) in at_risk.take(MAX_COUNTED_CHECKPOINTS) {
-            match one.holders().any(|holder| holder.node != *node) {
-                true => once_elsewhere.push(&job.id, one.checkpoint),
-                false => only_here.push(&job.id, one.checkpoint),
+            .filter(|(job, shortfall)| self.is_at_risk(job, shortfall));
+        for (job, shortfall) in at_risk.take(MAX_COUNTED_CHECKPOINTS) {
+            match shortfall
+                .holders()
+                .any(|node_owner| node_owner.node != *node)
+            {
+                true => once_elsewhere.push(&job.id, shortfall.checkpoint),
+                false => only_here.push(&job.id, shortfall.checkpoint),
             }
         }
         match (only_here.is_empty(), once_elsewhere.is_empty()) {
@@ -52,15 +61,16 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// What has to happen before it is known whether the disk of a draining node can go.
+    /// The copies or verifications that must complete before a draining node's disk is known to be
+    /// expendable.
     pub(in crate::leader) fn drain_waits_for(&self, node: &NodeId) -> Option<String> {
-        if !self.leadership.leads() {
+        if !self.leadership.is_leader() {
             return Some("only the leader knows whether its files are copied".to_owned());
         }
         let mut pending = CheckpointList::default();
-        for (job, one) in self.shortfalls_on(node) {
-            if self.obstacle(job, &one).is_none() {
-                pending.push(&job.id, one.checkpoint);
+        for (job, shortfall) in self.shortfalls_on(node) {
+            if self.obstacle(job, &shortfall).is_none() {
+                pending.push(&job.id, shortfall.checkpoint);
             }
         }
         if !pending.is_empty() {
@@ -68,21 +78,24 @@ impl<L: Log> Leader<L> {
         }
         let inputs = self
             .inputs
-            .needs(node)
+            .must_stay(node)
             .then(|| "waits for copies of its inputs".to_owned());
         inputs.or_else(|| self.pending_verification(node))
     }
 
-    /// What is on no node that stays, and can't be copied to one.
+    /// Describes the checkpoints and inputs of `node` that no remaining node has or can receive.
     pub(in crate::leader) fn would_lose(&self, node: &NodeId) -> Option<String> {
         // A node of an allocation leaves when its time is up, and its files stay where they are.
-        if self.is_run {
+        if self.is_ephemeral {
             return None;
         }
         let (mut last_copies, mut reason) = (CheckpointList::default(), None);
-        for (job, one) in self.shortfalls_on(node).filter(|(_, one)| one.copies == 0) {
-            if let Some(obstacle) = self.obstacle(job, &one) {
-                last_copies.push(&job.id, one.checkpoint);
+        for (job, shortfall) in self
+            .shortfalls_on(node)
+            .filter(|(_, shortfall)| shortfall.copies == 0)
+        {
+            if let Some(obstacle) = self.obstacle(job, &shortfall) {
+                last_copies.push(&job.id, shortfall.checkpoint);
                 reason = Some(obstacle);
             }
         }
@@ -94,26 +107,26 @@ impl<L: Log> Leader<L> {
         all.reduce(|checkpoints, inputs| format!("{checkpoints}; {inputs}"))
     }
 
-    /// Whether an agent that was told to stop may do so. Its time is limited, so one copy elsewhere
-    /// is enough.
-    pub(in crate::leader) fn may_go(&self, node: &NodeId) -> bool {
+    /// Whether an agent that is shutting down may exit now. Its time is limited, so one copy
+    /// elsewhere is enough.
+    pub(in crate::leader) fn may_leave(&self, node: &NodeId) -> bool {
         let is_source = self
             .copies
             .planner
             .orders()
-            .any(|(_, asked)| asked.from.contains(node));
-        let can_be_saved = |(job, one): (&Job, Shortfall<'_>)| {
-            // A usable node is worth another try.
+            .any(|(_, order)| order.sources.contains(node));
+        let can_be_saved = |(job, shortfall): (&Job, Shortfall<'_>)| {
+            // A usable node is worth retrying, even after a failure.
             let is_usable = |node| self.cluster.node(node).is_some_and(Node::accepts_workers);
-            let has_target = one.candidates().any(|(node, _)| is_usable(node))
-                || self.obstacle(job, &one).is_none();
-            one.copies == 0 && one.sources().next().is_some() && has_target
+            let has_target = shortfall.candidates().any(|(node, _)| is_usable(node))
+                || self.obstacle(job, &shortfall).is_none();
+            shortfall.copies == 0 && shortfall.sources().next().is_some() && has_target
         };
-        // Until its departure is committed, its own copies would count as safe.
+        // Until the node's departure is committed, its own copies would count as safe.
         let still_counts = self.cluster.node(node).is_some_and(Node::is_in_service);
         !still_counts
             && !self.cluster.has_workers_on(node)
-            && !self.inputs.needs(node)
+            && !self.inputs.must_stay(node)
             && !is_source
             && !self.shortfalls_on(node).any(can_be_saved)
             && self.pending_verification(node).is_none()
@@ -140,27 +153,31 @@ impl<L: Log> Leader<L> {
         jobs.flat_map(|job| {
             shortfalls(&self.cluster, job)
                 .into_iter()
-                .map(move |one| (job, one))
+                .map(move |shortfall| (job, shortfall))
         })
-        .filter(move |(_, one)| one.checkpoint.holder(node).is_some())
+        .filter(move |(_, shortfall)| shortfall.checkpoint.holder(node).is_some())
     }
 
-    /// The first copy of a training job's checkpoint is routine, as long as it can be made.
-    fn is_at_risk(&self, job: &Job, one: &Shortfall<'_>) -> bool {
+    /// Whether a shortfall deserves a warning. A training job's new checkpoint doesn't, as long as
+    /// it can be copied.
+    fn is_at_risk(&self, job: &Job, shortfall: &Shortfall<'_>) -> bool {
         let is_routine = || {
             let mut lost = job.lost_copies.iter().map(|lost| lost.checkpoint.id());
-            let is_new = one.copies == one.checkpoint.holders.len()
-                && !lost.any(|id| id == one.checkpoint.id());
-            is_new && !job.busy_nodes().is_empty() && self.obstacle(job, one).is_none()
+            let is_new = shortfall.copies == shortfall.checkpoint.holders.len()
+                && !lost.any(|id| id == shortfall.checkpoint.id());
+            is_new && !job.busy_nodes().is_empty() && self.obstacle(job, shortfall).is_none()
         };
-        !self.is_run && one.copies < COPIES && !is_routine()
+        !self.is_ephemeral && shortfall.copies < COPIES && !is_routine()
     }
 
-    fn obstacle(&self, job: &Job, one: &Shortfall<'_>) -> Option<String> {
-        if one.sources().next().is_none() {
+    /// Why no further copy can be created, or `None` if one can.
+    fn obstacle(&self, job: &Job, shortfall: &Shortfall<'_>) -> Option<String> {
+        if shortfall.sources().next().is_none() {
             return Some("no node with a whole copy can be reached".to_owned());
         }
-        let subject = (job.id.clone(), one.checkpoint.key.step);
-        self.copies.planner.obstacle(&subject, one.candidates())
+        let subject = (job.id.clone(), shortfall.checkpoint.key.step);
+        self.copies
+            .planner
+            .obstacle(&subject, shortfall.candidates())
     }
 }

@@ -1,4 +1,4 @@
-//! What clients ask.
+//! The requests that API handlers send to the leader loop on behalf of clients.
 
 use convoy_common::accounts::AccountChange;
 use convoy_common::ids::{JobId, NodeId, UserName};
@@ -12,31 +12,31 @@ use convoy_state_machine::view::JobSummary;
 use tokio::sync::watch;
 
 use super::super::{
-    CleanWanted, EventPage, EventsWanted, JobsWanted, ListedNode, LogPart, LogWanted, NumberedView,
-    Page, Refused, SliceWanted, SubmittedSpec, WireFault,
+    CleanupRequest, EventPage, EventQuery, JobQuery, LeaderError, ListedNode, LogPart, LogQuery,
+    NumberedView, Page, SliceQuery, SubmittedSpec, WireFault,
 };
 use super::Reply;
 
-/// What a client asks.
+/// A client's request and the channel for its response.
 #[derive(Debug)]
 pub(crate) enum ClientRequest {
     Submit {
         submission: Box<Submission>,
         reply: Reply<JobId>,
     },
-    Order {
+    ControlJob {
         job: JobId,
-        order: JobOrder,
+        action: JobAction,
         origin: Option<Origin>,
         reply: Reply<()>,
     },
     Annotate {
-        note: Box<Note>,
+        annotation: Box<Annotation>,
         reply: Reply<()>,
     },
     Drain {
         node: NodeId,
-        /// None: it takes workers again.
+        /// `None` ends the drain.
         reason: Option<String>,
         origin: Option<Origin>,
         reply: Reply<()>,
@@ -79,7 +79,7 @@ pub(crate) enum ClientRequest {
         reply: Reply<ListedNode>,
     },
     Events {
-        wanted: EventsWanted,
+        query: EventQuery,
         reply: Reply<EventPage>,
     },
     Curve {
@@ -87,70 +87,71 @@ pub(crate) enum ClientRequest {
         reply: Reply<Vec<CurvePoint>>,
     },
     ReadLog {
-        wanted: LogWanted,
+        query: LogQuery,
         reply: Reply<LogPart>,
     },
     ReadSlice {
-        wanted: SliceWanted,
+        query: SliceQuery,
         reply: Reply<LogPart>,
     },
-    /// Causes a fault on a node; answered with what was done.
-    Disturb {
+    /// Injects a fault on a node. The response describes what was done.
+    InjectFault {
         node: NodeId,
         fault: WireFault,
         reply: Reply<String>,
     },
-    /// All of it; a clone is cheap.
+    /// The whole replicated state, which is cheap to clone.
     State {
         reply: Reply<Cluster>,
     },
-    /// Has an agent delete files of removed jobs; answered with an encoded `CleanNodeReply`.
+    /// Makes an agent delete the files of removed jobs. The response is an encoded
+    /// `CleanNodeReply`.
     Clean {
-        wanted: CleanWanted,
+        cleanup: CleanupRequest,
         reply: Reply<Vec<u8>>,
     },
     ListJobs {
-        wanted: JobsWanted,
+        query: JobQuery,
         reply: Reply<Page<JobSummary>>,
     },
     ListNodes {
         after: Option<NodeId>,
-        /// So many at most, if not as many as fit.
-        most: Option<usize>,
+        /// Defaults to a full page.
+        limit: Option<usize>,
         reply: Reply<Page<ListedNode>>,
     },
 }
 
 impl ClientRequest {
-    pub(in crate::leader) fn refuse(self, why: Refused) {
+    pub(in crate::leader) fn reject(self, error: LeaderError) {
         match self {
-            Self::Submit { reply, .. } => reply.give(Err(why)),
-            Self::Order { reply, .. }
+            Self::Submit { reply, .. } => reply.send(Err(error)),
+            Self::ControlJob { reply, .. }
             | Self::Annotate { reply, .. }
             | Self::Drain { reply, .. }
             | Self::SetQuota { reply, .. }
             | Self::ChangeAccounts { reply, .. }
-            | Self::RemoveNode { reply, .. } => reply.give(Err(why)),
-            Self::Describe { reply, .. } => reply.give(Err(why)),
-            Self::Watch { reply, .. } => reply.give(Err(why)),
-            Self::Spec { reply, .. } => reply.give(Err(why)),
-            Self::Ledger { reply, .. } => reply.give(Err(why)),
-            Self::Node { reply, .. } => reply.give(Err(why)),
-            Self::Events { reply, .. } => reply.give(Err(why)),
-            Self::Curve { reply, .. } => reply.give(Err(why)),
-            Self::ReadLog { reply, .. } | Self::ReadSlice { reply, .. } => reply.give(Err(why)),
-            Self::Disturb { reply, .. } => reply.give(Err(why)),
-            Self::State { reply } => reply.give(Err(why)),
-            Self::Clean { reply, .. } => reply.give(Err(why)),
-            Self::ListJobs { reply, .. } => reply.give(Err(why)),
-            Self::ListNodes { reply, .. } => reply.give(Err(why)),
+            | Self::RemoveNode { reply, .. } => reply.send(Err(error)),
+            Self::Describe { reply, .. } => reply.send(Err(error)),
+            Self::Watch { reply, .. } => reply.send(Err(error)),
+            Self::Spec { reply, .. } => reply.send(Err(error)),
+            Self::Ledger { reply, .. } => reply.send(Err(error)),
+            Self::Node { reply, .. } => reply.send(Err(error)),
+            Self::Events { reply, .. } => reply.send(Err(error)),
+            Self::Curve { reply, .. } => reply.send(Err(error)),
+            Self::ReadLog { reply, .. } | Self::ReadSlice { reply, .. } => reply.send(Err(error)),
+            Self::InjectFault { reply, .. } => reply.send(Err(error)),
+            Self::State { reply } => reply.send(Err(error)),
+            Self::Clean { reply, .. } => reply.send(Err(error)),
+            Self::ListJobs { reply, .. } => reply.send(Err(error)),
+            Self::ListNodes { reply, .. } => reply.send(Err(error)),
         }
     }
 }
 
-/// What is to become of a job.
+/// A change that a client requests to a job.
 #[derive(Debug)]
-pub(crate) enum JobOrder {
+pub(crate) enum JobAction {
     Cancel {
         reason: String,
     },
@@ -178,7 +179,7 @@ pub(crate) struct Submission {
 }
 
 #[derive(Debug)]
-pub(crate) struct Note {
+pub(crate) struct Annotation {
     pub(crate) job: JobId,
     pub(crate) key: String,
     pub(crate) value: Option<String>,

@@ -1,4 +1,4 @@
-//! Requests about the coordinators themselves.
+//! The requests to the leader loop that describe or change the set of coordinators.
 
 use convoy_consensus::ReplicaId;
 use convoy_state_machine::job::EndedJobCounts;
@@ -6,13 +6,13 @@ use convoy_state_machine::replica::Replica;
 use convoy_state_machine::version::ClusterVersion;
 
 use super::Reply;
-use crate::leader::Refused;
+use crate::leader::LeaderError;
 
-/// What is asked about the coordinators themselves. Whoever is `departed` had a folder, and does not belong to the group.
+/// In all variants, `departed` lists former members, whose ids must not be reused.
 #[derive(Debug)]
 pub(crate) enum CoordinatorRequest {
-    /// What this coordinator knows, leader or not.
-    Known { reply: Reply<KnownCoordinators> },
+    /// Served from the local state, on followers too.
+    Info { reply: Reply<ClusterInfo> },
     Add {
         replica: ReplicaId,
         /// `HOST:PORT`
@@ -28,7 +28,7 @@ pub(crate) enum CoordinatorRequest {
     Replace {
         old: ReplicaId,
         new: ReplicaId,
-        /// `HOST:PORT` of the new one.
+        /// The new coordinator's `HOST:PORT`.
         address: String,
         departed: Vec<ReplicaId>,
         reply: Reply<ReplaceProgress>,
@@ -36,32 +36,31 @@ pub(crate) enum CoordinatorRequest {
 }
 
 impl CoordinatorRequest {
-    pub(in crate::leader) fn is_for_anyone(&self) -> bool {
-        matches!(self, Self::Known { .. })
+    pub(in crate::leader) fn works_on_followers(&self) -> bool {
+        matches!(self, Self::Info { .. })
     }
 
-    pub(super) fn refuse(self, why: Refused) {
+    pub(super) fn reject(self, error: LeaderError) {
         match self {
-            Self::Known { reply } => reply.give(Err(why)),
-            Self::Add { reply, .. } | Self::Remove { reply, .. } => reply.give(Err(why)),
-            Self::Replace { reply, .. } => reply.give(Err(why)),
+            Self::Info { reply } => reply.send(Err(error)),
+            Self::Add { reply, .. } | Self::Remove { reply, .. } => reply.send(Err(error)),
+            Self::Replace { reply, .. } => reply.send(Err(error)),
         }
     }
 }
 
-/// What the state says of the whole cluster.
+/// Cluster-wide facts from the replicated state.
 #[derive(Clone, Debug)]
-pub(crate) struct KnownCoordinators {
+pub(crate) struct ClusterInfo {
     pub(crate) version: ClusterVersion,
-    /// Of all its jobs.
-    pub(crate) endings: EndedJobCounts,
+    pub(crate) ended_jobs: EndedJobCounts,
     pub(crate) replicas: Vec<(ReplicaId, Replica)>,
 }
 
-/// How far a replacement is.
+/// The progress of replacing a coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReplaceProgress {
     Done,
-    /// Asked again, the next step is done.
+    /// Not done yet. Repeating the request performs the next step.
     WaitsFor(String),
 }

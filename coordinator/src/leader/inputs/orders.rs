@@ -1,4 +1,5 @@
-//! What each node is told about inputs.
+//! Computes and sends each agent's input orders: which job inputs to keep, pin, stage or repair,
+//! and which nodes to fetch them from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,43 +13,44 @@ use convoy_state_machine::time::MonotonicTime;
 
 use super::{Inputs, source};
 use crate::leader::AgentDirective;
-use crate::leader::sessions::{Sessions, Unsent};
+use crate::leader::sessions::{DirectiveSendError, Sessions};
 
 impl Inputs {
-    /// Plans repairs, and tells every node whose orders have changed.
-    pub(in crate::leader) fn perform(
+    /// Plans repairs, and sends orders to every node for which they have changed.
+    pub(in crate::leader) fn send_orders(
         &mut self,
         cluster: &Cluster,
         sessions: &mut Sessions,
         now: MonotonicTime,
     ) {
-        self.forget_gone(cluster, sessions);
-        self.note_unreported(cluster, sessions, now);
+        self.prune(cluster, sessions);
+        self.update_unreported(cluster, sessions, now);
         self.plan_repairs(cluster, sessions, now);
         if self.stores.is_empty() {
             return;
         }
         let mut orders = self.orders(cluster, sessions);
-        for node in self.told.keys() {
+        for node in self.sent_orders.keys() {
             orders.entry(node.clone()).or_default();
         }
         for (node, orders) in orders {
-            let is_told = self.told.get(&node).and_then(Option::as_ref) == Some(&orders);
-            let Some(agent) = sessions.agent(&node).filter(|_| !is_told) else {
+            let is_unchanged =
+                self.sent_orders.get(&node).and_then(Option::as_ref) == Some(&orders);
+            let Some(agent) = sessions.agent(&node).filter(|_| !is_unchanged) else {
                 continue;
             };
             let sent = agent.outbound.send(AgentDirective::Inputs(orders.clone()));
-            if sent == Err(Unsent::Slow) {
+            if sent == Err(DirectiveSendError::Full) {
                 sessions.drop_slow_agent(&node);
             }
             match orders == InputOrders::default() {
-                true => self.told.remove(&node),
-                false => self.told.insert(node, Some(orders)),
+                true => self.sent_orders.remove(&node),
+                false => self.sent_orders.insert(node, Some(orders)),
             };
         }
     }
 
-    /// Of the nodes that have anything to do with an open job.
+    /// The orders of all nodes that are involved in an open job.
     fn orders(&self, cluster: &Cluster, sessions: &Sessions) -> BTreeMap<NodeId, InputOrders> {
         let mut orders: BTreeMap<NodeId, InputOrders> = BTreeMap::new();
         let all_nodes_reported = cluster.nodes().all(|(node, _)| self.has_store(node));
@@ -81,7 +83,7 @@ impl Inputs {
                 orders.jobs.insert(job.id.clone(), order);
             }
         }
-        for (node, repair) in self.repairs.under_way() {
+        for (node, repair) in self.repairs.in_flight() {
             let orders = orders.entry(node.clone()).or_default();
             if let RepairSubject::Input(id) = repair.subject {
                 orders.pinned.insert(id);
@@ -91,19 +93,20 @@ impl Inputs {
         orders
     }
 
-    /// The node that pins: one that stages the job now, since one whose workers run has no reason
-    /// to. It stays the same while it does.
+    /// Chooses the node that pins the job's inputs. It must be staging the job, since a node whose
+    /// workers already run has no reason to pin. The choice is stable while that node is staging.
     fn pinner<'a>(&self, job: &Job, nodes: &BTreeSet<&'a NodeId>) -> Option<&'a NodeId> {
-        let stages = |node: &&NodeId| {
+        let is_staging = |node: &&NodeId| {
             let store = self.stores.get(*node);
             store.is_some_and(|store| store.report.staging.contains_key(&job.id))
         };
-        let staging = || nodes.iter().copied().filter(stages);
-        let present = staging().find(|node| self.is_pinner(node, &job.id));
-        present.or_else(|| staging().next())
+        let staging = || nodes.iter().copied().filter(is_staging);
+        let current = staging().find(|node| self.is_pinner(node, &job.id));
+        current.or_else(|| staging().next())
     }
 
-    /// Those that hold its inputs. Before its data are pinned, also others that may have them.
+    /// The nodes that hold the job's inputs. Until its data are pinned, also other nodes that may
+    /// have them.
     fn sources(
         &self,
         job: &Job,
@@ -130,7 +133,7 @@ impl Inputs {
     }
 }
 
-/// Whether nodes of `job` may be waiting for its pinner: data are pinned last.
+/// Whether the nodes of `job` may be waiting for its pinner. Data are pinned last.
 pub(super) fn awaits_pin(job: &Job, unpinned: &[InputKind]) -> bool {
     !unpinned.is_empty() && !job.inputs.contains_key(&InputKind::Data)
 }

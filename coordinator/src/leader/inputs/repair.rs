@@ -1,4 +1,5 @@
-//! Keeps the inputs of open jobs on two nodes, whichever nodes are lost or leave.
+//! Keeps each input (network, starting weights or data) of an open job on two nodes, by ordering
+//! new copies when nodes are lost or leave.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,43 +17,43 @@ use super::{Inputs, source};
 use crate::leader::planner::Planner;
 use crate::leader::sessions::Sessions;
 
-/// For an agent to find the leader and report on its store. One of an earlier release never does.
-const REPORT_MS: u64 = 10_000;
+/// How long an agent has to find the leader and report its store. Older agents never report.
+const REPORT_TIMEOUT_MS: u64 = 10_000;
 
-/// The nodes whose stores may decide whether an input is safe, and that have not reported on them,
-/// as after a change of leader.
+/// The nodes that haven't reported their stores yet, as after a leader change, and may hold an
+/// input that otherwise seems to be at risk.
 #[derive(Debug, Default)]
-pub(super) struct Unreported {
+pub(super) struct UnreportedNodes {
     since: BTreeMap<NodeId, MonotonicTime>,
-    /// Whether one of them is still expected to.
+    /// Whether any of these nodes is still within [`REPORT_TIMEOUT_MS`].
     pub(super) is_awaited: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
     pub(super) planner: Planner<RepairSubject, Repair>,
-    /// Inputs that are on no node that stays, and why they can't be copied.
+    /// The inputs that no staying node has, and why they can't be copied.
     obstacles: BTreeMap<RepairSubject, String>,
-    /// Nodes that leave, and have to stay until a repair is done.
-    needed: BTreeSet<NodeId>,
-    /// The SHA-256 of each job's network, if its spec has one: parsed once.
+    /// Leaving nodes that must stay until a repair is done.
+    needed_nodes: BTreeSet<NodeId>,
+    /// Caches the SHA-256 of each job's network, if its spec has one.
     networks: BTreeMap<JobId, Option<String>>,
 }
 
 impl Repairs {
-    pub(super) fn under_way(&self) -> impl Iterator<Item = (&NodeId, &Repair)> {
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = (&NodeId, &Repair)> {
         self.planner.orders()
     }
 
     pub(super) fn needs(&self, node: &NodeId) -> bool {
-        self.needed.contains(node)
+        self.needed_nodes.contains(node)
     }
 
-    pub(super) fn failed(
+    pub(super) fn on_failed(
         &mut self,
         node: &NodeId,
         subject: &RepairSubject,
-        why: &str,
+        reason: &str,
         now: MonotonicTime,
     ) {
         if self
@@ -60,12 +61,12 @@ impl Repairs {
             .order(node)
             .is_some_and(|repair| repair.subject == *subject)
         {
-            tracing::warn!(%node, ?subject, why, "an input was not copied");
-            self.planner.fail(node, why, now);
+            tracing::warn!(%node, ?subject, why = reason, "an input was not copied");
+            self.planner.fail(node, reason, now);
         }
     }
 
-    /// The network of a job without workers that only the coordinators have.
+    /// The job's network, if only the coordinators have it and the job has no workers.
     fn unpinned_network(&mut self, job: &Job, cluster: &Cluster) -> Option<RepairSubject> {
         let is_unpinned = cluster.unpinned_inputs(job).contains(&InputKind::Network);
         if !is_unpinned || !job.busy_nodes().is_empty() {
@@ -86,8 +87,9 @@ impl Repairs {
 }
 
 impl Inputs {
-    /// Looks for them while an input of an open job is on no node that is known to stay.
-    pub(super) fn note_unreported(
+    /// Unreported nodes are tracked only while some input of an open job has no holder that is
+    /// known to stay.
+    pub(super) fn update_unreported(
         &mut self,
         cluster: &Cluster,
         sessions: &Sessions,
@@ -96,7 +98,7 @@ impl Inputs {
         let before = std::mem::take(&mut self.unreported.since);
         let is_safe = |id| {
             self.holders_of(&id)
-                .any(|node| self.stays(node, cluster, sessions))
+                .any(|node| self.is_staying(node, cluster, sessions))
         };
         let mut pins = cluster.open_jobs().flat_map(|job| job.pins().into_values());
         if !pins.all(is_safe) {
@@ -107,13 +109,13 @@ impl Inputs {
             self.unreported.since = since.collect();
         }
         let mut since = self.unreported.since.values();
-        self.unreported.is_awaited = since.any(|since| now.ms_since(*since) < REPORT_MS);
+        self.unreported.is_awaited = since.any(|since| now.ms_since(*since) < REPORT_TIMEOUT_MS);
     }
 
-    fn stays(&self, node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> bool {
+    fn is_staying(&self, node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> bool {
         let is_leaving = sessions
             .agent(node)
-            .is_none_or(|agent| agent.leaves.is_some());
+            .is_none_or(|agent| agent.leave_reason.is_some());
         self.has_store(node) && !is_leaving && cluster.node(node).is_some_and(Node::is_in_service)
     }
 
@@ -130,45 +132,47 @@ impl Inputs {
         repairs
             .networks
             .retain(|job, _| cluster.job(job).is_some_and(|job| !job.phase.is_over()));
-        let stays = |node: &NodeId| self.stays(node, cluster, sessions);
-        let mut lacking = BTreeSet::new();
+        let is_staying = |node: &NodeId| self.is_staying(node, cluster, sessions);
+        let mut under_replicated = BTreeSet::new();
         for job in cluster.open_jobs() {
             let pins = job.pins().into_values();
-            let pins = pins.filter(|id| self.lacks_copy(id, job, stays));
-            lacking.extend(
+            let pins = pins.filter(|id| self.lacks_copy(id, job, is_staying));
+            under_replicated.extend(
                 pins.map(RepairSubject::Input)
                     .chain(repairs.unpinned_network(job, cluster)),
             );
         }
         repairs.planner.retain(|node, repair| {
-            stays(node) && lacking.contains(&repair.subject) && !self.holds(node, &repair.subject)
+            is_staying(node)
+                && under_replicated.contains(&repair.subject)
+                && !self.holds(node, &repair.subject)
         });
-        repairs.needed.clear();
+        repairs.needed_nodes.clear();
         repairs.obstacles.clear();
-        for subject in lacking {
-            self.assign(&mut repairs, subject, stays, sessions, now);
+        for subject in under_replicated {
+            self.assign(&mut repairs, subject, is_staying, sessions, now);
         }
         self.repairs = repairs;
     }
 
-    /// Whether an input that some node has is on too few that stay, and no node of `job` is about
-    /// to have it anyway.
-    fn lacks_copy(&self, id: &Digest, job: &Job, stays: impl Fn(&NodeId) -> bool) -> bool {
+    /// Whether an existing input is on too few staying nodes, and no node of `job` is about to
+    /// fetch it anyway.
+    fn lacks_copy(&self, id: &Digest, job: &Job, is_staying: impl Fn(&NodeId) -> bool) -> bool {
         let copies = self
             .holders_of(id)
-            .filter(|node| stays(node))
+            .filter(|node| is_staying(node))
             .take(INPUT_COPIES)
             .count();
-        let fetches = |node: &&NodeId| {
+        let is_fetching = |node: &&NodeId| {
             let report = self.stores.get(*node).map(|store| &store.report);
-            let is_coming = |report: &InputReport| {
+            let will_receive = |report: &InputReport| {
                 report.staging.contains_key(&job.id) && !report.held.contains(id)
             };
-            report.is_some_and(is_coming) && stays(node)
+            report.is_some_and(will_receive) && is_staying(node)
         };
         self.holders.contains_key(id)
             && copies < INPUT_COPIES
-            && (copies == 0 || !job.busy_nodes().iter().any(fetches))
+            && (copies == 0 || !job.busy_nodes().iter().any(is_fetching))
     }
 
     fn holds(&self, node: &NodeId, subject: &RepairSubject) -> bool {
@@ -190,7 +194,7 @@ impl Inputs {
         &self,
         repairs: &mut Repairs,
         subject: RepairSubject,
-        stays: impl Fn(&NodeId) -> bool,
+        is_staying: impl Fn(&NodeId) -> bool,
         sessions: &Sessions,
         now: MonotonicTime,
     ) {
@@ -198,7 +202,7 @@ impl Inputs {
             let others = self
                 .stores
                 .iter()
-                .filter(|(node, _)| stays(node) && !self.holds(node, &subject));
+                .filter(|(node, _)| is_staying(node) && !self.holds(node, &subject));
             others.map(|(node, store)| (node, Reverse(store.report.held.len())))
         };
         let holders = || self.holders_of_subject(&subject);
@@ -210,13 +214,13 @@ impl Inputs {
             let subject = subject.clone();
             planner.start(node, subject.clone(), Repair { subject, sources });
         }
-        if !holders().any(&stays) {
+        if !holders().any(&is_staying) {
             match planner
                 .obstacle(&subject, candidates())
                 .filter(|_| !planner.is_running(&subject))
             {
                 Some(obstacle) => drop(repairs.obstacles.insert(subject, obstacle)),
-                None => repairs.needed.extend(holders().cloned()),
+                None => repairs.needed_nodes.extend(holders().cloned()),
             }
         }
     }

@@ -1,7 +1,8 @@
-//! Where the members of a job stand at this moment, and who of them stands still. Pure.
+//! Tracks the position and speed of a job's workers, to detect stalls and to rebalance data shards.
+//! Pure.
 //!
-//! A worker may be heard and yet not get on: its thread waits for a disk or a device that never answers, and all others wait for it in
-//! the next reduction. Time is that of a [`crate::leader::clock::PatientClock`].
+//! A worker can send heartbeats and yet be stuck on a disk or device, while all others wait for it
+//! in the next reduction. Times come from the [`crate::leader::clock::LeaderClock`].
 
 #[cfg(test)]
 mod tests;
@@ -14,156 +15,173 @@ use convoy_state_machine::records::Member;
 use convoy_state_machine::time::{MonotonicTime, Seconds};
 use convoy_state_machine::view::{Pace, StepTimes};
 
-/// Another division of data shards must be better for so long before members are moved for it.
-const LASTING_MS: u64 = 30_000;
+/// A different assignment of data shards must stay better for this long before the job switches to
+/// it.
+const REBALANCE_DELAY_MS: u64 = 30_000;
 
-/// Where a worker that trains said it was.
+/// A training worker's periodic report of its position and speed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Activity {
-    /// Of the step or evaluation that it is in.
+    /// The step or evaluation in progress.
     pub(crate) position: Position,
-    /// It did its part, and waits for what the others have to add.
+    /// The worker has contributed to a reduction and is waiting for the others.
     pub(crate) waits_for_others: bool,
-    /// The parts of steps and evaluations that it is done with.
-    pub(crate) moves: u64,
-    /// Reductions of the position's generation that it came out of; its members count alike.
+    /// The number of parts of steps and evaluations completed.
+    pub(crate) progress_count: u64,
+    /// The reductions completed in the current generation. Comparable between its members.
     pub(crate) reductions: u64,
-    /// Its own computing time for one data shard; 0 until it is known.
+    /// The compute time for one data shard; 0 until known.
     pub(crate) shard_us: u64,
-    /// Where the time of its newest steps went, once it is known.
+    /// The time breakdown of recent steps, once known.
     pub(crate) step_times: Option<StepTimes>,
 }
 
 /// The newest activity of each worker of a job.
 #[derive(Debug, Default)]
-pub(super) struct Activities {
-    newest: BTreeMap<WorkerId, Seen>,
-    /// Since when another division of data shards is better than the running one.
+pub(super) struct ActivityTracker {
+    latest: BTreeMap<WorkerId, Observation>,
+    /// Since when a different assignment of data shards has been better than the current one.
     better_since: Option<MonotonicTime>,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct Observation {
     worker: WorkerRef,
     activity: Activity,
-    /// It has been just there since.
-    since: MonotonicTime,
-    /// It was heard last. Who is silent says nothing about whether it stands still.
-    at: MonotonicTime,
+    unchanged_since: MonotonicTime,
+    /// A stall is measured only up to this time, because a silent worker may or may not be stalled.
+    last_seen: MonotonicTime,
 }
 
-/// Why a group does not get on.
+/// Why a group is making no progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Standstill {
-    /// One member does not come to where others wait for it.
+pub(super) enum Stall {
+    /// One member doesn't reach the reduction in which the others are waiting.
     Stuck { worker: WorkerRef, reason: String },
-    /// All wait for each other.
+    /// All members are waiting for each other.
     Deadlock { reason: String },
 }
 
-impl Seen {
-    fn still_ms(&self) -> u64 {
-        self.at.ms_since(self.since)
+impl Observation {
+    fn stalled_ms(&self) -> u64 {
+        self.last_seen.ms_since(self.unchanged_since)
     }
 
-    /// Whether it came out of a reduction that `other` still stands in.
+    /// Whether this worker has completed a reduction that `other` hasn't.
     fn is_past(&self, other: &Self) -> bool {
         let (own, other) = (&self.activity, &other.activity);
         own.position.generation == other.position.generation && own.reductions > other.reductions
     }
 }
 
-impl Activities {
-    /// `worker` was there at `now`.
-    pub(super) fn heard(&mut self, worker: &WorkerRef, activity: Activity, now: MonotonicTime) {
-        let whereabouts =
-            |activity: &Activity| (activity.position, activity.waits_for_others, activity.moves);
-        let before = self.newest.get(&worker.worker);
-        let before = before.filter(|seen| seen.worker == *worker);
-        let still = before.filter(|seen| whereabouts(&seen.activity) == whereabouts(&activity));
-        let seen = Seen {
-            since: still.map_or(now, |seen| seen.since),
+impl ActivityTracker {
+    pub(super) fn record(&mut self, worker: &WorkerRef, activity: Activity, now: MonotonicTime) {
+        let progress_key = |activity: &Activity| {
+            (
+                activity.position,
+                activity.waits_for_others,
+                activity.progress_count,
+            )
+        };
+        let before = self.latest.get(&worker.worker);
+        let before = before.filter(|observed| observed.worker == *worker);
+        let unchanged =
+            before.filter(|observed| progress_key(&observed.activity) == progress_key(&activity));
+        let observed = Observation {
+            unchanged_since: unchanged.map_or(now, |observed| observed.unchanged_since),
             worker: worker.clone(),
             activity,
-            at: now,
+            last_seen: now,
         };
-        self.newest.insert(worker.worker, seen);
+        self.latest.insert(worker.worker, observed);
     }
 
-    /// How long a worker takes for a data shard, or its life before this one did; 0 where that is not known.
+    /// A worker's time per data shard, possibly from its previous incarnation; 0 if unknown.
     pub(super) fn shard_us(&self, worker: WorkerId) -> u64 {
-        self.newest
+        self.latest
             .get(&worker)
-            .map_or(0, |seen| seen.activity.shard_us)
+            .map_or(0, |observed| observed.activity.shard_us)
     }
 
-    /// How fast each worker is that ever said it.
+    /// The speed of each worker that has reported any activity.
     pub(super) fn paces(&self) -> BTreeMap<WorkerId, Pace> {
         let pace = |activity: &Activity| Pace {
             shard_us: activity.shard_us,
             step: activity.step_times,
         };
-        let newest = self.newest.iter();
-        newest
-            .map(|(worker, seen)| (*worker, pace(&seen.activity)))
+        let latest = self.latest.iter();
+        latest
+            .map(|(worker, observed)| (*worker, pace(&observed.activity)))
             .collect()
     }
 
-    /// Whether those who train in `generation` or go over to the next one stand still, and why. Only who waits for others shows
-    /// that someone does: where nobody waits, all may be slow, or a file server is away, and to end workers would help nobody. Of
-    /// several that stand still, the one that does so for longest is named.
-    pub(super) fn standstill<'a>(
+    /// Detects a stall among the workers that train in `generation` or are switching to the next.
+    /// Some member must be waiting: otherwise all may be slow or a file server may be down, and an
+    /// eviction wouldn't help. Of several stuck workers, the one stuck longest is named.
+    pub(super) fn detect_stall<'a>(
         &self,
         generation: Generation,
         members: impl IntoIterator<Item = &'a WorkerRef>,
         timeout_ms: u64,
-    ) -> Option<Standstill> {
-        let seen = members.into_iter().map(|member| {
-            let seen = self.newest.get(&member.worker);
-            seen.filter(|seen| {
-                seen.worker == *member && seen.activity.position.generation >= generation
+    ) -> Option<Stall> {
+        let observed = members.into_iter().map(|member| {
+            let observed = self.latest.get(&member.worker);
+            observed.filter(|observed| {
+                observed.worker == *member && observed.activity.position.generation >= generation
             })
         });
-        let seen: Vec<&Seen> = seen.collect::<Option<_>>()?;
-        // Nobody gets past a reduction before all added to it: who still waits in one that another came out of does not wait for others.
-        let waits = |member: &Seen| {
-            member.activity.waits_for_others && !seen.iter().any(|other| other.is_past(member))
+        let observed: Vec<&Observation> = observed.collect::<Option<_>>()?;
+        // A reduction completes only after all have contributed, so a worker still inside one that
+        // another has completed isn't waiting for anyone.
+        let is_waiting = |member: &Observation| {
+            member.activity.waits_for_others && !observed.iter().any(|other| other.is_past(member))
         };
-        let (inside, outside): (Vec<&Seen>, Vec<&Seen>) =
-            seen.iter().copied().partition(|member| waits(member));
-        let waiting = inside.iter().max_by_key(|seen| seen.still_ms())?;
-        if waiting.still_ms() < timeout_ms {
+        let (waiters, non_waiters): (Vec<&Observation>, Vec<&Observation>) = observed
+            .iter()
+            .copied()
+            .partition(|member| is_waiting(member));
+        let longest_waiter = waiters
+            .iter()
+            .max_by_key(|observed| observed.stalled_ms())?;
+        if longest_waiter.stalled_ms() < timeout_ms {
             return None;
         }
-        let stood = |seen: &Seen| Seconds {
-            ms: seen.still_ms(),
+        let stall_time = |observed: &Observation| Seconds {
+            ms: observed.stalled_ms(),
         };
-        let longest = outside.iter().rev().max_by_key(|seen| seen.still_ms());
+        let longest = non_waiters
+            .iter()
+            .rev()
+            .max_by_key(|observed| observed.stalled_ms());
         match longest {
-            Some(stuck) if stuck.still_ms() >= timeout_ms => Some(Standstill::Stuck {
+            Some(stuck) if stuck.stalled_ms() >= timeout_ms => Some(Stall::Stuck {
                 worker: stuck.worker.clone(),
                 reason: format!(
                     "it stood still after step {} for {}, while worker {} waited for it for {}",
                     stuck.activity.position.step,
-                    stood(stuck),
-                    waiting.worker.worker,
-                    stood(waiting),
+                    stall_time(stuck),
+                    longest_waiter.worker.worker,
+                    stall_time(longest_waiter),
                 ),
             }),
-            None if inside.iter().all(|seen| seen.still_ms() >= timeout_ms) => {
+            None if waiters
+                .iter()
+                .all(|observed| observed.stalled_ms() >= timeout_ms) =>
+            {
                 let reason = format!(
                     "all its members waited for each other after step {} for {}",
-                    waiting.activity.position.step,
-                    stood(waiting)
+                    longest_waiter.activity.position.step,
+                    stall_time(longest_waiter)
                 );
-                Some(Standstill::Deadlock { reason })
+                Some(Stall::Deadlock { reason })
             }
             Some(_) | None => None,
         }
     }
 
-    /// The division of data shards that should take the place of that of `members`: one that has been better for some time.
-    pub(super) fn better_division(
+    /// A new assignment of data shards to `members`, once it has been better for
+    /// [`REBALANCE_DELAY_MS`].
+    pub(super) fn better_assignment(
         &mut self,
         members: &[Member],
         now: MonotonicTime,
@@ -173,17 +191,19 @@ impl Activities {
             .map(|member| self.shard_us(member.worker.worker))
             .collect();
         let shards = members.iter().map(|member| member.shards.len());
-        let shards: Vec<u32> = shards.filter_map(|own| u32::try_from(own).ok()).collect();
+        let shards: Vec<u32> = shards
+            .filter_map(|count| u32::try_from(count).ok())
+            .collect();
         let data_shards = shards.iter().sum();
         let is_known = !times.is_empty() && !times.contains(&0);
         let better = is_known.then(|| ShardAssignment::balanced_if_worthwhile(data_shards, &times));
-        let running = ShardAssignment::new(shards, &times);
-        let better = better.filter(|better| better.saved_percent(&running) >= MIN_SAVED_PERCENT);
+        let current = ShardAssignment::new(shards, &times);
+        let better = better.filter(|better| better.saved_percent(&current) >= MIN_SAVED_PERCENT);
         if better.is_none() {
             self.better_since = None;
         }
         let better = better?;
         let since = *self.better_since.get_or_insert(now);
-        (now.ms_since(since) >= LASTING_MS).then_some(better)
+        (now.ms_since(since) >= REBALANCE_DELAY_MS).then_some(better)
     }
 }

@@ -1,4 +1,5 @@
-//! Attempts at the next generation: its candidates stop, get ready, and are committed once all are.
+//! Attempts to form a job's next generation (set of workers). The candidates are sent `Stop` and
+//! then `Prepare`, and the generation is committed once all are ready.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,22 +17,21 @@ use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult};
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 use crate::config::ms;
 use crate::leader::WorkerDirective;
-use crate::leader::proposals::Waiting;
+use crate::leader::proposals::Waiter;
 
-/// What a leader knows about the attempts at one generation.
+/// The leader's volatile state about the attempts to form one generation.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
-    /// The one that is going on.
     current: Option<FormationAttempt>,
-    /// When the first of them began: those that follow on it get no more time.
+    /// When the first attempt started. Later attempts share its deadline.
     since: Option<MonotonicTime>,
-    /// When this leader saw that the job's workers have slots.
+    /// When this leader saw the job's workers get their slots.
     placed_at: Option<MonotonicTime>,
-    /// Whether all workers were attached at one time.
-    was_complete: bool,
+    /// Whether all workers have been attached at the same time.
+    all_attached_once: bool,
 }
 
 impl Attempts {
@@ -39,52 +39,51 @@ impl Attempts {
         self.current.as_ref()
     }
 
-    /// The one that is going on comes to nothing.
     pub(super) fn drop_current(&mut self) -> Option<FormationAttempt> {
         self.current.take()
     }
 
-    /// What a candidate was told in a session that ended may be lost: its attempt is over.
-    pub(super) fn drop_current_of(&mut self, worker: &WorkerRef) {
+    /// Call when the worker's session ends, since directives sent to it may have been lost.
+    pub(super) fn drop_current_involving(&mut self, worker: &WorkerRef) {
         self.current
-            .take_if(|forming| forming.has_candidate(worker));
+            .take_if(|formation_attempt| formation_attempt.has_candidate(worker));
     }
 
-    /// Whatever follows has all the time again.
+    /// Drops the current attempt, and gives the next one a fresh deadline.
     pub(super) fn end(&mut self) {
         self.current = None;
         self.since = None;
     }
 
-    /// Other workers take part.
-    pub(super) fn begin_anew(&mut self) {
+    /// Starts over with a different set of workers.
+    pub(super) fn reset(&mut self) {
         self.end();
-        self.was_complete = false;
+        self.all_attached_once = false;
     }
 
-    pub(super) fn placed(&mut self, now: MonotonicTime) {
+    pub(super) fn on_placed(&mut self, now: MonotonicTime) {
         self.placed_at = Some(now);
     }
 
-    /// Since when workers are awaited that have slots, as long as they were not all there.
+    /// When the wait for the placed workers started. `None` once they have all been attached.
     pub(super) fn awaits_workers_since(&self) -> Option<MonotonicTime> {
-        self.placed_at.filter(|_| !self.was_complete)
+        self.placed_at.filter(|_| !self.all_attached_once)
     }
 
-    /// As [`Self::awaits_workers_since`], from now on if this leader did not see that they got their slots.
+    /// Starts that wait now, if this leader didn't see the placement.
     pub(super) fn await_workers(&mut self, now: MonotonicTime) {
         self.placed_at.get_or_insert(now);
     }
 
-    pub(super) fn late_answers(&self, cx: &Context<'_>) -> Option<String> {
-        let forming = self.current.as_ref()?;
-        let overdue = forming.overdue(ms(cx.timings.forming), cx.now)?;
+    pub(super) fn timeout_reason(&self, cx: &JobContext<'_>) -> Option<String> {
+        let formation_attempt = self.current.as_ref()?;
+        let overdue = formation_attempt.overdue(ms(cx.timings.forming_timeout), cx.now)?;
         Some(overdue.to_string())
     }
 
-    /// Someone who does not answer, although it is heard, stands in everyone's way.
-    pub(super) fn overdue(&mut self, cx: &Context<'_>) -> Option<Command> {
-        let reason = self.late_answers(cx)?;
+    /// Evicts a worker that sends heartbeats but blocks the attempt by not responding.
+    pub(super) fn evict_overdue(&mut self, cx: &JobContext<'_>) -> Option<Command> {
+        let reason = self.timeout_reason(cx)?;
         let worker = self.current.as_ref()?.unresponsive().into_iter().next()?;
         self.end();
         Some(Command::EvictWorker { worker, reason })
@@ -92,30 +91,29 @@ impl Attempts {
 }
 
 impl LiveJob {
-    /// Begins an attempt with these workers.
-    pub(super) fn start_attempt(&mut self, cx: &mut Context<'_>, workers: &[WorkerRef]) {
+    pub(super) fn start_attempt(&mut self, cx: &mut JobContext<'_>, workers: &[WorkerRef]) {
         let attempt = cx.leadership.next_attempt();
-        let basis = basis(cx.job, self.candidates(cx, workers));
+        let formation_input = basis(cx.job, self.candidates(cx, workers));
         self.switch.drop_plan();
         let attempts = &mut self.attempts;
-        attempts.was_complete = true;
-        // A worker that comes and goes begins one attempt after the other: all of them share one deadline.
+        attempts.all_attached_once = true;
+        // A flapping worker causes one attempt after another, so they all share one deadline.
         let since = *attempts.since.get_or_insert(cx.now);
-        attempts.current = Some(FormationAttempt::new(attempt, basis, since));
-        // Whatever comes of it, nobody goes on in the generation before.
+        attempts.current = Some(FormationAttempt::new(attempt, formation_input, since));
+        // Whatever the outcome, the previous generation can't continue.
         self.recovery
-            .breaks(format!("its members were stopped for attempt {attempt}"));
+            .mark_broken(format!("its members were stopped for attempt {attempt}"));
         tracing::info!(job = %cx.job.id, %attempt, workers = workers.len(), "attempt begins");
-        cx.mark();
+        cx.invalidate_view();
         for worker in workers {
-            self.tell(cx, worker, WorkerDirective::Stop { attempt });
+            self.send(cx, worker, WorkerDirective::Stop { attempt });
         }
     }
 
-    /// These workers, as what they said in their sessions makes them members.
+    /// Describes these workers as candidates, from what they reported in their sessions.
     pub(super) fn candidates(
         &self,
-        cx: &Context<'_>,
+        cx: &JobContext<'_>,
         workers: &[WorkerRef],
     ) -> BTreeMap<WorkerId, Candidate> {
         let is_elastic = cx.cluster.version() >= ClusterVersion::ELASTIC;
@@ -126,7 +124,7 @@ impl LiveJob {
                 node: cx.job.workers.get(&worker.worker)?.node.clone(),
                 data_address: session.data_address.clone(),
                 build: session.build.clone(),
-                // What a cluster that was not upgraded yet does not know.
+                // Omit what the current cluster version doesn't support.
                 numerics: numerics.map(|class| class.for_version(cx.cluster.version())),
                 shard_us: self.activities.shard_us(worker.worker),
                 worker: worker.clone(),
@@ -136,52 +134,52 @@ impl LiveJob {
         candidates.collect()
     }
 
-    /// A worker answers Stop.
-    pub(super) fn stopped(
+    /// Handles a worker's response to `Stop`.
+    pub(super) fn on_stopped(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         attempt: Attempt,
         worker_state: WorkerState,
     ) {
         match &mut self.attempts.current {
-            None => self.speaks_of_the_past(cx, worker, attempt),
-            Some(forming) => {
-                let next = forming.on_stopped(worker, attempt, worker_state);
-                self.formed_further(cx, attempt, next);
+            None => self.on_unknown_attempt(cx, worker, attempt),
+            Some(formation_attempt) => {
+                let formation_step = formation_attempt.on_stopped(worker, attempt, worker_state);
+                self.advance_attempt(cx, attempt, formation_step);
             }
         }
     }
 
-    /// A worker answers Prepare.
-    pub(super) fn ready(
+    /// Handles a worker's response to `Prepare`.
+    pub(super) fn on_ready(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         attempt: Attempt,
         state: Digest,
     ) {
         match &mut self.attempts.current {
-            None => self.speaks_of_the_past(cx, worker, attempt),
-            Some(forming) => {
-                let next = forming.on_ready(worker, attempt, state);
-                self.formed_further(cx, attempt, next);
+            None => self.on_unknown_attempt(cx, worker, attempt),
+            Some(formation_attempt) => {
+                let formation_step = formation_attempt.on_ready(worker, attempt, state);
+                self.advance_attempt(cx, attempt, formation_step);
             }
         }
     }
 
-    /// Does what follows from an answer.
-    fn formed_further(
+    /// Performs the attempt's next step after a worker's response.
+    fn advance_attempt(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         attempt: Attempt,
-        next: Result<FormationStep, Box<FormationError>>,
+        formation_step: Result<FormationStep, Box<FormationError>>,
     ) {
-        match next {
-            Ok(FormationStep::Wait) => cx.mark(),
+        match formation_step {
+            Ok(FormationStep::Wait) => cx.invalidate_view(),
             Ok(FormationStep::Ignore(stale)) => tracing::info!(%stale, "answer not used"),
             Ok(FormationStep::Prepare(plan)) => {
-                cx.mark();
+                cx.invalidate_view();
                 let plan = Arc::new(plan);
                 let uses_job_key = cx.have_tokens(plan.members.iter().map(|member| &member.worker));
                 for member in &plan.members {
@@ -191,73 +189,79 @@ impl LiveJob {
                         uses_job_key,
                         job: cx.job.id.clone(),
                     };
-                    self.tell(cx, &member.worker, directive);
+                    self.send(cx, &member.worker, directive);
                 }
             }
-            Ok(FormationStep::RollBack(back)) if skips_checkpoint(cx, &back) => {
+            Ok(FormationStep::RollBack(rollback)) if skips_checkpoint(cx, &rollback) => {
                 tracing::info!(%attempt, "a newer checkpoint was completed during the attempt");
-                self.form_anew();
-                cx.mark();
+                self.restart_forming();
+                cx.invalidate_view();
             }
-            Ok(FormationStep::RollBack(back)) => self.go_back(cx, attempt, back),
+            Ok(FormationStep::RollBack(rollback)) => self.propose_rollback(cx, attempt, rollback),
             Ok(FormationStep::Form(formation)) => commit(cx, formation),
-            Err(disagreement) => match *disagreement {
-                FormationError::States(dispute) => self.settle_dispute(cx, &dispute),
+            Err(formation_error) => match *formation_error {
+                FormationError::States(digest_mismatch) => {
+                    self.resolve_mismatch(cx, &digest_mismatch)
+                }
                 other @ (FormationError::Datasets { .. }
                 | FormationError::OtherDataset { .. }
                 | FormationError::Numerics { .. }
                 | FormationError::OtherNumerics { .. }
                 | FormationError::Overdue { .. }) => {
-                    self.note(cx, Cause::CoordinatorDecision(other.to_string()));
+                    self.record_fault(cx, Cause::CoordinatorDecision(other.to_string()));
                 }
             },
         }
     }
 
-    /// It was answered for the generation before the group's.
-    pub(in crate::leader) fn began(
+    /// Continues [`commit`] once the parent generation's `GenerationStarted` is applied or
+    /// rejected.
+    pub(in crate::leader) fn on_parent_started(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         formation: Formation,
-        answer: CommandResult,
+        result: CommandResult,
     ) {
-        match answer {
-            Ok(_) => cx.decide(Command::FormGeneration(formation)),
-            Err(refusal) => {
-                tracing::info!(%refusal, "a new group is formed");
-                self.form_anew();
+        match result {
+            Ok(_) => cx.propose_decision(Command::FormGeneration(formation)),
+            Err(rejection) => {
+                tracing::info!(refusal = %rejection, "a new group is formed");
+                self.restart_forming();
             }
         }
     }
 }
 
-/// Whether the manifest of a newer checkpoint is recorded by now, or on its way to the state. An attempt knows only those from before
-/// it began, and going back abandons all later checkpoints. True also if the last one was lost.
-fn skips_checkpoint(cx: &Context<'_>, back: &Rollback) -> bool {
+/// Whether a checkpoint newer than the rollback target has been recorded or proposed meanwhile. An
+/// attempt knows only the checkpoints from before its start, and a rollback abandons all later
+/// ones. Also true if the job's last checkpoint was lost.
+fn skips_checkpoint(cx: &JobContext<'_>, rollback: &Rollback) -> bool {
     let recorded = cx
         .job
         .restorable_checkpoint(None)
-        .map(|known| known.key.step);
-    let under_way = cx.proposals.under_way().filter_map(|command| {
+        .map(|checkpoint| checkpoint.key.step);
+    let in_flight = cx.proposals.in_flight().filter_map(|command| {
         let Command::ManifestWritten { by, step } = command else {
             return None;
         };
         (by.worker.job == cx.job.id).then_some(*step)
     });
-    under_way.chain(recorded).max() > back.checkpoint || cx.job.has_lost_state()
+    in_flight.chain(recorded).max() > rollback.checkpoint || cx.job.has_lost_state()
 }
 
-/// Has the log decide about a group. First it has to be recorded that the generation before began, as long as one of its members is
-/// there to say so: what was done in a generation that never began does not count, and could not be recorded afterwards.
-fn commit(cx: &mut Context<'_>, formation: Formation) {
+/// Proposes the new generation. First records that its parent started, if one of the parent's
+/// members is still present: work in a generation that never started doesn't count, and the start
+/// couldn't be recorded afterwards.
+fn commit(cx: &mut JobContext<'_>, formation: Formation) {
     let mut members = formation.members.iter();
-    let beginning = members.find_map(|member| cx.beginning(&member.worker, formation.parent));
-    match beginning {
-        Some(beginning) => {
-            let waiting = Waiting::Formation(Box::new(formation));
-            cx.proposals.propose(beginning, waiting);
+    let start_command =
+        members.find_map(|member| cx.start_command(&member.worker, formation.parent));
+    match start_command {
+        Some(start_command) => {
+            let waiter = Waiter::Formation(Box::new(formation));
+            cx.proposals.propose(start_command, waiter);
         }
-        None => cx.decide(Command::FormGeneration(formation)),
+        None => cx.propose_decision(Command::FormGeneration(formation)),
     }
 }
 

@@ -1,51 +1,52 @@
-//! A group whose collective breaks again and again although no member is lost: it is formed ever
-//! more slowly, and then the job fails. A new leader counts from the start.
+//! Detects a group whose collective breaks repeatedly although no worker is lost. The group is
+//! re-formed with exponential backoff, and eventually the job fails. A new leader restarts the
+//! count.
 
 use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::time::{MonotonicTime, Seconds};
 
-use super::deaths::MIN_STALL_MS;
-use super::recovery::doubled;
+use super::losses::MIN_STALL_MS;
+use super::recovery::backoff_ms;
 use crate::leader::sessions::Sessions;
 
 /// A lost worker may break the running group and the next attempt before its loss is known, and
 /// recovery from that must not wait.
-const FREE_BREAKS: u32 = 2;
-/// The first pause; doubled with each break.
-const PAUSE_MS: u64 = 100;
-/// Bounds how long a job idles after a network is mended.
-const MAX_PAUSE_MS: u64 = 5_000;
-/// Breaks that fail the job, if they go on for [`MIN_STALL_MS`].
+const BREAKS_WITHOUT_BACKOFF: u32 = 2;
+/// Doubles with each further break.
+const INITIAL_BACKOFF_MS: u64 = 100;
+/// Bounds how long a job idles after the network recovers.
+const MAX_BACKOFF_MS: u64 = 5_000;
+/// This many breaks fail the job, if they span at least [`MIN_STALL_MS`].
 const MAX_BREAKS: u32 = 10;
-/// Reports of one break that are kept. The first may be that of a neighbour, which only saw its
-/// connection close.
+/// The number of reasons stored per break. More than one, because the first may come from a
+/// neighbour that only saw its connection close.
 const MAX_REASONS: usize = 3;
 
-/// The breaks since the job last got further or its workers changed.
+/// The breaks since the job last made progress or its workers changed.
 #[derive(Debug, Default)]
-pub(super) struct BreakWatch(Option<Streak>);
+pub(super) struct BreakTracker(Option<Streak>);
 
 #[derive(Debug)]
 struct Streak {
     group_state: GroupState,
     count: u32,
-    first: MonotonicTime,
-    last: MonotonicTime,
-    /// The newest that broke.
+    first_at: MonotonicTime,
+    last_at: MonotonicTime,
+    /// The latest attempt that broke.
     attempt: Attempt,
-    /// What its members have reported so far.
+    /// The reasons reported so far for the latest break.
     reasons: Vec<String>,
-    /// The same of the break before, which all have reported. These are shown.
-    earlier_reasons: Vec<String>,
+    /// The reasons for the previous break. Users see these, because they are complete.
+    previous_reasons: Vec<String>,
 }
 
-/// Where a job stands, and with whom.
+/// A job's step and workers. A change in either ends a streak.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct GroupState {
     step: StepIndex,
-    /// Those that have loaded the job: a replacement that never gets so far changes nothing.
+    /// Only workers that have loaded the job, so a replacement that fails to load changes nothing.
     workers: Vec<WorkerRef>,
 }
 
@@ -63,9 +64,9 @@ impl GroupState {
     }
 }
 
-impl BreakWatch {
+impl BreakTracker {
     /// Counts a break. Returns why the job fails, if it does.
-    pub(super) fn broke(
+    pub(super) fn record(
         &mut self,
         group_state: GroupState,
         attempt: Attempt,
@@ -76,22 +77,22 @@ impl BreakWatch {
         let streak = self.0.get_or_insert(Streak {
             group_state,
             count: 1,
-            first: now,
-            last: now,
+            first_at: now,
+            last_at: now,
             attempt,
             reasons: Vec::new(),
-            earlier_reasons: Vec::new(),
+            previous_reasons: Vec::new(),
         });
         let is_new = attempt > streak.attempt;
         if is_new {
-            (streak.count, streak.last, streak.attempt) = (streak.count + 1, now, attempt);
-            streak.earlier_reasons = std::mem::take(&mut streak.reasons);
+            (streak.count, streak.last_at, streak.attempt) = (streak.count + 1, now, attempt);
+            streak.previous_reasons = std::mem::take(&mut streak.reasons);
         }
         let reasons = &mut streak.reasons;
-        if reasons.len() < MAX_REASONS && reasons.iter().all(|known| known != reason) {
+        if reasons.len() < MAX_REASONS && reasons.iter().all(|existing| existing != reason) {
             reasons.push(reason.to_owned());
         }
-        let ms = now.ms_since(streak.first);
+        let ms = now.ms_since(streak.first_at);
         (is_new && streak.count >= MAX_BREAKS && ms >= MIN_STALL_MS).then(|| {
             format!(
                 "{}; that went on for {}, and no worker was lost: check the workers' logs and the network between their nodes (`convoy doctor`), then resume the job",
@@ -102,32 +103,38 @@ impl BreakWatch {
     }
 
     /// Whether the next attempt has to wait.
-    pub(super) fn is_pausing(
+    pub(super) fn is_backing_off(
         &self,
         group_state: impl FnOnce() -> GroupState,
         now: MonotonicTime,
     ) -> bool {
         self.repeated(group_state).is_some_and(|streak| {
-            let pause_ms = doubled(PAUSE_MS, streak.count - FREE_BREAKS - 1, MAX_PAUSE_MS);
-            now.ms_since(streak.last) < pause_ms
+            let delay_ms = backoff_ms(
+                INITIAL_BACKOFF_MS,
+                streak.count - BREAKS_WITHOUT_BACKOFF - 1,
+                MAX_BACKOFF_MS,
+            );
+            now.ms_since(streak.last_at) < delay_ms
         })
     }
 
-    /// For views, while the group keeps breaking.
+    /// A message for job views, while the group keeps breaking.
     pub(super) fn describe(&self, group_state: impl FnOnce() -> GroupState) -> Option<String> {
         self.repeated(group_state).map(Streak::describe)
     }
 
     fn repeated(&self, group_state: impl FnOnce() -> GroupState) -> Option<&Streak> {
         let streak = self.0.as_ref();
-        streak.filter(|streak| streak.count > FREE_BREAKS && streak.group_state == group_state())
+        streak.filter(|streak| {
+            streak.count > BREAKS_WITHOUT_BACKOFF && streak.group_state == group_state()
+        })
     }
 }
 
 impl Streak {
     fn describe(&self) -> String {
         let (count, step) = (self.count, self.group_state.step);
-        let reason = self.earlier_reasons.join("; ");
+        let reason = self.previous_reasons.join("; ");
         format!("the group broke {count} times in a row after step {step}: {reason}")
     }
 }

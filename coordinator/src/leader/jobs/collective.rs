@@ -1,27 +1,29 @@
-//! What workers say about collectives that break, and what follows from it.
+//! Handles workers' reports of a broken collective (the connections over which they reduce
+//! gradients) and of their own failure, and proposes rollbacks.
 
 use convoy_common::ids::{Attempt, Generation, Rank, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::membership::Rollback;
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 
 impl LiveJob {
-    /// A member's collective is broken, or could not be built. `generation` is the one that it was in then: 0 once it was stopped.
-    pub(super) fn broken(
+    /// A member's collective broke or couldn't be built. `generation` is the one that the member
+    /// was in, or 0 if it had been stopped.
+    pub(super) fn on_broken(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         (attempt, generation): (Attempt, Generation),
         reason: String,
         unreachable: &[Rank],
     ) {
-        if !cx.outlives_workers() {
-            return self.broken_for_good(cx, worker, attempt, reason, unreachable);
+        if !cx.survives_worker_loss() {
+            return self.on_fatal_break(cx, worker, attempt, reason, unreachable);
         }
-        if self.plan_broken(cx, worker, attempt, &reason, unreachable) {
-            return cx.changed();
+        if self.on_plan_broken(cx, worker, attempt, &reason, unreachable) {
+            return cx.request_round();
         }
         if let Some(forming) = self.attempts.current() {
             if forming.attempt() != attempt {
@@ -29,39 +31,41 @@ impl LiveJob {
             }
             tracing::warn!(%worker, %attempt, reason, "an attempt failed");
             self.count_break(cx, attempt, &reason);
-            return self.attempt_failed(cx, attempt, unreachable);
+            return self.on_attempt_failed(cx, attempt, unreachable);
         }
         let job = cx.job;
         let planned = job.planned.as_ref();
         let is_planned = planned.is_some_and(|planned| planned.attempt == attempt);
-        // Who could not complete the last step of a group that everyone leaves has nothing to save: the others would wait for it.
+        // When all members are leaving, one that couldn't complete the last step has nothing to
+        // save, and the others would keep waiting for it.
         let is_saving = job.saving_attempt() == Some(attempt);
         if job.current_attempt() == attempt || is_planned || is_saving {
             tracing::warn!(%worker, %attempt, reason, "the collective broke");
             self.count_break(cx, attempt, &reason);
-            self.recovery.breaks(reason);
-            cx.changed();
+            self.recovery.mark_broken(reason);
+            cx.request_round();
         } else if generation != Generation::default()
             && self.switch.has_entered(worker, job.current_generation())
         {
             tracing::info!(%worker, %attempt, reason, "a collective that was to follow broke");
         } else {
-            self.speaks_of_the_past(cx, worker, attempt);
+            self.on_unknown_attempt(cx, worker, attempt);
         }
     }
 
     /// Fails the job if its group keeps breaking.
-    pub(super) fn count_break(&mut self, cx: &mut Context<'_>, attempt: Attempt, reason: &str) {
+    pub(super) fn count_break(&mut self, cx: &mut JobContext<'_>, attempt: Attempt, reason: &str) {
         let group_state = self.group_state(cx.job, cx.sessions);
-        if let Some(failure) = self.breaks.broke(group_state, attempt, reason, cx.now) {
-            self.note(cx, Cause::CoordinatorDecision(failure));
+        if let Some(failure) = self.breaks.record(group_state, attempt, reason, cx.now) {
+            self.record_fault(cx, Cause::CoordinatorDecision(failure));
         }
     }
 
-    /// As [`Self::broken`], where the job fails with its first worker: somebody's end will explain it.
-    fn broken_for_good(
+    /// Like [`Self::on_broken`], for a job that can't survive the loss of a worker. A worker's exit
+    /// is expected to explain the break.
+    fn on_fatal_break(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         attempt: Attempt,
         reason: String,
@@ -76,35 +80,41 @@ impl LiveJob {
                 reason,
                 unreachable: unreachable.iter().filter_map(member).collect(),
             };
-            self.note(cx, cause);
+            self.record_fault(cx, cause);
         } else {
             tracing::info!(%worker, given = %attempt, %current, reason, "a collective of another attempt broke");
         }
     }
 
-    /// The attempt that is going on failed although all are heard. Who could not be reached stands in the state: whoever leads next
-    /// goes on from there.
-    fn attempt_failed(&mut self, cx: &mut Context<'_>, attempt: Attempt, unreachable: &[Rank]) {
+    /// The current attempt failed although all workers are alive. The unreachable ones are recorded
+    /// in the state, so that the next leader knows of them.
+    fn on_attempt_failed(
+        &mut self,
+        cx: &mut JobContext<'_>,
+        attempt: Attempt,
+        unreachable: &[Rank],
+    ) {
         let Some(forming) = self.attempts.drop_current() else {
             return;
         };
-        let accused = unreachable.iter().filter_map(|rank| forming.member(*rank));
-        let accused = accused.map(|member| member.worker).collect();
-        self.recovery.attempt_failed(cx);
+        let suspects = unreachable.iter().filter_map(|rank| forming.member(*rank));
+        let suspects = suspects.map(|member| member.worker).collect();
+        self.recovery.on_attempt_failed(cx);
         let job = cx.job.id.clone();
         cx.propose(Command::AttemptFailed {
             job,
             attempt,
-            suspected: accused,
+            suspected: suspects,
         });
-        cx.changed();
+        cx.request_round();
     }
 
-    /// A worker speaks of an attempt that nobody leads, as that of a leader who is gone. A member that was stopped for a newer
-    /// attempt than the newest that was committed has left its generation, and will not go on in it.
-    pub(super) fn speaks_of_the_past(
+    /// A worker refers to an attempt that isn't in progress, such as an earlier leader's. If that
+    /// attempt is newer than the last committed one, the member was stopped for it and has left its
+    /// generation for good.
+    pub(super) fn on_unknown_attempt(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         attempt: Attempt,
     ) {
@@ -112,28 +122,33 @@ impl LiveJob {
         let mut members = cx.job.last_members();
         let has_left =
             attempt > cx.job.newest_attempt() && members.any(|member| member.worker == *worker);
-        if has_left && cx.outlives_workers() {
+        if has_left && cx.survives_worker_loss() {
             let reason = format!("its members were stopped for attempt {attempt}");
-            self.recovery.breaks(reason);
-            cx.changed();
+            self.recovery.mark_broken(reason);
+            cx.request_round();
         }
     }
 
-    /// Proposes to go back to a checkpoint, or to the job's beginning.
-    pub(super) fn go_back(&mut self, cx: &mut Context<'_>, attempt: Attempt, back: Rollback) {
-        let Rollback { checkpoint, reason } = back;
+    /// Proposes a rollback to a checkpoint, or to the job's start.
+    pub(super) fn propose_rollback(
+        &mut self,
+        cx: &mut JobContext<'_>,
+        attempt: Attempt,
+        rollback: Rollback,
+    ) {
+        let Rollback { checkpoint, reason } = rollback;
         let job = cx.job;
         tracing::warn!(job = %job.id, reason, "goes back");
         let newest = job.newest_generation();
-        let is_there = newest.is_some_and(|newest| {
+        let is_already_restored = newest.is_some_and(|newest| {
             newest.restored.is_some() && newest.start == checkpoint.unwrap_or_default()
         });
-        if is_there {
-            // To go there again and again would never end.
+        if is_already_restored {
+            // Rolling back to the same point again would loop forever.
             let text = format!("the job is where it should go back to, and can't go on: {reason}");
-            return self.note(cx, Cause::CoordinatorDecision(text));
+            return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
-        cx.decide(Command::RestoreFrom {
+        cx.propose_decision(Command::RestoreFrom {
             job: job.id.clone(),
             current: job.current_generation(),
             attempt,
@@ -142,18 +157,18 @@ impl LiveJob {
         });
     }
 
-    /// A worker said why it can't go on, and is about to end. Where the job goes on without it, another try makes no sense once all members
-    /// say so.
-    pub(super) fn worker_failed(
+    /// A worker reported a fatal error and is about to exit. A job that survives worker loss fails
+    /// only once all its members have reported one.
+    pub(super) fn on_worker_failed(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         reason: String,
     ) {
         tracing::warn!(%worker, reason, "a worker failed");
-        if !cx.outlives_workers() || self.recovery.worker_failed(cx.job, worker) {
+        if !cx.survives_worker_loss() || self.recovery.record_worker_failure(cx.job, worker) {
             let worker = worker.worker;
-            self.note(cx, Cause::Failed { worker, reason });
+            self.record_fault(cx, Cause::Failed { worker, reason });
         }
     }
 }

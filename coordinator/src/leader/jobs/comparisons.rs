@@ -1,15 +1,18 @@
-//! Whether a job's workers hold and compute the same, and what is done about those that don't.
+//! Detects silent corruption by checking that a job's workers hold and compute identical values.
 //!
-//! One that differs from most others is evicted and its machine barred for the job. Its results may be in everyone's weights by then, so
-//! the job goes back to the newest checkpoint from when all was found to be right.
+//! There are three checks:
+//! - While loading, a worker computes a fixed micro-batch. Its digest must match that of the first
+//!   generation.
+//! - State digests must agree every `checks.digest_every_steps`, at the start of a generation, and
+//!   in checkpoints.
+//! - Every `checks.recompute_every_steps`, a second worker recomputes one data shard.
 //!
-//! Three things are compared. A digest of one micro-batch with fixed images and weights, computed while loading, must be that of the first
-//! generation, or the worker can't take part. Digests of the whole state must agree every `checks.digest_every_steps`, where a generation begins, and
-//! in a checkpoint. And every `checks.recompute_every_steps` a second worker computes one data shard too. Whoever makes two things of it goes, else the minority. Where
-//! no side has a majority the job goes back once, and fails if they differ again.
+//! A worker that contradicts itself, or else the minority, is evicted and its node excluded from
+//! the job. Its results may be in all weights by then, so the job rolls back to the newest verified
+//! checkpoint. Without a majority the job rolls back once, and fails if the workers differ again.
 //!
-//! **Limit:** the recomputation finds a machine that computes wrong values when it is its turn. What it contributed before the last checkpoint that all
-//! agreed on stays.
+//! **Limit:** recomputation catches a faulty node only on that node's turn. What it contributed
+//! before the last verified checkpoint stays in the weights.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,63 +27,62 @@ use convoy_state_machine::records::{CheckpointKey, Digest, Member};
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 use crate::config::ms;
 
-/// The state that a member holds.
+/// The digest of a member's training state after `step`.
 #[derive(Clone, Debug)]
-pub(crate) struct StateHeld {
+pub(crate) struct StateDigestReport {
     pub(crate) generation: Generation,
     pub(crate) step: StepIndex,
     pub(crate) digest: Digest,
-    /// Up to here recomputations found nothing.
+    /// Recomputations found no mismatch up to this step.
     pub(crate) verified: StepIndex,
 }
 
-/// What a member makes of a data shard about which two others differ.
+/// A member's result for a data shard on which two workers disagreed.
 #[derive(Clone, Debug)]
-pub(crate) struct ShardComputed {
+pub(crate) struct ShardDigestReport {
     pub(crate) generation: Generation,
     pub(crate) step: StepIndex,
     pub(crate) shard: ShardIndex,
     pub(crate) digest: Digest,
-    /// What it made of it at first, if it was one of the two.
-    pub(crate) before: Option<Digest>,
-    /// Up to here recomputations found nothing.
+    /// The member's first result, if it was one of those two workers.
+    pub(crate) original: Option<Digest>,
+    /// Recomputations found no mismatch up to this step.
     pub(crate) verified: StepIndex,
 }
 
-/// What members of one job said, as far as not all have.
+/// The digest reports of one job, collected until all members have sent theirs.
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
-    states: Poll<StateHeld>,
-    shards: Poll<ShardComputed>,
-    /// When it was last proposed to record how far all was right.
+    states: Poll<StateDigestReport>,
+    shards: Poll<ShardDigestReport>,
+    /// When `RecordVerified` was last proposed.
     recorded_at: Option<MonotonicTime>,
-    /// The job went back because no side had a majority, and nothing was agreed on since.
-    is_undecided: bool,
-    /// Where the job has to go back to, until it did: what else is committed meanwhile may come first.
-    owed: Option<Rollback>,
+    /// The job rolled back because there was no majority, and the members haven't agreed since.
+    lacks_majority: bool,
+    /// Stays set until the rollback is applied, because other commands may be committed first.
+    pending_rollback: Option<Rollback>,
 }
 
 impl Comparisons {
-    /// The job went back.
-    pub(super) fn went_back(&mut self) {
-        self.owed = None;
+    pub(super) fn on_rolled_back(&mut self) {
+        self.pending_rollback = None;
     }
 
-    /// All members held the same. That is recorded now and then.
-    fn found_right(
+    /// All members reported the same digest. Records the verified step, at a limited rate.
+    fn on_agreement(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         generation: Generation,
         verified: StepIndex,
     ) {
-        self.is_undecided = false;
-        let every_ms = ms(cx.timings.progress_record);
-        let is_early = |last| cx.now.ms_since(last) < every_ms;
-        if cx.job.verified >= Some(verified) || self.recorded_at.is_some_and(is_early) {
+        self.lacks_majority = false;
+        let period_ms = ms(cx.timings.progress_period);
+        let is_too_soon = |last| cx.now.ms_since(last) < period_ms;
+        if cx.job.verified >= Some(verified) || self.recorded_at.is_some_and(is_too_soon) {
             return;
         }
         self.recorded_at = Some(cx.now);
@@ -91,57 +93,63 @@ impl Comparisons {
     }
 }
 
-/// A worker that computes other bits than its job: it is no use, nor is its machine until the job moves. Asked before any generation is formed
-/// or planned. A job that began before the cluster was upgraded is held to what its members compute.
-pub(super) fn stranger(cx: &Context<'_>) -> Option<Command> {
+/// Excludes a worker whose numerics differ from the job's, and its node until the job moves to
+/// other hardware. Checked before a generation is formed or planned. For a job that started before
+/// the cluster was upgraded, its members' numerics are the reference.
+pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Option<Command> {
     let job = cx.job;
     let class = |worker: &WorkerRef| cx.sessions.worker(worker)?.numerics.as_ref();
     let mut members = job.members();
-    let of_members = || members.find_map(|member| class(&member.worker));
-    let pinned = job.numerics.as_ref().or_else(of_members)?;
+    let members_class = || members.find_map(|member| class(&member.worker));
+    let pinned = job.numerics.as_ref().or_else(members_class)?;
     job.live_workers().find_map(|worker| {
-        let given = class(&worker).filter(|given| !given.matches(pinned))?;
+        let reported = class(&worker).filter(|reported| !reported.matches(pinned))?;
         let reason = FormationError::OtherNumerics {
             job: job.id.clone(),
-            worker: cx.named(&worker)?,
-            given: given.clone(),
+            worker: cx.locate(&worker)?,
+            given: reported.clone(),
             pinned: pinned.clone(),
         };
-        let keeps_kinds = cx.cluster.version() >= ClusterVersion::PORTABLE;
+        let records_kinds = cx.cluster.version() >= ClusterVersion::PORTABLE;
         Some(Command::ExcludeNode {
             worker,
             reason: reason.to_string(),
-            numerics: keeps_kinds.then(|| given.clone()),
+            numerics: records_kinds.then(|| reported.clone()),
         })
     })
 }
 
 impl LiveJob {
-    /// A member says what state it holds; all say so after the same steps.
-    pub(super) fn state_held(&mut self, cx: &mut Context<'_>, worker: &WorkerRef, held: StateHeld) {
-        let (generation, step, verified) = (held.generation, held.step, held.verified);
+    /// Handles a member's state digest. All members send theirs after the same steps.
+    pub(super) fn on_state_digest(
+        &mut self,
+        cx: &mut JobContext<'_>,
+        worker: &WorkerRef,
+        report: StateDigestReport,
+    ) {
+        let (generation, step, verified) = (report.generation, report.step, report.verified);
         let states = &mut self.comparisons.states;
-        let Some(all) = answered_by_all(cx, worker, (generation, step), held, states) else {
+        let Some(reports) = collect_reports(cx, worker, (generation, step), report, states) else {
             return;
         };
         let subject = format!("the digest of their state after step {step}");
-        let said = all.iter().map(|(id, held)| (*id, &held.digest));
-        match dispute(cx.job, subject, said) {
+        let digests = reports.iter().map(|(id, report)| (*id, &report.digest));
+        match find_mismatch(cx.job, subject, digests) {
             None => self
                 .comparisons
-                .found_right(cx, worker, generation, verified),
-            Some(dispute) => self.settle_dispute(cx, &dispute),
+                .on_agreement(cx, worker, generation, verified),
+            Some(mismatch) => self.resolve_mismatch(cx, &mismatch),
         }
     }
 
-    /// A member says once more what it makes of a data shard that was computed with different results.
-    pub(super) fn shard_computed(
+    /// Handles a member's recomputation of a data shard that gave different results.
+    pub(super) fn on_shard_digest(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
-        computed: ShardComputed,
+        computed: ShardDigestReport,
     ) {
-        let ShardComputed {
+        let ShardDigestReport {
             generation,
             step,
             shard,
@@ -149,33 +157,34 @@ impl LiveJob {
             ..
         } = computed;
         let shards = &mut self.comparisons.shards;
-        let Some(all) = answered_by_all(cx, worker, (generation, step), computed, shards) else {
+        let Some(reports) = collect_reports(cx, worker, (generation, step), computed, shards)
+        else {
             return;
         };
         let subject = format!("what they make of data shard {shard} in step {step}");
-        let said = all.iter().map(|(id, made)| (*id, &made.digest));
-        let dispute = dispute(cx.job, subject, said);
-        let fickle = all.iter().filter(|(_, made)| {
-            let before = made.before.as_ref();
-            before.is_some_and(|before| *before != made.digest)
+        let digests = reports.iter().map(|(id, report)| (*id, &report.digest));
+        let mismatch = find_mismatch(cx.job, subject, digests);
+        let inconsistent = reports.iter().filter(|(_, report)| {
+            let original = report.original.as_ref();
+            original.is_some_and(|original| *original != report.digest)
         });
-        let fickle: Vec<WorkerId> = fickle.map(|(id, _)| *id).collect();
-        let guilty = match (fickle.as_slice(), &dispute) {
-            ([one], _) => {
-                let what =
+        let inconsistent: Vec<WorkerId> = inconsistent.map(|(id, _)| *id).collect();
+        let faulty = match (inconsistent.as_slice(), &mismatch) {
+            ([culprit], _) => {
+                let reason =
                     format!("it made two different things of data shard {shard} in step {step}");
-                vec![(*one, what)]
+                vec![(*culprit, reason)]
             }
-            (_, Some(dispute)) => dispute.minority(),
+            (_, Some(mismatch)) => mismatch.minority(),
             (_, None) => Vec::new(),
         };
-        match (guilty.is_empty(), dispute) {
-            (false, _) => self.go_back_without(cx, &guilty, Some(verified)),
-            (true, Some(dispute)) => {
+        match (faulty.is_empty(), mismatch) {
+            (false, _) => self.roll_back_and_exclude(cx, &faulty, Some(verified)),
+            (true, Some(mismatch)) => {
                 let text = format!(
-                    "{dispute}; one of these machines computes wrong, and nothing tells which"
+                    "{mismatch}; one of these machines computes wrong, and nothing tells which"
                 );
-                self.note(cx, Cause::CoordinatorDecision(text));
+                self.record_fault(cx, Cause::CoordinatorDecision(text));
             }
             (true, None) => {
                 tracing::warn!(job = %cx.job.id, %step, %shard, "a data shard came to different results, and not when it was computed again");
@@ -183,61 +192,63 @@ impl LiveJob {
         }
     }
 
-    /// Whether those who wrote a checkpoint differ in its weights: then it is none. `written` finds what a member said of them.
-    pub(super) fn do_weights_differ<'r>(
+    /// Returns true if the writers of a checkpoint disagree on its weights, in which case it must
+    /// not be committed. `digest_of` gives a member's reported digest.
+    pub(super) fn handle_weights_mismatch<'r>(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         key: &CheckpointKey,
-        written: impl Fn(&Member) -> Option<&'r Digest>,
+        digest_of: impl Fn(&Member) -> Option<&'r Digest>,
     ) -> bool {
         let writers = cx.members_of(key.generation).iter();
-        let said = writers.filter_map(|member| Some((member.worker.worker, written(member)?)));
+        let digests = writers.filter_map(|member| Some((member.worker.worker, digest_of(member)?)));
         let subject = format!("the SHA-256 of the weights after step {}", key.step);
-        let Some(dispute) = dispute(cx.job, subject, said) else {
+        let Some(mismatch) = find_mismatch(cx.job, subject, digests) else {
             return false;
         };
         if key.generation < cx.job.current_generation() {
-            // Those who went on hold the same, or they would have been found when they formed the next one.
-            tracing::warn!(job = %cx.job.id, %dispute, "a checkpoint from before is given up");
+            // The remaining workers agree, or forming the next generation would have revealed it.
+            tracing::warn!(job = %cx.job.id, dispute = %mismatch, "a checkpoint from before is given up");
         } else {
-            self.settle_dispute(cx, &dispute);
+            self.resolve_mismatch(cx, &mismatch);
         }
         true
     }
 
-    /// Members that should hold the same state do not.
-    pub(super) fn settle_dispute(&mut self, cx: &mut Context<'_>, dispute: &DigestMismatch) {
-        let guilty = dispute.minority();
-        let is_undecided = &mut self.comparisons.is_undecided;
-        let was_undecided = std::mem::replace(is_undecided, guilty.is_empty());
-        if !cx.outlives_workers() {
-            return self.note(cx, Cause::CoordinatorDecision(dispute.to_string()));
+    /// Handles members whose states differ: rolls back, excluding any minority, or fails the job.
+    pub(super) fn resolve_mismatch(&mut self, cx: &mut JobContext<'_>, mismatch: &DigestMismatch) {
+        let faulty = mismatch.minority();
+        let lacks_majority = &mut self.comparisons.lacks_majority;
+        let lacked_majority = std::mem::replace(lacks_majority, faulty.is_empty());
+        if !cx.survives_worker_loss() {
+            return self.record_fault(cx, Cause::CoordinatorDecision(mismatch.to_string()));
         }
-        if guilty.is_empty() && was_undecided {
+        if faulty.is_empty() && lacked_majority {
             let text = format!(
-                "{dispute}; no side has a majority, and it was so before the job went back for it"
+                "{mismatch}; no side has a majority, and it was so before the job went back for it"
             );
-            return self.note(cx, Cause::CoordinatorDecision(text));
+            return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         let verified = cx.job.verified;
-        if guilty.is_empty() {
-            self.go_back_to(cx, verified, &dispute.to_string());
+        if faulty.is_empty() {
+            self.roll_back_to(cx, verified, &mismatch.to_string());
         } else {
-            self.go_back_without(cx, &guilty, verified);
+            self.roll_back_and_exclude(cx, &faulty, verified);
         }
     }
 
-    /// Gives up on these workers and their machines, and on what they may have spoilt.
-    fn go_back_without(
+    /// Excludes these workers and their nodes, and discards the steps that they may have corrupted.
+    fn roll_back_and_exclude(
         &mut self,
-        cx: &mut Context<'_>,
-        guilty: &[(WorkerId, String)],
+        cx: &mut JobContext<'_>,
+        faulty: &[(WorkerId, String)],
         verified: Option<StepIndex>,
     ) {
-        // First of all: whoever leads next finds the guilty again, but nobody finds what they spoilt.
-        let why = guilty.first().map_or("", |(_, reason)| reason.as_str());
-        self.go_back_to(cx, verified, why);
-        for (worker, reason) in guilty {
+        // Roll back first: a new leader would detect the faulty workers again, but not the
+        // corruption.
+        let cause = faulty.first().map_or("", |(_, reason)| reason.as_str());
+        self.roll_back_to(cx, verified, cause);
+        for (worker, reason) in faulty {
             if let Some(worker) = cx.job.worker_ref(*worker) {
                 tracing::warn!(%worker, reason, "evicts a worker and avoids its node");
                 let reason = reason.clone();
@@ -250,21 +261,21 @@ impl LiveJob {
         }
     }
 
-    /// The job goes on from the newest checkpoint that is no later than this, or from its beginning.
-    fn go_back_to(&mut self, cx: &mut Context<'_>, verified: Option<StepIndex>, why: &str) {
+    /// Rolls back to the newest checkpoint at or before `verified`, or else to the job's start.
+    fn roll_back_to(&mut self, cx: &mut JobContext<'_>, verified: Option<StepIndex>, cause: &str) {
         let job = cx.job;
         let checkpoint = job
             .restorable_checkpoint(verified)
-            .map(|known| known.key.step);
+            .map(|candidate| candidate.key.step);
         let from = match checkpoint {
             Some(step) => format!("the checkpoint of step {step}"),
             None => "its beginning".to_owned(),
         };
-        let reason = format!("{why}: the job continues from {from}");
-        self.comparisons.owed = Some(Rollback { checkpoint, reason });
-        self.goes_back(cx);
+        let reason = format!("{cause}: the job continues from {from}");
+        self.comparisons.pending_rollback = Some(Rollback { checkpoint, reason });
+        self.propose_pending_rollback(cx);
         if checkpoint.is_none() {
-            // Only a new life holds the job's beginning.
+            // Only a fresh worker process has the job's initial state.
             for worker in job.live_workers().filter(|worker| job.was_member(worker)) {
                 let reason = "the job begins anew, and this worker's state is of no use".to_owned();
                 cx.evict(&worker, reason);
@@ -272,39 +283,39 @@ impl LiveJob {
         }
     }
 
-    /// Goes back, if the job has to.
-    pub(super) fn goes_back(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(back) = self.comparisons.owed.clone() else {
+    /// Returns whether a rollback was pending.
+    pub(super) fn propose_pending_rollback(&mut self, cx: &mut JobContext<'_>) -> bool {
+        let Some(rollback) = self.comparisons.pending_rollback.clone() else {
             return false;
         };
         let attempt = cx.leadership.next_attempt();
-        self.go_back(cx, attempt, back);
+        self.propose_rollback(cx, attempt, rollback);
         true
     }
 }
 
-/// What these members say of one thing, if it is not the same.
-fn dispute<'a>(
+/// Describes how the members' digests of `subject` differ, if they do.
+fn find_mismatch<'a>(
     job: &Job,
     subject: String,
-    said: impl Iterator<Item = (WorkerId, &'a Digest)>,
+    digests: impl Iterator<Item = (WorkerId, &'a Digest)>,
 ) -> Option<DigestMismatch> {
-    let named = said.filter_map(|(worker, digest)| {
+    let located = digests.filter_map(|(worker, digest)| {
         let node = job.workers.get(&worker)?.node.clone();
         Some((WorkerLocation { worker, node }, digest))
     });
-    DigestMismatch::detect(&job.id, subject, named)
+    DigestMismatch::detect(&job.id, subject, located)
 }
 
-/// Takes what a member of the current generation says; with the last, what all say.
-fn answered_by_all<T>(
-    cx: &mut Context<'_>,
+/// Records a current member's report, and returns all reports once the last one has arrived.
+fn collect_reports<T>(
+    cx: &mut JobContext<'_>,
     worker: &WorkerRef,
-    about: (Generation, StepIndex),
-    answer: T,
+    key: (Generation, StepIndex),
+    report: T,
     poll: &mut Poll<T>,
 ) -> Option<BTreeMap<WorkerId, T>> {
-    let (generation, _) = about;
+    let (generation, _) = key;
     if !cx.is_member_of(worker, generation) {
         tracing::debug!(%worker, %generation, "what is said of another generation is not compared");
         return None;
@@ -312,5 +323,5 @@ fn answered_by_all<T>(
     cx.ensure_started(worker, generation);
     let members = cx.members_of(generation).iter();
     let members: BTreeSet<WorkerId> = members.map(|member| member.worker.worker).collect();
-    poll.record(about, worker.worker, answer, &members)
+    poll.record(key, worker.worker, report, &members)
 }

@@ -1,4 +1,4 @@
-//! What decisions about one job look at, and how they take effect.
+//! [`JobContext`]: what the code that decides about one job can read, and how it proposes commands.
 
 use convoy_common::ids::{Generation, JobId, NodeId, WorkerRef};
 use convoy_state_machine::command::Fence;
@@ -16,62 +16,65 @@ use crate::leader::Leader;
 use crate::leader::copies::Copies;
 use crate::leader::inputs::Inputs;
 use crate::leader::leadership::Leadership;
-use crate::leader::proposals::{Proposals, Waiting};
+use crate::leader::proposals::{Proposals, Waiter};
 use crate::leader::sessions::Sessions;
 use crate::leader::views::Views;
 
-/// One job in the state, with the parts of the leader that it has to do with.
-pub(in crate::leader) struct Context<'a> {
+/// One job's replicated state, and the components of the leader that decisions about it need.
+pub(in crate::leader) struct JobContext<'a> {
     pub(super) job: &'a Job,
     pub(super) cluster: &'a Cluster,
     pub(super) timings: &'a Timings,
-    /// None unless it is current.
+    /// The scheduler's plan, if it is current.
     pub(super) plan: Option<&'a Plan>,
     pub(super) now: MonotonicTime,
-    /// See [`crate::leader::Beginning::is_run`].
-    pub(super) is_run: bool,
+    /// See [`crate::leader::LeaderParams::is_ephemeral`].
+    pub(super) is_ephemeral: bool,
     pub(super) sessions: &'a mut Sessions,
     pub(super) copies: &'a mut Copies,
     pub(super) inputs: &'a mut Inputs,
     pub(super) proposals: &'a mut Proposals,
     pub(super) leadership: &'a mut Leadership,
     pub(super) views: &'a mut Views,
-    /// Whether the leader has to decide again.
-    pub(super) attention: &'a mut bool,
+    /// Set to make the leader run another round of decisions.
+    pub(super) needs_round: &'a mut bool,
 }
 
 impl<L: Log> Leader<L> {
-    /// What is known about a job beyond the state, and what is needed to decide about it. None if the state has no such job.
-    pub(in crate::leader) fn job(&mut self, id: &JobId) -> Option<(&mut LiveJob, Context<'_>)> {
-        let context = Context {
+    /// A job's volatile state and its context, or `None` if there is no such job.
+    pub(in crate::leader) fn job_context(
+        &mut self,
+        id: &JobId,
+    ) -> Option<(&mut LiveJob, JobContext<'_>)> {
+        let context = JobContext {
             job: self.cluster.job(id)?,
             cluster: &self.cluster,
             timings: &self.timings,
             plan: self.queue.is_current.then_some(&self.queue.plan),
             now: self.clock.now(),
-            is_run: self.is_run,
+            is_ephemeral: self.is_ephemeral,
             sessions: &mut self.sessions,
             copies: &mut self.copies,
             inputs: &mut self.inputs,
             proposals: &mut self.proposals,
             leadership: &mut self.leadership,
             views: &mut self.views,
-            attention: &mut self.attention,
+            needs_round: &mut self.needs_round,
         };
         Some((self.jobs.entry(id.clone()).or_default(), context))
     }
 }
 
-impl<'a> Context<'a> {
-    /// What people see of the job is different now.
-    pub(super) fn mark(&mut self) {
-        self.views.mark(&self.job.id);
+impl<'a> JobContext<'a> {
+    /// Marks the view that users see of the job as changed.
+    pub(super) fn invalidate_view(&mut self) {
+        self.views.mark_changed(&self.job.id);
     }
 
-    /// The same, and what the leader has to decide may be so too.
-    pub(super) fn changed(&mut self) {
-        self.mark();
-        *self.attention = true;
+    /// Invalidates the view, and makes the leader decide again.
+    pub(super) fn request_round(&mut self) {
+        self.invalidate_view();
+        *self.needs_round = true;
     }
 
     /// Whether the ring of these workers can use the key of their job. Older workers, and those of
@@ -84,19 +87,19 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// Proposes what the leader decided about the job.
-    pub(super) fn decide(&mut self, command: Command) {
+    /// No other decision about the job is made until this one completes.
+    pub(super) fn propose_decision(&mut self, command: Command) {
         let job = self.job.id.clone();
-        self.proposals.propose(command, Waiting::Decision(job));
+        self.proposals.propose(command, Waiter::Decision(job));
     }
 
-    /// Proposes what follows from a worker's words, and needs no answer.
+    /// Proposes a command whose result isn't needed.
     pub(super) fn propose(&mut self, command: Command) {
-        self.proposals.propose(command, Waiting::Nobody);
+        self.proposals.propose(command, Waiter::Nobody);
     }
 
-    /// Proposes what a worker reported about a generation; the state checks again whether its words count.
-    pub(super) fn report(
+    /// Proposes a worker's report about a generation. The state machine rechecks its fence.
+    pub(super) fn propose_report(
         &mut self,
         worker: &WorkerRef,
         generation: Generation,
@@ -104,8 +107,8 @@ impl<'a> Context<'a> {
     ) {
         match self.fence(worker, generation) {
             Some(by) => {
-                let waiting = Waiting::Report(worker.clone());
-                self.proposals.propose(command(by), waiting);
+                let waiter = Waiter::Report(worker.clone());
+                self.proposals.propose(command(by), waiter);
             }
             None => {
                 tracing::info!(%worker, %generation, "report about an unknown generation is not used");
@@ -119,27 +122,28 @@ impl<'a> Context<'a> {
         self.propose(Command::EvictWorker { worker, reason });
     }
 
-    /// A worker got on with loading the job.
-    pub(super) fn note_loading(&mut self, worker: &WorkerRef) {
-        if let Some(WorkerLocation { node, .. }) = self.named(worker) {
-            self.inputs.note_move(&worker.job, Some(&node), self.now);
+    /// A worker has made progress in loading the job.
+    pub(super) fn record_loading(&mut self, worker: &WorkerRef) {
+        if let Some(WorkerLocation { node, .. }) = self.locate(worker) {
+            self.inputs
+                .record_progress(&worker.job, Some(&node), self.now);
         }
     }
 
-    /// For how long a worker on `node` that is awaited `since` has not got on with staging and
-    /// loading the job.
+    /// How long `node` has made no progress in staging or loading the job, counted from `since` at
+    /// the earliest.
     pub(super) fn stalled_ms(&self, node: &NodeId, since: MonotonicTime) -> u64 {
-        let moved = self.inputs.moved_at(&self.job.id, node);
+        let last_progress = self.inputs.last_progress_at(&self.job.id, node);
         self.now
-            .ms_since(moved.map_or(since, |moved| moved.max(since)))
+            .ms_since(last_progress.map_or(since, |last_progress| last_progress.max(since)))
     }
 
-    /// See [`Cluster::outlives_workers`].
-    pub(super) fn outlives_workers(&self) -> bool {
+    /// See [`Cluster::survives_worker_loss`].
+    pub(super) fn survives_worker_loss(&self) -> bool {
         self.cluster.survives_worker_loss(self.job)
     }
 
-    pub(super) fn named(&self, worker: &WorkerRef) -> Option<WorkerLocation> {
+    pub(super) fn locate(&self, worker: &WorkerRef) -> Option<WorkerLocation> {
         let (_, assigned) = self.cluster.current_worker(worker).ok()?;
         Some(WorkerLocation {
             worker: worker.worker,
@@ -147,7 +151,8 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// What fences a worker's report about this generation; none if there is no such generation.
+    /// The fence that lets the state machine reject a stale report. `None` if the generation is
+    /// unknown.
     pub(super) fn fence(&self, worker: &WorkerRef, generation: Generation) -> Option<Fence> {
         let (attempt, _) = self.job.membership(generation)?;
         Some(Fence {
@@ -157,22 +162,27 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// The members of a committed generation; none where they are forgotten.
+    /// The members of a committed generation. Empty if its record has been pruned.
     pub(super) fn members_of(&self, generation: Generation) -> &'a [Member] {
-        let known = self.job.membership(generation);
-        known.map_or(&[], |(_, members)| members)
+        let membership = self.job.membership(generation);
+        membership.map_or(&[], |(_, members)| members)
     }
 
-    /// Whether `worker` is a member of `generation`, and that is the current one or the one that follows on it: whoever works in
-    /// that has gone over.
+    /// Whether `worker` is a member of `generation`, and that is the current generation or its
+    /// planned successor.
     pub(super) fn is_member_of(&self, worker: &WorkerRef, generation: Generation) -> bool {
         let mut members = self.members_of(generation).iter();
         self.job.current_generation() <= generation
             && members.any(|member| member.worker == *worker)
     }
 
-    /// What records that this member's generation began, if that is not known yet.
-    pub(super) fn beginning(&self, worker: &WorkerRef, generation: Generation) -> Option<Command> {
+    /// The command that records the start of this member's generation, unless that is already
+    /// recorded.
+    pub(super) fn start_command(
+        &self,
+        worker: &WorkerRef,
+        generation: Generation,
+    ) -> Option<Command> {
         let record = self.job.generation(generation)?;
         if record.started || !self.is_member_of(worker, generation) {
             return None;
@@ -181,10 +191,11 @@ impl<'a> Context<'a> {
         Some(Command::GenerationStarted { by, start: None })
     }
 
-    /// The first report of work in a generation starts it. Where a planned one began, `Entered` says.
+    /// Marks a generation as started on the first report of work in it. A planned generation's
+    /// start step comes from `Entered` instead.
     pub(super) fn ensure_started(&mut self, worker: &WorkerRef, generation: Generation) {
-        if let Some(beginning) = self.beginning(worker, generation) {
-            self.propose(beginning);
+        if let Some(start_command) = self.start_command(worker, generation) {
+            self.propose(start_command);
         }
     }
 }

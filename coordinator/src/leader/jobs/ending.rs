@@ -1,4 +1,5 @@
-//! The end of a job: its members are done, and what it leaves behind is complete.
+//! Decides when a job is finished: all members are done and its final results are committed. Also
+//! handles workers and checkpoints that are late at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,20 +9,20 @@ use convoy_state_machine::actions::describe_outcome;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::time::{MonotonicTime, Seconds};
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 use crate::config::ms;
 
-/// How far a job's workers are with its end.
+/// The progress of a job's workers towards its end.
 #[derive(Debug, Default)]
 pub(super) struct Ending {
     /// Workers that are done with every step, evaluation and checkpoint.
     trained: BTreeSet<WorkerId>,
-    /// When the newest of them was.
+    /// When the latest worker was added to `trained`.
     trained_at: Option<MonotonicTime>,
-    /// What workers can't write at the moment.
-    unwritten: BTreeMap<WorkerRef, Vec<String>>,
-    /// When this leader saw that the job is over.
-    over_since: Option<MonotonicTime>,
+    /// Each worker's currently failing writes.
+    write_errors: BTreeMap<WorkerRef, Vec<String>>,
+    /// When this leader saw that the job had ended.
+    ended_at: Option<MonotonicTime>,
 }
 
 impl Ending {
@@ -29,58 +30,60 @@ impl Ending {
         &self.trained
     }
 
-    /// The job goes on in another generation.
-    pub(super) fn formed(&mut self) {
+    /// Call when the job continues in a new generation.
+    pub(super) fn on_formed(&mut self) {
         self.trained.clear();
         self.trained_at = None;
     }
 
-    /// Nobody is late with the final checkpoint while a disk does not take it, nor at once when it does again.
-    pub(super) fn keep_unwritten(
+    /// Also restarts the final checkpoint's timeout, so that it doesn't expire as soon as a disk
+    /// recovers.
+    pub(super) fn set_write_errors(
         &mut self,
         worker: &WorkerRef,
-        sentences: Vec<String>,
+        messages: Vec<String>,
         now: MonotonicTime,
     ) {
-        if sentences.is_empty() {
-            self.unwritten.remove(worker);
+        if messages.is_empty() {
+            self.write_errors.remove(worker);
         } else {
-            self.unwritten.insert(worker.clone(), sentences);
+            self.write_errors.insert(worker.clone(), messages);
         }
         if self.trained_at.is_some() {
             self.trained_at = Some(now);
         }
     }
 
-    /// A worker that attached says again what it can't write.
-    pub(super) fn forget_unwritten(&mut self, worker: &WorkerRef) {
-        self.unwritten.remove(worker);
+    /// Call when a worker attaches; it then resends its errors.
+    pub(super) fn clear_write_errors(&mut self, worker: &WorkerRef) {
+        self.write_errors.remove(worker);
     }
 
-    /// What the job's workers can't write at the moment.
-    pub(super) fn unwritten(&self, job: &Job) -> BTreeMap<WorkerId, Vec<String>> {
-        let told = self.unwritten.iter();
-        told.filter(|(worker, _)| job.is_live(worker))
-            .map(|(worker, sentences)| (worker.worker, sentences.clone()))
+    /// The failing writes of the job's live workers.
+    pub(super) fn write_errors(&self, job: &Job) -> BTreeMap<WorkerId, Vec<String>> {
+        let reported = self.write_errors.iter();
+        reported
+            .filter(|(worker, _)| job.is_live(worker))
+            .map(|(worker, messages)| (worker.worker, messages.clone()))
             .collect()
     }
 
-    /// For how long nobody else was done, if that is longer than a checkpoint may take.
-    fn overdue(&self, cx: &Context<'_>) -> Option<Seconds> {
+    /// The time since the latest worker finished, if that exceeds the final checkpoint's timeout.
+    fn overdue(&self, cx: &JobContext<'_>) -> Option<Seconds> {
         let waited_ms = cx.now.ms_since(self.trained_at?);
-        (waited_ms >= ms(cx.timings.last_checkpoint)).then_some(Seconds { ms: waited_ms })
+        (waited_ms >= ms(cx.timings.final_checkpoint_timeout)).then_some(Seconds { ms: waited_ms })
     }
 
-    /// A member that is not done long after others were: whatever it writes its last slice to does not answer. One that says what it
-    /// waits for is waited for.
-    pub(super) fn unfinished(&self, cx: &Context<'_>) -> Option<Command> {
+    /// Evicts a member that isn't done long after the others, probably because its storage hangs.
+    /// Keeps waiting while any worker reports a write error.
+    pub(super) fn evict_unfinished(&self, cx: &JobContext<'_>) -> Option<Command> {
         let job = cx.job;
         let mut members = job.members();
         let late = members.find(|member| {
             job.is_live(&member.worker) && !self.trained.contains(&member.worker.worker)
         })?;
         let waited = self.overdue(cx)?;
-        self.unwritten(job)
+        self.write_errors(job)
             .is_empty()
             .then(|| Command::EvictWorker {
                 worker: late.worker.clone(),
@@ -96,9 +99,9 @@ impl Ending {
 
 impl LiveJob {
     /// A worker is done with every step, evaluation and checkpoint.
-    pub(super) fn trained(
+    pub(super) fn on_trained(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         generation: Generation,
         position: Position,
@@ -111,57 +114,61 @@ impl LiveJob {
         if self.ending.trained.insert(worker.worker) {
             self.ending.trained_at = Some(cx.now);
         }
-        // The last of it is not left to the next time: after the job's end there is none.
+        // Record the final progress now: it can't be recorded after the job has ended.
         self.progress.record_now(cx);
-        cx.changed();
+        cx.request_round();
     }
 
-    pub(super) fn late_last_checkpoint(&self, cx: &Context<'_>) -> Option<String> {
+    pub(super) fn late_last_checkpoint(&self, cx: &JobContext<'_>) -> Option<String> {
         let job = cx.job;
         let waited = self.ending.overdue(cx)?;
         let last = job.final_checkpoint();
         if last.is_some_and(|last| last.manifest_written)
-            || !self.ending.unwritten(job).is_empty()
+            || !self.ending.write_errors(job).is_empty()
             || !self.ending.are_all_trained(job)
         {
             return None;
         }
-        // Where nobody is left, others begin anew.
+        // If no member is left, replacements will start over.
         job.members().find(|member| job.is_live(&member.worker))?;
-        let what = match last {
-            None => format!("{} of its slices were reported", self.results.most_parts()),
+        let detail = match last {
+            None => format!(
+                "{} of its slices were reported",
+                self.results.max_reported_parts()
+            ),
             Some(last) => format!("its manifest in {} was not reported", last.key.folder),
         };
         Some(format!(
-            "the final checkpoint was not complete within {waited} of the last step: {what}"
+            "the final checkpoint was not complete within {waited} of the last step: {detail}"
         ))
     }
 
     /// The job is done when all members are and the final checkpoint's manifest is written.
-    pub(super) fn finish(&self, cx: &Context<'_>) -> Option<Command> {
+    pub(super) fn finish(&self, cx: &JobContext<'_>) -> Option<Command> {
         let job = cx.job;
         let generation = job.newest_generation()?;
         let planned = job.planned.as_ref();
-        let has_switched = planned.is_some_and(|planned| self.switch.has_begun(planned.number));
-        // The only members may be gone before it was recorded that they began: then others finish the job.
+        let has_switched = planned.is_some_and(|planned| self.switch.has_started(planned.number));
+        // If all members were lost before the generation's start was recorded, replacements finish
+        // the job.
         if !generation.started || generation.members.is_empty() || has_switched {
             return None;
         }
         if !self.ending.are_all_trained(job) {
             return None;
         }
-        // Last, as it looks through all that waits for the log.
+        // Checked late, because it scans all proposals in flight.
         if self.results.unrecorded_evaluations(cx).next().is_some() {
             return None;
         }
-        // Whoever writes manifests and deletes checkpoints ends with the job. A user who sees the
-        // end may switch a node off, so it also waits for a copy that is being made.
+        // Wait for manifests and deletions, because the workers that do them exit with the job.
+        // Also wait for a copy in progress: a user who sees the job end may power off a node.
         let is_busy =
             || cx.copies.is_busy(&job.id) || cx.copies.is_deleting(job, cx.cluster, cx.sessions);
-        let is_tidy =
+        let is_cleaned_up =
             self.ending.overdue(cx).is_some() || (job.has_no_file_actions() && !is_busy());
         let last = job.final_checkpoint();
-        let last = last.filter(|last| last.manifest_written && is_tidy)?;
+        let last = last.filter(|last| last.manifest_written && is_cleaned_up)?;
         let evaluation = job.evaluations.last().map(|last| last.step);
         Some(Command::FinishJob {
             job: job.id.clone(),
@@ -171,13 +178,13 @@ impl LiveJob {
         })
     }
 
-    /// Remembers when the job's end was seen, once.
-    pub(in crate::leader) fn note_end(&mut self, cx: &Context<'_>) {
+    /// Records and logs the job's end, the first time it is seen.
+    pub(in crate::leader) fn record_end(&mut self, cx: &JobContext<'_>) {
         let job = cx.job;
-        if !job.phase.is_over() || self.ending.over_since.is_some() {
+        if !job.phase.is_over() || self.ending.ended_at.is_some() {
             return;
         }
-        self.ending.over_since = Some(cx.now);
+        self.ending.ended_at = Some(cx.now);
         self.attempts.drop_current();
         let reason = describe_outcome(job);
         match job.phase {
@@ -189,13 +196,14 @@ impl LiveJob {
         }
     }
 
-    /// The job was over before this leader began to lead: its workers get the time to end by themselves anew.
-    pub(in crate::leader) fn is_over_since(&mut self, now: MonotonicTime) {
-        self.ending.over_since = Some(now);
+    /// For a job that ended under an earlier leader: restarts the time that its workers have to
+    /// exit.
+    pub(in crate::leader) fn set_ended_at(&mut self, now: MonotonicTime) {
+        self.ending.ended_at = Some(now);
     }
 
-    /// When this leader saw that the job is over.
-    pub(in crate::leader) fn over_since(&self) -> Option<MonotonicTime> {
-        self.ending.over_since
+    /// When this leader saw that the job had ended.
+    pub(in crate::leader) fn ended_at(&self) -> Option<MonotonicTime> {
+        self.ending.ended_at
     }
 }

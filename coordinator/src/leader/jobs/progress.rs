@@ -1,4 +1,5 @@
-//! How far a job is, as its members say it again and again.
+//! Collects the frequent progress reports of a job's workers, and periodically records the furthest
+//! one in the replicated log.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +9,18 @@ use convoy_state_machine::curve::{Curve, CurvePoint};
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::time::MonotonicTime;
 
-use super::Context;
+use super::JobContext;
 use crate::config::ms;
 
-/// What members reported of a job's progress.
 #[derive(Debug, Default)]
 pub(super) struct LiveProgress {
-    /// The furthest, and who reported it.
+    /// The furthest progress, and the worker that reported it.
     newest: Option<(WorkerRef, Progress)>,
-    /// Finer than the state has it.
+    /// Denser than the replicated curve.
     curve: Curve,
-    /// How often each worker says that it waited for the coordinators.
+    /// How often each worker has had to wait for the coordinators.
     coordinator_waits: BTreeMap<WorkerId, u64>,
-    /// When progress was recorded in the log.
+    /// When progress was last proposed to the log.
     recorded_at: Option<MonotonicTime>,
 }
 
@@ -33,9 +33,9 @@ impl LiveProgress {
         &self.curve
     }
 
-    pub(super) fn reported(
+    pub(super) fn on_report(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         mut progress: Progress,
     ) {
@@ -50,7 +50,8 @@ impl LiveProgress {
         let recorded_waits = recorded.map_or(0, |recorded| recorded.coordinator_waits);
         let waits = &mut self.coordinator_waits;
         waits.insert(worker.worker, progress.coordinator_waits);
-        // Workers say it of themselves; a new leader hears of them one by one.
+        // Each worker reports its own count. Don't let the sum drop while a new leader is still
+        // collecting them.
         progress.coordinator_waits = waits
             .values()
             .fold(0, |sum: u64, waits| sum.saturating_add(*waits))
@@ -63,23 +64,24 @@ impl LiveProgress {
             self.newest = Some((worker.clone(), progress));
             cx.views.mark_for_tick(&cx.job.id);
         }
-        // A job may pause before the next tick, and then nothing would say how many steps it has.
+        // Record the first report immediately: if the job paused before the next tick, its total
+        // number of steps would be unknown.
         if cx.job.progress.is_none() {
             self.record(cx);
         }
     }
 
-    /// Records how far the job is, seldom: after a change of leaders, this is what is known.
-    pub(super) fn record(&mut self, cx: &mut Context<'_>) {
+    /// Proposes the latest progress, at a limited rate. A new leader starts from this record.
+    pub(super) fn record(&mut self, cx: &mut JobContext<'_>) {
         let Some((worker, progress)) = &self.newest else {
             return;
         };
         let recorded = cx.job.progress.as_ref();
-        let is_known = recorded
+        let is_recorded = recorded
             .is_some_and(|recorded| recorded.position > progress.position || recorded == progress);
-        let every_ms = ms(cx.timings.progress_record);
-        let is_early = |last| cx.now.ms_since(last) < every_ms;
-        if is_known || cx.job.phase.is_over() || self.recorded_at.is_some_and(is_early) {
+        let period_ms = ms(cx.timings.progress_period);
+        let is_too_soon = |last| cx.now.ms_since(last) < period_ms;
+        if is_recorded || cx.job.phase.is_over() || self.recorded_at.is_some_and(is_too_soon) {
             return;
         }
         self.recorded_at = Some(cx.now);
@@ -89,9 +91,9 @@ impl LiveProgress {
         }
     }
 
-    /// The same, whenever it was recorded last. Call it before a member is given up: if the others
-    /// follow, the steps since the last record would count as time spent waiting.
-    pub(super) fn record_now(&mut self, cx: &mut Context<'_>) {
+    /// Like [`Self::record`], without the rate limit. Call before evicting a member: if the others
+    /// are lost too, the steps since the last record would count as waiting time.
+    pub(super) fn record_now(&mut self, cx: &mut JobContext<'_>) {
         self.recorded_at = None;
         self.record(cx);
     }

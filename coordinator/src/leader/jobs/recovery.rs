@@ -1,12 +1,18 @@
-//! Keeps a job going whose workers come and go: who is given up on, who is replaced, when the next generation is formed.
+//! Keeps a job training when workers are lost: decides on evictions, replacements, and when to form
+//! the next generation.
 //!
-//! - A broken ring is acted on at once: everyone who responds is told to stop. Whoever is silent comes back or is given up on first, since it may hold the state.
-//! - If nobody holds the state, `RestoreFrom` goes back to the newest checkpoint that can be read ([`super::restores`]).
-//! - A worker may respond and yet be stuck ([`super::activity`]). If others wait for it, it is evicted. If all wait for each other, the group forms anew. If nobody waits,
-//!   nobody is ended: all may be slow.
-//! - Attempts that fail although everyone responds are counted in the state, with who could not be reached. After three, the one that was named most is left out.
-//! - Before the first generation a lost worker is a symptom of a wrong spec as a rule, and other nodes are tried ([`super::beginning`]). All of this came with cluster
-//!   version 2: until it is committed, a job fails with its first worker.
+//! - When the ring breaks, all responsive workers are stopped at once. A silent worker must first
+//!   reconnect or be evicted, since it may hold the training state.
+//! - If no worker holds the state, `RestoreFrom` rolls back to the newest readable checkpoint
+//!   ([`super::restores`]).
+//! - A responsive worker may be stuck ([`super::activity`]). It is evicted if others wait for it.
+//!   If all wait for each other, the group is re-formed. If none waits, all may just be slow.
+//! - Attempts that fail although all workers respond are counted in the state, with the unreachable
+//!   workers. After three, the one named most often is evicted.
+//! - Before the first generation, a lost worker usually indicates a bad spec, and other nodes are
+//!   tried ([`super::startup`]).
+//!
+//! All of this needs cluster version 2. Before that, losing any worker fails the job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,61 +26,62 @@ use convoy_state_machine::scheduler::{is_state_unreachable, worker_to_relocate};
 use convoy_state_machine::time::{MonotonicTime, Seconds};
 use convoy_state_machine::worker_set::{WorkerSet, startup_failure};
 
-use super::activity::Standstill;
-use super::comparisons::stranger;
-use super::poison::poisoned;
+use super::activity::Stall;
+use super::comparisons::exclude_incompatible;
+use super::poison::poison_failure;
 use super::restores::release_slots;
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 use crate::config::ms;
 
-/// Attempts that fail one after the other although all are heard, before the one that is accused most is left out.
-const SUSPICIOUS_ATTEMPTS: u32 = 3;
-/// The pause after an attempt that failed; doubled with each one that follows.
+/// After this many consecutive failed attempts with all workers alive, the most suspected one is
+/// evicted.
+const MAX_FAILED_ATTEMPTS: u32 = 3;
+/// The backoff after a failed attempt. It doubles with each further failure.
 const RETRY_MS: u64 = 20;
-/// The longest such pause.
-const MOST_RETRY_MS: u64 = 2_000;
-/// The pause before a worker's next life, after one that ended before it was a member; doubled with each one that follows.
+const MAX_RETRY_MS: u64 = 2_000;
+/// The backoff before restarting a worker that exited before becoming a member. It doubles each
+/// time.
 const RESTART_MS: u64 = 500;
-/// The longest such pause.
-const MOST_RESTART_MS: u64 = 30_000;
+const MAX_RESTART_MS: u64 = 30_000;
 
-/// What a leader knows about the recovery of one job.
+/// The leader's volatile state about the recovery of one job.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
-    /// Why the collective of the newest generation is broken, if a member said so.
+    /// Why the newest generation's collective is broken, if it is.
     broken: Option<String>,
-    /// When some workers were first seen that could begin while others still load the job.
+    /// When some workers first became ready while others were still loading the job.
     gathering_since: Option<MonotonicTime>,
-    /// No attempt begins before.
+    /// No attempt starts before this time.
     retry_at: MonotonicTime,
-    /// Workers that said why they can't go on.
-    failed: BTreeSet<WorkerRef>,
-    /// Each worker's newest life, and since when this leader has seen it as it is.
-    lives: BTreeMap<WorkerId, Life>,
-    /// Machines on which a worker did not get as far as to be a member.
-    tried: BTreeSet<NodeId>,
+    /// The workers that reported a fatal error.
+    failed_workers: BTreeSet<WorkerRef>,
+    /// Each worker's newest incarnation.
+    incarnations: BTreeMap<WorkerId, IncarnationStatus>,
+    /// The nodes on which a worker failed before becoming a member.
+    tried_nodes: BTreeSet<NodeId>,
 }
 
-/// A worker's life, as a leader has seen it for some time.
+/// A worker's incarnation, as this leader last observed it.
 #[derive(Clone, Copy, Debug)]
-struct Life {
+struct IncarnationStatus {
     incarnation: Incarnation,
-    /// Whether it may work.
+    /// False once the worker has exited or been evicted.
     is_live: bool,
-    /// For one that may and is there: now.
+    /// When the fields above last changed, or when a live worker was last present.
     since: MonotonicTime,
 }
 
 impl Recovery {
-    /// A generation is formed, or the job went back.
-    pub(super) fn formed(&mut self) {
+    /// Call when a generation is formed or the job rolls back.
+    pub(super) fn on_formed(&mut self) {
         self.broken = None;
         self.gathering_since = None;
-        self.failed.clear();
+        self.failed_workers.clear();
     }
 
-    /// The newest generation, or the one that its members go over to, can't go on.
-    pub(super) fn breaks(&mut self, reason: String) {
+    /// Records that the newest generation, or the one that its members are switching to, can't
+    /// continue.
+    pub(super) fn mark_broken(&mut self, reason: String) {
         self.broken.get_or_insert(reason);
     }
 
@@ -83,82 +90,90 @@ impl Recovery {
         self.broken.as_deref()
     }
 
-    /// The next attempt waits the longer the more of them failed.
-    pub(super) fn attempt_failed(&mut self, cx: &Context<'_>) {
-        let known = cx.job.suspicion.as_ref();
-        let failed = known.map_or(0, |known| known.failed).saturating_add(1);
-        self.retry_at = cx.now.plus_ms(doubled(RETRY_MS, failed, MOST_RETRY_MS));
+    /// Delays the next attempt with exponential backoff.
+    pub(super) fn on_attempt_failed(&mut self, cx: &JobContext<'_>) {
+        let suspicion = cx.job.suspicion.as_ref();
+        let failed = suspicion
+            .map_or(0, |suspicion| suspicion.failed)
+            .saturating_add(1);
+        self.retry_at = cx.now.plus_ms(backoff_ms(RETRY_MS, failed, MAX_RETRY_MS));
     }
 
-    /// A worker said that it can't go on. Whether all members said so.
-    pub(super) fn worker_failed(&mut self, job: &Job, worker: &WorkerRef) -> bool {
-        self.failed.insert(worker.clone());
+    /// Returns whether all members have now reported a fatal error.
+    pub(super) fn record_worker_failure(&mut self, job: &Job, worker: &WorkerRef) -> bool {
+        self.failed_workers.insert(worker.clone());
         let mut members = job.members().peekable();
-        members.peek().is_some() && members.all(|member| self.failed.contains(&member.worker))
+        members.peek().is_some()
+            && members.all(|member| self.failed_workers.contains(&member.worker))
     }
 
-    /// Notes where workers did not get going, and forgets it of machines that have members.
-    pub(super) fn note_tried(&mut self, job: &Job) {
-        for (id, known) in &job.workers {
-            if !known.is_live() && job.failed_starts_after(*id) > 0 {
-                self.tried.insert(known.node.clone());
+    /// Adds the nodes on which workers failed to start, and removes those that have a live member.
+    pub(super) fn update_tried_nodes(&mut self, job: &Job) {
+        for (id, assigned) in &job.workers {
+            if !assigned.is_live() && job.failed_starts_after(*id) > 0 {
+                self.tried_nodes.insert(assigned.node.clone());
             }
         }
         for member in job.members() {
-            if let Some(known) = job.workers.get(&member.worker.worker)
-                && known.is_live()
+            if let Some(assigned) = job.workers.get(&member.worker.worker)
+                && assigned.is_live()
             {
-                self.tried.remove(&known.node);
+                self.tried_nodes.remove(&assigned.node);
             }
         }
     }
 
     pub(super) fn was_tried(&self, node: &NodeId) -> bool {
-        self.tried.contains(node)
+        self.tried_nodes.contains(node)
     }
 
-    fn note_lives(&mut self, cx: &Context<'_>) {
+    fn update_incarnations(&mut self, cx: &JobContext<'_>) {
         let job = cx.job;
-        self.note_tried(job);
-        for (worker, known) in &job.workers {
-            let (incarnation, is_live) = (known.incarnation, known.is_live());
-            let seen = self.lives.get(worker);
-            let is_same =
-                seen.is_some_and(|seen| (seen.incarnation, seen.is_live) == (incarnation, is_live));
-            let name = job.worker_ref(*worker);
-            let is_there = is_live && name.is_some_and(|name| cx.sessions.is_present(&name));
-            if !is_same || is_there {
-                let life = Life {
+        self.update_tried_nodes(job);
+        for (worker, assigned) in &job.workers {
+            let (incarnation, is_live) = (assigned.incarnation, assigned.is_live());
+            let previous = self.incarnations.get(worker);
+            let is_same = previous.is_some_and(|previous| {
+                (previous.incarnation, previous.is_live) == (incarnation, is_live)
+            });
+            let worker_ref = job.worker_ref(*worker);
+            let is_present =
+                is_live && worker_ref.is_some_and(|worker_ref| cx.sessions.is_present(&worker_ref));
+            if !is_same || is_present {
+                let observed = IncarnationStatus {
                     incarnation,
                     is_live,
                     since: cx.now,
                 };
-                self.lives.insert(*worker, life);
+                self.incarnations.insert(*worker, observed);
             }
         }
     }
 
-    /// A worker that nobody waits for any longer, although its silence is not watched: it never came, or its node is lost.
-    fn unheard(&self, cx: &Context<'_>) -> Option<Command> {
-        let (silence_ms, limit_ms) = (ms(cx.timings.silence), ms(cx.timings.attach));
+    /// Evicts a worker that no heartbeat timeout covers: it never attached, or its node is lost.
+    fn evict_absent(&self, cx: &JobContext<'_>) -> Option<Command> {
+        let (heartbeat_timeout_ms, attach_timeout_ms) = (
+            ms(cx.timings.heartbeat_timeout),
+            ms(cx.timings.attach_timeout),
+        );
         cx.job.live_workers().find_map(|worker| {
             if cx.sessions.is_present(&worker) {
                 return None;
             }
             let assigned = cx.job.workers.get(&worker.worker)?;
             let node = cx.cluster.node(&assigned.node);
-            let life = self.lives.get(&worker.worker)?;
-            let waited_ms = cx.now.ms_since(life.since);
-            let stalled_ms = cx.stalled_ms(&assigned.node, life.since);
+            let observed = self.incarnations.get(&worker.worker)?;
+            let waited_ms = cx.now.ms_since(observed.since);
+            let stalled_ms = cx.stalled_ms(&assigned.node, observed.since);
             let status = cx.inputs.status_on(&cx.job.id, &assigned.node);
             let reason = match node.map(|node| &node.state) {
-                // Its agent alone may be silent: then this leader hears of it soon.
+                // Wait first: if only the agent is silent, the worker will connect soon.
                 Some(NodeState::Lost { reason })
-                    if waited_ms >= silence_ms && cx.sessions.worker(&worker).is_none() =>
+                    if waited_ms >= heartbeat_timeout_ms && cx.sessions.worker(&worker).is_none() =>
                 {
                     format!("node {} was lost: {reason}", assigned.node)
                 }
-                Some(NodeState::Lost { .. } | NodeState::Alive) | None if stalled_ms < limit_ms => {
+                Some(NodeState::Lost { .. } | NodeState::Alive) | None if stalled_ms < attach_timeout_ms => {
                     return None;
                 }
                 Some(NodeState::Lost { .. } | NodeState::Alive) | None => format!(
@@ -173,153 +188,158 @@ impl Recovery {
 }
 
 impl LiveJob {
-    /// Decides what a job needs that outlives its workers.
-    pub(super) fn keep_going(&mut self, cx: &mut Context<'_>) {
-        let crew = WorkerSet::new(cx.job, |worker| cx.sessions.is_present(worker));
-        self.drop_void_attempt(cx);
-        self.recovery.note_lives(cx);
-        if self.goes_back(cx) {
+    /// Makes the next decision for a job that survives the loss of workers.
+    pub(super) fn decide_recovery(&mut self, cx: &mut JobContext<'_>) {
+        let worker_set = WorkerSet::new(cx.job, |worker| cx.sessions.is_present(worker));
+        self.drop_infeasible_attempt(cx);
+        self.recovery.update_incarnations(cx);
+        if self.propose_pending_rollback(cx) {
             return;
         }
         let decision = self
             .recovery
-            .unheard(cx)
+            .evict_absent(cx)
             .or_else(|| release_slots(cx.job))
             .or_else(|| self.hardware.due_move(cx))
-            .or_else(|| stranger(cx))
-            .or_else(|| self.attempts.overdue(cx))
-            .or_else(|| self.ending.unfinished(cx))
-            .or_else(|| suspect(cx.job))
-            .or_else(|| homecoming(cx))
-            .or_else(|| self.stuck(cx))
-            .or_else(|| self.switch.judge_plan(cx))
+            .or_else(|| exclude_incompatible(cx))
+            .or_else(|| self.attempts.evict_overdue(cx))
+            .or_else(|| self.ending.evict_unfinished(cx))
+            .or_else(|| evict_suspect(cx.job))
+            .or_else(|| relocate_to_checkpoint(cx))
+            .or_else(|| self.handle_stall(cx))
+            .or_else(|| self.switch.check_plan(cx))
             .or_else(|| {
                 let is_forming = self.attempts.current().is_some();
-                self.switch.dismissed(cx).filter(|_| !is_forming)
+                self.switch.evict_leaver(cx).filter(|_| !is_forming)
             });
         if let Some(command) = decision {
             self.progress.record_now(cx);
-            return cx.decide(command);
+            return cx.propose_decision(command);
         }
-        if self.may_begin(cx, &crew) {
-            return self.start_attempt(cx, &crew.present);
+        if self.should_start_attempt(cx, &worker_set) {
+            return self.start_attempt(cx, &worker_set.present);
         }
-        self.plan(cx, &crew);
-        if let Some(command) = self.replacement(cx) {
-            cx.decide(command);
+        self.plan_switch(cx, &worker_set);
+        if let Some(command) = self.replace_lost(cx) {
+            cx.propose_decision(command);
         }
     }
 
-    /// A member that all others wait for is given up on. Where all wait for each other, the group is formed anew, and nobody is.
-    fn stuck(&mut self, cx: &mut Context<'_>) -> Option<Command> {
+    /// Evicts a member that the others are waiting for. In a deadlock, re-forms the group without
+    /// an eviction.
+    fn handle_stall(&mut self, cx: &mut JobContext<'_>) -> Option<Command> {
         let job = cx.job;
         let timeout_ms = job.spec.step_timeout_ms()?;
         let newest = job.newest_generation()?;
         if self.attempts.current().is_some() || self.recovery.broken.is_some() {
             return None;
         }
-        // While a group goes over to the next generation, the members of both wait for each other.
+        // During a switch, the members of both generations wait for each other.
         let members = job.needed_workers();
-        let activities = &self.activities;
-        match activities.standstill(newest.number, members, timeout_ms)? {
-            Standstill::Stuck { worker, reason } if job.is_live(&worker) => {
+        let activity_tracker = &self.activities;
+        match activity_tracker.detect_stall(newest.number, members, timeout_ms)? {
+            Stall::Stuck { worker, reason } if job.is_live(&worker) => {
                 tracing::warn!(%worker, reason, "evicts a worker that hangs");
                 Some(Command::EvictWorker { worker, reason })
             }
-            Standstill::Stuck { .. } => None,
-            Standstill::Deadlock { reason } => {
+            Stall::Stuck { .. } => None,
+            Stall::Deadlock { reason } => {
                 tracing::warn!(job = %job.id, reason, "a new group is formed");
                 self.count_break(cx, newest.attempt, &reason);
-                self.recovery.breaks(reason);
-                cx.mark();
+                self.recovery.mark_broken(reason);
+                cx.invalidate_view();
                 None
             }
         }
     }
 
-    /// An attempt with a candidate that is not there any more can't succeed.
-    fn drop_void_attempt(&mut self, cx: &mut Context<'_>) {
+    /// An attempt can't succeed once one of its candidates is gone.
+    fn drop_infeasible_attempt(&mut self, cx: &mut JobContext<'_>) {
         let current = self.attempts.current().into_iter();
         let mut candidates = current.flat_map(FormationAttempt::candidates);
-        let is_there =
+        let is_present =
             |worker: &WorkerRef| cx.job.is_live(worker) && cx.sessions.is_present(worker);
-        if candidates.any(|worker| !is_there(worker)) {
+        if candidates.any(|worker| !is_present(worker)) {
             drop(candidates);
             self.attempts.drop_current();
-            cx.mark();
+            cx.invalidate_view();
         }
     }
 
-    /// Whether the newest generation can't go on, and whoever the next one needs is there.
-    fn may_begin(&mut self, cx: &Context<'_>, crew: &WorkerSet) -> bool {
+    /// Whether the newest generation can't continue, and the workers needed for the next are
+    /// present.
+    fn should_start_attempt(&mut self, cx: &JobContext<'_>, worker_set: &WorkerSet) -> bool {
         let job = cx.job;
         let is_forming = self.attempts.current().is_some();
-        let is_pausing = self
+        let is_backing_off = self
             .breaks
-            .is_pausing(|| self.group_state(job, cx.sessions), cx.now);
+            .is_backing_off(|| self.group_state(job, cx.sessions), cx.now);
         let awaits_verification = self.awaits_verification(cx);
         let recovery = &mut self.recovery;
-        if is_forming || is_pausing || cx.now < recovery.retry_at || !self.evidence.is_empty() {
+        if is_forming || is_backing_off || cx.now < recovery.retry_at || !self.evidence.is_empty() {
             return false;
         }
-        let least = job.min_members() as usize;
+        let min_members = job.min_members() as usize;
         let newest = job.newest_generation();
-        let Some(newest) = newest.filter(|_| crew.present.len() >= least) else {
+        let Some(newest) = newest.filter(|_| worker_set.present.len() >= min_members) else {
             return false;
         };
-        let is_whole = crew.lost.is_empty() && recovery.broken.is_none();
-        let is_needed = !is_whole || newest.members.is_empty();
-        let is_saving = is_whole && job.is_vacant() && !job.is_saved();
-        // Nobody who may hold the state is left behind: whoever is silent comes back, or is given up on.
-        if !is_needed || is_saving || !crew.absent.is_empty() {
+        let is_intact = worker_set.lost.is_empty() && recovery.broken.is_none();
+        let is_needed = !is_intact || newest.members.is_empty();
+        let is_saving = is_intact && job.is_vacant() && !job.is_saved();
+        // An absent worker may hold the state, so wait until it reconnects or is evicted.
+        if !is_needed || is_saving || !worker_set.absent.is_empty() {
             return false;
         }
-        if crew.holds_state() {
+        if worker_set.holds_state() {
             return true;
         }
         if is_state_unreachable(job) || awaits_verification {
             return false;
         }
         let since = *recovery.gathering_since.get_or_insert(cx.now);
-        let has_waited = cx.now.ms_since(since) >= ms(cx.timings.gather);
-        crew.loading.is_empty() || has_waited && !may_bring_checkpoint(job, crew)
+        let has_waited = cx.now.ms_since(since) >= ms(cx.timings.gather_timeout);
+        worker_set.loading.is_empty() || has_waited && !may_bring_checkpoint(job, worker_set)
     }
 
-    /// New lives for workers that are gone. While a generation is being formed, nothing competes with it.
-    fn replacement(&self, cx: &Context<'_>) -> Option<Command> {
+    /// Starts new incarnations of lost workers, except while a generation is being formed.
+    fn replace_lost(&self, cx: &JobContext<'_>) -> Option<Command> {
         let job = cx.job;
-        // Whoever is done and left sees to the job's end, if they are enough to form a generation without those who are gone.
-        let left = job.members().filter(|member| job.is_live(&member.worker));
-        let left: Vec<&WorkerId> = left.map(|member| &member.worker.worker).collect();
+        // No replacement is needed if training is done and enough members remain to finish the job.
+        let remaining = job.members().filter(|member| job.is_live(&member.worker));
+        let remaining: Vec<&WorkerId> = remaining.map(|member| &member.worker.worker).collect();
         let trained = self.ending.trained();
-        let is_ending = left.len() >= job.min_members() as usize
-            && left.iter().any(|worker| trained.contains(worker));
-        if is_ending || self.is_in_trouble() || self.attempts.current().is_some() {
+        let is_ending = remaining.len() >= job.min_members() as usize
+            && remaining.iter().any(|worker| trained.contains(worker));
+        if is_ending || self.has_faults() || self.attempts.current().is_some() {
             return None;
         }
         let may_start = |worker: WorkerId| {
-            let life = self.recovery.lives.get(&worker);
-            life.is_some_and(|life| cx.now.ms_since(life.since) >= restart_pause_ms(job, worker))
+            let observed = self.recovery.incarnations.get(&worker);
+            observed.is_some_and(|observed| {
+                cx.now.ms_since(observed.since) >= restart_delay_ms(job, worker)
+            })
         };
         let is_tried = |node: &NodeId| self.recovery.was_tried(node);
-        let places = cx.plan?.replacements(cx.cluster, job, may_start, is_tried);
-        (!places.is_empty()).then(|| Command::ReplaceWorkers {
+        let placements = cx.plan?.replacements(cx.cluster, job, may_start, is_tried);
+        (!placements.is_empty()).then(|| Command::ReplaceWorkers {
             job: job.id.clone(),
-            placements: places,
+            placements,
         })
     }
 
-    /// Why a job that outlives its workers can't go on all the same.
-    pub(super) fn note_hopeless(&mut self, cx: &mut Context<'_>) {
-        let reason = poisoned(cx.job).or_else(|| startup_failure(cx.job));
-        if let Some(reason) = reason.or_else(|| self.deaths.failure(cx)) {
-            self.note_once(cx, Cause::CoordinatorDecision(reason));
+    /// Records a fault if replacing workers can't save the job.
+    pub(super) fn record_unrecoverable(&mut self, cx: &mut JobContext<'_>) {
+        let reason = poison_failure(cx.job).or_else(|| startup_failure(cx.job));
+        if let Some(reason) = reason.or_else(|| self.losses.failure(cx)) {
+            self.record_fault_once(cx, Cause::CoordinatorDecision(reason));
         }
     }
 }
 
-/// The state lies where no worker is, and can't be copied to where they are: one of them is started there, and finds out whether it can be read.
-fn homecoming(cx: &Context<'_>) -> Option<Command> {
+/// If the checkpoint is on no worker's node and can't be copied there, evicts one worker so that it
+/// restarts on the checkpoint's node and tries to read it.
+fn relocate_to_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
     if !cx.copies.has_failed(cx.job, cx.now) {
         return None;
     }
@@ -332,35 +352,38 @@ fn homecoming(cx: &Context<'_>) -> Option<Command> {
     })
 }
 
-/// Forming failed again and again while everyone is heard: whom the others could not reach most often is left out.
-fn suspect(job: &Job) -> Option<Command> {
+/// After repeated failed attempts, evicts the worker that the others most often couldn't reach.
+fn evict_suspect(job: &Job) -> Option<Command> {
     let suspicion = job.suspicion.as_ref()?;
     let failed = suspicion.failed;
     let live = |worker| job.worker_ref(worker).filter(|worker| job.is_live(worker));
-    let (worker, times) = suspicion.top_suspect(|worker| live(worker).is_some())?;
+    let (worker, count) = suspicion.top_suspect(|worker| live(worker).is_some())?;
     let worker = live(worker)?;
     let reason = format!(
-        "its neighbours could not reach it {times} times in {failed} attempts to form a generation"
+        "its neighbours could not reach it {count} times in {failed} attempts to form a generation"
     );
-    (failed >= SUSPICIOUS_ATTEMPTS).then_some(Command::EvictWorker { worker, reason })
+    (failed >= MAX_FAILED_ATTEMPTS).then_some(Command::EvictWorker { worker, reason })
 }
 
-/// Whether a worker that still loads the job may bring the checkpoint that it goes on from: its node keeps a copy, and nobody knows yet
-/// who can read theirs.
-fn may_bring_checkpoint(job: &Job, crew: &WorkerSet) -> bool {
-    let homes = job.restore_nodes();
-    let mut loading = crew.loading.iter().filter_map(|id| job.workers.get(id));
-    loading.any(|worker| homes.contains(&&worker.node))
+/// Whether a worker that is still loading is on a node with a copy of the checkpoint. It is worth
+/// waiting for, because it isn't known yet which copies are readable.
+fn may_bring_checkpoint(job: &Job, worker_set: &WorkerSet) -> bool {
+    let checkpoint_nodes = job.restore_nodes();
+    let mut loading = worker_set
+        .loading
+        .iter()
+        .filter_map(|id| job.workers.get(id));
+    loading.any(|worker| checkpoint_nodes.contains(&&worker.node))
 }
 
-fn restart_pause_ms(job: &Job, worker: WorkerId) -> u64 {
+fn restart_delay_ms(job: &Job, worker: WorkerId) -> u64 {
     match job.failed_starts_after(worker) {
         0 => 0,
-        failed => doubled(RESTART_MS, failed - 1, MOST_RESTART_MS),
+        failed => backoff_ms(RESTART_MS, failed - 1, MAX_RESTART_MS),
     }
 }
 
-/// A pause that was doubled so many times, up to the longest there is.
-pub(super) fn doubled(pause_ms: u64, times: u32, most_ms: u64) -> u64 {
-    (pause_ms << times.min(10)).min(most_ms)
+/// Exponential backoff, capped at `max_ms`.
+pub(super) fn backoff_ms(initial_ms: u64, doublings: u32, max_ms: u64) -> u64 {
+    (initial_ms << doublings.min(10)).min(max_ms)
 }

@@ -1,4 +1,4 @@
-//! What workers report, and which part of their job hears it.
+//! Dispatches a worker's reports to the components of its [`LiveJob`].
 
 use convoy_common::ids::{Generation, WorkerRef};
 use convoy_state_machine::cause::Cause;
@@ -8,58 +8,58 @@ use convoy_state_machine::records::{ClassResult, ClassResults, DatasetFingerprin
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult};
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 use crate::leader::WorkerReport;
 
 impl LiveJob {
-    pub(in crate::leader) fn reported(
+    pub(in crate::leader) fn on_report(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         report: WorkerReport,
     ) {
         match report {
-            WorkerReport::Heartbeat { unwritten: None } => {}
+            WorkerReport::Heartbeat { write_errors: None } => {}
             WorkerReport::Heartbeat {
-                unwritten: Some(sentences),
+                write_errors: Some(messages),
             } => {
-                self.ending.keep_unwritten(worker, sentences, cx.now);
-                cx.mark();
+                self.ending.set_write_errors(worker, messages, cx.now);
+                cx.invalidate_view();
             }
-            WorkerReport::Loading => cx.note_loading(worker),
-            WorkerReport::Stopped { attempt, state } => self.stopped(cx, worker, attempt, state),
+            WorkerReport::Loading => cx.record_loading(worker),
+            WorkerReport::Stopped { attempt, state } => self.on_stopped(cx, worker, attempt, state),
             WorkerReport::Ready {
                 attempt,
                 state_digest,
-            } => self.ready(cx, worker, attempt, state_digest),
-            WorkerReport::Switch(report) => self.switch_reported(cx, worker, report),
-            WorkerReport::Loaded { dataset, numerics } => loaded(cx, worker, dataset, numerics),
-            WorkerReport::StateHeld(held) => self.state_held(cx, worker, held),
-            WorkerReport::ShardComputed(computed) => self.shard_computed(cx, worker, computed),
+            } => self.on_ready(cx, worker, attempt, state_digest),
+            WorkerReport::Switch(report) => self.on_switch_report(cx, worker, report),
+            WorkerReport::Loaded { dataset, numerics } => on_loaded(cx, worker, dataset, numerics),
+            WorkerReport::StateHeld(held) => self.on_state_digest(cx, worker, held),
+            WorkerReport::ShardComputed(computed) => self.on_shard_digest(cx, worker, computed),
             WorkerReport::Broken {
                 attempt,
                 generation,
                 reason,
                 unreachable,
-            } => self.broken(cx, worker, (attempt, generation), reason, &unreachable),
+            } => self.on_broken(cx, worker, (attempt, generation), reason, &unreachable),
             WorkerReport::RestoreFailed {
                 attempt,
                 step,
                 reason,
-            } => self.restore_failed(cx, worker, attempt, step, &reason),
-            WorkerReport::Progress(progress) => self.progress.reported(cx, worker, progress),
-            WorkerReport::Activity(activity) => self.activity_reported(cx, worker, activity),
+            } => self.on_restore_failed(cx, worker, attempt, step, &reason),
+            WorkerReport::Progress(progress) => self.progress.on_report(cx, worker, progress),
+            WorkerReport::Activity(activity) => self.on_activity(cx, worker, activity),
             WorkerReport::Evaluated {
                 generation,
                 evaluation,
                 classes,
-            } => self.evaluated(cx, worker, generation, (evaluation, classes)),
-            WorkerReport::SliceWritten(slice) => self.slice_written(cx, worker, slice),
-            WorkerReport::CopyWritten { copy, keepers } => {
-                self.copy_written(cx, worker, copy, &keepers);
+            } => self.on_evaluated(cx, worker, generation, (evaluation, classes)),
+            WorkerReport::SliceWritten(slice) => self.on_slice_written(cx, worker, slice),
+            WorkerReport::CopyWritten { copy, holders } => {
+                self.on_copy_written(cx, worker, copy, &holders);
             }
             WorkerReport::ManifestWritten { generation, step } => {
-                cx.report(worker, generation, |by| Command::ManifestWritten {
+                cx.propose_report(worker, generation, |by| Command::ManifestWritten {
                     by,
                     step,
                 });
@@ -75,82 +75,83 @@ impl LiveJob {
             WorkerReport::Trained {
                 generation,
                 position,
-            } => self.trained(cx, worker, generation, position),
-            WorkerReport::Failed { reason } => self.worker_failed(cx, worker, reason),
+            } => self.on_trained(cx, worker, generation, position),
+            WorkerReport::Failed { reason } => self.on_worker_failed(cx, worker, reason),
         }
     }
 
-    fn evaluated(
+    fn on_evaluated(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         generation: Generation,
         (evaluation, classes): (Evaluation, Vec<ClassResult>),
     ) {
         let step = evaluation.step;
-        self.results.evaluated(cx, worker, generation, evaluation);
+        self.results
+            .on_evaluated(cx, worker, generation, evaluation);
         let results = ClassResults { step, classes };
-        // One member tells of the classes, and says it again to each new leader.
-        let is_known = cx.job.classes.as_deref() == Some(&results);
-        let is_new = !results.classes.is_empty() && !is_known;
+        // One member reports the per-class results, and resends them to each new leader.
+        let is_recorded = cx.job.classes.as_deref() == Some(&results);
+        let is_new = !results.classes.is_empty() && !is_recorded;
         if is_new && cx.cluster.version() >= ClusterVersion::RESUMABLE {
-            cx.report(worker, generation, |by| Command::RecordClasses {
+            cx.propose_report(worker, generation, |by| Command::RecordClasses {
                 by,
                 results,
             });
         }
     }
 
-    /// The state took a report, or refused it. The job would wait for ever for what a refused one stood for, unless it came from the past.
-    pub(in crate::leader) fn report_answered(
+    /// Handles the result of a proposed report. A rejection is a fault unless the report was stale,
+    /// because the job would otherwise wait for it forever.
+    pub(in crate::leader) fn on_report_applied(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
-        answer: CommandResult,
+        result: CommandResult,
     ) {
-        match answer {
+        match result {
             Ok(_) => {}
-            Err(refusal) if refusal.is_stale() => {
-                tracing::info!(%worker, %refusal, "report not used");
+            Err(rejection) if rejection.is_stale() => {
+                tracing::info!(%worker, refusal = %rejection, "report not used");
             }
-            Err(refusal) => {
-                let text = format!("a report of {worker} was refused: {refusal}");
-                self.note(cx, Cause::CoordinatorDecision(text));
+            Err(rejection) => {
+                let text = format!("a report of {worker} was refused: {rejection}");
+                self.record_fault(cx, Cause::CoordinatorDecision(text));
             }
         }
-        // This may be the evaluation for which others waited.
-        self.results.propose(cx);
+        // Other results may have been waiting for this one.
+        self.results.propose_ready(cx);
     }
 
     /// Whether [`Self::tick`] has something to do.
     pub(in crate::leader) fn needs_ticks(&self) -> bool {
-        self.results.are_waiting()
-            || self.progress.newest().is_some() && self.over_since().is_none()
+        self.results.has_pending() || self.progress.newest().is_some() && self.ended_at().is_none()
     }
 
-    /// Proposes what waited for an evaluation that was not recorded although a member reported it, as that one may be gone; and how far the job
-    /// is.
-    pub(in crate::leader) fn tick(&mut self, cx: &mut Context<'_>) {
-        self.results.propose(cx);
+    /// Proposes the job's progress, and any results held back by an evaluation whose first reporter
+    /// may be gone.
+    pub(in crate::leader) fn tick(&mut self, cx: &mut JobContext<'_>) {
+        self.results.propose_ready(cx);
         self.progress.record(cx);
     }
 }
 
-/// A worker has loaded its job. One with other data than the job began with is no use.
-fn loaded(
-    cx: &mut Context<'_>,
+/// Marks a worker as loaded, or evicts it if its dataset differs from the job's.
+fn on_loaded(
+    cx: &mut JobContext<'_>,
     worker: &WorkerRef,
     dataset: DatasetFingerprint,
     numerics: Option<NumericsClass>,
 ) {
     let pinned = cx.job.dataset.as_ref();
     if let Some(pinned) = pinned.filter(|pinned| **pinned != dataset)
-        && cx.outlives_workers()
-        && let Some(named) = cx.named(worker)
+        && cx.survives_worker_loss()
+        && let Some(location) = cx.locate(worker)
     {
         let reason = FormationError::OtherDataset {
             job: worker.job.clone(),
-            worker: named,
+            worker: location,
             given: dataset,
             pinned: pinned.clone(),
         };
@@ -160,5 +161,5 @@ fn loaded(
         session.numerics = numerics;
         session.has_loaded = true;
     }
-    cx.changed();
+    cx.request_round();
 }

@@ -1,9 +1,10 @@
-//! What follows when workers can't read a checkpoint, or none is left.
+//! Handles a checkpoint that workers can't read, and the loss of all checkpoints.
 //!
-//! Going back deletes all later checkpoints, also intact copies on other nodes. So the copies that
-//! could not be read are verified first, and replaced if they are damaged.
+//! A rollback deletes all later checkpoints, including intact copies on other nodes. So the
+//! unreadable copies are first verified, and replaced if they are corrupt.
 //!
-//! **Invariant:** an unreadable checkpoint never sends a job back to its first step unasked.
+//! **Invariant:** an unreadable checkpoint never restarts a job from its first step unless a user
+//! requests that.
 
 use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
 use convoy_state_machine::Command;
@@ -15,9 +16,9 @@ use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::scheduler::is_state_unreachable;
 use convoy_state_machine::version::ClusterVersion;
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 
-/// A failure after which the copies were to be verified, and that no lost copy has explained since.
+/// A failed restore that triggered a verification, and that no lost copy has explained yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FailedRestore {
     attempt: Attempt,
@@ -26,16 +27,17 @@ pub(super) struct FailedRestore {
 
 impl LiveJob {
     /// No worker of the attempt could read the checkpoint of `step`.
-    pub(super) fn restore_failed(
+    pub(super) fn on_restore_failed(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         attempt: Attempt,
         step: StepIndex,
         reason: &str,
     ) {
         let job = cx.job;
-        // Others may have said first that the attempt broke, as the reader left it.
+        // The attempt may already be dropped, if other workers reported it broken when the reader
+        // left.
         let is_current = match self.attempts.current() {
             Some(forming) => forming.attempt() == attempt,
             None => attempt > job.newest_attempt(),
@@ -45,41 +47,54 @@ impl LiveJob {
         }
         let failure = format!("{worker} could not read the checkpoint of step {step} ({reason})");
         tracing::warn!(job = %job.id, "{failure}");
-        let Some(checkpoint) = job.checkpoints.iter().find(|kept| kept.key.step == step) else {
+        let Some(checkpoint) = job
+            .checkpoints
+            .iter()
+            .find(|retained| retained.key.step == step)
+        else {
             return self.attempts.end();
         };
         let is_durable = cx.cluster.version() >= ClusterVersion::DURABLE;
-        if is_durable && !cx.is_run && checkpoint.holders.is_empty() && track_shared(cx, worker) {
+        if is_durable
+            && !cx.is_ephemeral
+            && checkpoint.holders.is_empty()
+            && track_shared(cx, worker)
+        {
             return self.attempts.end();
         }
         let is_verified = self
             .failed_restore
-            .is_some_and(|first| first.step == step && first.attempt < attempt);
+            .is_some_and(|previous| previous.step == step && previous.attempt < attempt);
         if is_durable
-            && !cx.is_run
+            && !cx.is_ephemeral
             && !checkpoint.holders.is_empty()
             && (!is_verified || is_state_unreachable(job))
         {
             self.failed_restore = Some(FailedRestore { attempt, step });
-            let nodes = Vec::from_iter(checkpoint.holders.iter().map(|holder| holder.node.clone()));
-            cx.copies.inventory.suspect(&job.id, &nodes);
+            let nodes = Vec::from_iter(
+                checkpoint
+                    .holders
+                    .iter()
+                    .map(|node_owner| node_owner.node.clone()),
+            );
+            cx.copies.inventory.mark_suspect(&job.id, &nodes);
             cx.copies.inventory.verify_again(&nodes);
             return self.attempts.end();
         }
         let older = job
             .checkpoints
             .iter()
-            .rfind(|kept| kept.manifest_written && kept.key.step < step);
-        let older = older.map(|kept| kept.key.step);
-        let instead = match older {
+            .rfind(|retained| retained.manifest_written && retained.key.step < step);
+        let older = older.map(|retained| retained.key.step);
+        let fallback = match older {
             Some(older) => format!("the checkpoint of step {older}"),
             None if is_durable && step > StepIndex(0) => {
-                return self.last_checkpoint_failed(cx, worker, checkpoint, failure);
+                return self.on_last_checkpoint_unreadable(cx, worker, checkpoint, failure);
             }
             None => "the job's beginning, as there is no older one".to_owned(),
         };
-        let reason = format!("{failure}: goes back to {instead}");
-        self.go_back(
+        let reason = format!("{failure}: goes back to {fallback}");
+        self.propose_rollback(
             cx,
             attempt,
             Rollback {
@@ -89,19 +104,19 @@ impl LiveJob {
         );
     }
 
-    /// The job waits for a shared folder to return. It fails where waiting would not help.
-    fn last_checkpoint_failed(
+    /// Makes the job wait for its shared folder to return, or fails it if waiting wouldn't help.
+    fn on_last_checkpoint_unreadable(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         checkpoint: &Checkpoint,
         reason: String,
     ) {
         self.attempts.end();
         let (job, (generation, step)) = (cx.job.id.clone(), checkpoint.id());
-        if checkpoint.holders.is_empty() && !cx.is_run {
-            if let Some(node) = cx.named(worker).map(|reader| reader.node) {
-                cx.decide(Command::CopyLost(CopyLoss {
+        if checkpoint.holders.is_empty() && !cx.is_ephemeral {
+            if let Some(node) = cx.locate(worker).map(|reader| reader.node) {
+                cx.propose_decision(Command::CopyLost(CopyLoss {
                     job,
                     generation,
                     step,
@@ -111,23 +126,23 @@ impl LiveJob {
             }
             return;
         }
-        let restart = match cx.is_run {
+        let restart_hint = match cx.is_ephemeral {
             true => "the same command without --resume or --resume-or-start".to_owned(),
             false => format!("`convoy resume {job} --from-start`"),
         };
         let text = format!(
-            "{reason}, and there is no older one: restore its files and resume the job, or start again with {restart}"
+            "{reason}, and there is no older one: restore its files and resume the job, or start again with {restart_hint}"
         );
-        self.note(cx, Cause::CoordinatorDecision(text));
+        self.record_fault(cx, Cause::CoordinatorDecision(text));
     }
 
-    /// The loss of a copy is in the state.
-    pub(in crate::leader) fn copy_lost(&mut self) {
+    /// Call when the loss of a copy is committed.
+    pub(in crate::leader) fn on_copy_lost(&mut self) {
         self.failed_restore = None;
     }
 
-    /// Whether the next attempt has to wait for what agents find.
-    pub(super) fn awaits_verification(&self, cx: &Context<'_>) -> bool {
+    /// Whether the next attempt must wait for agents to verify their copies.
+    pub(super) fn awaits_verification(&self, cx: &JobContext<'_>) -> bool {
         self.failed_restore.is_some()
             && cx.job.busy_nodes().into_iter().any(|node| {
                 !cx.copies.inventory.is_verified(node, cx.sessions)
@@ -136,13 +151,13 @@ impl LiveJob {
     }
 }
 
-/// Makes the reader's node a holder of the checkpoints in the shared folder, if its agent can verify
-/// them. Otherwise an outage of that folder would cost one checkpoint after the other.
-fn track_shared(cx: &mut Context<'_>, reader: &WorkerRef) -> bool {
-    let agent = cx.named(reader).and_then(|reader| {
+/// Makes the reader's node a holder of the checkpoints in the shared folder, if its agent can
+/// verify them. Otherwise an outage of that folder would cost one checkpoint after the other.
+fn track_shared(cx: &mut JobContext<'_>, reader: &WorkerRef) -> bool {
+    let agent = cx.locate(reader).and_then(|reader| {
         let agent = cx.sessions.agent(&reader.node)?;
-        let is_able = agent.verifies_copies && !agent.offer.copies_address.is_empty();
-        is_able.then(|| agent.agent_ref(&reader.node))
+        let can_verify = agent.verifies_copies && !agent.offer.copies_address.is_empty();
+        can_verify.then(|| agent.agent_ref(&reader.node))
     });
     let (job, Some(agent)) = (cx.job, agent) else {
         return false;
@@ -150,14 +165,14 @@ fn track_shared(cx: &mut Context<'_>, reader: &WorkerRef) -> bool {
     let shared = job
         .checkpoints
         .iter()
-        .filter(|kept| kept.manifest_written && kept.holders.is_empty());
-    for kept in shared {
-        cx.decide(Command::CopyKept {
+        .filter(|retained| retained.manifest_written && retained.holders.is_empty());
+    for retained in shared {
+        cx.propose_decision(Command::CopyKept {
             agent: agent.clone(),
             job: job.id.clone(),
-            generation: kept.key.generation,
-            step: kept.key.step,
-            folder: kept.key.folder.clone(),
+            generation: retained.key.generation,
+            step: retained.key.step,
+            folder: retained.key.folder.clone(),
             is_shared: true,
         });
     }

@@ -1,7 +1,8 @@
-//! What a job has to show for its steps, evaluations and checkpoints, in the order in which it came to them.
+//! Collects the evaluations and checkpoints that a job's workers report, and commits them in step
+//! order.
 //!
-//! **Invariant:** a checkpoint is committed once all that was evaluated up to its step is recorded. A job that goes back to it evaluates only
-//! what comes after.
+//! **Invariant:** a checkpoint is committed only after all evaluations up to its step are recorded,
+//! because a job that rolls back to it doesn't repeat them.
 
 use std::collections::BTreeMap;
 
@@ -14,41 +15,40 @@ use convoy_state_machine::records::{CopyReport, Evaluation, Member};
 use convoy_state_machine::slices::SliceCollector;
 use convoy_state_machine::version::ClusterVersion;
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 use crate::leader::SliceWritten;
-use crate::leader::proposals::Waiting;
+use crate::leader::proposals::Waiter;
 
-/// Results of which the state does not know.
+/// Reported results that haven't been proposed yet.
 #[derive(Debug, Default)]
-pub(super) struct Results {
-    /// Evaluations that members reported and that were not proposed yet. All members report the same: should whoever was first be refused,
-    /// another's word counts.
-    evaluated: Vec<(WorkerRef, Generation, Evaluation)>,
+pub(super) struct PendingResults {
+    /// All members report the same evaluation. The duplicates are a fallback in case the first is
+    /// rejected.
+    evaluations: Vec<(WorkerRef, Generation, Evaluation)>,
     /// Slices of checkpoints that are not complete.
     slices: SliceCollector,
-    /// The same where nodes keep whole copies.
+    /// Like `slices`, for jobs whose nodes each write a whole copy.
     copies: CopyCollector,
-    /// Checkpoints that are complete and were not proposed yet, by their steps: who said so last, and what commits them.
-    complete: BTreeMap<StepIndex, (WorkerRef, Command)>,
+    /// By step: the worker whose report completed the checkpoint, and the command that commits it.
+    complete_checkpoints: BTreeMap<StepIndex, (WorkerRef, Command)>,
 }
 
-impl Results {
-    /// Whether there are some that were not proposed.
-    pub(super) fn are_waiting(&self) -> bool {
-        !self.evaluated.is_empty() || !self.complete.is_empty()
+impl PendingResults {
+    pub(super) fn has_pending(&self) -> bool {
+        !self.evaluations.is_empty() || !self.complete_checkpoints.is_empty()
     }
 
-    /// The most parts that were reported of a checkpoint that is not complete.
-    pub(super) fn most_parts(&self) -> usize {
+    /// The largest number of parts reported for any incomplete checkpoint.
+    pub(super) fn max_reported_parts(&self) -> usize {
         let slices = self.slices.incomplete().map(|(_, slices)| slices).max();
         self.copies.max_reported_copies().or(slices).unwrap_or(0)
     }
 
-    /// All members say the same: the first is proposed, the others are kept until it is recorded. So is a later evaluation: a proposal may be
-    /// put off, and one that overtook another would have it refused by clusters that are not elastic.
-    pub(super) fn evaluated(
+    /// Queues an evaluation. Only one is proposed at a time: a proposal may be deferred, and a
+    /// cluster below the `ELASTIC` version rejects an evaluation that a later one has overtaken.
+    pub(super) fn on_evaluated(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         generation: Generation,
         mut evaluation: Evaluation,
@@ -71,82 +71,89 @@ impl Results {
             tracing::info!(%worker, %generation, "evaluation is not used: no such member of this generation is known");
             return;
         }
-        let evaluated = (worker.clone(), generation, evaluation);
-        self.evaluated.push(evaluated);
+        let entry = (worker.clone(), generation, evaluation);
+        self.evaluations.push(entry);
         self.propose_evaluation(cx);
     }
 
-    /// Proposes the first evaluation that is not recorded, unless one is on its way.
-    fn propose_evaluation(&mut self, cx: &mut Context<'_>) {
-        if self.evaluated.is_empty() || evaluations_under_way(cx).next().is_some() {
+    /// Proposes the earliest unrecorded evaluation, unless one is in flight.
+    fn propose_evaluation(&mut self, cx: &mut JobContext<'_>) {
+        if self.evaluations.is_empty() || evaluations_in_flight(cx).next().is_some() {
             return;
         }
-        self.evaluated
+        self.evaluations
             .retain(|(_, _, evaluation)| !is_recorded(cx.job, evaluation));
-        let steps = self.evaluated.iter();
+        let steps = self.evaluations.iter();
         let steps = steps.map(|(_, _, evaluation)| evaluation.step);
         if let Some((first, _)) = steps.enumerate().min_by_key(|(_, step)| *step) {
-            let (worker, generation, evaluation) = self.evaluated.remove(first);
-            report(cx, &worker, generation, evaluation);
+            let (worker, generation, evaluation) = self.evaluations.remove(first);
+            record_evaluation(cx, &worker, generation, evaluation);
         }
     }
 
-    /// Proposes what this worker evaluated before its end is: its word counts no longer then, and nobody else may know.
-    pub(super) fn propose_last(&mut self, cx: &mut Context<'_>, worker: &WorkerRef) {
-        let own = self.evaluated.extract_if(.., |(by, _, _)| by == worker);
-        for (_, generation, evaluation) in own {
-            report(cx, worker, generation, evaluation);
+    /// Proposes a worker's queued evaluations before its exit is proposed. Afterwards they would be
+    /// rejected, and no other worker may have them.
+    pub(super) fn flush_worker(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef) {
+        let entries = self
+            .evaluations
+            .extract_if(.., |(reporter, _, _)| reporter == worker);
+        for (_, generation, evaluation) in entries {
+            record_evaluation(cx, worker, generation, evaluation);
         }
     }
 
-    /// Proposes what waits for no evaluation any more.
-    pub(super) fn propose(&mut self, cx: &mut Context<'_>) {
+    /// Proposes the results that no earlier evaluation is blocking.
+    pub(super) fn propose_ready(&mut self, cx: &mut JobContext<'_>) {
         self.propose_evaluation(cx);
         self.propose_checkpoints(cx);
     }
 
-    /// After which steps evaluations were reported that are not recorded: whoever was first with one may have been refused.
+    /// The steps of the evaluations that were reported but aren't recorded yet.
     pub(super) fn unrecorded_evaluations(
         &self,
-        cx: &Context<'_>,
+        cx: &JobContext<'_>,
     ) -> impl Iterator<Item = StepIndex> {
-        let reported = self.evaluated.iter().map(|(_, _, evaluation)| evaluation);
+        let reported = self.evaluations.iter().map(|(_, _, evaluation)| evaluation);
         let unrecorded = reported.filter(|evaluation| !is_recorded(cx.job, evaluation));
         let unrecorded = unrecorded.map(|evaluation| evaluation.step);
-        unrecorded.chain(evaluations_under_way(cx))
+        unrecorded.chain(evaluations_in_flight(cx))
     }
 
-    fn propose_checkpoints(&mut self, cx: &mut Context<'_>) {
-        if self.complete.is_empty() {
+    fn propose_checkpoints(&mut self, cx: &mut JobContext<'_>) {
+        if self.complete_checkpoints.is_empty() {
             return;
         }
         let first = self.unrecorded_evaluations(cx).min();
-        // Also for the evaluation after as many steps: the last checkpoint may be written after that.
-        let may_go = |step: &StepIndex| first.is_none_or(|first| *step < first);
-        let ready = self.complete.extract_if(.., |step, _| may_go(step));
+        // Also wait for an evaluation of the same step: the final checkpoint may be written after
+        // it.
+        let is_unblocked = |step: &StepIndex| first.is_none_or(|first| *step < first);
+        let ready = self
+            .complete_checkpoints
+            .extract_if(.., |step, _| is_unblocked(step));
         for (_, (worker, command)) in ready {
-            cx.proposals.propose(command, Waiting::Report(worker));
+            cx.proposals.propose(command, Waiter::Report(worker));
         }
     }
 
-    /// All of a checkpoint is written; `command` commits it.
-    fn checkpoint_complete(
+    /// Queues the `command` that commits a fully written checkpoint.
+    fn on_checkpoint_complete(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         step: StepIndex,
         command: Command,
     ) {
-        self.complete.insert(step, (worker.clone(), command));
+        self.complete_checkpoints
+            .insert(step, (worker.clone(), command));
         self.propose_checkpoints(cx);
     }
 }
 
 impl LiveJob {
     /// A member wrote its part of a checkpoint.
-    pub(super) fn slice_written(
+    pub(super) fn on_slice_written(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         written: SliceWritten,
     ) {
@@ -156,10 +163,11 @@ impl LiveJob {
             tracing::info!(%worker, generation = %key.generation, "slice is not used: no such member of this generation is known");
             return;
         };
-        let given = report.slice.rank;
-        if own != given {
-            let text = format!("{worker} reported a slice of rank {given}, its rank is {own}");
-            return self.note(cx, Cause::CoordinatorDecision(text));
+        let reported_rank = report.slice.rank;
+        if own != reported_rank {
+            let text =
+                format!("{worker} reported a slice of rank {reported_rank}, its rank is {own}");
+            return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         cx.ensure_started(worker, key.generation);
         let members = cx.members_of(key.generation).len();
@@ -170,62 +178,66 @@ impl LiveJob {
         if let Command::CommitCheckpoint { key, slices, .. } = &command {
             let own = |member: &Member| slices.iter().find(|own| own.slice.rank == member.rank);
             let weights = |member: &Member| Some(&own(member)?.weights_sha256);
-            if self.do_weights_differ(cx, key, weights) {
+            if self.handle_weights_mismatch(cx, key, weights) {
                 return;
             }
         }
-        self.results.checkpoint_complete(cx, worker, step, command);
+        self.results
+            .on_checkpoint_complete(cx, worker, step, command);
     }
 
-    /// One of the ranks that keep a checkpoint wrote all of it, as its job has no folder that all nodes see.
-    pub(super) fn copy_written(
+    /// One of `holders` wrote a whole checkpoint, because the job has no folder shared by all
+    /// nodes.
+    pub(super) fn on_copy_written(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         written: SliceWritten,
-        keepers: &[Rank],
+        holders: &[Rank],
     ) {
         let SliceWritten { key, report } = written;
         let (job, step) = (cx.job, key.step);
-        let known = job.workers.get(&worker.worker);
-        let known = known.filter(|known| known.incarnation == worker.incarnation);
+        let assigned = job.workers.get(&worker.worker);
+        let assigned = assigned.filter(|assigned| assigned.incarnation == worker.incarnation);
         let rank = rank_of(cx, worker, key.generation);
-        let Some(known) = known.filter(|_| rank.is_some_and(|rank| keepers.contains(&rank))) else {
+        let Some(assigned) = assigned.filter(|_| rank.is_some_and(|rank| holders.contains(&rank)))
+        else {
             tracing::info!(%worker, generation = %key.generation, "copy of a checkpoint that this worker does not keep is not used");
             return;
         };
         cx.ensure_started(worker, key.generation);
         let copy = CopyReport {
-            node: known.node.clone(),
+            node: assigned.node.clone(),
             folder: key.folder.clone(),
             report,
         };
         let copies = &mut self.results.copies;
-        let Some(command) = copies.on_written(worker, key, copy, keepers.len()) else {
+        let Some(command) = copies.on_written(worker, key, copy, holders.len()) else {
             return;
         };
         if let Command::CommitCopies { key, copies, .. } = &command {
             let weights = |member: &Member| {
                 let node = &job.workers.get(&member.worker.worker)?.node;
-                let own = copies.iter().find(|copy| copy.node == *node);
-                let own = own.filter(|_| keepers.contains(&member.rank));
-                Some(&own?.report.weights_sha256)
+                let member_copy = copies.iter().find(|copy| copy.node == *node);
+                let member_copy = member_copy.filter(|_| holders.contains(&member.rank));
+                Some(&member_copy?.report.weights_sha256)
             };
-            if self.do_weights_differ(cx, key, weights) {
+            if self.handle_weights_mismatch(cx, key, weights) {
                 return;
             }
         }
-        self.results.checkpoint_complete(cx, worker, step, command);
+        self.results
+            .on_checkpoint_complete(cx, worker, step, command);
     }
 }
 
-fn report(
-    cx: &mut Context<'_>,
+fn record_evaluation(
+    cx: &mut JobContext<'_>,
     worker: &WorkerRef,
     generation: Generation,
     evaluation: Evaluation,
 ) {
-    cx.report(worker, generation, |by| Command::RecordEvaluation {
+    cx.propose_report(worker, generation, |by| Command::RecordEvaluation {
         by,
         evaluation,
     });
@@ -236,10 +248,10 @@ fn is_recorded(job: &Job, evaluation: &Evaluation) -> bool {
     recorded.any(|recorded| recorded.step == evaluation.step)
 }
 
-/// After which steps evaluations are on their way to the state. They may be refused for now, as while leadership is handed over, and
-/// come after whatever is proposed next.
-fn evaluations_under_way(cx: &Context<'_>) -> impl Iterator<Item = StepIndex> {
-    cx.proposals.under_way().filter_map(|command| {
+/// The steps of the evaluations in flight. They may be rejected temporarily, as during a leadership
+/// transfer, and then commit after later proposals.
+fn evaluations_in_flight(cx: &JobContext<'_>) -> impl Iterator<Item = StepIndex> {
+    cx.proposals.in_flight().filter_map(|command| {
         let Command::RecordEvaluation { by, evaluation } = command else {
             return None;
         };
@@ -247,9 +259,10 @@ fn evaluations_under_way(cx: &Context<'_>) -> impl Iterator<Item = StepIndex> {
     })
 }
 
-/// The worker's rank in a generation. None also where that is forgotten: a worker tells a new leader again what it reported long ago.
-fn rank_of(cx: &Context<'_>, worker: &WorkerRef, generation: Generation) -> Option<Rank> {
+/// The worker's rank in a generation. Also `None` if the generation was pruned: workers resend old
+/// reports to a new leader.
+fn rank_of(cx: &JobContext<'_>, worker: &WorkerRef, generation: Generation) -> Option<Rank> {
     let mut members = cx.members_of(generation).iter();
-    let own = members.find(|member| member.worker == *worker)?;
-    Some(own.rank)
+    let entry = members.find(|member| member.worker == *worker)?;
+    Some(entry.rank)
 }

@@ -1,4 +1,5 @@
-//! Warns of a worker that keeps slowing its group.
+//! Detects a straggler, a worker that is persistently slower than the rest of its group, and warns
+//! about it.
 
 use convoy_common::balance::straggler;
 use convoy_common::ids::WorkerRef;
@@ -9,31 +10,30 @@ use convoy_state_machine::text::describe_slow_worker;
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 
-use super::{Activity, Context, LiveJob};
+use super::{Activity, JobContext, LiveJob};
 
-/// Between two samples of the workers' times.
-const SAMPLE_MS: u64 = 1_000;
-/// A slow sample adds this to a worker's score, and any other takes one away: a worker that is slow
-/// in bursts counts too.
+const SAMPLE_PERIOD_MS: u64 = 1_000;
+/// A slow sample adds this to the suspect's score and any other sample subtracts one, so a worker
+/// that is slow in bursts is caught too.
 const SLOW_SAMPLE_SCORE: u32 = 2;
-/// The warning begins at this score, after ten slow samples at the least, and ends at 0.
+/// The warning starts at this score, which takes at least ten slow samples, and ends at 0.
 const WARNING_SCORE: u32 = 20;
 
 #[derive(Debug, Default)]
-pub(super) struct Stragglers {
+pub(super) struct StragglerDetector {
     next_sample: MonotonicTime,
     suspect: Option<SlowWorker>,
     score: u32,
     is_reported: bool,
 }
 
-impl Stragglers {
-    /// Returns the worker when its warning begins.
+impl StragglerDetector {
+    /// Updates the score. Returns the suspect at the moment when its warning starts.
     fn sample(&mut self, slowest: Option<SlowWorker>) -> Option<SlowWorker> {
         let is_suspect = |slow: &SlowWorker| {
             self.suspect
                 .as_ref()
-                .is_none_or(|known| known.worker == slow.worker)
+                .is_none_or(|suspect| suspect.worker == slow.worker)
         };
         let Some(slow) = slowest.filter(is_suspect) else {
             self.score = self.score.saturating_sub(1);
@@ -52,17 +52,17 @@ impl Stragglers {
 }
 
 impl LiveJob {
-    pub(super) fn activity_reported(
+    pub(super) fn on_activity(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         activity: Activity,
     ) {
-        self.activities.heard(worker, activity, cx.now);
+        self.activities.record(worker, activity, cx.now);
         if cx.now < self.stragglers.next_sample {
             return;
         }
-        self.stragglers.next_sample = cx.now.plus_ms(SAMPLE_MS);
+        self.stragglers.next_sample = cx.now.plus_ms(SAMPLE_PERIOD_MS);
         let members = cx.job.members().map(|member| &member.worker);
         let times = members.map(|member| (member, self.activities.shard_us(member.worker) as f64));
         let slowest = straggler(times.filter(|(_, time)| *time > 0.0));
@@ -77,7 +77,7 @@ impl LiveJob {
         }
     }
 
-    /// The worker that is warned of, and the warning.
+    /// The current straggler and the warning about it.
     pub(in crate::leader) fn slow_worker(&self, job: &Job) -> Option<(&WorkerRef, String)> {
         let SlowWorker { worker, percent } = self.stragglers.suspect.as_ref()?;
         let node = job.workers.get(&worker.worker)?.node.as_str();

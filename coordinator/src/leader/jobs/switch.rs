@@ -1,8 +1,9 @@
-//! The planned switch: workers come in and leave without anyone stopping.
+//! Planned switches: workers join and leave a job without stopping training.
 //!
-//! The collective of the next generation is built beside the running one, the generation is committed, and its members go over by
-//! themselves. A generation is settled once all its members have said that they train in it; until then nobody who left is ended,
-//! since its copy of the state may be the last, and no other plan begins.
+//! The collective of the next generation (set of workers) is built alongside the running one. Once
+//! that generation is committed, its members switch to it on their own. It is *settled* when all
+//! members have reported that they train in it. Until then no other switch starts, and no leaving
+//! worker is terminated, because it may hold the last copy of the state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,30 +18,30 @@ use convoy_state_machine::membership::{SwitchAttempt, next_workers};
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::worker_set::WorkerSet;
 
-use super::recovery::doubled;
-use super::{Context, LiveJob};
+use super::recovery::backoff_ms;
+use super::{JobContext, LiveJob};
 use crate::config::ms;
 use crate::leader::WorkerDirective;
 
-/// Plans that fail one after the other before the newcomer that is accused most is given up on.
-const SUSPICIOUS_PLANS: u32 = 3;
-/// The pause after a plan that failed; doubled with each one that follows.
+/// After this many consecutive failed plans, the most suspected joiner is evicted.
+const MAX_FAILED_PLANS: u32 = 3;
+/// The backoff after a failed plan. It doubles with each further failure.
 const RETRY_MS: u64 = 100;
-/// The longest such pause: nobody stands still meanwhile.
-const MOST_RETRY_MS: u64 = 30_000;
+/// Can be long, because training continues meanwhile.
+const MAX_RETRY_MS: u64 = 30_000;
 
-/// What a worker says about it.
+/// A worker's progress through a switch.
 #[derive(Clone, Debug)]
 pub(crate) enum SwitchReport {
-    /// Its part of the next collective stands beside the running one.
+    /// The worker has built its part of the next collective.
     NextReady { attempt: Attempt },
-    /// It trains in this generation, which began after so many steps.
+    /// The worker trains in this generation, which started at step `start`.
     Entered {
         generation: Generation,
         attempt: Attempt,
         start: StepIndex,
     },
-    /// The others went over to this generation, and it did not.
+    /// The other workers switched to this generation without this one.
     Left {
         generation: Generation,
         attempt: Attempt,
@@ -48,50 +49,50 @@ pub(crate) enum SwitchReport {
     },
 }
 
-/// What a leader knows about the planned switches of one job.
+/// The leader's volatile state about one job's planned switches.
 #[derive(Debug, Default)]
 pub(super) struct Switch {
     /// The next generation, while its collective is built.
     planning: Option<SwitchAttempt>,
-    /// The newest generation in which each worker said that it trains, and which life said so.
+    /// The newest generation that each worker reported entering, and the incarnation that reported
+    /// it.
     entered: BTreeMap<WorkerId, (Incarnation, Generation)>,
-    /// When a change was first wanted while others still load the job.
+    /// When a switch first became due while other workers were still loading the job.
     gathering_since: Option<MonotonicTime>,
     /// Plans that failed since the last one that was committed.
-    failed: u32,
-    /// No plan begins before.
+    failed_plans: u32,
+    /// No plan starts before this time.
     retry_at: MonotonicTime,
-    /// How often each newcomer was the reason.
-    accused: BTreeMap<WorkerRef, u32>,
+    /// How many failed plans each joiner was suspected of causing.
+    suspects: BTreeMap<WorkerRef, u32>,
 }
 
 impl Switch {
-    /// The next generation, while its collective is built.
     pub(super) fn planning(&self) -> Option<&SwitchAttempt> {
         self.planning.as_ref()
     }
 
-    /// Forgets what is being prepared. The workers need not hear of it: they go on, and a Stop or another plan takes its place.
+    /// Abandons the plan. Workers needn't be notified: they keep training, and a `Stop` or another
+    /// plan supersedes it.
     pub(super) fn drop_plan(&mut self) {
         self.planning = None;
     }
 
-    /// What `worker` was told in a session that ended may be lost.
-    pub(super) fn drop_plan_of(&mut self, worker: &WorkerRef) {
+    /// Call when the worker's session ends, since directives sent to it may have been lost.
+    pub(super) fn drop_plan_involving(&mut self, worker: &WorkerRef) {
         self.planning
-            .take_if(|planning| planning.has_participant(worker));
+            .take_if(|switch_attempt| switch_attempt.has_participant(worker));
     }
 
-    /// The next generation is committed.
-    pub(super) fn planned(&mut self) {
+    pub(super) fn on_committed(&mut self) {
         *self = Self {
             entered: std::mem::take(&mut self.entered),
             ..Self::default()
         };
     }
 
-    /// Whether a worker said that it trains in this generation.
-    pub(super) fn has_begun(&self, generation: Generation) -> bool {
+    /// Whether any worker has reported that it trains in this generation.
+    pub(super) fn has_started(&self, generation: Generation) -> bool {
         let mut entered = self.entered.values();
         entered.any(|(_, newest)| *newest == generation)
     }
@@ -100,7 +101,8 @@ impl Switch {
         self.entered.get(&worker.worker) == Some(&(worker.incarnation, generation))
     }
 
-    /// Whether all members of the newest generation train in it, or it has none and its state is safe.
+    /// Whether all members of the newest generation train in it, or it has none and its state is
+    /// safe.
     fn is_settled(&self, job: &Job) -> bool {
         let newest = job.newest_generation();
         let Some(newest) = newest.filter(|newest| newest.started && job.planned.is_none()) else {
@@ -113,212 +115,225 @@ impl Switch {
         members.all(|member| self.has_entered(&member.worker, newest.number))
     }
 
-    /// A worker that is to leave, once its job goes on without it, or nobody can save the job's state any more.
-    pub(super) fn dismissed(&self, cx: &Context<'_>) -> Option<Command> {
+    /// Evicts a worker that is due to leave, once its job continues without it or the job's state
+    /// can no longer be saved.
+    pub(super) fn evict_leaver(&self, cx: &JobContext<'_>) -> Option<Command> {
         let job = cx.job;
         let needed = job.needed_workers();
-        // A paused job gets nobody to replace those who are lost.
-        let is_short =
+        // A paused job gets no replacements for lost workers.
+        let is_below_minimum =
             job.is_suspended() && job.live_workers().count() < job.min_members() as usize;
-        let may_go = |worker: &WorkerRef| {
-            is_short
+        let may_leave = |worker: &WorkerRef| {
+            is_below_minimum
                 || !needed.contains(worker) && (!job.was_member(worker) || self.is_settled(job))
         };
         job.live_workers().find_map(|worker| {
             let reason = cx.cluster.leave_reason(&worker)?;
-            may_go(&worker).then_some(Command::EvictWorker { worker, reason })
+            may_leave(&worker).then_some(Command::EvictWorker { worker, reason })
         })
     }
 
-    /// Gives up on a plan that can't succeed, and on a newcomer because of which one after the other did not.
-    pub(super) fn judge_plan(&mut self, cx: &mut Context<'_>) -> Option<Command> {
+    /// Abandons a plan that can't succeed. After repeated failures, returns the eviction of the
+    /// joiner that caused the most.
+    pub(super) fn check_plan(&mut self, cx: &mut JobContext<'_>) -> Option<Command> {
         let job = cx.job;
-        if let Some(planning) = &self.planning {
-            let is_undone = planning.removes_members()
-                && !job.members().any(|member| leaves(cx, &member.worker));
-            let is_void = planning.participants().any(|worker| {
-                let joins_and_leaves = !job.was_member(worker) && leaves(cx, worker);
+        if let Some(switch_attempt) = &self.planning {
+            let is_unneeded = switch_attempt.removes_members()
+                && !job.members().any(|member| is_leaving(cx, &member.worker));
+            let is_infeasible = switch_attempt.participants().any(|worker| {
+                let joins_and_leaves = !job.was_member(worker) && is_leaving(cx, worker);
                 !job.is_live(worker) || !cx.sessions.is_present(worker) || joins_and_leaves
             });
-            if is_void || is_undone {
+            if is_infeasible || is_unneeded {
                 self.drop_plan();
-                cx.mark();
-            } else if planning.is_overdue(ms(cx.timings.switch), cx.now) {
-                let late: Vec<WorkerRef> = planning.late_joiners().cloned().collect();
+                cx.invalidate_view();
+            } else if switch_attempt.is_overdue(ms(cx.timings.switch_timeout), cx.now) {
+                let late: Vec<WorkerRef> = switch_attempt.late_joiners().cloned().collect();
                 tracing::warn!(job = %job.id, ?late, "the next generation is not ready in time");
                 self.fail(&late, cx.now);
-                cx.mark();
+                cx.invalidate_view();
             }
         }
-        if self.failed < SUSPICIOUS_PLANS {
+        if self.failed_plans < MAX_FAILED_PLANS {
             return None;
         }
-        let accused = self.accused.iter().max_by_key(|(_, times)| **times);
-        let (worker, times) = accused.map(|(worker, times)| (worker.clone(), *times))?;
-        let failed = std::mem::take(&mut self.failed);
-        self.accused.clear();
+        let suspects = self.suspects.iter().max_by_key(|(_, count)| **count);
+        let (worker, count) = suspects.map(|(worker, count)| (worker.clone(), *count))?;
+        let failed_plans = std::mem::take(&mut self.failed_plans);
+        self.suspects.clear();
         let reason = format!(
-            "the generation that it should have come in with could not be built because of it {times} times in {failed} attempts"
+            "the generation that it should have come in with could not be built because of it {count} times in {failed_plans} attempts"
         );
-        let is_newcomer = job.is_live(&worker) && !job.was_member(&worker);
-        is_newcomer.then_some(Command::EvictWorker { worker, reason })
+        let is_joiner = job.is_live(&worker) && !job.was_member(&worker);
+        is_joiner.then_some(Command::EvictWorker { worker, reason })
     }
 
-    fn fail(&mut self, accused: &[WorkerRef], now: MonotonicTime) {
+    fn fail(&mut self, suspects: &[WorkerRef], now: MonotonicTime) {
         self.planning = None;
-        self.failed += 1;
-        self.retry_at = now.plus_ms(doubled(RETRY_MS, self.failed, MOST_RETRY_MS));
-        for worker in accused {
-            *self.accused.entry(worker.clone()).or_default() += 1;
+        self.failed_plans += 1;
+        self.retry_at = now.plus_ms(backoff_ms(RETRY_MS, self.failed_plans, MAX_RETRY_MS));
+        for worker in suspects {
+            *self.suspects.entry(worker.clone()).or_default() += 1;
         }
     }
 
-    /// A worker's part of the next collective stands, or it has none.
-    fn next_ready(&mut self, cx: &mut Context<'_>, worker: &WorkerRef, attempt: Attempt) {
-        let Some(planning) = &mut self.planning else {
+    /// A worker has built its part of the next collective, or has no part in it.
+    fn on_next_ready(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef, attempt: Attempt) {
+        let Some(switch_attempt) = &mut self.planning else {
             return tracing::info!(%worker, %attempt, "NextReady not used: nothing is prepared");
         };
-        match planning.on_ready(worker, attempt) {
+        match switch_attempt.on_ready(worker, attempt) {
             Ok(None) => {}
-            Ok(Some(command)) => cx.decide(command),
+            Ok(Some(command)) => cx.propose_decision(command),
             Err(stale) => return tracing::info!(%stale, "answer not used"),
         }
-        cx.mark();
+        cx.invalidate_view();
     }
 
-    /// A worker trains in a generation.
-    fn entered(&mut self, cx: &mut Context<'_>, by: Fence, start: StepIndex) {
-        let membership = cx.job.membership(by.generation);
-        if membership.is_none_or(|(attempt, _)| attempt != by.attempt) {
-            return tracing::info!(worker = %by.worker, generation = %by.generation, "begin of an unknown generation is not used");
+    fn on_entered(&mut self, cx: &mut JobContext<'_>, fence: Fence, start: StepIndex) {
+        let membership = cx.job.membership(fence.generation);
+        if membership.is_none_or(|(attempt, _)| attempt != fence.attempt) {
+            return tracing::info!(worker = %fence.worker, generation = %fence.generation, "begin of an unknown generation is not used");
         }
-        let entered = (by.worker.incarnation, by.generation);
-        self.entered.insert(by.worker.worker, entered);
-        *cx.attention = true;
-        cx.ensure_started(&by.worker, by.generation);
-        begin_planned(cx, by, start);
+        let entered = (fence.worker.incarnation, fence.generation);
+        self.entered.insert(fence.worker.worker, entered);
+        *cx.needs_round = true;
+        cx.ensure_started(&fence.worker, fence.generation);
+        propose_started(cx, fence, start);
     }
 }
 
 impl LiveJob {
-    pub(super) fn switch_reported(
+    pub(super) fn on_switch_report(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         report: SwitchReport,
     ) {
-        let by = |generation, attempt| Fence {
+        let fence = |generation, attempt| Fence {
             worker: worker.clone(),
             generation,
             attempt,
         };
         match report {
-            SwitchReport::NextReady { attempt } => self.switch.next_ready(cx, worker, attempt),
+            SwitchReport::NextReady { attempt } => self.switch.on_next_ready(cx, worker, attempt),
             SwitchReport::Entered {
                 generation,
                 attempt,
                 start,
-            } => self.switch.entered(cx, by(generation, attempt), start),
+            } => self
+                .switch
+                .on_entered(cx, fence(generation, attempt), start),
             SwitchReport::Left {
                 generation,
                 attempt,
                 position,
             } => {
-                // The others went over without it.
+                // This also shows that the others have started the new generation.
                 let step = position.step;
                 tracing::info!(%worker, %generation, %step, "a worker left its group");
-                cx.mark();
-                begin_planned(cx, by(generation, attempt), step);
+                cx.invalidate_view();
+                propose_started(cx, fence(generation, attempt), step);
             }
         }
     }
 
-    /// Begins to prepare the next generation if another one is better, and nothing is in its way.
-    pub(super) fn plan(&mut self, cx: &mut Context<'_>, crew: &WorkerSet) {
-        let Some(next) = self.next_members(cx, crew) else {
+    /// Starts preparing the next generation, if it would be an improvement and nothing blocks it.
+    pub(super) fn plan_switch(&mut self, cx: &mut JobContext<'_>, worker_set: &WorkerSet) {
+        let Some(next) = self.next_members(cx, worker_set) else {
             return;
         };
         let attempt = cx.leadership.next_attempt();
-        let planning = SwitchAttempt::new(attempt, cx.job, &self.candidates(cx, &next), cx.now);
-        let succession = Arc::new(planning.next_generation().clone());
-        let concerned: Vec<WorkerRef> = planning.participants().cloned().collect();
+        let switch_attempt =
+            SwitchAttempt::new(attempt, cx.job, &self.candidates(cx, &next), cx.now);
+        let next_generation = Arc::new(switch_attempt.next_generation().clone());
+        let participants: Vec<WorkerRef> = switch_attempt.participants().cloned().collect();
         tracing::info!(job = %cx.job.id, %attempt, members = next.len(), "prepares the next generation");
-        self.switch.planning = Some(planning);
-        cx.mark();
+        self.switch.planning = Some(switch_attempt);
+        cx.invalidate_view();
         let uses_job_key = cx.have_tokens(next.iter());
-        for worker in concerned {
-            let succession = Arc::clone(&succession);
+        for worker in participants {
+            let next_generation = Arc::clone(&next_generation);
             let directive = WorkerDirective::PrepareNext {
                 attempt,
-                succession,
+                next_generation,
                 uses_job_key,
             };
-            self.tell(cx, &worker, directive);
+            self.send(cx, &worker, directive);
         }
     }
 
-    /// Who should be in the next generation, if there should be one now.
-    fn next_members(&mut self, cx: &Context<'_>, crew: &WorkerSet) -> Option<Vec<WorkerRef>> {
+    /// The members of the next generation, or `None` if no switch should start now.
+    fn next_members(
+        &mut self,
+        cx: &JobContext<'_>,
+        worker_set: &WorkerSet,
+    ) -> Option<Vec<WorkerRef>> {
         let job = cx.job;
-        let is_whole = crew.lost.is_empty() && crew.absent.is_empty();
-        let is_ending = !self.ending.trained().is_empty() || self.is_in_trouble();
+        let is_intact = worker_set.lost.is_empty() && worker_set.absent.is_empty();
+        let is_ending = !self.ending.trained().is_empty() || self.has_faults();
         let is_forming = self.attempts.current().is_some() || self.switch.planning.is_some();
-        let runs = job.members().next().is_some() && self.recovery.broken().is_none();
-        if !is_whole || is_ending || is_forming || !runs || !self.switch.is_settled(job) {
+        let is_running = job.members().next().is_some() && self.recovery.broken().is_none();
+        if !is_intact || is_ending || is_forming || !is_running || !self.switch.is_settled(job) {
             return None;
         }
-        let next = next_workers(job, crew, |worker| leaves(cx, worker));
-        let is_urgent = job.members().any(|member| leaves(cx, &member.worker));
+        let next = next_workers(job, worker_set, |worker| is_leaving(cx, worker));
+        let is_urgent = job.members().any(|member| is_leaving(cx, &member.worker));
         let members = &job.newest_generation()?.members;
-        let division = self.activities.better_division(members, cx.now);
-        let same = || members.iter().map(|member| member.worker.clone()).collect();
-        let next = next.or_else(|| division.is_some().then(same));
+        let assignment = self.activities.better_assignment(members, cx.now);
+        let current_members = || members.iter().map(|member| member.worker.clone()).collect();
+        let next = next.or_else(|| assignment.is_some().then(current_members));
         let switch = &mut self.switch;
         let Some(next) = next else {
             switch.gathering_since = None;
             return None;
         };
-        // All that come at about the same time come in together. Who leaves waits only where nobody would stay.
-        let may_wait = !crew.loading.is_empty() && (!is_urgent || next.is_empty());
+        // Wait briefly, so that workers that arrive together join in one switch. A departure waits
+        // only if no worker would remain.
+        let may_wait = !worker_set.loading.is_empty() && (!is_urgent || next.is_empty());
         let since = *switch.gathering_since.get_or_insert(cx.now);
-        let has_gathered = !may_wait || cx.now.ms_since(since) >= ms(cx.timings.gather);
+        let has_gathered = !may_wait || cx.now.ms_since(since) >= ms(cx.timings.gather_timeout);
         (has_gathered && cx.now >= switch.retry_at).then_some(next)
     }
 
-    /// The collective of a plan could not be built, or broke before it was used.
-    pub(super) fn plan_broken(
+    /// Handles a planned collective that couldn't be built or broke before use. Returns false if
+    /// `attempt` isn't the current plan.
+    pub(super) fn on_plan_broken(
         &mut self,
-        cx: &Context<'_>,
+        cx: &JobContext<'_>,
         worker: &WorkerRef,
         attempt: Attempt,
         reason: &str,
         unreachable: &[Rank],
     ) -> bool {
-        let planning = self.switch.planning.as_ref();
-        let Some(planning) = planning.filter(|planning| planning.attempt() == attempt) else {
+        let switch_attempt = self.switch.planning.as_ref();
+        let Some(switch_attempt) =
+            switch_attempt.filter(|switch_attempt| switch_attempt.attempt() == attempt)
+        else {
             return false;
         };
-        // What is proposed may be committed: then its members can't go over, and have to be stopped.
-        if planning.is_complete() {
-            self.recovery.breaks(reason.to_owned());
+        // The plan is already proposed and may commit. Its members then can't switch and must be
+        // stopped.
+        if switch_attempt.is_complete() {
+            self.recovery.mark_broken(reason.to_owned());
         }
-        let accused = planning.suspects(worker, unreachable);
-        self.switch.fail(&accused, cx.now);
+        let suspects = switch_attempt.suspects(worker, unreachable);
+        self.switch.fail(&suspects, cx.now);
         tracing::warn!(%worker, %attempt, reason, "the next generation could not be built");
         true
     }
 }
 
-/// Whether this worker is to leave its job in order.
-fn leaves(cx: &Context<'_>, worker: &WorkerRef) -> bool {
+/// Whether the worker is due to leave its job gracefully.
+fn is_leaving(cx: &JobContext<'_>, worker: &WorkerRef) -> bool {
     cx.cluster.leave_reason(worker).is_some()
 }
 
-/// Proposes that the planned generation began, if this is said of it.
-fn begin_planned(cx: &mut Context<'_>, by: Fence, start: StepIndex) {
+/// Proposes `GenerationStarted` if `fence` refers to the planned generation.
+fn propose_started(cx: &mut JobContext<'_>, fence: Fence, start: StepIndex) {
     let planned = cx.job.planned.as_ref();
-    if planned.is_some_and(|planned| planned.number == by.generation) {
+    if planned.is_some_and(|planned| planned.number == fence.generation) {
         let start = Some(start);
-        cx.propose(Command::GenerationStarted { by, start });
+        cx.propose(Command::GenerationStarted { by: fence, start });
     }
 }

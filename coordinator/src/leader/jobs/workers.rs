@@ -1,4 +1,5 @@
-//! The sessions of a job's workers: who may have one, what they are told, and what follows when they end.
+//! The sessions of a job's workers: admission, sending directives, and handling disconnects,
+//! timeouts and exits.
 
 use convoy_common::ids::WorkerRef;
 use convoy_proto::PROTOCOL_VERSION;
@@ -8,138 +9,140 @@ use convoy_state_machine::text::TextField;
 use convoy_state_machine::time::Seconds;
 use convoy_state_machine::{Cluster, Rejection};
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 use crate::leader::sessions::Peer;
-use crate::leader::{Detached, Refused, WorkerDirective, WorkerHello};
+use crate::leader::{DetachReason, LeaderError, WorkerDirective, WorkerHello};
 
 impl LiveJob {
-    /// Whether a worker of this job may have a session. It may be of any build: its canary will tell whether it computes the same bits.
-    pub(in crate::leader) fn admits(
+    /// Checks whether a worker may open a session. Any build is accepted: the canary computation
+    /// later shows whether it produces the same bits.
+    pub(in crate::leader) fn admit(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         hello: &WorkerHello,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), LeaderError> {
         TextField::Build
             .check(&hello.build)
-            .map_err(Refused::State)?;
-        let fits = check_protocol(hello);
-        if let Err(refused) = &fits {
-            // The worker will end without having said why; this is the reason.
+            .map_err(LeaderError::State)?;
+        let result = check_protocol(hello);
+        if let Err(error) = &result {
+            // Record the reason here, because the worker will exit without reporting it.
             let cause = Cause::Unusable {
                 worker: hello.worker.worker,
-                reason: refused.to_string(),
+                reason: error.to_string(),
             };
-            self.note(cx, cause);
+            self.record_fault(cx, cause);
         }
-        fits
+        result
     }
 
-    /// A worker has a session, perhaps in the place of an older one.
-    pub(in crate::leader) fn attached(&mut self, cx: &mut Context<'_>, worker: &WorkerRef) {
-        self.ending.forget_unwritten(worker);
+    /// A worker opened a session, possibly replacing an older one.
+    pub(in crate::leader) fn on_attached(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef) {
+        self.ending.clear_write_errors(worker);
         self.evidence.on_reconnected(worker.worker);
-        self.drop_attempts_of(worker);
-        cx.changed();
+        self.drop_attempts_involving(worker);
+        cx.request_round();
     }
 
-    /// What a worker was told in a session that ended may be lost: begin anew.
-    fn drop_attempts_of(&mut self, worker: &WorkerRef) {
-        self.attempts.drop_current_of(worker);
-        self.switch.drop_plan_of(worker);
+    /// Directives sent in an ended session may have been lost, so these attempts must start over.
+    fn drop_attempts_involving(&mut self, worker: &WorkerRef) {
+        self.attempts.drop_current_involving(worker);
+        self.switch.drop_plan_involving(worker);
     }
 
-    pub(in crate::leader) fn detached(
+    pub(in crate::leader) fn on_detached(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
-        why: &Detached,
+        cause: &DetachReason,
     ) {
-        match why {
-            Detached::Ended(reason) => self.session_lost(cx, worker, reason.clone()),
-            Detached::Invalid(reason) => {
+        match cause {
+            DetachReason::Closed(reason) => self.on_session_lost(cx, worker, reason.clone()),
+            DetachReason::Invalid(reason) => {
                 let reason = format!("it sent a report that can't be understood: {reason}");
-                if cx.outlives_workers() {
+                if cx.survives_worker_loss() {
                     return cx.evict(worker, reason);
                 }
                 let worker = worker.worker;
-                self.note(cx, Cause::Failed { worker, reason });
+                self.record_fault(cx, Cause::Failed { worker, reason });
             }
         }
     }
 
-    /// The worker may come back; until then its silence is counted.
-    fn session_lost(&mut self, cx: &mut Context<'_>, worker: &WorkerRef, reason: String) {
-        self.drop_attempts_of(worker);
-        cx.changed();
+    /// The worker may reconnect. Until then its heartbeat timeout keeps running.
+    fn on_session_lost(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef, reason: String) {
+        self.drop_attempts_involving(worker);
+        cx.request_round();
         if !cx.job.is_live(worker) {
             let peer = Peer::Worker(worker.clone());
-            cx.sessions.expect_no_more(&peer);
-        } else if cx.outlives_workers() {
+            cx.sessions.stop_monitoring(&peer);
+        } else if cx.survives_worker_loss() {
             tracing::info!(%worker, reason, "a worker's session ended");
         } else {
             let worker = worker.worker;
-            self.note(cx, Cause::Detached { worker, reason });
+            self.record_fault(cx, Cause::Detached { worker, reason });
         }
     }
 
-    /// Nothing was heard of a worker for so long.
-    pub(in crate::leader) fn silent(
+    /// A worker has sent nothing for `silent_ms`.
+    pub(in crate::leader) fn on_timeout(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         silent_ms: u64,
     ) {
         if !cx.job.is_live(worker) {
             return;
         }
-        if cx.outlives_workers() {
+        if cx.survives_worker_loss() {
             self.progress.record_now(cx);
-            let silent = Seconds { ms: silent_ms };
-            return cx.evict(worker, format!("no heartbeat for {silent}"));
+            let silence = Seconds { ms: silent_ms };
+            return cx.evict(worker, format!("no heartbeat for {silence}"));
         }
         let worker = worker.worker;
-        self.note(cx, Cause::Silent { worker, silent_ms });
+        self.record_fault(cx, Cause::Silent { worker, silent_ms });
     }
 
-    /// The end of a worker's process was reported. What it said before counts no longer once that is recorded.
-    pub(in crate::leader) fn exited(&mut self, cx: &mut Context<'_>, worker: &WorkerRef) {
-        self.results.propose_last(cx, worker);
+    /// Proposes an exited worker's last results and progress, which would be rejected once its exit
+    /// is committed.
+    pub(in crate::leader) fn on_exited(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef) {
+        self.results.flush_worker(cx, worker);
         self.progress.record_now(cx);
     }
 
-    /// Tells a worker something; one that does not read is dropped.
-    pub(super) fn tell(
+    /// Sends a directive. A worker that isn't reading its directives loses its session.
+    pub(super) fn send(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         directive: WorkerDirective,
     ) {
-        if let Err(refused) = cx.sessions.tell(worker, directive) {
-            self.session_lost(cx, worker, refused.to_string());
+        if let Err(error) = cx.sessions.send_to_worker(worker, directive) {
+            self.on_session_lost(cx, worker, error.to_string());
         }
     }
 
-    /// Tells a worker what the state owes it, once per session.
-    pub(in crate::leader) fn tell_owed(&mut self, cx: &mut Context<'_>, worker: &WorkerRef) {
-        let owed = pending_actions(cx.cluster, worker);
+    /// Sends the directives that the state calls for, each once per session.
+    pub(in crate::leader) fn send_pending(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef) {
+        let pending = pending_actions(cx.cluster, worker);
         let Some(session) = cx.sessions.worker_mut(worker) else {
             return;
         };
-        let (told, new): (Vec<WorkerAction>, Vec<WorkerAction>) = owed
+        let (sent, unsent): (Vec<WorkerAction>, Vec<WorkerAction>) = pending
             .into_iter()
-            .partition(|owed| session.told.contains(owed));
-        session.told = told;
-        session.told.extend(new.iter().cloned());
-        for owed in new {
-            tracing::info!(%worker, ?owed, "tells");
-            self.tell(cx, worker, directive(worker, owed));
+            .partition(|pending| session.sent_actions.contains(pending));
+        session.sent_actions = sent;
+        session.sent_actions.extend(unsent.iter().cloned());
+        for pending in unsent {
+            tracing::info!(%worker, owed = ?pending, "tells");
+            self.send(cx, worker, directive(worker, pending));
         }
     }
 }
 
-fn directive(worker: &WorkerRef, owed: WorkerAction) -> WorkerDirective {
+fn directive(worker: &WorkerRef, pending: WorkerAction) -> WorkerDirective {
     let job = worker.job.clone();
-    match owed {
+    match pending {
         WorkerAction::Go {
             attempt,
             generation,
@@ -157,35 +160,38 @@ fn directive(worker: &WorkerRef, owed: WorkerAction) -> WorkerDirective {
     }
 }
 
-/// Whether this life of a worker is one that may work.
-pub(in crate::leader) fn check_life(cluster: &Cluster, worker: &WorkerRef) -> Result<(), Refused> {
+/// Checks that this incarnation of the worker is the current one and hasn't ended.
+pub(in crate::leader) fn check_incarnation(
+    cluster: &Cluster,
+    worker: &WorkerRef,
+) -> Result<(), LeaderError> {
     if worker.incarnation > cluster.newest_incarnation() {
-        // Its place was given out under a later leader, of whom this one has not heard yet: it stood still, or is cut off.
-        let why = format!("this coordinator does not know {worker} yet");
-        return Err(Refused::NotNow(why));
+        // A later leader placed this worker, and this coordinator is stalled or partitioned.
+        let reason = format!("this coordinator does not know {worker} yet");
+        return Err(LeaderError::RetryLater(reason));
     }
-    let known = cluster.current_worker(worker);
-    let (_, assigned) = known.map_err(Refused::State)?;
-    if let Some(how) = assigned.exit_reason() {
-        let (worker, how) = (worker.clone(), how.to_owned());
-        return Err(Refused::State(Rejection::WorkerHasEnded {
+    let lookup = cluster.current_worker(worker);
+    let (_, assigned) = lookup.map_err(LeaderError::State)?;
+    if let Some(description) = assigned.exit_reason() {
+        let (worker, description) = (worker.clone(), description.to_owned());
+        return Err(LeaderError::State(Rejection::WorkerHasEnded {
             worker,
-            description: how,
+            description,
         }));
     }
     Ok(())
 }
 
-fn check_protocol(hello: &WorkerHello) -> Result<(), Refused> {
-    let (theirs, ours) = (hello.protocol_version, PROTOCOL_VERSION);
-    if theirs == ours {
+fn check_protocol(hello: &WorkerHello) -> Result<(), LeaderError> {
+    let (peer_version, own_version) = (hello.protocol_version, PROTOCOL_VERSION);
+    if peer_version == own_version {
         return Ok(());
     }
     let (peer, build) = (hello.worker.to_string(), hello.build.clone());
-    Err(Refused::Protocol {
+    Err(LeaderError::Protocol {
         peer,
         build,
-        theirs,
-        ours,
+        peer_version,
+        own_version,
     })
 }

@@ -1,7 +1,9 @@
-//! Agents that are in session, and what their words mean for the state.
+//! The leader's agent sessions, and the commands that it proposes when an agent changes its offer,
+//! leaves or times out.
 //!
-//! **Invariant:** an agent in session belongs to a node that the state holds alive, or is leaving. It may come back while its node is being given up on, and
-//! that be committed after its registration: such a session is ended, and the agent registers anew.
+//! **Invariant:** a connected agent is leaving, or its node is alive in the replicated state. If an
+//! agent reconnects while `NodeLost` is in flight and that command commits last, the session is
+//! closed and the agent registers again.
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::command::AgentRef;
@@ -10,9 +12,9 @@ use convoy_state_machine::time::{MonotonicTime, Seconds};
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
-use super::{AgentSession, Peer, QUEUED_DIRECTIVES, SessionId, Sessions};
-use crate::leader::proposals::{Proposals, Waiting};
-use crate::leader::{Detached, Refused, WireLoad};
+use super::{AgentSession, MAX_QUEUED_DIRECTIVES, Peer, SessionId, Sessions};
+use crate::leader::proposals::{Proposals, Waiter};
+use crate::leader::{DetachReason, LeaderError, WireLoad};
 
 impl AgentSession {
     pub(in crate::leader) fn agent_ref(&self, node: &NodeId) -> AgentRef {
@@ -22,12 +24,13 @@ impl AgentSession {
         }
     }
 
-    /// Has the state keep what the agent offers, as far as a cluster of its version does.
-    fn offer_again(&self, node: &NodeId, cluster: &Cluster, proposals: &mut Proposals) {
-        let known = cluster.node(node).map(|known| &known.offer);
-        if cluster.version() >= ClusterVersion::RESUMABLE && known != Some(&self.offer) {
+    /// Proposes the agent's offer if it differs from the stored one and the cluster version
+    /// supports it.
+    fn sync_offer(&self, node: &NodeId, cluster: &Cluster, proposals: &mut Proposals) {
+        let stored = cluster.node(node).map(|stored| &stored.offer);
+        if cluster.version() >= ClusterVersion::RESUMABLE && stored != Some(&self.offer) {
             let (agent, offer) = (self.agent_ref(node), self.offer.clone());
-            proposals.propose(Command::RegisterNode { agent, offer }, Waiting::Nobody);
+            proposals.propose(Command::RegisterNode { agent, offer }, Waiter::Nobody);
         }
     }
 }
@@ -45,8 +48,8 @@ impl Sessions {
         self.agents.iter()
     }
 
-    /// The node's agent, if this is its session.
-    pub(in crate::leader) fn agent_in(
+    /// The current session of the node's agent, if its id is `session`.
+    pub(in crate::leader) fn agent_with_session(
         &self,
         node: &NodeId,
         session: SessionId,
@@ -54,34 +57,34 @@ impl Sessions {
         self.agents.get(node).filter(|agent| agent.id == session)
     }
 
-    /// A session takes the place of the older one of the node's agent, if there is one.
+    /// Registers an agent's session and closes the node's previous one, if any.
     pub(in crate::leader) fn attach_agent(
         &mut self,
         node: &NodeId,
         new: AgentSession,
         now: MonotonicTime,
     ) {
-        self.heard(Peer::Node(node.clone()), now);
-        self.unsettled.insert(node.clone());
+        self.mark_seen(Peer::Node(node.clone()), now);
+        self.agents_to_sync.insert(node.clone());
         let incarnation = new.incarnation;
         if let Some(old) = self.agents.insert(node.clone(), new) {
             let peer = agent_name(node);
             old.outbound.close(match old.incarnation == incarnation {
-                // An attempt that it gave up may arrive after the next one; then it must try again.
-                true => Refused::NotNow(format!("{peer} opened two sessions")),
-                false => Refused::Replaced { peer },
+                // An abandoned connection attempt may arrive after its retry, so the agent must try
+                // again.
+                true => LeaderError::RetryLater(format!("{peer} opened two sessions")),
+                false => LeaderError::Replaced { peer },
             });
         }
     }
 
-    pub(in crate::leader) fn keep_load(&mut self, node: &NodeId, load: Option<WireLoad>) {
+    pub(in crate::leader) fn record_load(&mut self, node: &NodeId, load: Option<WireLoad>) {
         if let Some(session) = self.agents.get_mut(node).filter(|_| load.is_some()) {
             session.load = load;
         }
     }
 
-    /// An agent said that it goes.
-    pub(in crate::leader) fn agent_leaves(
+    pub(in crate::leader) fn on_agent_leaving(
         &mut self,
         agent: AgentRef,
         reason: &str,
@@ -90,20 +93,20 @@ impl Sessions {
     ) {
         let reason = format!("its agent leaves: {reason}");
         if let Some(session) = self.agents.get_mut(&agent.node) {
-            session.leaves = Some(reason.clone());
-            self.unsettled.insert(agent.node.clone());
+            session.leave_reason = Some(reason.clone());
+            self.agents_to_sync.insert(agent.node.clone());
         }
         let command = if cluster.version() >= ClusterVersion::ELASTIC {
             Command::AgentLeaves { agent, reason }
         } else {
             Command::NodeLost { agent, reason }
         };
-        proposals.propose(command, Waiting::Nobody);
+        proposals.propose(command, Waiter::Nobody);
     }
 
-    /// An agent may say which slots can't be used now. New jobs are placed by that at once; everything else goes by the state, which has to
-    /// learn it.
-    pub(in crate::leader) fn keep_withheld(
+    /// Records which slots the agent reports as unusable (outer `None`: not reported). Placement of
+    /// new jobs uses this at once; everything else waits until the offer is committed.
+    pub(in crate::leader) fn update_withheld(
         &mut self,
         node: &NodeId,
         withheld: Option<Option<WithheldSlots>>,
@@ -115,45 +118,46 @@ impl Sessions {
                 tracing::info!(%node, ?withheld, "other slots can be used than before");
                 session.offer.withheld = withheld;
             }
-            session.offer_again(node, cluster, proposals);
+            session.sync_offer(node, cluster, proposals);
         }
     }
 
-    /// The state keeps more of what agents offer than before.
-    pub(in crate::leader) fn offer_again(&self, cluster: &Cluster, proposals: &mut Proposals) {
+    /// Proposes the agents' offers again, once the replicated state can store more of their fields.
+    pub(in crate::leader) fn sync_offers(&self, cluster: &Cluster, proposals: &mut Proposals) {
         for (node, session) in &self.agents {
-            session.offer_again(node, cluster, proposals);
+            session.sync_offer(node, cluster, proposals);
         }
     }
 
-    /// The agent may come back: only its silence makes the node lost, unless it said that it leaves.
-    pub(in crate::leader) fn agent_detached(
+    /// Removes an ended session. The agent may reconnect, so the node is lost only after a
+    /// heartbeat timeout, unless the agent announced that it is leaving.
+    pub(in crate::leader) fn on_agent_detached(
         &mut self,
         node: &NodeId,
         session: SessionId,
-        why: &Detached,
+        cause: &DetachReason,
         proposals: &mut Proposals,
     ) {
-        if self.agent_in(node, session).is_none() {
+        if self.agent_with_session(node, session).is_none() {
             return;
         }
         let Some(session) = self.agents.remove(node) else {
             return;
         };
         let agent = session.agent_ref(node);
-        match why {
-            Detached::Ended(reason) => tracing::info!(%node, reason, "agent's session ended"),
-            Detached::Invalid(reason) => {
+        match cause {
+            DetachReason::Closed(reason) => tracing::info!(%node, reason, "agent's session ended"),
+            DetachReason::Invalid(reason) => {
                 tracing::warn!(%node, reason, "agent sent an invalid report");
-                session.outbound.close(Refused::Invalid(reason.clone()));
+                session.outbound.close(LeaderError::Invalid(reason.clone()));
             }
         }
-        if let Some(reason) = session.leaves {
-            proposals.propose(Command::NodeLost { agent, reason }, Waiting::Nobody);
+        if let Some(reason) = session.leave_reason {
+            proposals.propose(Command::NodeLost { agent, reason }, Waiter::Nobody);
         }
     }
 
-    pub(in crate::leader) fn agent_silent(
+    pub(in crate::leader) fn on_agent_timeout(
         &mut self,
         node: NodeId,
         silent_ms: u64,
@@ -161,40 +165,41 @@ impl Sessions {
         proposals: &mut Proposals,
     ) {
         let peer = agent_name(&node);
-        self.close_agent(&node, Refused::Silent { peer, silent_ms });
+        self.close_agent(&node, LeaderError::Silent { peer, silent_ms });
         let Some(incarnation) = cluster.node(&node).map(|node| node.incarnation) else {
             return;
         };
         let silent = Seconds { ms: silent_ms };
         let reason = format!("no heartbeat from its agent for {silent}");
         let agent = AgentRef { node, incarnation };
-        proposals.propose(Command::NodeLost { agent, reason }, Waiting::Nobody);
+        proposals.propose(Command::NodeLost { agent, reason }, Waiter::Nobody);
     }
 
-    /// A node is given up on. Its agent may have come back meanwhile, and the verdict be committed last: then it has to register again.
-    pub(in crate::leader) fn call_again(&mut self, node: &NodeId, cluster: &Cluster) {
-        let known = cluster.node(node).map(|known| &known.state);
-        let Some(NodeState::Lost { reason }) = known else {
+    /// Called after a node was declared lost. If its agent reconnected before that was committed,
+    /// closes the session so that the agent registers again.
+    pub(in crate::leader) fn force_reregistration(&mut self, node: &NodeId, cluster: &Cluster) {
+        let stored = cluster.node(node).map(|stored| &stored.state);
+        let Some(NodeState::Lost { reason }) = stored else {
             return;
         };
-        // One that leaves is not to come back.
-        let is_back = |agent: &AgentSession| agent.leaves.is_none();
-        if self.agents.get(node).is_some_and(is_back) {
+        // A leaving agent must not register again.
+        let has_reconnected = |agent: &AgentSession| agent.leave_reason.is_none();
+        if self.agents.get(node).is_some_and(has_reconnected) {
             let (peer, reason) = (agent_name(node), reason.clone());
             tracing::info!(%peer, reason, "evicted while it came back, has to register again");
-            self.close_agent(node, Refused::GivenUp { peer, reason });
+            self.close_agent(node, LeaderError::Evicted { peer, reason });
         }
     }
 
     pub(in crate::leader) fn drop_slow_agent(&mut self, node: &NodeId) {
-        let (peer, queued) = (agent_name(node), QUEUED_DIRECTIVES);
+        let (peer, queued) = (agent_name(node), MAX_QUEUED_DIRECTIVES);
         tracing::warn!(%peer, queued, "too slow, dropped");
-        self.close_agent(node, Refused::Slow { peer, queued });
+        self.close_agent(node, LeaderError::Slow { peer, queued });
     }
 
-    fn close_agent(&mut self, node: &NodeId, why: Refused) {
+    fn close_agent(&mut self, node: &NodeId, error: LeaderError) {
         if let Some(agent) = self.agents.remove(node) {
-            agent.outbound.close(why);
+            agent.outbound.close(error);
         }
     }
 }

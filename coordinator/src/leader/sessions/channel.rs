@@ -1,89 +1,94 @@
-//! The leader's end of a session: a bounded queue of directives, and a way to end it with a reason.
+//! The channel from the leader loop to one peer's network stream: a bounded queue of directives,
+//! plus a signal that closes the session with an error.
 
 use futures::future::{Fuse, FutureExt};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::leader::Refused;
+use crate::leader::LeaderError;
 
-/// Directives that a peer may leave unread. A job's whole life takes a dozen; more are owed only to a peer that hangs.
-pub(crate) const QUEUED_DIRECTIVES: usize = 64;
+/// Limit on a peer's unread directives. A whole job takes about a dozen, so only a hung peer
+/// reaches it.
+pub(crate) const MAX_QUEUED_DIRECTIVES: usize = 64;
 
-/// Names a session in this process.
+/// Identifies a session within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SessionId(pub(crate) u64);
 
-/// The leader's end. Dropped, it lets the peer read what is queued and then ends the session.
+/// The leader's end. When it is dropped, the peer reads the queued directives and then the session
+/// ends.
 #[derive(Debug)]
-pub(crate) struct Outbound<D> {
+pub(crate) struct DirectiveSender<D> {
     directives: mpsc::Sender<D>,
-    close: oneshot::Sender<Refused>,
+    close: oneshot::Sender<LeaderError>,
 }
 
-/// The network's end.
+/// The end that feeds the network stream.
 #[derive(Debug)]
-pub(crate) struct Outgoing<D> {
+pub(crate) struct DirectiveReceiver<D> {
     directives: mpsc::Receiver<D>,
-    close: Fuse<oneshot::Receiver<Refused>>,
-    /// Dropped with this: tells the session's reader that nobody is served any more.
+    close: Fuse<oneshot::Receiver<LeaderError>>,
+    /// Dropping this signals to the session's reader that the session is over.
     _open: oneshot::Sender<()>,
 }
 
-/// What comes next on a session.
-pub(crate) enum Next<D> {
+pub(crate) enum SessionItem<D> {
     Directive(D),
-    Closed(Refused),
+    Closed(LeaderError),
     End,
 }
 
-/// Both ends of a session's outbound half, and what resolves once the network's end is gone.
-pub(crate) fn channel<D>() -> (Outbound<D>, Outgoing<D>, oneshot::Receiver<()>) {
-    let (sender, directives) = mpsc::channel(QUEUED_DIRECTIVES);
+/// Creates a session's channel. The third value resolves when the receiver is dropped.
+pub(crate) fn channel<D>() -> (
+    DirectiveSender<D>,
+    DirectiveReceiver<D>,
+    oneshot::Receiver<()>,
+) {
+    let (sender, directives) = mpsc::channel(MAX_QUEUED_DIRECTIVES);
     let (close, closed) = oneshot::channel();
-    let (open, gone) = oneshot::channel();
-    let outbound = Outbound {
+    let (open, receiver_dropped) = oneshot::channel();
+    let directive_sender = DirectiveSender {
         directives: sender,
         close,
     };
     (
-        outbound,
-        Outgoing {
+        directive_sender,
+        DirectiveReceiver {
             directives,
             close: closed.fuse(),
             _open: open,
         },
-        gone,
+        receiver_dropped,
     )
 }
 
-/// The peer has too many unread directives, or is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unsent {
-    Slow,
-    Gone,
+pub(crate) enum DirectiveSendError {
+    Full,
+    Disconnected,
 }
 
-impl<D> Outbound<D> {
-    pub(crate) fn send(&self, directive: D) -> Result<(), Unsent> {
+impl<D> DirectiveSender<D> {
+    pub(crate) fn send(&self, directive: D) -> Result<(), DirectiveSendError> {
         self.directives
             .try_send(directive)
             .map_err(|error| match error {
-                mpsc::error::TrySendError::Full(_) => Unsent::Slow,
-                mpsc::error::TrySendError::Closed(_) => Unsent::Gone,
+                mpsc::error::TrySendError::Full(_) => DirectiveSendError::Full,
+                mpsc::error::TrySendError::Closed(_) => DirectiveSendError::Disconnected,
             })
     }
 
-    /// Ends the session at once; the peer is told why.
-    pub(crate) fn close(self, why: Refused) {
-        let _ = self.close.send(why);
+    /// Closes the session immediately and sends `error` to the peer.
+    pub(crate) fn close(self, error: LeaderError) {
+        let _ = self.close.send(error);
     }
 }
 
-impl<D> Outgoing<D> {
-    pub(crate) async fn next(&mut self) -> Next<D> {
+impl<D> DirectiveReceiver<D> {
+    pub(crate) async fn next(&mut self) -> SessionItem<D> {
         tokio::select! {
             biased;
-            Ok(why) = &mut self.close => Next::Closed(why),
-            directive = self.directives.recv() => directive.map_or(Next::End, Next::Directive),
+            Ok(error) = &mut self.close => SessionItem::Closed(error),
+            directive = self.directives.recv() => directive.map_or(SessionItem::End, SessionItem::Directive),
         }
     }
 }

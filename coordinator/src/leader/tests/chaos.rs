@@ -1,30 +1,32 @@
-//! Faults that agents cause on purpose, or don't.
+//! Tests how the leader forwards fault injection requests to agents.
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::Rejection;
 use tokio::sync::oneshot;
 
-use super::super::{AgentDirective, AgentReport, ClientRequest, Event, Refused, Reply, WireFault};
-use super::leadership::lose;
-use super::scene::Scene;
+use super::super::{
+    AgentDirective, AgentReport, ClientRequest, Event, LeaderError, Reply, WireFault,
+};
+use super::fixture::Fixture;
+use super::leadership::lose_leadership;
 use crate::command_log::Log;
 
-type Answer = oneshot::Receiver<Result<String, Refused>>;
+type Response = oneshot::Receiver<Result<String, LeaderError>>;
 
-fn disturb<L: Log>(scene: &mut Scene<L>, node: &str) -> Answer {
-    let (reply, answer) = oneshot::channel();
-    scene.handle(Event::Client(ClientRequest::Disturb {
+fn request_fault<L: Log>(fixture: &mut Fixture<L>, node: &str) -> Response {
+    let (reply, response) = oneshot::channel();
+    fixture.handle(Event::Client(ClientRequest::InjectFault {
         node: NodeId::try_from(node.to_owned()).unwrap(),
         fault: WireFault(vec![1, 2, 3]),
         reply: Reply(reply),
     }));
-    answer
+    response
 }
 
-/// The number of the fault that the agent was told to cause, which is as it came.
-fn told<L: Log>(scene: &mut Scene<L>) -> u64 {
-    match scene.read_agent().pop() {
-        Some(AgentDirective::Disturb { request, fault }) => {
+/// Asserts that the agent received the fault unchanged, and returns the request id.
+fn expect_fault_directive<L: Log>(fixture: &mut Fixture<L>) -> u64 {
+    match fixture.take_agent_directives().pop() {
+        Some(AgentDirective::InjectFault { request, fault }) => {
             assert_eq!(fault, WireFault(vec![1, 2, 3]));
             request
         }
@@ -33,45 +35,57 @@ fn told<L: Log>(scene: &mut Scene<L>) -> u64 {
 }
 
 #[test]
-fn agent_says_what_it_did_or_why_it_did_nothing() {
-    let mut scene = Scene::training();
-    let mut answer = disturb(&mut scene, "n1");
-    let request = told(&mut scene);
-    let done = Ok("killed a worker".to_owned());
-    scene.agent_reports(AgentReport::Disturbed { request, done });
-    assert_eq!(answer.try_recv().unwrap().unwrap(), "killed a worker");
+fn agents_result_is_forwarded_to_the_client() {
+    let mut fixture = Fixture::training();
+    let mut response = request_fault(&mut fixture, "n1");
+    let request = expect_fault_directive(&mut fixture);
+    let result = Ok("killed a worker".to_owned());
+    fixture.agent_reports(AgentReport::FaultInjected {
+        request,
+        outcome: result,
+    });
+    assert_eq!(response.try_recv().unwrap().unwrap(), "killed a worker");
 
-    let mut answer = disturb(&mut scene, "n1");
-    let request = told(&mut scene);
-    let done = Err("no".to_owned());
-    scene.agent_reports(AgentReport::Disturbed { request, done });
-    let refused = answer.try_recv().unwrap().unwrap_err();
-    assert_eq!(refused.to_string(), "node n1 was not disturbed: no");
+    let mut response = request_fault(&mut fixture, "n1");
+    let request = expect_fault_directive(&mut fixture);
+    let result = Err("no".to_owned());
+    fixture.agent_reports(AgentReport::FaultInjected {
+        request,
+        outcome: result,
+    });
+    let error = response.try_recv().unwrap().unwrap_err();
+    assert_eq!(error.to_string(), "node n1 was not disturbed: no");
 }
 
 #[test]
-fn unknown_node_is_refused_and_agent_that_does_not_answer_is_not_waited_for_without_end() {
-    let mut scene = Scene::training();
-    let refused = disturb(&mut scene, "n7").try_recv().unwrap().unwrap_err();
-    let unknown = matches!(refused, Refused::State(Rejection::UnknownNode { .. }));
-    assert!(unknown, "{refused}");
+fn unknown_node_is_rejected_and_unresponsive_agent_times_out() {
+    let mut fixture = Fixture::training();
+    let error = request_fault(&mut fixture, "n7")
+        .try_recv()
+        .unwrap()
+        .unwrap_err();
+    let is_unknown_node = matches!(error, LeaderError::State(Rejection::UnknownNode { .. }));
+    assert!(is_unknown_node, "{error}");
 
-    let mut answer = disturb(&mut scene, "n1");
-    let request = told(&mut scene);
-    scene.pass_ms(13_000, &[0, 1]);
-    let refused = answer.try_recv().unwrap().unwrap_err().to_string();
-    assert!(refused.contains("did not answer within 12"), "{refused}");
-    // Too late, and to nobody.
-    let done = Ok(String::new());
-    scene.agent_reports(AgentReport::Disturbed { request, done });
+    let mut response = request_fault(&mut fixture, "n1");
+    let request = expect_fault_directive(&mut fixture);
+    fixture.advance_ms(13_000, &[0, 1]);
+    let error = response.try_recv().unwrap().unwrap_err().to_string();
+    assert!(error.contains("did not answer within 12"), "{error}");
+    // A late response is ignored.
+    let result = Ok(String::new());
+    fixture.agent_reports(AgentReport::FaultInjected {
+        request,
+        outcome: result,
+    });
 }
 
 #[test]
-fn fault_of_which_a_leader_was_relieved_may_have_been_caused() {
-    let mut scene = Scene::training();
-    let mut answer = disturb(&mut scene, "n1");
-    told(&mut scene);
-    lose(&mut scene, None);
-    let refused = answer.try_recv().unwrap().unwrap_err();
-    assert_eq!(refused, Refused::Undecided { leader: None });
+fn fault_outcome_is_unknown_after_losing_leadership() {
+    let mut fixture = Fixture::training();
+    let mut response = request_fault(&mut fixture, "n1");
+    expect_fault_directive(&mut fixture);
+    lose_leadership(&mut fixture, None);
+    let error = response.try_recv().unwrap().unwrap_err();
+    assert_eq!(error, LeaderError::OutcomeUnknown { leader: None });
 }

@@ -1,38 +1,38 @@
-//! What clients ask and are told.
+//! Tests how the leader handles client requests: annotations, deduplication, watches and lists.
 
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::job::{JobPhase, PhaseName};
 use convoy_state_machine::{Outcome, Rejection};
 
-use super::super::{ClientRequest, JobOrder, JobsWanted, Note, Refused, Selection};
-use super::scene::{Scene, job_id, origin};
+use super::super::{Annotation, ClientRequest, JobAction, JobFilter, JobQuery, LeaderError};
+use super::fixture::{Fixture, job_id, origin};
 use crate::command_log::Log;
 
 fn annotate<L: Log>(
-    scene: &mut Scene<L>,
+    fixture: &mut Fixture<L>,
     value: Option<&str>,
     origin: Option<Origin>,
-) -> Result<(), Refused> {
-    let note = Box::new(Note {
+) -> Result<(), LeaderError> {
+    let annotation = Box::new(Annotation {
         job: job_id("talk-1"),
         key: "note".to_owned(),
         value: value.map(str::to_owned),
         origin,
     });
-    scene.ask(|reply| ClientRequest::Annotate { note, reply })
+    fixture.request(|reply| ClientRequest::Annotate { annotation, reply })
 }
 
-fn note<L: Log>(scene: &mut Scene<L>) -> Option<String> {
+fn read_note<L: Log>(fixture: &mut Fixture<L>) -> Option<String> {
     let job = job_id("talk-1");
-    let view = scene.ask(|reply| ClientRequest::Describe { job, reply });
+    let view = fixture.request(|reply| ClientRequest::Describe { job, reply });
     let annotations = &view.expect("the job is there").view.annotations;
     annotations.get("note").cloned()
 }
 
-fn cancel<L: Log>(scene: &mut Scene<L>, job: &str, sequence: u64) -> Result<(), Refused> {
-    scene.ask(|reply| ClientRequest::Order {
+fn cancel<L: Log>(fixture: &mut Fixture<L>, job: &str, sequence: u64) -> Result<(), LeaderError> {
+    fixture.request(|reply| ClientRequest::ControlJob {
         job: job_id(job),
-        order: JobOrder::Cancel {
+        action: JobAction::Cancel {
             reason: "no more".to_owned(),
         },
         origin: Some(origin(sequence)),
@@ -41,52 +41,58 @@ fn cancel<L: Log>(scene: &mut Scene<L>, job: &str, sequence: u64) -> Result<(), 
 }
 
 #[test]
-fn note_is_seen_by_whoever_asks_after_the_answer() {
-    let mut scene = Scene::training();
-    assert_eq!(note(&mut scene), None);
-    annotate(&mut scene, Some("1"), None).unwrap();
-    assert_eq!(note(&mut scene).as_deref(), Some("1"));
-    annotate(&mut scene, None, None).unwrap();
-    assert_eq!(note(&mut scene), None);
+fn annotation_is_visible_once_acknowledged() {
+    let mut fixture = Fixture::training();
+    assert_eq!(read_note(&mut fixture), None);
+    annotate(&mut fixture, Some("1"), None).unwrap();
+    assert_eq!(read_note(&mut fixture).as_deref(), Some("1"));
+    annotate(&mut fixture, None, None).unwrap();
+    assert_eq!(read_note(&mut fixture), None);
 }
 
 #[test]
-fn request_that_is_sent_again_runs_once() {
-    let mut scene = Scene::training();
-    annotate(&mut scene, Some("first"), Some(origin(2))).unwrap();
-    annotate(&mut scene, Some("other"), None).unwrap();
-    annotate(&mut scene, Some("first"), Some(origin(2))).unwrap();
-    assert_eq!(note(&mut scene).as_deref(), Some("other"));
-    assert_eq!(scene.submit(3, 2), Ok(job_id("talk-2")));
-    assert_eq!(scene.submit(3, 2), Ok(job_id("talk-2")));
+fn retried_request_is_applied_once() {
+    let mut fixture = Fixture::training();
+    annotate(&mut fixture, Some("first"), Some(origin(2))).unwrap();
+    annotate(&mut fixture, Some("other"), None).unwrap();
+    annotate(&mut fixture, Some("first"), Some(origin(2))).unwrap();
+    assert_eq!(read_note(&mut fixture).as_deref(), Some("other"));
+    assert_eq!(fixture.submit(3, 2), Ok(job_id("talk-2")));
+    assert_eq!(fixture.submit(3, 2), Ok(job_id("talk-2")));
     let stale = Rejection::StaleSequence {
         client_id: "cli".to_owned(),
         given: 2,
         newest: 3,
     };
-    assert_eq!(cancel(&mut scene, "talk-1", 2), Err(Refused::State(stale)));
+    assert_eq!(
+        cancel(&mut fixture, "talk-1", 2),
+        Err(LeaderError::State(stale))
+    );
 }
 
 #[test]
-fn sequence_that_was_used_for_something_else_is_told_so_and_nothing_breaks() {
-    let mut scene = Scene::training();
+fn sequence_number_reused_for_another_command_is_rejected() {
+    let mut fixture = Fixture::training();
     let outcome = Outcome::Submitted(job_id("talk-1"));
-    let reused = Refused::SequenceReused { outcome };
-    assert_eq!(cancel(&mut scene, "talk-1", 1), Err(reused));
-    assert_eq!(scene.phase(), JobPhase::Training);
-    cancel(&mut scene, "talk-1", 2).unwrap();
+    let reused = LeaderError::SequenceReused { outcome };
+    assert_eq!(cancel(&mut fixture, "talk-1", 1), Err(reused));
+    assert_eq!(fixture.phase(), JobPhase::Training);
+    cancel(&mut fixture, "talk-1", 2).unwrap();
     let outcome = Outcome::Done;
-    assert_eq!(scene.submit(2, 2), Err(Refused::SequenceReused { outcome }));
+    assert_eq!(
+        fixture.submit(2, 2),
+        Err(LeaderError::SequenceReused { outcome })
+    );
 }
 
 #[test]
-fn waiting_jobs_hear_at_once_when_the_queue_moves() {
-    let mut scene = Scene::training();
+fn watchers_of_queued_jobs_see_queue_changes_immediately() {
+    let mut fixture = Fixture::training();
     for sequence in 2..=3 {
-        scene.submit(sequence, 2).unwrap();
+        fixture.submit(sequence, 2).unwrap();
     }
     let job = job_id("talk-3");
-    let views = scene.ask(|reply| ClientRequest::Watch { job, reply });
+    let views = fixture.request(|reply| ClientRequest::Watch { job, reply });
     let views = views.expect("the job is there");
     let reason = || views.borrow().view.reason.clone();
     assert!(
@@ -94,11 +100,11 @@ fn waiting_jobs_hear_at_once_when_the_queue_moves() {
         "{}",
         reason()
     );
-    cancel(&mut scene, "talk-2", 4).unwrap();
+    cancel(&mut fixture, "talk-2", 4).unwrap();
     assert!(reason().starts_with("waits for 2 more"), "{}", reason());
-    scene.attach_agent("n2", 1);
+    fixture.attach_agent("n2", 1);
     assert!(reason().starts_with("waits for 1 more"), "{}", reason());
-    scene.attach_agent("n3", 1);
+    fixture.attach_agent("n3", 1);
     assert!(
         reason().starts_with("waits for 2 of 2 workers to start"),
         "{}",
@@ -107,69 +113,69 @@ fn waiting_jobs_hear_at_once_when_the_queue_moves() {
 }
 
 #[test]
-fn lists_have_a_line_for_each_job_and_node() {
-    let mut scene = Scene::training();
-    scene.submit(2, 2).unwrap();
-    cancel(&mut scene, "talk-1", 3).unwrap();
+fn lists_have_an_entry_for_each_job_and_node() {
+    let mut fixture = Fixture::training();
+    fixture.submit(2, 2).unwrap();
+    cancel(&mut fixture, "talk-1", 3).unwrap();
     let mut list = |open_only, after| {
-        let wanted = JobsWanted {
-            selection: if open_only {
-                Selection::Open
+        let query = JobQuery {
+            filter: if open_only {
+                JobFilter::Open
             } else {
-                Selection::All
+                JobFilter::All
             },
             after: Some(after),
-            most: None,
+            limit: None,
             newest_first: false,
         };
-        let page = scene.ask(|reply| ClientRequest::ListJobs { wanted, reply });
+        let page = fixture.request(|reply| ClientRequest::ListJobs { query, reply });
         let page = page.expect("a list is always there");
         assert!(!page.more);
-        let lines = page.lines.into_iter();
+        let lines = page.items.into_iter();
         lines.map(|job| (job.number, job.phase)).collect::<Vec<_>>()
     };
     let (cancelled, waiting) = ((1, PhaseName::Cancelled), (2, PhaseName::Waiting));
     assert_eq!(list(false, 0), [cancelled, waiting]);
     assert_eq!(list(true, 0), [waiting]);
     assert_eq!(list(false, 1), [waiting]);
-    scene.attach_agent("n2", 2);
-    let page = scene.ask(|reply| ClientRequest::ListNodes {
+    fixture.attach_agent("n2", 2);
+    let page = fixture.request(|reply| ClientRequest::ListNodes {
         after: None,
-        most: None,
+        limit: None,
         reply,
     });
-    let lines = page.expect("a list is always there").lines;
+    let lines = page.expect("a list is always there").items;
     let used: Vec<_> = lines
         .iter()
         .map(|node| (node.view.id.as_str(), node.view.used.len()))
         .collect();
     assert_eq!(used, [("n1", 2), ("n2", 2)]);
     let after = Some(lines[0].view.id.clone());
-    let page = scene.ask(|reply| ClientRequest::ListNodes {
+    let page = fixture.request(|reply| ClientRequest::ListNodes {
         after,
-        most: None,
+        limit: None,
         reply,
     });
-    assert_eq!(page.expect("a list is always there").lines, lines[1..]);
+    assert_eq!(page.expect("a list is always there").items, lines[1..]);
 }
 
 #[test]
-fn long_list_comes_in_pages() {
-    let mut scene = Scene::training();
+fn long_list_is_paginated() {
+    let mut fixture = Fixture::training();
     for number in 0..600 {
-        scene.attach_agent(&format!("m{number:03}"), 1);
+        fixture.attach_agent(&format!("m{number:03}"), 1);
     }
     let mut after = None;
     let mut seen = Vec::new();
     loop {
-        let asked = after.clone();
-        let page = scene.ask(|reply| ClientRequest::ListNodes {
-            after: asked,
-            most: None,
+        let cursor = after.clone();
+        let page = fixture.request(|reply| ClientRequest::ListNodes {
+            after: cursor,
+            limit: None,
             reply,
         });
         let page = page.expect("a list is always there");
-        seen.extend(page.lines.into_iter().map(|node| node.view.id));
+        seen.extend(page.items.into_iter().map(|node| node.view.id));
         after = seen.last().cloned();
         if !page.more {
             break;
@@ -180,10 +186,10 @@ fn long_list_comes_in_pages() {
 }
 
 #[test]
-fn what_was_submitted_comes_out_again() {
-    let mut scene = Scene::training();
+fn submitted_spec_can_be_read_back() {
+    let mut fixture = Fixture::training();
     let job = job_id("talk-1");
-    let spec = scene.ask(|reply| ClientRequest::Spec { job, reply });
+    let spec = fixture.request(|reply| ClientRequest::Spec { job, reply });
     let spec = spec.expect("the job is there");
     assert!(spec.json.contains("\"talk\""), "{}", spec.json);
     assert_eq!(spec.workers, 2);

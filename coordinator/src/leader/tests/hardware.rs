@@ -1,34 +1,35 @@
-//! Stories of jobs whose kind of hardware is gone.
+//! Tests when a job moves to different hardware after losing all nodes of its kind. Nodes are of
+//! one *kind* if they compute bit-identical results.
 
 use convoy_common::ids::StepIndex;
 use convoy_state_machine::event::EventKind;
 use convoy_state_machine::job::PhaseName;
 use convoy_state_machine::numerics::NumericsClass;
 
-use super::scene::{Fleet, class};
-use crate::leader::JobOrder;
+use super::fixture::{Fleet, numerics_class};
+use crate::leader::JobAction;
 
-const RESUME: JobOrder = JobOrder::Resume { from_start: false };
+const RESUME: JobAction = JobAction::Resume { from_start: false };
 
 fn gpu(canary: u8) -> NumericsClass {
     NumericsClass {
         on_gpu: Some(true),
-        ..class(canary)
+        ..numerics_class(canary)
     }
 }
 
-/// The job has lost its only node, and found node `new` to be of another kind.
+/// The job has lost its only node and waits, because the remaining node `new` is of another kind.
 fn stranded(old: NumericsClass, new: NumericsClass, same_hardware: bool) -> Fleet {
     let mut fleet = Fleet::training(old, same_hardware);
-    fleet.start("new", new);
-    fleet.lose("old");
-    fleet.pass_s(5);
+    fleet.start_node("new", new);
+    fleet.lose_node("old");
+    fleet.advance_s(5);
     assert_eq!(fleet.job().state(), PhaseName::Waiting);
     fleet
 }
 
-fn has_moved_to_new(fleet: &Fleet) {
-    assert_eq!(fleet.trains_on(), Some("new"));
+fn assert_moved_to_new_node(fleet: &Fleet) {
+    assert_eq!(fleet.training_node(), Some("new"));
     assert_eq!(fleet.job().comparable_until(), Some(StepIndex(4)));
     let events = fleet.scene.leader.cluster.events().after(0);
     let moves = events.filter(|(_, event)| event.kind == EventKind::JobMoved);
@@ -37,81 +38,81 @@ fn has_moved_to_new(fleet: &Fleet) {
 }
 
 #[test]
-fn job_moves_unasked_after_ten_minutes_without_its_kind_and_not_before() {
-    let mut fleet = stranded(class(1), class(2), false);
-    fleet.pass_s(585);
+fn job_moves_automatically_after_ten_minutes_without_its_kind() {
+    let mut fleet = stranded(numerics_class(1), numerics_class(2), false);
+    fleet.advance_s(585);
     assert_eq!(fleet.job().state(), PhaseName::Waiting);
     let reason = fleet.scene.reason();
     assert!(reason.contains("`convoy resume talk-1`"), "{reason}");
-    fleet.pass_s(15);
-    has_moved_to_new(&fleet);
+    fleet.advance_s(15);
+    assert_moved_to_new_node(&fleet);
 }
 
 #[test]
 fn job_leaves_gpus_for_cpus_only_when_it_is_resumed() {
-    let mut fleet = stranded(gpu(1), class(2), false);
-    fleet.pass_s(700);
-    assert_eq!(fleet.trains_on(), None);
-    fleet.order(RESUME);
-    fleet.pass_s(2);
-    has_moved_to_new(&fleet);
+    let mut fleet = stranded(gpu(1), numerics_class(2), false);
+    fleet.advance_s(700);
+    assert_eq!(fleet.training_node(), None);
+    fleet.send_order(RESUME);
+    fleet.advance_s(2);
+    assert_moved_to_new_node(&fleet);
 }
 
 #[test]
-fn job_that_moves_takes_other_gpus_before_cpus() {
+fn moving_job_prefers_other_gpus_to_cpus() {
     let mut fleet = stranded(gpu(1), gpu(2), false);
-    fleet.start("plain", class(3));
-    fleet.order(RESUME);
-    fleet.pass_s(3);
-    has_moved_to_new(&fleet);
+    fleet.start_node("plain", numerics_class(3));
+    fleet.send_order(RESUME);
+    fleet.advance_s(3);
+    assert_moved_to_new_node(&fleet);
 }
 
 #[test]
-fn resumed_job_finds_its_own_kind_behind_many_nodes_of_another() {
-    let mut fleet = stranded(class(1), class(2), false);
+fn resumed_job_finds_its_own_kind_among_many_other_nodes() {
+    let mut fleet = stranded(numerics_class(1), numerics_class(2), false);
     for number in 0..8 {
-        fleet.start(&format!("new-{number}"), class(2));
+        fleet.start_node(&format!("new-{number}"), numerics_class(2));
     }
-    fleet.start("spare", class(1));
-    fleet.order(RESUME);
-    fleet.pass_s(5);
-    assert_eq!(fleet.trains_on(), Some("spare"));
+    fleet.start_node("spare", numerics_class(1));
+    fleet.send_order(RESUME);
+    fleet.advance_s(5);
+    assert_eq!(fleet.training_node(), Some("spare"));
     assert_eq!(fleet.job().comparable_until(), None);
-    // That resume is used up.
-    fleet.lose("spare");
-    fleet.pass_s(30);
-    assert_eq!(fleet.trains_on(), None);
+    // The earlier resume does not permit a later move.
+    fleet.lose_node("spare");
+    fleet.advance_s(30);
+    assert_eq!(fleet.training_node(), None);
 }
 
 #[test]
 fn resume_of_a_job_that_trains_allows_no_later_move() {
-    let mut fleet = Fleet::training(class(1), false);
-    fleet.order(RESUME);
-    fleet.start("new", class(2));
-    fleet.lose("old");
-    fleet.pass_s(30);
-    assert_eq!(fleet.trains_on(), None);
+    let mut fleet = Fleet::training(numerics_class(1), false);
+    fleet.send_order(RESUME);
+    fleet.start_node("new", numerics_class(2));
+    fleet.lose_node("old");
+    fleet.advance_s(30);
+    assert_eq!(fleet.training_node(), None);
 }
 
 #[test]
-fn job_that_must_keep_its_hardware_waits_until_a_node_comes_back_as_that_kind() {
-    let mut fleet = stranded(class(1), class(2), true);
-    fleet.order(RESUME);
-    fleet.pass_s(700);
+fn same_hardware_job_waits_for_a_node_of_its_kind() {
+    let mut fleet = stranded(numerics_class(1), numerics_class(2), true);
+    fleet.send_order(RESUME);
+    fleet.advance_s(700);
     let reason = fleet.scene.reason();
     assert!(reason.contains("elastic.same_hardware"), "{reason}");
-    fleet.lose("new");
-    fleet.start("new", class(1));
-    fleet.pass_s(2);
-    assert_eq!(fleet.trains_on(), Some("new"));
+    fleet.lose_node("new");
+    fleet.start_node("new", numerics_class(1));
+    fleet.advance_s(2);
+    assert_eq!(fleet.training_node(), Some("new"));
     assert_eq!(fleet.job().comparable_until(), None);
 }
 
 #[test]
-fn job_that_begins_anew_on_other_hardware_has_bits_of_one_kind() {
-    let mut fleet = stranded(class(1), class(2), false);
-    fleet.order(JobOrder::Resume { from_start: true });
-    fleet.pass_s(2);
-    assert_eq!(fleet.trains_on(), Some("new"));
+fn job_restarted_from_scratch_on_other_hardware_stays_bitwise_comparable() {
+    let mut fleet = stranded(numerics_class(1), numerics_class(2), false);
+    fleet.send_order(JobAction::Resume { from_start: true });
+    fleet.advance_s(2);
+    assert_eq!(fleet.training_node(), Some("new"));
     assert_eq!(fleet.job().comparable_until(), None);
 }

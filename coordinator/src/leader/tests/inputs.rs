@@ -1,4 +1,5 @@
-//! Nodes stage the inputs of a job before its workers start.
+//! Tests how the leader tracks the staging (download) of a job's inputs and pins them to a content
+//! hash.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +9,14 @@ use convoy_common::inputs::{
 };
 use convoy_state_machine::job::JobPhase;
 
-use super::scene::{STARTUP_TIMEOUT, Scene, job_id, node, position, progress};
+use super::fixture::{Fixture, STARTUP_TIMEOUT, job_id, node, position, progress};
 use crate::command_log::InMemoryLog;
 use crate::config::ms;
 use crate::leader::{AgentDirective, AgentReport, WorkerReport};
 
 const STATUS: &str = "fetching the data from node n2: 1.2 GB of 4.0 GB, 25 s left";
 
-fn stages(scene: &mut Scene<InMemoryLog>, moves: u64, proposed: Pins) {
+fn report_staging(fixture: &mut Fixture<InMemoryLog>, progress_count: u64, proposed: Pins) {
     let staging = JobStaging {
         status: Some(StagingStatus {
             stage: "fetching the data from node n2".to_owned(),
@@ -24,43 +25,47 @@ fn stages(scene: &mut Scene<InMemoryLog>, moves: u64, proposed: Pins) {
             time_left: Some(std::time::Duration::from_secs(25)),
             source: Some(node("n2")),
         }),
-        progress_counter: moves,
+        progress_counter: progress_count,
         proposed,
     };
-    scene.agent_reports(AgentReport::Inputs(InputReport {
+    fixture.agent_reports(AgentReport::Inputs(InputReport {
         staging: BTreeMap::from([(job_id("talk-1"), staging)]),
         ..InputReport::default()
     }));
 }
 
-fn newest_orders(scene: &mut Scene<InMemoryLog>) -> Option<InputOrders> {
-    let orders = |told| {
-        let AgentDirective::Inputs(orders) = told else {
+fn newest_orders(fixture: &mut Fixture<InMemoryLog>) -> Option<InputOrders> {
+    let orders = |directive| {
+        let AgentDirective::Inputs(orders) = directive else {
             return None;
         };
         Some(orders)
     };
-    scene.read_agent().into_iter().rev().find_map(orders)
+    fixture
+        .take_agent_directives()
+        .into_iter()
+        .rev()
+        .find_map(orders)
 }
 
-fn attach_ms() -> u64 {
+fn attach_timeout_ms() -> u64 {
     ms(STARTUP_TIMEOUT)
 }
 
 #[test]
-fn transfer_may_take_any_time_while_it_moves_and_fails_the_job_with_its_status_when_it_stands() {
-    let mut scene = Scene::placed();
-    for moves in 1..=4 {
-        stages(&mut scene, moves, Pins::new());
-        scene.pass_ms(attach_ms() / 2, &[]);
+fn transfer_times_out_only_when_it_stalls_and_the_error_shows_its_status() {
+    let mut fixture = Fixture::placed();
+    for progress_count in 1..=4 {
+        report_staging(&mut fixture, progress_count, Pins::new());
+        fixture.advance_ms(attach_timeout_ms() / 2, &[]);
     }
-    assert_eq!(scene.phase(), JobPhase::Forming);
+    assert_eq!(fixture.phase(), JobPhase::Forming);
     assert!(
-        scene
+        fixture
             .reason()
             .starts_with(&format!("node n1 is {STATUS}; "))
     );
-    let staging = scene
+    let staging = fixture
         .watch()
         .unwrap()
         .borrow()
@@ -72,60 +77,63 @@ fn transfer_may_take_any_time_while_it_moves_and_fails_the_job_with_its_status_w
         (staging.node, staging.status.source),
         (node("n1"), Some(node("n2")))
     );
-    stages(&mut scene, 4, Pins::new());
-    scene.pass_ms(attach_ms() / 2 + 5_000, &[]);
-    scene.failed_with(&["its last progress (attach_ms)", STATUS]);
+    report_staging(&mut fixture, 4, Pins::new());
+    fixture.advance_ms(attach_timeout_ms() / 2 + 5_000, &[]);
+    fixture.assert_failed_with(&["its last progress (attach_ms)", STATUS]);
 }
 
 #[test]
-fn replacement_may_load_for_any_time_while_it_moves() {
-    let mut scene = Scene::training();
-    scene.report(0, WorkerReport::Progress(progress(3)));
-    scene.dies(1, "killed by signal 9 (SIGKILL)");
-    scene.re_form(&[(0, position(1, 5, Phase::Train))]);
-    let replacement = scene.next_life(1);
-    scene.attach_loading(1);
-    let is_live = |scene: &Scene<InMemoryLog>| {
-        let job = scene.leader.cluster.job(&job_id("talk-1"));
+fn loading_replacement_times_out_only_when_it_stalls() {
+    let mut fixture = Fixture::training();
+    fixture.report(0, WorkerReport::Progress(progress(3)));
+    fixture.crash(1, "killed by signal 9 (SIGKILL)");
+    fixture.form_next_generation(&[(0, position(1, 5, Phase::Train))]);
+    let replacement = fixture.expect_replacement(1);
+    fixture.attach_loading(1);
+    let is_live = |fixture: &Fixture<InMemoryLog>| {
+        let job = fixture.leader.cluster.job(&job_id("talk-1"));
         job.unwrap().is_live(&replacement)
     };
     for _ in 0..4 {
-        scene.report(1, WorkerReport::Loading);
-        scene.pass_ms(attach_ms() / 2, &[0, 1]);
+        fixture.report(1, WorkerReport::Loading);
+        fixture.advance_ms(attach_timeout_ms() / 2, &[0, 1]);
     }
-    assert!(is_live(&scene));
-    scene.pass_ms(attach_ms() / 2 + 200, &[0, 1]);
-    assert!(!is_live(&scene));
+    assert!(is_live(&fixture));
+    fixture.advance_ms(attach_timeout_ms() / 2 + 200, &[0, 1]);
+    assert!(!is_live(&fixture));
 }
 
 #[test]
-fn first_pin_holds_and_is_kept_until_the_job_ends() {
-    let mut scene = Scene::placed();
+fn first_proposed_pin_wins() {
+    let mut fixture = Fixture::placed();
     assert_eq!(
-        newest_orders(&mut scene),
+        newest_orders(&mut fixture),
         None,
         "an older agent would refuse them"
     );
     let step = |orders: &InputOrders| orders.jobs[&job_id("talk-1")].step(InputKind::Data);
-    stages(&mut scene, 0, Pins::new());
-    assert_eq!(step(&newest_orders(&mut scene).unwrap()), StagingStep::Pin);
+    report_staging(&mut fixture, 0, Pins::new());
+    assert_eq!(
+        step(&newest_orders(&mut fixture).unwrap()),
+        StagingStep::Pin
+    );
     for byte in [1, 2] {
-        stages(
-            &mut scene,
+        report_staging(
+            &mut fixture,
             1,
             [(InputKind::Data, Digest([byte; 32]))].into(),
         );
     }
-    let orders = newest_orders(&mut scene).unwrap();
+    let orders = newest_orders(&mut fixture).unwrap();
     assert_eq!(step(&orders), StagingStep::Fetch(Digest([1; 32])));
     assert_eq!(orders.pinned, [Digest([1; 32])].into());
 }
 
 #[test]
-fn data_of_a_job_that_trained_on_them_unpinned_stay_unpinned() {
-    let mut scene = Scene::training();
-    stages(&mut scene, 1, [(InputKind::Data, Digest([1; 32]))].into());
-    let orders = newest_orders(&mut scene).unwrap();
+fn data_stays_unpinned_once_the_job_has_trained_on_it() {
+    let mut fixture = Fixture::training();
+    report_staging(&mut fixture, 1, [(InputKind::Data, Digest([1; 32]))].into());
+    let orders = newest_orders(&mut fixture).unwrap();
     assert_eq!(
         orders.jobs[&job_id("talk-1")].step(InputKind::Data),
         StagingStep::UseUnpinned

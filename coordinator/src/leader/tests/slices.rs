@@ -1,19 +1,20 @@
-//! Slices of checkpoints that somebody fetches.
+//! Tests how the leader forwards a client's read of a checkpoint slice (one worker's part of a
+//! checkpoint) to an agent.
 
 use convoy_common::ids::{Generation, Rank, StepIndex};
 use tokio::sync::oneshot;
 
 use super::super::{
-    AgentDirective, AgentReport, ClientRequest, Event, LogPart, Refused, Reply, SliceFile,
-    SliceWanted,
+    AgentDirective, AgentReport, ClientRequest, Event, LeaderError, LogPart, Reply, SliceFile,
+    SliceQuery,
 };
-use super::scene::{Scene, job_id, node};
+use super::fixture::{Fixture, job_id, node};
 use crate::command_log::InMemoryLog;
 
-type Answer = oneshot::Receiver<Result<LogPart, Refused>>;
+type Response = oneshot::Receiver<Result<LogPart, LeaderError>>;
 
-fn wanted(step: u64) -> SliceWanted {
-    SliceWanted {
+fn slice_query(step: u64) -> SliceQuery {
+    SliceQuery {
         job: job_id("talk-1"),
         step: StepIndex(step),
         rank: Rank(1),
@@ -22,22 +23,22 @@ fn wanted(step: u64) -> SliceWanted {
     }
 }
 
-fn read(scene: &mut Scene<InMemoryLog>, wanted: SliceWanted) -> Answer {
-    let (reply, answer) = oneshot::channel();
+fn read_slice(fixture: &mut Fixture<InMemoryLog>, query: SliceQuery) -> Response {
+    let (reply, response) = oneshot::channel();
     let reply = Reply(reply);
-    scene.handle(Event::Client(ClientRequest::ReadSlice { wanted, reply }));
-    answer
+    fixture.handle(Event::Client(ClientRequest::ReadSlice { query, reply }));
+    response
 }
 
-fn asked(scene: &mut Scene<InMemoryLog>) -> Option<(u64, SliceFile)> {
-    let told = scene.read_agent().into_iter();
-    let mut files = told.filter_map(|told| match told {
+fn take_slice_request(fixture: &mut Fixture<InMemoryLog>) -> Option<(u64, SliceFile)> {
+    let directives = fixture.take_agent_directives().into_iter();
+    let mut files = directives.filter_map(|directives| match directives {
         AgentDirective::ReadSlice { request, file } => Some((request, file)),
         AgentDirective::Welcome { .. }
         | AgentDirective::FindCheckpoint(_)
         | AgentDirective::Desired { .. }
         | AgentDirective::ReadLog { .. }
-        | AgentDirective::Disturb { .. }
+        | AgentDirective::InjectFault { .. }
         | AgentDirective::Clean(_)
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
@@ -48,17 +49,17 @@ fn asked(scene: &mut Scene<InMemoryLog>) -> Option<(u64, SliceFile)> {
     files.next()
 }
 
-fn refused(answer: &mut Answer, words: &str) {
-    let refused = answer.try_recv().expect("answered").unwrap_err();
-    assert!(refused.to_string().ends_with(words), "{refused}");
+fn assert_error(response: &mut Response, expected: &str) {
+    let error = response.try_recv().expect("answered").unwrap_err();
+    assert!(error.to_string().ends_with(expected), "{error}");
 }
 
 #[test]
-fn agent_is_told_folder_and_file_of_the_committed_checkpoint() {
-    let mut scene = Scene::training();
-    scene.all_work_done(Generation(1));
-    let mut answer = read(&mut scene, wanted(2));
-    let (request, file) = asked(&mut scene).expect("the agent is asked");
+fn agent_receives_the_path_of_the_committed_checkpoint() {
+    let mut fixture = Fixture::training();
+    fixture.report_completion(Generation(1));
+    let mut response = read_slice(&mut fixture, slice_query(2));
+    let (request, file) = take_slice_request(&mut fixture).expect("the agent is asked");
     assert_eq!(file.folder, "/checkpoints/talk-1/step-00000002");
     assert_eq!(file.file, "slice-1");
     assert_eq!(file.offset, 64);
@@ -69,28 +70,31 @@ fn agent_is_told_folder_and_file_of_the_committed_checkpoint() {
         is_complete: false,
     };
     let part = Ok(part);
-    scene.agent_reports(AgentReport::LogRead { request, part });
-    assert_eq!(answer.try_recv().unwrap().unwrap().bytes, b"weights");
+    fixture.agent_reports(AgentReport::LogRead { request, part });
+    assert_eq!(response.try_recv().unwrap().unwrap().bytes, b"weights");
 }
 
 #[test]
-fn checkpoint_that_is_not_kept_is_asked_of_nobody() {
-    let mut scene = Scene::training();
-    scene.all_work_done(Generation(1));
-    refused(&mut read(&mut scene, wanted(1)), "it is not kept");
-    assert_eq!(asked(&mut scene), None);
+fn read_of_an_unretained_checkpoint_is_not_forwarded() {
+    let mut fixture = Fixture::training();
+    fixture.report_completion(Generation(1));
+    assert_error(
+        &mut read_slice(&mut fixture, slice_query(1)),
+        "it is not kept",
+    );
+    assert_eq!(take_slice_request(&mut fixture), None);
 }
 
 #[test]
-fn agent_that_knows_logs_alone_is_told_as_such() {
-    let mut scene = Scene::training();
-    scene.all_work_done(Generation(1));
-    let mut answer = read(&mut scene, wanted(2));
-    let (request, _) = asked(&mut scene).expect("the agent is asked");
-    // What it makes of a log that is not named.
+fn agent_that_can_read_only_logs_is_reported_as_outdated() {
+    let mut fixture = Fixture::training();
+    fixture.report_completion(Generation(1));
+    let mut response = read_slice(&mut fixture, slice_query(2));
+    let (request, _) = take_slice_request(&mut fixture).expect("the agent is asked");
+    // An old agent parses the request as a log read that names no worker.
     let no_worker = convoy_wire::parse_worker_ref(None).unwrap_err();
     let part = Err(no_worker.to_string());
-    scene.agent_reports(AgentReport::LogRead { request, part });
-    let words = "its agent is of an older build, which can't read checkpoints";
-    refused(&mut answer, words);
+    fixture.agent_reports(AgentReport::LogRead { request, part });
+    let expected = "its agent is of an older build, which can't read checkpoints";
+    assert_error(&mut response, expected);
 }

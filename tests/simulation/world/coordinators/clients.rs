@@ -98,7 +98,7 @@ enum Closed {
 
 impl<T: 'static> From<Call<T>> for Open {
     fn from(mut call: Call<T>) -> Self {
-        Self::Heard(Box::new(move || call.answer().is_some()))
+        Self::Heard(Box::new(move || call.poll_response().is_some()))
     }
 }
 
@@ -111,7 +111,7 @@ impl Open {
                 call,
             } => Some(Closed::Wish(*client, *sequence, call.answer()?)),
             Self::Read { known, call } => {
-                let answer = Box::new(call.answer()?);
+                let answer = Box::new(call.poll_response()?);
                 Some(Closed::Read(std::mem::take(known), answer))
             }
             Self::Heard(is_answered) => is_answered().then_some(Closed::Heard),
@@ -122,12 +122,12 @@ impl Open {
 impl WishCall {
     fn answer(&mut self) -> Option<Result<Option<JobId>, Status>> {
         Some(match self {
-            Self::Submit(call) => call.answer()?.map(|reply| {
+            Self::Submit(call) => call.poll_response()?.map(|reply| {
                 let job = JobId::try_from(reply.job_id);
                 Some(job.expect("coordinators name jobs"))
             }),
-            Self::Cancel(call) => call.answer()?.map(|_| None),
-            Self::Write(call) => call.answer()?.map(|_| None),
+            Self::Cancel(call) => call.poll_response()?.map(|_| None),
+            Self::Write(call) => call.poll_response()?.map(|_| None),
         })
     }
 }
@@ -377,7 +377,7 @@ impl World {
             is_open
         });
         // Some ask for one thing after another.
-        running.coordinator.take_calls(now);
+        running.coordinator.process_calls(now);
         for closed in closed {
             match closed {
                 Closed::Wish(client, sequence, answer) => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_consensus::{Replica, ReplicaConfig, ReplicaError, ReplicaId};
-use convoy_coordinator::simulation::{Broken, Coordinator, Writing};
+use convoy_coordinator::simulation::{Coordinator, CoordinatorFailure, SnapshotInProgress};
 use convoy_journal::{Journal, JournalError, SimulatedDisk, SnapshotMeta};
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
@@ -59,7 +59,7 @@ pub(crate) struct Running {
     /// In which of its lives each other coordinator introduced itself last, and whether it was refused.
     pub(crate) met: BTreeMap<u64, (u64, bool)>,
     /// A snapshot on its way to the disk.
-    pub(crate) writing: Option<Writing<SimulatedDisk>>,
+    pub(crate) writing: Option<SnapshotInProgress<SimulatedDisk>>,
 }
 
 /// What a process reads as the time since its start: no two go alike.
@@ -242,11 +242,13 @@ fn describe(error: JournalError) -> String {
 }
 
 /// Whether the disk may be to blame that a coordinator can't go on.
-pub(crate) fn blames_the_disk(why: &Broken) -> bool {
+pub(crate) fn blames_the_disk(why: &CoordinatorFailure) -> bool {
     match why {
-        Broken::Replica(convoy_consensus::FatalError::Journal(error)) => {
+        CoordinatorFailure::Replica(convoy_consensus::FatalError::Journal(error)) => {
             error.is_fatal() || error.is_full()
         }
-        Broken::Replica(_) | Broken::Snapshot(_) | Broken::Log(_) => false,
+        CoordinatorFailure::Replica(_)
+        | CoordinatorFailure::Snapshot(_)
+        | CoordinatorFailure::Log(_) => false,
     }
 }

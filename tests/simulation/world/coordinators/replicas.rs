@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use convoy_consensus::{FatalError, MessageError, Output, ProposalError, Role};
-use convoy_coordinator::simulation::Broken;
+use convoy_coordinator::simulation::CoordinatorFailure;
 use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;
 use prost::Message as _;
@@ -134,7 +134,7 @@ impl World {
         let Some(running) = &mut machine.running else {
             return Ok(());
         };
-        if running.coordinator.is_due() {
+        if running.coordinator.has_pending_work() {
             self.due(id);
         }
         self.begin_snapshot(id)?;
@@ -196,7 +196,7 @@ impl World {
         let Some(introduction) = introduction else {
             return true;
         };
-        let is_heard = running.coordinator.meets(introduction, now);
+        let is_heard = running.coordinator.accept_introduction(introduction, now);
         running.met.insert(from, (life, is_heard));
         if !is_heard {
             self.see("old builds refused");
@@ -292,14 +292,16 @@ impl World {
     }
 
     /// A coordinator said that it can't go on: the disk's faults are to blame, or ours.
-    pub(crate) fn stopped(&mut self, id: u64, why: &Broken) -> Checked {
+    pub(crate) fn stopped(&mut self, id: u64, why: &CoordinatorFailure) -> Checked {
         self.tell(|| format!("coordinator {id} stops: {why}"));
         let machine = &self.coordinators.machines[&id];
         let (has_crashed, fails_syncs) = (machine.disk.has_crashed(), machine.fails_syncs);
         let is_lost = machine.is_lost;
         let knows_its_loss = matches!(
             why,
-            Broken::Replica(FatalError::ReplicaIdReused { .. } | FatalError::LostWrites { .. })
+            CoordinatorFailure::Replica(
+                FatalError::ReplicaIdReused { .. } | FatalError::LostWrites { .. }
+            )
         );
         if !(has_crashed || blames_the_disk(why) || (knows_its_loss && is_lost)) {
             return violated(format!("coordinator {id} stops: {why}"));

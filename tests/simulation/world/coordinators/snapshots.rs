@@ -31,10 +31,10 @@ impl World {
         let Some(running) = &mut machine.running else {
             return Ok(());
         };
-        let Some(writing) = running.coordinator.begin_save() else {
+        let Some(writing) = running.coordinator.start_snapshot() else {
             return Ok(());
         };
-        let is_begun = writing.is_begun();
+        let is_begun = writing.is_started();
         running.writing = Some(writing);
         if !is_begun {
             return self.snapshot_saved(id, life);
@@ -53,7 +53,7 @@ impl World {
         let Some(writing) = running.writing.take() else {
             return Ok(());
         };
-        match running.coordinator.end_save(writing) {
+        match running.coordinator.finish_snapshot(writing) {
             Ok(Ok(index)) => {
                 self.see("snapshots written");
                 self.tell(|| format!("coordinator {id} has a snapshot at {index}"));
@@ -134,7 +134,7 @@ impl World {
             self.report_snapshot(from, from_life, to, false);
             return Ok(());
         };
-        let installed = running.coordinator.install(meta, payload);
+        let installed = running.coordinator.install_snapshot(meta, payload);
         if !matches!(installed, Ok(Ok(()))) {
             self.report_snapshot(from, from_life, to, false);
         }

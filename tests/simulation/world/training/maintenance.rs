@@ -105,7 +105,7 @@ impl World {
             .maintenance
             .listing
             .take()
-            .and_then(|mut call| call.answer());
+            .and_then(|mut call| call.poll_response());
         let mut views = answer
             .and_then(Result::ok)
             .unwrap_or_default()

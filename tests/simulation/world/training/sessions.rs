@@ -238,8 +238,8 @@ impl World {
             }
             (Up::Gone, line) => {
                 match line {
-                    Line::Agent(line) => running.agent_hung_up(line, now),
-                    Line::Worker(line) => running.worker_hung_up(line, now),
+                    Line::Agent(line) => running.on_agent_disconnect(line, now),
+                    Line::Worker(line) => running.on_worker_disconnect(line, now),
                     Line::Calling | Line::Closed => {}
                 }
                 self.sessions.remove(&id);
@@ -249,7 +249,7 @@ impl World {
                     report: Some(report),
                 };
                 if let Line::Agent(line) = line {
-                    running.agent_reports(line, report, now);
+                    running.on_agent_report(line, report, now);
                 } else {
                     let opened = running.open_agent(report, now);
                     session.line = Line::Agent(opened.expect("agents begin with a hello"));
@@ -260,7 +260,7 @@ impl World {
                     report: Some(report),
                 };
                 if let Line::Worker(line) = line {
-                    running.worker_reports(line, report, now);
+                    running.on_worker_report(line, report, now);
                 } else {
                     let opened = running.open_worker(report, now);
                     session.line = Line::Worker(opened.expect("workers begin with a hello"));
@@ -399,11 +399,11 @@ impl Line {
     fn next(&mut self) -> Option<Down> {
         match self {
             Self::Agent(line) => {
-                let said = line.hear();
+                let said = line.try_receive();
                 said.map(|said| said.map_or_else(Down::Ended, Down::Agent))
             }
             Self::Worker(line) => {
-                let said = line.hear();
+                let said = line.try_receive();
                 let worker = |said| Down::Worker(Box::new(said));
                 said.map(|said| said.map_or_else(Down::Ended, worker))
             }

@@ -219,7 +219,7 @@ impl World {
         );
         let moves = &self.stores.history.moves;
         let first_us = moves.first().map_or(self.now_us, |(at_us, _)| *at_us);
-        let attach_us = self.plan.timings().attach.as_micros() as u64;
+        let attach_us = self.plan.timings().attach_timeout.as_micros() as u64;
         if !self.is_training() && self.now_us > first_us + attach_us {
             self.see("stagings that outlasted the timeout");
         }

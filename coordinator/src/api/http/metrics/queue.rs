@@ -1,4 +1,4 @@
-//! The queue, and what each user holds.
+//! Prometheus metrics for the job queue and for each user's slot usage.
 
 use convoy_state_machine::scheduler::{Usage, usage};
 use convoy_state_machine::view::JobSummary;
@@ -6,18 +6,18 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::{Registry, Unit};
 use tonic::Status;
 
-use super::{Api, ClientRequest, Event, Labels, Real, Whole};
+use super::{Api, ClientRequest, Event, FloatGauge, IntGauge, Labels};
 
-/// Jobs further back get no series of their own, of which there would be tens of thousands.
+/// Jobs further back in the queue get no time series, since there could be tens of thousands.
 const MAX_POSITION: u32 = 1_000;
 
-pub(super) async fn users(registry: &mut Registry, api: &Api) -> Result<(), Status> {
+pub(super) async fn register_users(registry: &mut Registry, api: &Api) -> Result<(), Status> {
     let cluster = api
-        .ask(|reply| Event::StaleRead(ClientRequest::State { reply }))
+        .call_leader(|reply| Event::StaleRead(ClientRequest::State { reply }))
         .await?;
     let users = usage(&cluster);
     let mut register = |name, help, value: fn(&Usage) -> u32| {
-        let family = Family::<Labels, Whole>::default();
+        let family = Family::<Labels, IntGauge>::default();
         for (user, usage) in &users {
             let user = user.map(ToString::to_string).unwrap_or_default();
             family
@@ -47,13 +47,13 @@ pub(super) async fn users(registry: &mut Registry, api: &Api) -> Result<(), Stat
 
 /// The jobs at the front of the queue.
 #[derive(Default)]
-pub(super) struct Queued {
-    position: Family<Labels, Whole>,
-    expected_start: Family<Labels, Real>,
-    never_fitting: Whole,
+pub(super) struct QueueMetrics {
+    position: Family<Labels, IntGauge>,
+    expected_start: Family<Labels, FloatGauge>,
+    never_fitting: IntGauge,
 }
 
-impl Queued {
+impl QueueMetrics {
     pub(super) fn add(&self, job: &JobSummary) {
         let scheduling = &job.scheduling;
         self.never_fitting.inc_by(scheduling.never_fits.into());

@@ -5,31 +5,31 @@ use super::*;
 const TIMEOUT_MS: u64 = 2_000;
 const GENERATION: Generation = Generation(4);
 
-/// What a member does, as long as nobody says otherwise.
+/// What a simulated member does during a tick.
 #[derive(Clone, Copy)]
-enum Act {
-    Computes,
-    /// Inside the reduction.
-    Waits,
-    /// As if inside one that the others came out of.
-    Lags,
-    /// Outside of it.
-    Stands,
+enum Behavior {
+    Computing,
+    /// Waits inside a reduction.
+    Waiting,
+    /// Is still inside a reduction that the others have completed.
+    Lagging,
+    /// Makes no progress, outside any reduction.
+    Stuck,
     Silent,
 }
 
-/// Members that say every half second where they are.
+/// Simulated members that report their activity every half second.
 struct Group {
     members: Vec<Member>,
-    activities: Activities,
+    activities: ActivityTracker,
     now: MonotonicTime,
-    moves: u64,
+    progress_count: u64,
     shard_us: Vec<u64>,
 }
 
 impl Group {
-    fn of(shards: &[u32]) -> Self {
-        let member = |(rank, own): (u32, &u32)| Member {
+    fn new(shards: &[u32]) -> Self {
+        let member = |(rank, shard_count): (u32, &u32)| Member {
             worker: WorkerRef {
                 job: JobId::try_from("talk-1".to_owned()).unwrap(),
                 worker: WorkerId(rank),
@@ -37,28 +37,28 @@ impl Group {
             },
             rank: Rank(rank),
             data_address: String::new(),
-            shards: (0..*own).map(ShardIndex).collect(),
+            shards: (0..*shard_count).map(ShardIndex).collect(),
         };
         Self {
             members: (0..).zip(shards).map(member).collect(),
-            activities: Activities::default(),
+            activities: ActivityTracker::default(),
             now: MonotonicTime::default(),
-            moves: 1,
+            progress_count: 1,
             shard_us: vec![0; shards.len()],
         }
     }
 
-    /// Half a second passes in which they do this; what is to be said of it.
-    fn tick(&mut self, acts: &[Act]) -> Option<Standstill> {
+    /// Advances by half a second, with one behavior per member. Returns any detected stall.
+    fn tick(&mut self, behaviors: &[Behavior]) -> Option<Stall> {
         self.now = self.now.plus_ms(500);
-        self.moves += 1;
-        let members = self.members.iter().zip(acts).zip(&self.shard_us);
-        for ((member, act), shard_us) in members {
-            let (moves, waits_for_others) = match act {
-                Act::Computes => (self.moves, false),
-                Act::Waits | Act::Lags => (0, true),
-                Act::Stands => (0, false),
-                Act::Silent => continue,
+        self.progress_count += 1;
+        let members = self.members.iter().zip(behaviors).zip(&self.shard_us);
+        for ((member, behavior), shard_us) in members {
+            let (progress_count, waits_for_others) = match behavior {
+                Behavior::Computing => (self.progress_count, false),
+                Behavior::Waiting | Behavior::Lagging => (0, true),
+                Behavior::Stuck => (0, false),
+                Behavior::Silent => continue,
             };
             let activity = Activity {
                 position: Position {
@@ -67,32 +67,37 @@ impl Group {
                     phase: Phase::Train,
                 },
                 waits_for_others,
-                moves,
-                reductions: if matches!(act, Act::Lags) { 17 } else { 18 },
+                progress_count,
+                reductions: if matches!(behavior, Behavior::Lagging) {
+                    17
+                } else {
+                    18
+                },
                 shard_us: *shard_us,
                 step_times: None,
             };
-            self.activities.heard(&member.worker, activity, self.now);
+            self.activities.record(&member.worker, activity, self.now);
         }
         let members = self.members.iter().map(|member| &member.worker);
-        self.activities.standstill(GENERATION, members, TIMEOUT_MS)
+        self.activities
+            .detect_stall(GENERATION, members, TIMEOUT_MS)
     }
 
-    /// What is said after so many seconds, and nothing before.
-    fn after_s(&mut self, seconds: u64, acts: &[Act]) -> Option<Standstill> {
+    /// Asserts that no stall is detected for `seconds`, and returns the result of the next tick.
+    fn run_for_s(&mut self, seconds: u64, behaviors: &[Behavior]) -> Option<Stall> {
         for _ in 0..2 * seconds {
-            assert_eq!(self.tick(acts), None);
+            assert_eq!(self.tick(behaviors), None);
         }
-        self.tick(acts)
+        self.tick(behaviors)
     }
 }
 
 #[test]
-fn member_that_stands_still_while_others_wait_for_it_is_named_with_step_and_seconds() {
-    let mut group = Group::of(&[1, 1, 1]);
-    let found = group.after_s(2, &[Act::Waits, Act::Stands, Act::Waits]);
-    let Some(Standstill::Stuck { worker, reason }) = found else {
-        panic!("{found:?}")
+fn stuck_member_is_reported_with_step_and_duration() {
+    let mut group = Group::new(&[1, 1, 1]);
+    let stall = group.run_for_s(2, &[Behavior::Waiting, Behavior::Stuck, Behavior::Waiting]);
+    let Some(Stall::Stuck { worker, reason }) = stall else {
+        panic!("{stall:?}")
     };
     assert_eq!(worker.worker, WorkerId(1));
     assert_eq!(
@@ -102,11 +107,14 @@ fn member_that_stands_still_while_others_wait_for_it_is_named_with_step_and_seco
 }
 
 #[test]
-fn member_that_waits_for_what_the_others_are_past_stands_still() {
-    let mut group = Group::of(&[1, 1, 1]);
-    let found = group.after_s(2, &[Act::Waits, Act::Waits, Act::Lags]);
-    let Some(Standstill::Stuck { worker, reason }) = found else {
-        panic!("{found:?}")
+fn member_inside_a_reduction_that_others_completed_is_stuck() {
+    let mut group = Group::new(&[1, 1, 1]);
+    let stall = group.run_for_s(
+        2,
+        &[Behavior::Waiting, Behavior::Waiting, Behavior::Lagging],
+    );
+    let Some(Stall::Stuck { worker, reason }) = stall else {
+        panic!("{stall:?}")
     };
     assert_eq!(worker.worker, WorkerId(2));
     assert!(
@@ -116,49 +124,55 @@ fn member_that_waits_for_what_the_others_are_past_stands_still() {
 }
 
 #[test]
-fn member_that_is_slow_and_gets_on_is_waited_for() {
-    let mut group = Group::of(&[1, 1]);
-    assert_eq!(group.after_s(60, &[Act::Waits, Act::Computes]), None);
-    // It stands still from now on; that others have waited for a minute does not count against it.
-    let found = group.after_s(1, &[Act::Waits, Act::Stands]);
-    assert_eq!(found, None);
+fn slow_member_that_makes_progress_is_not_stuck() {
+    let mut group = Group::new(&[1, 1]);
+    assert_eq!(
+        group.run_for_s(60, &[Behavior::Waiting, Behavior::Computing]),
+        None
+    );
+    // The member stalls only now; the minute that the other has already waited doesn't count.
+    let stall = group.run_for_s(1, &[Behavior::Waiting, Behavior::Stuck]);
+    assert_eq!(stall, None);
 }
 
 #[test]
-fn nobody_is_ended_where_all_stand_still_or_one_is_silent() {
-    let mut group = Group::of(&[1, 1]);
-    assert_eq!(group.after_s(60, &[Act::Stands, Act::Stands]), None);
-    let mut group = Group::of(&[1, 1]);
+fn no_stall_is_reported_if_no_member_waits_or_one_is_silent() {
+    let mut group = Group::new(&[1, 1]);
     assert_eq!(
-        group.after_s(60, &[Act::Waits, Act::Silent]),
+        group.run_for_s(60, &[Behavior::Stuck, Behavior::Stuck]),
+        None
+    );
+    let mut group = Group::new(&[1, 1]);
+    assert_eq!(
+        group.run_for_s(60, &[Behavior::Waiting, Behavior::Silent]),
         None,
         "not heard yet"
     );
-    group.tick(&[Act::Waits, Act::Stands]);
-    let silent = group.after_s(60, &[Act::Waits, Act::Silent]);
+    group.tick(&[Behavior::Waiting, Behavior::Stuck]);
+    let silent = group.run_for_s(60, &[Behavior::Waiting, Behavior::Silent]);
     assert_eq!(silent, None, "its silence is for others to judge");
 }
 
 #[test]
-fn members_that_all_wait_for_each_other_are_formed_anew() {
-    let mut group = Group::of(&[1, 1]);
-    group.tick(&[Act::Waits, Act::Computes]);
-    let found = group.after_s(2, &[Act::Waits, Act::Waits]);
-    let Some(Standstill::Deadlock { reason }) = found else {
-        panic!("{found:?}")
+fn members_that_all_wait_for_each_other_are_deadlocked() {
+    let mut group = Group::new(&[1, 1]);
+    group.tick(&[Behavior::Waiting, Behavior::Computing]);
+    let stall = group.run_for_s(2, &[Behavior::Waiting, Behavior::Waiting]);
+    let Some(Stall::Deadlock { reason }) = stall else {
+        panic!("{stall:?}")
     };
-    let begin = "all its members waited for each other after step 9 for 2.";
-    assert!(reason.starts_with(begin), "{reason}");
+    let prefix = "all its members waited for each other after step 9 for 2.";
+    assert!(reason.starts_with(prefix), "{reason}");
 }
 
 #[test]
-fn other_members_own_more_once_that_was_better_for_long_enough() {
-    let mut group = Group::of(&[4, 4]);
-    let computes = [Act::Computes; 2];
+fn shards_are_rebalanced_after_a_lasting_speed_difference() {
+    let mut group = Group::new(&[4, 4]);
+    let computing = [Behavior::Computing; 2];
     let better = |group: &mut Group| {
-        group.tick(&computes);
+        group.tick(&computing);
         let (members, now) = (&group.members, group.now);
-        group.activities.better_division(members, now)
+        group.activities.better_assignment(members, now)
     };
     for _ in 0..100 {
         assert_eq!(better(&mut group), None, "their times are not known");
@@ -168,7 +182,7 @@ fn other_members_own_more_once_that_was_better_for_long_enough() {
         assert_eq!(better(&mut group), None, "it would save too little");
     }
     group.shard_us = vec![100, 300];
-    for _ in 0..LASTING_MS / 500 {
+    for _ in 0..REBALANCE_DELAY_MS / 500 {
         assert_eq!(better(&mut group), None, "it must last");
     }
     assert_eq!(better(&mut group).unwrap().shards, [6, 2]);

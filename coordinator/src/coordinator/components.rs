@@ -1,4 +1,5 @@
-//! The parts of a coordinator: leader loop, server and replica, how they begin and in which order they end.
+//! Starts and connects a coordinator's leader loop, server and Raft replica, and shuts them down in
+//! the right order.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,26 +13,27 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{StartError, Successor};
+use super::{ShutdownMode, StartError};
 use crate::api;
 use crate::chaos::Chaos;
 use crate::config::CoordinatorSettings;
-use crate::leader::{Beginning, Event, Leader, run};
-use crate::replication::{Directory, Failure, Replication, StartReplication};
-use crate::traces::{Source, Traces};
+use crate::leader::{Event, Leader, LeaderParams, run};
+use crate::replication::{Directory, FatalErrorHandler, Replication, ReplicationParams};
+use crate::traces::{TraceSource, Traces};
 
-/// Events that wait for the leader; peers wait when it is full. Enough for a burst of one report from each of many peers.
-const EVENT_QUEUE: usize = 4_096;
+/// Peers wait when the leader loop's inbox is full. Enough for a burst of one report from each of
+/// many peers.
+const EVENT_QUEUE_CAPACITY: usize = 4_096;
 
 /// How long connections may take to end in a shutdown, before they are cut.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long another may take to lead in a shutdown. Two election timeouts of the defaults and a fsync on a slow disk; whoever
-/// waits longer learns no more.
-const HAND_OVER: Duration = Duration::from_secs(3);
+/// How long a shutdown waits for another coordinator to take over: two default election timeouts
+/// plus an fsync on a slow disk. Waiting longer wouldn't help.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// All of them, on the current runtime.
-pub(super) struct Parts {
+/// The running tasks of a coordinator, all on the current runtime.
+pub(super) struct Components {
     address: SocketAddr,
     events: mpsc::Sender<Event>,
     stopping: watch::Sender<bool>,
@@ -44,83 +46,84 @@ pub(super) struct Parts {
     traces: Option<Traces>,
 }
 
-impl Parts {
+impl Components {
     pub(super) async fn start(settings: CoordinatorSettings) -> Result<Self, StartError> {
         let (collector, cluster) = (settings.collector.clone(), settings.replica.cluster);
         if let Some(identity) = settings.access.identity() {
             tokio::spawn(settings.certificates.clone().renew(identity.clone()));
         }
-        let mut parts = Self::assemble(settings).await?;
-        tracing::info!(address = %parts.address, "coordinator listens");
-        parts.traces = collector.and_then(|collector| {
-            let source = Source {
+        let mut components = Self::assemble(settings).await?;
+        tracing::info!(address = %components.address, "coordinator listens");
+        components.traces = collector.and_then(|collector| {
+            let source = TraceSource {
                 cluster,
-                events: parts.events.clone(),
-                newest_event: parts.newest_event.clone(),
-                directory: parts.directory.clone(),
+                events: components.events.clone(),
+                newest_event: components.newest_event.clone(),
+                directory: components.directory.clone(),
             };
             Traces::start(&collector, source)
         });
-        Ok(parts)
+        Ok(components)
     }
 
     async fn assemble(settings: CoordinatorSettings) -> Result<Self, StartError> {
         let (listener, address, acceptor) = listen(&settings).await?;
-        let (events, inbox) = mpsc::channel(EVENT_QUEUE);
-        let (stopping, stops) = watch::channel(false);
-        let (newest_event, events_known) = watch::channel(0);
-        let (accounts, accounts_known) = watch::channel(Default::default());
-        let failure = Failure::of(settings.failures);
-        let networks = settings.replica.data_dir.join("networks");
-        let started = StartReplication {
+        let (events, inbox) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let (stopping, stopping_rx) = watch::channel(false);
+        let (newest_event, newest_event_rx) = watch::channel(0);
+        let (accounts, accounts_rx) = watch::channel(Default::default());
+        let fatal_error_handler = FatalErrorHandler::new(settings.failures);
+        let networks_folder = settings.replica.data_dir.join("networks");
+        let started = ReplicationParams {
             settings: settings.replica,
-            initial: first_state(settings.first_job),
+            initial: initial_state(settings.first_job),
             advertised: settings.advertised.unwrap_or_else(|| address.into()),
             credentials: settings.access.credentials(),
-            failure: failure.clone(),
+            failure: fatal_error_handler.clone(),
             leader_inbox: events.clone(),
-            stopping: stops,
+            stopping: stopping_rx,
         }
         .start()?;
         let (replica, directory) = (started.replication.handle(), started.directory);
-        let leader = Leader::new(Beginning {
+        let leader = Leader::new(LeaderParams {
             log: started.log,
             cluster: started.cluster,
             directory: directory.clone(),
             introduction: started.introduction,
             timings: settings.timings.clone(),
-            shutdown_ends_agents: settings.shutdown_ends_agents,
-            is_run: settings.first_job.is_some(),
-            failure: failure.clone(),
+            shutdown_stops_agents: settings.shutdown_stops_agents,
+            is_ephemeral: settings.first_job.is_some(),
+            failure: fatal_error_handler.clone(),
             newest_event,
             accounts,
         });
         let (stop_server, stopped) = oneshot::channel();
-        let serving = api::Serving {
+        let serve_params = api::ServeParams {
             listener,
-            hello: settings.timings.hello,
+            hello_timeout: settings.timings.hello_timeout,
             acceptor,
-            gate: Gate::new(settings.access, accounts_known),
+            gate: Gate::new(settings.access, accounts_rx),
             cluster_name: settings.cluster_name,
             certificate_lifetime_s: settings.certificates.lifetime_s,
             events: events.clone(),
             directory: directory.clone(),
             replica: replica.clone(),
             raft: started.service,
-            chaos: Chaos::of(settings.allow_chaos, directory.own_id(), replica),
-            newest_event: events_known.clone(),
-            networks,
+            chaos: Chaos::new(settings.allow_chaos, directory.own_id(), replica),
+            newest_event: newest_event_rx.clone(),
+            networks_folder,
         };
         Ok(Self {
             address,
             events,
             stopping,
             stop_server,
-            leader: failure.supervise("leader loop", run(leader, started.events, inbox)),
-            server: failure.supervise("server", api::serve(serving, stopped)),
+            leader: fatal_error_handler
+                .supervise("leader loop", run(leader, started.events, inbox)),
+            server: fatal_error_handler.supervise("server", api::serve(serve_params, stopped)),
             replication: started.replication,
             directory,
-            newest_event: events_known,
+            newest_event: newest_event_rx,
             traces: None,
         })
     }
@@ -129,13 +132,13 @@ impl Parts {
         self.address
     }
 
-    pub(super) async fn shutdown(mut self, successor: Successor) {
-        // While this one leads: the next sends what was left.
+    pub(super) async fn shutdown(mut self, mode: ShutdownMode) {
+        // Flush traces while still the leader. The next leader sends whatever remains.
         if let Some(traces) = self.traces.take() {
             traces.finish().await;
         }
-        if successor == Successor::Another {
-            self.hand_over().await;
+        if mode == ShutdownMode::TransferLeadership {
+            self.transfer_leadership().await;
         }
         let Self {
             events,
@@ -146,59 +149,62 @@ impl Parts {
             replication,
             ..
         } = self;
-        // Each task may have ended already, in a panic: nothing is left to tell it then.
+        // Errors are ignored: a task may already have panicked.
         let _ = events.send(Event::Shutdown).await;
         let _ = leader.await;
         stopping.send_replace(true);
         let _ = stop_server.send(());
-        if timeout(DRAIN, &mut server).await.is_err() {
+        if timeout(DRAIN_TIMEOUT, &mut server).await.is_err() {
             server.abort();
             let _ = server.await;
         }
         replication.stop().await;
     }
 
-    async fn hand_over(&self) {
-        if !self.directory.leads() {
+    async fn transfer_leadership(&self) {
+        if !self.directory.is_leader() {
             return;
         }
         match self.replication.handle().transfer(None).await {
-            Err(why) => tracing::info!(%why, "leadership is not handed over"),
+            Err(reason) => tracing::info!(why = %reason, "leadership is not handed over"),
             Ok(to) => {
                 let mut directory = self.directory.clone();
-                match timeout(HAND_OVER, directory.another_leads()).await {
+                match timeout(TRANSFER_TIMEOUT, directory.wait_for_other_leader()).await {
                     Ok(leader) => tracing::info!(?leader, "another leads"),
-                    Err(_) => tracing::warn!(%to, limit = ?HAND_OVER, "nobody took over in time"),
+                    Err(_) => {
+                        tracing::warn!(%to, limit = ?TRANSFER_TIMEOUT, "nobody took over in time")
+                    }
                 }
             }
         }
     }
 }
 
-fn first_state(first_job: Option<u64>) -> Cluster {
+fn initial_state(first_job: Option<u64>) -> Cluster {
     first_job.map_or_else(Cluster::default, Cluster::for_single_run)
 }
 
 async fn listen(
     settings: &CoordinatorSettings,
 ) -> Result<(TcpListener, SocketAddr, Acceptor), StartError> {
-    let asked = settings.listen;
-    settings.access.check_listen(asked.ip())?;
-    let refused = |source: io::Error| match source.kind() == io::ErrorKind::AddrInUse {
-        true => StartError::AddressInUse { address: asked },
+    let requested = settings.listen;
+    settings.access.check_listen(requested.ip())?;
+    let listen_error = |source: io::Error| match source.kind() == io::ErrorKind::AddrInUse {
+        true => StartError::AddressInUse { address: requested },
         false => StartError::Listen {
-            address: asked,
+            address: requested,
             source,
         },
     };
-    let listener = bind(asked).map_err(refused)?;
-    let address = listener.local_addr().map_err(refused)?;
+    let listener = bind(requested).map_err(listen_error)?;
+    let address = listener.local_addr().map_err(listen_error)?;
     let acceptor = Acceptor::new(&settings.access, Protocols::Http1And2);
     Ok((listener, address, acceptor.map_err(StartError::Thread)?))
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    /// Linux's default limit. With tokio's 128, a crowd of agents loses packets and waits seconds.
+    /// Linux's default limit. With tokio's 128, many agents connecting at once lose packets and
+    /// wait for seconds.
     const BACKLOG: u32 = 4_096;
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,

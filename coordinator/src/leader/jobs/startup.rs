@@ -1,4 +1,5 @@
-//! Before a job has its first generation: workers that don't get going are tried on other nodes, as long as there are some.
+//! A job's startup, before its first generation is formed. Workers that fail to start are retried
+//! on other nodes, as long as there are any.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +15,11 @@ use convoy_state_machine::time::Seconds;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::worker_set::MAX_FAILED_STARTS;
 
-use super::{Context, LiveJob};
+use super::{JobContext, LiveJob};
 use crate::config::ms;
 
-/// In the errors of a disk that is full, over its quota or read-only: ENOSPC, EDQUOT, EROFS, and the
-/// input store's own check. Agents and workers of all releases report them only as text.
+/// Substrings of the errors of a full, over-quota or read-only disk: ENOSPC, EDQUOT, EROFS, and the
+/// input store's own check. Agents and workers of all releases report these only as text.
 const DISK_ERRORS: [&str; 4] = [
     "(os error 28)",
     "(os error 122)",
@@ -27,14 +28,14 @@ const DISK_ERRORS: [&str; 4] = [
 ];
 
 impl LiveJob {
-    /// Begins an attempt once all workers of a forming job have loaded it.
-    pub(super) fn begin_first_attempt(&mut self, cx: &mut Context<'_>) {
+    /// Starts an attempt once all workers of a forming job have loaded it.
+    pub(super) fn start_first_attempt(&mut self, cx: &mut JobContext<'_>) {
         let job = cx.job;
         if job.phase != JobPhase::Forming {
             return;
         }
         self.attempts.await_workers(cx.now);
-        if self.attempts.current().is_some() || self.is_in_trouble() {
+        if self.attempts.current().is_some() || self.has_faults() {
             return;
         }
         let workers = job.live_workers();
@@ -45,21 +46,22 @@ impl LiveJob {
         }
     }
 
-    /// Evidence that stands in the state: workers that ended, and those whose node is lost and who are not heard.
-    pub(super) fn note_losses(&mut self, cx: &mut Context<'_>) {
+    /// Records the faults that the state shows: workers that ended, and disconnected workers on
+    /// lost nodes.
+    pub(super) fn record_losses(&mut self, cx: &mut JobContext<'_>) {
         let job = cx.job;
         let attached = cx.sessions.attached(&job.id);
         for (worker, assigned) in job.current_workers() {
             let worker = *worker;
             let cause = match &assigned.process {
-                WorkerProcess::Ended(obituary) => {
-                    let obituary = obituary.clone();
+                WorkerProcess::Ended(exit_report) => {
+                    let exit_report = exit_report.clone();
                     Cause::Ended {
                         worker,
-                        exit_report: obituary,
+                        exit_report,
                     }
                 }
-                // By a leader that was about to find it another place.
+                // Evicted by a leader that was about to place the worker elsewhere.
                 WorkerProcess::Evicted { reason, .. } => {
                     let reason = reason.clone();
                     Cause::Unusable { worker, reason }
@@ -75,71 +77,74 @@ impl LiveJob {
                     }
                 }
             };
-            self.note_once(cx, cause);
+            self.record_fault_once(cx, cause);
         }
     }
 
-    /// The next step towards other places for the workers that are in the way of the first generation, for this reason. None where it is
-    /// not the fault of some, where one has failed too often, or where no other node has room: then it is likely to be the job.
-    pub(super) fn elsewhere(&mut self, cx: &Context<'_>, reason: &str) -> Option<Command> {
+    /// The next command towards moving the workers that block the first generation to other nodes.
+    /// `None` if no particular worker is at fault, one has failed too often, or no other node has a
+    /// free slot. The job itself is then the likely cause.
+    pub(super) fn retry_elsewhere(&mut self, cx: &JobContext<'_>, reason: &str) -> Option<Command> {
         let job = cx.job;
         if job.phase != JobPhase::Forming || cx.cluster.version() < ClusterVersion::ELASTIC {
             return None;
         }
-        self.recovery.note_tried(job);
+        self.recovery.update_tried_nodes(job);
         let culprits = self.evidence.culprits(job);
         if culprits.is_empty() {
             return None;
         }
         let workers = job.current_workers();
-        let stuck = workers.filter(|(id, known)| !known.is_live() || culprits.contains(id));
+        let stuck = workers.filter(|(id, assigned)| !assigned.is_live() || culprits.contains(id));
         let stuck: BTreeMap<WorkerId, &AssignedWorker> =
-            stuck.map(|(id, known)| (*id, known)).collect();
+            stuck.map(|(id, assigned)| (*id, assigned)).collect();
         if let Some(command) = avoid_bad_nodes(cx, &stuck, reason) {
             return Some(command);
         }
-        let lives = |known: &&AssignedWorker| known.failed_starts + 1;
+        let start_count = |assigned: &&AssignedWorker| assigned.failed_starts + 1;
         if stuck
             .values()
-            .any(|known| lives(known) >= MAX_FAILED_STARTS)
+            .any(|assigned| start_count(assigned) >= MAX_FAILED_STARTS)
         {
             return None;
         }
         let is_tried = |node: &NodeId| {
-            self.recovery.was_tried(node) || stuck.values().any(|known| known.node == *node)
+            self.recovery.was_tried(node) || stuck.values().any(|assigned| assigned.node == *node)
         };
         let is_stuck = |worker| stuck.contains_key(&worker);
-        let places = cx.plan?.replacements(cx.cluster, job, is_stuck, is_tried);
+        let placements = cx.plan?.replacements(cx.cluster, job, is_stuck, is_tried);
         let reason = reason.lines().next().unwrap_or_default().to_owned();
-        if places.is_empty() {
+        if placements.is_empty() {
             return requeue(cx, &stuck, reason);
         }
-        Some(match stuck.iter().find(|(_, known)| known.is_live()) {
-            Some((worker, _)) => Command::EvictWorker {
-                worker: job.worker_ref(*worker)?,
-                reason,
-            },
-            None => {
-                tracing::warn!(job = %job.id, reason, "tries other nodes");
-                Command::ReplaceWorkers {
-                    job: job.id.clone(),
-                    placements: places,
+        Some(
+            match stuck.iter().find(|(_, assigned)| assigned.is_live()) {
+                Some((worker, _)) => Command::EvictWorker {
+                    worker: job.worker_ref(*worker)?,
+                    reason,
+                },
+                None => {
+                    tracing::warn!(job = %job.id, reason, "tries other nodes");
+                    Command::ReplaceWorkers {
+                        job: job.id.clone(),
+                        placements,
+                    }
                 }
-            }
-        })
+            },
+        )
     }
 
-    /// A worker that does not get on with loading the job.
-    pub(super) fn late_workers(&self, cx: &Context<'_>) -> Option<Cause> {
+    /// Finds a worker that has stalled while loading the job.
+    pub(super) fn late_workers(&self, cx: &JobContext<'_>) -> Option<Cause> {
         let job = cx.job;
-        // Those that were attached before are judged by their silence.
+        // Workers that were attached before are covered by the heartbeat timeout.
         let since = self.attempts.awaits_workers_since()?;
         let late = job.current_workers().filter(|(id, assigned)| {
-            let name = job.worker_ref(**id);
-            name.is_none_or(|name| !cx.sessions.is_present(&name))
-                && cx.stalled_ms(&assigned.node, since) >= ms(cx.timings.attach)
+            let worker_ref = job.worker_ref(**id);
+            worker_ref.is_none_or(|worker_ref| !cx.sessions.is_present(&worker_ref))
+                && cx.stalled_ms(&assigned.node, since) >= ms(cx.timings.attach_timeout)
         });
-        // The others may only be waiting for the node that pins the inputs.
+        // Blame the pinner first: the others may only be waiting for it to pin the inputs.
         let (worker, assigned) =
             late.min_by_key(|(_, assigned)| !cx.inputs.is_pinner(&assigned.node, &job.id))?;
         let node = &assigned.node;
@@ -155,7 +160,7 @@ impl LiveJob {
                 format!("its process {pid} was started; its log is {log_path}")
             }
             WorkerProcess::Evicted { reason, .. } => reason.clone(),
-            WorkerProcess::Ended(obituary) => obituary.description.clone(),
+            WorkerProcess::Ended(exit_report) => exit_report.description.clone(),
         };
         let reason = format!(
             "worker {worker} on node {node} did not attach and load the job within {waited} of its placement or its last progress (attach_ms): {process}; if it is only slow, raise that or {}",
@@ -166,14 +171,14 @@ impl LiveJob {
     }
 }
 
-/// Queues the job again if its nodes are at fault: they take no workers any more, or their disks
-/// refuse its files while other nodes have not been tried.
+/// Requeues the job if its nodes are at fault: they no longer accept workers, or their disks can't
+/// store its files and other nodes remain to be tried.
 fn avoid_bad_nodes(
-    cx: &Context<'_>,
+    cx: &JobContext<'_>,
     stuck: &BTreeMap<WorkerId, &AssignedWorker>,
     reason: &str,
 ) -> Option<Command> {
-    if cx.is_run || cx.cluster.version() < ClusterVersion::DURABLE {
+    if cx.is_ephemeral || cx.cluster.version() < ClusterVersion::DURABLE {
         return None;
     }
     let mut nodes = BTreeSet::from_iter(stuck.values().map(|worker| worker.node.clone()));
@@ -191,10 +196,10 @@ fn avoid_bad_nodes(
     })
 }
 
-/// A job with a range takes the idle slots, so none is left when it loses a node. It starts again
-/// with fewer workers.
+/// Shrinks a resizable job whose stuck workers are all on lost nodes. Such a job takes all idle
+/// slots, so none is left for a replacement.
 fn requeue(
-    cx: &Context<'_>,
+    cx: &JobContext<'_>,
     stuck: &BTreeMap<WorkerId, &AssignedWorker>,
     reason: String,
 ) -> Option<Command> {

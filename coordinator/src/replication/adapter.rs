@@ -1,7 +1,8 @@
-//! The replica as its coordinator uses it: what it is asked for, and what the leader loop has to know of it.
+//! Adapts the Raft replica to the coordinator: passes requests to it, and translates its output
+//! into events for the leader loop.
 //!
-//! Without clock, threads and sockets. [`driver`](super::driver) waits for time, disk and others around it; a simulation has all
-//! three for itself.
+//! Uses no clock, threads or sockets. In production the [`driver`](super::driver) provides time,
+//! disk and network; a simulation provides its own.
 
 use std::collections::BTreeMap;
 
@@ -13,128 +14,131 @@ use convoy_journal::{Disk, SnapshotMeta};
 use convoy_proto::raft::v1;
 use convoy_state_machine::{Cluster, codec};
 
-use super::request::Request;
+use super::request::DriverRequest;
 use super::snapshot_files::SnapshotError;
 use crate::command_log::LogEvent;
 
-/// Ticks after a snapshot that could not be written until the next is tried.
+/// Ticks to wait before retrying a failed snapshot write.
 const SNAPSHOT_RETRY_TICKS: u32 = 100;
 
-/// A replica, and what its coordinator knows of it beyond that.
-pub(crate) struct Keeper<D: Disk> {
+/// A Raft replica with the coordinator's bookkeeping for it.
+pub(crate) struct ReplicaAdapter<D: Disk> {
     replica: Replica<D>,
-    snapshot: SnapshotTurn,
+    snapshot: SnapshotState,
     applied: u64,
-    /// Why messages of each replica were refused; told when it changes.
-    refusals: BTreeMap<u64, String>,
+    /// The last reason for rejecting each peer's messages, kept to log only changes.
+    last_errors: BTreeMap<u64, String>,
 }
 
-/// Whether a snapshot of the state may be asked for.
+/// A new snapshot is requested only in the `Idle` state.
 #[derive(Debug, Default)]
-enum SnapshotTurn {
+enum SnapshotState {
     #[default]
-    Free,
-    /// One is being written.
-    Taken,
-    /// The last one failed.
-    After { ticks: u32 },
+    Idle,
+    Writing,
+    /// The last write failed; retry after `ticks`.
+    Backoff {
+        ticks: u32,
+    },
 }
 
-/// Why a replica is not driven any further.
+/// Why the driver stops.
 #[derive(Debug)]
-pub(crate) enum End {
-    /// It was told to, or nobody is left to serve.
-    Asked,
+pub(crate) enum StopReason {
+    /// It was asked to stop, or its channels were closed.
+    Requested,
     Failed(String),
 }
 
-impl From<FatalError> for End {
+impl From<FatalError> for StopReason {
     fn from(fatal: FatalError) -> Self {
         Self::Failed(fatal.to_string())
     }
 }
 
-impl<D: Disk> Keeper<D> {
+impl<D: Disk> ReplicaAdapter<D> {
     pub(crate) fn new(replica: Replica<D>) -> Self {
         Self {
             applied: replica.applied(),
             replica,
-            snapshot: SnapshotTurn::default(),
-            refusals: BTreeMap::new(),
+            snapshot: SnapshotState::default(),
+            last_errors: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn replica(&mut self) -> &mut Replica<D> {
+    pub(crate) fn replica_mut(&mut self) -> &mut Replica<D> {
         &mut self.replica
     }
 
-    /// To look at.
-    pub(crate) fn known(&self) -> &Replica<D> {
+    pub(crate) fn replica_ref(&self) -> &Replica<D> {
         &self.replica
     }
 
     pub(crate) fn tick(&mut self) {
         self.replica.tick();
-        if let SnapshotTurn::After { ticks } = &mut self.snapshot {
+        if let SnapshotState::Backoff { ticks } = &mut self.snapshot {
             *ticks -= 1;
             if *ticks == 0 {
-                self.snapshot = SnapshotTurn::Free;
+                self.snapshot = SnapshotState::Idle;
             }
         }
     }
 
-    pub(crate) fn take(&mut self, request: Request) -> Result<(), End> {
+    pub(crate) fn handle_request(&mut self, request: DriverRequest) -> Result<(), StopReason> {
         match request {
-            Request::Propose { id, data } => self.replica.propose(id, data),
-            Request::Read(id) => self.replica.read(id),
-            Request::Change { id, change } => self.replica.change_membership(id, change),
-            Request::Transfer { to, reply } => {
-                // Whoever asked may be gone.
+            DriverRequest::Propose { id, data } => self.replica.propose(id, data),
+            DriverRequest::Read(id) => self.replica.read(id),
+            DriverRequest::Change { id, change } => self.replica.change_membership(id, change),
+            DriverRequest::Transfer { to, reply } => {
+                // The requester may be gone.
                 let _ = reply.send(self.transfer(to));
             }
-            Request::Receive(messages) => {
+            DriverRequest::Receive(messages) => {
                 for message in messages {
-                    // Said already, and whoever sent it hears of it from the replica.
+                    // The error is already logged, and the replica notifies the sender.
                     let _ = self.receive(message);
                 }
             }
-            Request::Unreachable(id) => self.replica.report_unreachable(id),
-            Request::ConnectionLost { from, birth } => self.replica.connection_lost(from, birth),
-            Request::SnapshotSent { to, is_in_place } => {
-                self.replica.snapshot_sent(to, is_in_place);
+            DriverRequest::Unreachable(id) => self.replica.report_unreachable(id),
+            DriverRequest::ConnectionLost { from, storage_id } => {
+                self.replica.connection_lost(from, storage_id)
             }
-            Request::SnapshotWritten(written) => self.snapshot_written(written)?,
-            Request::Status(reply) => {
-                // Whoever asked may be gone.
+            DriverRequest::SnapshotSent { to, is_installed } => {
+                self.replica.snapshot_sent(to, is_installed);
+            }
+            DriverRequest::SnapshotWritten(result) => self.on_snapshot_written(result)?,
+            DriverRequest::Status(reply) => {
+                // The requester may be gone.
                 let _ = reply.send(self.replica.status());
             }
-            // Whoever owns the ways to others does that.
-            Request::Isolate(_) => {}
-            Request::Fail(reason) => return Err(End::Failed(reason)),
-            Request::Stop => return Err(End::Asked),
+            // Handled by the owner of the transport.
+            DriverRequest::Isolate(_) => {}
+            DriverRequest::Fail(reason) => return Err(StopReason::Failed(reason)),
+            DriverRequest::Stop => return Err(StopReason::Requested),
         }
         Ok(())
     }
 
     pub(crate) fn receive(&mut self, message: v1::RaftMessage) -> Result<(), MessageError> {
         let from = message.from;
-        let received = self.replica.receive(message);
-        match &received {
+        let result = self.replica.receive(message);
+        match &result {
             Ok(()) => {
-                self.refusals.remove(&from);
+                self.last_errors.remove(&from);
             }
-            Err(refused) => {
-                let reason = refused.to_string();
-                if self.refusals.get(&from) != Some(&reason) {
+            Err(error) => {
+                let reason = error.to_string();
+                if self.last_errors.get(&from) != Some(&reason) {
                     tracing::warn!(from, reason, "message of a coordinator refused");
-                    self.refusals.insert(from, reason);
+                    self.last_errors.insert(from, reason);
                 }
             }
         }
-        received
+        result
     }
 
-    /// To whom leadership was offered.
+    /// Starts a leadership transfer to `to`, or else to the most up-to-date active voter. Returns
+    /// the target.
     fn transfer(&mut self, to: Option<ReplicaId>) -> Result<ReplicaId, ProposalError> {
         let status = self.replica.status();
         // Only a leader knows who has caught up.
@@ -154,34 +158,34 @@ impl<D: Disk> Keeper<D> {
         Ok(to)
     }
 
-    /// A snapshot of the state is in place, or could not be written.
-    pub(crate) fn snapshot_written(
+    /// Handles the result of writing a local snapshot.
+    pub(crate) fn on_snapshot_written(
         &mut self,
-        written: Result<SnapshotMeta, SnapshotError>,
+        result: Result<SnapshotMeta, SnapshotError>,
     ) -> Result<(), FatalError> {
-        let meta = match written {
+        let meta = match result {
             Ok(meta) => meta,
             Err(error) => {
-                let reason = error.borne()?;
+                let reason = error.into_recoverable()?;
                 tracing::warn!(reason, "no snapshot was written; it is tried again");
-                self.snapshot = SnapshotTurn::After {
+                self.snapshot = SnapshotState::Backoff {
                     ticks: SNAPSHOT_RETRY_TICKS,
                 };
                 return Ok(());
             }
         };
-        self.snapshot = SnapshotTurn::Free;
+        self.snapshot = SnapshotState::Idle;
         tracing::info!(index = meta.index, "snapshot of the state written");
         self.replica.snapshot_written(meta)
     }
 
-    /// What the leader loop has to know of `output`, in the order in which it has to. `restored` is the state of the snapshot that
-    /// `output` names, if it names one.
-    pub(crate) fn events_of(
+    /// Translates `output` into events, in the order in which the leader loop must handle them.
+    /// `restored` is the state read from the snapshot in `output.restore`, if any.
+    pub(crate) fn translate_output(
         &mut self,
         output: &Output,
         restored: Option<Cluster>,
-    ) -> Result<Vec<LogEvent>, End> {
+    ) -> Result<Vec<LogEvent>, StopReason> {
         let mut events = Vec::new();
         events.extend(restored.map(|cluster| LogEvent::Restored(Box::new(cluster))));
         for committed in &output.committed {
@@ -192,11 +196,11 @@ impl<D: Disk> Keeper<D> {
             events.push(LogEvent::Applied(output.applied));
         }
         let changed = output.committed_changes.iter();
-        events.extend(changed.map(|(id, _)| LogEvent::Changed(*id)));
+        events.extend(changed.map(|(id, _)| LogEvent::MembershipCommitted(*id)));
         let rejected = output.rejected.iter();
-        events.extend(rejected.map(|(id, why)| LogEvent::Rejected(*id, why.clone())));
+        events.extend(rejected.map(|(id, error)| LogEvent::Rejected(*id, error.clone())));
         let reads = output.reads.iter();
-        events.extend(reads.map(|(id, answer)| LogEvent::ReadReady(*id, answer.clone())));
+        events.extend(reads.map(|(id, response)| LogEvent::ReadReady(*id, response.clone())));
         if let Some(members) = &output.members {
             log_members(members);
             events.push(LogEvent::ReplicasChanged(members.clone()));
@@ -206,11 +210,11 @@ impl<D: Disk> Keeper<D> {
             events.push(LogEvent::RoleChanged(role));
         }
         if output.snapshot_due
-            && matches!(self.snapshot, SnapshotTurn::Free)
+            && matches!(self.snapshot, SnapshotState::Idle)
             && let Some(meta) = self.replica.snapshot_meta()
         {
-            self.snapshot = SnapshotTurn::Taken;
-            events.push(LogEvent::SnapshotWanted(meta));
+            self.snapshot = SnapshotState::Writing;
+            events.push(LogEvent::SnapshotRequested(meta));
         }
         Ok(events)
     }
@@ -225,14 +229,14 @@ fn log_role(role: Role) {
     tracing::info!(?role, "role");
 }
 
-fn committed_event(committed: &CommittedCommand) -> Result<LogEvent, End> {
+fn committed_event(committed: &CommittedCommand) -> Result<LogEvent, StopReason> {
     let index = committed.index;
     match codec::decode_command(&committed.data) {
         Ok(envelope) => Ok(LogEvent::Committed {
             proposal: committed.proposal,
             envelope,
         }),
-        Err(error) => Err(End::Failed(format!(
+        Err(error) => Err(StopReason::Failed(format!(
             "committed entry {index} can't be applied: {error}"
         ))),
     }

@@ -1,0 +1,46 @@
+//! Decides when a job fails because it keeps losing members without making progress. See
+//! [`convoy_state_machine::member_losses`].
+
+use convoy_common::ids::StepIndex;
+use convoy_state_machine::time::MonotonicTime;
+
+use super::JobContext;
+
+/// Losses other than out-of-memory must continue for this long without progress, so that a burst,
+/// such as a rack going down node by node, doesn't fail the job.
+pub(super) const MIN_STALL_MS: u64 = 60_000;
+
+/// The job's current period without progress, as this leader has observed it.
+#[derive(Debug, Default)]
+pub(super) struct LossTracker(Option<Stall>);
+
+#[derive(Debug)]
+struct Stall {
+    /// The furthest step and the newest checkpoint, both unchanged during the stall.
+    progress: (StepIndex, StepIndex),
+    since: MonotonicTime,
+    /// The number of losses already considered.
+    count: u32,
+}
+
+impl LossTracker {
+    /// Why the job fails, if it does. Only a new loss fails it, since it may be catching up in
+    /// between.
+    pub(super) fn failure(&mut self, cx: &JobContext<'_>) -> Option<String> {
+        let Some(losses) = cx.job.losses_without_progress() else {
+            self.0 = None;
+            return None;
+        };
+        let progress = (losses.furthest, losses.checkpoint);
+        self.0.take_if(|stall| stall.progress != progress);
+        let stall = self.0.get_or_insert(Stall {
+            progress,
+            since: cx.now,
+            count: losses.count,
+        });
+        let is_new = std::mem::replace(&mut stall.count, losses.count) < losses.count;
+        let is_lasting = cx.now.ms_since(stall.since) >= MIN_STALL_MS;
+        let other_failure = || losses.failure(&cx.job.id).filter(|_| is_new && is_lasting);
+        losses.memory_failure(cx.job).or_else(other_failure)
+    }
+}

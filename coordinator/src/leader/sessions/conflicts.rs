@@ -1,0 +1,165 @@
+//! Resolves conflicts between two agents that claim the same node id: the registered agent keeps
+//! the id as long as it sends heartbeats.
+//!
+//! When an agent restarts, its old session has normally ended. If it has not (after a power loss,
+//! for example), the new agent waits until the old one either sends a heartbeat or times out.
+
+use std::collections::BTreeMap;
+
+use convoy_common::ids::NodeId;
+use convoy_state_machine::Cluster;
+use convoy_state_machine::time::MonotonicTime;
+
+use super::{AgentSession, Sessions};
+use crate::leader::{AgentAttach, LeaderError};
+
+/// Two heartbeat periods. A message received this long after a claim was also sent after it, so its
+/// sender is alive.
+const LIVENESS_MARGIN_MS: u64 = 1_000;
+
+/// How long agents take to reconnect to a new leader.
+const RECONNECT_MS: u64 = 2_000;
+
+/// New agents that are waiting to learn whether their node id is free.
+#[derive(Debug, Default)]
+pub(super) struct AgentConflicts {
+    waiting: BTreeMap<NodeId, Claim>,
+    term_start: MonotonicTime,
+}
+
+/// An agent's pending request to register under a node id.
+#[derive(Debug)]
+struct Claim {
+    attach: AgentAttach,
+    since: MonotonicTime,
+}
+
+/// Whether another agent is using a claimed node id.
+enum NodeOwner {
+    None,
+    /// Another agent is registered, but may be dead or about to reconnect.
+    Unknown,
+    /// Another agent is alive at this address.
+    Alive(String),
+}
+
+impl AgentConflicts {
+    pub(super) fn begin_term(&mut self, now: MonotonicTime) {
+        self.term_start = now;
+    }
+
+    /// Called on losing leadership.
+    pub(super) fn reject_all(&mut self, error: &LeaderError) {
+        for claim in std::mem::take(&mut self.waiting).into_values() {
+            claim.attach.reply.send(Err(error.clone()));
+        }
+    }
+}
+
+impl Sessions {
+    /// Returns `attach` if the agent may register now. Otherwise the request is rejected, or queued
+    /// while another agent may own the node id.
+    pub(in crate::leader) fn admit(
+        &mut self,
+        attach: AgentAttach,
+        cluster: &Cluster,
+        now: MonotonicTime,
+    ) -> Option<AgentAttach> {
+        let agent = &attach.hello.agent;
+        let mut since = now;
+        if let Some(previous) = self.conflicts.waiting.remove(&agent.node) {
+            if previous.attach.hello.agent == *agent {
+                since = previous.since;
+            } else {
+                let reason = format!("another agent wants to be node {} too", agent.node);
+                previous
+                    .attach
+                    .reply
+                    .send(Err(LeaderError::RetryLater(reason)));
+            }
+        }
+        self.resolve_claim(Claim { attach, since }, cluster, now)
+    }
+
+    /// Checks the queued requests again and returns those that may now register.
+    pub(in crate::leader) fn admit_waiting(
+        &mut self,
+        cluster: &Cluster,
+        now: MonotonicTime,
+    ) -> Vec<AgentAttach> {
+        let waiting = std::mem::take(&mut self.conflicts.waiting).into_values();
+        let waiting = waiting.filter(|claim| claim.attach.reply.is_awaited());
+        waiting
+            .filter_map(|claim| self.resolve_claim(claim, cluster, now))
+            .collect()
+    }
+
+    fn resolve_claim(
+        &mut self,
+        claim: Claim,
+        cluster: &Cluster,
+        now: MonotonicTime,
+    ) -> Option<AgentAttach> {
+        match self.node_owner(&claim, cluster, now) {
+            NodeOwner::None => return Some(claim.attach),
+            NodeOwner::Unknown => {
+                let node = claim.attach.hello.agent.node.clone();
+                self.conflicts.waiting.insert(node, claim);
+            }
+            NodeOwner::Alive(owner_address) => {
+                let AgentAttach {
+                    hello,
+                    remote_address,
+                    reply,
+                    ..
+                } = claim.attach;
+                let remote_address =
+                    remote_address.map(|remote_address| remote_address.to_string());
+                let error = LeaderError::DuplicateAgent {
+                    node: hello.agent.node,
+                    existing_address: owner_address,
+                    new_address: remote_address.unwrap_or(hello.offer.advertised_host),
+                };
+                tracing::warn!(refused = %error, "agent refused");
+                reply.send(Err(error));
+            }
+        }
+        None
+    }
+
+    fn node_owner(&self, claim: &Claim, cluster: &Cluster, now: MonotonicTime) -> NodeOwner {
+        let agent = &claim.attach.hello.agent;
+        let Some(node) = cluster.node(&agent.node) else {
+            return NodeOwner::None;
+        };
+        let session = self.agent(&agent.node);
+        // An agent that announced it is leaving no longer counts as the owner.
+        let is_other = |session: &&AgentSession| {
+            session.incarnation != agent.incarnation && session.leave_reason.is_none()
+        };
+        let Some(other) = session.filter(is_other) else {
+            // Agents that shut down with their coordinator never reconnect.
+            let may_reconnect = !self.stops_agents
+                && node.incarnation != agent.incarnation
+                && node.is_alive()
+                && node.leaving.is_none()
+                && now.ms_since(self.conflicts.term_start) < RECONNECT_MS;
+            return match may_reconnect && session.is_none() {
+                true => NodeOwner::Unknown,
+                false => NodeOwner::None,
+            };
+        };
+        let silent_ms = self.silent_ms(&agent.node, now);
+        let waited_ms = now.ms_since(claim.since);
+        // The owner counts as alive only if it was seen at least the margin after the claim.
+        if waited_ms
+            < silent_ms
+                .unwrap_or(waited_ms)
+                .saturating_add(LIVENESS_MARGIN_MS)
+        {
+            return NodeOwner::Unknown;
+        }
+        let from = other.remote_address.map(|from| from.to_string());
+        NodeOwner::Alive(from.unwrap_or_else(|| node.offer.advertised_host.clone()))
+    }
+}

@@ -1,0 +1,57 @@
+//! Tests when the leader fails a job whose worker keeps crashing.
+
+use convoy_common::exit::{ExitCause, MemoryLimit};
+
+use super::fixture::{Fleet, numerics_class};
+use crate::leader::JobAction;
+
+const OOM: ExitCause = ExitCause::OutOfMemory(MemoryLimit::Kernel);
+
+/// Kills the worker `times` times, waiting `pause_s` seconds after each kill.
+fn kill_repeatedly(fleet: &mut Fleet, cause: ExitCause, times: u32, pause_s: u64) {
+    for _ in 0..times {
+        assert_eq!(fleet.training_node(), Some("old"), "{}", fleet.job().phase);
+        fleet.kill_worker(cause);
+        fleet.advance_s(pause_s);
+    }
+}
+
+#[test]
+fn third_oom_fails_the_job_with_a_hint_and_resume_resets_the_count() {
+    let mut fleet = Fleet::training(numerics_class(1), false);
+    kill_repeatedly(&mut fleet, OOM, 3, 1);
+    fleet.scene.assert_failed_with(&[
+        "ran out of memory 3 times without new progress after step 4",
+        "worker 0 on node old",
+        "raise the memory limit",
+    ]);
+    fleet.send_order(JobAction::Resume { from_start: false });
+    fleet.advance_s(1);
+    kill_repeatedly(&mut fleet, OOM, 2, 1);
+    assert_eq!(fleet.training_node(), Some("old"));
+}
+
+#[test]
+fn kills_without_progress_fail_the_job_after_a_minute() {
+    let mut fleet = Fleet::training(numerics_class(1), false);
+    kill_repeatedly(&mut fleet, ExitCause::Killed, 20, 1);
+    fleet.advance_s(120);
+    kill_repeatedly(&mut fleet, ExitCause::Killed, 1, 1);
+    let expected = [
+        "lost 21 times without new progress",
+        "SIGKILL",
+        "every_steps",
+    ];
+    fleet.scene.assert_failed_with(&expected);
+}
+
+#[test]
+fn job_that_makes_progress_survives_any_number_of_crashes() {
+    let mut fleet = Fleet::training(numerics_class(1), false);
+    for step in 5..12 {
+        kill_repeatedly(&mut fleet, OOM, 2, 1);
+        kill_repeatedly(&mut fleet, ExitCause::Killed, 7, 10);
+        fleet.save_checkpoint(step);
+    }
+    assert_eq!(fleet.training_node(), Some("old"));
+}

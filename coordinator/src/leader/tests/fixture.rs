@@ -1,0 +1,666 @@
+//! The fixture of the leader tests: one leader, one agent (node `n1`) with two slots, and one job
+//! (`talk-1`) with two workers. Its methods act as the agent, the workers and a client.
+
+mod fleet;
+mod messages;
+mod nodes;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use convoy_common::ids::{
+    Attempt, EpochIndex, Generation, JobId, Phase, Position, Rank, ReplicaId, StepIndex, WorkerId,
+    WorkerRef,
+};
+use convoy_common::scheduling::JobRequest;
+use convoy_common::spec::JobSpec;
+use convoy_state_machine::job::JobPhase;
+use convoy_state_machine::membership::WorkerState;
+use convoy_state_machine::records::{
+    CheckpointKey, DatasetFingerprint, Evaluation, GenerationRecord, Slice, SliceReport,
+};
+use convoy_state_machine::replica::Replica;
+use convoy_state_machine::spec::StoredSpec;
+use convoy_state_machine::time::MonotonicTime;
+use convoy_state_machine::version::ClusterVersion;
+use convoy_state_machine::{Cluster, Command};
+use tokio::sync::{oneshot, watch};
+
+use super::super::{
+    AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, DetachReason,
+    DirectiveReceiver, Event, Leader, LeaderError, LeaderParams, NumberedView, Reply, SessionId,
+    SliceWritten, Submission, SwitchReport, WorkerAttach, WorkerDirective, WorkerHello,
+    WorkerReport, channel,
+};
+use crate::command_log::{InMemoryLog, Log};
+use crate::config::Timings;
+use crate::replication::{Directory, FatalErrorHandler};
+
+pub(super) use fleet::Fleet;
+use messages::drain_directives;
+pub(super) use messages::{
+    agent_hello, checkpoint, close_error, dataset, digest, job_id, node, origin, position,
+    progress, sigkill_report, worker_hello,
+};
+pub(super) use nodes::numerics_class;
+
+/// Shorter than the default, so that tests pass fewer ticks.
+pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+
+const SPEC: &str = r#"{
+  "name": "talk", "model": {"name": "small_cnn", "classes": 4},
+  "data": {"format": "idx", "train_images": "/a", "train_labels": "/b", "test_images": "/c", "test_labels": "/d", "mean": [0.3], "std": [0.3]},
+  "training": {"epochs": 1, "global_batch": 8, "data_shards": 4},
+  "optimizer": {"name": "sgd", "learning_rate": 0.1},
+  "elastic": {"min_workers": 1, "max_workers": 2},
+  "checkpoints": {"folder": "/checkpoints"}
+}"#;
+
+/// Parameters for a coordinator that does not know the leader yet.
+pub(super) fn leader_params<L>(log: L) -> LeaderParams<L> {
+    let replica = Replica {
+        raft_address: "127.0.0.1:7700".to_owned(),
+        api_address: "127.0.0.1:7700".to_owned(),
+        build: "test".to_owned(),
+        supports: ClusterVersion::NEWEST,
+    };
+    let mut cluster = Cluster::default();
+    let version = ClusterVersion::NEWEST;
+    cluster
+        .apply(Command::SetClusterVersion { version })
+        .unwrap();
+    LeaderParams {
+        log,
+        cluster,
+        directory: Directory::isolated(ReplicaId(1)),
+        introduction: (ReplicaId(1), replica),
+        timings: Timings {
+            attach_timeout: STARTUP_TIMEOUT,
+            forming_timeout: STARTUP_TIMEOUT,
+            ..Timings::default()
+        },
+        shutdown_stops_agents: true,
+        is_ephemeral: true,
+        failure: FatalErrorHandler::default(),
+        newest_event: watch::Sender::new(0),
+        accounts: watch::Sender::default(),
+    }
+}
+
+pub(super) struct Fixture<L> {
+    pub(super) leader: Leader<L>,
+    now_ms: u64,
+    session_count: u64,
+    agent: (SessionId, DirectiveReceiver<AgentDirective>),
+    pub(super) agent_sends_heartbeats: bool,
+    worker_refs: Vec<WorkerRef>,
+    workers: BTreeMap<u32, (SessionId, DirectiveReceiver<WorkerDirective>)>,
+    /// The attempt that formed the generation.
+    pub(super) attempt: Attempt,
+}
+
+impl Fixture<InMemoryLog> {
+    /// The job's workers have been assigned slots, but have not connected.
+    pub(super) fn placed() -> Self {
+        Self::placed_with(InMemoryLog::default())
+    }
+
+    /// Both workers have sessions.
+    pub(super) fn attached() -> Self {
+        let mut fixture = Self::placed();
+        fixture.attach(0);
+        fixture.attach(1);
+        fixture
+    }
+
+    /// Generation 1 is committed.
+    pub(super) fn training() -> Self {
+        Self::training_with(InMemoryLog::default())
+    }
+
+    /// A new cluster, in which nothing was committed yet.
+    pub(super) fn new_cluster() -> Self {
+        Self::from_params(LeaderParams {
+            cluster: Cluster::default(),
+            ..leader_params(InMemoryLog::default())
+        })
+    }
+}
+
+impl<L: Log> Fixture<L> {
+    fn new(log: L) -> Self {
+        Self::from_params(leader_params(log))
+    }
+
+    fn from_params(params: LeaderParams<L>) -> Self {
+        let (sender, receiver, _) = channel();
+        drop(sender);
+        Self {
+            leader: Leader::new(params),
+            now_ms: 0,
+            session_count: 0,
+            agent: (SessionId(0), receiver),
+            agent_sends_heartbeats: true,
+            worker_refs: Vec::new(),
+            workers: BTreeMap::new(),
+            attempt: Attempt::default(),
+        }
+    }
+
+    fn placed_with(log: L) -> Self {
+        let mut fixture = Self::new(log);
+        fixture.attach_agent("n1", 2);
+        assert_eq!(fixture.submit(1, 2), Ok(job_id("talk-1")));
+        let directives = fixture.take_agent_directives();
+        let Some(AgentDirective::Desired { workers, .. }) = directives.last() else {
+            panic!("{directives:?}")
+        };
+        fixture.worker_refs = workers.iter().map(|entry| entry.worker.clone()).collect();
+        fixture
+    }
+
+    pub(super) fn training_with(log: L) -> Self {
+        let mut fixture = Self::placed_with(log);
+        fixture.attach(0);
+        fixture.attach(1);
+        let attempt = fixture.expect_stop(0);
+        fixture.form(attempt);
+        assert_eq!(fixture.phase(), JobPhase::Training);
+        fixture.report_entered(0);
+        fixture.report_entered(1);
+        fixture.take_directives(0);
+        fixture.take_directives(1);
+        fixture
+    }
+
+    /// Sends a client request and expects an immediate response.
+    pub(super) fn request<T>(
+        &mut self,
+        request: impl FnOnce(Reply<T>) -> ClientRequest,
+    ) -> Result<T, LeaderError> {
+        let (reply, mut response) = oneshot::channel();
+        self.handle(Event::Client(request(Reply(reply))));
+        response.try_recv().expect("answered at once")
+    }
+
+    /// Another coordinator introduces itself to the leader.
+    pub(super) fn introduce(&mut self, id: ReplicaId, replica: Replica) -> Result<(), LeaderError> {
+        let (reply, mut response) = oneshot::channel();
+        self.handle(Event::Introduction {
+            id,
+            replica,
+            reply: Reply(reply),
+        });
+        response.try_recv().unwrap()
+    }
+
+    /// Submits `SPEC` as the client `cli`.
+    pub(super) fn submit(&mut self, sequence: u64, workers: u32) -> Result<JobId, LeaderError> {
+        self.submit_range(sequence, None, workers)
+    }
+
+    pub(super) fn submit_range(
+        &mut self,
+        sequence: u64,
+        min_workers: Option<u32>,
+        workers: u32,
+    ) -> Result<JobId, LeaderError> {
+        let spec: JobSpec = serde_json::from_str(SPEC).unwrap();
+        let submission = Box::new(Submission {
+            request: JobRequest {
+                min_workers,
+                ..JobRequest::default()
+            },
+            origin: origin(sequence),
+            spec: StoredSpec::new(&spec).unwrap(),
+            workers,
+        });
+        self.request(|reply| ClientRequest::Submit { submission, reply })
+    }
+
+    pub(super) fn handle(&mut self, event: Event) {
+        self.leader
+            .handle(event, MonotonicTime::from_ms(self.now_ms));
+    }
+
+    /// Advances time in ticks of 100 ms, with heartbeats from `live_workers` and, if enabled, the
+    /// agent.
+    pub(super) fn advance_ms(&mut self, ms: u64, live_workers: &[u32]) {
+        for _ in 0..ms / 100 {
+            self.now_ms += 100;
+            for worker in live_workers {
+                if self.workers.contains_key(worker) {
+                    self.report(*worker, WorkerReport::Heartbeat { write_errors: None });
+                }
+            }
+            if self.agent_sends_heartbeats {
+                self.agent_reports(AgentReport::Heartbeat {
+                    load: None,
+                    withheld: None,
+                });
+            }
+            self.handle(Event::Tick);
+        }
+    }
+
+    /// Simulates a stalled leader: `ms` pass between two ticks.
+    pub(super) fn stall_ms(&mut self, ms: u64) {
+        self.advance_ms(100, &[0, 1]);
+        self.now_ms += ms;
+        self.handle(Event::Tick);
+    }
+
+    fn next_session(&mut self) -> SessionId {
+        self.session_count += 1;
+        SessionId(self.session_count)
+    }
+
+    /// Attaches an agent for node `name`. An agent for `n1` becomes the fixture's default agent.
+    pub(super) fn attach_agent(&mut self, name: &str, slots: u32) -> SessionId {
+        self.attach_agent_with(agent_hello(name, slots)).unwrap()
+    }
+
+    pub(super) fn attach_agent_with(
+        &mut self,
+        hello: AgentHello,
+    ) -> Result<SessionId, LeaderError> {
+        let name = hello.agent.node.clone();
+        let (session, receiver) = self.open_agent(hello)?;
+        if name == node("n1") {
+            self.agent = (session, receiver);
+        }
+        Ok(session)
+    }
+
+    pub(super) fn open_agent(
+        &mut self,
+        hello: AgentHello,
+    ) -> Result<(SessionId, DirectiveReceiver<AgentDirective>), LeaderError> {
+        let session = self.next_session();
+        let (sender, receiver, _receiver_dropped) = channel();
+        let (reply, mut response) = oneshot::channel();
+        self.handle(Event::AgentAttach(AgentAttach {
+            hello,
+            remote_address: None,
+            session,
+            outbound: sender,
+            reply: Reply(reply),
+        }));
+        response.try_recv().unwrap().map(|()| (session, receiver))
+    }
+
+    pub(super) fn agent_reports(&mut self, report: AgentReport) {
+        let session = self.agent.0;
+        self.agent_reports_as("n1", session, report);
+    }
+
+    pub(super) fn agent_reports_as(&mut self, name: &str, session: SessionId, report: AgentReport) {
+        let node = node(name);
+        self.handle(Event::AgentReport {
+            node,
+            session,
+            report,
+        });
+    }
+
+    pub(super) fn worker(&self, index: u32) -> WorkerRef {
+        self.worker_refs[index as usize].clone()
+    }
+
+    pub(super) fn session(&self, index: u32) -> SessionId {
+        self.workers[&index].0
+    }
+
+    /// Opens a worker session and reports `Loaded`. Returns the receiver of the previous session.
+    pub(super) fn attach(&mut self, index: u32) -> Option<DirectiveReceiver<WorkerDirective>> {
+        let old = self.attach_loading(index);
+        let dataset = dataset(7);
+        let numerics = Some(numerics_class(1));
+        self.report(index, WorkerReport::Loaded { dataset, numerics });
+        old
+    }
+
+    /// Like [`Self::attach`], but does not report `Loaded`.
+    pub(super) fn attach_loading(
+        &mut self,
+        index: u32,
+    ) -> Option<DirectiveReceiver<WorkerDirective>> {
+        let worker = self.worker(index);
+        let opened = self.attach_as(&worker).unwrap();
+        self.workers.insert(index, opened).map(|(_, old)| old)
+    }
+
+    /// Ends the worker's session, then reports its exit.
+    pub(super) fn crash(&mut self, index: u32, description: &str) {
+        self.detach(index, "its connection broke");
+        self.report_exit(index, description);
+    }
+
+    /// The agent reports that the worker's process exited.
+    pub(super) fn report_exit(&mut self, index: u32, description: &str) {
+        let worker = self.worker(index);
+        let mut exit_report = sigkill_report();
+        exit_report.description = description.to_owned();
+        self.agent_reports(AgentReport::Exited {
+            worker,
+            token: None,
+            exit_report,
+        });
+    }
+
+    /// Asserts that the agent was instructed to start a new incarnation of the worker. `index`
+    /// refers to that incarnation from now on.
+    pub(super) fn expect_replacement(&mut self, index: u32) -> WorkerRef {
+        let directives = self.take_agent_directives();
+        let Some(AgentDirective::Desired { workers, .. }) = directives.last() else {
+            panic!("{directives:?}")
+        };
+        let mut desired = workers.iter().map(|entry| entry.worker.clone());
+        let replacement = desired
+            .find(|replacement| replacement.worker.0 == index)
+            .unwrap();
+        assert_ne!(
+            replacement, self.worker_refs[index as usize],
+            "it is another life"
+        );
+        self.worker_refs[index as usize] = replacement.clone();
+        replacement
+    }
+
+    /// Like [`Self::expect_replacement`], but reads the cluster state instead of the agent's
+    /// directives.
+    pub(super) fn expect_replacement_in_state(&mut self, index: u32) -> WorkerRef {
+        let job = self.leader.cluster.job(&job_id("talk-1")).unwrap();
+        let replacement = job.worker_ref(WorkerId(index)).unwrap();
+        assert_ne!(
+            replacement, self.worker_refs[index as usize],
+            "it is another life"
+        );
+        self.worker_refs[index as usize] = replacement.clone();
+        replacement
+    }
+
+    /// Each listed worker responds to `Stop` with its position, then reports `Ready` and `Entered`.
+    pub(super) fn form_next_generation(&mut self, positions: &[(u32, Position)]) -> Attempt {
+        let first = positions[0].0;
+        let attempt = self.expect_stop(first);
+        for (index, position) in positions {
+            self.report_stopped_at(*index, attempt, *position);
+        }
+        for (index, _) in positions {
+            self.report_ready(*index, attempt);
+        }
+        for (index, _) in positions {
+            self.report_entered(*index);
+        }
+        self.attempt = attempt;
+        attempt
+    }
+
+    /// The worker reports that it has entered the newest generation.
+    pub(super) fn report_entered(&mut self, index: u32) {
+        let GenerationRecord {
+            number: generation,
+            attempt,
+            start,
+            ..
+        } = self.generation();
+        let entered = WorkerReport::Switch(SwitchReport::Entered {
+            generation,
+            attempt,
+            start,
+        });
+        self.report(index, entered);
+    }
+
+    pub(super) fn attach_as(
+        &mut self,
+        worker: &WorkerRef,
+    ) -> Result<(SessionId, DirectiveReceiver<WorkerDirective>), LeaderError> {
+        self.attach_with(worker_hello(worker))
+    }
+
+    pub(super) fn attach_with(
+        &mut self,
+        hello: WorkerHello,
+    ) -> Result<(SessionId, DirectiveReceiver<WorkerDirective>), LeaderError> {
+        let session = self.next_session();
+        let (sender, receiver, _receiver_dropped) = channel();
+        let (reply, mut response) = oneshot::channel();
+        self.handle(Event::WorkerAttach(WorkerAttach {
+            hello,
+            session,
+            outbound: sender,
+            reply: Reply(reply),
+        }));
+        response.try_recv().unwrap().map(|()| (session, receiver))
+    }
+
+    pub(super) fn detach(&mut self, index: u32, reason: &str) {
+        let (session, _) = self.workers.remove(&index).unwrap();
+        self.detach_session(index, session, reason);
+    }
+
+    pub(super) fn detach_session(&mut self, index: u32, session: SessionId, reason: &str) {
+        let (worker, reason) = (self.worker(index), DetachReason::Closed(reason.to_owned()));
+        self.handle(Event::WorkerDetached {
+            worker,
+            session,
+            reason,
+        });
+    }
+
+    pub(super) fn report(&mut self, index: u32, report: WorkerReport) {
+        let session = self.session(index);
+        self.report_in_session(index, session, report);
+    }
+
+    pub(super) fn report_in_session(
+        &mut self,
+        index: u32,
+        session: SessionId,
+        report: WorkerReport,
+    ) {
+        let worker = self.worker(index);
+        self.handle(Event::WorkerReport {
+            worker,
+            session,
+            report,
+        });
+    }
+
+    /// Takes the worker's unread directives, except `Welcome`.
+    pub(super) fn take_directives(&mut self, index: u32) -> Vec<WorkerDirective> {
+        let (_, receiver) = self.workers.get_mut(&index).unwrap();
+        let mut directives = drain_directives(receiver);
+        directives.retain(|directives| !matches!(directives, WorkerDirective::Welcome { .. }));
+        directives
+    }
+
+    pub(super) fn take_agent_directives(&mut self) -> Vec<AgentDirective> {
+        drain_directives(&mut self.agent.1)
+    }
+
+    /// Why the leader closed the agent's session, if it did.
+    pub(super) fn agent_close_error(&mut self) -> Option<LeaderError> {
+        close_error(&mut self.agent.1)
+    }
+
+    /// Why the leader closed a worker's session, if it did.
+    pub(super) fn close_error(&mut self, index: u32) -> Option<LeaderError> {
+        close_error(&mut self.workers.get_mut(&index).unwrap().1)
+    }
+
+    /// Asserts that the worker's last directive is `Stop`, and returns its attempt.
+    pub(super) fn expect_stop(&mut self, index: u32) -> Attempt {
+        let directives = self.take_directives(index);
+        match directives.last() {
+            Some(WorkerDirective::Stop { attempt }) => *attempt,
+            _ => panic!("the last is no Stop: {directives:?}"),
+        }
+    }
+
+    pub(super) fn report_stopped(&mut self, index: u32, attempt: Attempt) {
+        self.report_stopped_with_dataset(index, attempt, dataset(7));
+    }
+
+    pub(super) fn report_stopped_at(&mut self, index: u32, attempt: Attempt, position: Position) {
+        self.report_stopped_since(index, attempt, position, 0);
+    }
+
+    /// Like [`Self::report_stopped_at`], for a generation that started at step `start`.
+    pub(super) fn report_stopped_since(
+        &mut self,
+        index: u32,
+        attempt: Attempt,
+        position: Position,
+        start: u64,
+    ) {
+        let state = WorkerState {
+            position,
+            dataset: dataset(7),
+            state_digest: digest(1),
+            generation_start: StepIndex(start),
+        };
+        self.report(index, WorkerReport::Stopped { attempt, state });
+    }
+
+    pub(super) fn report_stopped_with_dataset(
+        &mut self,
+        index: u32,
+        attempt: Attempt,
+        dataset: DatasetFingerprint,
+    ) {
+        let state = WorkerState {
+            position: position(0, 0, Phase::Train),
+            dataset,
+            state_digest: digest(1),
+            generation_start: StepIndex(0),
+        };
+        self.report(index, WorkerReport::Stopped { attempt, state });
+    }
+
+    pub(super) fn report_ready(&mut self, index: u32, attempt: Attempt) {
+        let state_digest = digest(1);
+        self.report(
+            index,
+            WorkerReport::Ready {
+                attempt,
+                state_digest,
+            },
+        );
+    }
+
+    /// Both workers respond to `Stop` and `Prepare`.
+    pub(super) fn form(&mut self, attempt: Attempt) {
+        self.report_stopped(0, attempt);
+        self.report_stopped(1, attempt);
+        self.report_ready(0, attempt);
+        self.report_ready(1, attempt);
+        self.attempt = attempt;
+    }
+
+    /// The worker reports its checkpoint slice, with `digest(weights)` as the hash of the weights.
+    pub(super) fn report_slice(
+        &mut self,
+        (index, rank): (u32, Rank),
+        key: CheckpointKey,
+        weights: u8,
+    ) {
+        let slice = Slice {
+            rank,
+            file: format!("slice-{rank}"),
+            bytes: 9,
+            blake3: digest(3),
+        };
+        let report = SliceReport {
+            slice,
+            weights_sha256: digest(weights),
+        };
+        let written = SliceWritten { key, report };
+        self.report(index, WorkerReport::SliceWritten(written));
+    }
+
+    /// Reports everything that finishes the job: the last evaluation, the final checkpoint's slices
+    /// and manifest, and `Trained`.
+    pub(super) fn report_completion(&mut self, generation: Generation) {
+        for rank in 0..2 {
+            let evaluation = Evaluation {
+                step: StepIndex(2),
+                samples: 4,
+                correct: 3,
+                loss: 0.5,
+                epoch: None,
+                validation: None,
+                metrics: Vec::new(),
+                score: None,
+                without_accuracy: false,
+                ranking: None,
+                skipped_samples: None,
+            };
+            self.report(
+                rank,
+                WorkerReport::Evaluated {
+                    generation,
+                    evaluation,
+                    classes: Vec::new(),
+                },
+            );
+            let key = self.last_checkpoint(generation);
+            self.report_slice((rank, Rank(rank)), key, 4);
+            let position = position(generation.0, 2, Phase::Finish);
+            self.report(
+                rank,
+                WorkerReport::Trained {
+                    generation,
+                    position,
+                },
+            );
+        }
+        let step = StepIndex(2);
+        self.report(0, WorkerReport::ManifestWritten { generation, step });
+    }
+
+    fn last_checkpoint(&self, generation: Generation) -> CheckpointKey {
+        CheckpointKey {
+            generation,
+            attempt: self.attempt,
+            step: StepIndex(2),
+            epoch: EpochIndex(1),
+            folder: "/checkpoints/talk-1/step-00000002".to_owned(),
+            last: true,
+        }
+    }
+
+    pub(super) fn phase(&self) -> JobPhase {
+        let job = self.leader.cluster.job(&job_id("talk-1")).unwrap();
+        job.phase.clone()
+    }
+
+    pub(super) fn generation(&self) -> GenerationRecord {
+        let job = self.leader.cluster.job(&job_id("talk-1")).unwrap();
+        job.newest_generation().unwrap().clone()
+    }
+
+    /// The explanation of the job's status that users see.
+    pub(super) fn reason(&mut self) -> String {
+        let job = job_id("talk-1");
+        let view = self.request(|reply| ClientRequest::Describe { job, reply });
+        view.unwrap().view.reason.clone()
+    }
+
+    pub(super) fn assert_failed_with(&self, parts: &[&str]) {
+        let phase = self.phase();
+        let JobPhase::Failed { reason } = phase else {
+            panic!("{phase}")
+        };
+        for part in parts {
+            assert!(reason.contains(part), "{part:?} is not in {reason:?}");
+        }
+    }
+
+    pub(super) fn watch(&mut self) -> Result<watch::Receiver<NumberedView>, LeaderError> {
+        let job = job_id("talk-1");
+        self.request(|reply| ClientRequest::Watch { job, reply })
+    }
+}

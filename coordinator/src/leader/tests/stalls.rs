@@ -1,0 +1,101 @@
+//! Tests how the leader handles workers that send heartbeats but are stalled or slow.
+
+use convoy_common::ids::{Generation, Phase, WorkerId};
+
+use super::fixture::{Fixture, job_id, position};
+use crate::command_log::InMemoryLog;
+use crate::leader::{Activity, WorkerReport};
+
+/// The job spec's default.
+const STEP_TIMEOUT_MS: u64 = 300_000;
+
+/// Both workers keep reporting step 5 for `ms`. `is_waiting[i]` is whether worker `i` waits for the
+/// other.
+fn stall(fixture: &mut Fixture<InMemoryLog>, ms: u64, is_waiting: [bool; 2]) {
+    for _ in 0..=ms / 500 {
+        for (index, waits_for_others) in (0..).zip(is_waiting) {
+            let activity = Activity {
+                position: position(1, 5, Phase::Train),
+                waits_for_others,
+                progress_count: 7,
+                reductions: 0,
+                shard_us: 0,
+                step_times: None,
+            };
+            fixture.report(index, WorkerReport::Activity(activity));
+        }
+        fixture.advance_ms(500, &[0, 1]);
+    }
+}
+
+#[test]
+fn stalled_worker_is_evicted_and_the_other_continues() {
+    let mut fixture = Fixture::training();
+    stall(&mut fixture, STEP_TIMEOUT_MS - 1_000, [true, false]);
+    assert!(fixture.take_directives(0).is_empty(), "it may only be slow");
+    stall(&mut fixture, 1_000, [true, false]);
+    let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
+    let loss_reason = job.workers[&WorkerId(1)].exit_reason().unwrap();
+    assert!(
+        loss_reason.starts_with("it stood still after step 5 for 300.")
+            && loss_reason.contains("worker 0"),
+        "{loss_reason}"
+    );
+    fixture.form_next_generation(&[(0, position(1, 5, Phase::Train))]);
+    assert_eq!(fixture.generation().members.len(), 1);
+}
+
+#[test]
+fn deadlocked_workers_form_a_new_generation_without_evictions() {
+    let mut fixture = Fixture::training();
+    stall(&mut fixture, STEP_TIMEOUT_MS, [true, true]);
+    let reason = fixture.reason();
+    assert!(
+        reason.contains("all its members waited for each other after step 5"),
+        "{reason}"
+    );
+    let stop_position = position(1, 5, Phase::Train);
+    fixture.form_next_generation(&[(0, stop_position), (1, stop_position)]);
+    assert_eq!(fixture.generation().number, Generation(2));
+    assert_eq!(fixture.generation().members.len(), 2);
+}
+
+#[test]
+fn worker_that_stays_slow_gets_one_event_and_a_warning_until_it_is_fast_again() {
+    let mut fixture = Fixture::training();
+    let mut warning_after = |seconds, shard_times_us: [u64; 2]| {
+        for progress_count in 0..seconds {
+            for (index, shard_us) in (0..).zip(shard_times_us) {
+                let activity = Activity {
+                    position: position(1, 5, Phase::Train),
+                    waits_for_others: false,
+                    progress_count,
+                    reductions: 0,
+                    shard_us,
+                    step_times: None,
+                };
+                fixture.report(index, WorkerReport::Activity(activity));
+            }
+            fixture.advance_ms(1_000, &[0, 1]);
+        }
+        fixture
+            .leader
+            .local_view(job_id("talk-1"))
+            .unwrap()
+            .view
+            .warnings
+            .concat()
+    };
+    assert_eq!(warning_after(5, [100, 1_500]), "");
+    let warning = warning_after(30, [100, 1_500]);
+    assert!(
+        warning.starts_with("worker 1 on node n1 is slow: it takes 15.0 times"),
+        "{warning}"
+    );
+    assert_eq!(warning_after(25, [100, 110]), "");
+    let events = fixture.leader.cluster.events().after(0);
+    assert_eq!(
+        events.filter(|(_, event)| event.text() == warning).count(),
+        1
+    );
+}
