@@ -32,7 +32,7 @@ use convoy_common::spec::{
 };
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, training_requests};
-use convoy_membership::Place;
+use convoy_membership::TrainingPosition;
 use convoy_torch::Processor;
 use convoy_training::{
     EvaluationCounts, LossFunction, ReduceTag, Trainer, TrainerSpec, TrainingError, layout,
@@ -353,8 +353,8 @@ fn handover(source: u32, receivers: &[u32]) -> Handover {
     }
 }
 
-fn place(step: u64) -> Place {
-    Place {
+fn place(step: u64) -> TrainingPosition {
+    TrainingPosition {
         step: StepIndex(step),
         phase: Phase::Train,
         generation_start: StepIndex(1),

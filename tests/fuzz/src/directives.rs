@@ -22,7 +22,7 @@ pub(crate) fn to_worker(bytes: &[u8]) {
     };
     if let Instruction::Membership(Input::Prepare { members, start, .. }) = &told {
         match &start.state {
-            StateSource::Held => {}
+            StateSource::AllMembers => {}
             StateSource::Members { source, receivers } => are_members(*source, receivers, members),
             StateSource::Checkpoint { source, .. } => are_members(*source, &[], members),
         }

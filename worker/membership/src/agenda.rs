@@ -1,110 +1,105 @@
-//! What a member of a group does next in the course of its job, and where it stands.
+//! Tracks a worker's position in its job and decides its next task: train a step, save a
+//! checkpoint, evaluate, or switch to the next generation (the next set of workers).
 //!
-//! **Invariant:** all members of a group decide the same: from the course, the place that they agreed on, and what all of them said with
-//! the newest step.
+//! **Invariant:** all members of a group make the same decision. It depends only on the job's
+//! timeline, the agreed position, and values all-reduced with the latest step.
 
 use convoy_common::ids::{EpochIndex, Generation, Phase, Position, StepIndex};
 use convoy_common::timeline::{BestEvaluation, JobTimeline};
 
-/// Where a state stands in its job.
+/// How far the training state has progressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct TrainingPosition {
     /// Completed steps.
     pub step: StepIndex,
-    /// What comes next.
+    /// Whether the job trains, evaluates or finishes next.
     pub phase: Phase,
     /// Completed steps at the beginning of its generation.
     pub generation_start: StepIndex,
 }
 
-/// The next thing to do.
+/// The worker's next unit of work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Task {
+pub enum WorkerTask {
     /// Train a step.
-    Step {
-        /// To which it belongs.
-        epoch: EpochIndex,
-    },
-    /// Begin this checkpoint, or leave it out.
-    Save(Due),
-    /// Evaluate what is complete.
-    Evaluate {
-        /// The epoch.
-        epoch: EpochIndex,
-    },
-    /// Go over to the next group, or leave the running one.
+    Step { epoch: EpochIndex },
+    /// Start this checkpoint, unless [`DueCheckpoint::is_skipped`].
+    Save(DueCheckpoint),
+    /// Evaluate the epoch that has just been completed.
+    Evaluate { epoch: EpochIndex },
+    /// Switch to the next group, or leave if this worker is not in it.
     Switch,
-    /// Everything is done, but for the checkpoint that may still be written.
-    Nothing,
+    /// The job is complete, although a checkpoint may still be being written.
+    Done,
 }
 
-/// A checkpoint that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Due {
-    /// Of which state.
+pub struct DueCheckpoint {
     pub position: Position,
     /// Completed epochs.
     pub epochs: EpochIndex,
     /// Whether the job ends here.
     pub is_final: bool,
-    /// How many members still wrote the one before when the newest step began; 0 where this generation made no step yet, and where this
-    /// one is needed even so.
+    /// The number of members still writing the previous checkpoint when the latest step started. 0
+    /// before this generation's first step, or if this checkpoint must be written regardless.
     pub writers: u64,
 }
 
-impl Due {
-    /// Whether all members leave it out, since one of them is still at the one before. The final one waits for that instead.
+impl DueCheckpoint {
+    /// Whether all members skip this checkpoint because one is still writing the previous one. The
+    /// final checkpoint waits instead.
     #[must_use]
-    pub fn is_left_out(&self) -> bool {
+    pub fn is_skipped(&self) -> bool {
         self.writers > 0 && !self.is_final
     }
 }
 
-/// Who trains after a group of which all members hold the next generation.
+/// What follows the current group after a planned switch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Successor {
     /// The next group, which this member may belong to.
     Group,
-    /// Nobody: a checkpoint is left behind.
-    Nobody,
+    /// All members leave, after saving a checkpoint.
+    NoGroup,
 }
 
-/// Whether all members hold the same next generation, so that their group switches before its next step: `sum` is that of what each said,
-/// and this one said `own`. A running generation has one successor at most, so that no two numbers can make up for each other.
+/// Whether every member knows the committed next generation, so that the group switches before its
+/// next step. Each member contributes that generation's number, or 0, to the all-reduced `sum`;
+/// this one contributed `own`. A generation has at most one successor, so no other values can give
+/// the same sum.
 #[must_use]
-pub fn all_hold(own: Generation, sum: u64, members: u32) -> bool {
+pub fn all_ready_to_switch(own: Generation, sum: u64, members: u32) -> bool {
     own.0 > 0 && sum == own.0 * u64::from(members)
 }
 
-/// Where a member stands, and what follows from it.
+/// A worker's position in its job, from which its next task follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Agenda {
-    course: JobTimeline,
+    timeline: JobTimeline,
     generation: Generation,
-    place: Place,
+    training_position: TrainingPosition,
     /// Members that were writing a checkpoint when the newest step of this generation began.
     writers: u64,
-    /// The newest step of which this generation began a checkpoint, or left it out.
-    saved: Option<StepIndex>,
+    /// The last step at which this generation started or skipped a checkpoint.
+    last_checkpoint_step: Option<StepIndex>,
 }
 
 impl Agenda {
-    /// At the beginning of the job.
+    /// Creates an agenda at the start of the job.
     #[must_use]
-    pub fn new(course: JobTimeline) -> Self {
+    pub fn new(timeline: JobTimeline) -> Self {
         Self {
-            course,
+            timeline,
             generation: Generation::default(),
-            place: Place::default(),
+            training_position: TrainingPosition::default(),
             writers: 0,
-            saved: None,
+            last_checkpoint_step: None,
         }
     }
 
-    /// Where this member stands.
     #[must_use]
     pub fn position(&self) -> Position {
-        let Place { step, phase, .. } = self.place;
+        let TrainingPosition { step, phase, .. } = self.training_position;
         Position {
             generation: self.generation,
             step,
@@ -112,19 +107,19 @@ impl Agenda {
         }
     }
 
-    /// The same, as others are told who take the state over.
+    /// The position that is sent to workers that receive this member's state.
     #[must_use]
-    pub fn place(&self) -> Place {
-        self.place
+    pub fn training_position(&self) -> TrainingPosition {
+        self.training_position
     }
 
-    /// From now on this member holds a state that stands there, as its generation left it.
-    pub fn hold(&mut self, generation: Generation, place: Place) {
-        (self.generation, self.place) = (generation, place);
+    /// Adopts the position of a state that was produced by `generation`.
+    pub fn set_position(&mut self, generation: Generation, training_position: TrainingPosition) {
+        (self.generation, self.training_position) = (generation, training_position);
     }
 
-    /// The job went back to a checkpoint of so many steps, and with it `generation` began. Only the state says what comes next: it counts
-    /// the samples that its epoch has taken, and knows the best evaluation.
+    /// Rolls back to the checkpoint at `step`, from which `generation` starts. The phase is derived
+    /// from the restored state: the samples counted in its epoch, and its best evaluation.
     pub fn restore(
         &mut self,
         generation: Generation,
@@ -132,85 +127,94 @@ impl Agenda {
         epoch_samples: u64,
         best: BestEvaluation,
     ) {
-        let place = Place {
+        let training_position = TrainingPosition {
             step,
-            phase: self.course.phase_after_restore(step, epoch_samples, best),
+            phase: self.timeline.phase_after_restore(step, epoch_samples, best),
             generation_start: step,
         };
-        self.hold(generation, place);
+        self.set_position(generation, training_position);
     }
 
-    /// A generation begins where this member stands.
-    pub fn begin(&mut self, generation: Generation) {
+    /// Starts a generation at the current position.
+    pub fn start_generation(&mut self, generation: Generation) {
         self.generation = generation;
-        self.place.generation_start = self.place.step;
-        (self.writers, self.saved) = (0, None);
+        self.training_position.generation_start = self.training_position.step;
+        (self.writers, self.last_checkpoint_step) = (0, None);
     }
 
-    /// A step is complete, at whose beginning so many members were writing a checkpoint.
-    pub fn stepped(&mut self, writers: u64) {
-        let step = self.place.step.next();
-        (self.place.step, self.place.phase) = (step, self.course.phase_after(step));
+    /// Records a completed step. `writers` members were writing a checkpoint when it started.
+    pub fn on_step_completed(&mut self, writers: u64) {
+        let step = self.training_position.step.next();
+        (self.training_position.step, self.training_position.phase) =
+            (step, self.timeline.phase_after(step));
         self.writers = writers;
     }
 
-    /// The evaluation is complete, and compared with the best one.
-    pub fn evaluated(&mut self, best: BestEvaluation) {
-        self.place.phase = self.course.phase_after_evaluation(self.place.step, best);
+    /// Records a completed evaluation. `best` must already account for it.
+    pub fn on_evaluated(&mut self, best: BestEvaluation) {
+        self.training_position.phase = self
+            .timeline
+            .phase_after_evaluation(self.training_position.step, best);
     }
 
-    /// The checkpoint that is due here was begun, or left out.
-    pub fn saved(&mut self) {
-        self.saved = Some(self.place.step);
+    /// Records that the due checkpoint was started or skipped.
+    pub fn on_checkpoint_handled(&mut self) {
+        self.last_checkpoint_step = Some(self.training_position.step);
     }
 
-    /// Whether the evaluation after so many steps is one of this member's history. Each generation tells of the newest one before it, for
-    /// whoever evaluated may be gone; one that comes later was of a history to which the job went back.
+    /// Whether the evaluation at `evaluated_step` precedes the current position; a later one was
+    /// rolled back. Each generation reports the last such evaluation again, because the workers
+    /// that ran it may be gone.
     #[must_use]
-    pub fn is_past(&self, evaluated: StepIndex) -> bool {
-        let Place { step, phase, .. } = self.place;
-        evaluated < step || (evaluated == step && phase != Phase::Evaluate)
+    pub fn includes_evaluation(&self, evaluated_step: StepIndex) -> bool {
+        let TrainingPosition { step, phase, .. } = self.training_position;
+        evaluated_step < step || (evaluated_step == step && phase != Phase::Evaluate)
     }
 
-    /// What comes next. There is a successor once all members hold the next generation: then the group switches before its next step, and
-    /// not after the one that decided it, as what is due there is this group's.
+    /// Decides the next task. `successor` is set once all members are ready to switch. The current
+    /// group still does any checkpoint or evaluation that is due, and switches just before the next
+    /// step.
     #[must_use]
-    pub fn next_task(&self, successor: Option<Successor>) -> Task {
-        let Place { step, phase, .. } = self.place;
-        let is_last = successor == Some(Successor::Nobody);
-        let waits = phase == Phase::Evaluate && self.course.evaluates_first();
-        if self.saved != Some(step) && !waits && (is_last || self.is_checkpoint_due()) {
-            return Task::Save(Due {
+    pub fn next_task(&self, successor: Option<Successor>) -> WorkerTask {
+        let TrainingPosition { step, phase, .. } = self.training_position;
+        let is_last_group = successor == Some(Successor::NoGroup);
+        let evaluates_first = phase == Phase::Evaluate && self.timeline.evaluates_first();
+        if self.last_checkpoint_step != Some(step)
+            && !evaluates_first
+            && (is_last_group || self.is_checkpoint_due())
+        {
+            return WorkerTask::Save(DueCheckpoint {
                 position: self.position(),
-                epochs: self.course.epochs_after(step),
-                is_final: phase == Phase::Finish || step.0 == self.course.total_steps(),
-                writers: if is_last { 0 } else { self.writers },
+                epochs: self.timeline.epochs_after(step),
+                is_final: phase == Phase::Finish || step.0 == self.timeline.total_steps(),
+                writers: if is_last_group { 0 } else { self.writers },
             });
         }
-        match (phase, self.course.completed_epoch(step)) {
-            (Phase::Evaluate, Some(epoch)) => Task::Evaluate { epoch },
-            (Phase::Finish, _) => Task::Nothing,
-            (Phase::Train | Phase::Evaluate, _) if step.0 >= self.course.total_steps() => {
-                Task::Nothing
+        match (phase, self.timeline.completed_epoch(step)) {
+            (Phase::Evaluate, Some(epoch)) => WorkerTask::Evaluate { epoch },
+            (Phase::Finish, _) => WorkerTask::Done,
+            (Phase::Train | Phase::Evaluate, _) if step.0 >= self.timeline.total_steps() => {
+                WorkerTask::Done
             }
-            (Phase::Train | Phase::Evaluate, _) if successor.is_some() => Task::Switch,
-            (Phase::Train | Phase::Evaluate, _) => Task::Step {
-                epoch: self.course.epochs_after(step),
+            (Phase::Train | Phase::Evaluate, _) if successor.is_some() => WorkerTask::Switch,
+            (Phase::Train | Phase::Evaluate, _) => WorkerTask::Step {
+                epoch: self.timeline.epochs_after(step),
             },
         }
     }
 
     fn is_checkpoint_due(&self) -> bool {
-        let Place {
+        let TrainingPosition {
             step,
             phase,
             generation_start,
-        } = self.place;
+        } = self.training_position;
         match phase {
-            // One of the step from which this generation goes on is there, or was given up with the group before.
-            Phase::Train => step > generation_start && self.course.is_checkpoint_due(step),
-            Phase::Evaluate => self.course.is_checkpoint_due(step),
-            // Whether it was written is not known.
+            // The previous group has written or abandoned the checkpoint at this generation's first
+            // step.
+            Phase::Train => step > generation_start && self.timeline.is_checkpoint_due(step),
+            Phase::Evaluate => self.timeline.is_checkpoint_due(step),
+            // It is unknown whether the final checkpoint was written, so write it.
             Phase::Finish => true,
         }
     }

@@ -1,60 +1,66 @@
-//! The worker's side of the membership protocol, and what a member of a group does in the course of its job ([`Agenda`]); pure.
+//! The worker's side of the membership protocol, as a pure state machine, and the choice of its
+//! next training task ([`Agenda`]). A generation is a fixed set of workers that train together; an
+//! attempt is one try to form a generation.
 //!
 //! ```text
-//! Stop(attempt) -> Stopped(position) -> Prepare(attempt, members, start) -> group, state -> Ready -> Go(generation) -> training
+//! Stop -> Stopped -> Prepare -> (build group, load state) -> Ready -> Go -> (train) -> Finish
 //! ```
 //!
-//! until everything is trained and `Finish` comes. A Stop may come at any moment and begins all of it anew, also for a worker
-//! that trains or has trained everything. Where a group changes and loses nobody, it switches between two steps instead, and nobody is
-//! stopped (`next`). Inputs go into [`Membership::step`], what to do comes out. Everything is fenced by
-//! the attempt: what belongs to a smaller one than the newest that was adopted is ignored, and said so.
+//! A `Stop` can arrive in any phase and restarts the sequence. A planned change that loses no
+//! worker needs no stop: the group switches between two steps (see `switch`). [`Membership::step`]
+//! takes an input and returns actions. Attempts act as fencing tokens: input from an attempt older
+//! than the adopted one is reported as ignored.
 //!
-//! **Invariant:** the adopted attempt never decreases; a group is built only by a worker that was stopped for its attempt and has
-//! said where it stands, or beside the one that trains; training starts at most once per generation, only in the newest attempt and
-//! only in a group that stands; after a Stop nothing of an older attempt is built, trained or reported.
+//! **Invariant:** the adopted attempt never decreases. A worker builds a group only after it has
+//! stopped and reported its position for that attempt, or alongside the running group. Training
+//! starts at most once per generation, only in the newest attempt and only in a ready group. After
+//! a `Stop`, nothing from an older attempt is built, trained or reported.
 //!
-//! **Absent:** evaluations and checkpoints, but in the agenda. What was evaluated or written is a fact, whatever comes after it.
+//! **Absent:** evaluations and checkpoints, except in the agenda. Their results stay valid across
+//! attempts.
 
 mod agenda;
 mod messages;
-mod next;
 mod phase;
+mod switch;
 
 #[cfg(test)]
 mod tests;
 
-pub use agenda::{Agenda, Due, Place, Successor, Task, all_hold};
-pub use messages::{Input, Member, NextGroup, Output, Report, Start, StateSource};
+pub use agenda::{
+    Agenda, DueCheckpoint, Successor, TrainingPosition, WorkerTask, all_ready_to_switch,
+};
+pub use messages::{Input, Member, NextGroup, Output, Report, StartPoint, StateSource};
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Generation, Position, Rank, StepIndex, WorkerRef};
 
-use next::Next;
 use phase::Phase;
+use switch::PlannedSwitch;
 
-/// Where this worker stands in the protocol.
+/// One worker's state in the membership protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    me: WorkerRef,
+    worker: WorkerRef,
     /// The newest attempt that was adopted.
     adopted: Attempt,
     phase: Phase,
-    /// The group that is to follow, while there is one.
-    next: Option<Next>,
-    /// The newest generation that was trained.
-    trained: Generation,
+    /// The planned switch in progress, if any.
+    next: Option<PlannedSwitch>,
+    /// The newest generation in which training started.
+    last_generation: Generation,
 }
 
 impl Membership {
-    /// A worker that has heard nothing yet.
+    /// Creates the state of an idle worker.
     #[must_use]
-    pub fn new(me: WorkerRef) -> Self {
+    pub fn new(worker: WorkerRef) -> Self {
         Self {
-            me,
+            worker,
             adopted: Attempt::default(),
             phase: Phase::Idle,
             next: None,
-            trained: Generation::default(),
+            last_generation: Generation::default(),
         }
     }
 
@@ -64,60 +70,60 @@ impl Membership {
         self.adopted
     }
 
-    /// Takes one input and says what to do, in order.
+    /// Handles one input and returns the actions to perform, in order.
     pub fn step<C>(&mut self, input: Input<C>) -> Vec<Output<C>> {
         match input {
-            Input::Stop { attempt } => self.stop(attempt),
+            Input::Stop { attempt } => self.on_stop(attempt),
             Input::WorkerState {
                 attempt,
                 position,
                 generation_start,
                 state_digest,
-            } => self.worker_state(attempt, position, generation_start, state_digest),
+            } => self.on_worker_state(attempt, position, generation_start, state_digest),
             Input::Prepare {
                 attempt,
                 members,
                 start,
-            } => self.prepare(attempt, members, start),
+            } => self.on_prepare(attempt, members, start),
             Input::CollectiveBuilt {
                 attempt,
                 state_digest,
-            } => self.built(attempt, state_digest),
+            } => self.on_collective_built(attempt, state_digest),
             Input::CollectiveFailed {
                 attempt,
                 reason,
                 unreachable,
-            } => self.failed(attempt, reason, unreachable),
+            } => self.on_collective_failed(attempt, reason, unreachable),
             Input::RestoreFailed {
                 attempt,
                 step,
                 reason,
-            } => self.restore_failed(attempt, step, reason),
+            } => self.on_restore_failed(attempt, step, reason),
             Input::Go {
                 attempt,
                 generation,
-            } => self.go(attempt, generation),
-            Input::PrepareNext { attempt, next } => self.prepare_next(attempt, next),
-            Input::NextBuilt { attempt } => self.next_built(attempt),
+            } => self.on_go(attempt, generation),
+            Input::PrepareNext { attempt, next } => self.on_prepare_next(attempt, next),
+            Input::NextBuilt { attempt } => self.on_next_built(attempt),
             Input::NextFailed {
                 attempt,
                 reason,
                 unreachable,
-            } => self.next_failed(attempt, reason, unreachable),
+            } => self.on_next_failed(attempt, reason, unreachable),
             Input::Entered {
                 attempt,
                 generation,
                 start,
-            } => self.entered(attempt, generation, start),
+            } => self.on_entered(attempt, generation, start),
             Input::Left {
                 attempt,
                 generation,
                 position,
-            } => self.left(attempt, generation, position),
+            } => self.on_left(attempt, generation, position),
             Input::TrainingDone {
                 generation,
                 position,
-            } => self.done(generation, position),
+            } => self.on_training_done(generation, position),
             Input::Finish { reason } => vec![
                 Output::LeaveCollective {
                     reason: reason.clone(),
@@ -127,9 +133,9 @@ impl Membership {
         }
     }
 
-    fn stop<C>(&mut self, attempt: Attempt) -> Vec<Output<C>> {
+    fn on_stop<C>(&mut self, attempt: Attempt) -> Vec<Output<C>> {
         if attempt < self.adopted {
-            return self.stale("Stop", attempt);
+            return self.ignore_stale("Stop", attempt);
         }
         self.adopted = attempt;
         self.phase = Phase::Stopping;
@@ -137,11 +143,11 @@ impl Membership {
         let reason = format!("attempt {attempt} begins");
         vec![
             Output::LeaveCollective { reason },
-            Output::Stand { attempt },
+            Output::QueryState { attempt },
         ]
     }
 
-    fn worker_state<C>(
+    fn on_worker_state<C>(
         &mut self,
         attempt: Attempt,
         position: Position,
@@ -149,10 +155,10 @@ impl Membership {
         state_digest: StateDigest,
     ) -> Vec<Output<C>> {
         if attempt != self.adopted {
-            return self.stale("its state", attempt);
+            return self.ignore_stale("its state", attempt);
         }
         if self.phase != Phase::Stopping {
-            return self.unfit("its state", attempt);
+            return self.ignore_in_phase("its state", attempt);
         }
         self.phase = Phase::Stopped;
         vec![Output::Report(Report::Stopped {
@@ -163,28 +169,35 @@ impl Membership {
         })]
     }
 
-    fn prepare<C>(
+    fn on_prepare<C>(
         &mut self,
         attempt: Attempt,
         members: Vec<Member>,
-        start: Start<C>,
+        start: StartPoint<C>,
     ) -> Vec<Output<C>> {
         if attempt != self.adopted {
-            return self.stale("Prepare", attempt);
+            return self.ignore_stale("Prepare", attempt);
         }
-        // Whoever said Prepare must know where this worker stands, and it may stand elsewhere until it was stopped.
+        // `Prepare` must be based on this worker's reported position, which can change until it has
+        // stopped.
         if self.phase != Phase::Stopped {
-            return self.unfit("Prepare", attempt);
+            return self.ignore_in_phase("Prepare", attempt);
         }
-        if let Some(next) = self.next {
-            return ignored(format!("Prepare of attempt {attempt}: {}", next.words()));
+        if let Some(planned_switch) = self.next {
+            return ignored(format!(
+                "Prepare of attempt {attempt}: {}",
+                planned_switch.describe()
+            ));
         }
-        let Some(own) = members.iter().position(|member| member.worker == self.me) else {
+        let Some(own_index) = members
+            .iter()
+            .position(|member| member.worker == self.worker)
+        else {
             self.phase = Phase::Broken;
             let reason = format!(
                 "attempt {attempt} has {} members, and {} is none of them",
                 members.len(),
-                self.me
+                self.worker
             );
             return vec![Output::Report(Report::Broken {
                 attempt,
@@ -197,17 +210,21 @@ impl Membership {
         vec![Output::BuildCollective {
             attempt,
             members,
-            own,
+            own_index,
             start,
         }]
     }
 
-    fn built<C>(&mut self, attempt: Attempt, state_digest: StateDigest) -> Vec<Output<C>> {
+    fn on_collective_built<C>(
+        &mut self,
+        attempt: Attempt,
+        state_digest: StateDigest,
+    ) -> Vec<Output<C>> {
         if attempt != self.adopted {
-            return self.stale("the group", attempt);
+            return self.ignore_stale("the group", attempt);
         }
         if self.phase != Phase::Building {
-            return self.unfit("the group", attempt);
+            return self.ignore_in_phase("the group", attempt);
         }
         self.phase = Phase::Ready;
         vec![Output::Report(Report::Ready {
@@ -216,22 +233,22 @@ impl Membership {
         })]
     }
 
-    fn failed<C>(
+    fn on_collective_failed<C>(
         &mut self,
         attempt: Attempt,
         reason: String,
         unreachable: Vec<Rank>,
     ) -> Vec<Output<C>> {
-        let generation = if let Some(held) = self.held(attempt) {
-            // It broke as the group switched to it.
+        let generation = if let Some(pending) = self.committed_generation(attempt) {
+            // The next group broke during the switch to it.
             self.adopted = attempt;
-            held
+            pending
         } else if attempt != self.adopted {
-            return self.stale("a broken group", attempt);
+            return self.ignore_stale("a broken group", attempt);
         } else if self.phase.has_group() {
             self.phase.generation()
         } else {
-            return self.unfit("a broken group", attempt);
+            return self.ignore_in_phase("a broken group", attempt);
         };
         self.phase = Phase::Broken;
         self.next = None;
@@ -243,17 +260,17 @@ impl Membership {
         })]
     }
 
-    fn restore_failed<C>(
+    fn on_restore_failed<C>(
         &mut self,
         attempt: Attempt,
         step: StepIndex,
         reason: String,
     ) -> Vec<Output<C>> {
         if attempt != self.adopted {
-            return self.stale("a failed restore", attempt);
+            return self.ignore_stale("a failed restore", attempt);
         }
         if self.phase != Phase::Building {
-            return self.unfit("a failed restore", attempt);
+            return self.ignore_in_phase("a failed restore", attempt);
         }
         self.phase = Phase::Broken;
         vec![Output::Report(Report::RestoreFailed {
@@ -263,31 +280,35 @@ impl Membership {
         })]
     }
 
-    fn go<C>(&mut self, attempt: Attempt, generation: Generation) -> Vec<Output<C>> {
+    fn on_go<C>(&mut self, attempt: Attempt, generation: Generation) -> Vec<Output<C>> {
         if attempt < self.adopted {
-            return self.stale("Go", attempt);
+            return self.ignore_stale("Go", attempt);
         }
         if attempt > self.adopted {
-            return self.hold(attempt, generation);
+            return self.on_next_committed(attempt, generation);
         }
-        if generation <= self.trained {
+        if generation <= self.last_generation {
             return ignored(format!(
                 "Go for generation {generation}, generation {} was begun already",
-                self.trained
+                self.last_generation
             ));
         }
         if self.phase != Phase::Ready {
-            return self.unfit("Go", attempt);
+            return self.ignore_in_phase("Go", attempt);
         }
         self.phase = Phase::Training { generation };
-        self.trained = generation;
+        self.last_generation = generation;
         vec![Output::StartTraining {
             attempt,
             generation,
         }]
     }
 
-    fn done<C>(&mut self, generation: Generation, position: Position) -> Vec<Output<C>> {
+    fn on_training_done<C>(
+        &mut self,
+        generation: Generation,
+        position: Position,
+    ) -> Vec<Output<C>> {
         if self.phase != (Phase::Training { generation }) {
             return ignored(format!(
                 "the end of generation {generation}, which is not the running one"
@@ -300,21 +321,21 @@ impl Membership {
         })]
     }
 
-    fn stale<C>(&self, what: &str, attempt: Attempt) -> Vec<Output<C>> {
+    fn ignore_stale<C>(&self, input_name: &str, attempt: Attempt) -> Vec<Output<C>> {
         ignored(format!(
-            "{what} of attempt {attempt}: attempt {} was adopted",
+            "{input_name} of attempt {attempt}: attempt {} was adopted",
             self.adopted
         ))
     }
 
-    fn unfit<C>(&self, what: &str, attempt: Attempt) -> Vec<Output<C>> {
+    fn ignore_in_phase<C>(&self, input_name: &str, attempt: Attempt) -> Vec<Output<C>> {
         ignored(format!(
-            "{what} of attempt {attempt}: {}",
-            self.phase.words()
+            "{input_name} of attempt {attempt}: {}",
+            self.phase.describe()
         ))
     }
 }
 
-fn ignored<C>(what: String) -> Vec<Output<C>> {
-    vec![Output::Ignored { what }]
+fn ignored<C>(description: String) -> Vec<Output<C>> {
+    vec![Output::Ignored { description }]
 }

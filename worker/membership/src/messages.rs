@@ -1,63 +1,58 @@
-//! What goes into [`crate::Membership`] and what comes out.
+//! The inputs and outputs of [`crate::Membership`]. A generation is a fixed set of workers that
+//! train together; an attempt is one try to form a generation.
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{
     Attempt, Generation, Phase, Position, Rank, ShardIndex, StepIndex, WorkerRef,
 };
 
-/// A member of an attempt, as all members are told of it.
+/// A worker in the group of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Who.
     pub worker: WorkerRef,
-    /// Its place in the ring.
+    /// The member's index in the ring.
     pub rank: Rank,
-    /// Where its ring listener is, `host:port`.
+    /// The `host:port` of its ring listener.
     pub data_address: String,
     /// The data shards it owns, ascending.
     pub shards: Vec<ShardIndex>,
 }
 
-/// What a generation goes on from. `C` says where a checkpoint is; it is only handed on here.
+/// The state from which a generation starts. `C` is a checkpoint location, opaque to this crate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Start<C> {
+pub struct StartPoint<C> {
     /// The generation it follows.
     pub parent: Generation,
     /// Completed steps.
     pub step: StepIndex,
-    /// What comes first. With a checkpoint that follows from its step instead.
+    /// The first phase. When restoring a checkpoint, it is derived from the checkpoint's step
+    /// instead.
     pub phase: Phase,
-    /// Who holds the state.
     pub state: StateSource<C>,
 }
 
-/// Where the state of a start comes from.
+/// Where a new generation gets its weights and optimizer state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateSource<C> {
-    /// Every member holds it.
-    Held,
-    /// The members that are no receivers hold it and hand it to them.
+    /// Every member already has the state.
+    AllMembers,
+    /// The other members have the state and send it to `receivers`.
     Members {
-        /// Whose state counts, should two of those differ.
+        /// The rank whose state wins if the senders differ.
         source: Rank,
-        /// Ascending.
+        /// Sorted in ascending order.
         receivers: Vec<Rank>,
     },
-    /// The source reads this checkpoint and hands it to everyone else.
-    Checkpoint {
-        /// Who reads.
-        source: Rank,
-        /// What.
-        checkpoint: C,
-    },
+    /// Rank `source` reads the checkpoint and sends it to all other members.
+    Checkpoint { source: Rank, checkpoint: C },
 }
 
-/// The group that is to follow the running one.
+/// The group that replaces the running one in a planned switch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NextGroup {
     /// The running generation, which it continues.
     pub parent: Generation,
-    /// In the order of ranks. Nobody: all leave, and save a checkpoint before.
+    /// In rank order. If empty, all workers save a checkpoint and leave.
     pub members: Vec<Member>,
     /// The lowest rank that holds the state.
     pub source: Rank,
@@ -65,269 +60,201 @@ pub struct NextGroup {
     pub receivers: Vec<Rank>,
 }
 
-/// What happened.
+/// A directive from the coordinator, or an event from the worker itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input<C> {
-    /// The coordinator begins an attempt.
-    Stop {
-        /// Which.
-        attempt: Attempt,
-    },
-    /// The group is left; the worker stands here.
+    /// The coordinator starts an attempt.
+    Stop { attempt: Attempt },
+    /// The response to [`Output::QueryState`]: the worker has left its group at `position`.
     WorkerState {
-        /// The attempt that asked.
         attempt: Attempt,
-        /// Where.
         position: Position,
         /// Completed steps at the beginning of the position's generation.
         generation_start: StepIndex,
-        /// Digest of the state there.
+        /// The digest of the state at `position`.
         state_digest: StateDigest,
     },
-    /// The coordinator names the members of an attempt, in the order of ranks.
+    /// The coordinator lists the members of an attempt, in rank order.
     Prepare {
-        /// Which.
         attempt: Attempt,
-        /// Who.
         members: Vec<Member>,
-        /// From where.
-        start: Start<C>,
+        start: StartPoint<C>,
     },
-    /// The coordinator names the group that is to follow the running one.
-    PrepareNext {
-        /// Its attempt.
-        attempt: Attempt,
-        /// Who, and from what.
-        next: NextGroup,
-    },
+    /// The coordinator announces a planned switch.
+    PrepareNext { attempt: Attempt, next: NextGroup },
     /// The generation is committed.
     Go {
-        /// The attempt that formed it.
         attempt: Attempt,
-        /// Its number.
         generation: Generation,
     },
     /// The job is over.
-    Finish {
-        /// Why.
-        reason: String,
-    },
-    /// The group stands, passed its check, and holds the state of the start.
+    Finish { reason: String },
+    /// The group is connected, has passed its self-test, and has the starting state.
     CollectiveBuilt {
-        /// Of which attempt.
         attempt: Attempt,
         /// Digest of the replicated state.
         state_digest: StateDigest,
     },
     /// The group could not be built, or broke.
     CollectiveFailed {
-        /// Of which attempt.
         attempt: Attempt,
-        /// Why.
         reason: String,
         /// The neighbours that could not be reached.
         unreachable: Vec<Rank>,
     },
-    /// The checkpoint of the start could not be read.
+    /// The checkpoint to start from could not be read.
     RestoreFailed {
-        /// Of which attempt.
         attempt: Attempt,
-        /// Steps of the checkpoint.
+        /// The checkpoint's step.
         step: StepIndex,
-        /// Why.
         reason: String,
     },
-    /// The next group stands and passed its check; who will leave has none.
-    NextBuilt {
-        /// Of which attempt.
-        attempt: Attempt,
-    },
-    /// The next group could not be built; the running one is not concerned.
+    /// The next group is connected and has passed its self-test. A leaving worker builds none.
+    NextBuilt { attempt: Attempt },
+    /// The next group could not be built. The running one is unaffected.
     NextFailed {
-        /// Of which attempt.
         attempt: Attempt,
-        /// Why.
         reason: String,
         /// The neighbours that could not be reached.
         unreachable: Vec<Rank>,
     },
-    /// This worker trains in a generation, after Go or since the group switched to it.
+    /// This worker has started training in a generation, after `Go` or a switch.
     Entered {
-        /// The attempt that formed it.
         attempt: Attempt,
-        /// Its number.
         generation: Generation,
-        /// Completed steps at its beginning.
+        /// The number of completed steps when the generation started.
         start: StepIndex,
     },
-    /// The group switched, and goes on without this worker.
+    /// The group has switched and continues without this worker.
     Left {
         /// The attempt of the next group.
         attempt: Attempt,
         /// The generation that the others switched to.
         generation: Generation,
-        /// Where this worker stands.
         position: Position,
     },
     /// Every step, evaluation and checkpoint is done.
     TrainingDone {
-        /// In which generation.
         generation: Generation,
-        /// Where it ended.
         position: Position,
     },
 }
 
-/// What to do.
+/// An action for the worker to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output<C> {
-    /// Tell the coordinator.
+    /// Send this report to the coordinator.
     Report(Report),
-    /// Abort and leave whatever group there is, also the next one, before anything else.
-    LeaveCollective {
-        /// Why.
-        reason: String,
-    },
-    /// Find out where the worker stands, once the group is left.
-    Stand {
-        /// For this attempt.
-        attempt: Attempt,
-    },
-    /// Build the group of an attempt, and hold the state of its start.
+    /// Abort and leave the running and the next group, before any other action.
+    LeaveCollective { reason: String },
+    /// After leaving the group, respond with [`Input::WorkerState`].
+    QueryState { attempt: Attempt },
+    /// Connect the attempt's group and obtain the starting state.
     BuildCollective {
-        /// Which.
         attempt: Attempt,
         /// The members, in the order of ranks.
         members: Vec<Member>,
-        /// The own place among them.
-        own: usize,
-        /// From where.
-        start: Start<C>,
+        /// This worker's index in `members`.
+        own_index: usize,
+        start: StartPoint<C>,
     },
-    /// Train, from where the group was built for.
+    /// Start training in the group that was built for `attempt`.
     StartTraining {
-        /// In the group of this attempt.
         attempt: Attempt,
-        /// This generation.
         generation: Generation,
     },
-    /// Build the next group beside the running one. It takes the place of any that was built before.
+    /// Build the next group alongside the running one, replacing any earlier next group.
     BuildNext {
-        /// Its attempt.
         attempt: Attempt,
-        /// Who, and from what.
         next: NextGroup,
-        /// The own place among the members; none if this worker is to leave.
-        own: Option<usize>,
+        /// This worker's index in the next group, or `None` if it is leaving.
+        own_index: Option<usize>,
     },
-    /// From now on say in every step that this generation is held: the group switches once all say so.
-    HoldNext {
+    /// Signal readiness for `generation` in every step from now on. The group switches once all
+    /// members do.
+    ArmSwitch {
         /// The attempt of the next group.
         attempt: Attempt,
-        /// Its generation.
         generation: Generation,
     },
-    /// Wait in the next group for those that train, and go on with them.
+    /// For a joining worker: wait in the next group until the running workers switch, then train
+    /// with them.
     EnterNext {
-        /// Its attempt.
         attempt: Attempt,
-        /// Its generation.
         generation: Generation,
     },
-    /// The group switched: the next group is the running one now, or there is none for this worker.
+    /// The switch is complete: the next group is now the running one, or this worker has left.
     Switched,
-    /// End the process with success.
-    Exit {
-        /// Why.
-        reason: String,
-    },
+    /// Exit the process successfully.
+    Exit { reason: String },
     /// The input was ignored.
     Ignored {
-        /// What, and why.
-        what: String,
+        /// Which input was ignored, and why.
+        description: String,
     },
 }
 
-/// What the coordinator must hear.
+/// A report to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// The attempt is adopted and the group is left.
+    /// The worker has adopted the attempt and left its group.
     Stopped {
-        /// Which.
         attempt: Attempt,
-        /// Where the worker stands.
         position: Position,
         /// Completed steps at the beginning of the position's generation.
         generation_start: StepIndex,
-        /// Digest of the state there.
+        /// The digest of the state at `position`.
         state_digest: StateDigest,
     },
-    /// The group of the attempt stands and holds the state of the start.
+    /// The attempt's group is connected and has the starting state.
     Ready {
-        /// Which.
         attempt: Attempt,
         /// Digest of the replicated state.
         state_digest: StateDigest,
     },
     /// The group is broken, or can't be built.
     Broken {
-        /// Which attempt's.
         attempt: Attempt,
         /// The running generation; 0 before the first.
         generation: Generation,
-        /// Why.
         reason: String,
         /// The neighbours that could not be reached.
         unreachable: Vec<Rank>,
     },
-    /// The next group stands, or this worker is ready to leave.
-    NextReady {
-        /// Of which attempt.
-        attempt: Attempt,
-    },
-    /// There is no next group; the running one is not concerned.
+    /// The next group is connected, or this worker is ready to leave.
+    NextReady { attempt: Attempt },
+    /// The next group failed or doesn't exist. The running one is unaffected.
     NextBroken {
-        /// Of which attempt.
         attempt: Attempt,
-        /// The running generation; 0 where none runs.
+        /// The running generation, or 0 if there is none.
         generation: Generation,
-        /// Why.
         reason: String,
         /// The neighbours that could not be reached.
         unreachable: Vec<Rank>,
     },
     /// The worker trains in this generation.
     Entered {
-        /// The attempt that formed it.
         attempt: Attempt,
-        /// Its number.
         generation: Generation,
-        /// Completed steps at its beginning.
+        /// The number of completed steps when the generation started.
         start: StepIndex,
     },
-    /// The others switched to this generation, and this worker keeps what it holds.
+    /// The other workers switched to this generation. This worker left, but keeps its state.
     Left {
-        /// The attempt that formed it.
         attempt: Attempt,
-        /// Its number.
         generation: Generation,
-        /// Where this worker stands.
         position: Position,
     },
-    /// The checkpoint of the start could not be read; there is no group now.
+    /// The checkpoint to start from could not be read. The worker now has no group.
     RestoreFailed {
-        /// Which attempt's.
         attempt: Attempt,
-        /// Steps of the checkpoint.
+        /// The checkpoint's step.
         step: StepIndex,
-        /// Why.
         reason: String,
     },
-    /// Everything of the generation is done.
+    /// The generation has completed all steps, evaluations and checkpoints.
     Trained {
-        /// Which.
         generation: Generation,
-        /// Where it ended.
         position: Position,
     },
 }

@@ -1,31 +1,32 @@
-//! What the worker does in its newest attempt.
+//! The phases of a worker in the membership protocol, within its newest attempt to form a training
+//! group.
 
 use convoy_common::ids::Generation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Heard nothing yet.
+    /// No attempt has been adopted yet.
     Idle,
-    /// Leaves its group and finds out where it stands.
+    /// Leaving its group and determining its position.
     Stopping,
-    /// Said where it stands.
+    /// Has reported its position and waits for `Prepare`.
     Stopped,
     /// Builds the group of the adopted attempt.
     Building,
-    /// The group stands.
+    /// The group is connected and waits for `Go`.
     Ready,
     /// Trains this generation.
     Training { generation: Generation },
-    /// Did everything there was to do.
+    /// Has completed all training.
     Done,
-    /// Its group switched and went on without it.
+    /// Its group switched and continued without it.
     Left,
-    /// Lost its group, or could not build it: only a newer attempt helps.
+    /// Its group broke or could not be built. The worker waits for a newer attempt.
     Broken,
 }
 
 impl Phase {
-    /// Whether a group stands or is being built.
+    /// Whether a group is connected or being built.
     pub(crate) fn has_group(self) -> bool {
         match self {
             Self::Building | Self::Ready | Self::Training { .. } | Self::Done => true,
@@ -33,7 +34,8 @@ impl Phase {
         }
     }
 
-    /// Whether it can be a member of a group that continues generation `parent`, or leave that generation then.
+    /// Whether the worker can take part in a planned switch from generation `parent`, by joining,
+    /// staying or leaving.
     pub(crate) fn can_switch(self, parent: Generation) -> bool {
         match self {
             Self::Training { generation } => generation == parent,
@@ -42,7 +44,7 @@ impl Phase {
         }
     }
 
-    /// The running generation; 0 where none runs.
+    /// The running generation, or 0 if there is none.
     pub(crate) fn generation(self) -> Generation {
         match self {
             Self::Training { generation } => generation,
@@ -57,8 +59,8 @@ impl Phase {
         }
     }
 
-    /// As it is said why something does not fit.
-    pub(crate) fn words(self) -> &'static str {
+    /// Describes the phase, to explain why an input was ignored.
+    pub(crate) fn describe(self) -> &'static str {
         match self {
             Self::Idle => "this worker was not stopped for an attempt yet",
             Self::Stopping => "this worker is still leaving its group",

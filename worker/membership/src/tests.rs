@@ -1,4 +1,5 @@
-//! Stories of single workers, and a search for sequences that break the invariants.
+//! Tests of one worker's membership state machine. In the input builders, `counter` is the number
+//! of the attempt.
 
 mod properties;
 mod switch;
@@ -9,9 +10,9 @@ use convoy_common::ids::{
     WorkerId, WorkerRef,
 };
 
-use crate::{Member, Membership, Report, Start, StateSource};
+use crate::{Member, Membership, Report, StartPoint, StateSource};
 
-/// Checkpoints are numbers here.
+/// The tests use a number as the checkpoint location.
 type Input = crate::Input<u32>;
 type Output = crate::Output<u32>;
 
@@ -48,8 +49,8 @@ fn members() -> Vec<Member> {
         .collect()
 }
 
-fn start() -> Start<u32> {
-    Start {
+fn start() -> StartPoint<u32> {
+    StartPoint {
         parent: Generation(0),
         step: StepIndex(3),
         phase: Phase::Train,
@@ -128,8 +129,8 @@ fn done(generation: u64) -> Input {
     }
 }
 
-/// All that an attempt needs until its generation trains.
-fn trains(counter: u64, generation: u64) -> [Input; 5] {
+/// The inputs that take an attempt from `Stop` to training.
+fn training_inputs(counter: u64, generation: u64) -> [Input; 5] {
     [
         stop(counter),
         worker_state(counter),
@@ -139,8 +140,8 @@ fn trains(counter: u64, generation: u64) -> [Input; 5] {
     ]
 }
 
-/// Worker 1 after these inputs, and what the last of them led to.
-fn after(inputs: impl IntoIterator<Item = Input>) -> (Membership, Vec<Output>) {
+/// Feeds `inputs` to worker 1. Returns its state and the outputs of the last input.
+fn run_inputs(inputs: impl IntoIterator<Item = Input>) -> (Membership, Vec<Output>) {
     let mut membership = Membership::new(worker(1, 11));
     let outputs = inputs
         .into_iter()
@@ -159,54 +160,54 @@ fn assert_ignored(outputs: &[Output]) {
 fn assert_stops(outputs: &[Output], counter: u64) {
     let [
         Output::LeaveCollective { .. },
-        Output::Stand { attempt: asked },
+        Output::QueryState { attempt: queried },
     ] = outputs
     else {
         panic!("{outputs:?}")
     };
-    assert_eq!(*asked, attempt(counter));
+    assert_eq!(*queried, attempt(counter));
 }
 
 #[test]
-fn a_whole_job_from_stop_to_exit() {
-    let mut story = Membership::new(worker(1, 11));
-    assert_stops(&story.step(stop(1)), 1);
+fn job_runs_from_stop_to_exit() {
+    let mut membership = Membership::new(worker(1, 11));
+    assert_stops(&membership.step(stop(1)), 1);
     let stopped = Report::Stopped {
         attempt: attempt(1),
         position: position(0, 5),
         generation_start: StepIndex(0),
         state_digest: DIGEST,
     };
-    assert_eq!(story.step(worker_state(1)), [Output::Report(stopped)]);
+    assert_eq!(membership.step(worker_state(1)), [Output::Report(stopped)]);
     let build = Output::BuildCollective {
         attempt: attempt(1),
         members: members(),
-        own: 1,
+        own_index: 1,
         start: start(),
     };
-    assert_eq!(story.step(prepare(1)), [build]);
+    assert_eq!(membership.step(prepare(1)), [build]);
     let ready = Report::Ready {
         attempt: attempt(1),
         state_digest: DIGEST,
     };
-    assert_eq!(story.step(built(1)), [Output::Report(ready)]);
-    let begin = Output::StartTraining {
+    assert_eq!(membership.step(built(1)), [Output::Report(ready)]);
+    let start_training = Output::StartTraining {
         attempt: attempt(1),
         generation: Generation(1),
     };
-    assert_eq!(story.step(go(1, 1)), [begin]);
+    assert_eq!(membership.step(go(1, 1)), [start_training]);
     let entered = Report::Entered {
         attempt: attempt(1),
         generation: Generation(1),
         start: StepIndex(3),
     };
-    assert_eq!(story.step(entered_at(1, 1)), [Output::Report(entered)]);
+    assert_eq!(membership.step(entered_at(1, 1)), [Output::Report(entered)]);
     let trained = Report::Trained {
         generation: Generation(1),
         position: position(1, 9),
     };
-    assert_eq!(story.step(done(1)), [Output::Report(trained)]);
-    let outputs = story.step(Input::Finish {
+    assert_eq!(membership.step(done(1)), [Output::Report(trained)]);
+    let outputs = membership.step(Input::Finish {
         reason: "the job is complete".to_owned(),
     });
     assert!(matches!(
@@ -215,33 +216,33 @@ fn a_whole_job_from_stop_to_exit() {
     ));
 }
 
-/// Every moment in the life of a worker, as the inputs that lead there.
-fn moments() -> Vec<Vec<Input>> {
-    let [first, second, third, fourth, fifth] = trains(1, 1);
+/// Input sequences that bring a worker into each phase of an attempt.
+fn inputs_to_every_phase() -> Vec<Vec<Input>> {
+    let [first, second, third, fourth, fifth] = training_inputs(1, 1);
     let path = [first, second, third, fourth, fifth, done(1)];
-    let mut moments: Vec<_> = (0..=path.len())
+    let mut sequences: Vec<_> = (0..=path.len())
         .map(|length| path[..length].to_vec())
         .collect();
-    moments.push([&path[..3], &[failed(1)]].concat());
-    moments.push([&path[..3], &[restore_failed(1)]].concat());
-    moments.push([&path[..5], &[failed(1)]].concat());
-    moments
+    sequences.push([&path[..3], &[failed(1)]].concat());
+    sequences.push([&path[..3], &[restore_failed(1)]].concat());
+    sequences.push([&path[..5], &[failed(1)]].concat());
+    sequences
 }
 
 #[test]
-fn stop_of_a_newer_attempt_is_obeyed_at_any_moment() {
-    for moment in moments() {
-        let (mut worker, _) = after(moment);
+fn stop_of_a_newer_attempt_is_obeyed_in_every_phase() {
+    for inputs in inputs_to_every_phase() {
+        let (mut worker, _) = run_inputs(inputs);
         assert_stops(&worker.step(stop(2)), 2);
-        // What the old group still had to say changes nothing.
-        for late in [
+        // Late events from the old attempt are ignored.
+        for stale in [
             worker_state(1),
             built(1),
             failed(1),
             restore_failed(1),
             done(1),
         ] {
-            assert_ignored(&worker.step(late));
+            assert_ignored(&worker.step(stale));
         }
         assert!(matches!(
             worker.step(worker_state(2))[..],
@@ -256,12 +257,16 @@ fn stop_of_a_newer_attempt_is_obeyed_at_any_moment() {
 
 #[test]
 fn a_newer_generation_is_trained_after_an_older_one() {
-    let (mut worker, outputs) = after(trains(1, 1).into_iter().chain(trains(2, 2)));
-    let begin = Output::StartTraining {
+    let (mut worker, outputs) = run_inputs(
+        training_inputs(1, 1)
+            .into_iter()
+            .chain(training_inputs(2, 2)),
+    );
+    let start_training = Output::StartTraining {
         attempt: attempt(2),
         generation: Generation(2),
     };
-    assert_eq!(outputs, [begin]);
+    assert_eq!(outputs, [start_training]);
     assert_ignored(&worker.step(done(1)));
     assert!(matches!(
         worker.step(done(2))[..],
@@ -273,37 +278,42 @@ fn a_newer_generation_is_trained_after_an_older_one() {
 }
 
 #[test]
-fn a_generation_is_never_begun_again() {
-    let outputs = after(trains(1, 3).into_iter().chain(trains(2, 3))).1;
-    let [Output::Ignored { what }] = &outputs[..] else {
+fn generation_is_never_started_twice() {
+    let outputs = run_inputs(
+        training_inputs(1, 3)
+            .into_iter()
+            .chain(training_inputs(2, 3)),
+    )
+    .1;
+    let [Output::Ignored { description }] = &outputs[..] else {
         panic!("{outputs:?}")
     };
-    assert!(what.contains("generation 3"), "{what}");
+    assert!(description.contains("generation 3"), "{description}");
 }
 
 #[test]
-fn only_a_worker_that_said_where_it_stands_is_prepared() {
-    for moment in moments() {
-        assert_ignored(&after(moment.into_iter().chain([prepare(2)])).1);
+fn prepare_is_ignored_until_the_position_is_reported() {
+    for inputs in inputs_to_every_phase() {
+        assert_ignored(&run_inputs(inputs.into_iter().chain([prepare(2)])).1);
     }
-    assert_ignored(&after([stop(1), prepare(1)]).1);
-    assert_ignored(&after([prepare(0)]).1);
+    assert_ignored(&run_inputs([stop(1), prepare(1)]).1);
+    assert_ignored(&run_inputs([prepare(0)]).1);
 }
 
 #[test]
 fn an_attempt_whose_group_broke_is_not_tried_again() {
-    for end in [failed(1), restore_failed(1)] {
-        let (mut worker, outputs) = after([stop(1), worker_state(1), prepare(1), end]);
+    for failure in [failed(1), restore_failed(1)] {
+        let (mut worker, outputs) = run_inputs([stop(1), worker_state(1), prepare(1), failure]);
         assert!(matches!(outputs[..], [Output::Report(_)]));
-        for late in [worker_state(1), prepare(1), built(1), failed(1), go(1, 1)] {
-            assert_ignored(&worker.step(late));
+        for stale in [worker_state(1), prepare(1), built(1), failed(1), go(1, 1)] {
+            assert_ignored(&worker.step(stale));
         }
     }
 }
 
 #[test]
-fn what_belongs_to_an_older_attempt_is_ignored_with_both_attempts() {
-    let late = [
+fn stale_input_is_ignored_and_the_reason_names_both_attempts() {
+    let stale = [
         stop(1),
         worker_state(1),
         prepare(1),
@@ -312,17 +322,20 @@ fn what_belongs_to_an_older_attempt_is_ignored_with_both_attempts() {
         restore_failed(1),
         go(1, 1),
     ];
-    for late in late {
-        let (_, outputs) = after([stop(2), late]);
-        let [Output::Ignored { what }] = &outputs[..] else {
+    for stale in stale {
+        let (_, outputs) = run_inputs([stop(2), stale]);
+        let [Output::Ignored { description }] = &outputs[..] else {
             panic!("{outputs:?}")
         };
-        assert!(what.contains("1.1") && what.contains("1.2"), "{what}");
+        assert!(
+            description.contains("1.1") && description.contains("1.2"),
+            "{description}"
+        );
     }
 }
 
 #[test]
-fn a_prepare_without_this_life_of_the_worker_is_refused() {
+fn prepare_without_this_incarnation_is_reported_as_broken() {
     let mut replaced = Membership::new(worker(1, 99));
     let outputs: Vec<Output> = [stop(1), worker_state(1), prepare(1)]
         .map(|input| replaced.step(input))
@@ -334,8 +347,8 @@ fn a_prepare_without_this_life_of_the_worker_is_refused() {
 }
 
 #[test]
-fn a_broken_group_is_reported_with_its_generation_and_who_was_not_reached() {
-    let (_, outputs) = after(trains(1, 3).into_iter().chain([failed(1)]));
+fn broken_group_is_reported_with_its_generation_and_unreachable_ranks() {
+    let (_, outputs) = run_inputs(training_inputs(1, 3).into_iter().chain([failed(1)]));
     let broken = Report::Broken {
         attempt: attempt(1),
         generation: Generation(3),
@@ -347,7 +360,7 @@ fn a_broken_group_is_reported_with_its_generation_and_who_was_not_reached() {
 
 #[test]
 fn a_checkpoint_that_can_not_be_read_is_reported_with_its_step() {
-    let (_, outputs) = after([stop(1), worker_state(1), prepare(1), restore_failed(1)]);
+    let (_, outputs) = run_inputs([stop(1), worker_state(1), prepare(1), restore_failed(1)]);
     let report = Report::RestoreFailed {
         attempt: attempt(1),
         step: StepIndex(3),
@@ -357,8 +370,8 @@ fn a_checkpoint_that_can_not_be_read_is_reported_with_its_step() {
 }
 
 #[test]
-fn go_before_the_group_stands_and_a_second_go_are_ignored() {
-    assert_ignored(&after([stop(1), worker_state(1), prepare(1), go(1, 1)]).1);
-    assert_ignored(&after(trains(1, 1).into_iter().chain([go(1, 1)])).1);
-    assert_ignored(&after([stop(1), go(1, 1)]).1);
+fn early_and_duplicate_go_are_ignored() {
+    assert_ignored(&run_inputs([stop(1), worker_state(1), prepare(1), go(1, 1)]).1);
+    assert_ignored(&run_inputs(training_inputs(1, 1).into_iter().chain([go(1, 1)])).1);
+    assert_ignored(&run_inputs([stop(1), go(1, 1)]).1);
 }

@@ -1,7 +1,7 @@
 //! What a directive asks of a worker.
 
 use convoy_common::ids::{Generation, Phase, Rank, ShardIndex, StepIndex};
-use convoy_membership::{Input, Member, NextGroup, Start, StateSource};
+use convoy_membership::{Input, Member, NextGroup, StartPoint, StateSource};
 use convoy_proto::v1;
 use convoy_proto::v1::worker_directive::Directive;
 use convoy_wire::{MalformedMessage, parse_attempt, parse_phase, parse_worker_ref};
@@ -67,7 +67,7 @@ fn named(manifest: Option<v1::Manifest>, what: &str) -> Result<v1::Manifest, Mal
 fn start<C, E: From<MalformedMessage>>(
     wire: &v1::Prepare,
     checkpoint: impl Fn(v1::Manifest) -> Result<C, E>,
-) -> Result<Start<C>, E> {
+) -> Result<StartPoint<C>, E> {
     let receivers: Vec<Rank> = wire.receiver_ranks.iter().copied().map(Rank).collect();
     let source = wire.source_rank.map(Rank);
     let world = wire.members.len();
@@ -85,7 +85,7 @@ fn start<C, E: From<MalformedMessage>>(
             source,
             checkpoint: checkpoint(stored.clone())?,
         },
-        (None, _) if receivers.is_empty() => StateSource::Held,
+        (None, _) if receivers.is_empty() => StateSource::AllMembers,
         (None, Some(source)) if !receivers.contains(&source) => {
             StateSource::Members { source, receivers }
         }
@@ -98,9 +98,9 @@ fn start<C, E: From<MalformedMessage>>(
     let phase = match &state {
         // It follows from the step of the checkpoint.
         StateSource::Checkpoint { .. } => Phase::Train,
-        StateSource::Held | StateSource::Members { .. } => parse_phase(wire.start_phase)?,
+        StateSource::AllMembers | StateSource::Members { .. } => parse_phase(wire.start_phase)?,
     };
-    Ok(Start {
+    Ok(StartPoint {
         parent: Generation(wire.parent_generation),
         step: StepIndex(wire.start_step),
         phase,
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn state_comes_from_members_that_hold_it_or_from_a_checkpoint() {
-        assert_eq!(state(prepare(3, None, &[])), Ok(StateSource::Held));
+        assert_eq!(state(prepare(3, None, &[])), Ok(StateSource::AllMembers));
         let members = StateSource::Members {
             source: Rank(1),
             receivers: vec![Rank(0), Rank(2)],

@@ -91,7 +91,7 @@ impl SentReports {
     /// Membership has decided this. Where a newer attempt is adopted, or the newest one trains, what was said about it is answered.
     pub fn follow<C>(&mut self, decided: &Output<C>) {
         match decided {
-            Output::Stand { .. } => {
+            Output::QueryState { .. } => {
                 self.attempt = None;
                 self.next = None;
             }
@@ -104,7 +104,7 @@ impl SentReports {
             | Output::LeaveCollective { .. }
             | Output::BuildCollective { .. }
             | Output::BuildNext { .. }
-            | Output::HoldNext { .. }
+            | Output::ArmSwitch { .. }
             | Output::EnterNext { .. }
             | Output::Exit { .. }
             | Output::Ignored { .. } => {}
@@ -274,7 +274,7 @@ mod tests {
         said.note(&entered);
         said.note(&evaluated);
         let attempt = Attempt::default();
-        said.follow(&Output::<()>::Stand { attempt });
+        said.follow(&Output::<()>::QueryState { attempt });
         assert_eq!(said.again(), [entered, evaluated]);
     }
 

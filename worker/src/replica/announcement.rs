@@ -9,7 +9,7 @@ use convoy_common::ids::{EpochIndex, Phase, StepIndex};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::skipped::SkippedSamples;
 use convoy_common::timeline::BestEvaluation;
-use convoy_membership::Place;
+use convoy_membership::TrainingPosition;
 use convoy_training::{Accounting, StateCounts};
 
 use super::epoch_end::{self, EpochEnd, EpochSkips};
@@ -107,7 +107,7 @@ impl Announced<'_> {
         let Some((counts, holding)) = self.state else {
             return words;
         };
-        let Place {
+        let TrainingPosition {
             step,
             phase,
             generation_start,
@@ -241,7 +241,7 @@ fn understood(words: &[u64]) -> (StateCounts, Holding) {
         loss_scale,
     ] = std::array::from_fn(|word| words[word]);
     let phases = [Phase::Train, Phase::Evaluate, Phase::Finish];
-    let place = Place {
+    let place = TrainingPosition {
         step: StepIndex(step),
         phase: phases
             .into_iter()

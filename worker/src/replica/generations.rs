@@ -44,7 +44,7 @@ impl Training {
         let Some(mut joined) = self.joined.take() else {
             return without_group(attempt, generation);
         };
-        self.agenda.begin(generation);
+        self.agenda.start_generation(generation);
         let ended = self.run(&mut joined, teller);
         self.ended(joined, ended, teller)
     }
@@ -93,7 +93,7 @@ impl Training {
             teller.tell(Event::Group(Input::Entered {
                 attempt: joined.attempt,
                 generation: position.generation,
-                start: self.agenda.place().generation_start,
+                start: self.agenda.training_position().generation_start,
             }));
             self.tell_end_before(teller);
             self.benchmark(joined, position.generation)?;
@@ -146,7 +146,7 @@ impl Training {
 
     /// Each generation tells of the newest evaluation before it too.
     fn tell_end_before(&self, teller: &Teller) {
-        let is_past = |end: &EpochEnd| self.agenda.is_past(end.step);
+        let is_past = |end: &EpochEnd| self.agenda.includes_evaluation(end.step);
         let end = self.progress.epoch_end.as_ref();
         if let Some(end) = end.filter(|end| is_past(end)) {
             teller.tell(self.told(end.clone(), Vec::new()));
@@ -192,7 +192,7 @@ impl Training {
         };
         self.agree(&*joined.ring, &handover)?;
         self.enter(joined)?;
-        self.agenda.begin(generation);
+        self.agenda.start_generation(generation);
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use convoy_collective::{AbortHandle, Collective, CollectiveError};
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::{Activity, TimeAccount};
 use convoy_common::ids::{Attempt, Generation, Rank, StepIndex};
-use convoy_membership::{Input, Member, Place, Start, StateSource};
+use convoy_membership::{Input, Member, StartPoint, StateSource, TrainingPosition};
 use convoy_training::TrainingError;
 
 use super::Event;
@@ -26,7 +26,7 @@ pub(crate) struct Group {
     /// Index of the own entry in `members`, which are ordered by rank.
     pub(crate) own: usize,
     /// From where it starts.
-    pub(crate) start: Start<Checkpoint>,
+    pub(crate) start: StartPoint<Checkpoint>,
 }
 
 /// A group that stands.
@@ -164,17 +164,17 @@ impl Training {
     fn take_start(
         &mut self,
         joined: &Joined,
-        start: Start<Checkpoint>,
+        start: StartPoint<Checkpoint>,
     ) -> Result<StateDigest, JoinError> {
         let ring = &*joined.ring;
         let (source, receivers) = match start.state {
-            StateSource::Held => {
-                let place = Place {
+            StateSource::AllMembers => {
+                let place = TrainingPosition {
                     step: start.step,
                     phase: start.phase,
-                    ..self.agenda.place()
+                    ..self.agenda.training_position()
                 };
-                self.agenda.hold(start.parent, place);
+                self.agenda.set_position(start.parent, place);
                 (Rank(0), Vec::new())
             }
             StateSource::Members { source, receivers } => (source, receivers),
@@ -205,7 +205,7 @@ impl Training {
     ) -> Result<StateDigest, JoinError> {
         self.spent_on(Activity::Recovery);
         let own = Holding {
-            place: self.agenda.place(),
+            place: self.agenda.training_position(),
             state_digest: self.state_digest(),
             history: self.progress.history(),
         };
@@ -220,7 +220,7 @@ impl Training {
                 ring.connect_devices()?;
                 Ok(hand_over(ring, handover, trainer, &own)?)
             })?;
-        self.agenda.hold(handover.generation, handed.place);
+        self.agenda.set_position(handover.generation, handed.place);
         self.digest = Some(handed.state_digest);
         self.progress.remember(handed.history);
         if handover.receivers.contains(&ring.rank()) {

@@ -9,7 +9,7 @@ use convoy_collective::{Collective, CollectiveError, Holders, OpTag};
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{EpochIndex, Generation, Rank, StepIndex};
-use convoy_membership::Place;
+use convoy_membership::TrainingPosition;
 use convoy_torch::Region;
 use convoy_training::{Trainer, TrainingError};
 
@@ -96,7 +96,7 @@ pub(crate) struct History {
 /// What a member knows of the state that it holds.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Holding {
-    pub(crate) place: Place,
+    pub(crate) place: TrainingPosition,
     pub(crate) state_digest: StateDigest,
     pub(crate) history: History,
 }

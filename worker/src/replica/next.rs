@@ -40,7 +40,7 @@ impl Prepared {
     pub(super) fn successor(&self) -> Successor {
         match self.part {
             Part::Goes(_) | Part::Leaves => Successor::Group,
-            Part::Last => Successor::Nobody,
+            Part::Last => Successor::NoGroup,
         }
     }
 }

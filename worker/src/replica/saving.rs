@@ -16,7 +16,7 @@ use convoy_checkpoint::probe::Keeping;
 use convoy_checkpoint::{NETWORK_KEY, SliceIdentity, checkpoint_folder, describe, write_slice};
 use convoy_collective::{AbortHandle, CollectiveError};
 use convoy_common::ids::{Attempt, JobId, Rank, StepIndex};
-use convoy_membership::Due;
+use convoy_membership::DueCheckpoint;
 use convoy_training::{SliceContent, SliceCopy, Trainer};
 
 use super::background::Background;
@@ -133,12 +133,12 @@ impl Saving {
     /// does not take it. Any other is left out if some member is still at the one before. Waits no longer than the group stands.
     pub(super) fn save(
         &mut self,
-        due: Due,
+        due: DueCheckpoint,
         trainer: &Trainer,
         events: Events,
         abort: &AbortHandle,
     ) -> Result<(), SavingError> {
-        if due.is_left_out() {
+        if due.is_skipped() {
             self.skip(due);
             return Ok(());
         }
@@ -194,7 +194,7 @@ impl Saving {
         Ok(())
     }
 
-    fn skip(&mut self, due: Due) {
+    fn skip(&mut self, due: DueCheckpoint) {
         self.skipped += 1;
         let own = match &self.writer {
             Writer::Writing { step, .. } => Some(step.0),

@@ -124,7 +124,7 @@ fn member_that_is_stopped_while_its_group_is_being_built_stands_where_it_stood()
     let mut workers: Vec<Worker> = (0..2).map(|id| job.worker(id)).collect();
     let worker_state = job.stop(&mut workers);
     // The other one is not told.
-    let groups = job.groups(&workers, &worker_state, StateSource::Held);
+    let groups = job.groups(&workers, &worker_state, StateSource::AllMembers);
     workers[0].join(groups[0].clone());
     assert_eq!(job.stop(&mut workers), worker_state);
     job.form(&mut workers);

@@ -12,7 +12,7 @@ use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, Rank};
 use convoy_common::ledger::EpochSums;
 use convoy_common::skipped::SkippedSamples;
 use convoy_data::{DataError, Pipeline, Split};
-use convoy_membership::{Agenda, Due, Input, Task, all_hold};
+use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_training::{Accounting, EvaluationCounts, ReduceTag, TrainingError};
 
 use super::batches::evaluation;
@@ -116,7 +116,7 @@ impl Training {
         Event::Group(Input::WorkerState {
             attempt,
             position: self.agenda.position(),
-            generation_start: self.agenda.place().generation_start,
+            generation_start: self.agenda.training_position().generation_start,
             state_digest: self.state_digest(),
         })
     }
@@ -142,12 +142,12 @@ impl Training {
         loop {
             let successor = self.switch.as_ref().map(Prepared::successor);
             match self.agenda.next_task(successor) {
-                Task::Step { epoch } => self.step(epoch, joined, batches, teller)?,
-                Task::Save(due) => {
+                WorkerTask::Step { epoch } => self.step(epoch, joined, batches, teller)?,
+                WorkerTask::Save(due) => {
                     self.save(due, joined, teller)?;
                     self.spent_on(Activity::Checkpoints);
                 }
-                Task::Evaluate { epoch } => {
+                WorkerTask::Evaluate { epoch } => {
                     let validation = match self.loaded.splits.validation {
                         Some(_) => Some(self.evaluate(Split::Validation, joined, batches)?),
                         None => None,
@@ -161,8 +161,8 @@ impl Training {
                     self.spent_on(Activity::Evaluation);
                     self.tell_evaluation(epoch, (counts, validation), skipped, classes, teller);
                 }
-                Task::Switch => return Ok(self.switch.take()),
-                Task::Nothing => return Ok(None),
+                WorkerTask::Switch => return Ok(self.switch.take()),
+                WorkerTask::Done => return Ok(None),
             }
         }
     }
@@ -201,7 +201,7 @@ impl Training {
             step = step.0,
             "step completed"
         );
-        if all_hold(held, report.held, members) {
+        if all_ready_to_switch(held, report.held, members) {
             self.decide_to_switch();
         }
         let (completed, took) = (self.completed(), self.stopwatch.lap());
@@ -225,7 +225,7 @@ impl Training {
     /// A step is complete. With the last of an epoch its accounting is checked.
     fn advance(&mut self, epoch: EpochIndex, writers: u64) -> Result<(), TrainingError> {
         self.digest = None;
-        self.agenda.stepped(writers);
+        self.agenda.on_step_completed(writers);
         if self.agenda.position().phase == Phase::Evaluate {
             let whole = self.loaded.whole_epoch;
             self.loaded.trainer.check_epoch(epoch, whole)?;
@@ -331,7 +331,8 @@ impl Training {
             .trainer
             .evaluated(score.unwrap_or(end.decisive().correct));
         self.digest = None;
-        self.agenda.evaluated(self.loaded.trainer.best_evaluation());
+        self.agenda
+            .on_evaluated(self.loaded.trainer.best_evaluation());
         self.progress.position = self.agenda.position();
         self.curves.evaluated(end.step, &metrics);
         self.progress.epoch_end = Some(end.clone());
@@ -350,8 +351,13 @@ impl Training {
         }))
     }
 
-    fn save(&mut self, due: Due, joined: &Joined, teller: &Teller) -> Result<(), SavingError> {
-        self.agenda.saved();
+    fn save(
+        &mut self,
+        due: DueCheckpoint,
+        joined: &Joined,
+        teller: &Teller,
+    ) -> Result<(), SavingError> {
+        self.agenda.on_checkpoint_handled();
         let trainer = &self.loaded.trainer;
         self.saving
             .save(due, trainer, teller.events(), &joined.abort)

@@ -27,13 +27,13 @@ impl Worker<'_> {
         self.sent.follow(&output);
         match output {
             // As a rule the end of a group that was told to end.
-            Output::Ignored { what } => tracing::info!(what, "ignored"),
+            Output::Ignored { description: what } => tracing::info!(what, "ignored"),
             Output::LeaveCollective { reason } => self.leave(&reason),
-            Output::Stand { attempt } => self.replica.tell(Command::Stand { attempt }),
+            Output::QueryState { attempt } => self.replica.tell(Command::Stand { attempt }),
             Output::BuildCollective {
                 attempt,
                 members,
-                own,
+                own_index: own,
                 start,
             } => {
                 self.build(Group {
@@ -50,10 +50,14 @@ impl Worker<'_> {
                 attempt,
                 generation,
             }),
-            Output::BuildNext { attempt, next, own } => {
+            Output::BuildNext {
+                attempt,
+                next,
+                own_index: own,
+            } => {
                 self.build_next(Plan { attempt, next, own });
             }
-            Output::HoldNext {
+            Output::ArmSwitch {
                 attempt,
                 generation,
             } => self.replica.hold(attempt, generation),

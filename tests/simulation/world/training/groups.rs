@@ -2,7 +2,7 @@
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Generation, Phase, Position, StepIndex, WorkerRef};
-use convoy_membership::{Input, NextGroup, Place, Start, StateSource, Successor};
+use convoy_membership::{Input, NextGroup, StartPoint, StateSource, Successor, TrainingPosition};
 
 use super::plan::Mutation;
 use super::replicas::{Doing, Group, Wake, What};
@@ -37,7 +37,7 @@ impl Next {
 
     pub(crate) fn successor(&self) -> Successor {
         match self.group.members.is_empty() {
-            true => Successor::Nobody,
+            true => Successor::NoGroup,
             false => Successor::Group,
         }
     }
@@ -188,16 +188,16 @@ impl World {
         };
         let rank = group.rank();
         match &start.state {
-            StateSource::Held => {
+            StateSource::AllMembers => {
                 let replica = self.replica(process);
                 // Of the ring before, some came out of more than others.
                 replica.reductions = 1;
-                let place = Place {
+                let place = TrainingPosition {
                     step: start.step,
                     phase: start.phase,
-                    ..replica.agenda.place()
+                    ..replica.agenda.training_position()
                 };
-                replica.agenda.hold(start.parent, place);
+                replica.agenda.set_position(start.parent, place);
                 self.is_ready(process, group.attempt)
             }
             StateSource::Members { receivers, .. } => {
@@ -218,7 +218,7 @@ impl World {
         let Some(group) = self.replica(process).group.clone() else {
             return Ok(());
         };
-        let Some(Start {
+        let Some(StartPoint {
             parent,
             state: StateSource::Checkpoint { checkpoint, .. },
             ..
@@ -313,7 +313,7 @@ impl World {
         if !keeps_own {
             replica.state = holding.state;
         }
-        replica.agenda.hold(generation, holding.place);
+        replica.agenda.set_position(generation, holding.place);
         replica.evaluated = holding.evaluated;
         if group.start.is_some() {
             return self.is_ready(process, group.attempt);
@@ -367,7 +367,7 @@ impl World {
         let successor = next.successor();
         let replica = self.replica(process);
         replica.switch = Some(next);
-        if successor == Successor::Nobody {
+        if successor == Successor::NoGroup {
             // What is complete is on the disk before it leaves.
             let is_writing = replica.is_writing;
             self.see("groups that everyone left");
@@ -430,7 +430,7 @@ impl World {
     pub(crate) fn tell_end_before(&mut self, process: u64) {
         let replica = self.replica(process);
         let agenda = replica.agenda;
-        let is_past = |(end, _): &(StepIndex, u64)| agenda.is_past(*end);
+        let is_past = |(end, _): &(StepIndex, u64)| agenda.includes_evaluation(*end);
         if let Some((end, correct)) = replica.evaluated.filter(is_past) {
             let position = Position {
                 step: end,

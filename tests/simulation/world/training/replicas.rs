@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use convoy_common::ids::{Attempt, Generation, Phase, Position, Rank, StepIndex};
 use convoy_common::ledger::EpochSums;
-use convoy_membership::{Agenda, Input, Member, Start, Task, all_hold};
+use convoy_membership::{Agenda, Input, Member, StartPoint, WorkerTask, all_ready_to_switch};
 use convoy_proto::v1;
 
 use super::groups::Next;
@@ -38,7 +38,7 @@ pub(crate) struct Group {
     pub(crate) members: Vec<Member>,
     pub(crate) own: usize,
     /// None where the group follows a running one.
-    pub(crate) start: Option<Start<v1::Manifest>>,
+    pub(crate) start: Option<StartPoint<v1::Manifest>>,
 }
 
 /// The thread.
@@ -181,7 +181,7 @@ impl Replica {
     pub(crate) fn holding(&self) -> Holding {
         Holding {
             state: self.state,
-            place: self.agenda.place(),
+            place: self.agenda.training_position(),
             evaluated: self.evaluated,
         }
     }
@@ -192,7 +192,7 @@ impl Group {
         attempt: Attempt,
         members: Vec<Member>,
         own: usize,
-        start: Start<v1::Manifest>,
+        start: StartPoint<v1::Manifest>,
     ) -> Self {
         Self {
             attempt,
@@ -362,7 +362,7 @@ impl World {
         let Position { step, phase, .. } = replica.agenda.position();
         if is_mutated && replica.doing == Doing::Idle && phase == Phase::Train {
             replica.state = toy.stepped(replica.state, step, *sums);
-            replica.agenda.stepped(sums.writers);
+            replica.agenda.on_step_completed(sums.writers);
         }
         Ok(())
     }
@@ -382,7 +382,7 @@ impl World {
         let Some(attempt) = replica.group.as_ref().map(|group| group.attempt) else {
             return Ok(());
         };
-        replica.agenda.begin(generation);
+        replica.agenda.start_generation(generation);
         replica.trains = true;
         let (position, state) = (replica.agenda.position(), replica.state);
         let ring = self.rings.get(&attempt);
@@ -413,22 +413,22 @@ impl World {
         }
         let successor = replica.switch.as_ref().map(Next::successor);
         let task = replica.agenda.next_task(successor);
-        let asks_the_ring = matches!(task, Task::Step { .. } | Task::Evaluate { .. });
+        let asks_the_ring = matches!(task, WorkerTask::Step { .. } | WorkerTask::Evaluate { .. });
         if replica.is_broken && asks_the_ring {
             let missing = self.missing_neighbours(group.attempt, process);
             return self.lose_group(process, "the ring broke", missing);
         }
         match task {
-            Task::Step { .. } => {
+            WorkerTask::Step { .. } => {
                 replica.held = replica.next.as_ref().map_or(Generation(0), Next::held);
                 self.wait_for(process, Doing::Computing, step_us, What::Computed);
                 Ok(())
             }
-            Task::Save(due) => match self.save(process, due) {
+            WorkerTask::Save(due) => match self.save(process, due) {
                 true => self.go_on(process),
                 false => Ok(()),
             },
-            Task::Evaluate { .. } => {
+            WorkerTask::Evaluate { .. } => {
                 let ticket = replica.wait(Doing::Evaluating);
                 let (weights, position) = (replica.state.weights, replica.agenda.position());
                 let part = self
@@ -437,15 +437,15 @@ impl World {
                 let (tag, part) = ((position.step, position.phase, false), Part::Sums(part));
                 self.submit(group.attempt, process, ticket, tag, part)
             }
-            Task::Switch => match replica.switch.take() {
+            WorkerTask::Switch => match replica.switch.take() {
                 Some(next) => self.switch_over(process, next),
                 None => Ok(()),
             },
-            Task::Nothing if replica.is_writing => {
+            WorkerTask::Done if replica.is_writing => {
                 replica.wait(Doing::Saving);
                 Ok(())
             }
-            Task::Nothing => self.is_complete(process),
+            WorkerTask::Done => self.is_complete(process),
         }
     }
 
@@ -492,10 +492,10 @@ impl World {
         let replica = self.replica(process);
         let step = replica.agenda.position().step;
         replica.state = toy.stepped(replica.state, step, sums);
-        replica.agenda.stepped(sums.writers);
+        replica.agenda.on_step_completed(sums.writers);
         let group = replica.group.as_ref();
         let members = group.map_or(1, |group| group.members.len() as u32);
-        if all_hold(replica.held, sums.held, members) {
+        if all_ready_to_switch(replica.held, sums.held, members) {
             replica.switch = replica.next.take();
         }
         let (position, state) = (replica.agenda.position(), replica.state);
@@ -529,7 +529,7 @@ impl World {
             (replica.state.samples, replica.state.hash_sum) = (0, 0);
         }
         replica.state.best.record(sums.correct);
-        replica.agenda.evaluated(replica.state.best);
+        replica.agenda.on_evaluated(replica.state.best);
         replica.evaluated = Some((position.step, sums.correct));
         if !toy.course.is_checkpoint_due(position.step) {
             self.see("epochs that ended without a checkpoint");

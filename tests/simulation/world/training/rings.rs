@@ -2,7 +2,7 @@
 //! meanwhile, some have it and others don't.
 
 use convoy_common::ids::{Attempt, Phase, Rank, StepIndex, WorkerRef};
-use convoy_membership::Place;
+use convoy_membership::TrainingPosition;
 
 use super::replicas::{Wake, What};
 use super::toy::{State, Sums};
@@ -50,7 +50,7 @@ pub(crate) enum Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Holding {
     pub(crate) state: State,
-    pub(crate) place: Place,
+    pub(crate) place: TrainingPosition,
     /// As in `Replica`.
     pub(crate) evaluated: Option<(StepIndex, u64)>,
 }

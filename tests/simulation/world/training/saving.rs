@@ -1,7 +1,7 @@
 //! How a replica writes its part of each checkpoint, beside the training.
 
 use convoy_checkpoint::probe::Keeping;
-use convoy_membership::Due;
+use convoy_membership::DueCheckpoint;
 
 use super::replicas::Doing;
 use super::storage::{SliceFile, SliceName};
@@ -11,13 +11,13 @@ use crate::record::Checked;
 
 impl World {
     /// Begins to write the own slice, unless the checkpoint is left out. Says whether the thread can go on.
-    pub(crate) fn save(&mut self, process: u64, due: Due) -> bool {
+    pub(crate) fn save(&mut self, process: u64, due: DueCheckpoint) -> bool {
         let replica = self.replica(process);
         let Some(group) = &replica.group else {
             return true;
         };
-        if due.is_left_out() {
-            replica.agenda.saved();
+        if due.is_skipped() {
+            replica.agenda.on_checkpoint_handled();
             self.see("checkpoints left out");
             return true;
         }
@@ -27,7 +27,7 @@ impl World {
         let replica = self.replica(process);
         let Some((rank, world)) = keeping.share(own, members as u32) else {
             // Others keep all of it.
-            replica.agenda.saved();
+            replica.agenda.on_checkpoint_handled();
             return true;
         };
         if replica.is_writing {
@@ -52,7 +52,7 @@ impl World {
                 Keeping::Copies(keepers) => keepers.to_vec(),
             },
         };
-        replica.agenda.saved();
+        replica.agenda.on_checkpoint_handled();
         replica.is_writing = true;
         let transfer_us = self.plan.transfer_us;
         self.soon_in(transfer_us, process, Local::Wrote(Box::new(writing)));

@@ -3,7 +3,7 @@
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Position, Rank, StepIndex, WorkerRef};
 use convoy_common::ledger::EpochSums;
-use convoy_membership::{Due, Input, Membership, Output, Report as Decided};
+use convoy_membership::{DueCheckpoint, Input, Membership, Output, Report as Decided};
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report;
@@ -74,7 +74,7 @@ pub(crate) enum Told {
 pub(crate) struct Writing {
     pub(crate) name: SliceName,
     pub(crate) slice: SliceFile,
-    pub(crate) due: Due,
+    pub(crate) due: DueCheckpoint,
     /// Who else writes all of it.
     pub(crate) copy_ranks: Vec<Rank>,
 }
@@ -206,7 +206,7 @@ impl World {
         };
         worker.said.follow(&output);
         match output {
-            Output::Ignored { what } => {
+            Output::Ignored { description: what } => {
                 let me = worker.me.worker;
                 self.tell(|| format!("worker {me} ignores {what}"));
             }
@@ -214,13 +214,13 @@ impl World {
                 let places = [worker.running, worker.next];
                 self.abort_groups(process, places);
             }
-            Output::Stand { attempt } => {
+            Output::QueryState { attempt } => {
                 return self.command(process, Command::Stand { attempt });
             }
             Output::BuildCollective {
                 attempt,
                 members,
-                own,
+                own_index: own,
                 start,
             } => {
                 let group = Group::starting(attempt, members, own, start);
@@ -231,11 +231,15 @@ impl World {
                 attempt,
                 generation,
             } => return self.command(process, Command::Train(attempt, generation)),
-            Output::BuildNext { attempt, next, own } => {
+            Output::BuildNext {
+                attempt,
+                next,
+                own_index: own,
+            } => {
                 worker.next = Place::of(attempt, own.map(|own| next.members[own].rank));
                 self.build_next(process, attempt, next, own);
             }
-            Output::HoldNext {
+            Output::ArmSwitch {
                 attempt,
                 generation,
             } => self.hold_next(process, attempt, generation),
@@ -432,7 +436,7 @@ pub(crate) fn worker_state(attempt: Attempt, replica: &Replica) -> Input<v1::Man
     Input::WorkerState {
         attempt,
         position: replica.agenda.position(),
-        generation_start: replica.agenda.place().generation_start,
+        generation_start: replica.agenda.training_position().generation_start,
         state_digest: StateDigest(replica.state.digest()),
     }
 }

@@ -2,7 +2,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use super::*;
 
-const COURSE: JobTimeline = JobTimeline {
+const TIMELINE: JobTimeline = JobTimeline {
     steps_per_epoch: 10,
     epochs: 3,
     checkpoint_every_epochs: 2,
@@ -10,57 +10,57 @@ const COURSE: JobTimeline = JobTimeline {
     patience: None,
 };
 
-/// Where a generation begins.
-fn from(course: JobTimeline, step: u64, phase: Phase) -> Agenda {
-    let mut agenda = Agenda::new(course);
-    let place = Place {
+/// An agenda whose generation starts at `step`.
+fn agenda_at(timeline: JobTimeline, step: u64, phase: Phase) -> Agenda {
+    let mut agenda = Agenda::new(timeline);
+    let position = TrainingPosition {
         step: StepIndex(step),
         phase,
         generation_start: StepIndex(0),
     };
-    agenda.hold(Generation(1), place);
-    agenda.begin(Generation(2));
+    agenda.set_position(Generation(1), position);
+    agenda.start_generation(Generation(2));
     agenda
 }
 
-/// Does the next thing; so many members are writing a checkpoint meanwhile.
-fn work(agenda: &mut Agenda, task: Task, writers: u64) {
+/// Marks `task` as done while `writers` members are writing a checkpoint.
+fn complete_task(agenda: &mut Agenda, task: WorkerTask, writers: u64) {
     match task {
-        Task::Step { .. } => agenda.stepped(writers),
-        Task::Save(_) => agenda.saved(),
-        Task::Evaluate { .. } => agenda.evaluated(BestEvaluation::default()),
-        Task::Switch | Task::Nothing => {}
+        WorkerTask::Step { .. } => agenda.on_step_completed(writers),
+        WorkerTask::Save(_) => agenda.on_checkpoint_handled(),
+        WorkerTask::Evaluate { .. } => agenda.on_evaluated(BestEvaluation::default()),
+        WorkerTask::Switch | WorkerTask::Done => {}
     }
 }
 
-/// Everything up to the end of the job but steps, each with the steps before it.
-fn all_from(mut agenda: Agenda) -> Vec<(u64, &'static str)> {
+/// Runs the job to its end. Returns each checkpoint and evaluation with its step.
+fn remaining_tasks(mut agenda: Agenda) -> Vec<(u64, &'static str)> {
     let mut done = Vec::new();
     loop {
         let task = agenda.next_task(None);
         let step = agenda.position().step.0;
         match task {
-            Task::Step { epoch } => assert_eq!(u64::from(epoch.0), step / 10),
-            Task::Save(due) => {
+            WorkerTask::Step { epoch } => assert_eq!(u64::from(epoch.0), step / 10),
+            WorkerTask::Save(due) => {
                 assert_eq!(u64::from(due.epochs.0), step / 10);
                 done.push((step, if due.is_final { "save the end" } else { "save" }));
             }
-            Task::Evaluate { epoch } => {
+            WorkerTask::Evaluate { epoch } => {
                 assert_eq!(u64::from(epoch.0) + 1, step / 10);
                 done.push((step, "evaluate"));
             }
-            Task::Switch => panic!("nobody holds another generation"),
-            Task::Nothing => {
+            WorkerTask::Switch => panic!("nobody holds another generation"),
+            WorkerTask::Done => {
                 assert_eq!((step, agenda.position().phase), (30, Phase::Finish));
                 return done;
             }
         }
-        work(&mut agenda, task, 0);
+        complete_task(&mut agenda, task, 0);
     }
 }
 
 #[test]
-fn epochs_are_saved_if_that_is_due_and_then_evaluated() {
+fn due_checkpoint_is_saved_before_the_epoch_is_evaluated() {
     let expected = [
         (10, "evaluate"),
         (20, "save"),
@@ -68,117 +68,134 @@ fn epochs_are_saved_if_that_is_due_and_then_evaluated() {
         (30, "save the end"),
         (30, "evaluate"),
     ];
-    assert_eq!(all_from(from(COURSE, 0, Phase::Train)), expected);
-    assert_eq!(all_from(from(COURSE, 13, Phase::Train)), expected[1..]);
-    let unevaluated = from(COURSE, 20, Phase::Evaluate);
-    assert_eq!(all_from(unevaluated), expected[1..]);
-    assert_eq!(all_from(from(COURSE, 20, Phase::Train)), expected[3..]);
+    assert_eq!(
+        remaining_tasks(agenda_at(TIMELINE, 0, Phase::Train)),
+        expected
+    );
+    assert_eq!(
+        remaining_tasks(agenda_at(TIMELINE, 13, Phase::Train)),
+        expected[1..]
+    );
+    let unevaluated = agenda_at(TIMELINE, 20, Phase::Evaluate);
+    assert_eq!(remaining_tasks(unevaluated), expected[1..]);
+    assert_eq!(
+        remaining_tasks(agenda_at(TIMELINE, 20, Phase::Train)),
+        expected[3..]
+    );
 }
 
 #[test]
 fn after_the_last_evaluation_only_the_final_checkpoint_is_left() {
-    let left = all_from(from(COURSE, 30, Phase::Finish));
-    assert_eq!(left, [(30, "save the end")]);
+    let remaining = remaining_tasks(agenda_at(TIMELINE, 30, Phase::Finish));
+    assert_eq!(remaining, [(30, "save the end")]);
 }
 
 #[test]
-fn checkpoint_within_an_epoch_is_that_of_the_generation_that_made_the_step() {
-    let course = JobTimeline {
+fn generation_does_not_repeat_the_checkpoint_at_its_first_step() {
+    let timeline = JobTimeline {
         checkpoint_every_steps: NonZeroU64::new(4),
-        ..COURSE
+        ..TIMELINE
     };
-    let saved = |step| {
-        let mut all = all_from(from(course, step, Phase::Train));
-        all.retain(|(_, what)| *what != "evaluate");
-        all.into_iter().map(|(step, _)| step).collect::<Vec<_>>()
+    let checkpoint_steps = |step| {
+        let mut tasks = remaining_tasks(agenda_at(timeline, step, Phase::Train));
+        tasks.retain(|(_, task_name)| *task_name != "evaluate");
+        tasks.into_iter().map(|(step, _)| step).collect::<Vec<_>>()
     };
-    assert_eq!(saved(0), [4, 8, 12, 16, 20, 24, 28, 30]);
-    assert_eq!(saved(12), [16, 20, 24, 28, 30]);
-    assert_eq!(saved(15), [16, 20, 24, 28, 30]);
+    assert_eq!(checkpoint_steps(0), [4, 8, 12, 16, 20, 24, 28, 30]);
+    assert_eq!(checkpoint_steps(12), [16, 20, 24, 28, 30]);
+    assert_eq!(checkpoint_steps(15), [16, 20, 24, 28, 30]);
 }
 
 #[test]
-fn checkpoint_is_left_out_while_somebody_writes_and_the_final_one_is_not() {
-    let is_left_out = |step: u64| {
-        let mut agenda = from(COURSE, step - 1, Phase::Train);
-        agenda.stepped(1);
-        let Task::Save(due) = agenda.next_task(None) else {
+fn checkpoint_is_skipped_while_another_is_written_unless_it_is_final() {
+    let is_skipped = |step: u64| {
+        let mut agenda = agenda_at(TIMELINE, step - 1, Phase::Train);
+        agenda.on_step_completed(1);
+        let WorkerTask::Save(due) = agenda.next_task(None) else {
             panic!("no checkpoint is due after {step} steps");
         };
-        due.is_left_out()
+        due.is_skipped()
     };
-    assert!(is_left_out(20));
-    assert!(!is_left_out(30));
+    assert!(is_skipped(20));
+    assert!(!is_skipped(30));
 }
 
 #[test]
-fn job_that_may_end_early_saves_what_it_has_evaluated() {
-    let course = JobTimeline {
+fn job_with_early_stopping_evaluates_before_saving() {
+    let timeline = JobTimeline {
         checkpoint_every_epochs: 1,
         patience: NonZeroU32::new(1),
-        ..COURSE
+        ..TIMELINE
     };
-    for successor in [None, Some(Successor::Nobody)] {
-        let mut agenda = from(course, 9, Phase::Train);
-        agenda.stepped(0);
+    for successor in [None, Some(Successor::NoGroup)] {
+        let mut agenda = agenda_at(timeline, 9, Phase::Train);
+        agenda.on_step_completed(0);
         let evaluation = agenda.next_task(successor);
         assert!(
-            matches!(evaluation, Task::Evaluate { .. }),
+            matches!(evaluation, WorkerTask::Evaluate { .. }),
             "{evaluation:?}"
         );
         let best = BestEvaluation {
             score: 7,
             evaluations_since: 1,
         };
-        agenda.evaluated(best);
-        let Task::Save(due) = agenda.next_task(successor) else {
+        agenda.on_evaluated(best);
+        let WorkerTask::Save(due) = agenda.next_task(successor) else {
             panic!("{:?}", agenda.next_task(successor));
         };
         assert!(due.is_final && due.position.step == StepIndex(10));
-        agenda.saved();
-        assert_eq!(agenda.next_task(successor), Task::Nothing);
+        agenda.on_checkpoint_handled();
+        assert_eq!(agenda.next_task(successor), WorkerTask::Done);
     }
 }
 
 #[test]
-fn group_switches_before_its_next_step_and_after_all_that_is_due() {
-    let mut agenda = from(COURSE, 19, Phase::Train);
-    agenda.stepped(0);
+fn group_saves_and_evaluates_before_switching() {
+    let mut agenda = agenda_at(TIMELINE, 19, Phase::Train);
+    agenda.on_step_completed(0);
     let mut done = Vec::new();
-    while done.last() != Some(&Task::Switch) {
+    while done.last() != Some(&WorkerTask::Switch) {
         let task = agenda.next_task(Some(Successor::Group));
-        work(&mut agenda, task, 0);
+        complete_task(&mut agenda, task, 0);
         done.push(task);
     }
-    let [Task::Save(_), Task::Evaluate { .. }, Task::Switch] = done[..] else {
+    let [
+        WorkerTask::Save(_),
+        WorkerTask::Evaluate { .. },
+        WorkerTask::Switch,
+    ] = done[..]
+    else {
         panic!("{done:?}");
     };
 }
 
 #[test]
-fn group_that_nobody_follows_leaves_a_checkpoint_whoever_writes_another() {
-    let mut agenda = from(COURSE, 4, Phase::Train);
-    agenda.stepped(2);
-    assert_eq!(agenda.next_task(Some(Successor::Group)), Task::Switch);
-    let Task::Save(due) = agenda.next_task(Some(Successor::Nobody)) else {
-        panic!("{:?}", agenda.next_task(Some(Successor::Nobody)));
+fn last_group_saves_a_checkpoint_even_while_another_is_written() {
+    let mut agenda = agenda_at(TIMELINE, 4, Phase::Train);
+    agenda.on_step_completed(2);
+    assert_eq!(agenda.next_task(Some(Successor::Group)), WorkerTask::Switch);
+    let WorkerTask::Save(due) = agenda.next_task(Some(Successor::NoGroup)) else {
+        panic!("{:?}", agenda.next_task(Some(Successor::NoGroup)));
     };
-    assert!(!due.is_left_out() && !due.is_final);
-    agenda.saved();
-    assert_eq!(agenda.next_task(Some(Successor::Nobody)), Task::Switch);
+    assert!(!due.is_skipped() && !due.is_final);
+    agenda.on_checkpoint_handled();
+    assert_eq!(
+        agenda.next_task(Some(Successor::NoGroup)),
+        WorkerTask::Switch
+    );
 }
 
 #[test]
-fn job_that_goes_back_to_an_epochs_end_evaluates_it_unless_that_was_done() {
+fn rollback_to_an_epoch_end_evaluates_unless_already_evaluated() {
     let restored = |samples| {
-        let mut agenda = from(COURSE, 25, Phase::Train);
+        let mut agenda = agenda_at(TIMELINE, 25, Phase::Train);
         agenda.restore(
             Generation(3),
             StepIndex(20),
             samples,
             BestEvaluation::default(),
         );
-        assert_eq!(agenda.place().generation_start, StepIndex(20));
+        assert_eq!(agenda.training_position().generation_start, StepIndex(20));
         agenda.position().phase
     };
     assert_eq!(restored(70), Phase::Evaluate);
@@ -186,17 +203,20 @@ fn job_that_goes_back_to_an_epochs_end_evaluates_it_unless_that_was_done() {
 }
 
 #[test]
-fn evaluation_is_past_once_the_epoch_is_left_behind() {
-    let is_past = |step, phase| from(COURSE, step, phase).is_past(StepIndex(20));
+fn evaluation_is_included_once_training_has_moved_past_it() {
+    let is_past = |step, phase| agenda_at(TIMELINE, step, phase).includes_evaluation(StepIndex(20));
     assert!(!is_past(19, Phase::Train) && !is_past(20, Phase::Evaluate));
     assert!(is_past(20, Phase::Train) && is_past(21, Phase::Train));
 }
 
 #[test]
-fn group_switches_once_every_member_holds_the_next_generation() {
+fn group_switches_once_every_member_knows_the_next_generation() {
     let own = Generation(7);
-    assert!(all_hold(own, 21, 3));
-    assert!(!all_hold(own, 14, 3), "one does not yet");
-    assert!(!all_hold(Generation(0), 14, 3), "this one does not");
-    assert!(!all_hold(Generation(0), 0, 3), "nobody does");
+    assert!(all_ready_to_switch(own, 21, 3));
+    assert!(!all_ready_to_switch(own, 14, 3), "one does not yet");
+    assert!(
+        !all_ready_to_switch(Generation(0), 14, 3),
+        "this one does not"
+    );
+    assert!(!all_ready_to_switch(Generation(0), 0, 3), "nobody does");
 }

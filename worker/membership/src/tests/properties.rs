@@ -1,9 +1,9 @@
-//! Any inputs in any order.
+//! Property tests: no sequence of inputs violates the invariants of the membership protocol.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
-use super::switch::{left, next_built, next_failed, next_members, prepare_next, switches};
+use super::switch::{left, next_built, next_failed, next_members, prepare_next, switch_inputs};
 use super::*;
 
 fn any_input() -> impl Strategy<Value = Input> {
@@ -25,81 +25,87 @@ fn any_input() -> impl Strategy<Value = Input> {
     ]
 }
 
-/// Inputs of attempts that get far, each cut off somewhere, with any others in between.
-fn stories() -> impl Strategy<Value = Vec<Input>> {
-    let one = (1u64..6, 1u64..6, 0usize..7).prop_map(|(c, g, length)| {
-        let mut inputs = trains(c, g).to_vec();
+/// Truncated prefixes of valid attempts, mixed with arbitrary inputs.
+fn input_sequences() -> impl Strategy<Value = Vec<Input>> {
+    let restart = (1u64..6, 1u64..6, 0usize..7).prop_map(|(c, g, length)| {
+        let mut inputs = training_inputs(c, g).to_vec();
         inputs.push(done(g));
         inputs.truncate(length);
         inputs
     });
-    // Or switches: the generation before it is trained, or the newcomer's none.
+    // Prefixes of a planned switch, for a worker that trains the previous generation or is joining.
     let switch = (1u64..6, 1u64..6, 0usize..5).prop_map(|(c, g, length)| {
-        let mut inputs = switches(c, g - 1, g).to_vec();
+        let mut inputs = switch_inputs(c, g - 1, g).to_vec();
         inputs.truncate(length);
         inputs
     });
     let any = any_input().prop_map(|input| vec![input]);
-    let parts = prop_oneof![one, switch, any];
+    let parts = prop_oneof![restart, switch, any];
     prop::collection::vec(parts, 0..40).prop_map(|parts| parts.concat())
 }
 
-/// What the outputs so far come to.
+/// Reconstructs the worker's state from its outputs and checks each output against it.
 #[derive(Default)]
-struct Watcher {
-    holds_group: bool,
-    has_said_where: bool,
+struct InvariantChecker {
+    has_group: bool,
+    reported_position: bool,
     started: Vec<Generation>,
-    /// The attempt of the next group, and the generation that it is held for.
+    /// The attempt of the planned switch, and its generation once committed.
     next: Option<(Attempt, Option<Generation>)>,
 }
 
-impl Watcher {
-    fn see(&mut self, output: &Output, membership: &Membership) -> Result<(), TestCaseError> {
+impl InvariantChecker {
+    fn check_output(
+        &mut self,
+        output: &Output,
+        membership: &Membership,
+    ) -> Result<(), TestCaseError> {
         match output {
             Output::LeaveCollective { .. } => {
-                self.holds_group = false;
-                self.has_said_where = false;
+                self.has_group = false;
+                self.reported_position = false;
                 self.next = None;
             }
-            Output::BuildNext { attempt, own, .. } => {
+            Output::BuildNext {
+                attempt, own_index, ..
+            } => {
                 prop_assert!(*attempt > membership.adopted(), "adopted too early");
-                prop_assert!(own.is_some() || self.holds_group, "nothing to leave");
-                let is_committed = self.next.is_some_and(|(_, held)| held.is_some());
+                prop_assert!(own_index.is_some() || self.has_group, "nothing to leave");
+                let is_committed = self.next.is_some_and(|(_, committed)| committed.is_some());
                 prop_assert!(!is_committed, "what is committed was given up");
                 self.next = Some((*attempt, None));
             }
-            Output::HoldNext {
+            Output::ArmSwitch {
                 attempt,
                 generation,
             } => {
-                prop_assert!(self.holds_group, "trains nothing");
-                self.hold(*attempt, *generation)?;
+                prop_assert!(self.has_group, "trains nothing");
+                self.check_commit(*attempt, *generation)?;
             }
             Output::EnterNext {
                 attempt,
                 generation,
             } => {
-                prop_assert!(!self.holds_group, "leaves the running group");
-                self.hold(*attempt, *generation)?;
+                prop_assert!(!self.has_group, "leaves the running group");
+                self.check_commit(*attempt, *generation)?;
             }
-            Output::Switched => self.switch(membership.adopted())?,
+            Output::Switched => self.check_switch(membership.adopted())?,
             Output::BuildCollective { attempt, .. } => {
                 prop_assert_eq!(*attempt, membership.adopted());
-                prop_assert!(!self.holds_group, "two groups at once");
+                prop_assert!(!self.has_group, "two groups at once");
                 prop_assert!(
-                    self.has_said_where,
+                    self.reported_position,
                     "built by a worker that may be anywhere"
                 );
-                self.holds_group = true;
-                self.has_said_where = false;
+                self.has_group = true;
+                self.reported_position = false;
             }
             Output::StartTraining {
                 attempt,
                 generation,
             } => {
                 prop_assert_eq!(*attempt, membership.adopted());
-                prop_assert!(self.holds_group, "training without a group");
+                prop_assert!(self.has_group, "training without a group");
                 prop_assert!(
                     self.started.last().is_none_or(|last| last < generation),
                     "{:?} then {}",
@@ -108,44 +114,52 @@ impl Watcher {
                 );
                 self.started.push(*generation);
             }
-            Output::Report(report) => self.hear(report, membership)?,
-            Output::Stand { attempt } => prop_assert_eq!(*attempt, membership.adopted()),
+            Output::Report(report) => self.check_report(report, membership)?,
+            Output::QueryState { attempt } => prop_assert_eq!(*attempt, membership.adopted()),
             Output::Exit { .. } | Output::Ignored { .. } => {}
         }
         Ok(())
     }
 
-    fn hold(&mut self, attempt: Attempt, generation: Generation) -> Result<(), TestCaseError> {
+    fn check_commit(
+        &mut self,
+        attempt: Attempt,
+        generation: Generation,
+    ) -> Result<(), TestCaseError> {
         prop_assert_eq!(self.next, Some((attempt, None)));
         prop_assert!(self.started.last().is_none_or(|last| *last < generation));
         self.next = Some((attempt, Some(generation)));
         Ok(())
     }
 
-    fn switch(&mut self, adopted: Attempt) -> Result<(), TestCaseError> {
+    fn check_switch(&mut self, adopted: Attempt) -> Result<(), TestCaseError> {
         let Some((attempt, Some(generation))) = self.next.take() else {
             return Err(TestCaseError::fail("switched to what is not held"));
         };
         prop_assert_eq!(attempt, adopted);
         self.started.push(generation);
-        self.holds_group = true;
+        self.has_group = true;
         Ok(())
     }
 
-    fn hear(&mut self, report: &Report, membership: &Membership) -> Result<(), TestCaseError> {
-        let of_attempt = match report {
+    fn check_report(
+        &mut self,
+        report: &Report,
+        membership: &Membership,
+    ) -> Result<(), TestCaseError> {
+        let reported_attempt = match report {
             Report::Stopped { attempt, .. } => {
-                prop_assert!(!self.holds_group, "stands with a group");
-                self.has_said_where = true;
+                prop_assert!(!self.has_group, "stands with a group");
+                self.reported_position = true;
                 Some(*attempt)
             }
             Report::Broken { attempt, .. } | Report::RestoreFailed { attempt, .. } => {
-                self.holds_group = false;
+                self.has_group = false;
                 self.next = None;
                 Some(*attempt)
             }
             Report::Left { attempt, .. } => {
-                self.holds_group = false;
+                self.has_group = false;
                 Some(*attempt)
             }
             Report::Entered {
@@ -166,16 +180,16 @@ impl Watcher {
                 None
             }
             Report::Ready { attempt, .. } => {
-                prop_assert!(self.holds_group, "ready without a group");
+                prop_assert!(self.has_group, "ready without a group");
                 Some(*attempt)
             }
             Report::Trained { generation, .. } => {
                 prop_assert_eq!(self.started.last(), Some(generation));
-                prop_assert!(self.holds_group, "an end after a stop");
+                prop_assert!(self.has_group, "an end after a stop");
                 None
             }
         };
-        prop_assert!(of_attempt.is_none_or(|attempt| attempt == membership.adopted()));
+        prop_assert!(reported_attempt.is_none_or(|attempt| attempt == membership.adopted()));
         Ok(())
     }
 }
@@ -183,29 +197,29 @@ impl Watcher {
 proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(2), ..Config::default() })]
     #[test]
-    fn no_sequence_of_inputs_breaks_the_invariants(inputs in stories()) {
+    fn no_sequence_of_inputs_breaks_the_invariants(inputs in input_sequences()) {
         let mut membership = Membership::new(worker(1, 11));
-        let mut watcher = Watcher::default();
+        let mut checker = InvariantChecker::default();
         for input in inputs {
             let before = membership.adopted();
             let outputs = membership.step(input);
             prop_assert!(membership.adopted() >= before);
             prop_assert!(!outputs.is_empty(), "every input is answered");
             for output in &outputs {
-                watcher.see(output, &membership)?;
+                checker.check_output(output, &membership)?;
             }
         }
     }
 
     #[test]
-    fn whatever_happened_a_newer_attempt_can_train(inputs in stories()) {
+    fn newer_attempt_can_train_after_any_inputs(inputs in input_sequences()) {
         let mut membership = Membership::new(worker(1, 11));
         for input in inputs {
             membership.step(input);
         }
-        let outputs = trains(9, 9).map(|input| membership.step(input)).concat();
+        let outputs = training_inputs(9, 9).map(|input| membership.step(input)).concat();
         prop_assert!(matches!(outputs.last(), Some(Output::StartTraining { .. })), "{:?}", outputs);
-        let outputs = switches(10, 9, 10).map(|input| membership.step(input)).concat();
+        let outputs = switch_inputs(10, 9, 10).map(|input| membership.step(input)).concat();
         prop_assert!(matches!(outputs.last(), Some(Output::Report(Report::Entered { .. }))), "{:?}", outputs);
     }
 }

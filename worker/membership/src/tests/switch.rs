@@ -1,17 +1,17 @@
-//! Stories of switches that nobody is stopped for.
+//! Tests of planned switches, in which a job's workers change without stopping training.
 
 use super::*;
 use crate::NextGroup;
 
-/// Worker 2 comes.
+/// The current members plus worker 2.
 pub(super) fn next_members() -> Vec<Member> {
-    let newcomer = Member {
+    let joiner = Member {
         worker: worker(2, 12),
         rank: Rank(2),
         data_address: "127.0.0.1:4002".to_owned(),
         shards: vec![ShardIndex(2)],
     };
-    members().into_iter().chain([newcomer]).collect()
+    members().into_iter().chain([joiner]).collect()
 }
 
 fn next_group(parent: u64, members: Vec<Member>) -> NextGroup {
@@ -52,8 +52,8 @@ pub(super) fn left(counter: u64, generation: u64) -> Input {
     }
 }
 
-/// All that a switch needs.
-pub(super) fn switches(counter: u64, parent: u64, generation: u64) -> [Input; 4] {
+/// The inputs of a complete switch.
+pub(super) fn switch_inputs(counter: u64, parent: u64, generation: u64) -> [Input; 4] {
     [
         prepare_next(counter, parent, next_members()),
         next_built(counter),
@@ -62,9 +62,9 @@ pub(super) fn switches(counter: u64, parent: u64, generation: u64) -> [Input; 4]
     ]
 }
 
-/// Worker 1, which trains generation 1 of attempt 1, after these inputs.
-fn trained_on(inputs: impl IntoIterator<Item = Input>) -> (Membership, Vec<Output>) {
-    after(trains(1, 1).into_iter().chain(inputs))
+/// Feeds `inputs` to worker 1 while it trains generation 1 of attempt 1.
+fn run_while_training(inputs: impl IntoIterator<Item = Input>) -> (Membership, Vec<Output>) {
+    run_inputs(training_inputs(1, 1).into_iter().chain(inputs))
 }
 
 fn reports(outputs: &[Output]) -> Vec<&Report> {
@@ -78,94 +78,103 @@ fn reports(outputs: &[Output]) -> Vec<&Report> {
 }
 
 #[test]
-fn member_goes_over_to_the_next_group_and_adopts_it_only_then() {
-    let (mut story, _) = trained_on([]);
+fn member_adopts_the_next_attempt_only_when_it_switches() {
+    let (mut membership, _) = run_while_training([]);
     let build = Output::BuildNext {
         attempt: attempt(2),
         next: next_group(1, next_members()),
-        own: Some(1),
+        own_index: Some(1),
     };
-    assert_eq!(story.step(prepare_next(2, 1, next_members())), [build]);
+    assert_eq!(membership.step(prepare_next(2, 1, next_members())), [build]);
     let ready = Report::NextReady {
         attempt: attempt(2),
     };
-    assert_eq!(story.step(next_built(2)), [Output::Report(ready)]);
-    let hold = Output::HoldNext {
+    assert_eq!(membership.step(next_built(2)), [Output::Report(ready)]);
+    let hold = Output::ArmSwitch {
         attempt: attempt(2),
         generation: Generation(2),
     };
-    assert_eq!(story.step(go(2, 2)), [hold]);
-    assert_eq!(story.adopted(), attempt(1), "it trains generation 1");
+    assert_eq!(membership.step(go(2, 2)), [hold]);
+    assert_eq!(membership.adopted(), attempt(1), "it trains generation 1");
     let entered = Report::Entered {
         attempt: attempt(2),
         generation: Generation(2),
         start: StepIndex(3),
     };
     let switched = [Output::Switched, Output::Report(entered)];
-    assert_eq!(story.step(entered_at(2, 2)), switched);
-    assert_eq!(story.adopted(), attempt(2));
+    assert_eq!(membership.step(entered_at(2, 2)), switched);
+    assert_eq!(membership.adopted(), attempt(2));
     assert!(matches!(
-        story.step(done(2))[..],
+        membership.step(done(2))[..],
         [Output::Report(Report::Trained { .. })]
     ));
 }
 
 #[test]
-fn newcomer_waits_in_the_next_group_once_it_is_committed() {
+fn joining_worker_enters_the_next_group_once_it_is_committed() {
     let enter = Output::EnterNext {
         attempt: attempt(2),
         generation: Generation(2),
     };
     let before = [vec![], vec![stop(1), worker_state(1)]];
     for before in before {
-        let [prepare, built, go, entered] = switches(2, 1, 2);
-        let (mut newcomer, outputs) = after(before.into_iter().chain([prepare, built, go]));
+        let [prepare, built, go, entered] = switch_inputs(2, 1, 2);
+        let (mut joiner, outputs) = run_inputs(before.into_iter().chain([prepare, built, go]));
         assert_eq!(outputs[..], *std::slice::from_ref(&enter));
-        let outputs = newcomer.step(entered);
+        let outputs = joiner.step(entered);
         assert!(matches!(
             outputs[..],
             [Output::Switched, Output::Report(Report::Entered { .. })]
         ));
-        assert_stops(&newcomer.step(stop(3)), 3);
+        assert_stops(&joiner.step(stop(3)), 3);
     }
 }
 
 #[test]
-fn who_is_no_member_of_the_next_group_leaves_and_can_come_again() {
+fn worker_outside_the_next_group_leaves_and_can_rejoin() {
     let others = || vec![members().remove(0)];
-    let (mut story, outputs) = trained_on([prepare_next(2, 1, others())]);
-    assert!(matches!(outputs[..], [Output::BuildNext { own: None, .. }]));
-    story.step(next_built(2));
+    let (mut membership, outputs) = run_while_training([prepare_next(2, 1, others())]);
     assert!(matches!(
-        story.step(go(2, 2))[..],
-        [Output::HoldNext { .. }]
+        outputs[..],
+        [Output::BuildNext {
+            own_index: None,
+            ..
+        }]
     ));
-    let told = Report::Left {
+    membership.step(next_built(2));
+    assert!(matches!(
+        membership.step(go(2, 2))[..],
+        [Output::ArmSwitch { .. }]
+    ));
+    let left_report = Report::Left {
         attempt: attempt(2),
         generation: Generation(2),
         position: position(1, 9),
     };
-    let outputs = story.step(left(2, 2));
-    assert_eq!(outputs, [Output::Switched, Output::Report(told)]);
-    assert_ignored(&story.step(go(2, 2)));
-    let outputs = switches(3, 2, 3).map(|input| story.step(input)).concat();
+    let outputs = membership.step(left(2, 2));
+    assert_eq!(outputs, [Output::Switched, Output::Report(left_report)]);
+    assert_ignored(&membership.step(go(2, 2)));
+    let outputs = switch_inputs(3, 2, 3)
+        .map(|input| membership.step(input))
+        .concat();
     assert!(outputs.contains(&Output::EnterNext {
         attempt: attempt(3),
         generation: Generation(3),
     }));
-    assert_stops(&story.step(stop(4)), 4);
+    assert_stops(&membership.step(stop(4)), 4);
 }
 
 #[test]
-fn stop_discards_the_next_group_at_any_moment() {
+fn stop_cancels_a_switch_at_every_stage() {
     for length in 0..=4 {
-        let (mut worker, _) = trained_on(switches(2, 1, 2).into_iter().take(length));
+        let (mut worker, _) = run_while_training(switch_inputs(2, 1, 2).into_iter().take(length));
         assert_stops(&worker.step(stop(3)), 3);
-        for late in switches(2, 1, 2)
-            .into_iter()
-            .chain([next_failed(2), left(2, 2), failed(2)])
+        for stale in
+            switch_inputs(2, 1, 2)
+                .into_iter()
+                .chain([next_failed(2), left(2, 2), failed(2)])
         {
-            assert_ignored(&worker.step(late));
+            assert_ignored(&worker.step(stale));
         }
         worker.step(worker_state(3));
         assert!(matches!(
@@ -176,9 +185,9 @@ fn stop_discards_the_next_group_at_any_moment() {
 }
 
 #[test]
-fn newer_plan_takes_the_place_of_one_that_is_not_committed() {
-    let [prepare, built, go_on, _] = switches(2, 1, 2);
-    let (mut worker, _) = trained_on([prepare, built]);
+fn newer_plan_replaces_only_an_uncommitted_one() {
+    let [prepare, built, old_go, _] = switch_inputs(2, 1, 2);
+    let (mut worker, _) = run_while_training([prepare, built]);
     assert_ignored(&worker.step(prepare_next(2, 1, next_members())));
     assert!(matches!(
         worker.step(prepare_next(3, 1, next_members()))[..],
@@ -189,7 +198,7 @@ fn newer_plan_takes_the_place_of_one_that_is_not_committed() {
     worker.step(next_built(3));
     worker.step(go(3, 2));
     assert_ignored(&worker.step(prepare_next(4, 1, next_members())));
-    let outputs = worker.step(go_on);
+    let outputs = worker.step(old_go);
     assert!(
         matches!(reports(&outputs)[..], [Report::NextBroken { .. }]),
         "it has no group of attempt 2 any more: {outputs:?}"
@@ -197,17 +206,18 @@ fn newer_plan_takes_the_place_of_one_that_is_not_committed() {
 }
 
 #[test]
-fn only_the_running_generation_is_continued() {
-    assert_ignored(&trained_on([prepare_next(2, 3, next_members())]).1);
-    assert_ignored(&trained_on([prepare_next(1, 1, next_members())]).1);
-    assert_ignored(&trained_on([done(1), prepare_next(2, 1, next_members())]).1);
-    assert_ignored(&trained_on([failed(1), prepare_next(2, 1, next_members())]).1);
-    assert_ignored(&after([stop(1), prepare_next(2, 1, next_members())]).1);
+fn switch_must_continue_the_running_generation() {
+    assert_ignored(&run_while_training([prepare_next(2, 3, next_members())]).1);
+    assert_ignored(&run_while_training([prepare_next(1, 1, next_members())]).1);
+    assert_ignored(&run_while_training([done(1), prepare_next(2, 1, next_members())]).1);
+    assert_ignored(&run_while_training([failed(1), prepare_next(2, 1, next_members())]).1);
+    assert_ignored(&run_inputs([stop(1), prepare_next(2, 1, next_members())]).1);
 }
 
 #[test]
-fn training_goes_on_where_the_next_group_can_not_be_built() {
-    let (mut worker, outputs) = trained_on([prepare_next(2, 1, next_members()), next_failed(2)]);
+fn training_continues_if_the_next_group_cannot_be_built() {
+    let (mut worker, outputs) =
+        run_while_training([prepare_next(2, 1, next_members()), next_failed(2)]);
     let broken = Report::NextBroken {
         attempt: attempt(2),
         generation: Generation(1),
@@ -222,10 +232,10 @@ fn training_goes_on_where_the_next_group_can_not_be_built() {
 }
 
 #[test]
-fn generation_that_is_committed_for_a_group_which_is_gone_is_reported_as_broken() {
+fn go_for_a_discarded_next_group_is_reported_as_broken() {
     let lost = [
-        trained_on([prepare_next(2, 1, next_members()), next_failed(2), go(2, 2)]),
-        trained_on([
+        run_while_training([prepare_next(2, 1, next_members()), next_failed(2), go(2, 2)]),
+        run_while_training([
             prepare_next(2, 1, next_members()),
             next_built(2),
             failed(1),
@@ -242,9 +252,9 @@ fn generation_that_is_committed_for_a_group_which_is_gone_is_reported_as_broken(
 
 #[test]
 fn group_that_breaks_at_the_switch_is_reported_with_its_own_attempt_and_generation() {
-    let [prepare, built, go, _] = switches(2, 1, 2);
-    let newcomer = after([prepare.clone(), built.clone(), go.clone(), failed(2)]);
-    for (mut worker, outputs) in [trained_on([prepare, built, go, failed(2)]), newcomer] {
+    let [prepare, built, go, _] = switch_inputs(2, 1, 2);
+    let joiner = run_inputs([prepare.clone(), built.clone(), go.clone(), failed(2)]);
+    for (mut worker, outputs) in [run_while_training([prepare, built, go, failed(2)]), joiner] {
         let broken = Report::Broken {
             attempt: attempt(2),
             generation: Generation(2),
@@ -258,8 +268,8 @@ fn group_that_breaks_at_the_switch_is_reported_with_its_own_attempt_and_generati
 }
 
 #[test]
-fn plan_without_a_worker_that_has_no_group_is_refused() {
-    let (_, outputs) = after([prepare_next(2, 1, vec![members().remove(0)])]);
+fn idle_worker_rejects_a_plan_that_omits_it() {
+    let (_, outputs) = run_inputs([prepare_next(2, 1, vec![members().remove(0)])]);
     let [Report::NextBroken { reason, .. }] = reports(&outputs)[..] else {
         panic!("{outputs:?}")
     };

@@ -57,8 +57,8 @@ fn job() -> JobId {
     JobId::try_from("fashion-1".to_owned()).unwrap()
 }
 
-fn due(step: u64, is_final: bool, writers: u64) -> Due {
-    Due {
+fn due(step: u64, is_final: bool, writers: u64) -> DueCheckpoint {
+    DueCheckpoint {
         position: Position {
             generation: Generation(1),
             step: StepIndex(step),
@@ -203,7 +203,7 @@ fn slice_that_the_disk_refuses_is_told_and_written_once_it_can_be() {
     let (queue, mut inbox) = mpsc::channel(1);
     let events = Events::into(queue);
     let mut saving = Saving::below(folder.clone(), job());
-    let save = |saving: &mut Saving, due: Due| {
+    let save = |saving: &mut Saving, due: DueCheckpoint| {
         let (events, abort) = (events.clone(), AbortHandle::new());
         saving.save(due, &trainer, events, &abort).unwrap();
     };

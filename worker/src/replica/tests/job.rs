@@ -19,7 +19,7 @@ use convoy_common::ids::{
 use convoy_common::partition::owned_shards;
 use convoy_common::spec::JobSpec;
 use convoy_data::synthetic::write_idx_dataset;
-use convoy_membership::{Input, Member, Start, StateSource};
+use convoy_membership::{Input, Member, StartPoint, StateSource};
 use convoy_torch::Processor;
 use convoy_training::EvaluationCounts;
 use tempfile::TempDir;
@@ -238,7 +238,7 @@ impl Job {
             .map(|worker_state| worker_state.position)
             .max();
         let Position { step, phase, .. } = furthest.unwrap();
-        let start = Start {
+        let start = StartPoint {
             parent: Generation(self.generation),
             step,
             phase,
@@ -266,7 +266,7 @@ impl Job {
             .partition(|(_, worker_state)| **worker_state == winner);
         let receivers: Vec<Rank> = receivers.into_iter().map(|(rank, _)| rank).collect();
         let state = if receivers.is_empty() {
-            StateSource::Held
+            StateSource::AllMembers
         } else {
             StateSource::Members {
                 source: holders[0].0,
