@@ -228,7 +228,7 @@ impl Worker<'_> {
                 tracing::info!(%coordinator, "session opened again");
                 self.reporter = reporter;
                 self.told_unwritten.clear();
-                for report in self.sent.again() {
+                for report in self.sent.to_resend() {
                     self.send(report).await;
                 }
                 // A new leader knows only an old step, and the next one may be long in coming.

@@ -20,7 +20,9 @@ use convoy_common::limits::MAX_LOG_READS;
 use convoy_process::{Child, ShutdownSignal, force_exit_after};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::{Action, Assignment, CopiesMade, Drain, Obituary, Roster, Started};
+use convoy_session::agent::{
+    Assignment, Drain, ExitReport, RecentCopies, Roster, RosterAction, StartedWorker,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until};
 
@@ -42,8 +44,8 @@ const LEAVE_SLACK: Duration = Duration::from_secs(5);
 
 enum Event {
     Link(LinkEvent<AgentSide>),
-    Started(Started, Child),
-    Ended(Obituary),
+    Started(StartedWorker, Child),
+    Ended(ExitReport),
     /// A part of a log was read, or could not be. No other takes its place before it is on its way.
     LogRead {
         report: Report,
@@ -87,7 +89,7 @@ struct Agent {
     /// One for each read of a log that may be under way.
     log_reads: Arc<Semaphore>,
     drain: Drain<Instant>,
-    copies: CopiesMade,
+    copies: RecentCopies,
     stock: Stock,
     departure: Option<Departure>,
     meter: Meter,
@@ -144,7 +146,7 @@ pub(crate) async fn run(
         events,
         log_reads: Arc::new(Semaphore::new(MAX_LOG_READS)),
         drain: Drain::new(drain_limit, Instant::now()),
-        copies: CopiesMade::default(),
+        copies: RecentCopies::default(),
         departure: None,
         board,
         doors,
@@ -208,16 +210,16 @@ impl Agent {
                 tracing::info!(worker = %started.worker, pid = started.pid, log = %started.log_path.display(), "started");
                 self.board.note(|seen| seen.workers_started += 1);
                 self.processes.insert(started.worker.clone(), process);
-                self.roster.started(started)
+                self.roster.on_started(started)
             }
             Event::Ended(obituary) => {
-                tracing::info!(worker = %obituary.worker, pid = obituary.pid, how = obituary.how, "ended");
+                tracing::info!(worker = %obituary.worker, pid = obituary.pid, how = obituary.description, "ended");
                 self.processes.remove(&obituary.worker);
                 self.board.note(|seen| seen.worker_ended(&obituary));
                 if self.stops.remove(&obituary.worker).is_some() {
                     self.doubt_after(&obituary);
                 }
-                self.roster.ended(obituary)
+                self.roster.on_exited(obituary)
             }
             Event::LogRead { report, reading } => {
                 self.report_log_read(report);
@@ -240,7 +242,7 @@ impl Agent {
                 Vec::new()
             }
             Event::Copied(report) => {
-                self.copies.note(&report);
+                self.copies.record(&report);
                 self.report(report).await;
                 Vec::new()
             }
@@ -262,7 +264,7 @@ impl Agent {
         }
     }
 
-    async fn hear(&mut self, event: LinkEvent<AgentSide>) -> Vec<Action> {
+    async fn hear(&mut self, event: LinkEvent<AgentSide>) -> Vec<RosterAction> {
         match event {
             LinkEvent::Opened {
                 coordinator,
@@ -298,13 +300,13 @@ impl Agent {
 
     /// Lets the jobs of this node go on without its workers, which are ended as the coordinator says. Told a second time, leaves
     /// at once, and so at Ctrl-C.
-    async fn end(&mut self, signal: ShutdownSignal) -> Vec<Action> {
+    async fn end(&mut self, signal: ShutdownSignal) -> Vec<RosterAction> {
         let departure = signalled(signal);
         let may_wait = match signal {
             ShutdownSignal::Interrupt => false,
             ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
         };
-        if !may_wait || !self.drain.begin(&departure.reason, Instant::now()) {
+        if !may_wait || !self.drain.start(&departure.reason, Instant::now()) {
             return self.leave(departure).await;
         }
         tracing::info!("waits until the jobs of its workers go on without them");
@@ -328,14 +330,14 @@ impl Agent {
 
     /// Nobody works here any more, and the agent was to go then.
     async fn leave_if_drained(&mut self) {
-        let reason = self.drain.goes_now(!self.roster.is_empty());
+        let reason = self.drain.exit_reason(!self.roster.is_empty());
         if let Some(reason) = reason.map(str::to_owned) {
             let failed = false;
             self.leave(Departure { reason, failed }).await;
         }
     }
 
-    async fn leave(&mut self, departure: Departure) -> Vec<Action> {
+    async fn leave(&mut self, departure: Departure) -> Vec<RosterAction> {
         if self.departure.is_some() {
             return Vec::new();
         }
@@ -355,19 +357,23 @@ impl Agent {
                 .await;
         }
         self.departure = Some(departure);
-        self.roster.leave()
+        self.roster.shut_down()
     }
 
-    async fn perform(&mut self, action: Action) {
+    async fn perform(&mut self, action: RosterAction) {
         match action {
-            Action::Start(assignment) => self.begin_life(assignment),
-            Action::Stop(worker) => {
+            RosterAction::Start(assignment) => self.begin_life(assignment),
+            RosterAction::Stop(worker) => {
                 tracing::info!(%worker, "stopping");
                 // Dropping is telling.
                 self.stops.remove(&worker);
             }
-            Action::ReportStarted(started) => self.report(self.roster.start_report(&started)).await,
-            Action::ReportEnded(obituary) => self.report(self.roster.exit_report(obituary)).await,
+            RosterAction::ReportStarted(started) => {
+                self.report(self.roster.start_report(&started)).await
+            }
+            RosterAction::ReportExited(obituary) => {
+                self.report(self.roster.exit_report(obituary)).await
+            }
         }
     }
 

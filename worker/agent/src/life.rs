@@ -19,7 +19,7 @@ use convoy_process::{
     Child, ExitDescription, SLOT_CPUS_VARIABLE, SiblingError, Signal, SpawnError, Spawner,
     sibling_binary,
 };
-use convoy_session::agent::{Assignment, Obituary, Started};
+use convoy_session::agent::{Assignment, ExitReport, StartedWorker};
 use tokio::sync::oneshot;
 
 use crate::confinement::{Confinement, CredentialFiles};
@@ -146,8 +146,8 @@ pub(crate) async fn live(
     inputs: &Arc<Inputs>,
     assignment: &Assignment,
     mut stop: oneshot::Receiver<()>,
-    started: impl FnOnce(Started, Child),
-) -> Obituary {
+    started: impl FnOnce(StartedWorker, Child),
+) -> ExitReport {
     let worker = &assignment.worker;
     let launched = tokio::select! {
         biased;
@@ -159,7 +159,7 @@ pub(crate) async fn live(
         Err(error) => return stillborn(worker, error),
     };
     let pid = running.child.pid();
-    let begun = Started {
+    let begun = StartedWorker {
         worker: worker.clone(),
         pid,
         log_path: running.log.path.clone(),
@@ -193,10 +193,10 @@ pub(crate) async fn live(
         last_lines: &last_lines,
     };
     let (cause, how) = observed.explain();
-    Obituary {
+    ExitReport {
         worker: worker.clone(),
         pid: Some(pid),
-        how,
+        description: how,
         cause,
         last_lines,
         log_path: Some(running.log.path),
@@ -219,7 +219,7 @@ fn end_for(excess: Excess, worker: &WorkerRef, child: &Child) -> Option<Excess> 
     }
 }
 
-fn stillborn(worker: &WorkerRef, error: LaunchError) -> Obituary {
+fn stillborn(worker: &WorkerRef, error: LaunchError) -> ExitReport {
     let how = format!("could not be started: {error}");
     let (last_lines, log_path) = match error {
         LaunchError::Check(CheckFailure::Failed {
@@ -238,10 +238,10 @@ fn stillborn(worker: &WorkerRef, error: LaunchError) -> Obituary {
         | LaunchError::Spawn(_)
         | LaunchError::Stopped => (Vec::new(), None),
     };
-    Obituary {
+    ExitReport {
         worker: worker.clone(),
         pid: None,
-        how,
+        description: how,
         cause: ExitCause::NotStarted,
         last_lines,
         log_path,

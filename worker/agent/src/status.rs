@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use convoy_common::exit::ExitCause;
-use convoy_session::agent::Obituary;
+use convoy_session::agent::ExitReport;
 
 use crate::fitness::Withheld;
 use crate::load::{LOOK_PERIOD, NodeLoad};
@@ -67,7 +67,7 @@ impl Seen {
     }
 
     /// A process ended, or could not be started.
-    pub(crate) fn worker_ended(&mut self, obituary: &Obituary) {
+    pub(crate) fn worker_ended(&mut self, obituary: &ExitReport) {
         match obituary.cause == ExitCause::Completed {
             true => self.workers_ended += 1,
             false => self.workers_failed += 1,

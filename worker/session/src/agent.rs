@@ -1,11 +1,12 @@
-//! An agent's side: which workers run, what the coordinator is told of them and of copies, and when the agent may go.
+//! The pure logic of a node's agent: which workers it runs, what it reports about them and about
+//! checkpoint copies, and when it may exit after a drain.
 
 mod copies;
 mod drain;
 mod roster;
 mod wire;
 
-pub use copies::CopiesMade;
+pub use copies::RecentCopies;
 pub use drain::Drain;
-pub use roster::{Action, Assignment, Obituary, Roster, Started};
+pub use roster::{Assignment, ExitReport, Roster, RosterAction, StartedWorker};
 pub use wire::parse_desired;

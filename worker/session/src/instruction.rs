@@ -1,4 +1,4 @@
-//! What a directive asks of a worker.
+//! Parses and validates the coordinator's directives to a worker.
 
 use convoy_common::ids::{Generation, Phase, Rank, ShardIndex, StepIndex};
 use convoy_membership::{Input, Member, NextGroup, StartPoint, StateSource};
@@ -6,26 +6,26 @@ use convoy_proto::v1;
 use convoy_proto::v1::worker_directive::Directive;
 use convoy_wire::{MalformedMessage, parse_attempt, parse_phase, parse_worker_ref};
 
-/// What a worker is told. `C` says where a checkpoint is.
+/// A parsed directive. `C` is a checkpoint location.
 #[derive(Debug, PartialEq)]
 pub enum Instruction<C> {
     /// The session is open.
     Welcome,
-    /// Membership decides what follows from it.
+    /// An input for the membership state machine.
     Membership(Input<C>),
-    /// All slices of this checkpoint are written.
+    /// Write the checkpoint's manifest, now that all its slices are written.
     WriteManifest(C),
-    /// This checkpoint is not kept.
+    /// Delete a checkpoint that is not retained.
     DeleteCheckpoint(C),
 }
 
-/// Reads a directive. `checkpoint` finds what a manifest names: each node may have it elsewhere.
+/// Parses a directive. `locate` resolves a manifest to the checkpoint's location on this node.
 ///
 /// # Errors
-/// If a part is missing or makes no sense, or those of `checkpoint`.
+/// If a field is missing or invalid, or `locate` fails.
 pub fn parse_instruction<C, E: From<MalformedMessage>>(
     directive: Directive,
-    checkpoint: impl Fn(v1::Manifest) -> Result<C, E>,
+    locate: impl Fn(v1::Manifest) -> Result<C, E>,
 ) -> Result<Instruction<C>, E> {
     let input = match directive {
         Directive::Welcome(_) => return Ok(Instruction::Welcome),
@@ -34,24 +34,27 @@ pub fn parse_instruction<C, E: From<MalformedMessage>>(
         },
         Directive::Prepare(prepare) => Input::Prepare {
             attempt: parse_attempt(prepare.attempt.as_ref())?,
-            start: start(&prepare, checkpoint)?,
-            members: members(prepare.members)?,
+            start: parse_start(&prepare, locate)?,
+            members: parse_members(prepare.members)?,
         },
         Directive::PrepareNext(prepare) => Input::PrepareNext {
             attempt: parse_attempt(prepare.attempt.as_ref())?,
-            next: next_group(prepare)?,
+            next: parse_next_group(prepare)?,
         },
         Directive::Go(go) => Input::Go {
             attempt: parse_attempt(go.attempt.as_ref())?,
             generation: Generation(go.generation),
         },
         Directive::WriteManifest(write) => {
-            return checkpoint(named(write.manifest, "manifest to write")?)
+            return locate(require_manifest(write.manifest, "manifest to write")?)
                 .map(Instruction::WriteManifest);
         }
         Directive::DeleteCheckpoint(delete) => {
-            return checkpoint(named(delete.manifest, "manifest of what to delete")?)
-                .map(Instruction::DeleteCheckpoint);
+            return locate(require_manifest(
+                delete.manifest,
+                "manifest of what to delete",
+            )?)
+            .map(Instruction::DeleteCheckpoint);
         }
         Directive::Finish(finish) => Input::Finish {
             reason: finish.reason,
@@ -60,43 +63,46 @@ pub fn parse_instruction<C, E: From<MalformedMessage>>(
     Ok(Instruction::Membership(input))
 }
 
-fn named(manifest: Option<v1::Manifest>, what: &str) -> Result<v1::Manifest, MalformedMessage> {
-    manifest.ok_or_else(|| MalformedMessage::missing(what))
+fn require_manifest(
+    manifest: Option<v1::Manifest>,
+    field: &str,
+) -> Result<v1::Manifest, MalformedMessage> {
+    manifest.ok_or_else(|| MalformedMessage::missing(field))
 }
 
-fn start<C, E: From<MalformedMessage>>(
+fn parse_start<C, E: From<MalformedMessage>>(
     wire: &v1::Prepare,
-    checkpoint: impl Fn(v1::Manifest) -> Result<C, E>,
+    locate: impl Fn(v1::Manifest) -> Result<C, E>,
 ) -> Result<StartPoint<C>, E> {
     let receivers: Vec<Rank> = wire.receiver_ranks.iter().copied().map(Rank).collect();
     let source = wire.source_rank.map(Rank);
     let world = wire.members.len();
-    let senseless = || {
+    let invalid_ranks = || {
         MalformedMessage::new(format!(
             "state from {source:?} for {receivers:?} in a group of {world}"
         ))
     };
     let is_member = |rank: &Rank| (rank.0 as usize) < world;
     if !receivers.iter().chain(&source).all(is_member) {
-        return Err(senseless().into());
+        return Err(invalid_ranks().into());
     }
     let state = match (&wire.restore, source) {
-        (Some(stored), Some(source)) => StateSource::Checkpoint {
+        (Some(manifest), Some(source)) => StateSource::Checkpoint {
             source,
-            checkpoint: checkpoint(stored.clone())?,
+            checkpoint: locate(manifest.clone())?,
         },
         (None, _) if receivers.is_empty() => StateSource::AllMembers,
         (None, Some(source)) if !receivers.contains(&source) => {
             StateSource::Members { source, receivers }
         }
-        (Some(stored), None) => {
-            let reason = format!("nobody is to read the checkpoint of step {}", stored.step);
+        (Some(manifest), None) => {
+            let reason = format!("nobody is to read the checkpoint of step {}", manifest.step);
             return Err(MalformedMessage::new(reason).into());
         }
-        (None, _) => return Err(senseless().into()),
+        (None, _) => return Err(invalid_ranks().into()),
     };
     let phase = match &state {
-        // It follows from the step of the checkpoint.
+        // A placeholder: the real phase is derived from the checkpoint's step.
         StateSource::Checkpoint { .. } => Phase::Train,
         StateSource::AllMembers | StateSource::Members { .. } => parse_phase(wire.start_phase)?,
     };
@@ -108,7 +114,7 @@ fn start<C, E: From<MalformedMessage>>(
     })
 }
 
-fn next_group(wire: v1::PrepareNext) -> Result<NextGroup, MalformedMessage> {
+fn parse_next_group(wire: v1::PrepareNext) -> Result<NextGroup, MalformedMessage> {
     let receivers: Vec<Rank> = wire.receiver_ranks.into_iter().map(Rank).collect();
     let (source, world) = (Rank(wire.source_rank), wire.members.len());
     let is_member = |rank: &Rank| (rank.0 as usize) < world;
@@ -120,13 +126,13 @@ fn next_group(wire: v1::PrepareNext) -> Result<NextGroup, MalformedMessage> {
     }
     Ok(NextGroup {
         parent: Generation(wire.parent_generation),
-        members: members(wire.members)?,
+        members: parse_members(wire.members)?,
         source,
         receivers,
     })
 }
 
-fn members(wire: Vec<v1::Member>) -> Result<Vec<Member>, MalformedMessage> {
+fn parse_members(wire: Vec<v1::Member>) -> Result<Vec<Member>, MalformedMessage> {
     let member = |wire: v1::Member| {
         Ok(Member {
             worker: parse_worker_ref(wire.worker.as_ref())?,
@@ -170,26 +176,29 @@ mod tests {
         }
     }
 
-    /// Where the state comes from, or what is wrong. A checkpoint is told by its step.
-    fn state(prepare: v1::Prepare) -> Result<StateSource<u64>, String> {
-        let found = parse_instruction(Directive::Prepare(prepare), |manifest| {
+    /// Parses `prepare` and returns its state source. A checkpoint is represented by its step.
+    fn state_source(prepare: v1::Prepare) -> Result<StateSource<u64>, String> {
+        let parsed = parse_instruction(Directive::Prepare(prepare), |manifest| {
             Ok::<_, MalformedMessage>(manifest.step)
         });
-        let found = found.map_err(|error| error.to_string())?;
-        let Instruction::Membership(Input::Prepare { start, .. }) = found else {
-            panic!("{found:?}");
+        let parsed = parsed.map_err(|error| error.to_string())?;
+        let Instruction::Membership(Input::Prepare { start, .. }) = parsed else {
+            panic!("{parsed:?}");
         };
         Ok(start.state)
     }
 
     #[test]
     fn state_comes_from_members_that_hold_it_or_from_a_checkpoint() {
-        assert_eq!(state(prepare(3, None, &[])), Ok(StateSource::AllMembers));
+        assert_eq!(
+            state_source(prepare(3, None, &[])),
+            Ok(StateSource::AllMembers)
+        );
         let members = StateSource::Members {
             source: Rank(1),
             receivers: vec![Rank(0), Rank(2)],
         };
-        assert_eq!(state(prepare(3, Some(1), &[0, 2])), Ok(members));
+        assert_eq!(state_source(prepare(3, Some(1), &[0, 2])), Ok(members));
         let mut restored = prepare(3, Some(1), &[]);
         restored.restore = Some(v1::Manifest {
             step: 40,
@@ -199,30 +208,30 @@ mod tests {
             source: Rank(1),
             checkpoint: 40,
         };
-        assert_eq!(state(restored.clone()), Ok(checkpoint));
+        assert_eq!(state_source(restored.clone()), Ok(checkpoint));
         restored.source_rank = None;
         assert!(
-            state(restored)
+            state_source(restored)
                 .unwrap_err()
                 .contains("checkpoint of step 40")
         );
     }
 
     #[test]
-    fn state_from_nobody_or_for_strangers_is_refused() {
+    fn invalid_source_or_receiver_rank_is_rejected() {
         for (source, receivers) in [
             (None, &[1][..]),
             (Some(1), &[1]),
             (Some(3), &[0]),
             (Some(0), &[3]),
         ] {
-            let reason = state(prepare(3, source, receivers)).unwrap_err();
+            let reason = state_source(prepare(3, source, receivers)).unwrap_err();
             assert!(reason.contains("in a group of 3"), "{reason}");
         }
     }
 
     #[test]
-    fn next_group_of_nobody_is_one_that_all_leave() {
+    fn next_group_may_be_empty_but_its_ranks_must_be_valid() {
         let next = |members, source, receivers: &[u32]| {
             let wire = v1::PrepareNext {
                 attempt: Some(convoy_wire::attempt(ATTEMPT)),

@@ -1,7 +1,8 @@
-//! What a worker hears from the coordinator, what it tells it, and what it says again once a session was lost: all of a session but
-//! the connection. The same of agents, with what they decide by themselves, stands in [`agent`].
+//! A worker's session with the coordinator, without the connection itself: parsing directives,
+//! encoding reports, and resending them after a reconnect. [`agent`] has the equivalent for agents,
+//! and their local decisions.
 //!
-//! **Absent:** sockets, clocks, disks and libtorch. Simulations run this as it is.
+//! **Absent:** sockets, clocks, disks and libtorch, so simulations run this code unchanged.
 
 pub mod agent;
 mod instruction;
@@ -11,9 +12,10 @@ mod sent_reports;
 
 pub use instruction::{Instruction, parse_instruction};
 pub use manifest::parse_manifest;
-pub use sent_reports::{SentReports, tells_progress_first};
+pub use sent_reports::{SentReports, needs_progress_first};
 
 use std::time::Duration;
 
-/// How often rank 0 says how far the job is, and everyone where it stands; a display needs no more.
+/// How often rank 0 reports the job's progress and every worker its position. This is enough for a
+/// display.
 pub const PROGRESS_PERIOD: Duration = Duration::from_millis(500);

@@ -1,11 +1,11 @@
-//! A committed checkpoint as the leader describes it to workers and agents.
+//! Parses the leader's description of a committed checkpoint, for workers and agents.
 
 use convoy_checkpoint::{Digest, FORMAT_VERSION, Holder, Manifest, SliceRecord};
 use convoy_common::ids::{EpochIndex, Generation, NodeId, Rank, StepIndex};
 use convoy_proto::v1;
 use convoy_wire::{parse_attempt, parse_job_id};
 
-/// The manifest that belongs beside its slices.
+/// Converts the message to the manifest that is stored next to the checkpoint's slices.
 ///
 /// # Errors
 /// If an id or a digest is malformed.
@@ -20,26 +20,26 @@ pub fn parse_manifest(wire: v1::Manifest) -> anyhow::Result<Manifest> {
         slices: wire
             .slices
             .into_iter()
-            .map(slice)
+            .map(parse_slice)
             .collect::<anyhow::Result<_>>()?,
         weights_sha256: Digest::try_from(wire.weights_sha256.as_slice())?,
         is_final: wire.r#final,
         holders: wire
             .holders
             .into_iter()
-            .map(holder)
+            .map(parse_holder)
             .collect::<anyhow::Result<_>>()?,
     })
 }
 
-fn holder(wire: v1::Holder) -> anyhow::Result<Holder> {
+fn parse_holder(wire: v1::Holder) -> anyhow::Result<Holder> {
     Ok(Holder {
         node: NodeId::try_from(wire.node_id)?,
         folder: wire.folder.into(),
     })
 }
 
-fn slice(wire: v1::Slice) -> anyhow::Result<SliceRecord> {
+fn parse_slice(wire: v1::Slice) -> anyhow::Result<SliceRecord> {
     Ok(SliceRecord {
         rank: Rank(wire.rank),
         file: wire.file,

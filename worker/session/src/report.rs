@@ -1,13 +1,16 @@
-//! What a worker tells of its groups.
+//! Converts the reports of a worker's membership state machine to protobuf messages.
 
 use convoy_common::ids::{Attempt, Generation, Position, Rank, StepIndex};
 use convoy_membership::Report;
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report as WireReport;
-use convoy_wire as words;
+use convoy_wire as common_wire;
 
-/// The wire form of what membership has to say. `dataset` is what was loaded.
-pub(crate) fn report(report: Report, dataset: Option<&v1::DatasetFingerprint>) -> WireReport {
+/// Encodes a report. `dataset` is the fingerprint of the data that the worker has loaded.
+pub(crate) fn encode_report(
+    report: Report,
+    dataset: Option<&v1::DatasetFingerprint>,
+) -> WireReport {
     match report {
         Report::Stopped {
             attempt,
@@ -15,8 +18,8 @@ pub(crate) fn report(report: Report, dataset: Option<&v1::DatasetFingerprint>) -
             generation_start,
             state_digest,
         } => WireReport::Stopped(v1::Stopped {
-            attempt: Some(words::attempt(attempt)),
-            position: Some(words::position(position)),
+            attempt: Some(common_wire::attempt(attempt)),
+            position: Some(common_wire::position(position)),
             dataset: dataset.cloned(),
             state_digest: state_digest.0.to_vec(),
             generation_start: generation_start.0,
@@ -25,7 +28,7 @@ pub(crate) fn report(report: Report, dataset: Option<&v1::DatasetFingerprint>) -
             attempt,
             state_digest,
         } => WireReport::Ready(v1::Ready {
-            attempt: Some(words::attempt(attempt)),
+            attempt: Some(common_wire::attempt(attempt)),
             state_digest: state_digest.0.to_vec(),
         }),
         Report::Broken {
@@ -65,14 +68,14 @@ pub(crate) fn report(report: Report, dataset: Option<&v1::DatasetFingerprint>) -
 
 fn next_ready(attempt: Attempt) -> WireReport {
     WireReport::NextReady(v1::NextReady {
-        attempt: Some(words::attempt(attempt)),
+        attempt: Some(common_wire::attempt(attempt)),
     })
 }
 
 fn entered(attempt: Attempt, generation: Generation, start: StepIndex) -> WireReport {
     WireReport::Entered(v1::Entered {
         generation: generation.0,
-        attempt: Some(words::attempt(attempt)),
+        attempt: Some(common_wire::attempt(attempt)),
         start_step: start.0,
     })
 }
@@ -80,8 +83,8 @@ fn entered(attempt: Attempt, generation: Generation, start: StepIndex) -> WireRe
 fn left(attempt: Attempt, generation: Generation, position: Position) -> WireReport {
     WireReport::Left(v1::Left {
         generation: generation.0,
-        attempt: Some(words::attempt(attempt)),
-        position: Some(words::position(position)),
+        attempt: Some(common_wire::attempt(attempt)),
+        position: Some(common_wire::position(position)),
     })
 }
 
@@ -92,7 +95,7 @@ fn broken(
     unreachable: &[Rank],
 ) -> WireReport {
     WireReport::Broken(v1::CollectiveBroken {
-        attempt: Some(words::attempt(attempt)),
+        attempt: Some(common_wire::attempt(attempt)),
         generation: generation.0,
         reason,
         unreachable_ranks: unreachable.iter().map(|rank| rank.0).collect(),
@@ -101,7 +104,7 @@ fn broken(
 
 fn restore_failed(attempt: Attempt, step: StepIndex, reason: String) -> WireReport {
     WireReport::RestoreFailed(v1::RestoreFailed {
-        attempt: Some(words::attempt(attempt)),
+        attempt: Some(common_wire::attempt(attempt)),
         step: step.0,
         reason,
     })
@@ -110,6 +113,6 @@ fn restore_failed(attempt: Attempt, step: StepIndex, reason: String) -> WireRepo
 fn trained(generation: Generation, position: Position) -> WireReport {
     WireReport::Trained(v1::Trained {
         generation: generation.0,
-        position: Some(words::position(position)),
+        position: Some(common_wire::position(position)),
     })
 }

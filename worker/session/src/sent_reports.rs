@@ -1,96 +1,101 @@
-//! What a worker has told the coordinator, and tells it again when a session was lost.
+//! Remembers a worker's reports to the coordinator, to resend them after a lost session.
 //!
-//! A report that was sent into a dying session may not have arrived, and nobody says so. So in the next session the worker says
-//! again that it has loaded, how it stands in its newest attempt, its evaluations, and the newest slices that it wrote; the coordinator
-//! takes each once. Not kept is what a later report makes up for.
+//! Reports are not acknowledged, so those sent just before a disconnect may be lost. In a new
+//! session the worker resends its `Loaded` report, its state in the newest attempt, its evaluations
+//! and its latest checkpoint slices. The coordinator ignores duplicates. Reports that a later one
+//! supersedes are not kept.
 
 use std::collections::VecDeque;
 
-use convoy_membership::{Output, Report as Decided};
+use convoy_membership::{Output, Report as MembershipReport};
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report;
 
-use crate::report::report;
+use crate::report::encode_report;
 
-/// More than a worker says between two signs of life of a session, and fewer than the checkpoints that the coordinator
-/// remembers, so that it still knows each.
+/// More slices than a worker writes between two session heartbeats, but fewer than the checkpoints
+/// that the coordinator remembers, so that it recognises each.
 const MAX_SLICES: usize = 16;
 
-/// As many as the coordinators remember. Nothing makes up for one that is missing: the audit of the job needs each.
+/// Matches the coordinator's limit. No later report replaces a lost evaluation, and the job's audit
+/// needs all of them.
 const MAX_EVALUATIONS: usize = 1_000;
 
 /// The newest reports that must not be lost.
 #[derive(Debug, Default)]
 pub struct SentReports {
     loaded: Option<Report>,
-    /// The newest generation that the worker entered. It may be over before a coordinator hears that it began, and what was done in it counts.
+    /// The newest generation entered. It is kept after the generation ends, because its work counts
+    /// even if no coordinator saw it start.
     entered: Option<Report>,
-    /// The last word about the newest attempt; what an older attempt came to matters no more.
+    /// The latest report about the newest attempt.
     attempt: Option<Report>,
-    /// The last word about the group that is to follow.
+    /// The latest report about a planned switch.
     next: Option<Report>,
-    /// Of any generation, oldest first.
+    /// From all generations, oldest first.
     evaluations: VecDeque<Report>,
-    /// The same.
+    /// From all generations, oldest first.
     slices: VecDeque<Report>,
 }
 
-/// What becomes of a report.
-enum Keeping {
-    /// Until the worker ends.
+/// How long a report is kept for resending.
+enum Retention {
+    /// Until the worker exits.
     Loaded,
     /// Until the worker enters another generation.
     Entered,
-    /// Until there is another about an attempt.
+    /// Until the next report about an attempt.
     Attempt,
-    /// Until there are far more.
+    /// While it is among the last `MAX_EVALUATIONS`.
     Evaluation,
-    /// For some time.
+    /// While it is among the last `MAX_SLICES`.
     Slice,
-    Not,
+    Never,
 }
 
 impl SentReports {
-    /// The wire form of what membership has to say, which is being said. `dataset` is what was loaded.
-    pub fn decided(
+    /// Encodes an outgoing membership report and records it. `dataset` is the fingerprint of the
+    /// loaded data.
+    pub fn encode_and_record(
         &mut self,
-        decided: Decided,
+        membership_report: MembershipReport,
         dataset: Option<&v1::DatasetFingerprint>,
     ) -> Report {
-        let is_of_next = matches!(
-            decided,
-            Decided::NextReady { .. } | Decided::NextBroken { .. }
+        let is_switch_report = matches!(
+            membership_report,
+            MembershipReport::NextReady { .. } | MembershipReport::NextBroken { .. }
         );
-        let wire = report(decided, dataset);
-        if is_of_next {
-            // Even if it is that it broke.
+        let wire = encode_report(membership_report, dataset);
+        if is_switch_report {
+            // `record` can't handle this: on the wire, `NextBroken` is the same as `Broken`.
             self.next = Some(wire.clone());
         } else {
-            self.note(&wire);
+            self.record(&wire);
         }
         wire
     }
 
-    /// This is being said.
-    pub fn note(&mut self, report: &Report) {
-        match keeping(report) {
-            Keeping::Loaded => self.loaded = Some(report.clone()),
-            Keeping::Entered => self.entered = Some(report.clone()),
-            Keeping::Attempt => self.attempt = Some(report.clone()),
-            Keeping::Evaluation => {
-                // Each generation tells of the newest one before it.
+    /// Records an outgoing report if it may need to be resent.
+    pub fn record(&mut self, report: &Report) {
+        match retention(report) {
+            Retention::Loaded => self.loaded = Some(report.clone()),
+            Retention::Entered => self.entered = Some(report.clone()),
+            Retention::Attempt => self.attempt = Some(report.clone()),
+            Retention::Evaluation => {
+                // Deduplicate: each generation repeats the last evaluation before it.
                 self.evaluations
-                    .retain(|known| evaluated(known) != evaluated(report));
-                keep(&mut self.evaluations, report, MAX_EVALUATIONS);
+                    .retain(|existing| evaluation_step(existing) != evaluation_step(report));
+                push_bounded(&mut self.evaluations, report, MAX_EVALUATIONS);
             }
-            Keeping::Slice => keep(&mut self.slices, report, MAX_SLICES),
-            Keeping::Not => {}
+            Retention::Slice => push_bounded(&mut self.slices, report, MAX_SLICES),
+            Retention::Never => {}
         }
     }
 
-    /// Membership has decided this. Where a newer attempt is adopted, or the newest one trains, what was said about it is answered.
-    pub fn follow<C>(&mut self, decided: &Output<C>) {
-        match decided {
+    /// Drops the reports that become obsolete when the worker adopts a newer attempt or starts
+    /// training.
+    pub fn on_output<C>(&mut self, output: &Output<C>) {
+        match output {
             Output::QueryState { .. } => {
                 self.attempt = None;
                 self.next = None;
@@ -111,20 +116,21 @@ impl SentReports {
         }
     }
 
-    /// What to say again. That a generation began comes before what was done in it, and the last word about the attempt last: it may
-    /// be that everything is done.
+    /// The reports for a new session. A generation's start precedes its results, and the attempt's
+    /// state follows them, because it may announce that training is complete.
     #[must_use]
-    pub fn again(&self) -> Vec<Report> {
-        let standing = self.loaded.iter().chain(&self.entered);
+    pub fn to_resend(&self) -> Vec<Report> {
+        let lifecycle = self.loaded.iter().chain(&self.entered);
         let attempts = self.attempt.iter().chain(&self.next);
-        let facts = self.evaluations.iter().chain(&self.slices);
-        standing.chain(facts).chain(attempts).cloned().collect()
+        let results = self.evaluations.iter().chain(&self.slices);
+        lifecycle.chain(results).chain(attempts).cloned().collect()
     }
 }
 
-/// Whether a worker first says how far the job is: this may be the last that is heard of it, and a short job is over before anyone asks.
+/// Whether the worker sends a progress update before `report`. The report may be its last, and a
+/// short job can end before the first periodic update.
 #[must_use]
-pub fn tells_progress_first(report: &Report) -> bool {
+pub fn needs_progress_first(report: &Report) -> bool {
     match report {
         Report::Evaluated(_)
         | Report::Broken(_)
@@ -149,35 +155,36 @@ pub fn tells_progress_first(report: &Report) -> bool {
     }
 }
 
-fn keep(newest: &mut VecDeque<Report>, report: &Report, most: usize) {
-    if newest.len() == most {
-        newest.pop_front();
+fn push_bounded(queue: &mut VecDeque<Report>, report: &Report, capacity: usize) {
+    if queue.len() == capacity {
+        queue.pop_front();
     }
-    newest.push_back(report.clone());
+    queue.push_back(report.clone());
 }
 
-/// After how many steps, if it is an evaluation.
-fn evaluated(report: &Report) -> Option<u64> {
+/// The step of an evaluation report; `None` for other reports.
+fn evaluation_step(report: &Report) -> Option<u64> {
     let Report::Evaluated(evaluated) = report else {
         return None;
     };
     Some(evaluated.evaluation.as_ref()?.step)
 }
 
-fn keeping(report: &Report) -> Keeping {
+fn retention(report: &Report) -> Retention {
     match report {
-        Report::Loaded(_) => Keeping::Loaded,
+        Report::Loaded(_) => Retention::Loaded,
         Report::Stopped(_)
         | Report::Ready(_)
         | Report::Broken(_)
         | Report::RestoreFailed(_)
         | Report::Left(_)
-        | Report::Trained(_) => Keeping::Attempt,
-        Report::Entered(_) => Keeping::Entered,
-        Report::Evaluated(_) => Keeping::Evaluation,
-        Report::SliceWritten(_) => Keeping::Slice,
-        // Who is told in a new session to write or delete it again says it again; the next group has its own way here; the next
-        // comparison makes up for one that was lost.
+        | Report::Trained(_) => Retention::Attempt,
+        Report::Entered(_) => Retention::Entered,
+        Report::Evaluated(_) => Retention::Evaluation,
+        Report::SliceWritten(_) => Retention::Slice,
+        // The coordinator repeats manifest and delete requests in a new session.
+        // `encode_and_record` keeps switch reports. A lost state comparison is superseded by the
+        // next.
         Report::ManifestWritten(_)
         | Report::CheckpointDeleted(_)
         | Report::NextReady(_)
@@ -187,7 +194,7 @@ fn keeping(report: &Report) -> Keeping {
         | Report::Pulse(_)
         | Report::StateHeld(_)
         | Report::ShardComputed(_)
-        | Report::Failed(_) => Keeping::Not,
+        | Report::Failed(_) => Retention::Never,
     }
 }
 
@@ -219,75 +226,75 @@ mod tests {
     }
 
     #[test]
-    fn running_generation_and_the_group_that_is_to_follow_are_said_again_together() {
-        let mut said = SentReports::default();
+    fn running_generation_and_planned_switch_are_both_resent() {
+        let mut sent = SentReports::default();
         let entered = Report::Entered(v1::Entered::default());
         let attempt = Attempt::default();
-        said.note(&entered);
-        let next = said.decided(Decided::NextReady { attempt }, None);
+        sent.record(&entered);
+        let next = sent.encode_and_record(MembershipReport::NextReady { attempt }, None);
         assert!(matches!(next, Report::NextReady(_)));
-        said.note(&written(3));
-        assert_eq!(said.again(), [entered.clone(), written(3), next]);
-        let broken = Decided::NextBroken {
+        sent.record(&written(3));
+        assert_eq!(sent.to_resend(), [entered.clone(), written(3), next]);
+        let broken = MembershipReport::NextBroken {
             attempt,
             generation: Generation::default(),
             reason: "nobody came".to_owned(),
             unreachable: Vec::new(),
         };
-        let broken = said.decided(broken, None);
-        assert_eq!(said.again(), [entered.clone(), written(3), broken]);
-        said.follow(&SWITCHED);
-        said.note(&entered);
-        assert_eq!(said.again(), [entered, written(3)]);
+        let broken = sent.encode_and_record(broken, None);
+        assert_eq!(sent.to_resend(), [entered.clone(), written(3), broken]);
+        sent.on_output(&SWITCHED);
+        sent.record(&entered);
+        assert_eq!(sent.to_resend(), [entered, written(3)]);
     }
 
     #[test]
-    fn newest_facts_are_said_again_and_what_is_made_up_for_is_not() {
-        let mut said = SentReports::default();
-        said.note(&loaded());
-        said.note(&Report::Progress(v1::Progress::default()));
+    fn latest_slices_are_resent_but_progress_is_not() {
+        let mut sent = SentReports::default();
+        sent.record(&loaded());
+        sent.record(&Report::Progress(v1::Progress::default()));
         for step in 0..20 {
-            said.note(&written(step));
+            sent.record(&written(step));
         }
         let mut expected = vec![loaded()];
         expected.extend((4..20).map(written));
-        assert_eq!(said.again(), expected);
-        assert_eq!(said.again(), expected, "each time anew");
+        assert_eq!(sent.to_resend(), expected);
+        assert_eq!(sent.to_resend(), expected, "each time anew");
     }
 
     #[test]
-    fn evaluation_is_said_again_however_much_was_written_since() {
-        let mut said = SentReports::default();
+    fn evaluation_is_resent_after_any_number_of_slices() {
+        let mut sent = SentReports::default();
         let evaluated = Report::Evaluated(v1::Evaluated::default());
-        said.note(&evaluated);
+        sent.record(&evaluated);
         for step in 0..40 {
-            said.note(&written(step));
+            sent.record(&written(step));
         }
-        assert_eq!(said.again().first(), Some(&evaluated));
+        assert_eq!(sent.to_resend().first(), Some(&evaluated));
     }
 
     #[test]
-    fn generation_whose_beginning_nobody_heard_of_is_said_again_after_it_broke() {
-        let mut said = SentReports::default();
+    fn entered_report_is_resent_after_the_generation_stopped() {
+        let mut sent = SentReports::default();
         let entered = Report::Entered(v1::Entered::default());
         let evaluated = Report::Evaluated(v1::Evaluated::default());
-        said.note(&entered);
-        said.note(&evaluated);
+        sent.record(&entered);
+        sent.record(&evaluated);
         let attempt = Attempt::default();
-        said.follow(&Output::<()>::QueryState { attempt });
-        assert_eq!(said.again(), [entered, evaluated]);
+        sent.on_output(&Output::<()>::QueryState { attempt });
+        assert_eq!(sent.to_resend(), [entered, evaluated]);
     }
 
     #[test]
-    fn of_several_attempts_only_the_last_word_about_the_newest_is_said_again() {
-        let mut said = SentReports::default();
-        said.note(&ready());
-        said.note(&broken());
-        said.note(&written(3));
-        assert_eq!(said.again(), [written(3), broken()]);
-        said.follow(&SWITCHED);
-        assert_eq!(said.again(), [written(3)]);
-        said.note(&ready());
-        assert_eq!(said.again(), [written(3), ready()]);
+    fn only_the_latest_attempt_report_is_resent() {
+        let mut sent = SentReports::default();
+        sent.record(&ready());
+        sent.record(&broken());
+        sent.record(&written(3));
+        assert_eq!(sent.to_resend(), [written(3), broken()]);
+        sent.on_output(&SWITCHED);
+        assert_eq!(sent.to_resend(), [written(3)]);
+        sent.record(&ready());
+        assert_eq!(sent.to_resend(), [written(3), ready()]);
     }
 }

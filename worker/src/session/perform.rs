@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use convoy_common::ids::Rank;
 use convoy_membership::{Input, Output, Report};
 use convoy_proto::v1;
-use convoy_session::tells_progress_first;
+use convoy_session::needs_progress_first;
 use tokio::time::sleep;
 
 use super::{End, Worker, WrittenManifest};
@@ -24,7 +24,7 @@ impl Worker<'_> {
     }
 
     async fn perform(&mut self, output: Output<Checkpoint>) -> ControlFlow<End> {
-        self.sent.follow(&output);
+        self.sent.on_output(&output);
         match output {
             // As a rule the end of a group that was told to end.
             Output::Ignored { description: what } => tracing::info!(what, "ignored"),
@@ -99,7 +99,7 @@ impl Worker<'_> {
             } => tracing::info!(%generation, ?position, "left: the others switched"),
             Report::Trained { .. } | Report::Ready { .. } | Report::NextReady { .. } => {}
         }
-        let wire = self.sent.decided(report, self.dataset.as_ref());
+        let wire = self.sent.encode_and_record(report, self.dataset.as_ref());
         self.send_news(wire).await;
     }
 
@@ -130,12 +130,12 @@ impl Worker<'_> {
     }
 
     pub(super) async fn report(&mut self, report: v1::worker_report::Report) {
-        self.sent.note(&report);
+        self.sent.record(&report);
         self.send_news(report).await;
     }
 
     async fn send_news(&mut self, report: v1::worker_report::Report) {
-        if tells_progress_first(&report) {
+        if needs_progress_first(&report) {
             self.report_progress().await;
         }
         self.send(report).await;

@@ -10,7 +10,9 @@ use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_directive::Directive;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::{Action, CopiesMade, Drain, Obituary, Roster, Started, parse_desired};
+use convoy_session::agent::{
+    Drain, ExitReport, RecentCopies, Roster, RosterAction, StartedWorker, parse_desired,
+};
 
 use super::copies::{Order, node_id};
 use super::faults::Fate;
@@ -43,7 +45,7 @@ pub(crate) struct Agent {
     is_departing: bool,
     /// What it is to do about copies; it is at the first.
     pub(crate) orders: VecDeque<Order>,
-    pub(crate) copies: CopiesMade,
+    pub(crate) copies: RecentCopies,
 }
 
 #[derive(Default)]
@@ -100,7 +102,7 @@ impl World {
             lives: BTreeMap::new(),
             is_departing: false,
             orders: VecDeque::new(),
-            copies: CopiesMade::default(),
+            copies: RecentCopies::default(),
         };
         self.agents.insert(process, agent);
         self.draw_kind(process);
@@ -128,7 +130,7 @@ impl World {
             return;
         };
         agent.drain.session_opened();
-        let (again, leaving) = (agent.copies.again(), agent.leaving());
+        let (again, leaving) = (agent.copies.to_resend(), agent.leaving());
         let actions = agent.roster.session_opened();
         for report in again.into_iter().chain(leaving) {
             self.say(process, Up::Agent(report));
@@ -152,7 +154,7 @@ impl World {
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
-        if !agent.drain.begin("it was told to end", now) {
+        if !agent.drain.start("it was told to end", now) {
             // A second time, it does not wait any longer.
             return self.agent_departs(process);
         }
@@ -192,7 +194,7 @@ impl World {
             return;
         };
         if !std::mem::replace(&mut agent.is_departing, true) {
-            let actions = agent.roster.leave();
+            let actions = agent.roster.shut_down();
             self.act(process, actions);
         }
         let mut agents = self.agents.get(&process).into_iter();
@@ -209,7 +211,7 @@ impl World {
         if agent.is_departing {
             return self.agent_departs(process);
         }
-        if agent.drain.goes_now(!agent.roster.is_empty()).is_some() {
+        if agent.drain.exit_reason(!agent.roster.is_empty()).is_some() {
             self.check_departure(agent.node);
             self.check_last_copies(process);
             self.see("agents that ended when nobody worked there");
@@ -225,14 +227,14 @@ impl World {
             Directive::Desired(desired) => {
                 let parsed = parse_desired(desired).expect("coordinators make sense");
                 let (desired, departing, may_go) = parsed;
-                agent.drain.told(may_go);
-                let mut actions = agent.roster.depart(departing);
-                actions.extend(agent.roster.desire(desired));
+                agent.drain.on_release(may_go);
+                let mut actions = agent.roster.set_departing(departing);
+                actions.extend(agent.roster.set_desired(desired));
                 self.act(process, actions);
                 self.go_if_drained(process);
             }
             Directive::Welcome(welcome) => {
-                agent.drain.welcomed(welcome.lets_go);
+                agent.drain.on_welcome(welcome.lets_go);
                 self.report_inputs(process, true);
             }
             Directive::Shutdown(v1::Shutdown { reason }) => panic!("nobody shuts down: {reason}"),
@@ -249,10 +251,10 @@ impl World {
         Ok(())
     }
 
-    fn act(&mut self, process: u64, actions: Vec<Action>) {
+    fn act(&mut self, process: u64, actions: Vec<RosterAction>) {
         for action in actions {
             match action {
-                Action::Start(assignment) => {
+                RosterAction::Start(assignment) => {
                     if let Some(agent) = self.agents.get_mut(&process) {
                         let worker = assignment.worker;
                         agent.lives.insert(worker.clone(), Life::default());
@@ -262,7 +264,7 @@ impl World {
                         }
                     }
                 }
-                Action::Stop(worker) => {
+                RosterAction::Stop(worker) => {
                     let agent = self.agents.get_mut(&process);
                     if let Some(life) = agent.and_then(|agent| agent.lives.get_mut(&worker)) {
                         life.is_stopped = true;
@@ -272,12 +274,12 @@ impl World {
                         }
                     }
                 }
-                Action::ReportStarted(started) => {
+                RosterAction::ReportStarted(started) => {
                     if let Some(agent) = self.agents.get(&process) {
                         self.say(process, Up::Agent(agent.roster.start_report(&started)));
                     }
                 }
-                Action::ReportEnded(obituary) => {
+                RosterAction::ReportExited(obituary) => {
                     if let Some(agent) = self.agents.get(&process) {
                         self.say(process, Up::Agent(agent.roster.exit_report(obituary)));
                     }
@@ -322,7 +324,7 @@ impl World {
         if let Some(life) = agent.lives.get_mut(worker) {
             life.process = Some(begun);
         }
-        let actions = agent.roster.started(Started {
+        let actions = agent.roster.on_started(StartedWorker {
             worker: worker.clone(),
             pid: pid(begun),
             log_path: LOG.into(),
@@ -343,22 +345,22 @@ impl World {
         }
     }
 
-    fn buried(&mut self, process: u64, obituary: Obituary) {
+    fn buried(&mut self, process: u64, obituary: ExitReport) {
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
         agent.lives.remove(&obituary.worker);
-        let actions = agent.roster.ended(obituary);
+        let actions = agent.roster.on_exited(obituary);
         self.act(process, actions);
         self.go_if_drained(process);
     }
 }
 
-fn obituary(worker: &WorkerRef, pid: Option<u32>, (how, cause): (&str, ExitCause)) -> Obituary {
-    Obituary {
+fn obituary(worker: &WorkerRef, pid: Option<u32>, (how, cause): (&str, ExitCause)) -> ExitReport {
+    ExitReport {
         worker: worker.clone(),
         pid,
-        how: how.to_owned(),
+        description: how.to_owned(),
         cause,
         last_lines: Vec::new(),
         log_path: pid.map(|_| LOG.into()),

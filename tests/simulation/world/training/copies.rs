@@ -168,7 +168,7 @@ impl World {
         };
         let report = Report::Copied(copied);
         if let Some(agent) = self.agents.get_mut(&process) {
-            agent.copies.note(&report);
+            agent.copies.record(&report);
             self.say(process, Up::Agent(report));
         }
     }

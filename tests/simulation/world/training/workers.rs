@@ -8,7 +8,7 @@ use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report;
 use convoy_session::{
-    Instruction, PROGRESS_PERIOD, SentReports, parse_instruction, tells_progress_first,
+    Instruction, PROGRESS_PERIOD, SentReports, needs_progress_first, parse_instruction,
 };
 use convoy_wire as words;
 use convoy_wire::MalformedMessage;
@@ -147,7 +147,7 @@ impl World {
         if !worker.replica.has_begun() {
             return self.replica_begins(process);
         }
-        for report in worker.said.again() {
+        for report in worker.said.to_resend() {
             self.say(process, Up::Worker(report));
         }
     }
@@ -204,7 +204,7 @@ impl World {
         let Some(worker) = self.workers.get_mut(&process) else {
             return Ok(());
         };
-        worker.said.follow(&output);
+        worker.said.on_output(&output);
         match output {
             Output::Ignored { description: what } => {
                 let me = worker.me.worker;
@@ -270,7 +270,7 @@ impl World {
         self.membership_decided(process, &report);
         let dataset = dataset(self.plan.samples);
         if let Some(worker) = self.workers.get_mut(&process) {
-            let report = worker.said.decided(report, Some(&dataset));
+            let report = worker.said.encode_and_record(report, Some(&dataset));
             self.say_news(process, report);
         }
     }
@@ -280,14 +280,14 @@ impl World {
             && self.is_mutated(Mutation::EvaluationsAreSaidOnce);
         if let Some(worker) = self.workers.get_mut(&process) {
             if !is_forgotten {
-                worker.said.note(&report);
+                worker.said.record(&report);
             }
             self.say_news(process, report);
         }
     }
 
     fn say_news(&mut self, process: u64, report: Report) {
-        if tells_progress_first(&report) {
+        if needs_progress_first(&report) {
             self.report_progress(process);
         }
         self.say(process, Up::Worker(report));

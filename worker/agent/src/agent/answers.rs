@@ -129,7 +129,7 @@ impl Agent {
 
     /// What the coordinator before may not have heard.
     pub(super) async fn report_again(&self) {
-        for report in self.copies.again() {
+        for report in self.copies.to_resend() {
             self.report(report).await;
         }
         self.report_leaving().await;

@@ -2,12 +2,12 @@
 
 use convoy_proto::v1;
 use convoy_proto::v1::agent_directive::Directive;
-use convoy_session::agent::{Action, parse_desired};
+use convoy_session::agent::{RosterAction, parse_desired};
 
 use super::{Agent, Departure};
 
 impl Agent {
-    pub(super) async fn obey(&mut self, directive: Directive) -> Vec<Action> {
+    pub(super) async fn obey(&mut self, directive: Directive) -> Vec<RosterAction> {
         match directive {
             Directive::Welcome(v1::Welcome {
                 term,
@@ -17,7 +17,7 @@ impl Agent {
             }) => {
                 self.remember_cluster().await;
                 tracing::debug!(term, "welcome");
-                self.drain.welcomed(lets_go);
+                self.drain.on_welcome(lets_go);
                 self.welcome_inputs(orders_inputs).await
             }
             Directive::Inputs(orders) => self.order_inputs(orders),
@@ -64,14 +64,14 @@ impl Agent {
         }
     }
 
-    async fn desire(&mut self, desired: v1::DesiredWorkers) -> Vec<Action> {
+    async fn desire(&mut self, desired: v1::DesiredWorkers) -> Vec<RosterAction> {
         match parse_desired(desired) {
             Ok((desired, departing, may_go)) => {
-                self.drain.told(may_go);
-                let ended = self.roster.depart(departing);
+                self.drain.on_release(may_go);
+                let ended = self.roster.set_departing(departing);
                 ended
                     .into_iter()
-                    .chain(self.roster.desire(desired))
+                    .chain(self.roster.set_desired(desired))
                     .collect()
             }
             Err(error) => {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::{Action, Obituary};
+use convoy_session::agent::{ExitReport, RosterAction};
 use tokio::sync::mpsc;
 
 use super::{Agent, Event};
@@ -44,7 +44,7 @@ impl Agent {
         tokio::spawn(async move { check_disks(&workplace, &events).await });
     }
 
-    pub(super) async fn disks_checked(&mut self, status: DiskStatus) -> Vec<Action> {
+    pub(super) async fn disks_checked(&mut self, status: DiskStatus) -> Vec<RosterAction> {
         if self.fitness.disk.problem.is_some() && status.problem.is_none() {
             // The last trial may have failed for the same cause.
             self.begin_trial();
@@ -76,7 +76,7 @@ impl Agent {
     }
 
     /// A worker that ended by itself without being asked may have met something that the next one meets too.
-    pub(super) fn doubt_after(&mut self, obituary: &Obituary) {
+    pub(super) fn doubt_after(&mut self, obituary: &ExitReport) {
         if obituary.has_failed() {
             self.begin_trial();
         }

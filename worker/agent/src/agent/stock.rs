@@ -5,7 +5,7 @@ use std::sync::Arc;
 use convoy_common::inputs::InputReport;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::Action;
+use convoy_session::agent::RosterAction;
 use convoy_wire::inputs as wire;
 use tokio::sync::mpsc;
 
@@ -34,18 +34,18 @@ impl Stock {
 }
 
 impl Agent {
-    pub(super) async fn welcome_inputs(&mut self, orders_inputs: bool) -> Vec<Action> {
+    pub(super) async fn welcome_inputs(&mut self, orders_inputs: bool) -> Vec<RosterAction> {
         self.stock.is_asked_for = orders_inputs;
         self.stock.inputs.welcomed(orders_inputs);
         self.report_inputs().await
     }
 
-    pub(super) async fn inputs_changed(&mut self, report: InputReport) -> Vec<Action> {
+    pub(super) async fn inputs_changed(&mut self, report: InputReport) -> Vec<RosterAction> {
         self.stock.newest = Some(report);
         self.report_inputs().await
     }
 
-    pub(super) fn order_inputs(&self, orders: v1::InputOrders) -> Vec<Action> {
+    pub(super) fn order_inputs(&self, orders: v1::InputOrders) -> Vec<RosterAction> {
         match wire::parse_orders(orders) {
             Ok(orders) => self.stock.inputs.obey(orders),
             Err(error) => tracing::error!(%error, "orders about inputs are not used"),
@@ -53,7 +53,7 @@ impl Agent {
         Vec::new()
     }
 
-    async fn report_inputs(&self) -> Vec<Action> {
+    async fn report_inputs(&self) -> Vec<RosterAction> {
         if let Some(report) = self
             .stock
             .newest

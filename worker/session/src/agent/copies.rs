@@ -1,4 +1,4 @@
-//! What an agent says again of the copies that it made.
+//! Remembers an agent's recent checkpoint copies, to report them again after it reconnects.
 
 use std::collections::VecDeque;
 
@@ -6,33 +6,33 @@ use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::copied::Outcome;
 
-/// More than an agent makes between two signs of life of a session.
-const MAX_SAID: usize = 16;
+/// More than an agent copies between two session heartbeats.
+const MAX_COPIES: usize = 16;
 
-/// The newest copies that this agent made. It tells each new leader of them, as the one that asked for a copy may be gone before it is
-/// recorded, and nobody would delete it then.
+/// The agent's latest copies, which it reports to each new leader. The leader that requested a copy
+/// may fail before recording it, and the copy would then never be deleted.
 #[derive(Debug, Default)]
-pub struct CopiesMade(VecDeque<v1::Copied>);
+pub struct RecentCopies(VecDeque<v1::Copied>);
 
-impl CopiesMade {
-    /// This is being reported.
-    pub fn note(&mut self, report: &Report) {
+impl RecentCopies {
+    /// Records an outgoing report if it is about a copy.
+    pub fn record(&mut self, report: &Report) {
         let Report::Copied(copied) = report else {
             return;
         };
-        let Self(made) = self;
-        made.retain(|known| known.which != copied.which);
+        let Self(copies) = self;
+        copies.retain(|existing| existing.which != copied.which);
         if let Some(Outcome::Folder(_)) = copied.outcome {
-            made.push_back(copied.clone());
+            copies.push_back(copied.clone());
         }
-        if made.len() > MAX_SAID {
-            made.pop_front();
+        if copies.len() > MAX_COPIES {
+            copies.pop_front();
         }
     }
 
-    /// What to say in a new session.
+    /// The reports to send at the start of a new session.
     #[must_use]
-    pub fn again(&self) -> Vec<Report> {
+    pub fn to_resend(&self) -> Vec<Report> {
         self.0.iter().cloned().map(Report::Copied).collect()
     }
 }

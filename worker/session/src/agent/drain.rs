@@ -1,82 +1,91 @@
-//! How long an agent that is to go waits for its workers' jobs to go on without them.
+//! Graceful shutdown of an agent: decides how long it waits for jobs to move off its node.
 
 use std::ops::Add;
 use std::time::Duration;
 
-/// Coordinators that are restarted or elect another leader are back sooner; those of a cluster that ends never are.
-const ABSENCE_LIMIT: Duration = Duration::from_secs(3);
+/// How long a draining agent waits for a coordinator. A restart or an election takes less; after a
+/// cluster shutdown none returns.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Whether the agent is about to go, and until when it goes on serving its workers. `T` is a moment.
+/// Tracks whether the agent is draining, and until when it keeps serving its workers. `T` is a
+/// point in time.
 #[derive(Debug)]
 pub struct Drain<T> {
-    limit: Duration,
-    /// Since when no coordinator is in reach.
-    absent_since: Option<T>,
-    /// Why the agent is to go, and when it does at the latest.
-    begun: Option<(String, T)>,
-    /// Whether no coordinator has said yet that the agent may go: a state may lie on this node alone.
+    timeout: Duration,
+    /// Set while no coordinator is reachable.
+    disconnected_since: Option<T>,
+    /// The drain's reason and deadline, once it has started.
+    request: Option<(String, T)>,
+    /// True until a coordinator releases the agent, since this node may hold the only copy of a
+    /// job's state.
     is_needed: bool,
 }
 
 impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
-    /// Not begun; without a session.
+    /// Creates the state of an agent that is neither draining nor connected.
     #[must_use]
-    pub fn new(limit: Duration, now: T) -> Self {
+    pub fn new(timeout: Duration, now: T) -> Self {
         Self {
-            limit,
-            absent_since: Some(now),
-            begun: None,
+            timeout,
+            disconnected_since: Some(now),
+            request: None,
             is_needed: true,
         }
     }
 
-    /// A session begins with a coordinator that says when the agent may go, or with one of an older build, which never does.
-    pub fn welcomed(&mut self, lets_go: bool) {
-        self.is_needed = lets_go;
+    /// Handles the start of a session. Older coordinators never release agents, so the agent
+    /// doesn't wait for them to.
+    pub fn on_welcome(&mut self, supports_release: bool) {
+        self.is_needed = supports_release;
     }
 
-    /// The coordinator says whether the agent may go.
-    pub fn told(&mut self, may_go: bool) {
-        self.is_needed &= !may_go;
+    /// Records the coordinator's decision on whether the agent may exit.
+    pub fn on_release(&mut self, may_exit: bool) {
+        self.is_needed &= !may_exit;
     }
 
-    /// Begins it, unless it was begun or there is no time for it. Says whether it did.
-    pub fn begin(&mut self, reason: &str, now: T) -> bool {
-        let begins = self.begun.is_none() && !self.limit.is_zero();
-        if begins {
-            self.begun = Some((reason.to_owned(), now + self.limit));
+    /// Starts draining. Returns false if a drain has already started or the timeout is zero.
+    pub fn start(&mut self, reason: &str, now: T) -> bool {
+        let starts = self.request.is_none() && !self.timeout.is_zero();
+        if starts {
+            self.request = Some((reason.to_owned(), now + self.timeout));
         }
-        begins
+        starts
     }
 
-    /// Why the agent is to go; none while it stays.
+    /// Why the agent is draining, or `None` if it is not.
     #[must_use]
     pub fn reason(&self) -> Option<&str> {
-        self.begun.as_ref().map(|(reason, _)| reason.as_str())
+        self.request.as_ref().map(|(reason, _)| reason.as_str())
     }
 
-    /// Why the agent goes now: it was to go, no worker is left here, and no state lies here alone.
+    /// The drain's reason if the agent can exit now: it is draining, has no workers, and is no
+    /// longer needed.
     #[must_use]
-    pub fn goes_now(&self, has_workers: bool) -> Option<&str> {
+    pub fn exit_reason(&self, has_workers: bool) -> Option<&str> {
         self.reason().filter(|_| !has_workers && !self.is_needed)
     }
 
-    /// A coordinator is in reach.
     pub fn session_opened(&mut self) {
-        self.absent_since = None;
+        self.disconnected_since = None;
     }
 
-    /// None is.
     pub fn session_lost(&mut self, now: T) {
-        self.absent_since.get_or_insert(now);
+        self.disconnected_since.get_or_insert(now);
     }
 
-    /// When patience ends; none while the agent stays.
+    /// When the agent stops waiting and exits anyway, or `None` if it is not draining.
     #[must_use]
     pub fn deadline(&self) -> Option<T> {
-        let (_, deadline) = self.begun.as_ref()?;
-        let absent = self.absent_since.map(|since| since + ABSENCE_LIMIT);
-        Some(absent.map_or(*deadline, |absent| absent.min(*deadline)))
+        let (_, deadline) = self.request.as_ref()?;
+        let disconnect_deadline = self
+            .disconnected_since
+            .map(|since| since + DISCONNECT_TIMEOUT);
+        Some(
+            disconnect_deadline.map_or(*deadline, |disconnect_deadline| {
+                disconnect_deadline.min(*deadline)
+            }),
+        )
     }
 }
 
@@ -87,52 +96,52 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn patience_ends_soon_while_no_coordinator_is_in_reach() {
+    fn deadline_is_shortened_while_disconnected() {
         let start = Duration::ZERO;
         let mut drain = Drain::new(MINUTE, start);
         drain.session_opened();
         assert_eq!(drain.deadline(), None);
-        assert!(drain.begin("it was told to", start));
+        assert!(drain.start("it was told to", start));
         assert_eq!(drain.deadline(), Some(start + MINUTE));
         drain.session_lost(start);
         drain.session_lost(start + MINUTE);
-        assert_eq!(drain.deadline(), Some(start + ABSENCE_LIMIT));
+        assert_eq!(drain.deadline(), Some(start + DISCONNECT_TIMEOUT));
         drain.session_opened();
         assert_eq!(drain.deadline(), Some(start + MINUTE));
     }
 
     #[test]
-    fn agent_stays_until_nobody_works_there_and_a_coordinator_lets_it_go() {
+    fn agent_exits_once_it_is_draining_idle_and_released() {
         let mut drain = Drain::new(MINUTE, Duration::ZERO);
-        drain.welcomed(true);
-        drain.told(true);
-        assert_eq!(drain.goes_now(false), None, "nobody told it to go");
-        drain.begin("it was told to", Duration::ZERO);
-        assert_eq!(drain.goes_now(true), None);
-        assert_eq!(drain.goes_now(false), Some("it was told to"));
+        drain.on_welcome(true);
+        drain.on_release(true);
+        assert_eq!(drain.exit_reason(false), None, "nobody told it to go");
+        drain.start("it was told to", Duration::ZERO);
+        assert_eq!(drain.exit_reason(true), None);
+        assert_eq!(drain.exit_reason(false), Some("it was told to"));
     }
 
     #[test]
-    fn agent_is_needed_until_a_coordinator_says_that_it_is_not() {
+    fn agent_is_needed_until_a_coordinator_releases_it() {
         let mut drain = Drain::new(MINUTE, Duration::ZERO);
-        drain.begin("it was told to", Duration::ZERO);
-        let is_needed = |drain: &Drain<Duration>| drain.goes_now(false).is_none();
+        drain.start("it was told to", Duration::ZERO);
+        let is_needed = |drain: &Drain<Duration>| drain.exit_reason(false).is_none();
         assert!(is_needed(&drain), "nobody has said anything yet");
-        drain.welcomed(true);
-        drain.told(false);
+        drain.on_welcome(true);
+        drain.on_release(false);
         assert!(is_needed(&drain));
-        drain.told(true);
+        drain.on_release(true);
         assert!(!is_needed(&drain));
-        drain.welcomed(false);
+        drain.on_welcome(false);
         assert!(!is_needed(&drain), "older coordinators never let it go");
     }
 
     #[test]
-    fn drain_begins_once_and_only_where_there_is_time_for_it() {
+    fn drain_starts_only_once_and_needs_a_nonzero_timeout() {
         let start = Duration::ZERO;
         let mut drain = Drain::new(MINUTE, start);
-        assert!(drain.begin("first", start) && !drain.begin("second", start));
+        assert!(drain.start("first", start) && !drain.start("second", start));
         assert_eq!(drain.reason(), Some("first"));
-        assert!(!Drain::new(Duration::ZERO, start).begin("first", start));
+        assert!(!Drain::new(Duration::ZERO, start).start("first", start));
     }
 }

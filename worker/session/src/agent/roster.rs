@@ -1,7 +1,9 @@
-//! Which workers should run here, which do, and what to do about the difference. Pure: events in, actions out.
+//! Reconciles the worker processes on a node with the set that the coordinator has assigned. Pure:
+//! events in, actions out.
 //!
-//! **Invariant:** at most one life per slot and per (job, worker) at any time: a successor waits until the process before
-//! it was waited for, since two processes would fight for the device and one of them would be fenced anyway.
+//! **Invariant:** there is at most one process per slot and per (job, worker). A replacement waits
+//! until its predecessor is reaped, because the two would compete for the device and one would be
+//! fenced anyway.
 
 #[cfg(test)]
 mod tests;
@@ -16,311 +18,315 @@ use convoy_common::owner::{JobOwner, OwnerToken};
 /// A worker that should run here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// Who.
     pub worker: WorkerRef,
-    /// Where.
     pub slot: SlotIndex,
-    /// The spec of its job.
     pub spec_json: String,
-    /// Finds the folders of its job.
+    /// Identifies the job's folders.
     pub owner: JobOwner,
-    /// Its job is a member's, whose variables, paths and operators are restricted.
+    /// Whether the job was submitted by a non-admin user, so that its variables, paths and
+    /// operators are restricted.
     pub is_confined: bool,
-    /// Lets the worker open sessions; empty where the cluster key does that.
+    /// Authenticates the worker's sessions. Empty if it uses the cluster key instead.
     pub token: String,
 }
 
 /// A worker whose process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Started {
-    /// Who.
+pub struct StartedWorker {
     pub worker: WorkerRef,
-    /// The process.
     pub pid: u32,
-    /// Where it writes what it has to say.
     pub log_path: PathBuf,
 }
 
-/// A worker whose process is gone, or never came to be.
+/// Describes a worker process that exited or failed to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Obituary {
-    /// Who.
+pub struct ExitReport {
     pub worker: WorkerRef,
     /// `None` when it could not be started.
     pub pid: Option<u32>,
-    /// How it ended, or why it never began.
-    pub how: String,
-    /// The same, to decide by.
+    /// How the process exited, or why it didn't start.
+    pub description: String,
     pub cause: ExitCause,
-    /// Of its log, oldest first.
+    /// The last lines of its log, oldest first.
     pub last_lines: Vec<String>,
-    /// `None` when it never had one.
+    /// `None` if no log was created.
     pub log_path: Option<PathBuf>,
 }
 
-impl Obituary {
-    /// Whether it could not be started or gave up, so that the next worker may meet the same.
+impl ExitReport {
+    /// Whether the worker failed to start or exited with an error, which may happen to its
+    /// replacement too.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         matches!(self.cause, ExitCause::NotStarted | ExitCause::Failed)
     }
 }
 
-/// What the shell is to do.
+/// An action for the agent to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Start it, then say so by [`Roster::started`] or [`Roster::ended`].
+pub enum RosterAction {
+    /// Start the worker, then call [`Roster::on_started`] or [`Roster::on_exited`].
     Start(Assignment),
-    /// End it in order; [`Roster::ended`] follows. It may still be starting.
+    /// Stop the worker gracefully, even if it is still starting, then call [`Roster::on_exited`].
     Stop(WorkerRef),
-    /// Tell the coordinator.
-    ReportStarted(Started),
-    /// Tell the coordinator.
-    ReportEnded(Obituary),
+    ReportStarted(StartedWorker),
+    ReportExited(ExitReport),
 }
 
 /// The workers of this node.
 #[derive(Debug)]
 pub struct Roster {
     slots: u32,
-    /// Empty for good once the agent is leaving.
+    /// Stays empty once the agent is shutting down.
     desired: Vec<Assignment>,
-    leaving: bool,
-    lives: BTreeMap<WorkerRef, Life>,
-    /// The newest incarnation that was ever started of each worker: this one and older ones are never started again.
-    newest: BTreeMap<(JobId, WorkerId), Incarnation>,
-    /// Which of the jobs with an id the other fields are about.
+    shutting_down: bool,
+    processes: BTreeMap<WorkerRef, WorkerProcess>,
+    /// Each worker's newest incarnation (process) so far. Neither it nor an older one is started
+    /// again.
+    newest_incarnations: BTreeMap<(JobId, WorkerId), Incarnation>,
+    /// Distinguishes the current job from earlier jobs with the same id.
     tokens: BTreeMap<JobId, OwnerToken>,
-    /// Workers that should not run any more, and whose ends the coordinator waits for.
+    /// Unassigned workers whose exit the coordinator is waiting for.
     departing: Vec<WorkerRef>,
-    /// The ends that the coordinator may not know of: kept while it still names the worker.
-    obituaries: BTreeMap<WorkerRef, Obituary>,
+    /// Exits that the coordinator may have missed. Each is kept while the worker is desired or
+    /// departing.
+    exit_reports: BTreeMap<WorkerRef, ExitReport>,
 }
 
 #[derive(Debug)]
-struct Life {
+struct WorkerProcess {
     slot: SlotIndex,
     /// Set once the process runs.
-    started: Option<Started>,
+    started: Option<StartedWorker>,
     stopping: bool,
-    /// Another job has taken its id, so the coordinator must not hear of it.
+    /// Another job now has the same id, so this process must not be reported.
     is_superseded: bool,
 }
 
 impl Roster {
-    /// Nobody runs, and there is room for so many.
+    /// Creates an empty roster with `slots` worker slots.
     #[must_use]
     pub fn new(slots: u32) -> Self {
         Self {
             slots,
             desired: Vec::new(),
-            leaving: false,
-            lives: BTreeMap::new(),
-            newest: BTreeMap::new(),
+            shutting_down: false,
+            processes: BTreeMap::new(),
+            newest_incarnations: BTreeMap::new(),
             tokens: BTreeMap::new(),
             departing: Vec::new(),
-            obituaries: BTreeMap::new(),
+            exit_reports: BTreeMap::new(),
         }
     }
 
-    /// The coordinator waits for the ends of these, which should not run any more. Who runs is ended by [`Roster::desire`], which follows;
-    /// one of whom nothing is known was given up on before this node heard of it.
-    pub fn depart(&mut self, departing: Vec<WorkerRef>) -> Vec<Action> {
+    /// Sets the workers whose exit the coordinator is waiting for, and reports those without a
+    /// process, including any never assigned here. Running ones are stopped by the following call
+    /// of [`Roster::set_desired`].
+    pub fn set_departing(&mut self, departing: Vec<WorkerRef>) -> Vec<RosterAction> {
         self.departing.clone_from(&departing);
         let mut actions = Vec::new();
         for worker in departing {
-            if self.lives.contains_key(&worker) {
+            if self.processes.contains_key(&worker) {
                 continue;
             }
-            self.bar(&worker);
-            let obituary = self.obituaries.entry(worker.clone());
-            let obituary =
-                obituary.or_insert_with(|| unborn(worker, "was never started".to_owned()));
-            actions.push(Action::ReportEnded(obituary.clone()));
+            self.mark_incarnation_used(&worker);
+            let exit_report = self.exit_reports.entry(worker.clone());
+            let exit_report = exit_report
+                .or_insert_with(|| not_started_report(worker, "was never started".to_owned()));
+            actions.push(RosterAction::ReportExited(exit_report.clone()));
         }
         actions
     }
 
-    /// The coordinator named the whole set that should run here.
-    pub fn desire(&mut self, desired: Vec<Assignment>) -> Vec<Action> {
-        if self.leaving {
+    /// Sets the full list of workers that should run on this node.
+    pub fn set_desired(&mut self, desired: Vec<Assignment>) -> Vec<RosterAction> {
+        if self.shutting_down {
             return Vec::new();
         }
         for assignment in &desired {
-            self.forget_other_job(&assignment.worker.job, assignment.owner.token);
+            self.handle_job_id_reuse(&assignment.worker.job, assignment.owner.token);
         }
         self.desired = desired;
         let (desired, departing) = (&self.desired, &self.departing);
-        self.obituaries
-            .retain(|worker, _| names(desired, worker) || departing.contains(worker));
+        self.exit_reports
+            .retain(|worker, _| is_assigned(desired, worker) || departing.contains(worker));
         self.reconcile()
     }
 
-    /// The process of a worker runs.
-    pub fn started(&mut self, started: Started) -> Vec<Action> {
-        if let Some(life) = self.lives.get_mut(&started.worker) {
-            if life.is_superseded {
+    /// Records that a worker's process is running.
+    pub fn on_started(&mut self, started: StartedWorker) -> Vec<RosterAction> {
+        if let Some(process) = self.processes.get_mut(&started.worker) {
+            if process.is_superseded {
                 return Vec::new();
             }
-            life.started = Some(started.clone());
+            process.started = Some(started.clone());
         }
-        vec![Action::ReportStarted(started)]
+        vec![RosterAction::ReportStarted(started)]
     }
 
-    /// The process of a worker was waited for, or could not be started.
-    pub fn ended(&mut self, obituary: Obituary) -> Vec<Action> {
-        let life = self.lives.remove(&obituary.worker);
-        if life.is_some_and(|life| life.is_superseded) {
+    /// Records that a worker's process was reaped or failed to start.
+    pub fn on_exited(&mut self, exit_report: ExitReport) -> Vec<RosterAction> {
+        let process = self.processes.remove(&exit_report.worker);
+        if process.is_some_and(|process| process.is_superseded) {
             return self.reconcile();
         }
-        let mut actions = vec![Action::ReportEnded(obituary.clone())];
-        self.obituaries.insert(obituary.worker.clone(), obituary);
+        let mut actions = vec![RosterAction::ReportExited(exit_report.clone())];
+        self.exit_reports
+            .insert(exit_report.worker.clone(), exit_report);
         actions.extend(self.reconcile());
         actions
     }
 
-    /// A session was opened: what the coordinator missed, and what another one never heard.
+    /// The reports to resend in a new session, since the coordinator may have missed them or
+    /// changed.
     #[must_use]
-    pub fn session_opened(&self) -> Vec<Action> {
-        let running = self.lives.values().filter_map(|life| life.started.clone());
-        let ended = self.obituaries.values().cloned();
+    pub fn session_opened(&self) -> Vec<RosterAction> {
+        let running = self
+            .processes
+            .values()
+            .filter_map(|process| process.started.clone());
+        let exited = self.exit_reports.values().cloned();
         running
-            .map(Action::ReportStarted)
-            .chain(ended.map(Action::ReportEnded))
+            .map(RosterAction::ReportStarted)
+            .chain(exited.map(RosterAction::ReportExited))
             .collect()
     }
 
-    /// The agent ends: so do all workers, and none is started any more.
-    pub fn leave(&mut self) -> Vec<Action> {
-        self.leaving = true;
+    /// Stops all workers and starts no new ones.
+    pub fn shut_down(&mut self) -> Vec<RosterAction> {
+        self.shutting_down = true;
         self.desired.clear();
         self.reconcile()
     }
 
-    /// No worker runs or starts.
+    /// Whether no worker is running or starting.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lives.is_empty()
+        self.processes.is_empty()
     }
 
     pub(super) fn token(&self, job: &JobId) -> Option<OwnerToken> {
         self.tokens.get(job).copied()
     }
 
-    /// A new cluster gives out the same job ids and incarnations as the one before it.
-    fn forget_other_job(&mut self, job: &JobId, token: OwnerToken) {
-        let before = self.tokens.insert(job.clone(), token);
-        if before.is_none_or(|before| before == token) {
+    /// Discards the state of an earlier job with the same id but another token. A recreated cluster
+    /// reuses job ids and incarnations.
+    fn handle_job_id_reuse(&mut self, job: &JobId, token: OwnerToken) {
+        let previous = self.tokens.insert(job.clone(), token);
+        if previous.is_none_or(|previous| previous == token) {
             return;
         }
-        self.newest.retain(|(id, _), _| id != job);
-        self.obituaries.retain(|worker, _| worker.job != *job);
-        let lives = self.lives.iter_mut();
-        for (_, life) in lives.filter(|(worker, _)| worker.job == *job) {
-            (life.is_superseded, life.started) = (true, None);
+        self.newest_incarnations.retain(|(id, _), _| id != job);
+        self.exit_reports.retain(|worker, _| worker.job != *job);
+        let processes = self.processes.iter_mut();
+        for (_, process) in processes.filter(|(worker, _)| worker.job == *job) {
+            (process.is_superseded, process.started) = (true, None);
         }
     }
 
-    fn reconcile(&mut self) -> Vec<Action> {
-        let mut actions = self.stop_unwanted();
+    fn reconcile(&mut self) -> Vec<RosterAction> {
+        let mut actions = self.stop_unassigned();
         for assignment in self.desired.clone() {
-            match self.judge(&assignment) {
-                Verdict::Wait => {}
-                Verdict::Start => {
-                    self.begin_life(&assignment);
-                    actions.push(Action::Start(assignment));
+            match self.decide_start(&assignment) {
+                StartDecision::Wait => {}
+                StartDecision::Start => {
+                    self.add_process(&assignment);
+                    actions.push(RosterAction::Start(assignment));
                 }
-                Verdict::Refuse(reason) => {
-                    let how = format!("could not be started: {reason}");
-                    let obituary = unborn(assignment.worker, how);
-                    self.bar(&obituary.worker);
-                    self.obituaries
-                        .insert(obituary.worker.clone(), obituary.clone());
-                    actions.push(Action::ReportEnded(obituary));
+                StartDecision::Reject(reason) => {
+                    let description = format!("could not be started: {reason}");
+                    let exit_report = not_started_report(assignment.worker, description);
+                    self.mark_incarnation_used(&exit_report.worker);
+                    self.exit_reports
+                        .insert(exit_report.worker.clone(), exit_report.clone());
+                    actions.push(RosterAction::ReportExited(exit_report));
                 }
             }
         }
         actions
     }
 
-    fn stop_unwanted(&mut self) -> Vec<Action> {
+    fn stop_unassigned(&mut self) -> Vec<RosterAction> {
         let mut actions = Vec::new();
-        for (worker, life) in &mut self.lives {
-            if !life.stopping && (life.is_superseded || !names(&self.desired, worker)) {
-                life.stopping = true;
-                actions.push(Action::Stop(worker.clone()));
+        for (worker, process) in &mut self.processes {
+            if !process.stopping && (process.is_superseded || !is_assigned(&self.desired, worker)) {
+                process.stopping = true;
+                actions.push(RosterAction::Stop(worker.clone()));
             }
         }
         actions
     }
 
-    fn judge(&self, assignment: &Assignment) -> Verdict {
+    fn decide_start(&self, assignment: &Assignment) -> StartDecision {
         let Assignment { worker, slot, .. } = assignment;
         let key = (worker.job.clone(), worker.worker);
         if self
-            .newest
+            .newest_incarnations
             .get(&key)
             .is_some_and(|newest| worker.incarnation <= *newest)
         {
-            return Verdict::Wait;
+            return StartDecision::Wait;
         }
         if slot.0 >= self.slots {
-            return Verdict::Refuse(format!(
+            return StartDecision::Reject(format!(
                 "slot {slot} does not exist on this node, which has {}",
                 self.slots
             ));
         }
-        let in_the_way = self.lives.iter().find(|(other, life)| {
-            life.slot == *slot || (other.job == worker.job && other.worker == worker.worker)
+        let conflict = self.processes.iter().find(|(other, process)| {
+            process.slot == *slot || (other.job == worker.job && other.worker == worker.worker)
         });
-        match in_the_way {
-            None => Verdict::Start,
-            // It ends, and then the roster is reconciled again.
-            Some((_, life)) if life.stopping => Verdict::Wait,
-            Some((other, life)) => Verdict::Refuse(format!(
+        match conflict {
+            None => StartDecision::Start,
+            // Its exit triggers another reconciliation.
+            Some((_, process)) if process.stopping => StartDecision::Wait,
+            Some((other, process)) => StartDecision::Reject(format!(
                 "slot {slot} belongs to {other} in slot {}",
-                life.slot
+                process.slot
             )),
         }
     }
 
-    fn begin_life(&mut self, assignment: &Assignment) {
-        self.bar(&assignment.worker);
-        let life = Life {
+    fn add_process(&mut self, assignment: &Assignment) {
+        self.mark_incarnation_used(&assignment.worker);
+        let process = WorkerProcess {
             slot: assignment.slot,
             started: None,
             stopping: false,
             is_superseded: false,
         };
-        self.lives.insert(assignment.worker.clone(), life);
+        self.processes.insert(assignment.worker.clone(), process);
     }
 
     /// From now on neither this incarnation nor an older one is started.
-    fn bar(&mut self, worker: &WorkerRef) {
+    fn mark_incarnation_used(&mut self, worker: &WorkerRef) {
         let key = (worker.job.clone(), worker.worker);
-        let newest = self.newest.entry(key).or_insert(worker.incarnation);
+        let newest = self
+            .newest_incarnations
+            .entry(key)
+            .or_insert(worker.incarnation);
         *newest = worker.incarnation.max(*newest);
     }
 }
 
-enum Verdict {
-    /// It runs, has ended, or its place is about to become free.
+enum StartDecision {
+    /// The worker is running, has exited, or waits for a stopping process.
     Wait,
     Start,
-    Refuse(String),
+    Reject(String),
 }
 
-fn names(desired: &[Assignment], worker: &WorkerRef) -> bool {
+fn is_assigned(desired: &[Assignment], worker: &WorkerRef) -> bool {
     desired
         .iter()
         .any(|assignment| assignment.worker == *worker)
 }
 
-fn unborn(worker: WorkerRef, how: String) -> Obituary {
-    Obituary {
+fn not_started_report(worker: WorkerRef, description: String) -> ExitReport {
+    ExitReport {
         worker,
         pid: None,
-        how,
+        description,
         cause: ExitCause::NotStarted,
         last_lines: Vec::new(),
         log_path: None,

@@ -1,4 +1,4 @@
-//! Between the messages of an agent's session and what the roster knows.
+//! Converts between the protobuf messages of an agent's session and the types of its worker roster.
 
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{SlotIndex, WorkerRef};
@@ -8,12 +8,12 @@ use convoy_wire::exit::exit_cause;
 use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
 
-use super::{Assignment, Obituary, Roster, Started};
+use super::{Assignment, ExitReport, Roster, StartedWorker};
 
-/// Who should run here, who should not any more, and whether an agent that is to leave may do so.
+/// Returns the assigned workers, the departing workers, and whether a draining agent may exit.
 ///
 /// # Errors
-/// If a worker is not named.
+/// If a worker reference is missing or malformed.
 pub fn parse_desired(
     desired: v1::DesiredWorkers,
 ) -> Result<(Vec<Assignment>, Vec<WorkerRef>, bool), MalformedMessage> {
@@ -38,9 +38,9 @@ pub fn parse_desired(
 }
 
 impl Roster {
-    /// The message for [`super::Action::ReportStarted`].
+    /// The message for [`super::RosterAction::ReportStarted`].
     #[must_use]
-    pub fn start_report(&self, started: &Started) -> Report {
+    pub fn start_report(&self, started: &StartedWorker) -> Report {
         Report::WorkerStarted(v1::WorkerStarted {
             worker: Some(worker_ref(&started.worker)),
             pid: started.pid,
@@ -49,19 +49,19 @@ impl Roster {
         })
     }
 
-    /// The message for [`super::Action::ReportEnded`].
+    /// The message for [`super::RosterAction::ReportExited`].
     #[must_use]
-    pub fn exit_report(&self, obituary: Obituary) -> Report {
-        let log_path = obituary.log_path.unwrap_or_default();
+    pub fn exit_report(&self, exit_report: ExitReport) -> Report {
+        let log_path = exit_report.log_path.unwrap_or_default();
         Report::WorkerExited(v1::WorkerExited {
-            worker: Some(worker_ref(&obituary.worker)),
-            pid: obituary.pid.unwrap_or(0),
-            how: obituary.how,
-            clean: obituary.cause == ExitCause::Completed,
-            cause: exit_cause(obituary.cause).into(),
-            last_lines: obituary.last_lines,
+            worker: Some(worker_ref(&exit_report.worker)),
+            pid: exit_report.pid.unwrap_or(0),
+            how: exit_report.description,
+            clean: exit_report.cause == ExitCause::Completed,
+            cause: exit_cause(exit_report.cause).into(),
+            last_lines: exit_report.last_lines,
             log_path: log_path.to_string_lossy().into_owned(),
-            owner_token: self.token(&obituary.worker.job).map(|token| token.0),
+            owner_token: self.token(&exit_report.worker.job).map(|token| token.0),
         })
     }
 }
