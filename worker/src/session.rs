@@ -71,7 +71,7 @@ pub(crate) async fn run(
         None => None,
     };
     if let Some(relay) = work.relay {
-        listener = listener.through(relay);
+        listener = listener.with_relay(relay);
     }
     let port = door
         .as_ref()

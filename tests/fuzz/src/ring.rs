@@ -1,9 +1,9 @@
 //! What neighbours in the ring of workers say.
 
-use convoy_collective::heard;
+use convoy_collective::fuzzing;
 
 pub(crate) fn said(bytes: &[u8]) {
-    for read in [heard::handshake, heard::operation] {
+    for read in [fuzzing::round_trip_handshake, fuzzing::round_trip_header] {
         if let Ok(written) = read(bytes) {
             assert_eq!(read(&written).as_ref(), Ok(&written));
         }

@@ -1,4 +1,4 @@
-//! Ending a collective from outside.
+//! Cancels a collective, and every call blocked on it, from another thread.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,42 +6,42 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crate::error::{CollectiveError, Failure};
 
-/// Something that waits and must learn of an abort at once.
+/// A waiter that must be woken immediately on abort.
 pub trait Wake: Send + Sync {
-    /// Makes whoever waits look again.
+    /// Wakes the waiter so that it rechecks its state.
     fn wake(&self);
 }
 
-/// Ends whatever was given a clone of it, from any thread: a [`connect`](crate::TcpRing::connect) in progress, a
-/// collective, every wait on it. Stays aborted: the next attempt gets a new handle.
+/// Aborts everything that holds a clone of it, from any thread: a
+/// [`connect`](crate::TcpRing::connect) in progress, a collective, and all waits on it. It can't be
+/// reset; each attempt gets a new handle.
 #[derive(Clone, Default)]
 pub struct AbortHandle {
-    signal: Arc<Signal>,
+    signal: Arc<AbortSignal>,
 }
 
 #[derive(Default)]
-struct Signal {
-    /// Set once `state.error` is; spares the lock in loops.
+struct AbortSignal {
+    /// Set after `state.error`, so that loops can poll without taking the lock.
     aborted: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<AbortState>,
 }
 
 #[derive(Default)]
-struct State {
+struct AbortState {
     error: Option<CollectiveError>,
-    sleepers: Vec<Weak<dyn Wake>>,
+    waiters: Vec<Weak<dyn Wake>>,
 }
 
 impl AbortHandle {
-    /// A handle that nobody has used yet.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Ends everything that holds this handle; `reason` becomes the error of its calls. Only the first call counts.
+    /// Aborts all holders of this handle; their calls fail with `reason`. Later aborts are ignored.
     pub fn abort(&self, reason: impl Into<String>) {
-        let sleepers = {
+        let waiters = {
             let mut state = self.lock();
             if state.error.is_some() {
                 return;
@@ -53,11 +53,11 @@ impl AbortHandle {
                 .into(),
             );
             self.signal.aborted.store(true, Ordering::Release);
-            std::mem::take(&mut state.sleepers)
+            std::mem::take(&mut state.waiters)
         };
-        // Outside the lock: those who wake up ask for the error.
-        for sleeper in sleepers.iter().filter_map(Weak::upgrade) {
-            sleeper.wake();
+        // Wake outside the lock, because the waiters take it to read the error.
+        for waiter in waiters.iter().filter_map(Weak::upgrade) {
+            waiter.wake();
         }
     }
 
@@ -67,7 +67,7 @@ impl AbortHandle {
         self.signal.aborted.load(Ordering::Acquire)
     }
 
-    /// The error that the first abort made.
+    /// The error of the first abort, if any.
     #[must_use]
     pub fn error(&self) -> Option<CollectiveError> {
         if self.is_aborted() {
@@ -77,21 +77,21 @@ impl AbortHandle {
         }
     }
 
-    /// Wakes `sleeper` on abort; at once if that has happened already.
-    pub fn attach(&self, sleeper: Weak<dyn Wake>) {
+    /// Wakes `waiter` on abort, or immediately if already aborted.
+    pub fn attach(&self, waiter: Weak<dyn Wake>) {
         let mut state = self.lock();
         if state.error.is_none() {
-            state.sleepers.retain(|known| known.strong_count() > 0);
-            state.sleepers.push(sleeper);
+            state.waiters.retain(|existing| existing.strong_count() > 0);
+            state.waiters.push(waiter);
             return;
         }
         drop(state);
-        if let Some(sleeper) = sleeper.upgrade() {
-            sleeper.wake();
+        if let Some(waiter) = waiter.upgrade() {
+            waiter.wake();
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, AbortState> {
         self.signal
             .state
             .lock()

@@ -1,24 +1,25 @@
-//! Memory that is lent to a collective.
+//! The buffers, in host or GPU memory, that collective operations reduce in place.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::element::{Dtype, Element, Elements};
 
-/// Where the elements of a buffer lie.
+/// Where a buffer's elements are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum MemoryLocation {
     /// In main memory.
     Host,
     /// On a GPU of this process.
     Device {
-        /// Which of them, from 0.
+        /// The GPU's index within this process.
         ordinal: usize,
-        /// Of the first element, as CUDA counts addresses.
+        /// The CUDA device address of the first element.
         address: u64,
     },
 }
 
-/// Memory that the caller lends from [`submit`](crate::Collective::submit) until [`wait`](crate::Collective::wait) returned.
+/// A buffer that the collective borrows from [`submit`](crate::Collective::submit) until
+/// [`wait`](crate::Collective::wait) returns.
 pub trait SharedBuffer: Send + Sync {
     /// The type of its elements.
     fn dtype(&self) -> Dtype;
@@ -26,13 +27,13 @@ pub trait SharedBuffer: Send + Sync {
     /// How many elements it has; the same for all ranks.
     fn len(&self) -> usize;
 
-    /// Where they lie, for as long as the buffer is there.
-    fn place(&self) -> Place {
-        Place::Host
+    /// Where the elements are stored. This must not change during the buffer's lifetime.
+    fn location(&self) -> MemoryLocation {
+        MemoryLocation::Host
     }
 
-    /// Calls `visit` exactly once with all elements, if they lie in main memory. The collective keeps the call open for as long as the operation
-    /// takes, so nobody else may want the elements before `wait` returned.
+    /// Calls `visit` exactly once with all elements, if they are in host memory. `visit` may run
+    /// for the whole operation, so no other code may access the elements until `wait` returns.
     fn with_elements(&self, visit: &mut dyn FnMut(Elements<'_>));
 
     /// Whether it has no elements.
@@ -41,16 +42,16 @@ pub trait SharedBuffer: Send + Sync {
     }
 }
 
-/// Numbers in main memory that can be lent: metrics, flags, tests.
+/// A [`SharedBuffer`] in host memory, for metrics, flags and tests.
 #[derive(Debug)]
 pub struct HostBuffer<T> {
-    /// Kept beside the values: `submit` asks for it and must not wait for an operation that uses them.
+    /// Stored outside the mutex, because `submit` reads it and must not block on a running
+    /// operation.
     len: usize,
     values: Mutex<Box<[T]>>,
 }
 
 impl<T: Element> HostBuffer<T> {
-    /// Holds these values.
     #[must_use]
     pub fn new(values: Vec<T>) -> Self {
         Self {
@@ -59,7 +60,6 @@ impl<T: Element> HostBuffer<T> {
         }
     }
 
-    /// The values, once it is lent no more.
     #[must_use]
     pub fn into_values(self) -> Vec<T> {
         self.values
@@ -68,9 +68,9 @@ impl<T: Element> HostBuffer<T> {
             .into_vec()
     }
 
-    /// The values. Waits while an operation uses them.
+    /// Locks the values, blocking while an operation uses them.
     pub fn values(&self) -> MutexGuard<'_, Box<[T]>> {
-        // A panic elsewhere leaves numbers behind, and any numbers are valid.
+        // Poisoning is harmless: any values are valid.
         self.values.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! What every all-reduce group can do.
+//! The [`Collective`] trait: the all-reduce and copy operations that every backend implements.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,23 +11,21 @@ use crate::element::ReduceOp;
 use crate::error::CollectiveError;
 use crate::holders::Holders;
 
-/// Where in training an operation belongs. It travels with every operation; ranks that differ break the collective
-/// instead of adding numbers that do not belong together.
+/// Identifies an operation's point in training. It is sent with every operation, so that ranks that
+/// are out of step fail instead of reducing unrelated values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpTag {
-    /// The generation that does it.
     pub generation: u64,
-    /// The step it belongs to.
     pub step: u64,
     /// The phase of that step, numbered by the caller; [`verify`](crate::verify) uses 255.
     pub phase: u8,
-    /// Which buffer of that phase.
+    /// The buffer's index within the phase.
     pub bucket: u32,
 }
 
 impl OpTag {
-    /// Whether both belong to one phase of one step.
-    pub(crate) fn is_same_part(&self, other: &Self) -> bool {
+    /// Whether both tags belong to the same phase of the same step.
+    pub(crate) fn is_same_phase(&self, other: &Self) -> bool {
         (self.generation, self.step, self.phase) == (other.generation, other.step, other.phase)
     }
 }
@@ -42,41 +40,42 @@ impl fmt::Display for OpTag {
     }
 }
 
-/// When a submitted buffer holds its values.
+/// When a submitted buffer's values are ready.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadyEvent {
-    /// It does so already.
+    /// They are ready now.
     #[default]
     Immediate,
-    /// It will once the GPU has done what this process has queued on its default stream by now.
+    /// They are ready once the GPU finishes the work currently queued on the default stream.
     Queued,
 }
 
-/// A submitted operation; belongs to the collective that gave it out.
+/// A handle to a submitted operation, valid only for the collective that issued it.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "the buffer stays lent until the ticket was waited for"]
 pub struct Ticket(pub(crate) u64);
 
-/// An all-reduce group of one attempt, as one of its ranks sees it.
+/// One rank's view of an all-reduce group.
 ///
-/// All ranks submit the same operations in the same order; several may be in flight. Each operation leaves the same
-/// bytes in every rank's buffer. An all-reduce is complete nowhere before every rank has submitted it, so that a rank may
-/// leave after its last one; only an operation without elements synchronises nobody. A copy is complete at a rank once that
-/// rank has its values and has passed them on, whatever the others do.
+/// All ranks submit the same operations in the same order; several may be in flight. Each operation
+/// leaves identical bytes in every rank's buffer. A non-empty all-reduce completes only after every
+/// rank has submitted it, so a rank may leave after its last one. A copy completes on a rank as
+/// soon as that rank has received and forwarded the values.
 pub trait Collective: Send + Sync {
-    /// Has the members' GPUs reach each other, if they have some, and proves that they add up. Needed once, before anything that lies on
-    /// one is submitted; all members call it at the same time, while nothing else runs on their GPUs.
+    /// Connects the members' GPUs, if any, and runs a test all-reduce. All members must call it
+    /// once, at the same time and with idle GPUs, before submitting a GPU buffer.
     ///
     /// # Errors
-    /// What broke the collective, or kept them apart.
+    /// If the collective is broken or the GPUs can't connect.
     fn connect_devices(&self) -> Result<(), CollectiveError> {
         Ok(())
     }
 
-    /// Queues an all-reduce of `buffer`, in place. Never waits for the network and allocates nothing.
+    /// Queues an all-reduce of `buffer`, in place. Never waits for the network and allocates
+    /// nothing.
     ///
     /// # Errors
-    /// The error that broke the collective; or too many operations in flight, which breaks nothing.
+    /// If the collective is broken, or too many operations are in flight (which doesn't break it).
     fn submit(
         &self,
         buffer: Arc<dyn SharedBuffer>,
@@ -85,8 +84,8 @@ pub trait Collective: Send + Sync {
         ready: ReadyEvent,
     ) -> Result<Ticket, CollectiveError>;
 
-    /// As [`Collective::submit`], for a part of a step or an evaluation. A group of GPUs reduces it
-    /// by NCCL, a small buffer in main memory too; see [`Collective::needs_confirmation`].
+    /// Like [`Collective::submit`], for an operation within a training step or evaluation. A GPU
+    /// group uses NCCL even for small host buffers; see [`Collective::needs_confirmation`].
     ///
     /// # Errors
     /// As [`Collective::submit`].
@@ -99,18 +98,20 @@ pub trait Collective: Send + Sync {
         self.submit(buffer, op, tag, ReadyEvent::Queued)
     }
 
-    /// Whether the results of [`Collective::submit_in_step`] are valid only after one more of them
-    /// has succeeded: a sum of i64 in main memory, submitted once all others are complete. It
-    /// proves that all ranks are at this step, and that none aborted any part of it.
+    /// Whether the results of [`Collective::submit_in_step`] are valid only after a confirming
+    /// operation: an i64 sum in host memory, submitted the same way once all others are complete.
+    /// Its success proves that all ranks are at this step and that none aborted.
     fn needs_confirmation(&self) -> bool {
         false
     }
 
-    /// Queues a copy of the holders' values to all other ranks: each receives them from the rank before it in the ring, so that
-    /// nobody sends them more than once. What the holders have must be the same bytes. Otherwise as [`Collective::submit`].
+    /// Queues a copy of `buffer` from the ranks in `holders`, whose bytes must be identical, to all
+    /// other ranks. Each receives from its predecessor in the ring, so no rank sends more than
+    /// once.
     ///
     /// # Errors
-    /// As [`Collective::submit`]; [`Failure::InvalidHolders`](crate::Failure::InvalidHolders), which breaks nothing.
+    /// As [`Collective::submit`], or [`Failure::InvalidHolders`](crate::Failure::InvalidHolders),
+    /// which doesn't break the collective.
     fn submit_copy(
         &self,
         buffer: Arc<dyn SharedBuffer>,
@@ -118,28 +119,31 @@ pub trait Collective: Send + Sync {
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError>;
 
-    /// Returns when no other rank needs this one any more for what all have submitted, or when the group is broken. For groups in which
-    /// an operation may be complete here while others still receive parts of it from here; all members call it before they leave together.
-    fn part(&self) {}
+    /// Blocks until no other rank needs this one for a submitted operation, or the group breaks.
+    /// All members call it before leaving together, because with some backends an operation
+    /// completes locally while peers are still receiving.
+    fn exit_barrier(&self) {}
 
-    /// Whether it still works, as far as this rank knows: cheap enough to ask between two parts of a computation.
+    /// A local health check, cheap enough to call between the parts of a computation.
     ///
     /// # Errors
-    /// The error that broke it.
+    /// The error that broke the collective.
     fn check(&self) -> Result<(), CollectiveError>;
 
-    /// Returns when the operation is complete, or when it never will be; in both cases its buffer is not touched any more.
+    /// Blocks until the operation completes or fails. In both cases the collective no longer
+    /// accesses its buffer.
     ///
     /// # Errors
-    /// The error that broke the collective before the operation was complete. The buffer's content is undefined then.
+    /// The error that broke the collective before the operation was complete. The buffer's content
+    /// is undefined then.
     fn wait(&self, ticket: Ticket) -> Result<(), CollectiveError>;
 
-    /// Ends the collective from any thread.
+    /// A handle that aborts the collective from any thread.
     fn abort_handle(&self) -> AbortHandle;
 
-    /// This member's place, `0..world`.
+    /// This member's index in `0..world`.
     fn rank(&self) -> Rank;
 
-    /// How many members there are, at least 1.
+    /// The world size: the number of members, at least 1.
     fn world(&self) -> u32;
 }

@@ -1,4 +1,4 @@
-//! What is reduced, and how.
+//! The element types and reduction operators of an all-reduce, and the CPU loops that apply them.
 
 use std::fmt;
 
@@ -34,14 +34,14 @@ impl fmt::Display for Dtype {
     }
 }
 
-/// How two values become one.
+/// The reduction operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReduceOp {
     /// Addition; integers wrap around.
     Sum,
-    /// The smaller one; a NaN loses against any number.
+    /// The minimum, ignoring NaN.
     Min,
-    /// The larger one; a NaN loses against any number.
+    /// The maximum, ignoring NaN.
     Max,
 }
 
@@ -55,19 +55,15 @@ impl fmt::Display for ReduceOp {
     }
 }
 
-/// Elements of a buffer, of whichever type.
+/// A buffer's elements as a typed slice.
 #[derive(Debug)]
 pub enum Elements<'a> {
-    /// See [`Dtype::F32`].
     F32(&'a mut [f32]),
-    /// See [`Dtype::I32`].
     I32(&'a mut [i32]),
-    /// See [`Dtype::I64`].
     I64(&'a mut [i64]),
 }
 
 impl Elements<'_> {
-    /// The type of the elements.
     #[must_use]
     pub fn dtype(&self) -> Dtype {
         match self {
@@ -77,7 +73,6 @@ impl Elements<'_> {
         }
     }
 
-    /// How many elements there are.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -87,7 +82,6 @@ impl Elements<'_> {
         }
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -115,21 +109,20 @@ mod sealed {
 
 /// A number type that can be reduced: `f32`, `i32`, `i64`.
 pub trait Element: bytemuck::Pod + fmt::Debug + PartialEq + Send + Sync + sealed::Sealed {
-    /// Its name on the wire.
     const DTYPE: Dtype;
 
-    /// A slice of it as [`Elements`].
+    /// Wraps a slice as [`Elements`].
     fn elements(values: &mut [Self]) -> Elements<'_>;
 
-    /// One value of two, as [`ReduceOp::Sum`] says.
+    /// Combines two values with [`ReduceOp::Sum`].
     #[must_use]
     fn sum(self, other: Self) -> Self;
 
-    /// One value of two, as [`ReduceOp::Min`] says.
+    /// Combines two values with [`ReduceOp::Min`].
     #[must_use]
     fn least(self, other: Self) -> Self;
 
-    /// One value of two, as [`ReduceOp::Max`] says.
+    /// Combines two values with [`ReduceOp::Max`].
     #[must_use]
     fn greatest(self, other: Self) -> Self;
 }
@@ -181,10 +174,12 @@ macro_rules! integer_element {
 integer_element!(i32, I32);
 integer_element!(i64, I64);
 
-/// Reduces `incoming` into `own`, element by element: both hold whole, aligned elements of the same number.
+/// Reduces `incoming` into `own` element-wise. Both must be aligned and have the same number of
+/// elements.
 pub(crate) type Reducer = fn(own: &mut [u8], incoming: &[u8]);
 
-/// The loop for one type and operation, chosen once per operation so that the loop itself is plain and vectorises.
+/// Selects the loop for a type and operator. Dispatching once per operation lets the loop
+/// vectorise.
 pub(crate) fn reducer(dtype: Dtype, op: ReduceOp) -> Reducer {
     match dtype {
         Dtype::F32 => typed_reducer::<f32>(op),
@@ -210,7 +205,7 @@ fn fold<T: Element>(own: &mut [u8], incoming: &[u8], combine: impl Fn(T, T) -> T
         incoming.len(),
         "both sides of a reduction have the same number of elements"
     );
-    for (mine, theirs) in own.iter_mut().zip(incoming) {
-        *mine = combine(*mine, *theirs);
+    for (target, value) in own.iter_mut().zip(incoming) {
+        *target = combine(*target, *value);
     }
 }

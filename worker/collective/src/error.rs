@@ -1,4 +1,4 @@
-//! Why a collective does not work.
+//! The errors of collective operations, on both the TCP ring and NCCL.
 
 use std::fmt;
 use std::io;
@@ -14,23 +14,22 @@ use convoy_common::listen::ExposedListenerError;
 pub struct CollectiveError(Arc<Failure>);
 
 impl CollectiveError {
-    /// What happened.
     #[must_use]
     pub fn failure(&self) -> &Failure {
         &self.0
     }
 
-    /// The neighbours that could not be reached, or not any more. One that has closed its connection is none of them: it may
-    /// have done so because it lost another.
+    /// The neighbours that are unreachable over the network. A neighbour that closed its connection
+    /// is not included, since it may only be reacting to the loss of another.
     #[must_use]
     pub fn unreachable(&self) -> Vec<Rank> {
         match self.failure() {
             Failure::NotConnected { ranks, .. } => ranks.clone(),
-            Failure::PeerLost { rank, how, .. } if is_of_the_way(how) => vec![*rank],
+            Failure::PeerLost { rank, cause, .. } if is_network_failure(cause) => vec![*rank],
             Failure::PeerLost { .. }
             | Failure::Aborted { .. }
             | Failure::OutOfStep { .. }
-            | Failure::Garbled { .. }
+            | Failure::MalformedFrame { .. }
             | Failure::Refused { .. }
             | Failure::InvalidRing { .. }
             | Failure::TooManyInFlight { .. }
@@ -38,15 +37,15 @@ impl CollectiveError {
             | Failure::InvalidHolders { .. }
             | Failure::InvalidBuffer { .. }
             | Failure::WrongChecksum { .. }
-            | Failure::Open(_)
+            | Failure::InsecureListener(_)
             | Failure::System { .. }
             | Failure::Device { .. }
-            | Failure::Late { .. }
+            | Failure::TimedOut { .. }
             | Failure::Closed { .. } => Vec::new(),
         }
     }
 
-    /// Whether both are one and the same event, not merely equal ones.
+    /// Whether both are clones of the same error.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -65,162 +64,123 @@ impl fmt::Display for CollectiveError {
     }
 }
 
-/// Without a source: its text says that already, and whoever prints a chain would say it twice.
+/// Has no `source`: the message already includes it, so an error chain would print it twice.
 impl std::error::Error for CollectiveError {}
 
-/// Whether a connection ended because nothing came through any more.
-fn is_of_the_way(how: &io::Error) -> bool {
+/// Whether a connection failed in the network, rather than being closed by the peer.
+fn is_network_failure(error: &io::Error) -> bool {
     use io::ErrorKind::{HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut};
-    let of_the_way = [TimedOut, HostUnreachable, NetworkUnreachable, NetworkDown];
-    of_the_way.contains(&how.kind())
+    let network_errors = [TimedOut, HostUnreachable, NetworkUnreachable, NetworkDown];
+    network_errors.contains(&error.kind())
 }
 
-/// What broke a collective, or kept it from coming into being.
+/// Why a collective broke or could not be formed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// Someone used an [`AbortHandle`](crate::AbortHandle).
+    /// An [`AbortHandle`](crate::AbortHandle) was triggered.
     #[error("aborted: {reason}")]
-    Aborted {
-        /// As given to the handle.
-        reason: String,
-    },
+    Aborted { reason: String },
     /// A neighbour's connection ended.
-    #[error("lost rank {rank} at {address} {during}: {how}")]
+    #[error("lost rank {rank} at {address} {during}: {cause}")]
     PeerLost {
-        /// Whose connection.
         rank: Rank,
-        /// Where it was reached, or came from.
         address: String,
-        /// What was going on.
+        /// What this rank was doing at the time.
         during: String,
-        /// What the connection reported.
-        how: io::Error,
+        /// The socket's error.
+        cause: io::Error,
     },
-    /// A neighbour does something else than this rank.
+    /// A neighbour is running a different operation than this rank.
     #[error("rank {rank} at {address} is out of step: it sends {theirs}, but here comes {ours}")]
     OutOfStep {
-        /// Which neighbour.
         rank: Rank,
-        /// Where it came from.
         address: String,
-        /// The operation it sent.
+        /// The neighbour's operation.
         theirs: String,
         /// The operation of this rank.
         ours: String,
     },
-    /// A neighbour sent what is no operation.
-    #[error("rank {rank} at {address} sent no operation but {what}")]
-    Garbled {
-        /// Which neighbour.
+    /// A neighbour sent bytes that are not a valid operation header.
+    #[error("rank {rank} at {address} sent no operation but {message}")]
+    MalformedFrame {
         rank: Rank,
-        /// Where it came from.
         address: String,
-        /// What came instead.
-        what: String,
+        /// A description of what was received.
+        message: String,
     },
-    /// The next rank did not let this one in.
+    /// The next rank rejected the handshake.
     #[error("rank {rank} at {address} refused the connection: {reason}")]
     Refused {
-        /// Who refused.
         rank: Rank,
-        /// Where it was reached.
         address: SocketAddr,
         /// What differs, with the values of both sides.
         reason: String,
     },
-    /// The ring was not closed in time.
+    /// The ring was not fully connected in time.
     #[error("the ring was not closed within {limit:?}: {missing}")]
     NotConnected {
-        /// How long was waited.
         limit: Duration,
-        /// Who is missing, and what was last heard of them.
+        /// Describes the missing neighbours and their last known state.
         missing: String,
-        /// Who is missing.
         ranks: Vec<Rank>,
     },
-    /// Members and ranks do not fit together.
+    /// The member list and the ranks are inconsistent.
     #[error("no such ring: {reason}")]
-    InvalidRing {
-        /// What does not fit.
-        reason: String,
-    },
-    /// More operations in flight than are ever needed; breaks nothing.
+    InvalidRing { reason: String },
+    /// The queue of operations is full. The collective stays usable.
     #[error("{limit} operations are in flight already: wait for some of them first")]
-    TooManyInFlight {
-        /// The limit.
-        limit: usize,
-    },
-    /// A ticket that this collective did not give out; breaks nothing.
+    TooManyInFlight { limit: usize },
+    /// The ticket was not issued by this collective, which stays usable.
     #[error("ticket {ticket} is not from this collective, which has given out {submitted}")]
     ForeignTicket {
-        /// Its number.
         ticket: u64,
-        /// How many there are.
+        /// The number of tickets issued so far.
         submitted: u64,
     },
-    /// A copy that nobody can begin; breaks nothing.
+    /// The source ranks of a copy are empty or not all in the group. The collective stays usable.
     #[error(
         "nothing can be copied from ranks {holders:?} in a group of {world} ranks: one or more of them must hold it"
     )]
-    InvalidHolders {
-        /// Who was said to hold it.
-        holders: Vec<Rank>,
-        /// Ranks of the group.
-        world: u32,
-    },
-    /// A buffer that does not keep what its trait promises.
-    #[error("the buffer of {operation} {what}")]
+    InvalidHolders { holders: Vec<Rank>, world: u32 },
+    /// A buffer violated the contract of `SharedBuffer`.
+    #[error("the buffer of {operation} {message}")]
     InvalidBuffer {
-        /// Whose buffer.
         operation: String,
-        /// What it did.
-        what: String,
+        /// A description of the violation.
+        message: String,
     },
-    /// The numbers came out wrong.
+    /// The self-test all-reduce returned a wrong sum.
     #[error(
         "checksum all-reduce over {world} ranks failed: element {index} is {got}, expected {expected}"
     )]
     WrongChecksum {
-        /// Ranks that took part.
         world: u32,
         /// The first wrong element.
         index: usize,
-        /// What arrived.
         got: i64,
-        /// What should have.
         expected: i64,
     },
-    /// Strangers could join a ring.
+    /// The listener would let unauthenticated peers join the ring.
     #[error(transparent)]
-    Open(ExposedListenerError),
-    /// The operating system refused something.
+    InsecureListener(ExposedListenerError),
+    /// A system call failed.
     #[error("could not {operation}: {source}")]
     System {
-        /// What was tried, with its subject.
+        /// The action that failed, including its object.
         operation: String,
-        /// Why not.
         source: io::Error,
     },
-    /// A GPU, its driver or NCCL refused something.
-    #[error("could not {operation}: {what}")]
+    /// A GPU, its driver or NCCL reported an error.
+    #[error("could not {operation}: {message}")]
     Device {
-        /// What was tried.
         operation: String,
-        /// In the words of who refused.
-        what: String,
+        /// The underlying error message.
+        message: String,
     },
-    /// Something on the members' GPUs takes longer than it ever should.
+    /// A GPU operation timed out.
     #[error("{operation} takes longer than {limit:?}")]
-    Late {
-        /// What.
-        operation: String,
-        /// How long was waited.
-        limit: Duration,
-    },
+    TimedOut { operation: String, limit: Duration },
     /// The collective was dropped or its thread ended.
     #[error("the collective is closed: {reason}")]
-    Closed {
-        /// How that came.
-        reason: String,
-    },
+    Closed { reason: String },
 }

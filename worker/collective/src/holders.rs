@@ -1,4 +1,4 @@
-//! Who holds what is copied.
+//! The source ranks of a collective copy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,12 +8,11 @@ use convoy_common::order::mix;
 
 use crate::error::{CollectiveError, Failure};
 
-/// The ranks that hold the values of a copy before it begins; the same set at every rank.
+/// The ranks that already have the values to be copied. Every rank must pass the same set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holders(Arc<BTreeSet<Rank>>);
 
 impl Holders {
-    /// These ranks.
     #[must_use]
     pub fn new(ranks: impl IntoIterator<Item = Rank>) -> Self {
         Self(Arc::new(ranks.into_iter().collect()))
@@ -25,12 +24,12 @@ impl Holders {
         self.0.contains(&rank)
     }
 
-    /// The lowest of them.
+    /// The lowest rank in the set.
     pub(crate) fn first(&self) -> Option<Rank> {
         self.0.first().copied()
     }
 
-    /// Differs between any two sets that are likely to meet.
+    /// A hash of the set, to detect ranks that disagree about it.
     pub(crate) fn digest(&self) -> u32 {
         let mixed = self
             .0
@@ -39,7 +38,8 @@ impl Holders {
         (mixed >> 32) as u32
     }
 
-    /// In a group without a holder everyone would wait for everyone.
+    /// Checks that the set is not empty and has only ranks of the group. Without a holder, a copy
+    /// would deadlock.
     pub(crate) fn check(&self, world: u32) -> Result<(), CollectiveError> {
         let is_member = |rank: &Rank| rank.0 < world;
         if self.0.iter().all(is_member) && !self.0.is_empty() {
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_differ_in_their_digest_and_orders_do_not() {
+    fn digest_depends_on_the_set_but_not_on_its_order() {
         let sets = [holders(&[0]), holders(&[1]), holders(&[0, 1]), holders(&[])];
         let digests: BTreeSet<u32> = sets.iter().map(Holders::digest).collect();
         assert_eq!(digests.len(), sets.len());
@@ -67,10 +67,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_and_strangers_hold_nothing() {
+    fn empty_set_and_unknown_rank_are_rejected() {
         assert!(holders(&[1]).check(2).is_ok());
-        for wrong in [holders(&[]), holders(&[0, 2])] {
-            let error = wrong.check(2).unwrap_err().to_string();
+        for invalid in [holders(&[]), holders(&[0, 2])] {
+            let error = invalid.check(2).unwrap_err().to_string();
             assert!(error.contains("2 ranks"), "{error}");
         }
     }

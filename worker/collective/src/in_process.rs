@@ -1,6 +1,7 @@
 //! An all-reduce group inside one process, for simulation and tests.
 //!
-//! Whoever submits last does the adding, in the order of ranks, so results don't depend on timing.
+//! The last rank to submit performs the reduction, in rank order, so results don't depend on
+//! timing.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,15 +17,16 @@ use crate::error::{CollectiveError, Failure};
 use crate::holders::Holders;
 use crate::operation::{Header, Request};
 
-/// What stands where errors of a real ring name an address.
+/// The placeholder for a peer's address in errors.
 const ADDRESS: &str = "an address in this process";
 
-/// One member of a group whose members are threads of this process. Dropping it breaks the group for the others.
+/// One member of a group whose members are threads of this process. Dropping it breaks the group
+/// for the others.
 pub struct InProcess {
     member: Arc<Member>,
 }
 
-/// In an `Arc` of its own, so that an abort can reach it.
+/// Shared through an `Arc` so that the abort handle can wake it.
 struct Member {
     rank: Rank,
     group: Arc<Group>,
@@ -33,41 +35,42 @@ struct Member {
 
 struct Group {
     world: u32,
-    state: Mutex<State>,
+    state: Mutex<GroupState>,
     progressed: Condvar,
 }
 
-struct State {
+struct GroupState {
     /// Operations that some ranks have submitted and some have not, oldest first.
-    gathering: VecDeque<Gathering>,
+    pending: VecDeque<PendingOp>,
     completed: u64,
-    /// By rank.
+    /// The number of operations submitted, indexed by rank.
     submitted: Vec<u64>,
-    /// Where results are made; in words for the sake of alignment.
+    /// Scratch space for results, as `u64` for alignment.
     result: Vec<u64>,
-    broken: Option<Broken>,
+    broken: Option<GroupFailure>,
 }
 
-struct Gathering {
+struct PendingOp {
     header: Header,
     request: Request,
-    opened_by: Rank,
-    /// By rank.
+    first_rank: Rank,
+    /// Indexed by rank; `None` until that rank has submitted.
     buffers: Vec<Option<Arc<dyn SharedBuffer>>>,
 }
 
-struct Broken {
-    by: Rank,
-    own: CollectiveError,
-    others: CollectiveError,
+/// The rank that broke the group gets `own_error`; all others get `peer_error`.
+struct GroupFailure {
+    culprit: Rank,
+    own_error: CollectiveError,
+    peer_error: CollectiveError,
 }
 
 impl InProcess {
     /// A group of `world` members, in the order of their ranks.
     #[must_use]
     pub fn group(world: u32) -> Vec<Self> {
-        let state = State {
-            gathering: VecDeque::new(),
+        let state = GroupState {
+            pending: VecDeque::new(),
             completed: 0,
             submitted: vec![0; world as usize],
             result: Vec::new(),
@@ -85,8 +88,8 @@ impl InProcess {
                 group: Arc::clone(&group),
                 abort,
             });
-            let sleeper: Weak<Member> = Arc::downgrade(&member);
-            member.abort.attach(sleeper as Weak<dyn Wake>);
+            let waiter: Weak<Member> = Arc::downgrade(&member);
+            member.abort.attach(waiter as Weak<dyn Wake>);
             Self { member }
         };
         (0..world).map(member).collect()
@@ -144,7 +147,7 @@ impl Collective for InProcess {
 impl Drop for InProcess {
     fn drop(&mut self) {
         let Member { rank, group, .. } = &*self.member;
-        group.break_by(
+        group.fail(
             *rank,
             Failure::Closed {
                 reason: "it was dropped".to_owned(),
@@ -157,7 +160,7 @@ impl Drop for InProcess {
 impl Wake for Member {
     fn wake(&self) {
         if let Some(error) = self.abort.error() {
-            self.group.break_by(self.rank, error);
+            self.group.fail(self.rank, error);
         }
     }
 }
@@ -171,10 +174,10 @@ impl Group {
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
         let (dtype, elements) = (buffer.dtype(), buffer.len() as u64);
-        let own = rank.0 as usize;
+        let rank_index = rank.0 as usize;
         let mut state = self.lock();
         state.check(rank)?;
-        let sequence = state.submitted[own];
+        let sequence = state.submitted[rank_index];
         let header = Header {
             sequence,
             tag,
@@ -182,30 +185,30 @@ impl Group {
             op: request.op(),
             elements,
         };
-        let place = (sequence - state.completed) as usize;
-        if place == state.gathering.len() {
+        let index = (sequence - state.completed) as usize;
+        if index == state.pending.len() {
             let buffers = vec![None; self.world as usize];
-            state.gathering.push_back(Gathering {
+            state.pending.push_back(PendingOp {
                 header,
                 request,
-                opened_by: rank,
+                first_rank: rank,
                 buffers,
             });
         }
-        let gathering = &mut state.gathering[place];
-        if gathering.header != header {
-            let error = out_of_step(gathering, &header);
+        let operation = &mut state.pending[index];
+        if operation.header != header {
+            let error = out_of_step(operation, &header);
             drop(state);
-            self.break_by(rank, error.clone());
+            self.fail(rank, error.clone());
             return Err(error);
         }
-        gathering.buffers[own] = Some(buffer);
-        state.submitted[own] += 1;
+        operation.buffers[rank_index] = Some(buffer);
+        state.submitted[rank_index] += 1;
         let result = state.complete_if_possible();
         drop(state);
         match result {
             Ok(()) => self.progressed.notify_all(),
-            Err(error) => self.break_by(rank, error),
+            Err(error) => self.fail(rank, error),
         }
         Ok(Ticket(sequence))
     }
@@ -228,54 +231,64 @@ impl Group {
     }
 
     /// Breaks the group, unless it is broken already.
-    fn break_by(&self, by: Rank, own: CollectiveError) {
+    fn fail(&self, culprit: Rank, own_error: CollectiveError) {
         let mut state = self.lock();
-        state.gathering.clear();
+        state.pending.clear();
         if state.broken.is_none() {
-            let (during, how) = ("in its group".to_owned(), io::Error::other(own.to_string()));
-            let others = Failure::PeerLost {
-                rank: by,
+            let (during, cause) = (
+                "in its group".to_owned(),
+                io::Error::other(own_error.to_string()),
+            );
+            let peer_error = Failure::PeerLost {
+                rank: culprit,
                 address: ADDRESS.to_owned(),
                 during,
-                how,
+                cause,
             }
             .into();
-            state.broken = Some(Broken { by, own, others });
+            state.broken = Some(GroupFailure {
+                culprit,
+                own_error,
+                peer_error,
+            });
         }
         drop(state);
         self.progressed.notify_all();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, GroupState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl GroupState {
     fn check(&self, rank: Rank) -> Result<(), CollectiveError> {
         match &self.broken {
             None => Ok(()),
-            Some(broken) if broken.by == rank => Err(broken.own.clone()),
-            Some(broken) => Err(broken.others.clone()),
+            Some(group_failure) if group_failure.culprit == rank => {
+                Err(group_failure.own_error.clone())
+            }
+            Some(group_failure) => Err(group_failure.peer_error.clone()),
         }
     }
 
-    /// Completes the oldest operation if this was the last buffer it lacked.
+    /// Completes the oldest operation if all ranks have submitted it.
     fn complete_if_possible(&mut self) -> Result<(), CollectiveError> {
-        let complete = |gathering: &mut Gathering| gathering.buffers.iter().all(Option::is_some);
-        let Some(gathering) = self.gathering.pop_front_if(complete) else {
+        let has_all_buffers =
+            |operation: &mut PendingOp| operation.buffers.iter().all(Option::is_some);
+        let Some(operation) = self.pending.pop_front_if(has_all_buffers) else {
             return Ok(());
         };
         let Header {
             dtype, elements, ..
-        } = gathering.header;
+        } = operation.header;
         let bytes = elements as usize * dtype.bytes();
         self.result
             .resize(self.result.len().max(bytes.div_ceil(size_of::<u64>())), 0);
         let result: &mut [u8] = &mut bytemuck::cast_slice_mut(&mut self.result)[..bytes];
-        gathering.gather(result)?;
-        for buffer in gathering.buffers.iter().flatten() {
-            visit(&gathering.header, &**buffer, |values| {
+        operation.compute_result(result)?;
+        for buffer in operation.buffers.iter().flatten() {
+            with_bytes(&operation.header, &**buffer, |values| {
                 values.copy_from_slice(result)
             })?;
         }
@@ -284,25 +297,25 @@ impl State {
     }
 }
 
-impl Gathering {
-    /// Makes the result of all buffers.
-    fn gather(&self, result: &mut [u8]) -> Result<(), CollectiveError> {
+impl PendingOp {
+    /// Reduces or copies the ranks' buffers into `result`.
+    fn compute_result(&self, result: &mut [u8]) -> Result<(), CollectiveError> {
         let members = self.buffers.iter().flatten().zip(0..);
         match &self.request {
             Request::Reduce(op) => {
                 let reduce = reducer(self.header.dtype, *op);
                 for (buffer, rank) in members {
-                    visit(&self.header, &**buffer, |values| match rank {
+                    with_bytes(&self.header, &**buffer, |values| match rank {
                         0 => result.copy_from_slice(values),
                         _ => reduce(result, values),
                     })?;
                 }
             }
             Request::Copy(holders) => {
-                let holds =
+                let is_holder =
                     |(_, rank): &(&Arc<dyn SharedBuffer>, u32)| holders.contains(Rank(*rank));
-                if let Some((buffer, _)) = members.into_iter().find(holds) {
-                    visit(&self.header, &**buffer, |values| {
+                if let Some((buffer, _)) = members.into_iter().find(is_holder) {
+                    with_bytes(&self.header, &**buffer, |values| {
                         result.copy_from_slice(values)
                     })?;
                 }
@@ -312,7 +325,7 @@ impl Gathering {
     }
 }
 
-fn visit(
+fn with_bytes(
     header: &Header,
     buffer: &dyn SharedBuffer,
     mut use_bytes: impl FnMut(&mut [u8]),
@@ -332,19 +345,19 @@ fn visit(
     });
     match problem {
         None => Ok(()),
-        Some(what) => Err(Failure::InvalidBuffer {
+        Some(message) => Err(Failure::InvalidBuffer {
             operation: header.to_string(),
-            what,
+            message,
         }
         .into()),
     }
 }
 
-fn out_of_step(gathering: &Gathering, ours: &Header) -> CollectiveError {
+fn out_of_step(operation: &PendingOp, ours: &Header) -> CollectiveError {
     Failure::OutOfStep {
-        rank: gathering.opened_by,
+        rank: operation.first_rank,
         address: ADDRESS.to_owned(),
-        theirs: gathering.header.to_string(),
+        theirs: operation.header.to_string(),
         ours: ours.to_string(),
     }
     .into()

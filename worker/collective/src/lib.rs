@@ -1,13 +1,15 @@
-//! All-reduce groups: a ring over TCP that can be aborted, NCCL above it for what lies on GPUs, and the same thing inside one process.
+//! All-reduce backends: an abortable TCP ring, NCCL on top of it for GPU memory, and an in-process
+//! group for tests.
 //!
-//! **Boundary:** this crate moves and sums numbers. It knows neither tensors nor training nor the coordinator; who is
-//! in a group, and when a new one is needed, is decided elsewhere (`convoy-membership`).
+//! **Boundary:** this crate only moves and reduces numbers. It knows nothing about tensors,
+//! training or the coordinator; `convoy-membership` decides who is in a group and when to rebuild
+//! it.
 //!
-//! **Invariant:** a collective belongs to one attempt. It never heals: after the first error every call fails with that
-//! error, and a new attempt builds a new collective.
+//! **Invariant:** a collective belongs to one attempt to form a group. After its first error, every
+//! call fails with that error, and the next attempt builds a new collective.
 //!
-//! **Absent:** timeouts of the ring's operations. A vanished host sends nothing; whoever notices it (the coordinator, by missing
-//! heartbeats) has the collective aborted through its [`AbortHandle`].
+//! **Absent:** timeouts for ring operations. The coordinator detects a dead host by its missing
+//! heartbeats and has the collective aborted through its [`AbortHandle`].
 
 mod abort;
 mod buffer;
@@ -24,14 +26,16 @@ mod verify;
 mod wake;
 
 pub use abort::{AbortHandle, Wake};
-pub use buffer::{HostBuffer, Place, SharedBuffer};
+pub use buffer::{HostBuffer, MemoryLocation, SharedBuffer};
 pub use collective::{Collective, OpTag, ReadyEvent, Ticket};
-pub use devices::{DeviceGroup, Limits, WorkerGpus, check_driver, describe_gpu, gpu_memory_bytes};
+pub use devices::{
+    DeviceGroup, GpuTimeouts, WorkerGpus, check_driver, describe_gpu, gpu_memory_bytes,
+};
 pub use element::{Dtype, Element, Elements, ReduceOp};
 pub use error::{CollectiveError, Failure};
 pub use holders::Holders;
 pub use in_process::InProcess;
 #[doc(hidden)]
-pub use ring::heard;
+pub use ring::fuzzing;
 pub use ring::{Identity, Peer, RingKey, RingListener, TcpRing};
 pub use verify::verify;

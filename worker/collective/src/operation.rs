@@ -1,4 +1,4 @@
-//! One operation as all ranks must agree on it.
+//! Describes a collective operation, including the header on which all ranks must agree.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use crate::collective::OpTag;
 use crate::element::{Dtype, ReduceOp};
 use crate::holders::Holders;
 
-/// What must be the same at every rank before numbers flow.
+/// The properties of an operation that must match on every rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     /// Counts the operations of a collective, from 0.
@@ -16,18 +16,17 @@ pub(crate) struct Header {
     pub(crate) tag: OpTag,
     pub(crate) dtype: Dtype,
     pub(crate) op: Op,
-    /// Elements of the buffer.
+    /// The buffer's length in elements.
     pub(crate) elements: u64,
 }
 
-/// What becomes of the values.
+/// The kind of operation, in the form that ranks compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
-    /// One value of all members' values.
     Reduce(ReduceOp),
-    /// The value of those who hold it.
+    /// A copy from the ranks that hold the values to all others.
     Copy {
-        /// [`Holders::digest`].
+        /// The [`Holders::digest`] of the source ranks.
         holders: u32,
     },
 }
@@ -57,14 +56,14 @@ impl fmt::Display for Header {
     }
 }
 
-/// What is asked of a collective, as it is submitted.
+/// The kind of operation, as submitted by the caller.
 pub(crate) enum Request {
     Reduce(ReduceOp),
     Copy(Holders),
 }
 
 impl Request {
-    /// What the ranks compare of it.
+    /// The form of this request that goes into the header.
     pub(crate) fn op(&self) -> Op {
         match self {
             Self::Reduce(op) => Op::Reduce(*op),
@@ -75,7 +74,7 @@ impl Request {
     }
 }
 
-/// A request, its header and the memory that it is about.
+/// A queued request with its header and buffer.
 pub(crate) struct Operation<R> {
     pub(crate) header: Header,
     pub(crate) request: R,

@@ -1,4 +1,5 @@
-//! What the callers of a group and its thread share.
+//! The queue between a collective's callers and its communication thread. It carries operations one
+//! way, and completions and errors back.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -11,27 +12,28 @@ use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Op, Operation};
 use crate::wake::WakeEvent;
 
-/// Operations in flight: a model of thousands of tensors has a few hundred buckets. Room for all is made beforehand.
+/// A model with thousands of tensors has a few hundred buckets. The queue is preallocated to this
+/// size.
 const MAX_IN_FLIGHT: usize = 4_096;
 
-/// Operations on their way to the thread, and how far it is.
+/// Pending operations and the count of completed ones.
 pub(crate) struct Queue<R> {
-    state: Mutex<State<R>>,
+    state: Mutex<QueueState<R>>,
     progressed: Condvar,
     closing: AtomicBool,
-    /// Callers that wait for an operation.
-    callers: AtomicU32,
+    /// The number of callers in `wait`.
+    blocked_callers: AtomicU32,
     wake: Arc<WakeEvent>,
     abort: AbortHandle,
 }
 
-struct State<R> {
+struct QueueState<R> {
     waiting: VecDeque<Operation<R>>,
     submitted: u64,
     completed: u64,
-    /// The first error; set once the thread touches no buffer any more.
+    /// The first error. Set only once the thread no longer accesses any buffer.
     failure: Option<CollectiveError>,
-    /// The thread has found nothing to do and sleeps.
+    /// The thread found the queue empty, so the next `submit` must wake it.
     parked: bool,
 }
 
@@ -39,7 +41,7 @@ impl<R> Queue<R> {
     pub(crate) fn new(wake: Arc<WakeEvent>, abort: AbortHandle) -> Self {
         let waiting = VecDeque::with_capacity(MAX_IN_FLIGHT);
         Self {
-            state: Mutex::new(State {
+            state: Mutex::new(QueueState {
                 waiting,
                 submitted: 0,
                 completed: 0,
@@ -48,7 +50,7 @@ impl<R> Queue<R> {
             }),
             progressed: Condvar::new(),
             closing: AtomicBool::new(false),
-            callers: AtomicU32::new(0),
+            blocked_callers: AtomicU32::new(0),
             wake,
             abort,
         }
@@ -101,8 +103,9 @@ impl<R> Queue<R> {
         Ok(Ticket(sequence))
     }
 
-    /// As `submit`, for a ring of one: the buffer holds the result already.
-    pub(crate) fn submit_alone(&self) -> Result<Ticket, CollectiveError> {
+    /// Like `submit`, for a ring of one: completes immediately, since the buffer already holds the
+    /// result.
+    pub(crate) fn submit_single_rank(&self) -> Result<Ticket, CollectiveError> {
         let mut state = self.lock();
         self.check_state(&state)?;
         let sequence = state.submitted;
@@ -125,7 +128,7 @@ impl<R> Queue<R> {
             }
             .into());
         }
-        self.callers.fetch_add(1, Ordering::Relaxed);
+        self.blocked_callers.fetch_add(1, Ordering::Relaxed);
         let outcome = loop {
             if ticket < state.completed {
                 break Ok(());
@@ -138,11 +141,11 @@ impl<R> Queue<R> {
                 .wait(state)
                 .unwrap_or_else(PoisonError::into_inner);
         };
-        self.callers.fetch_sub(1, Ordering::Relaxed);
+        self.blocked_callers.fetch_sub(1, Ordering::Relaxed);
         outcome
     }
 
-    /// Tells the thread to end.
+    /// Signals the thread to exit.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Release);
         self.wake.wake();
@@ -158,19 +161,18 @@ impl<R> Queue<R> {
         operation
     }
 
-    /// Whether a caller has nothing else to do until an operation is complete.
-    pub(crate) fn is_waited_for(&self) -> bool {
-        self.callers.load(Ordering::Relaxed) > 0
+    pub(crate) fn has_blocked_callers(&self) -> bool {
+        self.blocked_callers.load(Ordering::Relaxed) > 0
     }
 
-    /// Marks the oldest operation complete. Its buffer must have been given back.
+    /// Marks the oldest operation complete. The thread must have dropped its buffer.
     pub(crate) fn complete(&self) {
         self.lock().completed += 1;
         self.progressed.notify_all();
     }
 
-    /// Why the thread should end, if it should.
-    pub(crate) fn interruption(&self) -> Result<(), CollectiveError> {
+    /// Fails if the collective was aborted or closed, in which case the thread must exit.
+    pub(crate) fn check_interrupted(&self) -> Result<(), CollectiveError> {
         if let Some(error) = self.abort.error() {
             return Err(error);
         }
@@ -183,37 +185,40 @@ impl<R> Queue<R> {
         Ok(())
     }
 
-    /// Fails everything from now on, gives all buffers back and wakes whoever waits. The first error stays.
+    /// Fails all pending and future operations, drops their buffers and wakes the callers. Only the
+    /// first error is kept.
     pub(crate) fn fail(&self, error: CollectiveError) {
         let mut state = self.lock();
         state.waiting.clear();
         if state.failure.is_none() {
-            // Calls may have been failed with the abort's error already; they all shall get the same.
+            // Prefer the abort's error: some calls may already have returned it, and all must get
+            // the same one.
             state.failure = Some(self.abort.error().unwrap_or(error));
         }
         drop(state);
         self.progressed.notify_all();
     }
 
-    fn check_state(&self, state: &State<R>) -> Result<(), CollectiveError> {
+    fn check_state(&self, state: &QueueState<R>) -> Result<(), CollectiveError> {
         match state.failure.clone().or_else(|| self.abort.error()) {
             Some(error) => Err(error),
             None => Ok(()),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<R>> {
+    fn lock(&self) -> MutexGuard<'_, QueueState<R>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Fails the queue when the thread ends, also by a panic in someone's buffer: nobody may wait for a dead thread.
-pub(crate) struct End<'a, R> {
+/// Fails the queue when its thread exits, even by a panic, so that no caller waits for a dead
+/// thread.
+pub(crate) struct FailOnDrop<'a, R> {
     pub(crate) queue: &'a Queue<R>,
     pub(crate) error: Option<CollectiveError>,
 }
 
-impl<R> Drop for End<'_, R> {
+impl<R> Drop for FailOnDrop<'_, R> {
     fn drop(&mut self) {
         let panicked = || {
             Failure::Closed {

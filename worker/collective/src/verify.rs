@@ -1,4 +1,5 @@
-//! Proof that a new collective adds up, before anything depends on it.
+//! A self-test for a new collective: all-reduces known values and checks the sums before training
+//! depends on it.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use crate::collective::{Collective, OpTag, ReadyEvent};
 use crate::element::ReduceOp;
 use crate::error::{CollectiveError, Failure};
 
-/// Longer than a segment of any ring that is likely, and of no round size.
+/// Enough to fill every segment of any likely ring, and deliberately not a round number.
 const ELEMENTS: usize = 4_099;
 
 /// The tag of operations that belong to no step. Callers number their own phases from 0.
@@ -20,10 +21,11 @@ pub(crate) const CHECKSUM_TAG: OpTag = OpTag {
     bucket: u32::MAX,
 };
 
-/// All-reduces numbers that every rank can check. `generation` only tags it and must be the same everywhere.
+/// All-reduces values whose sums every rank can compute. `generation` only tags the operation and
+/// must be the same on all ranks.
 ///
 /// # Errors
-/// [`Failure::WrongChecksum`], or what broke the collective.
+/// [`Failure::WrongChecksum`], or the error that broke the collective.
 pub fn verify(collective: &dyn Collective, generation: u64) -> Result<(), CollectiveError> {
     let buffer = Arc::new(HostBuffer::new(contributions(collective.rank())));
     let tag = OpTag {
@@ -35,13 +37,13 @@ pub fn verify(collective: &dyn Collective, generation: u64) -> Result<(), Collec
     check(collective.world(), &buffer.values())
 }
 
-/// What a rank adds.
+/// The test values of `rank`.
 pub(crate) fn contributions(rank: Rank) -> Vec<i64> {
-    let own = (0..ELEMENTS).map(|index| contribution(rank.0, index));
-    own.collect()
+    let values = (0..ELEMENTS).map(|index| contribution(rank.0, index));
+    values.collect()
 }
 
-/// Whether `values` are the sums of what so many ranks added.
+/// Checks that `values` are the sums of the test values of `world` ranks.
 pub(crate) fn check(world: u32, values: &[i64]) -> Result<(), CollectiveError> {
     for (index, got) in values.iter().copied().enumerate() {
         let expected = (0..world)
@@ -60,7 +62,7 @@ pub(crate) fn check(world: u32, values: &[i64]) -> Result<(), CollectiveError> {
     Ok(())
 }
 
-/// Differs from rank to rank and from element to element, so that anything in the wrong place shows.
+/// A value that differs for each rank and element, so that misplaced data is detected.
 fn contribution(rank: u32, index: usize) -> i64 {
     let mixed = convoy_common::order::mix((u64::from(rank) << 32) | index as u64);
     mixed.cast_signed()

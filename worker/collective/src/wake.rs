@@ -1,4 +1,4 @@
-//! Waiting for sockets in a way that other threads can cut short.
+//! A `poll` on sockets that other threads can interrupt through an eventfd.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -8,7 +8,7 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 
 use crate::abort::Wake;
 
-/// Makes a [`wait_for`] that watches it return.
+/// An eventfd that interrupts a [`wait_for`] that polls it.
 #[derive(Debug)]
 pub(crate) struct WakeEvent(OwnedFd);
 
@@ -20,7 +20,7 @@ impl WakeEvent {
         )?))
     }
 
-    /// Forgets all calls of `wake` so far.
+    /// Clears all pending wakeups.
     pub(crate) fn reset(&self) {
         // Fails only if there was none.
         let _ = rustix::io::read(&self.0, &mut [0u8; 8]);
@@ -29,7 +29,7 @@ impl WakeEvent {
 
 impl Wake for WakeEvent {
     fn wake(&self) {
-        // Fails only if it is signalled more often than a u64 can count, and then it is signalled.
+        // Fails only if the counter would overflow, in which case the event is already signalled.
         let _ = rustix::io::write(&self.0, &1u64.to_ne_bytes());
     }
 }
@@ -40,18 +40,18 @@ impl AsFd for WakeEvent {
     }
 }
 
-/// Waits until something of `interests` happens, or `limit` has passed.
-pub(crate) fn wait_for(interests: &mut [PollFd<'_>], limit: Option<Duration>) -> io::Result<()> {
-    // A limit too long for the kernel's clock is none.
-    let limit = limit.and_then(|limit| Timespec::try_from(limit).ok());
-    match poll(interests, limit.as_ref()) {
-        // A signal handler ran; the caller looks at everything again anyway.
+/// Blocks until one of `interests` is ready or `timeout` expires.
+pub(crate) fn wait_for(interests: &mut [PollFd<'_>], timeout: Option<Duration>) -> io::Result<()> {
+    // A timeout too large for the kernel is treated as infinite.
+    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+    match poll(interests, timeout.as_ref()) {
+        // EINTR counts as a spurious wakeup; callers recheck their state anyway.
         Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// What a socket reports, asked for or not, once its other side has ended the connection.
-pub(crate) fn ended() -> PollFlags {
+/// The poll events that indicate a closed or failed connection.
+pub(crate) fn hangup_flags() -> PollFlags {
     PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR | PollFlags::NVAL
 }

@@ -110,7 +110,7 @@ impl Benchmark<'_> {
         sums.time(1)?;
         let iterations = iterations(&mut sums, &mut Talk::about(Topic::Benchmark, &*group))?;
         let time = sums.time(iterations)?;
-        group.part();
+        group.exit_barrier();
         Ok(time.div_f64(iterations as f64))
     }
 

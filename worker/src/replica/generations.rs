@@ -220,7 +220,7 @@ impl Training {
                 });
             }
             Ok(End::Complete) => {
-                joined.ring.part();
+                joined.ring.exit_barrier();
                 drop(joined);
                 self.leave();
                 return Event::Group(Input::TrainingDone {
@@ -237,7 +237,7 @@ impl Training {
         if is_disputed && joined.ring.needs_confirmation() {
             // The others must learn of the dispute too, from the sum that they still receive.
             let _trains = self.liveness.begin(position);
-            self.liveness.wait_uncounted(|| joined.ring.part());
+            self.liveness.wait_uncounted(|| joined.ring.exit_barrier());
         }
         drop(joined);
         self.leave();

@@ -37,7 +37,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use convoy_checkpoint::SliceRecord;
-use convoy_collective::{AbortHandle, Limits, RingListener, WorkerGpus};
+use convoy_collective::{AbortHandle, GpuTimeouts, RingListener, WorkerGpus};
 use convoy_common::best::RankingMetric;
 use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex, WorkerRef};
 use convoy_common::metrics::Metric;
@@ -255,14 +255,14 @@ impl Replica {
 }
 
 /// How long a group of GPUs may take for its parts, where a step has so many seconds.
-pub(crate) fn gpu_limits(step_timeout_s: u32) -> Limits {
-    Limits {
+pub(crate) fn gpu_limits(step_timeout_s: u32) -> GpuTimeouts {
+    GpuTimeouts {
         connect: convoy_process::STARTUP_TIMEOUT.get(),
         // Whoever stands still is given up on first.
         operation: 2 * Duration::from_secs(step_timeout_s.into()),
         abort: GPU_ABORT_LIMIT,
         // Its agent starts the next life.
-        last_resort: Arc::new(|| {
+        on_hang: Arc::new(|| {
             if let Err(error) = convoy_process::force_exit_after(Duration::ZERO) {
                 tracing::error!(%error, "this worker can't end itself");
             }

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_collective::{
-    Collective, CollectiveError, Dtype, Elements, OpTag, Place, ReduceOp, SharedBuffer, Ticket,
+    Collective, CollectiveError, Dtype, Elements, MemoryLocation, OpTag, ReduceOp, SharedBuffer,
+    Ticket,
 };
 use convoy_torch::{Number, Region};
 use convoy_training::{Operation, ReduceError, ReduceTag, Reducer, Reduction};
@@ -92,11 +93,10 @@ impl SharedBuffer for Lent {
         self.0.len()
     }
 
-    fn place(&self) -> Place {
+    fn location(&self) -> MemoryLocation {
         let address = self.0.gpu_address();
-        address.map_or(Place::Host, |(ordinal, address)| Place::Device {
-            ordinal,
-            address,
+        address.map_or(MemoryLocation::Host, |(ordinal, address)| {
+            MemoryLocation::Device { ordinal, address }
         })
     }
 

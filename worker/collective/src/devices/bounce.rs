@@ -1,7 +1,7 @@
-//! Carries small buffers of main memory through a GPU, so that NCCL can reduce them.
+//! Stages small host buffers in GPU memory so that NCCL can reduce them.
 //!
-//! A sum of i64 gets a checksum. When one rank aborts, its kernels stop waiting and pass on whatever
-//! they hold, so a collective can end without an error and with wrong values on the others.
+//! An i64 sum also carries a checksum. When one rank aborts, its kernels stop waiting and forward
+//! whatever they hold, so the other ranks can finish with wrong values and no error.
 #![expect(unsafe_code, reason = "FFI: pinned memory of the driver")]
 
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use std::sync::Arc;
 use convoy_common::order::mix;
 use cudarc::driver::result;
 
-use super::driver::{Device, Memory, Stream, failed};
+use super::driver::{Device, DeviceMemory, Stream, driver_error};
 use crate::buffer::SharedBuffer;
 use crate::element::{Dtype, Elements, ReduceOp};
 use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Op};
 
-/// The largest buffer has a value for each parameter tensor of a network.
+/// The largest host buffer has one value per parameter tensor of a network.
 pub(super) const MAX_ELEMENTS: usize = 1 << 16;
-/// With the checksum.
+/// The capacity in 64-bit words, including the checksum.
 const WORDS: usize = MAX_ELEMENTS + 1;
 
 /// Pinned and device memory for one operation at a time. Allocated once, since an allocation may
@@ -27,20 +27,20 @@ const WORDS: usize = MAX_ELEMENTS + 1;
 /// completed all earlier copies.
 pub(super) struct BounceBuffer {
     host: *mut i64,
-    device: Memory,
+    device: DeviceMemory,
 }
 
-// SAFETY: the pinned memory is this value's own, and belongs to a context, not to a thread.
+// SAFETY: this value owns the pinned memory, which is tied to a CUDA context, not to a thread.
 unsafe impl Send for BounceBuffer {}
 
 impl BounceBuffer {
-    /// The calling thread has entered the device.
+    /// The device must be current on the calling thread.
     pub(super) fn new(device: &Arc<Device>) -> Result<Self, CollectiveError> {
-        let device = Memory::copy_of(device, &vec![0; WORDS])?;
+        let device = DeviceMemory::from_slice(device, &vec![0; WORDS])?;
         // SAFETY: freed once, in `drop`.
         let host = unsafe { result::malloc_host(WORDS * size_of::<i64>(), 0) };
         let host = host
-            .map_err(|error| failed("allocate pinned memory", error))?
+            .map_err(|error| driver_error("allocate pinned memory", error))?
             .cast::<i64>();
         // SAFETY: just allocated with this size.
         unsafe { host.write_bytes(0, WORDS) };
@@ -63,7 +63,7 @@ impl BounceBuffer {
         words[len] = checksum(&words[..len], header, 1);
         // SAFETY: both sides have `WORDS` words, and outlive the copy by the invariant.
         unsafe { result::memcpy_htod_async(address, words, stream.raw()) }
-            .map_err(|error| failed("copy to the GPU", error))?;
+            .map_err(|error| driver_error("copy to the GPU", error))?;
         Ok((address, len + usize::from(has_checksum(header))))
     }
 
@@ -72,7 +72,7 @@ impl BounceBuffer {
         let address = self.device.address();
         // SAFETY: as in `upload`.
         unsafe { result::memcpy_dtoh_async(&mut self.words()[..=len], address, stream.raw()) }
-            .map_err(|error| failed("copy from the GPU", error))
+            .map_err(|error| driver_error("copy from the GPU", error))
     }
 
     /// Verifies the result, and writes it to `buffer`.
@@ -86,7 +86,7 @@ impl BounceBuffer {
         if has_checksum(header) && words[len] != checksum(&words[..len], header, world) {
             return Err(Failure::Device {
                 operation: format!("complete {header}"),
-                what: "its checksum is wrong: a member aborted it, or is at another step"
+                message: "its checksum is wrong: a member aborted it, or is at another step"
                     .to_owned(),
             }
             .into());
@@ -115,8 +115,8 @@ fn has_checksum(header: &Header) -> bool {
     header.dtype == Dtype::I64 && header.op == Op::Reduce(ReduceOp::Sum)
 }
 
-/// Linear in `values` and `ranks`, so the ranks' checksums add up to that of their sum if all took
-/// part with this header.
+/// A checksum that is linear in `values` and `ranks`. If all ranks used the same header, the sum of
+/// their checksums equals the checksum of the summed values.
 fn checksum(values: &[i64], header: &Header, ranks: u32) -> i64 {
     let tag = header.tag;
     let position = [header.sequence, tag.generation, tag.step, tag.phase.into()];

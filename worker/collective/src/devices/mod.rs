@@ -1,19 +1,20 @@
-//! Groups whose members compute on GPUs. NCCL reduces device memory and all parts of a step; the
-//! rest goes over the ring.
+//! The collective for workers with GPUs. NCCL reduces device memory and all operations within a
+//! step; everything else uses the TCP ring.
 //!
-//! NCCL has no timeouts, and learns late or never that a process is gone. So the ring stays beneath
-//! it: it authenticates the members, carries NCCL's unique id, and shows at once whose process ended.
-//! Each GPU of a member forms a communicator with the same GPU of the others. One thread (`pump`)
-//! owns it and its stream, and polls for completion, errors, timeouts and aborts.
+//! NCCL has no timeouts and notices a dead process late or never. The ring therefore stays
+//! connected: it authenticates members, distributes NCCL's unique id, and detects exited processes
+//! immediately. Each GPU forms a communicator with the same-numbered GPU of the other members. One
+//! thread (`pump`) owns each communicator and its stream, and polls for completion, errors,
+//! timeouts and aborts.
 //!
-//! **Invariant:** a buffer is given back only once the device does not touch it any more. Where a driver does not come to an end with that,
-//! the process has to ([`Limits::last_resort`]).
+//! **Invariant:** a buffer is returned only once the device no longer accesses it. If the driver
+//! hangs before that, the process must exit ([`GpuTimeouts::on_hang`]).
 
 mod bounce;
 mod driver;
+mod handle;
 mod nccl;
 mod pump;
-mod running;
 mod shrink;
 mod verify;
 mod watchdog;
@@ -27,7 +28,7 @@ use std::time::{Duration, Instant};
 use convoy_common::ids::Rank;
 
 use crate::abort::{AbortHandle, Wake};
-use crate::buffer::{HostBuffer, Place, SharedBuffer};
+use crate::buffer::{HostBuffer, MemoryLocation, SharedBuffer};
 use crate::collective::{Collective, OpTag, ReadyEvent, Ticket};
 use crate::element::ReduceOp;
 use crate::error::{CollectiveError, Failure};
@@ -40,33 +41,34 @@ use crate::wake::WakeEvent;
 
 use bounce::BounceBuffer;
 pub use driver::check_driver;
-use driver::{Device, Events, Stream};
+use driver::{Device, EventPool, Stream};
+use handle::{CommunicatorHandle, ON_DEVICE, ORDINAL_SHIFT};
 use nccl::{Communicator, Nccl, Progress, UniqueId};
-use pump::{Pump, in_time};
-use running::{ON_DEVICE, ORDINAL_SHIFT, Running};
+use pump::{Pump, check_timeout};
 use watchdog::Watchdog;
 pub use worker_gpus::WorkerGpus;
 
-/// For how long is waited.
+/// The timeouts of a GPU group.
 #[derive(Clone)]
-pub struct Limits {
-    /// Until the members' GPUs have reached each other.
+pub struct GpuTimeouts {
+    /// For connecting the members' GPUs.
     pub connect: Duration,
-    /// For one operation, from when this member began it: longer than others may be late for it.
+    /// For one operation, from its local start. Must exceed the time by which other ranks may lag.
     pub operation: Duration,
-    /// Until a broken group lets go of the device.
+    /// For a broken group to release the device.
     pub abort: Duration,
-    /// Called if it does not, from a thread of its own. Buffers stay lent for as long, so that it should end the process.
-    pub last_resort: Arc<dyn Fn() + Send + Sync>,
+    /// Called from another thread if `abort` expires. The buffers are still in use then, so it
+    /// should terminate the process.
+    pub on_hang: Arc<dyn Fn() + Send + Sync>,
 }
 
-impl fmt::Debug for Limits {
+impl fmt::Debug for GpuTimeouts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             connect,
             operation,
             abort,
-            last_resort: _,
+            on_hang: _,
         } = self;
         write!(
             f,
@@ -75,41 +77,42 @@ impl fmt::Debug for Limits {
     }
 }
 
-/// One rank's part of a group that computes on GPUs, equally many in each process.
+/// One rank of a group that computes on GPUs. Every rank has the same number of GPUs.
 pub struct DeviceGroup {
     ring: Arc<TcpRing>,
     gpus: Arc<WorkerGpus>,
     has_older_members: bool,
-    /// By device, once the GPUs have reached each other; never in a group of one.
-    running: OnceLock<Vec<Running>>,
+    /// Indexed by GPU ordinal. Set once the GPUs are connected, and never in a group of one.
+    communicators: OnceLock<Vec<CommunicatorHandle>>,
 }
 
-/// The GPU of this process and the NCCL that connects it, in words.
+/// The name of this process's first GPU and the NCCL version.
 ///
 /// # Errors
-/// If there is none that can be used, or no NCCL.
+/// If there is no usable GPU, or no NCCL.
 pub fn describe_gpu() -> Result<String, CollectiveError> {
     let name = Device::open(0)?.name()?;
     Ok(format!("{name}, NCCL {}", Nccl::get()?.version()))
 }
 
-/// All memory of the first GPU of this process.
+/// The total memory of this process's first GPU.
 ///
 /// # Errors
-/// If there is none that can be used.
+/// If there is no usable GPU.
 pub fn gpu_memory_bytes() -> Result<u64, CollectiveError> {
     Device::memory_bytes(0)
 }
 
 impl DeviceGroup {
-    /// A group over this ring. Its GPUs know nothing of each other before [`Collective::connect_devices`].
+    /// Creates a group on top of `ring`. The GPUs stay unconnected until
+    /// [`Collective::connect_devices`].
     #[must_use]
     pub fn new(ring: TcpRing, gpus: Arc<WorkerGpus>) -> Self {
         Self {
             gpus,
             has_older_members: false,
             ring: Arc::new(ring),
-            running: OnceLock::new(),
+            communicators: OnceLock::new(),
         }
     }
 
@@ -121,16 +124,16 @@ impl DeviceGroup {
         self
     }
 
-    fn connect(&self, ordinal: usize) -> Result<Running, CollectiveError> {
-        let (device, limits) = (Device::open(ordinal)?, &self.gpus.limits);
+    fn connect(&self, ordinal: usize) -> Result<CommunicatorHandle, CollectiveError> {
+        let (device, timeouts) = (Device::open(ordinal)?, &self.gpus.timeouts);
         let bounce = BounceBuffer::new(&device)?;
         let (parent, revoked) = self.gpus.replace_slot(ordinal);
         let shrunk = match self.has_older_members {
             true => Ok(None),
-            false => shrink::try_shrink(parent.as_ref(), &self.ring, limits),
+            false => shrink::try_shrink(parent.as_ref(), &self.ring, timeouts),
         };
         if let Some(parent) = parent {
-            parent.abort(limits);
+            parent.abort(timeouts);
         }
         let communicator = shrunk?.map_or_else(|| self.new_communicator(&device), Ok)?;
         let stream = Stream::with_high_priority(&device)?;
@@ -139,36 +142,36 @@ impl DeviceGroup {
             source,
         })?);
         let queue = Arc::new(Queue::new(Arc::clone(&wake), self.abort_handle()));
-        let sleeper: Weak<WakeEvent> = Arc::downgrade(&wake);
-        queue.abort_handle().attach(sleeper as Weak<dyn Wake>);
-        let events = Arc::new(Events::new(Arc::clone(&device)));
+        let waiter: Weak<WakeEvent> = Arc::downgrade(&wake);
+        queue.abort_handle().attach(waiter as Weak<dyn Wake>);
+        let event_pool = Arc::new(EventPool::new(Arc::clone(&device)));
         let pump = Pump {
             device: Arc::clone(&device),
             communicator,
             revoked,
             stream,
             bounce,
-            events: Arc::clone(&events),
+            events: Arc::clone(&event_pool),
             ring: Arc::clone(&self.ring),
-            limits: limits.clone(),
-            flying: VecDeque::new(),
-            beginning: None,
-            alone_since: None,
+            timeouts: timeouts.clone(),
+            in_flight: VecDeque::new(),
+            launching: None,
+            ring_broken_since: None,
         };
-        let own = Arc::clone(&queue);
+        let pump_queue = Arc::clone(&queue);
         let thread = std::thread::Builder::new()
             .name("gpu-group".to_owned())
-            .spawn(move || pump::run(pump, &own))
+            .spawn(move || pump::run(pump, &pump_queue))
             .map_err(|source| Failure::System {
                 operation: "start the thread of the GPUs' group".to_owned(),
                 source,
             })?;
-        Ok(Running {
+        Ok(CommunicatorHandle {
             ordinal,
             device,
-            events,
+            events: event_pool,
             queue,
-            newest: Mutex::new(None),
+            last_tag_check: Mutex::new(None),
             thread: Some(thread),
         })
     }
@@ -176,66 +179,77 @@ impl DeviceGroup {
     fn new_communicator(&self, device: &Arc<Device>) -> Result<Communicator, CollectiveError> {
         let nccl = Nccl::get()?;
         let id = self.agree_on_id(&nccl)?;
-        let communicator = Communicator::begin(nccl, &id, self.rank().0, self.world())?;
+        let communicator = Communicator::start_init(nccl, &id, self.rank().0, self.world())?;
         if let Err(error) = self.wait_until_joined(&communicator) {
-            let _bounded = Watchdog::watch(device, &self.gpus.limits);
+            let _watchdog = Watchdog::watch(device, &self.gpus.timeouts);
             drop(communicator);
             return Err(error);
         }
         Ok(communicator)
     }
 
-    /// Rank 0 names NCCL's group, and all others hear it over the ring. Nobody goes on before all are there.
+    /// Distributes rank 0's NCCL unique id over the ring and checks that the NCCL versions match.
+    /// Also acts as a barrier.
     fn agree_on_id(&self, nccl: &Nccl) -> Result<UniqueId, CollectiveError> {
-        // All others add nothing.
+        // The other ranks contribute zeroes, so the sum is a broadcast.
         let mut words = [0; 17];
         if self.rank() == Rank(0) {
             words[0] = nccl.version().0;
             words[1..].copy_from_slice(&nccl.unique_id()?);
         }
-        let heard = sum_over(&self.ring, words.into())?;
-        let (first, own) = (nccl::Version(heard[0]), nccl.version());
-        if first != own {
+        let received = ring_sum(&self.ring, words.into())?;
+        let (rank0_version, own_version) = (nccl::Version(received[0]), nccl.version());
+        if rank0_version != own_version {
             return Err(Failure::Device {
                 operation: "join an NCCL group".to_owned(),
-                what: format!("rank 0 has NCCL {first}, this one {own}: all need the same"),
+                message: format!(
+                    "rank 0 has NCCL {rank0_version}, this one {own_version}: all need the same"
+                ),
             }
             .into());
         }
-        Ok(std::array::from_fn(|word| heard[1 + word]))
+        Ok(std::array::from_fn(|word| received[1 + word]))
     }
 
     fn wait_until_joined(&self, communicator: &Communicator) -> Result<(), CollectiveError> {
-        let began = Instant::now();
+        let started = Instant::now();
         while communicator.progress()? == Progress::Pending {
             self.ring.check()?;
-            in_time(
+            check_timeout(
                 &"connecting the members' GPUs (CONVOY_STARTUP_TIMEOUT_S)",
-                began,
-                self.gpus.limits.connect,
+                started,
+                self.gpus.timeouts.connect,
             )?;
             std::thread::sleep(JOIN_POLL_PERIOD);
         }
         Ok(())
     }
 
-    /// None where the ring serves.
-    fn running_for(&self, buffer: &dyn SharedBuffer) -> Result<Option<&Running>, CollectiveError> {
-        let (Place::Device { ordinal, .. }, 2..) = (buffer.place(), self.world()) else {
+    /// The communicator for `buffer`, or `None` if the ring handles it (host memory, or a group of
+    /// one).
+    fn handle_for(
+        &self,
+        buffer: &dyn SharedBuffer,
+    ) -> Result<Option<&CommunicatorHandle>, CollectiveError> {
+        let (MemoryLocation::Device { ordinal, .. }, 2..) = (buffer.location(), self.world())
+        else {
             return Ok(None);
         };
-        let running = self.running.get().and_then(|all| all.get(ordinal));
-        running.map(Some).ok_or_else(|| {
+        let handle = self
+            .communicators
+            .get()
+            .and_then(|handles| handles.get(ordinal));
+        handle.map(Some).ok_or_else(|| {
             Failure::Device {
                 operation: "reduce a buffer on the GPU".to_owned(),
-                what: "the members' GPUs are not connected yet".to_owned(),
+                message: "the members' GPUs are not connected yet".to_owned(),
             }
             .into()
         })
     }
 }
 
-fn sum_over(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
+fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
     let buffer = Arc::new(HostBuffer::new(values));
     ring.wait(ring.submit(
         buffer.clone(),
@@ -246,7 +260,7 @@ fn sum_over(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
     Ok(buffer.values().to_vec())
 }
 
-/// Making a communicator takes tenths of a second at least.
+/// Creating a communicator takes at least tenths of a second.
 const JOIN_POLL_PERIOD: Duration = Duration::from_millis(1);
 
 impl Collective for DeviceGroup {
@@ -255,16 +269,16 @@ impl Collective for DeviceGroup {
             self.gpus.abort_revoked();
             return Ok(());
         }
-        if self.running.get().is_some() {
+        if self.communicators.get().is_some() {
             return Ok(());
         }
-        let mut running = Vec::new();
+        let mut handles = Vec::new();
         for ordinal in 0..self.gpus.count {
-            running.push(self.connect(ordinal)?);
-            verify::verify(&self.ring, &running[ordinal])?;
+            handles.push(self.connect(ordinal)?);
+            verify::verify(&self.ring, &handles[ordinal])?;
         }
         // Set once: this is called by one thread, before the group is used.
-        let _ = self.running.set(running);
+        let _ = self.communicators.set(handles);
         Ok(())
     }
 
@@ -275,10 +289,10 @@ impl Collective for DeviceGroup {
         tag: OpTag,
         ready: ReadyEvent,
     ) -> Result<Ticket, CollectiveError> {
-        let Some(running) = self.running_for(&*buffer)? else {
+        let Some(handle) = self.handle_for(&*buffer)? else {
             return self.ring.submit(buffer, op, tag, ready);
         };
-        running.submit(&self.ring, buffer, Request::Reduce(op), tag)
+        handle.submit(&self.ring, buffer, Request::Reduce(op), tag)
     }
 
     fn submit_in_step(
@@ -287,11 +301,11 @@ impl Collective for DeviceGroup {
         op: ReduceOp,
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
-        let first = self.running.get().and_then(|all| all.first());
-        let through_first = first.filter(|_| buffer.len() <= bounce::MAX_ELEMENTS);
-        match self.running_for(&*buffer)?.or(through_first) {
-            Some(running) if self.needs_confirmation() => {
-                running.enqueue(&self.ring, buffer, Request::Reduce(op), tag)
+        let first = self.communicators.get().and_then(|handles| handles.first());
+        let bounce_handle = first.filter(|_| buffer.len() <= bounce::MAX_ELEMENTS);
+        match self.handle_for(&*buffer)?.or(bounce_handle) {
+            Some(handle) if self.needs_confirmation() => {
+                handle.enqueue(&self.ring, buffer, Request::Reduce(op), tag)
             }
             Some(_) | None => self.submit(buffer, op, tag, ReadyEvent::Queued),
         }
@@ -307,38 +321,41 @@ impl Collective for DeviceGroup {
         holders: &Holders,
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
-        let Some(running) = self.running_for(&*buffer)? else {
+        let Some(handle) = self.handle_for(&*buffer)? else {
             return self.ring.submit_copy(buffer, holders, tag);
         };
         holders.check(self.world())?;
-        running.submit(&self.ring, buffer, Request::Copy(holders.clone()), tag)
+        handle.submit(&self.ring, buffer, Request::Copy(holders.clone()), tag)
     }
 
-    fn part(&self) {
-        if self.running.get().is_none() {
+    fn exit_barrier(&self) {
+        if self.communicators.get().is_none() {
             return;
         }
-        // Whoever comes out of this had all of NCCL's last operation.
-        let nothing = Arc::new(HostBuffer::new(vec![0i32]));
+        // A barrier over the ring: it completes only after every rank has finished its last NCCL
+        // operation.
+        let dummy = Arc::new(HostBuffer::new(vec![0i32]));
         let ready = ReadyEvent::Immediate;
-        let met = self
-            .ring
-            .submit(nothing, ReduceOp::Sum, CHECKSUM_TAG, ready);
-        if let Err(error) = met.and_then(|ticket| self.ring.wait(ticket)) {
+        let submitted = self.ring.submit(dummy, ReduceOp::Sum, CHECKSUM_TAG, ready);
+        if let Err(error) = submitted.and_then(|ticket| self.ring.wait(ticket)) {
             tracing::debug!(%error, "others of the GPUs' group left before its end");
         }
     }
 
     fn check(&self) -> Result<(), CollectiveError> {
         self.ring.check()?;
-        let mut running = self.running.get().into_iter().flatten();
-        running.try_for_each(|running| running.queue.check())
+        let mut handle = self.communicators.get().into_iter().flatten();
+        handle.try_for_each(|handle| handle.queue.check())
     }
 
     fn wait(&self, ticket: Ticket) -> Result<(), CollectiveError> {
         let ordinal = ((ticket.0 & !ON_DEVICE) >> ORDINAL_SHIFT) as usize;
-        match self.running.get().and_then(|all| all.get(ordinal)) {
-            Some(running) if ticket.0 & ON_DEVICE != 0 => running.wait(&self.ring, ticket),
+        match self
+            .communicators
+            .get()
+            .and_then(|handles| handles.get(ordinal))
+        {
+            Some(handle) if ticket.0 & ON_DEVICE != 0 => handle.wait(&self.ring, ticket),
             Some(_) | None => self.ring.wait(ticket),
         }
     }

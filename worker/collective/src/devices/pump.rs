@@ -1,4 +1,5 @@
-//! The thread that owns a communicator.
+//! The background thread that owns one NCCL communicator. It launches queued operations on the GPU
+//! and polls for completion, errors, timeouts and aborts.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -8,205 +9,211 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags};
 
-use super::Limits;
+use super::GpuTimeouts;
 use super::bounce::BounceBuffer;
-use super::driver::{Device, Event, Events, POLL_PERIOD, Stream};
+use super::driver::{Device, Event, EventPool, POLL_PERIOD, Stream};
 use super::nccl::{Communicator, Progress};
-use super::shrink::{Revoked, RevokedSlot};
+use super::shrink::{RevokedCommunicator, RevokedSlot};
 use super::watchdog::Watchdog;
-use crate::buffer::{Place, SharedBuffer};
+use crate::buffer::{MemoryLocation, SharedBuffer};
 use crate::collective::Collective;
 use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Operation, Request};
-use crate::queue::{End, Queue};
+use crate::queue::{FailOnDrop, Queue};
 use crate::ring::TcpRing;
 use crate::wake::wait_for;
 
-/// A thread spins so long for an operation, which covers the small ones that end a step. A longer
+/// How long to spin before sleeping. This covers the small operations that end a step; a longer
 /// spin would take a core from the data threads.
 const MAX_SPIN: Duration = Duration::from_millis(1);
 
-/// Who is through with the newest operation may leave. What is left of it here needs nobody any more, and is over by then.
-const FAREWELL: Duration = Duration::from_millis(20);
+/// How long an operation may continue after the ring breaks. A peer may exit once it has finished
+/// the last operation, whose local part completes within this time.
+const PEER_EXIT_GRACE: Duration = Duration::from_millis(20);
 
-/// What is asked of the device, and the mark of what has to come first.
-pub(super) struct Queued {
+/// A request for the device, and the event that signals that its buffer is ready.
+pub(super) struct DeviceRequest {
     pub(super) request: Request,
     pub(super) ready: Event,
 }
 
-/// An operation that the device has.
-pub(super) struct Flying {
+/// An operation that has been launched on the device.
+pub(super) struct InFlightOp {
     header: Header,
-    since: Instant,
+    started: Instant,
     done: Event,
     ready: Event,
-    /// Lent until it is done.
+    /// Kept alive until the operation completes.
     buffer: Arc<dyn SharedBuffer>,
 }
 
-/// All that is only this thread's.
+/// The state owned by the thread.
 pub(super) struct Pump {
     pub(super) device: Arc<Device>,
     pub(super) communicator: Communicator,
     pub(super) revoked: Weak<RevokedSlot>,
     pub(super) stream: Stream,
     pub(super) bounce: BounceBuffer,
-    pub(super) events: Arc<Events>,
+    pub(super) events: Arc<EventPool>,
     pub(super) ring: Arc<TcpRing>,
-    pub(super) limits: Limits,
-    pub(super) flying: VecDeque<Flying>,
-    /// The buffer of an operation that NCCL may have already, and that is not in `flying` yet.
-    pub(super) beginning: Option<Arc<dyn SharedBuffer>>,
-    /// Since when the ring is broken.
-    pub(super) alone_since: Option<Instant>,
+    pub(super) timeouts: GpuTimeouts,
+    pub(super) in_flight: VecDeque<InFlightOp>,
+    /// Keeps a buffer alive while NCCL may already use it but it is not in `in_flight` yet.
+    pub(super) launching: Option<Arc<dyn SharedBuffer>>,
+    pub(super) ring_broken_since: Option<Instant>,
 }
 
-/// Hands operations to the device until something fails or the group is dropped.
-pub(super) fn run(mut pump: Pump, queue: &Queue<Queued>) {
-    let mut end = End { queue, error: None };
+/// Launches operations until an error occurs or the group is dropped.
+pub(super) fn run(mut pump: Pump, queue: &Queue<DeviceRequest>) {
+    let mut guard = FailOnDrop { queue, error: None };
     let Err(error) = pump.serve(queue);
     tracing::debug!(reason = %error, "the GPUs' group ended");
-    pump.leave();
-    end.error = Some(error);
+    pump.shut_down();
+    guard.error = Some(error);
 }
 
-/// Who waits for ever is told so.
-pub(super) fn in_time(
+/// Fails if more than `limit` has passed since `started`.
+pub(super) fn check_timeout(
     operation: &dyn fmt::Display,
-    since: Instant,
+    started: Instant,
     limit: Duration,
 ) -> Result<(), CollectiveError> {
-    if since.elapsed() <= limit {
+    if started.elapsed() <= limit {
         return Ok(());
     }
     let operation = operation.to_string();
-    Err(Failure::Late { operation, limit }.into())
+    Err(Failure::TimedOut { operation, limit }.into())
 }
 
 impl Pump {
-    fn serve(&mut self, queue: &Queue<Queued>) -> Result<Infallible, CollectiveError> {
-        self.device.enter()?;
+    fn serve(&mut self, queue: &Queue<DeviceRequest>) -> Result<Infallible, CollectiveError> {
+        self.device.make_current()?;
         loop {
-            self.check(queue, !self.flying.is_empty())?;
+            self.check(queue, !self.in_flight.is_empty())?;
             while !self.uses_bounce_buffer()
                 && let Some(operation) = queue.next()
             {
-                self.begin(operation, queue)?;
+                self.launch(operation, queue)?;
             }
-            if !self.complete(queue)? {
-                self.pause(queue)?;
+            if !self.complete_finished(queue)? {
+                self.wait_for_work(queue)?;
             }
         }
     }
 
     fn uses_bounce_buffer(&self) -> bool {
-        let newest = self.flying.back();
-        newest.is_some_and(|newest| newest.buffer.place() == Place::Host)
+        let newest = self.in_flight.back();
+        newest.is_some_and(|newest| newest.buffer.location() == MemoryLocation::Host)
     }
 
-    /// Whether it makes sense to go on, while something is under way or not. How far NCCL's newest call is.
-    fn check(&mut self, queue: &Queue<Queued>, is_busy: bool) -> Result<Progress, CollectiveError> {
-        queue.interruption()?;
-        // It knows first whose process is gone.
+    /// Checks for aborts, lost peers, NCCL errors and timeouts, and returns the state of the latest
+    /// NCCL call. `is_busy` means that an operation is in progress.
+    fn check(
+        &mut self,
+        queue: &Queue<DeviceRequest>,
+        is_busy: bool,
+    ) -> Result<Progress, CollectiveError> {
+        queue.check_interrupted()?;
+        // The ring detects an exited peer before NCCL does.
         if let Err(error) = self.ring.check() {
-            let since = *self.alone_since.get_or_insert_with(Instant::now);
-            if !is_busy || since.elapsed() > FAREWELL {
+            let broken_since = *self.ring_broken_since.get_or_insert_with(Instant::now);
+            if !is_busy || broken_since.elapsed() > PEER_EXIT_GRACE {
                 return Err(error);
             }
         }
         let progress = self.communicator.progress()?;
-        if let Some(oldest) = self.flying.front() {
-            in_time(&oldest.header, oldest.since, self.limits.operation)?;
+        if let Some(oldest) = self.in_flight.front() {
+            check_timeout(&oldest.header, oldest.started, self.timeouts.operation)?;
         }
         Ok(progress)
     }
 
-    fn begin(
+    fn launch(
         &mut self,
-        operation: Operation<Queued>,
-        queue: &Queue<Queued>,
+        operation: Operation<DeviceRequest>,
+        queue: &Queue<DeviceRequest>,
     ) -> Result<(), CollectiveError> {
         let Operation {
             header,
-            request: Queued { request, ready },
+            request: DeviceRequest { request, ready },
             buffer,
         } = operation;
-        let since = Instant::now();
+        let started = Instant::now();
         self.stream.wait_for(&ready)?;
-        self.beginning = Some(Arc::clone(&buffer));
-        let (address, len) = match buffer.place() {
-            Place::Device { address, .. } => (address, buffer.len()),
-            Place::Host => self.bounce.upload(&*buffer, &header, &self.stream)?,
+        self.launching = Some(Arc::clone(&buffer));
+        let (address, len) = match buffer.location() {
+            MemoryLocation::Device { address, .. } => (address, buffer.len()),
+            MemoryLocation::Host => self.bounce.upload(&*buffer, &header, &self.stream)?,
         };
         let elements = (len, header.dtype);
         let mut progress = match &request {
-            // It has no memory, so the driver would refuse its address. It is empty for all ranks.
+            // An empty buffer has no valid address. It is empty on all ranks, so all skip it.
             Request::Reduce(_) | Request::Copy(_) if len == 0 => Progress::Done,
             Request::Reduce(op) => {
                 self.communicator
                     .all_reduce(address, elements, *op, &self.stream)?
             }
-            // What the holders have is the same: each receives what it has.
+            // All holders have the same values, so any of them can be the root.
             Request::Copy(holders) => {
                 let root = holders.first().map_or(0, |rank| rank.0);
                 self.communicator
                     .broadcast(address, elements, root, &self.stream)?
             }
         };
-        // Only then it is on the stream. With the first one the members' GPUs also build what connects them.
+        // The operation is on the stream only once the call is done. The first one also sets up the
+        // connections between the GPUs.
         while progress == Progress::Pending {
-            match since.elapsed() < MAX_SPIN {
+            match started.elapsed() < MAX_SPIN {
                 true => std::thread::yield_now(),
                 false => std::thread::sleep(POLL_PERIOD),
             }
             progress = self.check(queue, true)?;
-            in_time(&header, since, self.limits.connect)?;
+            check_timeout(&header, started, self.timeouts.connect)?;
         }
-        if buffer.place() == Place::Host {
+        if buffer.location() == MemoryLocation::Host {
             self.bounce.download(buffer.len(), &self.stream)?;
         }
         let done = self.events.take()?;
         done.record(Some(&self.stream))?;
-        self.flying.push_back(Flying {
+        self.in_flight.push_back(InFlightOp {
             header,
-            since: Instant::now(),
+            started: Instant::now(),
             done,
             ready,
             buffer,
         });
-        self.beginning = None;
+        self.launching = None;
         Ok(())
     }
 
-    /// Gives back what is done. Whether anything was.
-    fn complete(&mut self, queue: &Queue<Queued>) -> Result<bool, CollectiveError> {
-        let mut any = false;
-        while let Some(oldest) = self.flying.front() {
+    /// Completes the operations that the device has finished. Returns whether there were any.
+    fn complete_finished(&mut self, queue: &Queue<DeviceRequest>) -> Result<bool, CollectiveError> {
+        let mut any_completed = false;
+        while let Some(oldest) = self.in_flight.front() {
             if !oldest.done.is_done()? {
                 break;
             }
-            if oldest.buffer.place() == Place::Host {
+            if oldest.buffer.location() == MemoryLocation::Host {
                 self.bounce
                     .finish(&*oldest.buffer, &oldest.header, self.ring.world())?;
             }
-            if let Some(Flying { done, ready, .. }) = self.flying.pop_front() {
-                self.events.give_back(done);
-                self.events.give_back(ready);
+            if let Some(InFlightOp { done, ready, .. }) = self.in_flight.pop_front() {
+                self.events.release(done);
+                self.events.release(ready);
             }
             queue.complete();
-            any = true;
+            any_completed = true;
         }
-        Ok(any)
+        Ok(any_completed)
     }
 
-    fn pause(&self, queue: &Queue<Queued>) -> Result<(), CollectiveError> {
-        let is_recent = |newest: &Flying| newest.since.elapsed() < MAX_SPIN;
-        if queue.is_waited_for() && self.flying.back().is_some_and(is_recent) {
+    fn wait_for_work(&self, queue: &Queue<DeviceRequest>) -> Result<(), CollectiveError> {
+        let is_recent = |newest: &InFlightOp| newest.started.elapsed() < MAX_SPIN;
+        if queue.has_blocked_callers() && self.in_flight.back().is_some_and(is_recent) {
             std::thread::yield_now();
             return Ok(());
         }
-        let limit = (!self.flying.is_empty()).then_some(POLL_PERIOD);
+        let limit = (!self.in_flight.is_empty()).then_some(POLL_PERIOD);
         let wake = queue.wake_event();
         wait_for(&mut [PollFd::new(wake, PollFlags::IN)], limit).map_err(|source| {
             Failure::System {
@@ -218,7 +225,8 @@ impl Pump {
         Ok(())
     }
 
-    /// Whether the communicator's collectives have ended, and it can still be shrunk.
+    /// Revokes the communicator and waits for its operations to end. Returns whether it can be
+    /// shrunk.
     fn revoke(&self) -> bool {
         if !self.communicator.revoke() {
             return false;
@@ -226,22 +234,22 @@ impl Pump {
         loop {
             match self.communicator.progress() {
                 Ok(Progress::Pending) => std::thread::sleep(POLL_PERIOD),
-                ended => return ended.is_ok(),
+                result => return result.is_ok(),
             }
         }
     }
 
-    /// Ends the communicator, and waits until the device has done with all buffers.
-    fn leave(self) {
-        let _bounded = Watchdog::watch(&self.device, &self.limits);
-        // At once: an allocation can order the default stream behind a collective that only a revoke
-        // or an abort ends (CUDA Programming Guide, "Implicit Synchronization").
+    /// Revokes or aborts the communicator, and waits until the device has released all buffers.
+    fn shut_down(self) {
+        let _watchdog = Watchdog::watch(&self.device, &self.timeouts);
+        // Do this first: an allocation can block the default stream behind a collective that only a
+        // revoke or an abort ends (CUDA Programming Guide, "Implicit Synchronization").
         match self.revoked.upgrade() {
             Some(slot) if self.ring.check().is_err() && self.revoke() => {
-                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(Revoked {
+                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(RevokedCommunicator {
                     communicator: self.communicator,
                     device: Arc::clone(&self.device),
-                    member: self.ring.identity().clone(),
+                    identity: self.ring.identity().clone(),
                 });
             }
             Some(_) | None => drop(self.communicator),

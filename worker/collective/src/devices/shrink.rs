@@ -1,6 +1,8 @@
-//! After a loss, survivors derive their communicator from the broken one, without a new rendezvous.
+//! After a worker is lost, the survivors shrink the broken NCCL communicator, which avoids a new
+//! rendezvous.
 //!
-//! They decide each step of that over the ring, so that all shrink or all fall back to a new one.
+//! They agree on each step over the TCP ring, so that either all shrink or all create a new
+//! communicator.
 
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -9,44 +11,45 @@ use convoy_common::order::mix;
 
 use super::driver::Device;
 use super::nccl::{Communicator, Progress};
-use super::pump::in_time;
+use super::pump::check_timeout;
 use super::watchdog::Watchdog;
-use super::{JOIN_POLL_PERIOD, Limits, sum_over};
+use super::{GpuTimeouts, JOIN_POLL_PERIOD, ring_sum};
 use crate::collective::Collective;
 use crate::error::CollectiveError;
 use crate::ring::{Identity, TcpRing};
 
-/// A shrink gets this fraction of [`Limits::connect`], which leaves time for a new communicator.
+/// A shrink gets this fraction of [`GpuTimeouts::connect`], which leaves time for a new
+/// communicator.
 const TIMEOUT_DIVISOR: u32 = 10;
 
 /// Where a broken group leaves the communicator of one GPU for the next group.
-pub(super) type RevokedSlot = Mutex<Option<Revoked>>;
+pub(super) type RevokedSlot = Mutex<Option<RevokedCommunicator>>;
 
 /// The communicator of a broken group, whose collectives have ended.
-pub(super) struct Revoked {
+pub(super) struct RevokedCommunicator {
     pub(super) communicator: Communicator,
     pub(super) device: Arc<Device>,
-    /// This member in that group.
-    pub(super) member: Identity,
+    /// This worker's identity in the broken group.
+    pub(super) identity: Identity,
 }
 
-impl Revoked {
-    pub(super) fn abort(self, limits: &Limits) {
-        let _bounded = Watchdog::watch(&self.device, limits);
+impl RevokedCommunicator {
+    pub(super) fn abort(self, timeouts: &GpuTimeouts) {
+        let _watchdog = Watchdog::watch(&self.device, timeouts);
         drop(self.communicator);
     }
 }
 
-/// The communicator of the ring's members, or none on all of them.
+/// Shrinks `parent` to the ring's members. If any rank can't, all ranks return `None`.
 pub(super) fn try_shrink(
-    parent: Option<&Revoked>,
+    parent: Option<&RevokedCommunicator>,
     ring: &TcpRing,
-    limits: &Limits,
+    timeouts: &GpuTimeouts,
 ) -> Result<Option<Communicator>, CollectiveError> {
     let (Some(mut excluded), Some(parent)) = (excluded_ranks(parent, ring)?, parent) else {
         return Ok(None);
     };
-    let (parent, began) = (&parent.communicator, Instant::now());
+    let (parent, started) = (&parent.communicator, Instant::now());
     let mut state = parent.shrink(&mut excluded);
     loop {
         let progress = state.and_then(|()| parent.progress());
@@ -54,9 +57,9 @@ pub(super) fn try_shrink(
             tracing::warn!(%error, "the communicator can't be shrunk, so a new one is made");
         }
         // A member that failed must not leave the others waiting for it inside NCCL.
-        let own = [progress.is_err(), matches!(progress, Ok(Progress::Pending))];
-        let all = sum_over(ring, own.map(i64::from).into())?;
-        let (failed, pending) = (all[0], all[1]);
+        let local_flags = [progress.is_err(), matches!(progress, Ok(Progress::Pending))];
+        let totals = ring_sum(ring, local_flags.map(i64::from).into())?;
+        let (failed, pending) = (totals[0], totals[1]);
         if failed > 0 {
             return Ok(None);
         }
@@ -69,24 +72,25 @@ pub(super) fn try_shrink(
             ));
         }
         std::thread::sleep(JOIN_POLL_PERIOD);
-        state = in_time(&"the shrink", began, limits.connect / TIMEOUT_DIVISOR);
+        state = check_timeout(&"the shrink", started, timeouts.connect / TIMEOUT_DIVISOR);
     }
 }
 
-/// The parent's ranks that are gone. None unless there are some, all members have the same parent,
-/// and their order is unchanged, as NCCL keeps it.
+/// The parent's ranks that are not in the new ring. `None` if there are none, if the members have
+/// different parents, or if their order changed (a shrink preserves it).
 fn excluded_ranks(
-    parent: Option<&Revoked>,
+    parent: Option<&RevokedCommunicator>,
     ring: &TcpRing,
 ) -> Result<Option<Vec<i32>>, CollectiveError> {
+    // An all-gather: each rank fills its own row with its parent group's id and its old rank.
     let mut table = vec![[0; 2]; ring.world() as usize];
-    if let Some(Revoked { member, .. }) = parent {
-        let group = mix(mix(member.attempt.term) ^ member.attempt.counter) | 1;
-        table[ring.rank().0 as usize] = [group.cast_signed(), member.rank.0.into()];
+    if let Some(RevokedCommunicator { identity, .. }) = parent {
+        let group = mix(mix(identity.attempt.term) ^ identity.attempt.counter) | 1;
+        table[ring.rank().0 as usize] = [group.cast_signed(), identity.rank.0.into()];
     }
-    let table = sum_over(ring, table.into_flattened())?;
+    let table = ring_sum(ring, table.into_flattened())?;
     let (table, _) = table.as_chunks();
-    let fits = table.is_sorted_by(|[group, rank], [next_group, next_rank]| {
+    let is_shrinkable = table.is_sorted_by(|[group, rank], [next_group, next_rank]| {
         group == next_group && rank < next_rank
     });
     let is_gone = |rank: &i32| {
@@ -94,7 +98,7 @@ fn excluded_ranks(
             .binary_search_by_key(&i64::from(*rank), |[_, rank]| *rank)
             .is_err()
     };
-    let world = parent.map_or(0, |parent| parent.member.world.cast_signed());
+    let world = parent.map_or(0, |parent| parent.identity.world.cast_signed());
     let excluded = Vec::from_iter((0..world).filter(is_gone));
-    Ok((fits && !excluded.is_empty()).then_some(excluded))
+    Ok((is_shrinkable && !excluded.is_empty()).then_some(excluded))
 }

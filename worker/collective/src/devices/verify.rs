@@ -1,10 +1,10 @@
-//! Proof that a new communicator adds up.
+//! A self-test for a new NCCL communicator: all-reduces known values on the GPU and checks the sum.
 
 use std::sync::Arc;
 
-use super::driver::Memory;
-use super::running::Running;
-use crate::buffer::{Place, SharedBuffer};
+use super::driver::DeviceMemory;
+use super::handle::CommunicatorHandle;
+use crate::buffer::{MemoryLocation, SharedBuffer};
 use crate::collective::Collective;
 use crate::element::{Dtype, ReduceOp};
 use crate::error::CollectiveError;
@@ -12,29 +12,29 @@ use crate::operation::Request;
 use crate::ring::TcpRing;
 use crate::verify::{CHECKSUM_TAG, check, contributions};
 
-pub(super) fn verify(ring: &TcpRing, running: &Running) -> Result<(), CollectiveError> {
-    let own = contributions(ring.rank());
-    let memory = Arc::new(Memory::copy_of(&running.device, &own)?);
-    let buffer = Arc::new(Checksum {
-        ordinal: running.ordinal,
+pub(super) fn verify(ring: &TcpRing, handle: &CommunicatorHandle) -> Result<(), CollectiveError> {
+    let values = contributions(ring.rank());
+    let memory = Arc::new(DeviceMemory::from_slice(&handle.device, &values)?);
+    let buffer = Arc::new(SelfTestBuffer {
+        ordinal: handle.ordinal,
         memory: Arc::clone(&memory),
-        len: own.len(),
+        len: values.len(),
     });
     let request = Request::Reduce(ReduceOp::Sum);
-    let ticket = running.submit(ring, buffer, request, CHECKSUM_TAG)?;
-    running.wait(ring, ticket)?;
-    let mut summed = own;
+    let ticket = handle.submit(ring, buffer, request, CHECKSUM_TAG)?;
+    handle.wait(ring, ticket)?;
+    let mut summed = values;
     memory.read(&mut summed)?;
     check(ring.world(), &summed)
 }
 
-struct Checksum {
+struct SelfTestBuffer {
     ordinal: usize,
-    memory: Arc<Memory>,
+    memory: Arc<DeviceMemory>,
     len: usize,
 }
 
-impl SharedBuffer for Checksum {
+impl SharedBuffer for SelfTestBuffer {
     fn dtype(&self) -> Dtype {
         Dtype::I64
     }
@@ -43,8 +43,8 @@ impl SharedBuffer for Checksum {
         self.len
     }
 
-    fn place(&self) -> Place {
-        Place::Device {
+    fn location(&self) -> MemoryLocation {
+        MemoryLocation::Device {
             ordinal: self.ordinal,
             address: self.memory.address(),
         }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 
-use super::Limits;
+use super::GpuTimeouts;
 use super::driver::Device;
 
-/// Calls [`Limits::last_resort`] unless it is dropped in time.
+/// Calls [`GpuTimeouts::on_hang`] unless it is dropped in time.
 ///
-/// An abort waits for the kernels that the GPU has queued, so [`Limits::abort`] counts from their
-/// end. They get [`Limits::operation`].
+/// An abort first waits for the kernels queued on the GPU. They get [`GpuTimeouts::operation`] to
+/// finish, and only then does [`GpuTimeouts::abort`] start.
 pub(super) struct Watchdog(Sender<Signal>);
 
 #[derive(PartialEq, Eq)]
@@ -19,23 +19,24 @@ enum Signal {
 }
 
 impl Watchdog {
-    pub(super) fn watch(device: &Arc<Device>, limits: &Limits) -> Self {
+    pub(super) fn watch(device: &Arc<Device>, gpu_timeouts: &GpuTimeouts) -> Self {
         let (sender, signals) = channel();
-        let (device, limits, ended) = (Arc::clone(device), limits.clone(), sender.clone());
+        let (device, gpu_timeouts, drain_sender) =
+            (Arc::clone(device), gpu_timeouts.clone(), sender.clone());
         spawn("gpu-watchdog", move || {
-            if times_out(&signals, &limits) {
+            if times_out(&signals, &gpu_timeouts) {
                 tracing::error!(
-                    ?limits,
+                    limits = ?gpu_timeouts,
                     "the driver does not release the GPU after a group broke"
                 );
-                (limits.last_resort)();
+                (gpu_timeouts.on_hang)();
             }
         });
-        // Not on the watchdog's thread: in a driver that hangs, this blocks too.
+        // Use a separate thread, because this call blocks too if the driver hangs.
         spawn("gpu-drain", move || {
             device.drain(None);
             // The watchdog may have ended already.
-            let _ = ended.send(Signal::KernelsEnded);
+            let _ = drain_sender.send(Signal::KernelsEnded);
         });
         Self(sender)
     }
@@ -47,12 +48,12 @@ impl Drop for Watchdog {
     }
 }
 
-fn times_out(signals: &Receiver<Signal>, limits: &Limits) -> bool {
-    if signals.recv_timeout(limits.operation) == Ok(Signal::Dropped) {
+fn times_out(signals: &Receiver<Signal>, gpu_timeouts: &GpuTimeouts) -> bool {
+    if signals.recv_timeout(gpu_timeouts.operation) == Ok(Signal::Dropped) {
         return false;
     }
     loop {
-        match signals.recv_timeout(limits.abort) {
+        match signals.recv_timeout(gpu_timeouts.abort) {
             Ok(Signal::KernelsEnded) => {}
             Ok(Signal::Dropped) | Err(RecvTimeoutError::Disconnected) => return false,
             Err(RecvTimeoutError::Timeout) => return true,

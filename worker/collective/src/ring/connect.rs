@@ -1,4 +1,4 @@
-//! A connection that is made without waiting for it.
+//! Non-blocking TCP connect, used while a ring is being formed.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -6,17 +6,16 @@ use std::time::Duration;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 
-/// After this long without an answer to a connection request, a new one is made.
-pub(super) const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+/// A connect that takes longer than this is abandoned and retried.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How far a connection is.
-pub(super) enum Connected {
-    Yes(TcpStream),
-    NotYet(TcpStream),
+pub(super) enum ConnectState {
+    Connected(TcpStream),
+    InProgress(TcpStream),
 }
 
-/// Sends the request; the socket becomes writable when it was answered.
-pub(super) fn begin_connect(address: SocketAddr) -> io::Result<TcpStream> {
+/// Starts connecting. The socket becomes writable when the connect succeeds or fails.
+pub(super) fn start_connect(address: SocketAddr) -> io::Result<TcpStream> {
     let family = if address.is_ipv4() {
         AddressFamily::INET
     } else {
@@ -37,17 +36,18 @@ pub(super) fn begin_connect(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Looks whether the request was answered.
-pub(super) fn finish_connect(stream: TcpStream) -> io::Result<Connected> {
+/// Checks whether the connect has completed.
+pub(super) fn poll_connect(stream: TcpStream) -> io::Result<ConnectState> {
     if let Some(error) = stream.take_error()? {
         return Err(error);
     }
     match stream.peer_addr() {
-        // A connection request to a free port of the own machine can meet itself (simultaneous open).
-        Ok(peer) if stream.local_addr().is_ok_and(|own| own == peer) => {
+        // A socket that connects to an unused local port can connect to itself (TCP simultaneous
+        // open).
+        Ok(peer) if stream.local_addr().is_ok_and(|local| local == peer) => {
             Err(io::Error::other("nobody listens there"))
         }
-        Ok(_) => Ok(Connected::Yes(stream)),
-        Err(_) => Ok(Connected::NotYet(stream)),
+        Ok(_) => Ok(ConnectState::Connected(stream)),
+        Err(_) => Ok(ConnectState::InProgress(stream)),
     }
 }

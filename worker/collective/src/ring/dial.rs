@@ -1,4 +1,5 @@
-//! Reaching the next rank.
+//! The connecting side of the ring handshake: a non-blocking state machine that dials the next
+//! rank, retrying with backoff.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,64 +12,64 @@ use rustix::event::PollFlags;
 
 use crate::error::{CollectiveError, Failure};
 
-use super::connect::{CONNECT_LIMIT, Connected, begin_connect, finish_connect};
-use super::frame::{Challenge, Frame, Hello, Inbox, Refusal, prove};
+use super::connect::{CONNECT_TIMEOUT, ConnectState, poll_connect, start_connect};
+use super::frame::{Challenge, Frame, FrameReader, Hello, Rejection, prove};
 use super::member::{Identity, Peer, RingListener};
 
-/// Pauses between tries: peers come up within milliseconds of each other, or not at all.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+/// The backoff is short, because peers start within milliseconds of each other or not at all.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
-/// The way to the next rank; tries again until someone stops it.
+/// Connects to the next rank, retrying transient failures until it is dropped.
 #[derive(Debug)]
-pub(super) struct Dial {
+pub(super) struct Dialer {
     next: Peer,
-    me: Identity,
-    /// The next rank must know it too, if there is one.
+    identity: Identity,
+    /// If set, the next rank must prove that it has this key.
     key: Option<ClusterKey>,
-    /// Of an agent that allows chaos: dialled instead, and told whom it is for.
+    /// For chaos tests: the agent's relay, which is dialled instead and sent the real address.
     relay: Option<SocketAddr>,
     stage: Stage,
-    pause: Duration,
-    /// Why the last try failed.
-    trouble: Option<String>,
+    backoff: Duration,
+    last_error: Option<String>,
 }
 
 #[derive(Debug)]
 enum Stage {
-    Pausing {
+    BackingOff {
         until: Instant,
     },
     Connecting {
         stream: TcpStream,
         until: Instant,
     },
-    Saying {
+    Sending {
         stream: TcpStream,
-        words: Words,
+        message: Outgoing,
         sent: usize,
     },
-    /// The next rank answers when it builds its own part of the ring; that may take a while.
-    Hearing {
+    /// Waiting for the response. This can take a while: the next rank responds only once it starts
+    /// building the ring.
+    Receiving {
         stream: TcpStream,
-        /// What it answers to.
-        words: Words,
-        inbox: Inbox,
+        /// The message that was sent.
+        message: Outgoing,
+        reader: FrameReader,
     },
-    Joined {
+    Established {
         stream: TcpStream,
     },
 }
 
-/// What is said to the next rank, as it goes over the wire.
+/// An encoded handshake message for the next rank.
 #[derive(Debug)]
-enum Words {
+enum Outgoing {
     Hello(Vec<u8>),
-    /// The next rank has proved that it knows the key; so do we.
+    /// Our proof of the key, sent after the next rank's proof was verified.
     Proof(Vec<u8>),
 }
 
-impl Words {
+impl Outgoing {
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Hello(bytes) | Self::Proof(bytes) => bytes,
@@ -76,78 +77,83 @@ impl Words {
     }
 }
 
-impl Dial {
-    pub(super) fn new(me: Identity, next: Peer, listener: &RingListener, now: Instant) -> Self {
+impl Dialer {
+    pub(super) fn new(
+        identity: Identity,
+        next: Peer,
+        listener: &RingListener,
+        now: Instant,
+    ) -> Self {
         Self {
             next,
-            me,
+            identity,
             key: listener.key(),
             relay: listener.relay(),
-            stage: Stage::Pausing { until: now },
-            pause: FIRST_PAUSE,
-            trouble: None,
+            stage: Stage::BackingOff { until: now },
+            backoff: INITIAL_BACKOFF,
+            last_error: None,
         }
     }
 
-    pub(super) fn is_joined(&self) -> bool {
-        matches!(self.stage, Stage::Joined { .. })
+    pub(super) fn is_established(&self) -> bool {
+        matches!(self.stage, Stage::Established { .. })
     }
 
-    /// The connection, if the next rank has agreed to it.
+    /// The connection, if the handshake succeeded.
     pub(super) fn into_stream(self) -> Option<TcpStream> {
-        if let Stage::Joined { stream } = self.stage {
+        if let Stage::Established { stream } = self.stage {
             Some(stream)
         } else {
             None
         }
     }
 
-    /// The rank that is not reached, and why.
-    pub(super) fn missing(&self) -> String {
+    /// Explains why the next rank has not been reached, for the timeout error.
+    pub(super) fn describe_failure(&self) -> String {
         let Peer { rank, address, .. } = self.next;
-        let trouble = match (&self.stage, &self.trouble) {
-            (Stage::Hearing { .. }, _) => "it is connected but has not answered",
+        let last_error = match (&self.stage, &self.last_error) {
+            (Stage::Receiving { .. }, _) => "it is connected but has not answered",
             (Stage::Connecting { .. }, None) => "it does not answer the connection request",
             (
-                Stage::Pausing { .. }
+                Stage::BackingOff { .. }
                 | Stage::Connecting { .. }
-                | Stage::Saying { .. }
-                | Stage::Joined { .. },
-                trouble,
-            ) => trouble.as_deref().unwrap_or("it was not tried"),
+                | Stage::Sending { .. }
+                | Stage::Established { .. },
+                last_error,
+            ) => last_error.as_deref().unwrap_or("it was not tried"),
         };
-        format!("next rank {rank} at {address} is not reached ({trouble})")
+        format!("next rank {rank} at {address} is not reached ({last_error})")
     }
 
-    /// The socket that it waits for.
+    /// The socket and events to poll.
     pub(super) fn interest(&self) -> Option<(BorrowedFd<'_>, PollFlags)> {
         match &self.stage {
-            Stage::Pausing { .. } | Stage::Joined { .. } => None,
-            Stage::Connecting { stream, .. } | Stage::Saying { stream, .. } => {
+            Stage::BackingOff { .. } | Stage::Established { .. } => None,
+            Stage::Connecting { stream, .. } | Stage::Sending { stream, .. } => {
                 Some((stream.as_fd(), PollFlags::OUT))
             }
-            Stage::Hearing { stream, .. } => Some((stream.as_fd(), PollFlags::IN)),
+            Stage::Receiving { stream, .. } => Some((stream.as_fd(), PollFlags::IN)),
         }
     }
 
-    /// The time that it waits for.
-    pub(super) fn alarm(&self) -> Option<Instant> {
+    /// When `step` must be called again even without a socket event.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         match &self.stage {
-            Stage::Pausing { until } | Stage::Connecting { until, .. } => Some(*until),
-            Stage::Saying { .. } | Stage::Hearing { .. } | Stage::Joined { .. } => None,
+            Stage::BackingOff { until } | Stage::Connecting { until, .. } => Some(*until),
+            Stage::Sending { .. } | Stage::Receiving { .. } | Stage::Established { .. } => None,
         }
     }
 
-    /// Goes as far as it can now.
+    /// Advances the handshake until it would block.
     ///
     /// # Errors
-    /// The next rank has refused for good.
+    /// If the handshake failed permanently.
     pub(super) fn step(&mut self, now: Instant) -> Result<(), CollectiveError> {
         loop {
-            let stage = std::mem::replace(&mut self.stage, Stage::Pausing { until: now });
-            let moved = match self.advance(stage, now) {
-                Ok(moved) => moved,
-                Err(Setback::Final(reason)) => {
+            let stage = std::mem::replace(&mut self.stage, Stage::BackingOff { until: now });
+            let transition = match self.advance(stage, now) {
+                Ok(transition) => transition,
+                Err(DialError::Permanent(reason)) => {
                     let Peer { rank, address, .. } = self.next;
                     return Err(Failure::Refused {
                         rank,
@@ -156,18 +162,18 @@ impl Dial {
                     }
                     .into());
                 }
-                Err(Setback::Passing(trouble)) => {
-                    self.trouble = Some(trouble);
-                    self.stage = Stage::Pausing {
-                        until: now + self.pause,
+                Err(DialError::Transient(last_error)) => {
+                    self.last_error = Some(last_error);
+                    self.stage = Stage::BackingOff {
+                        until: now + self.backoff,
                     };
-                    self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+                    self.backoff = (self.backoff * 2).min(MAX_BACKOFF);
                     return Ok(());
                 }
             };
-            match moved {
-                Moved::On(stage) => self.stage = stage,
-                Moved::Not(stage) => {
+            match transition {
+                Transition::Advanced(stage) => self.stage = stage,
+                Transition::Blocked(stage) => {
                     self.stage = stage;
                     return Ok(());
                 }
@@ -175,74 +181,76 @@ impl Dial {
         }
     }
 
-    fn advance(&self, stage: Stage, now: Instant) -> Result<Moved, Setback> {
+    fn advance(&self, stage: Stage, now: Instant) -> Result<Transition, DialError> {
         match stage {
-            Stage::Pausing { until } if now < until => Ok(Moved::Not(stage)),
-            Stage::Pausing { .. } => {
+            Stage::BackingOff { until } if now < until => Ok(Transition::Blocked(stage)),
+            Stage::BackingOff { .. } => {
                 let address = self.relay.unwrap_or(self.next.address);
-                let stream = begin_connect(address).map_err(Setback::passing)?;
-                Ok(Moved::On(Stage::Connecting {
+                let stream = start_connect(address).map_err(DialError::transient)?;
+                Ok(Transition::Advanced(Stage::Connecting {
                     stream,
-                    until: now + CONNECT_LIMIT,
+                    until: now + CONNECT_TIMEOUT,
                 }))
             }
             Stage::Connecting { stream, until } => {
-                match finish_connect(stream).map_err(Setback::passing)? {
-                    Connected::Yes(mut stream) => {
+                match poll_connect(stream).map_err(DialError::transient)? {
+                    ConnectState::Connected(mut stream) => {
                         if self.relay.is_some() {
                             let opening = RelayRequest::Worker(self.next.address).to_string();
-                            // A new connection has room for a line.
+                            // This can't block: a new socket's send buffer has space for one line.
                             let written = stream.write_all(opening.as_bytes());
-                            written.map_err(Setback::passing)?;
+                            written.map_err(DialError::transient)?;
                         }
-                        let words = Words::Hello(self.hello().map_err(Setback::passing)?);
-                        Ok(Moved::On(saying(stream, words)))
+                        let message = Outgoing::Hello(self.hello().map_err(DialError::transient)?);
+                        Ok(Transition::Advanced(start_sending(stream, message)))
                     }
-                    Connected::NotYet(stream) if now < until => {
-                        Ok(Moved::Not(Stage::Connecting { stream, until }))
+                    ConnectState::InProgress(stream) if now < until => {
+                        Ok(Transition::Blocked(Stage::Connecting { stream, until }))
                     }
-                    Connected::NotYet(_) => Err(Setback::Passing(format!(
-                        "no answer to the connection request within {CONNECT_LIMIT:?}"
+                    ConnectState::InProgress(_) => Err(DialError::Transient(format!(
+                        "no answer to the connection request within {CONNECT_TIMEOUT:?}"
                     ))),
                 }
             }
-            Stage::Saying {
+            Stage::Sending {
                 mut stream,
-                words,
+                message,
                 sent,
-            } => match write_on(&mut stream, words.bytes(), sent)? {
-                Written::All => Ok(Moved::On(Stage::Hearing {
+            } => match try_write(&mut stream, message.bytes(), sent)? {
+                WriteProgress::All => Ok(Transition::Advanced(Stage::Receiving {
                     stream,
-                    words,
-                    inbox: Inbox::default(),
+                    message,
+                    reader: FrameReader::default(),
                 })),
-                Written::Part(sent) => Ok(Moved::Not(Stage::Saying {
+                WriteProgress::Part(sent) => Ok(Transition::Blocked(Stage::Sending {
                     stream,
-                    words,
+                    message,
                     sent,
                 })),
             },
-            Stage::Hearing {
+            Stage::Receiving {
                 mut stream,
-                words,
-                mut inbox,
-            } => match read_on(&mut stream, &mut inbox)? {
-                None => Ok(Moved::Not(Stage::Hearing {
+                message,
+                mut reader,
+            } => match try_read(&mut stream, &mut reader)? {
+                None => Ok(Transition::Blocked(Stage::Receiving {
                     stream,
-                    words,
-                    inbox,
+                    message,
+                    reader,
                 })),
-                Some(answer) => self.answered(stream, &words, answer).map(Moved::On),
+                Some(response) => self
+                    .on_response(stream, &message, response)
+                    .map(Transition::Advanced),
             },
-            Stage::Joined { .. } => Ok(Moved::Not(stage)),
+            Stage::Established { .. } => Ok(Transition::Blocked(stage)),
         }
     }
 
-    /// Drawn anew for each connection.
+    /// Encodes a hello, with a fresh nonce if there is a key.
     fn hello(&self) -> io::Result<Vec<u8>> {
         let nonce = self.key.as_ref().map(|_| Nonce::fresh()).transpose()?;
         let hello = Hello {
-            sender: self.me.clone(),
+            sender: self.identity.clone(),
             to: self.next.rank,
             to_incarnation: self.next.incarnation,
             nonce,
@@ -250,87 +258,96 @@ impl Dial {
         Ok(Frame::Hello(hello).encode())
     }
 
-    /// What follows from an answer.
-    fn answered(&self, stream: TcpStream, said: &Words, answer: Frame) -> Result<Stage, Setback> {
-        match (answer, said, &self.key) {
-            (Frame::Accepted, Words::Hello(_), None) | (Frame::Accepted, Words::Proof(_), _) => {
-                Ok(Stage::Joined { stream })
+    /// Returns the stage that follows the next rank's response to `request`.
+    fn on_response(
+        &self,
+        stream: TcpStream,
+        request: &Outgoing,
+        response: Frame,
+    ) -> Result<Stage, DialError> {
+        match (response, request, &self.key) {
+            (Frame::Accepted, Outgoing::Hello(_), None) | (Frame::Accepted, Outgoing::Proof(_), _) => {
+                Ok(Stage::Established { stream })
             }
-            (Frame::Accepted, Words::Hello(_), Some(_)) => Err(Setback::Final(
+            (Frame::Accepted, Outgoing::Hello(_), Some(_)) => Err(DialError::Permanent(
                 "it did not prove that it knows the cluster key: give its worker the same --cluster-key FILE".to_owned(),
             )),
-            (Frame::Challenge(Challenge { nonce, proof }), Words::Hello(hello), Some(key)) => {
-                // In constant time.
+            (Frame::Challenge(Challenge { nonce, proof }), Outgoing::Hello(hello), Some(key)) => {
+                // Proofs are compared in constant time.
                 if proof != prove(key, Role::Listener, hello, &nonce) {
-                    return Err(Setback::Final(
+                    return Err(DialError::Permanent(
                         "its cluster key is not the one of this worker".to_owned(),
                     ));
                 }
                 let proof = prove(key, Role::Dialer, hello, &nonce);
-                Ok(saying(stream, Words::Proof(Frame::Proof(proof).encode())))
+                Ok(start_sending(stream, Outgoing::Proof(Frame::Proof(proof).encode())))
             }
-            (Frame::Refused(Refusal { is_temporary: true, reason }), _, _) => {
-                Err(Setback::Passing(reason))
+            (Frame::Rejected(Rejection { is_temporary: true, reason }), _, _) => {
+                Err(DialError::Transient(reason))
             }
-            (Frame::Refused(Refusal { is_temporary: false, reason }), _, _) => {
-                Err(Setback::Final(reason))
+            (Frame::Rejected(Rejection { is_temporary: false, reason }), _, _) => {
+                Err(DialError::Permanent(reason))
             }
-            (Frame::Hello(_) | Frame::Challenge(_) | Frame::Proof(_), _, _) => Err(Setback::Final(
+            (Frame::Hello(_) | Frame::Challenge(_) | Frame::Proof(_), _, _) => Err(DialError::Permanent(
                 "it answered what no listener says at this point".to_owned(),
             )),
         }
     }
 }
 
-fn saying(stream: TcpStream, words: Words) -> Stage {
-    Stage::Saying {
+fn start_sending(stream: TcpStream, message: Outgoing) -> Stage {
+    Stage::Sending {
         stream,
-        words,
+        message,
         sent: 0,
     }
 }
 
-enum Written {
+enum WriteProgress {
     All,
-    /// So many bytes by now.
+    /// The total number of bytes written so far.
     Part(usize),
 }
 
-fn write_on(stream: &mut TcpStream, bytes: &[u8], sent: usize) -> Result<Written, Setback> {
+fn try_write(
+    stream: &mut TcpStream,
+    bytes: &[u8],
+    sent: usize,
+) -> Result<WriteProgress, DialError> {
     match stream.write(&bytes[sent..]) {
-        Ok(more) if sent + more < bytes.len() => Ok(Written::Part(sent + more)),
-        Ok(_) => Ok(Written::All),
-        Err(error) if is_pending(&error) => Ok(Written::Part(sent)),
-        Err(error) => Err(Setback::passing(error)),
+        Ok(count) if sent + count < bytes.len() => Ok(WriteProgress::Part(sent + count)),
+        Ok(_) => Ok(WriteProgress::All),
+        Err(error) if is_pending(&error) => Ok(WriteProgress::Part(sent)),
+        Err(error) => Err(DialError::transient(error)),
     }
 }
 
-fn read_on(stream: &mut TcpStream, inbox: &mut Inbox) -> Result<Option<Frame>, Setback> {
-    match inbox.receive(stream) {
+fn try_read(stream: &mut TcpStream, reader: &mut FrameReader) -> Result<Option<Frame>, DialError> {
+    match reader.receive(stream) {
         Ok(None) => Ok(None),
         Ok(Some(Ok(frame))) => Ok(Some(frame)),
-        Ok(Some(Err(error))) => Err(Setback::Final(error.to_string())),
-        Err(error) => Err(Setback::Passing(format!(
+        Ok(Some(Err(error))) => Err(DialError::Permanent(error.to_string())),
+        Err(error) => Err(DialError::Transient(format!(
             "it hung up during the handshake: {error}"
         ))),
     }
 }
 
-enum Moved {
-    On(Stage),
-    Not(Stage),
+enum Transition {
+    Advanced(Stage),
+    Blocked(Stage),
 }
 
-enum Setback {
-    /// Worth another try.
-    Passing(String),
-    /// No later try of this attempt can succeed.
-    Final(String),
+enum DialError {
+    /// Retry after a backoff.
+    Transient(String),
+    /// No retry within this attempt can succeed.
+    Permanent(String),
 }
 
-impl Setback {
-    fn passing(error: io::Error) -> Self {
-        Self::Passing(error.to_string())
+impl DialError {
+    fn transient(error: io::Error) -> Self {
+        Self::Transient(error.to_string())
     }
 }
 

@@ -1,29 +1,31 @@
-//! One operation as two byte streams that run at once.
+//! Runs one ring operation as two concurrent byte streams: one to the next rank, one from the
+//! previous rank. `layout` defines which bytes move in each turn (ring step).
 //!
-//! **Invariant:** nothing is sent that is not final for its turn. A byte is sent only once the receiving stream has
-//! passed its place one turn earlier, or when it belongs to the own first segment; or, in a copy, once it is there.
+//! **Invariant:** a byte is sent only once it is final for its turn. In an all-reduce, it was
+//! received in the previous turn or is in this rank's first segment. In a copy, this rank already
+//! holds it.
 
 use crate::element::{Elements, Reducer, reducer};
 use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Request};
 
-use super::layout::{Cursor, Layout, Passage, Segments};
+use super::layout::{CopyLayout, Cursor, Layout, ReduceLayout};
 use super::link::Link;
 use super::member::Identity;
 use super::wire::{self, HEADER_BYTES};
 
-/// Bytes received at once for adding: small enough to be still in the second-level cache when they are added, large
-/// enough that system calls cost little.
+/// The receive size for reductions: small enough to stay in the L2 cache, large enough to amortise
+/// system calls.
 const SCRATCH_BYTES: usize = 128 << 10;
 
-/// Bytes handed to the kernel at once, so that receiving gets its turn between them.
+/// The maximum size of one send, so that sending and receiving interleave.
 const SEND_BYTES: usize = 256 << 10;
 
-/// Room for received bytes before they are added. In words, because elements need their alignment.
+/// Holds received bytes until they are reduced. It uses `u64` for alignment.
 pub(super) type Scratch = Box<[u64]>;
 
-/// Memory for [`Exchange`], made once per ring.
-pub(super) fn scratch() -> Scratch {
+/// Allocates the scratch buffer, once per ring.
+pub(super) fn new_scratch() -> Scratch {
     vec![0; SCRATCH_BYTES / size_of::<u64>()].into_boxed_slice()
 }
 
@@ -31,25 +33,25 @@ pub(super) fn scratch() -> Scratch {
 pub(super) struct Exchange<'a> {
     header: Header,
     layout: Layout,
-    /// How what is received is added; none where all of it replaces the own values.
+    /// Combines received values with local ones. `None` for a copy, which overwrites them.
     reduce: Option<Reducer>,
     element_bytes: usize,
     buffer: &'a mut [u8],
     scratch: &'a mut [u8],
-    /// Bytes at the beginning of `scratch` that are part of an element whose rest has not arrived.
+    /// The length of an incomplete element at the start of `scratch`.
     partial: usize,
-    sent_header: Sent,
-    received_header: Received,
+    sent_header: OutgoingHeader,
+    received_header: IncomingHeader,
     sending: Cursor,
     receiving: Cursor,
 }
 
-struct Sent {
+struct OutgoingHeader {
     bytes: [u8; HEADER_BYTES],
     done: usize,
 }
 
-struct Received {
+struct IncomingHeader {
     bytes: [u8; HEADER_BYTES],
     done: usize,
 }
@@ -58,19 +60,24 @@ impl<'a> Exchange<'a> {
     pub(super) fn new(
         header: Header,
         request: &Request,
-        me: &Identity,
+        identity: &Identity,
         elements: Elements<'a>,
         scratch: &'a mut [u64],
     ) -> Self {
         let (dtype, length) = (elements.dtype(), elements.len());
         let (layout, reduce) = match request {
             Request::Reduce(op) => {
-                let segments = Segments::new(me.rank, me.world, length, dtype);
-                (Layout::Segments(segments), Some(reducer(dtype, *op)))
+                let segments = ReduceLayout::new(identity.rank, identity.world, length, dtype);
+                (Layout::Reduce(segments), Some(reducer(dtype, *op)))
             }
             Request::Copy(holders) => {
-                let passage = Passage::new(me.rank, me.world, holders, length * dtype.bytes());
-                (Layout::Passage(passage), None)
+                let copy = CopyLayout::new(
+                    identity.rank,
+                    identity.world,
+                    holders,
+                    length * dtype.bytes(),
+                );
+                (Layout::Copy(copy), None)
             }
         };
         Self {
@@ -81,11 +88,11 @@ impl<'a> Exchange<'a> {
             buffer: elements.into_bytes(),
             scratch: bytemuck::cast_slice_mut(scratch),
             partial: 0,
-            sent_header: Sent {
+            sent_header: OutgoingHeader {
                 bytes: wire::encode(&header),
                 done: 0,
             },
-            received_header: Received {
+            received_header: IncomingHeader {
                 bytes: [0; HEADER_BYTES],
                 done: 0,
             },
@@ -104,36 +111,43 @@ impl<'a> Exchange<'a> {
         self.sent_header.done < HEADER_BYTES || self.sendable() > 0
     }
 
-    /// Whether bytes are still to come.
+    /// Whether bytes are still to be received.
     pub(super) fn has_unreceived(&mut self) -> bool {
         self.received_header.done < HEADER_BYTES || !self.unreceived().is_empty()
     }
 
-    /// Sends what may be sent and what the socket takes, at most one portion. Whether anything moved.
+    /// Sends at most one chunk without blocking. Returns whether it made progress.
     pub(super) fn send(&mut self, next: &Link) -> Result<bool, CollectiveError> {
         let header = self.header;
-        let lost = |how| next.lost(how, format_args!("in {header}"));
+        let peer_lost = |cause| next.peer_lost(cause, format_args!("in {header}"));
         if self.sent_header.done < HEADER_BYTES {
-            let follows = !self.layout.outgoing(0).is_empty();
+            let data_follows = !self.layout.outgoing(0).is_empty();
             let sent = next
-                .send(&self.sent_header.bytes[self.sent_header.done..], follows)
-                .map_err(lost)?;
+                .send(
+                    &self.sent_header.bytes[self.sent_header.done..],
+                    data_follows,
+                )
+                .map_err(peer_lost)?;
             self.sent_header.done += sent.unwrap_or(0);
             return Ok(sent.is_some());
         }
         let unsent = self.unsent();
-        let portion = self.sendable().min(SEND_BYTES);
-        if portion == 0 {
+        let chunk_bytes = self.sendable().min(SEND_BYTES);
+        if chunk_bytes == 0 {
             return Ok(false);
         }
         let sent = next
-            .send(&self.buffer[unsent.start..unsent.start + portion], false)
-            .map_err(lost)?;
+            .send(
+                &self.buffer[unsent.start..unsent.start + chunk_bytes],
+                false,
+            )
+            .map_err(peer_lost)?;
         self.sending.advance(sent.unwrap_or(0));
         Ok(sent.is_some())
     }
 
-    /// Receives what has arrived, at most one portion, and adds it or puts it in its place. Whether anything moved.
+    /// Receives at most one chunk without blocking, and reduces or stores it. Returns whether it
+    /// made progress.
     pub(super) fn receive(&mut self, previous: &Link) -> Result<bool, CollectiveError> {
         if self.received_header.done < HEADER_BYTES {
             return self.receive_header(previous);
@@ -143,74 +157,75 @@ impl<'a> Exchange<'a> {
             return Ok(false);
         }
         let header = self.header;
-        let lost = |how| previous.lost(how, format_args!("in {header}"));
+        let peer_lost = |cause| previous.peer_lost(cause, format_args!("in {header}"));
         let Some(reduce) = self
             .reduce
-            .filter(|_| self.layout.adds(self.receiving.turn()))
+            .filter(|_| self.layout.reduces(self.receiving.turn()))
         else {
             let received = previous
                 .receive(&mut self.buffer[unreceived])
-                .map_err(lost)?;
+                .map_err(peer_lost)?;
             self.receiving.advance(received.unwrap_or(0));
             return Ok(received.is_some());
         };
         let end = unreceived.len().min(self.scratch.len());
         let Some(received) = previous
             .receive(&mut self.scratch[self.partial..end])
-            .map_err(lost)?
+            .map_err(peer_lost)?
         else {
             return Ok(false);
         };
         let filled = self.partial + received;
-        let whole = filled - filled % self.element_bytes;
+        let complete_bytes = filled - filled % self.element_bytes;
         reduce(
-            &mut self.buffer[unreceived.start..unreceived.start + whole],
-            &self.scratch[..whole],
+            &mut self.buffer[unreceived.start..unreceived.start + complete_bytes],
+            &self.scratch[..complete_bytes],
         );
-        self.scratch.copy_within(whole..filled, 0);
-        self.partial = filled - whole;
-        self.receiving.advance(whole);
+        self.scratch.copy_within(complete_bytes..filled, 0);
+        self.partial = filled - complete_bytes;
+        self.receiving.advance(complete_bytes);
         Ok(true)
     }
 
     fn receive_header(&mut self, previous: &Link) -> Result<bool, CollectiveError> {
         let header = self.header;
-        let place = &mut self.received_header.bytes[self.received_header.done..];
-        let received = previous
-            .receive(place)
-            .map_err(|how| previous.lost(how, format_args!("before its part of {header}")))?;
+        let remaining = &mut self.received_header.bytes[self.received_header.done..];
+        let received = previous.receive(remaining).map_err(|cause| {
+            previous.peer_lost(cause, format_args!("before its part of {header}"))
+        })?;
         self.received_header.done += received.unwrap_or(0);
         if self.received_header.done == HEADER_BYTES
             && self.received_header.bytes != self.sent_header.bytes
         {
-            return Err(self.disagreement(previous));
+            return Err(self.mismatch_error(previous));
         }
         Ok(received.is_some())
     }
 
-    /// `lost`, unless the previous rank's header explains why the next one left: in a ring of two they are the same rank.
-    pub(super) fn disagreement_or(
+    /// Returns a header mismatch with the previous rank if there is one, otherwise `peer_lost`. In
+    /// a ring of two, both neighbours are the same rank, so a mismatch explains the disconnect.
+    pub(super) fn mismatch_or(
         &mut self,
-        lost: CollectiveError,
+        peer_lost: CollectiveError,
         previous: &Link,
     ) -> CollectiveError {
         while self.received_header.done < HEADER_BYTES {
             match self.receive_header(previous) {
                 Ok(true) => {}
-                Ok(false) => return lost,
+                Ok(false) => return peer_lost,
                 Err(error) => {
-                    let explains = matches!(
+                    let is_mismatch = matches!(
                         error.failure(),
-                        Failure::OutOfStep { .. } | Failure::Garbled { .. }
+                        Failure::OutOfStep { .. } | Failure::MalformedFrame { .. }
                     );
-                    return if explains { error } else { lost };
+                    return if is_mismatch { error } else { peer_lost };
                 }
             }
         }
-        lost
+        peer_lost
     }
 
-    fn disagreement(&self, previous: &Link) -> CollectiveError {
+    fn mismatch_error(&self, previous: &Link) -> CollectiveError {
         let peer = previous.peer();
         let (rank, address) = (peer.rank, peer.address.to_string());
         match wire::decode(&self.received_header.bytes) {
@@ -224,10 +239,10 @@ impl<'a> Exchange<'a> {
                 }
                 .into()
             }
-            Err(what) => Failure::Garbled {
+            Err(message) => Failure::MalformedFrame {
                 rank,
                 address,
-                what,
+                message,
             }
             .into(),
         }
@@ -236,20 +251,21 @@ impl<'a> Exchange<'a> {
     fn unsent(&mut self) -> std::ops::Range<usize> {
         let layout = self.layout;
         self.sending
-            .rest(layout.turns(), |turn| layout.outgoing(turn))
+            .remaining(layout.turns(), |turn| layout.outgoing(turn))
     }
 
     fn unreceived(&mut self) -> std::ops::Range<usize> {
         let layout = self.layout;
         self.receiving
-            .rest(layout.turns(), |turn| layout.incoming(turn))
+            .remaining(layout.turns(), |turn| layout.incoming(turn))
     }
 
     /// Bytes of the current turn that may be sent.
     fn sendable(&mut self) -> usize {
         let unsent = self.unsent().len();
-        let ahead = self.layout.head_start(self.sending.turn()) + self.receiving.total();
-        // At the beginning of a last piece with smaller segments it may have sent more than that.
-        unsent.min(ahead.saturating_sub(self.sending.total()))
+        let send_limit = self.layout.head_start(self.sending.turn()) + self.receiving.total();
+        // Saturate: at the start of a last piece with smaller segments, more than `send_limit` may
+        // have been sent already.
+        unsent.min(send_limit.saturating_sub(self.sending.total()))
     }
 }

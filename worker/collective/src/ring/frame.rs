@@ -1,11 +1,13 @@
-//! The messages of the handshake.
+//! The frames of the handshake between ring neighbours.
 //!
-//! Without a cluster key it is `Hello -> Accepted | Refused`. With one it is `Hello -> Challenge -> Proof -> Accepted |
-//! Refused`: the hello and the challenge carry a number each, the challenge proves that the listening side knows the key,
-//! and the proof that the connecting side does, both over the whole hello and both numbers.
+//! Without a cluster key: `Hello -> Accepted | Rejected`. With one:
+//! `Hello -> Challenge -> Proof -> Accepted | Rejected`. The hello and the challenge each carry a
+//! nonce. The challenge proves that the listener has the key, and the proof that the dialer does;
+//! both cover the whole hello and both nonces.
 //!
-//! A frame is a header of 14 bytes (magic, version, kind, a zero, length of the body, a zero; little-endian) and a body.
-//! The layout of the header is the same in every version, so that versions can refuse each other in words.
+//! A frame is a 14-byte little-endian header (magic, version, kind, a zero, body length) and a
+//! body. The header is the same in every version, so that a version mismatch gives a readable
+//! error.
 
 use std::io::{self, Read};
 
@@ -16,37 +18,35 @@ use super::member::Identity;
 
 const MAGIC: [u8; 8] = *b"CNVYRING";
 
-/// Raised whenever frames, operation headers or the order of segments change.
+/// Incremented whenever frames, operation headers or the order of segments change.
 pub(super) const PROTOCOL_VERSION: u16 = 2;
 
 const HEADER_BYTES: usize = 14;
 
-/// A hello with the longest job id has 205 bytes; the rest is for the text of a refusal.
+/// The longest hello has 205 bytes; the rest is for a rejection's reason.
 const MAX_BODY_BYTES: usize = 1_024;
 
-/// What is said before a connection belongs to a ring.
+/// A handshake message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
-    /// The connecting side names itself and whom it means.
+    /// The dialer identifies itself and the rank that it wants to reach.
     Hello(Hello),
-    /// The listening side agrees.
     Accepted,
-    /// The listening side does not.
-    Refused(Refusal),
-    /// The listening side knows the cluster key, and wants the same of the other.
+    Rejected(Rejection),
+    /// The listener proves that it has the cluster key, and requests the dialer's proof.
     Challenge(Challenge),
-    /// The connecting side knows the cluster key.
+    /// The dialer proves that it has the cluster key.
     Proof(Proof),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub(super) sender: Identity,
-    /// The rank that it wants to reach,
+    /// The rank that the sender wants to reach.
     pub(super) to: Rank,
-    /// and the life of that rank's process.
+    /// The expected incarnation (process) of that rank.
     pub(super) to_incarnation: Incarnation,
-    /// There is a cluster key, and the answer shall prove it.
+    /// Set if the sender has a cluster key and requires the listener to prove it.
     pub(super) nonce: Option<Nonce>,
 }
 
@@ -56,22 +56,22 @@ pub(super) struct Challenge {
     pub(super) proof: Proof,
 }
 
-/// The proof of one side, over all that both have said before: the bytes of the hello, and the number of the challenge.
+/// Computes one side's proof over the encoded hello and the challenge's nonce.
 pub(super) fn prove(key: &ClusterKey, role: Role, hello: &[u8], challenge: &Nonce) -> Proof {
     let version = PROTOCOL_VERSION.to_le_bytes();
     key.prove(role, &[b"ring", &version, hello, &challenge.0])
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
-    /// The refusing side has not come as far as the attempt of the other, but may soon: worth another try.
+pub(super) struct Rejection {
+    /// Whether a retry may succeed, typically because the listener is still in an older attempt.
     pub(super) is_temporary: bool,
-    /// Everything that differs, with both values.
+    /// For a mismatch, lists each differing field with both values.
     pub(super) reason: String,
 }
 
-impl Refusal {
-    pub(super) fn for_good(reason: String) -> Self {
+impl Rejection {
+    pub(super) fn permanent(reason: String) -> Self {
         Self {
             is_temporary: false,
             reason,
@@ -79,15 +79,15 @@ impl Refusal {
     }
 }
 
-/// Why received bytes are no frame.
+/// Why received bytes are not a valid frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("it does not speak Convoy's ring protocol")]
-    Stranger,
+    BadMagic,
     #[error(
-        "ring protocol version {theirs} came, {PROTOCOL_VERSION} expected: run the same build everywhere"
+        "ring protocol version {peer_version} came, {PROTOCOL_VERSION} expected: run the same build everywhere"
     )]
-    Version { theirs: u16 },
+    Version { peer_version: u16 },
     #[error("its handshake message has {bytes} bytes, at most {MAX_BODY_BYTES} are allowed")]
     TooLong { bytes: usize },
     #[error("its handshake message of kind {kind} makes no sense")]
@@ -103,9 +103,9 @@ impl Frame {
                 1
             }
             Self::Accepted => 2,
-            Self::Refused(refusal) => {
-                body.push(u8::from(refusal.is_temporary));
-                let reason = &refusal.reason;
+            Self::Rejected(rejection) => {
+                body.push(u8::from(rejection.is_temporary));
+                let reason = &rejection.reason;
                 body.extend_from_slice(
                     &reason.as_bytes()[..reason.floor_char_boundary(MAX_BODY_BYTES - 1)],
                 );
@@ -132,16 +132,16 @@ impl Frame {
     }
 
     fn decode(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Self, FrameError> {
-        let theirs = u16::from_le_bytes([header[8], header[9]]);
-        if theirs != PROTOCOL_VERSION {
-            return Err(FrameError::Version { theirs });
+        let peer_version = u16::from_le_bytes([header[8], header[9]]);
+        if peer_version != PROTOCOL_VERSION {
+            return Err(FrameError::Version { peer_version });
         }
         let kind = header[10];
         let frame = match (kind, body) {
             (1, body) => take_hello(body).map(Self::Hello),
             (2, []) => Some(Self::Accepted),
             (3, [is_temporary, reason @ ..]) => std::str::from_utf8(reason).ok().map(|reason| {
-                Self::Refused(Refusal {
+                Self::Rejected(Rejection {
                     is_temporary: *is_temporary == 1,
                     reason: reason.to_owned(),
                 })
@@ -239,18 +239,18 @@ fn take_u32(bytes: &mut &[u8]) -> Option<u32> {
 
 /// Collects a frame from a non-blocking socket, never reading past its end.
 #[derive(Debug, Default)]
-pub(super) struct Inbox {
+pub(super) struct FrameReader {
     bytes: Vec<u8>,
 }
 
-impl Inbox {
-    /// The frame, once it is complete.
+impl FrameReader {
+    /// Reads the available bytes. Returns `None` while the frame is incomplete.
     pub(super) fn receive(
         &mut self,
         stream: &mut impl Read,
     ) -> io::Result<Option<Result<Frame, FrameError>>> {
         loop {
-            let missing = match self.missing() {
+            let missing = match self.missing_bytes() {
                 Ok(0) => return Ok(Some(self.frame())),
                 Ok(missing) => missing,
                 Err(error) => return Ok(Some(Err(error))),
@@ -270,11 +270,11 @@ impl Inbox {
         }
     }
 
-    /// Bytes that the frame, or first its header, still lacks.
-    fn missing(&self) -> Result<usize, FrameError> {
-        let known = self.bytes.len().min(MAGIC.len());
-        if self.bytes[..known] != MAGIC[..known] {
-            return Err(FrameError::Stranger);
+    /// The bytes still needed to complete the header or, after that, the frame.
+    fn missing_bytes(&self) -> Result<usize, FrameError> {
+        let prefix_len = self.bytes.len().min(MAGIC.len());
+        if self.bytes[..prefix_len] != MAGIC[..prefix_len] {
+            return Err(FrameError::BadMagic);
         }
         if self.bytes.len() < HEADER_BYTES {
             return Ok(HEADER_BYTES - self.bytes.len());
@@ -289,7 +289,7 @@ impl Inbox {
     fn frame(&self) -> Result<Frame, FrameError> {
         match self.bytes.split_first_chunk::<HEADER_BYTES>() {
             Some((header, body)) => Frame::decode(header, body),
-            None => Err(FrameError::Stranger),
+            None => Err(FrameError::BadMagic),
         }
     }
 }
@@ -302,13 +302,13 @@ mod tests {
     use super::*;
 
     fn parse(bytes: &[u8]) -> Option<Result<Frame, FrameError>> {
-        let mut inbox = Inbox {
+        let mut reader = FrameReader {
             bytes: bytes.to_vec(),
         };
-        match inbox.missing() {
-            Ok(0) => Some(inbox.frame()),
+        match reader.missing_bytes() {
+            Ok(0) => Some(reader.frame()),
             Ok(missing) => {
-                inbox.bytes.resize(bytes.len() + missing, 0);
+                reader.bytes.resize(bytes.len() + missing, 0);
                 None
             }
             Err(error) => Some(Err(error)),
@@ -337,8 +337,8 @@ mod tests {
     }
 
     #[test]
-    fn frames_survive_the_wire() {
-        let refused = Frame::Refused(Refusal {
+    fn frames_round_trip() {
+        let rejected = Frame::Rejected(Rejection {
             is_temporary: true,
             reason: "attempt: 1.1 came, 1.2 expected".to_owned(),
         });
@@ -349,7 +349,7 @@ mod tests {
             hello(None),
             hello(Some(nonce)),
             Frame::Accepted,
-            refused,
+            rejected,
             challenge,
             Frame::Proof(proof),
         ];
@@ -359,36 +359,39 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reason_is_cut_between_characters() {
-        let refused = Frame::Refused(Refusal {
+    fn long_reason_is_truncated_at_a_character_boundary() {
+        let rejected = Frame::Rejected(Rejection {
             is_temporary: false,
             reason: "ä".repeat(1_000),
         });
-        let parsed = parse(&refused.encode()).unwrap().unwrap();
-        let Frame::Refused(refusal) = parsed else {
+        let parsed = parse(&rejected.encode()).unwrap().unwrap();
+        let Frame::Rejected(rejection) = parsed else {
             panic!("another frame: {parsed:?}")
         };
-        assert_eq!(refusal.reason, "ä".repeat(511));
+        assert_eq!(rejection.reason, "ä".repeat(511));
     }
 
     #[test]
-    fn another_version_and_oversized_bodies_are_named() {
+    fn wrong_version_size_and_magic_give_distinct_errors() {
         let mut bytes = hello(None).encode();
         bytes[8] = 9;
-        assert_eq!(parse(&bytes), Some(Err(FrameError::Version { theirs: 9 })));
+        assert_eq!(
+            parse(&bytes),
+            Some(Err(FrameError::Version { peer_version: 9 }))
+        );
         bytes[13] = 0xff;
         assert!(matches!(
             parse(&bytes),
             Some(Err(FrameError::TooLong { .. }))
         ));
-        assert_eq!(parse(b"GET / HTTP/1.1"), Some(Err(FrameError::Stranger)));
+        assert_eq!(parse(b"GET / HTTP/1.1"), Some(Err(FrameError::BadMagic)));
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn no_bytes_from_outside_cause_a_panic(kind in 0u8..7, body in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_input_never_panics(kind in 0u8..7, body in proptest::collection::vec(any::<u8>(), 0..200)) {
             let mut bytes = Frame::Accepted.encode();
             bytes[10] = kind;
             bytes[12] = u8::try_from(body.len()).unwrap();

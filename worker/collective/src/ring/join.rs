@@ -1,4 +1,5 @@
-//! Closing the ring: both neighbours at once, because each of them waits for its own neighbours too.
+//! Joins a ring by running the handshakes with both neighbours concurrently. Running them in
+//! sequence would deadlock, because each neighbour waits for its own neighbours too.
 
 use std::time::{Duration, Instant};
 
@@ -8,31 +9,31 @@ use crate::abort::AbortHandle;
 use crate::error::{CollectiveError, Failure};
 use crate::wake::{WakeEvent, wait_for};
 
-use super::dial::Dial;
-use super::doorway::Doorway;
+use super::acceptor::Acceptor;
+use super::dial::Dialer;
 use super::link::Link;
 use super::member::{Identity, Peer, RingListener};
 use super::pump::Links;
 
-/// One member's way into a ring.
+/// One member's progress in connecting to its neighbours.
 pub(super) struct Join<'a> {
     next: Peer,
     previous: Peer,
-    dial: Dial,
-    doorway: Doorway<'a>,
-    limit: Duration,
+    dialer: Dialer,
+    acceptor: Acceptor<'a>,
+    timeout: Duration,
     deadline: Instant,
     abort: &'a AbortHandle,
-    /// Attached to `abort`.
+    /// Signalled by `abort`.
     wake: &'a WakeEvent,
 }
 
 impl<'a> Join<'a> {
     pub(super) fn new(
         listener: &'a RingListener,
-        me: &Identity,
+        identity: &Identity,
         (next, previous): (Peer, Peer),
-        limit: Duration,
+        timeout: Duration,
         abort: &'a AbortHandle,
         wake: &'a WakeEvent,
     ) -> Self {
@@ -40,10 +41,10 @@ impl<'a> Join<'a> {
         Self {
             next,
             previous,
-            dial: Dial::new(me.clone(), next, listener, now),
-            doorway: Doorway::new(listener, me.clone(), previous),
-            limit,
-            deadline: now + limit,
+            dialer: Dialer::new(identity.clone(), next, listener, now),
+            acceptor: Acceptor::new(listener, identity.clone(), previous),
+            timeout,
+            deadline: now + timeout,
             abort,
             wake,
         }
@@ -56,20 +57,20 @@ impl<'a> Join<'a> {
                 return Err(error);
             }
             let now = Instant::now();
-            self.dial.step(now)?;
-            self.doorway.step(now)?;
-            if self.dial.is_joined() && self.doorway.has_admitted() {
+            self.dialer.step(now)?;
+            self.acceptor.step(now)?;
+            if self.dialer.is_established() && self.acceptor.has_admitted() {
                 return self.into_links();
             }
             if now >= self.deadline {
-                return Err(self.too_late());
+                return Err(self.timeout_error());
             }
-            self.sleep(now)?;
+            self.wait_for_events(now)?;
         }
     }
 
     fn into_links(self) -> Result<Links, CollectiveError> {
-        let (Some(next), Some(previous)) = (self.dial.into_stream(), self.doorway.into_stream())
+        let (Some(next), Some(previous)) = (self.dialer.into_stream(), self.acceptor.into_stream())
         else {
             unreachable!(
                 "a dial that is joined and a doorway that has admitted have a stream each"
@@ -81,37 +82,50 @@ impl<'a> Join<'a> {
         })
     }
 
-    fn too_late(&self) -> CollectiveError {
+    fn timeout_error(&self) -> CollectiveError {
         let (next, previous) = (self.next.rank, self.previous.rank);
-        let (missing, mut ranks) = match (self.dial.is_joined(), self.doorway.has_admitted()) {
-            (true, _) => (self.doorway.missing(), vec![previous]),
-            (false, true) => (self.dial.missing(), vec![next]),
-            (false, false) => {
-                let both = format!("{}, {}", self.dial.missing(), self.doorway.missing());
-                (both, vec![next, previous])
-            }
-        };
-        // In a ring of two both are the same.
+        let (missing, mut ranks) =
+            match (self.dialer.is_established(), self.acceptor.has_admitted()) {
+                (true, _) => (self.acceptor.describe_failure(), vec![previous]),
+                (false, true) => (self.dialer.describe_failure(), vec![next]),
+                (false, false) => {
+                    let both = format!(
+                        "{}, {}",
+                        self.dialer.describe_failure(),
+                        self.acceptor.describe_failure()
+                    );
+                    (both, vec![next, previous])
+                }
+            };
+        // In a ring of two, both neighbours are the same rank.
         ranks.dedup();
         Failure::NotConnected {
-            limit: self.limit,
+            limit: self.timeout,
             missing,
             ranks,
         }
         .into()
     }
 
-    fn sleep(&self, now: Instant) -> Result<(), CollectiveError> {
-        let alarms = [Some(self.deadline), self.dial.alarm(), self.doorway.alarm()];
-        let alarm = alarms.into_iter().flatten().min().unwrap_or(self.deadline);
+    fn wait_for_events(&self, now: Instant) -> Result<(), CollectiveError> {
+        let deadlines = [
+            Some(self.deadline),
+            self.dialer.next_deadline(),
+            self.acceptor.next_deadline(),
+        ];
+        let wake_at = deadlines
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(self.deadline);
         let mut interests = vec![PollFd::new(self.wake, PollFlags::IN)];
         let sockets = self
-            .dial
+            .dialer
             .interest()
             .into_iter()
-            .chain(self.doorway.interests());
-        interests.extend(sockets.map(|(socket, wanted)| PollFd::from_borrowed_fd(socket, wanted)));
-        wait_for(&mut interests, Some(alarm.saturating_duration_since(now))).map_err(|source| {
+            .chain(self.acceptor.interests());
+        interests.extend(sockets.map(|(socket, flags)| PollFd::from_borrowed_fd(socket, flags)));
+        wait_for(&mut interests, Some(wake_at.saturating_duration_since(now))).map_err(|source| {
             CollectiveError::from(Failure::System {
                 operation: "wait for ring neighbours".to_owned(),
                 source,

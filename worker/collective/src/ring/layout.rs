@@ -1,10 +1,12 @@
-//! Which part of the buffer goes over the ring when.
+//! The schedule of a ring operation: which bytes of the buffer a rank sends and receives in each
+//! turn (ring step).
 //!
-//! For an all-reduce the buffer is cut into as many segments as there are ranks. Rank `r` sends the segments `r, r-1, r-2, ...` (modulo the
-//! number of ranks), twice around less two: the first `world - 1` of them are partial sums that the next rank adds its own
-//! to, the rest are finished sums that it keeps (Patarasuk and Yuan, "Bandwidth optimal all-reduce algorithms for
-//! clusters of workstations", 2009). What a rank receives is what it sends next, so sending may run ahead of receiving by
-//! exactly its own first segment. A large buffer goes around in pieces, one after the other.
+//! An all-reduce splits the buffer into `world` segments and takes `2 * (world - 1)` turns, in
+//! which rank `r` sends segments `r, r-1, r-2, ...` modulo `world`. The first half is a
+//! reduce-scatter, the second an all-gather (Patarasuk and Yuan, "Bandwidth optimal all-reduce
+//! algorithms for clusters of workstations", 2009). A rank forwards what it has just received, so
+//! sending may lead receiving by exactly its first segment. A large buffer is reduced in pieces,
+//! one after the other.
 
 use std::ops::Range;
 
@@ -14,74 +16,73 @@ use convoy_common::partition::part;
 use crate::element::Dtype;
 use crate::holders::Holders;
 
-/// Bytes of a large buffer that go around the ring before the next ones: what was received is then still in the last-level
-/// cache when it is sent on, also where all ranks share one.
+/// The size of a piece. Received data is then still in the last-level cache when it is forwarded,
+/// even if all ranks share that cache.
 const PIECE_BYTES: usize = 4 << 20;
 
-/// Elements of each rank's part of a piece are a multiple of this: whole cache lines.
+/// Segments of a full piece are a multiple of this many elements, so that they fill whole cache
+/// lines.
 const ALIGNMENT: u64 = 16;
 
-/// Which bytes of a buffer one rank sends and receives, turn by turn: in each turn some are sent and some received.
+/// The byte ranges that one rank sends and receives in each turn.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Layout {
-    /// Of an all-reduce.
-    Segments(Segments),
-    /// Of a copy.
-    Passage(Passage),
+    Reduce(ReduceLayout),
+    Copy(CopyLayout),
 }
 
 impl Layout {
-    /// Turns of the operation.
+    /// The number of turns in the operation.
     pub(super) fn turns(&self) -> u64 {
         match self {
-            Self::Segments(segments) => segments.turns(),
-            Self::Passage(_) => 1,
+            Self::Reduce(segments) => segments.turns(),
+            Self::Copy(_) => 1,
         }
     }
 
-    /// Whether what is received in this turn is added to the own values, rather than replacing them.
-    pub(super) fn adds(&self, turn: u64) -> bool {
+    /// Whether this turn's received values are reduced into the buffer, rather than overwriting it.
+    pub(super) fn reduces(&self, turn: u64) -> bool {
         match self {
-            Self::Segments(segments) => segments.adds(turn),
-            Self::Passage(_) => false,
+            Self::Reduce(segments) => segments.reduces(turn),
+            Self::Copy(_) => false,
         }
     }
 
     /// Bytes of the buffer that are sent in this turn.
     pub(super) fn outgoing(&self, turn: u64) -> Range<usize> {
         match self {
-            Self::Segments(segments) => segments.outgoing(turn),
-            Self::Passage(passage) => passage.all_if(passage.sends),
+            Self::Reduce(segments) => segments.outgoing(turn),
+            Self::Copy(copy) => copy.all_if(copy.sends),
         }
     }
 
     /// Bytes of the buffer that are received in this turn.
     pub(super) fn incoming(&self, turn: u64) -> Range<usize> {
         match self {
-            Self::Segments(segments) => segments.incoming(turn),
-            Self::Passage(passage) => passage.all_if(passage.receives),
+            Self::Reduce(segments) => segments.incoming(turn),
+            Self::Copy(copy) => copy.all_if(copy.receives),
         }
     }
 
     /// How many bytes sending may run ahead of receiving.
     pub(super) fn head_start(&self, turn: u64) -> usize {
         match self {
-            Self::Segments(segments) => segments.head_start(turn),
-            Self::Passage(passage) => passage.all_if(!passage.receives).len(),
+            Self::Reduce(segments) => segments.head_start(turn),
+            Self::Copy(copy) => copy.all_if(!copy.receives).len(),
         }
     }
 }
 
-/// The part of one rank in a copy: who does not hold the values receives all of them from the rank before it, and sends them
-/// on as they come, if the rank after it does not hold them either.
+/// One rank's role in a copy. It receives the whole buffer unless it already holds the values, and
+/// streams it to the next rank unless that one does.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Passage {
+pub(super) struct CopyLayout {
     bytes: usize,
     sends: bool,
     receives: bool,
 }
 
-impl Passage {
+impl CopyLayout {
     pub(super) fn new(rank: Rank, world: u32, holders: &Holders, bytes: usize) -> Self {
         let next = Rank((rank.0 + 1) % world);
         Self {
@@ -96,23 +97,24 @@ impl Passage {
     }
 }
 
-/// The order of segments for one rank and one buffer.
+/// One rank's order of segments in an all-reduce.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Segments {
+pub(super) struct ReduceLayout {
     world: u64,
     rank: u64,
     elements: u64,
     element_bytes: usize,
     pieces: u64,
-    /// Elements of each piece but the last, whose segments are all alike; the last takes what is left.
+    /// The length of every piece but the last, which also takes the remainder. It divides into
+    /// equal segments.
     piece_elements: u64,
 }
 
-impl Segments {
+impl ReduceLayout {
     pub(super) fn new(rank: Rank, world: u32, elements: usize, dtype: Dtype) -> Self {
         let (world, elements) = (u64::from(world), elements as u64);
-        let wanted = (PIECE_BYTES / dtype.bytes()) as u64;
-        let piece_elements = wanted.next_multiple_of(world * ALIGNMENT);
+        let target_elements = (PIECE_BYTES / dtype.bytes()) as u64;
+        let piece_elements = target_elements.next_multiple_of(world * ALIGNMENT);
         Self {
             world,
             rank: rank.0.into(),
@@ -123,36 +125,36 @@ impl Segments {
         }
     }
 
-    /// Segments that are sent, and as many that are received.
+    /// The number of turns. Each sends one segment and receives one.
     pub(super) fn turns(&self) -> u64 {
-        self.pieces * self.turns_of_piece()
+        self.pieces * self.turns_per_piece()
     }
 
-    fn turns_of_piece(&self) -> u64 {
+    fn turns_per_piece(&self) -> u64 {
         2 * (self.world - 1)
     }
 
-    /// Whether what is received in this turn is added to the own values, rather than replacing them.
-    pub(super) fn adds(&self, turn: u64) -> bool {
-        turn % self.turns_of_piece() < self.world - 1
+    /// Whether this turn is in the reduce-scatter half of its piece.
+    pub(super) fn reduces(&self, turn: u64) -> bool {
+        turn % self.turns_per_piece() < self.world - 1
     }
 
     /// Bytes of the buffer that are sent in this turn.
     pub(super) fn outgoing(&self, turn: u64) -> Range<usize> {
-        let turns = self.turns_of_piece();
+        let turns = self.turns_per_piece();
         self.segment(turn / turns, turn % turns)
     }
 
-    /// Bytes of the buffer that are received in this turn: the next ones of its piece to send.
+    /// The bytes received in this turn, which are sent in the piece's next turn.
     pub(super) fn incoming(&self, turn: u64) -> Range<usize> {
-        let turns = self.turns_of_piece();
+        let turns = self.turns_per_piece();
         self.segment(turn / turns, turn % turns + 1)
     }
 
-    /// Bytes of the own first segment in the piece of this turn: how far sending may run ahead there. Earlier pieces have
-    /// segments that are all alike, so that they end with as many bytes sent as received.
+    /// How far sending may lead receiving: the size of this rank's first segment in the current
+    /// piece. Earlier pieces have equal segments, so they leave no imbalance.
     pub(super) fn head_start(&self, turn: u64) -> usize {
-        self.segment(turn / self.turns_of_piece(), 0).len()
+        self.segment(turn / self.turns_per_piece(), 0).len()
     }
 
     fn segment(&self, piece: u64, turn: u64) -> Range<usize> {
@@ -162,25 +164,25 @@ impl Segments {
         } else {
             start + self.piece_elements
         };
-        // Turns end at 2 * (world - 1), so that twice the world keeps this above 0.
+        // `turn` is at most 2 * (world - 1), so adding 2 * world prevents an underflow.
         let segment = (self.rank + 2 * self.world - turn) % self.world;
         let elements = part(end - start, self.world, segment);
-        self.bytes_before(start + elements.start)..self.bytes_before(start + elements.end)
+        self.byte_offset(start + elements.start)..self.byte_offset(start + elements.end)
     }
 
-    fn bytes_before(&self, element: u64) -> usize {
-        // Elements are elements of a slice, which is no longer than memory.
+    fn byte_offset(&self, element: u64) -> usize {
+        // `element` indexes a slice, so it fits in `usize`.
         usize::try_from(element).unwrap_or(usize::MAX) * self.element_bytes
     }
 }
 
-/// How far one of the two streams of an operation is.
+/// The progress of an operation's send or receive stream.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cursor {
     turn: u64,
-    /// Bytes of the turn that are done.
-    within: usize,
-    /// Bytes of all turns that are done.
+    /// Bytes transferred in the current turn.
+    turn_offset: usize,
+    /// Bytes transferred in all turns.
     total: usize,
 }
 
@@ -194,25 +196,25 @@ impl Cursor {
     }
 
     /// What is left of the current turn; empty when all turns are done. Skips turns without bytes.
-    pub(super) fn rest(
+    pub(super) fn remaining(
         &mut self,
         turns: u64,
-        bytes_of: impl Fn(u64) -> Range<usize>,
+        turn_range: impl Fn(u64) -> Range<usize>,
     ) -> Range<usize> {
         while self.turn < turns {
-            let bytes = bytes_of(self.turn);
-            let rest = bytes.start + self.within..bytes.end;
+            let bytes = turn_range(self.turn);
+            let rest = bytes.start + self.turn_offset..bytes.end;
             if !rest.is_empty() {
                 return rest;
             }
             self.turn += 1;
-            self.within = 0;
+            self.turn_offset = 0;
         }
         0..0
     }
 
     pub(super) fn advance(&mut self, bytes: usize) {
-        self.within += bytes;
+        self.turn_offset += bytes;
         self.total += bytes;
     }
 }
@@ -223,12 +225,12 @@ mod tests {
 
     use super::*;
 
-    fn layout(rank: u32, world: u32, elements: usize) -> Segments {
-        Segments::new(Rank(rank), world, elements, Dtype::F32)
+    fn layout(rank: u32, world: u32, elements: usize) -> ReduceLayout {
+        ReduceLayout::new(Rank(rank), world, elements, Dtype::F32)
     }
 
     #[test]
-    fn small_buffer_is_one_piece_and_a_large_one_has_no_tiny_rest() {
+    fn remainder_is_merged_into_the_last_piece() {
         let piece = PIECE_BYTES / 4;
         assert_eq!(layout(0, 2, piece).pieces, 1);
         assert_eq!(layout(0, 2, 2 * piece - 1).pieces, 1);
@@ -237,7 +239,8 @@ mod tests {
     }
 
     proptest! {
-        /// Byte for byte: what is sent was received one turn earlier, or is the own first segment; and all bytes come by.
+        /// Each sent range was received in the previous turn or is the rank's first segment, and
+        /// every byte ends up fully reduced.
         #[test]
         fn nothing_is_sent_before_it_is_final(
             world in 2u32..6,
@@ -247,20 +250,20 @@ mod tests {
             let layout = layout(rank % world, world, elements);
             let (mut sent, mut received, mut finished) = (0, 0, 0);
             for turn in 0..layout.turns() {
-                let (out, within) = (layout.outgoing(turn), turn % layout.turns_of_piece());
+                let (out, within) = (layout.outgoing(turn), turn % layout.turns_per_piece());
                 if within > 0 {
                     prop_assert_eq!(&out, &layout.incoming(turn - 1));
-                    // Its last byte may leave once the whole of the turn before has come, and not earlier.
+                    // The last byte may be sent exactly when the previous turn is fully received.
                     prop_assert_eq!(layout.head_start(turn) + received, sent + out.len());
                 }
                 sent += out.len();
                 received += layout.incoming(turn).len();
-                if !layout.adds(turn) {
+                if !layout.reduces(turn) {
                     finished += layout.incoming(turn).len();
                 }
-                if within + 1 == layout.turns_of_piece() {
-                    // Of each piece everything is finished but the one segment that this rank finished itself.
-                    finished += layout.segment(turn / layout.turns_of_piece(), u64::from(world) - 1).len();
+                if within + 1 == layout.turns_per_piece() {
+                    // Add the one segment per piece that this rank finishes reducing itself.
+                    finished += layout.segment(turn / layout.turns_per_piece(), u64::from(world) - 1).len();
                 }
             }
             prop_assert_eq!(finished, elements * 4);

@@ -1,4 +1,4 @@
-//! One connection to a neighbour.
+//! A non-blocking TCP connection to a ring neighbour, after the handshake.
 
 use std::fmt;
 use std::io;
@@ -10,11 +10,11 @@ use rustix::net::{RecvFlags, SendFlags, recv, send, sockopt};
 use super::member::Peer;
 use crate::error::{CollectiveError, Failure};
 
-/// Room for what the next rank has not read yet: enough to keep bytes flowing while it reduces what it has.
-/// Linux doubles the figure and caps it at `net.core.wmem_max`.
+/// Large enough to keep data flowing while the next rank is reducing. Linux doubles the value and
+/// caps it at `net.core.wmem_max`.
 const SEND_BUFFER_BYTES: usize = 1 << 20;
 
-/// A connected, non-blocking socket and who is at its other end.
+/// A connected, non-blocking socket and its peer.
 #[derive(Debug)]
 pub(super) struct Link {
     stream: TcpStream,
@@ -44,42 +44,44 @@ impl Link {
         self.peer
     }
 
-    /// Sends what the socket takes now, `None` if that is nothing. `more` says that the next call follows at once.
+    /// Returns the number of bytes sent, or `None` if the call would block. `more` sets `MSG_MORE`:
+    /// another send follows immediately.
     pub(super) fn send(&self, bytes: &[u8], more: bool) -> io::Result<Option<usize>> {
         let mut flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         flags.set(SendFlags::MORE, more);
-        if_ready(|| send(&self.stream, bytes, flags))
+        try_io(|| send(&self.stream, bytes, flags))
     }
 
-    /// Receives what has arrived, `None` if that is nothing. The end of the connection is an error.
+    /// Returns the number of bytes received, or `None` if the call would block. End of file is an
+    /// error.
     pub(super) fn receive(&self, bytes: &mut [u8]) -> io::Result<Option<usize>> {
-        let received = if_ready(|| {
+        let received = try_io(|| {
             recv(&self.stream, &mut *bytes, RecvFlags::DONTWAIT).map(|(_, length)| length)
         })?;
         if received == Some(0) {
-            Err(closed())
+            Err(closed_error())
         } else {
             Ok(received)
         }
     }
 
-    /// Why a socket that reported its end did so.
-    pub(super) fn end(&self) -> io::Error {
+    /// The error of a socket for which poll reported a hangup.
+    pub(super) fn hangup_error(&self) -> io::Error {
         self.stream
             .take_error()
             .ok()
             .flatten()
-            .unwrap_or_else(closed)
+            .unwrap_or_else(closed_error)
     }
 
-    /// The neighbour is gone.
-    pub(super) fn lost(&self, how: io::Error, during: impl fmt::Display) -> CollectiveError {
+    /// Builds the error for a lost connection to this neighbour.
+    pub(super) fn peer_lost(&self, cause: io::Error, during: impl fmt::Display) -> CollectiveError {
         let Peer { rank, address, .. } = self.peer;
         Failure::PeerLost {
             rank,
             address: address.to_string(),
             during: during.to_string(),
-            how,
+            cause,
         }
         .into()
     }
@@ -91,11 +93,11 @@ impl AsFd for Link {
     }
 }
 
-fn closed() -> io::Error {
+fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection")
 }
 
-fn if_ready(mut transfer: impl FnMut() -> rustix::io::Result<usize>) -> io::Result<Option<usize>> {
+fn try_io(mut transfer: impl FnMut() -> rustix::io::Result<usize>) -> io::Result<Option<usize>> {
     loop {
         match transfer() {
             Ok(bytes) => return Ok(Some(bytes)),

@@ -1,4 +1,5 @@
-//! Who is in a ring, and where it listens.
+//! The identities of a ring's members, and the listening socket on which a worker accepts its
+//! previous rank.
 
 use std::fmt;
 use std::io;
@@ -11,18 +12,17 @@ use convoy_common::ids::{Attempt, Incarnation, JobId, Rank};
 
 use crate::error::{CollectiveError, Failure};
 
-/// Which ring this is, and who this member is in it.
+/// Identifies a ring and this member within it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The job that trains.
     pub job: JobId,
     /// The attempt that this ring is built for.
     pub attempt: Attempt,
-    /// This member's place, below `world`.
+    /// This member's index in `0..world`.
     pub rank: Rank,
-    /// Members of the ring.
+    /// The number of members.
     pub world: u32,
-    /// The life of this member's process.
+    /// Identifies this member's process.
     pub incarnation: Incarnation,
 }
 
@@ -45,56 +45,59 @@ impl fmt::Display for Identity {
 /// A neighbour in the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its place.
     pub rank: Rank,
     /// Where it listens.
     pub address: SocketAddr,
-    /// The life of its process; another one is refused.
+    /// The expected process. Any other incarnation is rejected.
     pub incarnation: Incarnation,
 }
 
-/// Where the previous rank of each ring connects to. Made once per process and used for one ring after the other. Its
-/// key, if it has one, goes for both neighbours.
+/// The socket to which the previous rank connects. A process creates one and reuses it for all its
+/// rings. Its key, if any, authenticates both neighbours.
 #[derive(Debug)]
 pub struct RingListener {
     listener: TcpListener,
     address: SocketAddr,
     key: RingKey,
-    /// Through which the next rank is reached; see `convoy_common::relay`.
+    /// The relay for connections to the next rank; see `convoy_common::relay`.
     relay: Option<SocketAddr>,
 }
 
-/// The key of a listener, for any thread.
+/// A handle for changing a listener's key from any thread.
 #[derive(Clone, Debug)]
 pub struct RingKey(Arc<Mutex<Option<ClusterKey>>>);
 
 impl RingKey {
-    /// Rings that are begun from now on use this key.
+    /// Sets the key for rings that are connected from now on.
     pub fn set(&self, key: ClusterKey) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
     }
 }
 
 impl RingListener {
-    /// Listens on a loopback `address` and asks nobody for a key; port 0 takes a free one.
+    /// Listens on a loopback `address` without authentication. Port 0 picks a free port.
     ///
     /// # Errors
-    /// [`Failure::Open`] for another address, [`Failure::System`] if it is not to be had.
+    /// [`Failure::InsecureListener`] for any other address, [`Failure::System`] if binding fails.
     pub fn bind(address: SocketAddr) -> Result<Self, CollectiveError> {
         let port = address.port();
         Self::bind_within(address.ip(), port..=port, &Access::Loopback)
     }
 
-    /// Listens on the first of these ports that is free; 0 takes any. With a key both neighbours must know it.
+    /// Listens on the first free port in `ports`; 0 picks any. If `access` has a key, both
+    /// neighbours must prove that they have it.
     ///
     /// # Errors
-    /// [`Failure::Open`] if strangers could come in, [`Failure::System`] if there is no such address or no free port.
+    /// [`Failure::InsecureListener`] if unauthenticated hosts could connect, [`Failure::System`] if
+    /// the address is unavailable or no port is free.
     pub fn bind_within(
         host: IpAddr,
         ports: RangeInclusive<u16>,
         access: &Access,
     ) -> Result<Self, CollectiveError> {
-        access.check_listen(host).map_err(Failure::Open)?;
+        access
+            .check_listen(host)
+            .map_err(Failure::InsecureListener)?;
         let listen = |port: u16| {
             let listener = TcpListener::bind(SocketAddr::new(host, port))?;
             listener.set_nonblocking(true)?;
@@ -127,14 +130,14 @@ impl RingListener {
         Err(Failure::System { operation, source }.into())
     }
 
-    /// The same, where the next rank is reached through the relay of an agent that allows chaos.
+    /// Routes connections to the next rank through an agent's relay, for chaos tests.
     #[must_use]
-    pub fn through(self, relay: SocketAddr) -> Self {
+    pub fn with_relay(self, relay: SocketAddr) -> Self {
         let relay = Some(relay);
         Self { relay, ..self }
     }
 
-    /// Where it listens, with the port that it got.
+    /// The bound address, including the assigned port.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.address
@@ -144,7 +147,7 @@ impl RingListener {
         &self.listener
     }
 
-    /// What changes its key.
+    /// A handle for changing this listener's key.
     #[must_use]
     pub fn ring_key(&self) -> RingKey {
         self.key.clone()

@@ -1,15 +1,15 @@
 //! The ring over TCP: each rank sends to the next one and receives from the previous one.
 //!
-//! [`TcpRing::connect`] runs the handshakes with both neighbours (`join`: `dial`, `doorway`, `frame`) on the caller's
-//! thread. Then one thread owns both sockets (`pump`) and takes operations from a `queue`; each is an `exchange` of two
-//! byte streams over a `layout` of segments.
+//! [`TcpRing::connect`] runs the handshakes with both neighbours on the caller's thread (see
+//! `join`). After that, a background thread (`pump`) owns both sockets and runs the queued
+//! operations (`exchange`).
 
+mod acceptor;
 mod connect;
 mod dial;
-mod doorway;
 mod exchange;
 mod frame;
-pub mod heard;
+pub mod fuzzing;
 mod join;
 mod layout;
 mod link;
@@ -40,10 +40,10 @@ use pump::Links;
 
 pub use member::{Identity, Peer, RingKey, RingListener};
 
-/// One rank's part of a ring over TCP. Dropping it closes the connections, which breaks the ring for the others unless
-/// they are through with it, and gives all lent buffers back.
+/// One rank of a TCP ring. Dropping it releases all submitted buffers and closes the connections,
+/// which fails any unfinished operations of the other ranks.
 pub struct TcpRing {
-    me: Identity,
+    identity: Identity,
     queue: Arc<Queue<Request>>,
     /// None in a ring of one.
     thread: Option<JoinHandle<()>>,
@@ -51,56 +51,58 @@ pub struct TcpRing {
 
 impl TcpRing {
     pub(crate) fn identity(&self) -> &Identity {
-        &self.me
+        &self.identity
     }
 
-    /// Connects to `next` and waits for `previous`, both of whom must prove that they know the listener's cluster key if it
-    /// has one, until both are there, `limit` has passed, or `abort` is used. A ring
-    /// of one needs neither: both are ignored then. Blocks the calling thread.
+    /// Connects to `next` and accepts `previous`, blocking until both are connected, `timeout`
+    /// expires or `abort` fires. If the listener has a cluster key, both must prove that they have
+    /// it. A ring of one ignores both.
     ///
-    /// The listener refuses all others, and any other job, attempt, incarnation, rank or world, with both sides' values in
-    /// both sides' errors, and goes on waiting. A neighbour that still builds an older attempt is tried again.
+    /// The listener rejects a peer with the wrong job, attempt, incarnation, rank or world size,
+    /// and keeps waiting; the errors on both sides list the mismatch. A neighbour that is still in
+    /// an older attempt is retried.
     ///
     /// # Errors
-    /// [`Failure::NotConnected`], [`Failure::Refused`], [`Failure::Aborted`], [`Failure::InvalidRing`],
-    /// [`Failure::System`].
+    /// [`Failure::NotConnected`], [`Failure::Refused`], [`Failure::Aborted`],
+    /// [`Failure::InvalidRing`], [`Failure::System`].
     pub fn connect(
         listener: &RingListener,
-        me: Identity,
+        identity: Identity,
         next: Peer,
         previous: Peer,
-        limit: Duration,
+        timeout: Duration,
         abort: AbortHandle,
     ) -> Result<Self, CollectiveError> {
-        check_neighbours(&me, next, previous)?;
+        check_neighbours(&identity, next, previous)?;
         if let Some(error) = abort.error() {
             return Err(error);
         }
         let wake = Arc::new(
-            WakeEvent::new().map_err(|source| system("make an event for the ring", source))?,
+            WakeEvent::new()
+                .map_err(|source| system_error("make an event for the ring", source))?,
         );
         let queue = Arc::new(Queue::new(Arc::clone(&wake), abort));
-        if me.world == 1 {
+        if identity.world == 1 {
             return Ok(Self {
-                me,
+                identity,
                 queue,
                 thread: None,
             });
         }
-        let sleeper: Weak<WakeEvent> = Arc::downgrade(&wake);
-        queue.abort_handle().attach(sleeper as Weak<dyn Wake>);
+        let waiter: Weak<WakeEvent> = Arc::downgrade(&wake);
+        queue.abort_handle().attach(waiter as Weak<dyn Wake>);
         let join = Join::new(
             listener,
-            &me,
+            &identity,
             (next, previous),
-            limit,
+            timeout,
             queue.abort_handle(),
             &wake,
         );
         let links = join.run()?;
-        let thread = spawn(me.clone(), links, Arc::clone(&queue))?;
+        let thread = spawn(identity.clone(), links, Arc::clone(&queue))?;
         Ok(Self {
-            me,
+            identity,
             queue,
             thread: Some(thread),
         })
@@ -116,9 +118,9 @@ impl Collective for TcpRing {
         ready: ReadyEvent,
     ) -> Result<Ticket, CollectiveError> {
         match ready {
-            // What lies in main memory is written by this process itself.
+            // Host memory is written by the CPU, so there is no GPU work to wait for.
             ReadyEvent::Immediate | ReadyEvent::Queued => {
-                self.request(buffer, Request::Reduce(op), tag)
+                self.enqueue(buffer, Request::Reduce(op), tag)
             }
         }
     }
@@ -129,8 +131,8 @@ impl Collective for TcpRing {
         holders: &Holders,
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
-        holders.check(self.me.world)?;
-        self.request(buffer, Request::Copy(holders.clone()), tag)
+        holders.check(self.identity.world)?;
+        self.enqueue(buffer, Request::Copy(holders.clone()), tag)
     }
 
     fn check(&self) -> Result<(), CollectiveError> {
@@ -146,16 +148,16 @@ impl Collective for TcpRing {
     }
 
     fn rank(&self) -> Rank {
-        self.me.rank
+        self.identity.rank
     }
 
     fn world(&self) -> u32 {
-        self.me.world
+        self.identity.world
     }
 }
 
 impl TcpRing {
-    fn request(
+    fn enqueue(
         &self,
         buffer: Arc<dyn SharedBuffer>,
         request: Request,
@@ -163,7 +165,7 @@ impl TcpRing {
     ) -> Result<Ticket, CollectiveError> {
         match self.thread {
             Some(_) => self.queue.submit(buffer, request.op(), request, tag),
-            None => self.queue.submit_alone(),
+            None => self.queue.submit_single_rank(),
         }
     }
 }
@@ -172,7 +174,7 @@ impl Drop for TcpRing {
     fn drop(&mut self) {
         self.queue.close();
         if let Some(thread) = self.thread.take() {
-            // A panic there has failed the queue already.
+            // If the thread panicked, it has already failed the queue.
             let _ = thread.join();
         }
     }
@@ -181,26 +183,30 @@ impl Drop for TcpRing {
 impl fmt::Debug for TcpRing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TcpRing")
-            .field("me", &self.me)
+            .field("me", &self.identity)
             .finish_non_exhaustive()
     }
 }
 
 fn spawn(
-    me: Identity,
+    identity: Identity,
     links: Links,
     queue: Arc<Queue<Request>>,
 ) -> Result<JoinHandle<()>, CollectiveError> {
-    let name = format!("ring-{}", me.attempt);
-    let run = move || pump::run(me, links, queue);
+    let name = format!("ring-{}", identity.attempt);
+    let run = move || pump::run(identity, links, queue);
     std::thread::Builder::new()
         .name(name)
         .spawn(run)
-        .map_err(|source| system("start the ring's thread", source))
+        .map_err(|source| system_error("start the ring's thread", source))
 }
 
-fn check_neighbours(me: &Identity, next: Peer, previous: Peer) -> Result<(), CollectiveError> {
-    let Identity { rank, world, .. } = *me;
+fn check_neighbours(
+    identity: &Identity,
+    next: Peer,
+    previous: Peer,
+) -> Result<(), CollectiveError> {
+    let Identity { rank, world, .. } = *identity;
     let invalid = |reason: String| Err(Failure::InvalidRing { reason }.into());
     if rank.0 >= world {
         return invalid(format!("rank {rank} is not below the world of {world}"));
@@ -218,7 +224,7 @@ fn check_neighbours(me: &Identity, next: Peer, previous: Peer) -> Result<(), Col
     Ok(())
 }
 
-fn system(operation: &str, source: io::Error) -> CollectiveError {
+fn system_error(operation: &str, source: io::Error) -> CollectiveError {
     Failure::System {
         operation: operation.to_owned(),
         source,

@@ -1,4 +1,5 @@
-//! The communication thread of a ring.
+//! The communication thread of a TCP ring. It owns both sockets and runs the queued operations one
+//! at a time.
 
 use std::sync::Arc;
 
@@ -7,43 +8,43 @@ use rustix::event::{PollFd, PollFlags};
 use crate::element::Elements;
 use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Operation, Request};
-use crate::queue::{End, Queue};
-use crate::wake::{ended, wait_for};
+use crate::queue::{FailOnDrop, Queue};
+use crate::wake::{hangup_flags, wait_for};
 
-use super::exchange::{Exchange, Scratch, scratch};
+use super::exchange::{Exchange, Scratch, new_scratch};
 use super::link::Link;
 use super::member::Identity;
 
 /// The two connections of a ring member.
 #[derive(Debug)]
 pub(super) struct Links {
-    /// Where bytes go.
+    /// Used for sending.
     pub(super) next: Link,
-    /// Where bytes come from.
+    /// Used for receiving.
     pub(super) previous: Link,
 }
 
 /// Runs operations until something fails or the ring is dropped.
-pub(super) fn run(me: Identity, links: Links, queue: Arc<Queue<Request>>) {
-    let mut end = End {
+pub(super) fn run(identity: Identity, links: Links, queue: Arc<Queue<Request>>) {
+    let mut guard = FailOnDrop {
         queue: &queue,
         error: None,
     };
     let mut pump = Pump {
-        me,
+        identity,
         links,
         queue: &queue,
-        scratch: scratch(),
+        scratch: new_scratch(),
     };
     let error = pump.run();
-    tracing::debug!(rank = %pump.me.rank, attempt = %pump.me.attempt, reason = %error, "ring ended");
-    // First the sockets, so that neighbours learn of it while this rank's callers wake up.
+    tracing::debug!(rank = %pump.identity.rank, attempt = %pump.identity.attempt, reason = %error, "ring ended");
+    // Close the sockets first, so that neighbours notice the failure while local callers wake up.
     drop(pump);
-    end.error = Some(error);
+    guard.error = Some(error);
 }
 
 struct Pump<'a> {
-    me: Identity,
+    identity: Identity,
     links: Links,
     queue: &'a Queue<Request>,
     scratch: Scratch,
@@ -52,34 +53,35 @@ struct Pump<'a> {
 impl Pump<'_> {
     fn run(&mut self) -> CollectiveError {
         loop {
-            let turn = match self.queue.next() {
+            let result = match self.queue.next() {
                 Some(operation) => self.perform(operation),
-                None => self.sleep(),
+                None => self.wait_for_work(),
             };
-            if let Err(error) = turn.and_then(|()| self.queue.interruption()) {
+            if let Err(error) = result.and_then(|()| self.queue.check_interrupted()) {
                 return error;
             }
         }
     }
 
     /// Waits for a submission, an abort, or the end of a connection.
-    fn sleep(&mut self) -> Result<(), CollectiveError> {
+    fn wait_for_work(&mut self) -> Result<(), CollectiveError> {
         let wake = self.queue.wake_event();
         let Links { next, previous } = &self.links;
-        // What the previous rank sends early is left in the socket until the operation begins here.
+        // Don't poll for input: early data from the previous rank stays in the socket until this
+        // rank submits the operation.
         let mut interests = [
             PollFd::new(wake, PollFlags::IN),
             PollFd::new(next, PollFlags::RDHUP),
             PollFd::new(previous, PollFlags::RDHUP),
         ];
-        wait_for(&mut interests, None).map_err(poll_failed)?;
-        let happened = interests.map(|interest| interest.revents());
+        wait_for(&mut interests, None).map_err(poll_error)?;
+        let events = interests.map(|interest| interest.revents());
         wake.reset();
-        // An operation cannot be complete anywhere without this rank, so whoever leaves now leaves it behind.
-        for (link, happened) in [(next, happened[1]), (previous, happened[2])] {
-            if happened.intersects(ended()) {
-                self.queue.interruption()?;
-                return Err(link.lost(link.end(), "between operations"));
+        // A hangup while idle breaks the ring: any further operation would need that neighbour.
+        for (link, events) in [(next, events[1]), (previous, events[2])] {
+            if events.intersects(hangup_flags()) {
+                self.queue.check_interrupted()?;
+                return Err(link.peer_lost(link.hangup_error(), "between operations"));
             }
         }
         Ok(())
@@ -97,7 +99,7 @@ impl Pump<'_> {
                 outcome = Some(self.exchange(header, &request, elements));
             }
         });
-        // The caller may want it back as soon as `wait` returns.
+        // Release the buffer first: the caller may need sole ownership as soon as `wait` returns.
         drop(buffer);
         match outcome {
             Some(outcome) => outcome?,
@@ -114,16 +116,17 @@ impl Pump<'_> {
         elements: Elements<'_>,
     ) -> Result<(), CollectiveError> {
         if elements.dtype() != header.dtype || elements.len() as u64 != header.elements {
-            let what = format!("turned out to hold {} {}", elements.len(), elements.dtype());
-            return Err(invalid_buffer(&header, what));
+            let message = format!("turned out to hold {} {}", elements.len(), elements.dtype());
+            return Err(invalid_buffer(&header, message));
         }
-        let mut exchange = Exchange::new(header, request, &self.me, elements, &mut self.scratch);
+        let mut exchange =
+            Exchange::new(header, request, &self.identity, elements, &mut self.scratch);
         let Links { next, previous } = &self.links;
         loop {
-            self.queue.interruption()?;
+            self.queue.check_interrupted()?;
             let sent = exchange
                 .send(next)
-                .map_err(|lost| exchange.disagreement_or(lost, previous))?;
+                .map_err(|lost| exchange.mismatch_or(lost, previous))?;
             let received = exchange.receive(previous)?;
             let (unsent, unreceived) = (exchange.has_unsent(), exchange.has_unreceived());
             if !unsent && !unreceived {
@@ -132,14 +135,15 @@ impl Pump<'_> {
             if sent || received {
                 continue;
             }
-            let wanted = if exchange.has_sendable() {
+            let send_flags = if exchange.has_sendable() {
                 PollFlags::OUT
             } else {
                 PollFlags::empty()
             };
-            // A neighbour that has got all it needs from here may leave, so each is watched only while it is needed.
+            // A neighbour may disconnect once its transfer is finished, so poll each only while
+            // data is outstanding.
             let mut interests = [
-                PollFd::new(next, wanted | PollFlags::RDHUP),
+                PollFd::new(next, send_flags | PollFlags::RDHUP),
                 PollFd::new(self.queue.wake_event(), PollFlags::IN),
                 PollFd::new(previous, PollFlags::IN),
             ];
@@ -148,11 +152,11 @@ impl Pump<'_> {
                 (true, false) => &mut interests[..2],
                 (false, _) => &mut interests[1..],
             };
-            wait_for(watched, None).map_err(poll_failed)?;
-            if unsent && interests[0].revents().intersects(ended()) {
-                self.queue.interruption()?;
-                let lost = next.lost(next.end(), format_args!("in {header}"));
-                return Err(exchange.disagreement_or(lost, previous));
+            wait_for(watched, None).map_err(poll_error)?;
+            if unsent && interests[0].revents().intersects(hangup_flags()) {
+                self.queue.check_interrupted()?;
+                let lost = next.peer_lost(next.hangup_error(), format_args!("in {header}"));
+                return Err(exchange.mismatch_or(lost, previous));
             }
             if !interests[1].revents().is_empty() {
                 self.queue.wake_event().reset();
@@ -161,15 +165,15 @@ impl Pump<'_> {
     }
 }
 
-fn invalid_buffer(header: &Header, what: String) -> CollectiveError {
+fn invalid_buffer(header: &Header, message: String) -> CollectiveError {
     Failure::InvalidBuffer {
         operation: header.to_string(),
-        what,
+        message,
     }
     .into()
 }
 
-fn poll_failed(source: std::io::Error) -> CollectiveError {
+fn poll_error(source: std::io::Error) -> CollectiveError {
     Failure::System {
         operation: "wait for the sockets of the ring".to_owned(),
         source,

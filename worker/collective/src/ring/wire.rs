@@ -1,13 +1,12 @@
-//! Operation headers as bytes: fixed length, little-endian.
+//! The wire format of the header that precedes each ring operation: fixed length, little-endian.
 
 use crate::collective::OpTag;
 use crate::element::{Dtype, ReduceOp};
 use crate::operation::{Header, Op};
 
-/// Marks the beginning of an operation, so that a stream that slipped is noticed.
+/// Marks the start of an operation, so that a misaligned stream is detected.
 const MAGIC: u32 = 0x6d67_4f43;
 
-/// Bytes of a header.
 pub(super) const HEADER_BYTES: usize = 48;
 
 const MAGIC_AT: usize = 0;
@@ -22,15 +21,15 @@ const GENERATION_AT: usize = 24;
 const STEP_AT: usize = 32;
 const ELEMENTS_AT: usize = 40;
 
-/// The bytes of `header`.
 pub(super) fn encode(header: &Header) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
-    let mut put = |at: usize, value: &[u8]| bytes[at..at + value.len()].copy_from_slice(value);
+    let mut put =
+        |offset: usize, value: &[u8]| bytes[offset..offset + value.len()].copy_from_slice(value);
     put(MAGIC_AT, &MAGIC.to_le_bytes());
     put(DTYPE_AT, &[dtype_code(header.dtype)]);
     put(OP_AT, &[op_code(header.op)]);
     put(PHASE_AT, &[header.tag.phase]);
-    put(HOLDERS_AT, &holders(header.op).to_le_bytes());
+    put(HOLDERS_AT, &holders_digest(header.op).to_le_bytes());
     put(BUCKET_AT, &header.tag.bucket.to_le_bytes());
     put(SEQUENCE_AT, &header.sequence.to_le_bytes());
     put(GENERATION_AT, &header.tag.generation.to_le_bytes());
@@ -39,12 +38,9 @@ pub(super) fn encode(header: &Header) -> [u8; HEADER_BYTES] {
     bytes
 }
 
-/// The header in `bytes`.
-///
-/// # Errors
-/// What is in its place.
+/// Parses a header. The error describes what was found instead.
 pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, String> {
-    let magic = u32::from_le_bytes(array(bytes, MAGIC_AT));
+    let magic = u32::from_le_bytes(read_array(bytes, MAGIC_AT));
     if magic != MAGIC {
         return Err(format!(
             "bytes that begin with {magic:#010x} instead of {MAGIC:#010x}"
@@ -57,26 +53,26 @@ pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, String> {
         .map(Op::Reduce)
         .into_iter()
         .chain([Op::Copy {
-            holders: u32::from_le_bytes(array(bytes, HOLDERS_AT)),
+            holders: u32::from_le_bytes(read_array(bytes, HOLDERS_AT)),
         }])
         .find(|op| op_code(*op) == bytes[OP_AT]);
     Ok(Header {
-        sequence: u64::from_le_bytes(array(bytes, SEQUENCE_AT)),
+        sequence: u64::from_le_bytes(read_array(bytes, SEQUENCE_AT)),
         tag: OpTag {
-            generation: u64::from_le_bytes(array(bytes, GENERATION_AT)),
-            step: u64::from_le_bytes(array(bytes, STEP_AT)),
+            generation: u64::from_le_bytes(read_array(bytes, GENERATION_AT)),
+            step: u64::from_le_bytes(read_array(bytes, STEP_AT)),
             phase: bytes[PHASE_AT],
-            bucket: u32::from_le_bytes(array(bytes, BUCKET_AT)),
+            bucket: u32::from_le_bytes(read_array(bytes, BUCKET_AT)),
         },
         dtype: dtype
             .ok_or_else(|| format!("an operation of unknown number type {}", bytes[DTYPE_AT]))?,
         op: op.ok_or_else(|| format!("an unknown operation {}", bytes[OP_AT]))?,
-        elements: u64::from_le_bytes(array(bytes, ELEMENTS_AT)),
+        elements: u64::from_le_bytes(read_array(bytes, ELEMENTS_AT)),
     })
 }
 
-fn array<const N: usize>(bytes: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
-    std::array::from_fn(|index| bytes[at + index])
+fn read_array<const N: usize>(bytes: &[u8; HEADER_BYTES], offset: usize) -> [u8; N] {
+    std::array::from_fn(|index| bytes[offset + index])
 }
 
 fn dtype_code(dtype: Dtype) -> u8 {
@@ -96,10 +92,12 @@ fn op_code(op: Op) -> u8 {
     }
 }
 
-fn holders(op: Op) -> u32 {
+fn holders_digest(op: Op) -> u32 {
     match op {
         Op::Reduce(_) => 0,
-        Op::Copy { holders } => holders,
+        Op::Copy {
+            holders: holders_digest,
+        } => holders_digest,
     }
 }
 
@@ -124,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_survives_the_wire() {
+    fn header_round_trips() {
         let copy = Header {
             op: Op::Copy {
                 holders: 0x1234_5678,
@@ -137,14 +135,14 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_header_are_named() {
-        let refused = |at: usize| {
+    fn invalid_header_error_names_the_bad_field() {
+        let corrupt_and_decode = |offset: usize| {
             let mut bytes = encode(&header());
-            bytes[at] = 0xee;
+            bytes[offset] = 0xee;
             decode(&bytes).unwrap_err()
         };
-        assert!(refused(MAGIC_AT).contains("begin with"));
-        assert!(refused(DTYPE_AT).contains("number type 238"));
-        assert!(refused(OP_AT).contains("unknown operation 238"));
+        assert!(corrupt_and_decode(MAGIC_AT).contains("begin with"));
+        assert!(corrupt_and_decode(DTYPE_AT).contains("number type 238"));
+        assert!(corrupt_and_decode(OP_AT).contains("unknown operation 238"));
     }
 }

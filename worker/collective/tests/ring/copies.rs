@@ -1,4 +1,5 @@
-//! Copies: what some ranks hold reaches all others, byte for byte.
+//! Tests of the collective copy, which sends a buffer from the ranks that hold it to all others,
+//! bit for bit.
 
 use std::sync::Arc;
 
@@ -11,11 +12,11 @@ use convoy_common::order::mix;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::cable::{Cable, Fate};
-use crate::world::{connect, each, seats, without_hanging};
+use crate::fixture::{connect, parallel_map, ring_setups, with_timeout};
+use crate::proxy::{FaultProxy, ProxyFault};
 
-/// More than sockets hold, so that no rank can complete it alone.
-const MANY: usize = 4 << 20;
+/// Exceeds the socket buffers, so that no rank can finish sending on its own.
+const LARGE_LEN: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 struct Case {
@@ -29,7 +30,7 @@ impl Case {
         holders(&self.holders)
     }
 
-    /// Any bits, also such as are no numbers.
+    /// An arbitrary bit pattern, possibly NaN.
     fn value(&self, index: usize) -> f32 {
         f32::from_bits((mix(self.seed ^ index as u64) >> 32) as u32)
     }
@@ -54,21 +55,22 @@ fn tag(bucket: usize) -> OpTag {
     }
 }
 
-/// All cases in flight at once, a sum after each; the bits that a rank has in the end.
+/// Submits all copies at once, each followed by a sum. Returns the bits that this rank ends up
+/// with.
 fn copy_all(member: &dyn Collective, cases: &[Case]) -> Vec<Vec<u32>> {
-    let submit = |(place, case): (usize, &Case)| {
-        let holds = case.holders().contains(member.rank());
-        let value = |index| if holds { case.value(index) } else { 0.5 };
+    let submit = |(bucket, case): (usize, &Case)| {
+        let is_holder = case.holders().contains(member.rank());
+        let value = |index| if is_holder { case.value(index) } else { 0.5 };
         let buffer = Arc::new(HostBuffer::new((0..case.elements).map(value).collect()));
         let ticket = member
-            .submit_copy(buffer.clone(), &case.holders(), tag(place))
+            .submit_copy(buffer.clone(), &case.holders(), tag(bucket))
             .unwrap();
         let ones = Arc::new(HostBuffer::new(vec![1i64; 3]));
         let sum = member
             .submit(
                 ones.clone(),
                 ReduceOp::Sum,
-                tag(place),
+                tag(bucket),
                 ReadyEvent::Immediate,
             )
             .unwrap();
@@ -88,7 +90,7 @@ fn copy_all(member: &dyn Collective, cases: &[Case]) -> Vec<Vec<u32>> {
 }
 
 fn check<C: Collective>(members: &[C], cases: &[Case]) {
-    for results in each(members, |member| copy_all(member, cases)) {
+    for results in parallel_map(members, |member| copy_all(member, cases)) {
         for (case, bits) in cases.iter().zip(results) {
             assert!(bits == case.bits(), "{case:?} of {}", members.len());
         }
@@ -113,7 +115,7 @@ proptest! {
         (world, cases) in (1u32..6).prop_flat_map(|world| (Just(world), prop::collection::vec(any_case(world), 1..5))),
     ) {
         check(&InProcess::group(world), &cases);
-        check(&connect(&seats(world)), &cases);
+        check(&connect(&ring_setups(world)), &cases);
     }
 }
 
@@ -123,13 +125,17 @@ fn copy(member: &dyn Collective, elements: usize, from: &Holders) -> Result<(), 
 }
 
 #[test]
-fn a_holder_that_dies_halfway_breaks_the_copy_for_those_who_lack_it() {
-    without_hanging(|| {
-        let mut seats = seats(3);
-        let cable = Cable::lay(seats[1].listener.local_addr(), &[MANY], Fate::Cut);
-        seats[0].next.address = cable.address();
-        let rings: Vec<TcpRing> = connect(&seats);
-        let results = each(rings, |ring| copy(&ring, MANY, &holders(&[0])));
+fn losing_the_holder_mid_copy_fails_the_receivers() {
+    with_timeout(|| {
+        let mut setups = ring_setups(3);
+        let proxy = FaultProxy::start(
+            setups[1].listener.local_addr(),
+            &[LARGE_LEN],
+            ProxyFault::Cut,
+        );
+        setups[0].next.address = proxy.address();
+        let rings: Vec<TcpRing> = connect(&setups);
+        let results = parallel_map(rings, |ring| copy(&ring, LARGE_LEN, &holders(&[0])));
         for rank in [1, 2] {
             let error = results[rank].as_ref().unwrap_err();
             assert!(
@@ -141,18 +147,22 @@ fn a_holder_that_dies_halfway_breaks_the_copy_for_those_who_lack_it() {
 }
 
 #[test]
-fn abort_ends_a_copy_that_is_stuck() {
-    without_hanging(|| {
-        let mut seats = seats(2);
-        let cable = Cable::lay(seats[1].listener.local_addr(), &[MANY], Fate::Stall);
-        seats[0].next.address = cable.address();
-        let rings = connect(&seats);
+fn abort_unblocks_a_stuck_copy() {
+    with_timeout(|| {
+        let mut setups = ring_setups(2);
+        let proxy = FaultProxy::start(
+            setups[1].listener.local_addr(),
+            &[LARGE_LEN],
+            ProxyFault::Stall,
+        );
+        setups[0].next.address = proxy.address();
+        let rings = connect(&setups);
         let errors = std::thread::scope(|scope| {
             let waiting: Vec<_> = rings
                 .iter()
-                .map(|ring| scope.spawn(|| copy(ring, MANY, &holders(&[0])).unwrap_err()))
+                .map(|ring| scope.spawn(|| copy(ring, LARGE_LEN, &holders(&[0])).unwrap_err()))
                 .collect();
-            let _ends = cable.wait_until_used_up();
+            let _sockets = proxy.wait_for_fault();
             for ring in &rings {
                 ring.check().unwrap();
                 ring.abort_handle().abort("attempt 3.6 begins");
@@ -170,11 +180,11 @@ fn abort_ends_a_copy_that_is_stuck() {
 }
 
 #[test]
-fn ranks_that_differ_in_the_holders_break_the_group() {
+fn ranks_that_disagree_on_the_holders_break_the_group() {
     fn check<C: Collective>(members: &[C]) {
-        let errors = each(members, |member| {
+        let errors = parallel_map(members, |member| {
             let from = holders(&[member.rank().0]);
-            copy(member, MANY, &from).unwrap_err()
+            copy(member, LARGE_LEN, &from).unwrap_err()
         });
         assert!(
             errors
@@ -183,14 +193,14 @@ fn ranks_that_differ_in_the_holders_break_the_group() {
             "{errors:?}"
         );
     }
-    without_hanging(|| {
+    with_timeout(|| {
         check(&InProcess::group(2));
-        check(&connect(&seats(2)));
+        check(&connect(&ring_setups(2)));
     });
 }
 
 #[test]
-fn a_copy_from_nobody_is_refused_and_breaks_nothing() {
+fn copy_without_holders_is_rejected_and_the_group_stays_usable() {
     for member in InProcess::group(1) {
         let error = copy(&member, 3, &holders(&[])).unwrap_err();
         assert!(
@@ -202,8 +212,8 @@ fn a_copy_from_nobody_is_refused_and_breaks_nothing() {
 }
 
 #[test]
-fn whoever_asks_a_broken_group_is_told_at_once() {
-    without_hanging(|| {
+fn check_reports_a_broken_group_immediately() {
+    with_timeout(|| {
         let mut members = InProcess::group(2);
         members[0].check().unwrap();
         drop(members.pop());

@@ -1,4 +1,4 @@
-//! Groups whose members have GPUs, on the stand-in's driver and NCCL.
+//! Tests of GPU groups, on the fake CUDA driver and NCCL of `convoy_gpu_stand_in`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
@@ -6,28 +6,28 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use convoy_collective::{
-    Collective, CollectiveError, DeviceGroup, Dtype, Elements, Failure, Holders, HostBuffer,
-    Limits, OpTag, Place, ReadyEvent, ReduceOp, SharedBuffer, WorkerGpus,
+    Collective, CollectiveError, DeviceGroup, Dtype, Elements, Failure, GpuTimeouts, Holders,
+    HostBuffer, MemoryLocation, OpTag, ReadyEvent, ReduceOp, SharedBuffer, WorkerGpus,
 };
 use convoy_common::ids::Rank;
 use convoy_gpu_stand_in::CollectiveFault;
 use convoy_gpu_stand_in::driver::{self as gpu, DeviceMemory};
 
-use super::cable::{Cable, Fate};
-use super::world::{PATIENCE, Seat, each, seats, without_hanging};
+use super::fixture::{RankSetup, TIMEOUT, parallel_map, ring_setups, with_timeout};
+use super::proxy::{FaultProxy, ProxyFault};
 
-/// All tests share the default stream. Those that stall it exclude those with short timeouts.
+/// All tests share the default stream. This lock keeps tests that stall it from running alongside
+/// tests with short timeouts.
 static DEFAULT_STREAM: Mutex<()> = Mutex::new(());
 
-/// Numbers on the GPU.
-pub(crate) struct OnDevice(DeviceMemory);
+pub(crate) struct DeviceBuffer(DeviceMemory);
 
-impl OnDevice {
+impl DeviceBuffer {
     pub(crate) fn new(values: impl AsRef<[i64]>) -> Arc<Self> {
         Arc::new(Self(DeviceMemory::new(values.as_ref())))
     }
 
-    /// Whose reduction goes wrong.
+    /// A buffer whose next collective fails with `fault`.
     fn failing(fault: CollectiveFault) -> Arc<Self> {
         let buffer = Self::new([0; 10]);
         buffer.0.fail_next_collective(fault);
@@ -39,7 +39,7 @@ impl OnDevice {
     }
 }
 
-impl SharedBuffer for OnDevice {
+impl SharedBuffer for DeviceBuffer {
     fn dtype(&self) -> Dtype {
         Dtype::I64
     }
@@ -48,9 +48,9 @@ impl SharedBuffer for OnDevice {
         self.0.elements()
     }
 
-    fn place(&self) -> Place {
+    fn location(&self) -> MemoryLocation {
         let address = self.0.address();
-        Place::Device {
+        MemoryLocation::Device {
             ordinal: 0,
             address,
         }
@@ -61,12 +61,12 @@ impl SharedBuffer for OnDevice {
     }
 }
 
-pub(crate) fn limits() -> Limits {
-    Limits {
-        connect: PATIENCE,
-        operation: PATIENCE,
-        abort: PATIENCE,
-        last_resort: Arc::new(|| panic!("the device let nobody go")),
+pub(crate) fn default_timeouts() -> GpuTimeouts {
+    GpuTimeouts {
+        connect: TIMEOUT,
+        operation: TIMEOUT,
+        abort: TIMEOUT,
+        on_hang: Arc::new(|| panic!("the device let nobody go")),
     }
 }
 
@@ -79,12 +79,12 @@ fn tag(step: u64) -> OpTag {
     }
 }
 
-fn connect(seats: &[Seat], limits: &Limits) -> Vec<DeviceGroup> {
+fn connect(setups: &[RankSetup], timeouts: &GpuTimeouts) -> Vec<DeviceGroup> {
     gpu::install();
-    each(seats, |seat| {
+    parallel_map(setups, |setup| {
         let group = DeviceGroup::new(
-            seat.connect(PATIENCE).unwrap(),
-            WorkerGpus::new(1, limits.clone()),
+            setup.connect(TIMEOUT).unwrap(),
+            WorkerGpus::new(1, timeouts.clone()),
         );
         group.connect_devices().unwrap();
         group
@@ -92,7 +92,7 @@ fn connect(seats: &[Seat], limits: &Limits) -> Vec<DeviceGroup> {
 }
 
 fn groups(world: u32) -> Vec<DeviceGroup> {
-    connect(&seats(world), &limits())
+    connect(&ring_setups(world), &default_timeouts())
 }
 
 fn reduce(
@@ -107,16 +107,16 @@ fn reduce(
 #[test]
 fn gpus_and_main_memory_are_reduced_in_one_group() {
     let groups = groups(3);
-    each(&groups, |group| {
-        let own = i64::from(group.rank().0);
+    parallel_map(&groups, |group| {
+        let rank = i64::from(group.rank().0);
         for step in 0..50 {
-            let buffer = OnDevice::new([own, step, -own]);
+            let buffer = DeviceBuffer::new([rank, step, -rank]);
             reduce(group, buffer.clone(), ReduceOp::Sum, step as u64).unwrap();
             assert_eq!(buffer.values(), [3, 3 * step, -3]);
-            let buffer = OnDevice::new([own, -own]);
+            let buffer = DeviceBuffer::new([rank, -rank]);
             reduce(group, buffer.clone(), ReduceOp::Max, step as u64).unwrap();
             assert_eq!(buffer.values(), [2, 0]);
-            let buffer = Arc::new(HostBuffer::new(vec![own]));
+            let buffer = Arc::new(HostBuffer::new(vec![rank]));
             reduce(group, buffer.clone(), ReduceOp::Sum, step as u64).unwrap();
             assert_eq!(**buffer.values(), [3]);
         }
@@ -133,21 +133,25 @@ fn reduce_in_step(
 }
 
 #[test]
-fn steps_complete_while_the_ring_carries_nothing() {
-    without_hanging(|| {
-        let mut seats = seats(2);
-        let cable = Cable::lay(seats[1].listener.local_addr(), &[10_000], Fate::Stall);
-        seats[0].next.address = cable.address();
-        let groups = connect(&seats, &limits());
+fn steps_complete_while_the_ring_is_stalled() {
+    with_timeout(|| {
+        let mut setups = ring_setups(2);
+        let proxy = FaultProxy::start(
+            setups[1].listener.local_addr(),
+            &[10_000],
+            ProxyFault::Stall,
+        );
+        setups[0].next.address = proxy.address();
+        let groups = connect(&setups, &default_timeouts());
         let large = Arc::new(HostBuffer::new(vec![0_i64; 10_000]));
         let _stalled = groups[0].submit(large, ReduceOp::Sum, tag(0), ReadyEvent::Immediate);
-        let _ends = cable.wait_until_used_up();
-        each(&groups, |group| {
-            let own = group.rank().0.cast_signed();
+        let _sockets = proxy.wait_for_fault();
+        parallel_map(&groups, |group| {
+            let rank = group.rank().0.cast_signed();
             for step in 0..5 {
-                let gradients = OnDevice::new([4]);
-                let magnitudes = Arc::new(HostBuffer::new(vec![own, -own, 7]));
-                let counts = Arc::new(HostBuffer::new(vec![own.into(), i64::MAX]));
+                let gradients = DeviceBuffer::new([4]);
+                let magnitudes = Arc::new(HostBuffer::new(vec![rank, -rank, 7]));
+                let counts = Arc::new(HostBuffer::new(vec![rank.into(), i64::MAX]));
                 reduce_in_step(group, gradients.clone(), ReduceOp::Sum, step).unwrap();
                 let first = group.submit_in_step(magnitudes.clone(), ReduceOp::Max, tag(step));
                 reduce_in_step(group, counts.clone(), ReduceOp::Sum, step).unwrap();
@@ -161,8 +165,8 @@ fn steps_complete_while_the_ring_carries_nothing() {
 }
 
 #[test]
-fn counts_of_different_steps_are_not_confirmed() {
-    each(&groups(2), |group| {
+fn step_mismatch_fails_the_checksum() {
+    parallel_map(&groups(2), |group| {
         let counts = Arc::new(HostBuffer::new(vec![1_i64]));
         let error =
             reduce_in_step(group, counts, ReduceOp::Sum, group.rank().0.into()).unwrap_err();
@@ -171,12 +175,12 @@ fn counts_of_different_steps_are_not_confirmed() {
 }
 
 #[test]
-fn counts_go_over_the_ring_beside_an_older_member() {
+fn host_buffers_use_the_ring_if_a_member_is_older() {
     gpu::install();
-    each(&seats(2), |seat| {
+    parallel_map(&ring_setups(2), |setup| {
         let group = DeviceGroup::new(
-            seat.connect(PATIENCE).unwrap(),
-            WorkerGpus::new(1, limits()),
+            setup.connect(TIMEOUT).unwrap(),
+            WorkerGpus::new(1, default_timeouts()),
         )
         .with_older_members(true);
         group.connect_devices().unwrap();
@@ -189,12 +193,12 @@ fn counts_go_over_the_ring_beside_an_older_member() {
 }
 
 #[test]
-fn values_are_copied_from_who_holds_them() {
+fn values_are_copied_from_the_holders() {
     let groups = groups(3);
-    each(&groups, |group| {
+    parallel_map(&groups, |group| {
         let holders = Holders::new([Rank(1), Rank(2)]);
-        let own = if group.rank() == Rank(0) { 0 } else { 7 };
-        let buffer = OnDevice::new([own; 1_000]);
+        let initial = if group.rank() == Rank(0) { 0 } else { 7 };
+        let buffer = DeviceBuffer::new([initial; 1_000]);
         let ticket = group.submit_copy(buffer.clone(), &holders, tag(0)).unwrap();
         group.wait(ticket).unwrap();
         assert_eq!(buffer.values(), [7; 1_000]);
@@ -202,15 +206,15 @@ fn values_are_copied_from_who_holds_them() {
 }
 
 #[test]
-fn operation_waits_for_what_the_gpu_computes_before_it() {
+fn operation_waits_for_earlier_kernels() {
     let groups = groups(2);
-    each(&groups, |group| {
-        let buffer = OnDevice::new([0; 100]);
+    parallel_map(&groups, |group| {
+        let buffer = DeviceBuffer::new([0; 100]);
         for step in 0..20 {
-            let (own, (finish, finished)) = (Arc::clone(&buffer), channel());
+            let (target, (finish, finished)) = (Arc::clone(&buffer), channel());
             gpu::compute(move || {
                 finished.recv().unwrap();
-                own.0.write(&[step; 100]);
+                target.0.write(&[step; 100]);
             });
             let tag = tag(step as u64);
             let ticket = group.submit(buffer.clone(), ReduceOp::Sum, tag, ReadyEvent::Queued);
@@ -222,18 +226,18 @@ fn operation_waits_for_what_the_gpu_computes_before_it() {
 }
 
 #[test]
-fn what_nccl_refuses_is_told_in_its_words() {
+fn nccl_error_message_is_included_in_the_error() {
     let groups = groups(2);
-    for (fault, said) in [
+    for (fault, expected) in [
         (CollectiveFault::Refused, "unhandled system error"),
         (CollectiveFault::Breaks, "remote process exited"),
     ] {
-        let groups = connect(&seats(2), &limits());
-        let buffer = OnDevice::failing(fault);
+        let groups = connect(&ring_setups(2), &default_timeouts());
+        let buffer = DeviceBuffer::failing(fault);
         let error = reduce(&groups[0], buffer, ReduceOp::Sum, 0).unwrap_err();
         let text = error.to_string();
         assert!(
-            text.contains(said) && text.contains("socket closed"),
+            text.contains(expected) && text.contains("socket closed"),
             "{text}"
         );
         assert!(groups[0].check().unwrap_err().is_same(&error), "for good");
@@ -242,16 +246,16 @@ fn what_nccl_refuses_is_told_in_its_words() {
 }
 
 #[test]
-fn abort_ends_what_would_never_end() {
-    without_hanging(|| {
-        let seats = seats(2);
-        let groups = connect(&seats, &limits());
-        let buffer = OnDevice::failing(CollectiveFault::Hangs);
+fn abort_unblocks_a_hanging_collective() {
+    with_timeout(|| {
+        let setups = ring_setups(2);
+        let groups = connect(&setups, &default_timeouts());
+        let buffer = DeviceBuffer::failing(CollectiveFault::Hangs);
         let ticket = groups[0].submit(buffer.clone(), ReduceOp::Sum, tag(0), ReadyEvent::Queued);
         let error = std::thread::scope(|scope| {
-            let waits = scope.spawn(|| groups[0].wait(ticket.unwrap()).unwrap_err());
-            seats[0].abort.abort("attempt 3.6 begins");
-            waits.join().unwrap()
+            let waiter = scope.spawn(|| groups[0].wait(ticket.unwrap()).unwrap_err());
+            setups[0].abort.abort("attempt 3.6 begins");
+            waiter.join().unwrap()
         });
         assert_eq!(error.to_string(), "aborted: attempt 3.6 begins");
         assert_eq!(Arc::strong_count(&buffer), 1, "it is given back");
@@ -259,10 +263,10 @@ fn abort_ends_what_would_never_end() {
 }
 
 #[test]
-fn member_that_is_gone_is_noticed_though_nccl_says_nothing() {
-    without_hanging(|| {
+fn lost_member_is_detected_without_an_nccl_error() {
+    with_timeout(|| {
         let mut groups = groups(3);
-        let buffer = OnDevice::new([1; 10]);
+        let buffer = DeviceBuffer::new([1; 10]);
         let ticket = groups[0].submit(buffer, ReduceOp::Sum, tag(0), ReadyEvent::Queued);
         drop(groups.pop());
         let error = groups[0].wait(ticket.unwrap()).unwrap_err();
@@ -275,58 +279,61 @@ fn member_that_is_gone_is_noticed_though_nccl_says_nothing() {
 
 #[test]
 fn operation_that_takes_too_long_breaks_the_group() {
-    let _alone = DEFAULT_STREAM.lock();
-    without_hanging(|| {
-        let limits = Limits {
+    let _stream_lock = DEFAULT_STREAM.lock();
+    with_timeout(|| {
+        let timeouts = GpuTimeouts {
             operation: Duration::from_millis(50),
-            ..limits()
+            ..default_timeouts()
         };
-        let groups = connect(&seats(2), &limits);
-        let buffer = OnDevice::failing(CollectiveFault::Hangs);
+        let groups = connect(&ring_setups(2), &timeouts);
+        let buffer = DeviceBuffer::failing(CollectiveFault::Hangs);
         let error = reduce(&groups[0], buffer, ReduceOp::Sum, 4).unwrap_err();
-        assert!(matches!(error.failure(), Failure::Late { .. }), "{error}");
+        assert!(
+            matches!(error.failure(), Failure::TimedOut { .. }),
+            "{error}"
+        );
         assert!(error.to_string().contains("step 4"), "{error}");
     });
 }
 
 #[test]
-fn device_that_is_not_let_go_of_is_the_last_resorts() {
-    without_hanging(|| {
-        let ended = Arc::new(AtomicBool::new(false));
-        let own = Arc::clone(&ended);
-        let limits = Limits {
+fn hanging_abort_triggers_the_hang_callback() {
+    with_timeout(|| {
+        let hang_reported = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&hang_reported);
+        let timeouts = GpuTimeouts {
             abort: Duration::from_millis(50),
-            last_resort: Arc::new(move || {
-                own.store(true, Ordering::Release);
+            on_hang: Arc::new(move || {
+                flag.store(true, Ordering::Release);
                 gpu::release_aborts();
             }),
-            ..limits()
+            ..default_timeouts()
         };
-        let seats = seats(2);
-        let groups = connect(&seats, &limits);
-        let buffer = OnDevice::failing(CollectiveFault::HangsInAbort);
+        let setups = ring_setups(2);
+        let groups = connect(&setups, &timeouts);
+        let buffer = DeviceBuffer::failing(CollectiveFault::HangsInAbort);
         let ticket = groups[0].submit(buffer, ReduceOp::Sum, tag(0), ReadyEvent::Queued);
-        // Once the device has it.
+        // Wait until the operation is running on the device.
         while gpu::stuck_communicators() == 0 {
             std::thread::yield_now();
         }
-        seats[0].abort.abort("attempt 3.6 begins");
+        setups[0].abort.abort("attempt 3.6 begins");
         assert!(groups[0].wait(ticket.unwrap()).is_err());
-        assert!(ended.load(Ordering::Acquire));
+        assert!(hang_reported.load(Ordering::Acquire));
     });
 }
 
 #[test]
 fn communicator_is_aborted_while_a_hanging_collective_holds_the_default_stream() {
-    let _alone = DEFAULT_STREAM.lock();
-    without_hanging(|| {
-        let limits = Limits {
-            operation: 10 * PATIENCE,
-            ..limits()
+    let _stream_lock = DEFAULT_STREAM.lock();
+    with_timeout(|| {
+        let timeouts = GpuTimeouts {
+            operation: 10 * TIMEOUT,
+            ..default_timeouts()
         };
-        let groups = connect(&seats(2), &limits);
+        let groups = connect(&ring_setups(2), &timeouts);
         let submit = |buffer| groups[0].submit(buffer, ReduceOp::Sum, tag(0), ReadyEvent::Queued);
-        let hanging = OnDevice::failing(CollectiveFault::Hangs);
+        let hanging = DeviceBuffer::failing(CollectiveFault::Hangs);
         let ticket = submit(hanging.clone()).unwrap();
         // An aborted collective overwrites its buffer.
         gpu::compute(move || {
@@ -334,8 +341,8 @@ fn communicator_is_aborted_while_a_hanging_collective_holds_the_default_stream()
                 std::thread::yield_now();
             }
         });
-        let _queued = submit(OnDevice::new([1])).unwrap();
-        let _failing = submit(OnDevice::failing(CollectiveFault::Refused)).unwrap();
+        let _queued = submit(DeviceBuffer::new([1])).unwrap();
+        let _failing = submit(DeviceBuffer::failing(CollectiveFault::Refused)).unwrap();
         let error = groups[0].wait(ticket).unwrap_err();
         assert!(error.to_string().contains("socket closed"), "{error}");
     });
@@ -343,29 +350,29 @@ fn communicator_is_aborted_while_a_hanging_collective_holds_the_default_stream()
 
 #[test]
 fn queued_kernels_do_not_count_toward_the_timeout_of_an_abort() {
-    let _alone = DEFAULT_STREAM.lock();
-    without_hanging(|| {
-        let (give_up, gave_up) = channel();
-        let limits = Limits {
+    let _stream_lock = DEFAULT_STREAM.lock();
+    with_timeout(|| {
+        let (report_hang, hang_reports) = channel();
+        let timeouts = GpuTimeouts {
             abort: Duration::from_millis(1),
-            last_resort: Arc::new(move || give_up.send(()).unwrap_or_default()),
-            ..limits()
+            on_hang: Arc::new(move || report_hang.send(()).unwrap_or_default()),
+            ..default_timeouts()
         };
-        let groups = connect(&seats(2), &limits);
+        let groups = connect(&ring_setups(2), &timeouts);
         let (finish, finished) = channel();
         // A kernel that runs much longer than an abort may take.
         gpu::compute(move || {
             finish
-                .send(gave_up.recv_timeout(100 * limits.abort))
+                .send(hang_reports.recv_timeout(100 * timeouts.abort))
                 .unwrap()
         });
         let _queued = groups[0].submit(
-            OnDevice::new([1]),
+            DeviceBuffer::new([1]),
             ReduceOp::Sum,
             tag(0),
             ReadyEvent::Queued,
         );
-        let failing = OnDevice::failing(CollectiveFault::Refused);
+        let failing = DeviceBuffer::failing(CollectiveFault::Refused);
         reduce(&groups[0], failing, ReduceOp::Sum, 0).unwrap_err();
         assert!(
             finished.recv().unwrap().is_err(),
@@ -375,32 +382,32 @@ fn queued_kernels_do_not_count_toward_the_timeout_of_an_abort() {
 }
 
 #[test]
-fn members_at_different_steps_do_not_add_up() {
-    without_hanging(|| {
+fn members_at_different_steps_fail_as_out_of_step() {
+    with_timeout(|| {
         let groups = groups(2);
-        let errors = each(&groups, |group| {
+        let errors = parallel_map(&groups, |group| {
             let step = u64::from(group.rank().0);
-            reduce(group, OnDevice::new([1; 10]), ReduceOp::Sum, step).unwrap_err()
+            reduce(group, DeviceBuffer::new([1; 10]), ReduceOp::Sum, step).unwrap_err()
         });
-        let told = errors
+        let is_out_of_step = errors
             .iter()
             .any(|error| matches!(error.failure(), Failure::OutOfStep { .. }));
-        assert!(told, "{errors:?}");
+        assert!(is_out_of_step, "{errors:?}");
     });
 }
 
 #[test]
-fn memory_that_is_not_the_gpus_is_refused() {
-    struct Elsewhere;
-    impl SharedBuffer for Elsewhere {
+fn address_outside_gpu_memory_is_rejected() {
+    struct InvalidAddress;
+    impl SharedBuffer for InvalidAddress {
         fn dtype(&self) -> Dtype {
             Dtype::I32
         }
         fn len(&self) -> usize {
             4
         }
-        fn place(&self) -> Place {
-            Place::Device {
+        fn location(&self) -> MemoryLocation {
+            MemoryLocation::Device {
                 ordinal: 0,
                 address: 64,
             }
@@ -408,7 +415,7 @@ fn memory_that_is_not_the_gpus_is_refused() {
         fn with_elements(&self, _visit: &mut dyn FnMut(Elements<'_>)) {}
     }
     let groups = groups(2);
-    let error = reduce(&groups[0], Arc::new(Elsewhere), ReduceOp::Sum, 0).unwrap_err();
+    let error = reduce(&groups[0], Arc::new(InvalidAddress), ReduceOp::Sum, 0).unwrap_err();
     assert!(
         error.to_string().contains("CUDA_ERROR_INVALID_VALUE"),
         "{error}"
@@ -425,8 +432,8 @@ fn empty_buffers_are_reduced_and_copied_whatever_their_address() {
         fn len(&self) -> usize {
             0
         }
-        fn place(&self) -> Place {
-            Place::Device {
+        fn location(&self) -> MemoryLocation {
+            MemoryLocation::Device {
                 ordinal: 0,
                 address: 64,
             }
@@ -435,20 +442,20 @@ fn empty_buffers_are_reduced_and_copied_whatever_their_address() {
             panic!("the host can't read the memory of a GPU");
         }
     }
-    each(&groups(2), |group| {
+    parallel_map(&groups(2), |group| {
         reduce(group, Arc::new(Empty), ReduceOp::Sum, 0).unwrap();
         let ticket = group.submit_copy(Arc::new(Empty), &Holders::new([Rank(1)]), tag(0));
         group.wait(ticket.unwrap()).unwrap();
-        let buffer = OnDevice::new([3]);
+        let buffer = DeviceBuffer::new([3]);
         reduce(group, buffer.clone(), ReduceOp::Sum, 0).unwrap();
         assert_eq!(buffer.values(), [6]);
     });
 }
 
 #[test]
-fn gpu_alone_has_the_result_already() {
-    let groups = connect(&seats(1), &limits());
-    let buffer = OnDevice::new([5; 3]);
+fn single_gpu_reduction_leaves_the_buffer_unchanged() {
+    let groups = connect(&ring_setups(1), &default_timeouts());
+    let buffer = DeviceBuffer::new([5; 3]);
     reduce(&groups[0], buffer.clone(), ReduceOp::Sum, 0).unwrap();
     assert_eq!(buffer.values(), [5; 3]);
 }

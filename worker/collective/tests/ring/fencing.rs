@@ -1,4 +1,5 @@
-//! Who is let into a ring.
+//! Tests of the ring handshake: only the expected neighbour is admitted, and other peers don't keep
+//! it from connecting.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,54 +11,56 @@ use convoy_collective::{
 };
 use convoy_common::ids::{Incarnation, JobId};
 
-use crate::cable::{Cable, Fate};
-use crate::world::{
-    PATIENCE, Seat, attempt, connect, each, identity, listener, seats, without_hanging,
+use crate::fixture::{
+    RankSetup, TIMEOUT, attempt, connect, identity, listener, parallel_map, ring_setups,
+    with_timeout,
 };
+use crate::proxy::{FaultProxy, ProxyFault};
 
-/// A member of a ring of two as it would be, but for `change`.
-fn impostor(of: &Seat, change: impl FnOnce(&mut Identity, &mut Peer)) -> Seat {
-    let (mut me, mut next) = (of.me.clone(), of.next);
-    change(&mut me, &mut next);
-    Seat {
+/// A copy of `original` with its identity or next peer altered by `change`.
+fn impostor(original: &RankSetup, change: impl FnOnce(&mut Identity, &mut Peer)) -> RankSetup {
+    let (mut identity, mut next) = (original.identity.clone(), original.next);
+    change(&mut identity, &mut next);
+    RankSetup {
         listener: listener(),
-        me,
+        identity,
         next,
-        previous: of.previous,
+        previous: original.previous,
         abort: AbortHandle::new(),
     }
 }
 
-/// Rank 0 waits for rank 1; the impostor is sent away; the right rank 1 still gets in.
-fn refused(change: impl FnOnce(&mut Identity, &mut Peer) + Send + 'static) -> String {
-    without_hanging(move || {
-        let seats = seats(2);
-        let impostor = impostor(&seats[1], change);
+/// Connects an impostor to rank 0 and returns its error. Also checks that the real rank 1 can still
+/// connect.
+fn rejection_for(change: impl FnOnce(&mut Identity, &mut Peer) + Send + 'static) -> String {
+    with_timeout(move || {
+        let setups = ring_setups(2);
+        let impostor = impostor(&setups[1], change);
         thread::scope(|scope| {
-            let waiting = scope.spawn(|| seats[0].connect(PATIENCE));
-            let error = impostor.connect(PATIENCE).unwrap_err();
+            let waiting = scope.spawn(|| setups[0].connect(TIMEOUT));
+            let error = impostor.connect(TIMEOUT).unwrap_err();
             assert!(
                 matches!(error.failure(), Failure::Refused { .. }),
                 "{error}"
             );
-            let right = seats[1].connect(PATIENCE).unwrap();
-            let rings = [waiting.join().unwrap().unwrap(), right];
-            each(&rings, |ring| verify(ring, 1).unwrap());
+            let genuine = setups[1].connect(TIMEOUT).unwrap();
+            let rings = [waiting.join().unwrap().unwrap(), genuine];
+            parallel_map(&rings, |ring| verify(ring, 1).unwrap());
             error.to_string()
         })
     })
 }
 
 #[test]
-fn an_older_attempt_is_refused_and_the_right_one_still_gets_in() {
-    let error = refused(|me, _| me.attempt = attempt(4));
+fn older_attempt_is_rejected() {
+    let error = rejection_for(|me, _| me.attempt = attempt(4));
     assert!(error.contains("rank 0 at 127.0.0.1"), "{error}");
     assert!(error.contains("attempt 3.4 came, 3.5 expected"), "{error}");
 }
 
 #[test]
-fn another_job_is_refused_and_the_right_one_still_gets_in() {
-    let error = refused(|me, _| me.job = JobId::try_from("cifar-7".to_owned()).unwrap());
+fn another_job_is_rejected() {
+    let error = rejection_for(|me, _| me.job = JobId::try_from("cifar-7".to_owned()).unwrap());
     assert!(
         error.contains("job cifar-7 came, fashion-1 expected"),
         "{error}"
@@ -65,8 +68,8 @@ fn another_job_is_refused_and_the_right_one_still_gets_in() {
 }
 
 #[test]
-fn an_earlier_life_is_refused_and_the_right_one_still_gets_in() {
-    let error = refused(|me, _| me.incarnation = Incarnation(7));
+fn stale_sender_incarnation_is_rejected() {
+    let error = rejection_for(|me, _| me.incarnation = Incarnation(7));
     assert!(
         error.contains("incarnation 7 came, 101 expected"),
         "{error}"
@@ -74,8 +77,8 @@ fn an_earlier_life_is_refused_and_the_right_one_still_gets_in() {
 }
 
 #[test]
-fn who_means_an_earlier_life_is_refused() {
-    let error = refused(|_, next| next.incarnation = Incarnation(8));
+fn stale_target_incarnation_is_rejected() {
+    let error = rejection_for(|_, next| next.incarnation = Incarnation(8));
     assert!(
         error.contains("a connection to incarnation 8 came, 100 expected"),
         "{error}"
@@ -83,9 +86,9 @@ fn who_means_an_earlier_life_is_refused() {
 }
 
 #[test]
-fn another_world_is_refused() {
+fn different_world_size_is_rejected() {
     // Rank 1 of 3 expects the same previous rank, but its next one is rank 2.
-    let error = refused(|me, next| {
+    let error = rejection_for(|me, next| {
         me.world = 3;
         next.rank = convoy_common::ids::Rank(2);
     });
@@ -97,13 +100,13 @@ fn another_world_is_refused() {
 }
 
 #[test]
-fn who_waited_in_vain_names_whom_it_refused() {
-    without_hanging(|| {
-        let seats = seats(2);
-        let impostor = impostor(&seats[1], |me, _| me.attempt = attempt(4));
+fn connect_timeout_names_the_last_rejected_peer() {
+    with_timeout(|| {
+        let setups = ring_setups(2);
+        let impostor = impostor(&setups[1], |me, _| me.attempt = attempt(4));
         thread::scope(|scope| {
-            scope.spawn(|| impostor.connect(PATIENCE).unwrap_err());
-            let error = seats[0].connect(Duration::from_secs(1)).unwrap_err();
+            scope.spawn(|| impostor.connect(TIMEOUT).unwrap_err());
+            let error = setups[0].connect(Duration::from_secs(1)).unwrap_err();
             assert!(
                 matches!(error.failure(), Failure::NotConnected { .. }),
                 "{error}"
@@ -118,144 +121,144 @@ fn who_waited_in_vain_names_whom_it_refused() {
 }
 
 #[test]
-fn a_neighbour_that_is_behind_is_tried_until_it_catches_up() {
-    without_hanging(|| {
-        let mut seats = seats(2);
-        seats[1].me.attempt = attempt(6);
-        let mut behind = seats.remove(0);
-        let ahead = seats.remove(0);
+fn neighbour_in_an_older_attempt_is_retried_until_it_catches_up() {
+    with_timeout(|| {
+        let mut setups = ring_setups(2);
+        setups[1].identity.attempt = attempt(6);
+        let mut behind = setups.remove(0);
+        let ahead = setups.remove(0);
         thread::scope(|scope| {
-            let ahead = scope.spawn(|| ahead.connect(PATIENCE));
-            // Still in the old attempt, which the other one is through with, until it hears of the new one.
-            let error = behind.connect(PATIENCE).unwrap_err();
+            let ahead = scope.spawn(|| ahead.connect(TIMEOUT));
+            // This rank is rejected while it is in the old attempt, then moves to the new one.
+            let error = behind.connect(TIMEOUT).unwrap_err();
             assert!(
                 error.to_string().contains("attempt 3.5 came, 3.6 expected"),
                 "{error}"
             );
-            behind.me.attempt = attempt(6);
+            behind.identity.attempt = attempt(6);
             let rings = [
-                behind.connect(PATIENCE).unwrap(),
+                behind.connect(TIMEOUT).unwrap(),
                 ahead.join().unwrap().unwrap(),
             ];
-            each(&rings, |ring| verify(ring, 1).unwrap());
+            parallel_map(&rings, |ring| verify(ring, 1).unwrap());
         });
     });
 }
 
 #[test]
-fn strangers_do_not_keep_the_right_one_out() {
-    without_hanging(|| {
-        let seats = seats(2);
-        let address = seats[0].listener.local_addr();
-        let mut strangers: Vec<_> = (0..40)
+fn invalid_clients_do_not_block_the_real_neighbour() {
+    with_timeout(|| {
+        let setups = ring_setups(2);
+        let address = setups[0].listener.local_addr();
+        let mut clients: Vec<_> = (0..40)
             .map(|_| TcpStream::connect(address).unwrap())
             .collect();
-        for (number, stranger) in strangers.iter_mut().enumerate() {
+        for (number, client) in clients.iter_mut().enumerate() {
             match number % 4 {
-                0 => stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap(),
-                1 => stranger
+                0 => client.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap(),
+                1 => client
                     .write_all(b"CNVYRING\x02\x00\x01\x00\xff\xff")
                     .unwrap(),
-                2 => stranger
+                2 => client
                     .write_all(b"CNVYRING\x02\x00\x01\x00\x02\x00no")
                     .unwrap(),
-                _ => stranger
+                _ => client
                     .write_all(b"CNVYRING\x09\x00\x01\x00\x02\x00no")
                     .unwrap(),
             }
         }
-        let rings = connect(&seats);
-        each(&rings, |ring| verify(ring, 1).unwrap());
-        let mut answer = Vec::new();
-        strangers[3].read_to_end(&mut answer).unwrap();
-        let answer = String::from_utf8_lossy(&answer);
+        let rings = connect(&setups);
+        parallel_map(&rings, |ring| verify(ring, 1).unwrap());
+        let mut response = Vec::new();
+        clients[3].read_to_end(&mut response).unwrap();
+        let response = String::from_utf8_lossy(&response);
         assert!(
-            answer.contains("ring protocol version 9 came, 2 expected"),
-            "{answer}"
+            response.contains("ring protocol version 9 came, 2 expected"),
+            "{response}"
         );
     });
 }
 
 #[test]
-fn a_connection_that_breaks_in_its_handshake_is_made_again() {
-    without_hanging(|| {
+fn interrupted_handshake_is_retried() {
+    with_timeout(|| {
         for bytes in [0, 1, 20, 60] {
-            let mut seats = seats(2);
-            let cable = Cable::lay(
-                seats[1].listener.local_addr(),
+            let mut setups = ring_setups(2);
+            let proxy = FaultProxy::start(
+                setups[1].listener.local_addr(),
                 &[bytes, usize::MAX],
-                Fate::Cut,
+                ProxyFault::Cut,
             );
-            seats[0].next.address = cable.address();
-            let rings = connect(&seats);
-            each(&rings, |ring| verify(ring, 1).unwrap());
+            setups[0].next.address = proxy.address();
+            let rings = connect(&setups);
+            parallel_map(&rings, |ring| verify(ring, 1).unwrap());
         }
     });
 }
 
 #[test]
-fn one_listener_serves_attempt_after_attempt() {
-    let mut seats = seats(3);
+fn listener_is_reused_across_attempts() {
+    let mut setups = ring_setups(3);
     for counter in 1..6 {
-        seats
+        setups
             .iter_mut()
-            .for_each(|seat| seat.me.attempt = attempt(counter));
-        let rings = connect(&seats);
-        each(&rings, |ring| verify(ring, counter).unwrap());
+            .for_each(|setup| setup.identity.attempt = attempt(counter));
+        let rings = connect(&setups);
+        parallel_map(&rings, |ring| verify(ring, counter).unwrap());
     }
 }
 
 #[test]
 fn peers_may_come_up_at_different_times() {
-    without_hanging(|| {
-        let mut seats = seats(3);
-        // The last one is not even listening when the others start.
-        let address = seats[2].listener.local_addr();
-        let late = seats.remove(2);
-        let Seat {
+    with_timeout(|| {
+        let mut setups = ring_setups(3);
+        // The last rank is not listening yet when the others start.
+        let address = setups[2].listener.local_addr();
+        let late = setups.remove(2);
+        let RankSetup {
             listener,
-            me,
+            identity,
             next,
             previous,
             abort,
         } = late;
         drop(listener);
         thread::scope(|scope| {
-            let early: Vec<_> = seats
+            let early: Vec<_> = setups
                 .iter()
-                .map(|seat| scope.spawn(|| seat.connect(PATIENCE)))
+                .map(|setup| scope.spawn(|| setup.connect(TIMEOUT)))
                 .collect();
             let listener = RingListener::bind(address).unwrap();
-            let ring = Seat {
+            let ring = RankSetup {
                 listener,
-                me,
+                identity,
                 next,
                 previous,
                 abort,
             }
-            .connect(PATIENCE)
+            .connect(TIMEOUT)
             .unwrap();
             let early = early
                 .into_iter()
                 .map(|thread| thread.join().unwrap().unwrap());
             let rings: Vec<_> = early.chain([ring]).collect();
-            each(&rings, |ring| verify(ring, 1).unwrap());
+            parallel_map(&rings, |ring| verify(ring, 1).unwrap());
         });
     });
 }
 
 #[test]
-fn neighbours_that_do_not_fit_are_refused_before_anything_is_sent() {
+fn inconsistent_ranks_are_rejected_before_connecting() {
     let connect = |rank, world, neighbours: (usize, usize)| -> CollectiveError {
-        let seats = seats(3);
-        let (next, previous) = (seats[neighbours.0].next, seats[neighbours.1].next);
+        let setups = ring_setups(3);
+        let (next, previous) = (setups[neighbours.0].next, setups[neighbours.1].next);
         let me = identity(rank, world);
         TcpRing::connect(
-            &seats[0].listener,
+            &setups[0].listener,
             me,
             next,
             previous,
-            PATIENCE,
+            TIMEOUT,
             AbortHandle::new(),
         )
         .unwrap_err()

@@ -1,4 +1,5 @@
-//! Rings of a cluster that has a key.
+//! Tests of mutual authentication with the cluster key in the ring handshake, and of where a
+//! listener may bind.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,7 +10,9 @@ use std::time::Duration;
 use convoy_access::{Access, ClusterKey};
 use convoy_collective::{AbortHandle, CollectiveError, Failure, RingListener, verify};
 
-use crate::world::{PATIENCE, Seat, attempt, connect, each, loopback, seats_with, without_hanging};
+use crate::fixture::{
+    RankSetup, TIMEOUT, attempt, connect, loopback, parallel_map, ring_setups_with, with_timeout,
+};
 
 /// Header of a handshake frame: magic, version, kind, a zero, length.
 const HEADER_BYTES: usize = 14;
@@ -26,53 +29,54 @@ fn listener(access: &Access) -> RingListener {
 }
 
 /// Rank 1 of a ring of two, with another key or none.
-fn impostor(of: &Seat, access: &Access) -> Seat {
-    Seat {
+fn impostor(original: &RankSetup, access: &Access) -> RankSetup {
+    RankSetup {
         listener: listener(access),
-        me: of.me.clone(),
-        next: of.next,
-        previous: of.previous,
+        identity: original.identity.clone(),
+        next: original.next,
+        previous: original.previous,
         abort: AbortHandle::new(),
     }
 }
 
-/// Rank 0 has one key, rank 1 another or none: the reason that rank 1 hears. The right rank 1 still gets in.
-fn refused(ours: &Access, theirs: &Access) -> String {
-    let (ours, theirs) = (ours.clone(), theirs.clone());
-    without_hanging(move || {
-        let seats = seats_with(2, || listener(&ours));
-        let impostor = impostor(&seats[1], &theirs);
+/// Connects a rank 1 with different credentials to rank 0 and returns its error. Also checks that
+/// the real rank 1 can still connect.
+fn rejection_for(ring_access: &Access, impostor_access: &Access) -> String {
+    let (ring_access, impostor_access) = (ring_access.clone(), impostor_access.clone());
+    with_timeout(move || {
+        let setups = ring_setups_with(2, || listener(&ring_access));
+        let impostor = impostor(&setups[1], &impostor_access);
         thread::scope(|scope| {
-            let waiting = scope.spawn(|| seats[0].connect(PATIENCE));
-            let error = impostor.connect(PATIENCE).unwrap_err();
+            let waiting = scope.spawn(|| setups[0].connect(TIMEOUT));
+            let error = impostor.connect(TIMEOUT).unwrap_err();
             assert!(
                 matches!(error.failure(), Failure::Refused { .. }),
                 "{error}"
             );
-            let right = seats[1].connect(PATIENCE).unwrap();
-            let rings = [waiting.join().unwrap().unwrap(), right];
-            each(&rings, |ring| verify(ring, 1).unwrap());
+            let genuine = setups[1].connect(TIMEOUT).unwrap();
+            let rings = [waiting.join().unwrap().unwrap(), genuine];
+            parallel_map(&rings, |ring| verify(ring, 1).unwrap());
             error.to_string()
         })
     })
 }
 
 #[test]
-fn members_with_the_same_key_form_ring_after_ring() {
+fn members_with_the_same_key_form_successive_rings() {
     let access = keyed(1);
-    let mut seats = seats_with(3, || listener(&access));
+    let mut setups = ring_setups_with(3, || listener(&access));
     for counter in 1..4 {
-        seats
+        setups
             .iter_mut()
-            .for_each(|seat| seat.me.attempt = attempt(counter));
-        let rings = connect(&seats);
-        each(&rings, |ring| verify(ring, counter).unwrap());
+            .for_each(|setup| setup.identity.attempt = attempt(counter));
+        let rings = connect(&setups);
+        parallel_map(&rings, |ring| verify(ring, counter).unwrap());
     }
 }
 
 #[test]
-fn member_of_another_cluster_notices_it_first() {
-    let error = refused(&keyed(1), &keyed(2));
+fn dialer_detects_a_different_key() {
+    let error = rejection_for(&keyed(1), &keyed(2));
     assert!(
         error.contains("its cluster key is not the one of this worker"),
         "{error}"
@@ -80,8 +84,8 @@ fn member_of_another_cluster_notices_it_first() {
 }
 
 #[test]
-fn member_without_the_key_is_refused_and_told_what_to_do() {
-    let error = refused(&keyed(1), &Access::Loopback);
+fn member_without_the_key_is_rejected_with_a_hint() {
+    let error = rejection_for(&keyed(1), &Access::Loopback);
     assert!(
         error.contains("a proof of the cluster key is needed, and none was offered")
             && error.contains("--cluster-key FILE"),
@@ -91,7 +95,7 @@ fn member_without_the_key_is_refused_and_told_what_to_do() {
 
 #[test]
 fn member_with_a_key_does_not_join_a_ring_without_one() {
-    let error = refused(&Access::Loopback, &keyed(1));
+    let error = rejection_for(&Access::Loopback, &keyed(1));
     assert!(
         error.contains("a proof of the cluster key was asked for, and this worker has none"),
         "{error}"
@@ -99,15 +103,15 @@ fn member_with_a_key_does_not_join_a_ring_without_one() {
 }
 
 #[test]
-fn what_differs_is_told_once_the_key_is_proved() {
-    without_hanging(|| {
+fn mismatch_is_explained_after_authentication() {
+    with_timeout(|| {
         let access = keyed(1);
-        let seats = seats_with(2, || listener(&access));
-        let mut late = impostor(&seats[1], &access);
-        late.me.attempt = attempt(4);
+        let setups = ring_setups_with(2, || listener(&access));
+        let mut stale = impostor(&setups[1], &access);
+        stale.identity.attempt = attempt(4);
         thread::scope(|scope| {
-            scope.spawn(|| seats[0].connect(Duration::from_secs(1)).unwrap_err());
-            let error = late.connect(PATIENCE).unwrap_err();
+            scope.spawn(|| setups[0].connect(Duration::from_secs(1)).unwrap_err());
+            let error = stale.connect(TIMEOUT).unwrap_err();
             assert!(
                 error.to_string().contains("attempt 3.4 came, 3.5 expected"),
                 "{error}"
@@ -116,8 +120,8 @@ fn what_differs_is_told_once_the_key_is_proved() {
     });
 }
 
-/// A next rank that answers every hello with `answer`, made of the bytes of that hello.
-fn false_rank(answer: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) -> SocketAddr {
+/// Starts a fake next rank that replies to each hello with `respond(hello)`.
+fn fake_rank(respond: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind(loopback()).unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -125,8 +129,8 @@ fn false_rank(answer: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) -> SocketAddr 
             let Some(hello) = read_frame(&mut stream) else {
                 return;
             };
-            let _ = stream.write_all(&answer(&hello));
-            // Until the other side is through with it.
+            let _ = stream.write_all(&respond(&hello));
+            // Keep the connection open until the peer closes it.
             let _ = stream.read_to_end(&mut Vec::new());
         }
     });
@@ -150,25 +154,25 @@ fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-fn deceived(answer: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) -> CollectiveError {
-    without_hanging(move || {
+fn connect_to_fake_rank(respond: impl Fn(&[u8]) -> Vec<u8> + Send + 'static) -> CollectiveError {
+    with_timeout(move || {
         let access = keyed(1);
-        let mut seat = seats_with(2, || listener(&access)).remove(1);
-        seat.next.address = false_rank(answer);
-        seat.connect(PATIENCE).unwrap_err()
+        let mut setup = ring_setups_with(2, || listener(&access)).remove(1);
+        setup.next.address = fake_rank(respond);
+        setup.connect(TIMEOUT).unwrap_err()
     })
 }
 
 #[test]
-fn next_rank_that_proves_nothing_is_not_believed() {
-    let error = deceived(|_| frame(2, &[]));
+fn next_rank_without_a_valid_proof_is_rejected() {
+    let error = connect_to_fake_rank(|_| frame(2, &[]));
     assert!(
         error
             .to_string()
             .contains("did not prove that it knows the cluster key"),
         "{error}"
     );
-    let error = deceived(|_| frame(CHALLENGE, &[9; 64]));
+    let error = connect_to_fake_rank(|_| frame(CHALLENGE, &[9; 64]));
     assert!(
         error.to_string().contains("its cluster key is not the one"),
         "{error}"
@@ -176,25 +180,25 @@ fn next_rank_that_proves_nothing_is_not_believed() {
 }
 
 #[test]
-fn next_rank_that_only_passes_on_what_it_hears_is_not_believed() {
-    // Another member is asked for a proof with our hello; it is of another ring, but has the key. What it proves to the
-    // false rank it proves for a hello with its own names, not for ours.
-    let error = without_hanging(|| {
+fn proof_relayed_from_another_handshake_is_rejected() {
+    // The fake rank obtains a proof from a member of another ring with the same key. That proof
+    // covers a different hello, so the victim must reject it.
+    let error = with_timeout(|| {
         let access = keyed(1);
-        let honest = seats_with(2, || listener(&access));
+        let honest = ring_setups_with(2, || listener(&access));
         let target = honest[0].listener.local_addr();
-        let mut victim = seats_with(2, || listener(&access)).remove(1);
-        victim.next.address = false_rank(move |hello| {
-            let mut asked = TcpStream::connect(target).unwrap();
-            let mut other = hello.to_vec();
-            // Another attempt: one bit of its counter.
-            other[HEADER_BYTES + 8] ^= 1;
-            asked.write_all(&other).unwrap();
-            read_frame(&mut asked).unwrap()
+        let mut victim = ring_setups_with(2, || listener(&access)).remove(1);
+        victim.next.address = fake_rank(move |hello| {
+            let mut upstream = TcpStream::connect(target).unwrap();
+            let mut altered_hello = hello.to_vec();
+            // Change the attempt by flipping one bit of its counter.
+            altered_hello[HEADER_BYTES + 8] ^= 1;
+            upstream.write_all(&altered_hello).unwrap();
+            read_frame(&mut upstream).unwrap()
         });
         thread::scope(|scope| {
             scope.spawn(|| honest[0].connect(Duration::from_secs(2)).unwrap_err());
-            victim.connect(PATIENCE).unwrap_err()
+            victim.connect(TIMEOUT).unwrap_err()
         })
     });
     assert!(
@@ -203,31 +207,32 @@ fn next_rank_that_only_passes_on_what_it_hears_is_not_believed() {
     );
 }
 
-/// What rank 0 answers to a visitor that says `speech` frame by frame, hearing an answer after each.
-fn spoken_to(speech: impl Fn(&mut TcpStream) -> Vec<u8> + Send + 'static) -> String {
-    without_hanging(move || {
+/// Runs `client` on a raw connection to rank 0 and returns its result as text. Also checks that the
+/// real rank 1 can still connect.
+fn run_client(client: impl Fn(&mut TcpStream) -> Vec<u8> + Send + 'static) -> String {
+    with_timeout(move || {
         let access = keyed(1);
-        let seats = seats_with(2, || listener(&access));
-        let address = seats[0].listener.local_addr();
+        let setups = ring_setups_with(2, || listener(&access));
+        let address = setups[0].listener.local_addr();
         thread::scope(|scope| {
-            let waiting = scope.spawn(|| seats[0].connect(PATIENCE));
-            let answer = speech(&mut TcpStream::connect(address).unwrap());
-            let right = seats[1].connect(PATIENCE).unwrap();
-            let rings = [waiting.join().unwrap().unwrap(), right];
-            each(&rings, |ring| verify(ring, 1).unwrap());
-            String::from_utf8_lossy(&answer).into_owned()
+            let waiting = scope.spawn(|| setups[0].connect(TIMEOUT));
+            let response = client(&mut TcpStream::connect(address).unwrap());
+            let genuine = setups[1].connect(TIMEOUT).unwrap();
+            let rings = [waiting.join().unwrap().unwrap(), genuine];
+            parallel_map(&rings, |ring| verify(ring, 1).unwrap());
+            String::from_utf8_lossy(&response).into_owned()
         })
     })
 }
 
-/// The hello of the right rank 1 to rank 0, as it goes over the wire, and what it answers to the challenge that follows.
-fn recorded() -> (Vec<u8>, Vec<u8>) {
-    without_hanging(|| {
+/// Captures the hello and proof frames of a successful handshake from rank 1 to rank 0.
+fn record_handshake() -> (Vec<u8>, Vec<u8>) {
+    with_timeout(|| {
         let access = keyed(1);
-        let mut seats = seats_with(2, || listener(&access));
-        let target = seats[0].listener.local_addr();
+        let mut setups = ring_setups_with(2, || listener(&access));
+        let target = setups[0].listener.local_addr();
         let tap = TcpListener::bind(loopback()).unwrap();
-        seats[1].next.address = tap.local_addr().unwrap();
+        setups[1].next.address = tap.local_addr().unwrap();
         let (send, record) = std::sync::mpsc::channel();
         thread::spawn(move || {
             let (mut from, _) = tap.accept().unwrap();
@@ -242,48 +247,48 @@ fn recorded() -> (Vec<u8>, Vec<u8>) {
             thread::spawn(move || std::io::copy(&mut back.0, &mut back.1));
             let _ = std::io::copy(&mut from, &mut to);
         });
-        let rings = connect(&seats);
-        each(&rings, |ring| verify(ring, 1).unwrap());
+        let rings = connect(&setups);
+        parallel_map(&rings, |ring| verify(ring, 1).unwrap());
         record.recv().unwrap()
     })
 }
 
 #[test]
-fn recorded_handshake_lets_nobody_in() {
-    let (hello, proof) = recorded();
+fn replayed_handshake_is_rejected() {
+    let (hello, proof) = record_handshake();
     assert_eq!(proof[10], PROOF);
-    let answer = spoken_to(move |stream| {
+    let response = run_client(move |stream| {
         stream.write_all(&hello).unwrap();
         assert_eq!(read_frame(stream).unwrap()[10], CHALLENGE);
         stream.write_all(&proof).unwrap();
         read_frame(stream).unwrap()
     });
     assert!(
-        answer.contains("the cluster key of that worker is not the one"),
-        "{answer}"
+        response.contains("the cluster key of that worker is not the one"),
+        "{response}"
     );
 }
 
 #[test]
-fn proof_of_the_listener_handed_back_lets_nobody_in() {
-    let (hello, _) = recorded();
-    let answer = spoken_to(move |stream| {
+fn reflected_listener_proof_is_rejected() {
+    let (hello, _) = record_handshake();
+    let response = run_client(move |stream| {
         stream.write_all(&hello).unwrap();
         let challenge = read_frame(stream).unwrap();
-        let its_proof = &challenge[HEADER_BYTES + 32..];
-        stream.write_all(&frame(PROOF, its_proof)).unwrap();
+        let listener_proof = &challenge[HEADER_BYTES + 32..];
+        stream.write_all(&frame(PROOF, listener_proof)).unwrap();
         read_frame(stream).unwrap()
     });
     assert!(
-        answer.contains("the cluster key of that worker is not the one"),
-        "{answer}"
+        response.contains("the cluster key of that worker is not the one"),
+        "{response}"
     );
 }
 
 #[test]
-fn stranger_learns_nothing_about_the_ring() {
-    let answer = spoken_to(|stream| {
-        // A well-formed hello without an offer to prove anything: attempt, ranks and incarnations are made up.
+fn unauthenticated_peer_learns_nothing_about_the_ring() {
+    let response = run_client(|stream| {
+        // A well-formed hello without a nonce. Its attempt, ranks and incarnations are all zero.
         let mut body = vec![0; 16 + 4 + 4 + 8 + 4 + 8];
         body.push(0);
         body.extend(b"guess-1");
@@ -291,19 +296,22 @@ fn stranger_learns_nothing_about_the_ring() {
         read_frame(stream).unwrap()
     });
     assert!(
-        answer.contains("a proof of the cluster key is needed"),
-        "{answer}"
+        response.contains("a proof of the cluster key is needed"),
+        "{response}"
     );
     for secret in ["fashion", "expected", "attempt"] {
-        assert!(!answer.contains(secret), "{answer}");
+        assert!(!response.contains(secret), "{response}");
     }
 }
 
 #[test]
-fn off_loopback_a_listener_needs_a_key_or_a_word() {
+fn non_loopback_listener_needs_a_key_or_insecure_mode() {
     let any: SocketAddr = ([0, 0, 0, 0], 0).into();
     let error = RingListener::bind(any).unwrap_err();
-    assert!(matches!(error.failure(), Failure::Open(_)), "{error}");
+    assert!(
+        matches!(error.failure(), Failure::InsecureListener(_)),
+        "{error}"
+    );
     assert!(error.to_string().contains("--cluster-key FILE"), "{error}");
     for access in [keyed(1), Access::Insecure] {
         RingListener::bind_within(any.ip(), 0..=0, &access).unwrap();
@@ -316,7 +324,7 @@ fn each_worker_takes_a_free_port_of_the_range() {
     let bind = |range: &RangeInclusive<u16>| {
         RingListener::bind_within(host, range.clone(), &Access::Loopback)
     };
-    // Other processes take ports as well.
+    // Retry, because other processes may take these ports.
     let (range, _both) = (0..100)
         .find_map(|_| {
             let start = RingListener::bind(loopback()).unwrap().local_addr().port();

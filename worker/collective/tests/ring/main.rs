@@ -1,12 +1,13 @@
-//! Rings over loopback, and GPUs above them: what they compute, whom they let in, and how they end.
+//! Integration tests of the TCP ring (over loopback) and GPU groups: results, handshakes and
+//! failures.
 #![expect(clippy::unwrap_used, reason = "a test that can not go on should panic")]
 
-mod breaking;
-mod cable;
 mod copies;
 mod devices;
+mod failures;
 mod fencing;
+mod fixture;
 mod keyed;
+mod proxy;
 mod shrink;
 mod sums;
-mod world;

@@ -1,14 +1,15 @@
-//! Groups of GPUs that follow a broken one.
+//! Tests that a GPU group shrinks the NCCL communicator of its broken predecessor when possible,
+//! and otherwise creates a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_collective::{Collective, DeviceGroup, Holders, Limits, OpTag, WorkerGpus};
+use convoy_collective::{Collective, DeviceGroup, GpuTimeouts, Holders, OpTag, WorkerGpus};
 use convoy_common::ids::Rank;
 use convoy_gpu_stand_in::{CollectiveFault, driver as gpu};
 
-use super::devices::{OnDevice, limits};
-use super::world::{PATIENCE, attempt, each, seats, without_hanging};
+use super::devices::{DeviceBuffer, default_timeouts};
+use super::fixture::{TIMEOUT, attempt, parallel_map, ring_setups, with_timeout};
 
 struct Workers {
     gpus: Vec<Arc<WorkerGpus>>,
@@ -16,27 +17,29 @@ struct Workers {
 }
 
 impl Workers {
-    fn new(limits: &Limits) -> Self {
+    fn new(timeouts: &GpuTimeouts) -> Self {
         gpu::install();
-        let gpus = (0..6).map(|_| WorkerGpus::new(1, limits.clone())).collect();
+        let gpus = (0..6)
+            .map(|_| WorkerGpus::new(1, timeouts.clone()))
+            .collect();
         Self { gpus, attempts: 0 }
     }
 
-    /// These workers form a group, use it, and see it break. Returns whether they shrank a
-    /// communicator. The fault strikes the shrink of rank 0.
-    fn form(&mut self, workers: &[usize], fault: Option<CollectiveFault>) -> bool {
+    /// Forms a group of `workers`, uses it and aborts it. Returns whether its communicator came
+    /// from a shrink. `fault` is injected into rank 0's shrink.
+    fn run_group(&mut self, workers: &[usize], fault: Option<CollectiveFault>) -> bool {
         self.attempts += 1;
-        let seats = seats(u32::try_from(workers.len()).unwrap());
-        let groups = each(seats.into_iter().zip(workers), |(mut seat, worker)| {
-            seat.me.attempt = attempt(self.attempts);
-            if let (Rank(0), Some(fault)) = (seat.me.rank, fault) {
+        let setups = ring_setups(u32::try_from(workers.len()).unwrap());
+        let groups = parallel_map(setups.into_iter().zip(workers), |(mut setup, worker)| {
+            setup.identity.attempt = attempt(self.attempts);
+            if let (Rank(0), Some(fault)) = (setup.identity.rank, fault) {
                 gpu::fail_next_shrink(fault);
             }
             let gpus = Arc::clone(&self.gpus[*worker]);
-            let group = DeviceGroup::new(seat.connect(PATIENCE).unwrap(), gpus);
+            let group = DeviceGroup::new(setup.connect(TIMEOUT).unwrap(), gpus);
             group.connect_devices().unwrap();
-            // NCCL's ranks must be those of the ring.
-            let buffer = OnDevice::new([group.rank().0.into()]);
+            // Check that NCCL's ranks match the ring's.
+            let buffer = DeviceBuffer::new([group.rank().0.into()]);
             let copy =
                 group.submit_copy(buffer.clone(), &Holders::new([Rank(1)]), OpTag::default());
             group.wait(copy.unwrap()).unwrap();
@@ -53,40 +56,40 @@ impl Workers {
 
 #[test]
 fn survivors_shrink_their_communicator_after_each_loss() {
-    without_hanging(|| {
-        let mut workers = Workers::new(&limits());
-        assert!(!workers.form(&[0, 1, 2, 3, 4], None));
-        assert!(workers.form(&[1, 2, 4], None));
-        assert!(workers.form(&[1, 4], None));
+    with_timeout(|| {
+        let mut workers = Workers::new(&default_timeouts());
+        assert!(!workers.run_group(&[0, 1, 2, 3, 4], None));
+        assert!(workers.run_group(&[1, 2, 4], None));
+        assert!(workers.run_group(&[1, 4], None));
     });
 }
 
 #[test]
-fn members_that_are_no_ordered_subset_of_one_group_make_a_new_communicator() {
-    without_hanging(|| {
+fn shrink_requires_an_ordered_proper_subset_of_one_group() {
+    with_timeout(|| {
         for next in [&[0, 1, 2][..], &[2, 0], &[5, 1], &[0, 4]] {
-            let mut workers = Workers::new(&limits());
-            workers.form(&[0, 1, 2], None);
-            workers.form(&[3, 4], None);
-            assert!(!workers.form(next, None), "{next:?}");
+            let mut workers = Workers::new(&default_timeouts());
+            workers.run_group(&[0, 1, 2], None);
+            workers.run_group(&[3, 4], None);
+            assert!(!workers.run_group(next, None), "{next:?}");
         }
     });
 }
 
 #[test]
 fn all_fall_back_to_a_new_communicator_when_one_shrink_fails() {
-    without_hanging(|| {
+    with_timeout(|| {
         for (fault, connect) in [
-            (CollectiveFault::Refused, 100 * PATIENCE),
-            (CollectiveFault::Breaks, 100 * PATIENCE),
+            (CollectiveFault::Refused, 100 * TIMEOUT),
+            (CollectiveFault::Breaks, 100 * TIMEOUT),
             (CollectiveFault::Hangs, Duration::from_secs(5)),
         ] {
-            let mut workers = Workers::new(&Limits {
+            let mut workers = Workers::new(&GpuTimeouts {
                 connect,
-                ..limits()
+                ..default_timeouts()
             });
-            workers.form(&[0, 1, 2, 3], None);
-            assert!(!workers.form(&[0, 1, 3], Some(fault)), "{fault:?}");
+            workers.run_group(&[0, 1, 2, 3], None);
+            assert!(!workers.run_group(&[0, 1, 3], Some(fault)), "{fault:?}");
         }
     });
 }

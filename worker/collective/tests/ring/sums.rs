@@ -1,4 +1,4 @@
-//! All-reduces against sums made the plain way.
+//! Compares all-reduce results with a simple sequential reference.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use convoy_common::order::mix;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::world::{connect, each, seats};
+use crate::fixture::{connect, parallel_map, ring_setups};
 
 const OPS: [ReduceOp; 3] = [ReduceOp::Sum, ReduceOp::Min, ReduceOp::Max];
 
@@ -54,16 +54,16 @@ fn expected<T: Element>(case: Case, world: u32, convert: fn(u64) -> T) -> Vec<T>
     (0..case.elements).map(reduced).collect()
 }
 
-/// All cases in flight at once; returns the results of one rank.
+/// Submits all cases at once and returns this rank's results.
 fn reduce_all<T: Element>(
     collective: &dyn Collective,
     cases: &[Case],
     convert: fn(u64) -> T,
 ) -> Vec<Vec<T>> {
-    let submit = |(place, case): (usize, &Case)| -> (Arc<HostBuffer<T>>, Ticket) {
+    let submit = |(bucket, case): (usize, &Case)| -> (Arc<HostBuffer<T>>, Ticket) {
         let buffer = Arc::new(HostBuffer::new(input(*case, collective.rank().0, convert)));
         let ticket = collective
-            .submit(buffer.clone(), case.op, tag(place), ReadyEvent::Immediate)
+            .submit(buffer.clone(), case.op, tag(bucket), ReadyEvent::Immediate)
             .unwrap();
         (buffer, ticket)
     };
@@ -78,7 +78,7 @@ fn reduce_all<T: Element>(
 
 fn check<T: Element, C: Collective>(members: &[C], cases: &[Case], convert: fn(u64) -> T) {
     let world = u32::try_from(members.len()).unwrap();
-    let results = each(members, |member| reduce_all(member, cases, convert));
+    let results = parallel_map(members, |member| reduce_all(member, cases, convert));
     for result in results {
         for (case, got) in cases.iter().zip(result) {
             assert!(
@@ -90,13 +90,13 @@ fn check<T: Element, C: Collective>(members: &[C], cases: &[Case], convert: fn(u
     }
 }
 
-/// Whole numbers that f32 adds exactly in any order.
-fn small(value: u64) -> f32 {
+/// An integer small enough for f32 sums to be exact in any order.
+fn small_integer(value: u64) -> f32 {
     f32::from(u16::try_from(value >> 48).unwrap()) - 32_768.0
 }
 
-fn cases(longest: usize) -> impl Strategy<Value = Vec<Case>> {
-    let elements = prop_oneof![0..12usize, 0..longest];
+fn cases(max_len: usize) -> impl Strategy<Value = Vec<Case>> {
+    let elements = prop_oneof![0..12usize, 0..max_len];
     let case = (elements, 0..OPS.len(), any::<u64>()).prop_map(|(elements, op, seed)| Case {
         elements,
         op: OPS[op],
@@ -110,8 +110,8 @@ proptest! {
 
     #[test]
     fn a_ring_reduces_like_the_reference(world in 1u32..7, cases in cases(60_000)) {
-        let rings = connect(&seats(world));
-        check::<f32, _>(&rings, &cases, small);
+        let rings = connect(&ring_setups(world));
+        check::<f32, _>(&rings, &cases, small_integer);
         check::<i32, _>(&rings, &cases, |value| value as i32);
         check::<i64, _>(&rings, &cases, |value| value as i64);
     }
@@ -119,15 +119,15 @@ proptest! {
     #[test]
     fn a_group_in_one_process_reduces_like_the_reference(world in 1u32..7, cases in cases(2_000)) {
         let group = InProcess::group(world);
-        check::<f32, _>(&group, &cases, small);
+        check::<f32, _>(&group, &cases, small_integer);
         check::<i32, _>(&group, &cases, |value| value as i32);
         check::<i64, _>(&group, &cases, |value| value as i64);
     }
 }
 
 #[test]
-fn long_buffers_take_many_portions() {
-    let rings = connect(&seats(3));
+fn long_buffers_are_sent_in_many_chunks() {
+    let rings = connect(&ring_setups(3));
     let cases: Vec<_> = OPS
         .map(|op| Case {
             elements: 1_000_003,
@@ -135,32 +135,32 @@ fn long_buffers_take_many_portions() {
             seed: 7,
         })
         .into();
-    check::<f32, _>(&rings, &cases, small);
+    check::<f32, _>(&rings, &cases, small_integer);
     check::<i64, _>(&rings, &cases, |value| value as i64);
 }
 
 #[test]
-fn large_buffers_go_around_in_pieces() {
+fn large_buffers_are_reduced_in_pieces() {
     for world in [2, 3] {
-        let rings = connect(&seats(world));
+        let rings = connect(&ring_setups(world));
         let case = Case {
             elements: 3_500_001,
             op: ReduceOp::Sum,
             seed: 13,
         };
-        check::<f32, _>(&rings, &[case], small);
+        check::<f32, _>(&rings, &[case], small_integer);
     }
 }
 
 #[test]
-fn every_rank_ends_with_the_same_bytes_where_rounding_depends_on_order() {
-    let rings = connect(&seats(5));
+fn all_ranks_get_identical_bits_even_if_rounding_depends_on_order() {
+    let rings = connect(&ring_setups(5));
     let case = Case {
         elements: 10_007,
         op: ReduceOp::Sum,
         seed: 11,
     };
-    let results = each(&rings, |ring| {
+    let results = parallel_map(&rings, |ring| {
         reduce_all::<f32>(ring, &[case], |value| {
             (value as f32 / u64::MAX as f32 - 0.5) * ((value % 97) as f32).exp2()
         })
@@ -181,9 +181,9 @@ fn every_rank_ends_with_the_same_bytes_where_rounding_depends_on_order() {
 #[test]
 fn a_healthy_collective_passes_its_checksum() {
     for world in 1..5 {
-        let rings = connect(&seats(world));
-        each(&rings, |ring| verify(ring, 9).unwrap());
-        each(&InProcess::group(world), |member| {
+        let rings = connect(&ring_setups(world));
+        parallel_map(&rings, |ring| verify(ring, 9).unwrap());
+        parallel_map(&InProcess::group(world), |member| {
             verify(member, 9).unwrap()
         });
     }
@@ -191,7 +191,7 @@ fn a_healthy_collective_passes_its_checksum() {
 
 #[test]
 fn hundreds_of_operations_may_be_in_flight() {
-    let rings = connect(&seats(2));
+    let rings = connect(&ring_setups(2));
     let cases: Vec<_> = (0..600)
         .map(|seed| Case {
             elements: 33,

@@ -1,4 +1,5 @@
-//! NCCL in three floors: `sys` is its C interface, found at run time; `result` makes errors of what it returns; `safe` owns what it gives.
+//! NCCL bindings in three layers: `sys` loads the C interface at run time, `result` converts status
+//! codes to errors, and `safe` has the RAII wrappers.
 
 mod result;
 mod safe;

@@ -1,4 +1,4 @@
-//! From what NCCL returns to errors that say what was tried.
+//! Converts NCCL status codes to errors that name the failed operation.
 #![expect(unsafe_code, reason = "FFI: texts of the library")]
 
 use std::ffi::{CStr, c_char};
@@ -6,17 +6,16 @@ use std::ffi::{CStr, c_char};
 use super::sys::{self, Comm, Status, Symbols};
 use crate::error::{CollectiveError, Failure};
 
-/// How far a call is that may return before it is done.
+/// The state of a non-blocking NCCL call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::devices) enum Progress {
-    /// It is done.
     Done,
-    /// Nothing else may be asked of the communicator until it is.
+    /// No other call may be made on the communicator until this one is done.
     Pending,
 }
 
 impl Symbols {
-    /// What `status`, which `operation` returned, means. `comm` is the communicator that it was about, or null.
+    /// Converts the `status` returned by `operation`. `comm` is the communicator involved, or null.
     pub(super) fn check(
         &self,
         operation: &str,
@@ -28,29 +27,29 @@ impl Symbols {
             sys::IN_PROGRESS => return Ok(Progress::Pending),
             _failure => {}
         }
-        // SAFETY: takes any status, returns a text that is never freed.
-        let meaning = text(unsafe { (self.get_error_string)(status) });
-        // SAFETY: `comm` is null or alive; the text is NCCL's own and copied at once.
-        let last = self
+        // SAFETY: accepts any status and returns a static string.
+        let description = to_string(unsafe { (self.get_error_string)(status) });
+        // SAFETY: `comm` is null or alive. NCCL owns the string, which is copied immediately.
+        let details = self
             .get_last_error
-            .map(|last_error| text(unsafe { last_error(comm) }));
-        let mut what = format!("{meaning} (NCCL's error {status})");
-        if let Some(last) = last.filter(|last| !last.is_empty()) {
-            what = format!("{what}: {last}");
+            .map(|last_error| to_string(unsafe { last_error(comm) }));
+        let mut message = format!("{description} (NCCL's error {status})");
+        if let Some(details) = details.filter(|details| !details.is_empty()) {
+            message = format!("{message}: {details}");
         }
         Err(Failure::Device {
             operation: operation.to_owned(),
-            what,
+            message,
         }
         .into())
     }
 }
 
-fn text(pointer: *const c_char) -> String {
+fn to_string(pointer: *const c_char) -> String {
     if pointer.is_null() {
         return String::new();
     }
-    // SAFETY: NCCL returns texts that end with NUL.
+    // SAFETY: NCCL returns NUL-terminated strings.
     let text = unsafe { CStr::from_ptr(pointer) };
     text.to_string_lossy().trim().to_owned()
 }

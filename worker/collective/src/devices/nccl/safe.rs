@@ -1,4 +1,4 @@
-//! Owners of what NCCL gives.
+//! Safe RAII wrappers for the NCCL library and its communicators.
 #![expect(unsafe_code, reason = "FFI: the library's functions")]
 
 use std::ffi::{OsStr, c_int, c_void};
@@ -12,13 +12,13 @@ use crate::devices::driver::{Stream, check_is_on_device};
 use crate::element::{Dtype, ReduceOp};
 use crate::error::{CollectiveError, Failure};
 
-/// The name that NCCL's own packages and libtorch's have it under.
+/// The library's name in both NCCL's and libtorch's packages.
 const LIBRARY: &str = "libnccl.so.2";
 
-/// What tells one group from all others, as 64-bit words.
+/// An `ncclUniqueId`, which identifies a group, as 64-bit words.
 pub(in crate::devices) type UniqueId = [i64; 16];
 
-/// The library.
+/// The loaded NCCL library.
 pub(in crate::devices) struct Nccl {
     symbols: Symbols,
     version: Version,
@@ -42,21 +42,21 @@ impl fmt::Display for Version {
 }
 
 impl Nccl {
-    /// The one copy of this process, loaded when first asked for.
+    /// The process-wide instance, loaded on first use.
     ///
     /// # Errors
-    /// If it is not there or lacks something that is needed; for good.
+    /// If the library or a required symbol is missing. The error is cached.
     pub(in crate::devices) fn get() -> Result<Arc<Self>, CollectiveError> {
         static LOADED: OnceLock<Result<Arc<Nccl>, CollectiveError>> = OnceLock::new();
         let load = || Self::load(LIBRARY.as_ref()).map(Arc::new);
         LOADED.get_or_init(load).clone()
     }
 
-    /// From the library of this name or path.
+    /// Loads the library with this name or path.
     pub(in crate::devices) fn load(name: &OsStr) -> Result<Self, CollectiveError> {
         let symbols = Symbols::load(name).map_err(|error| Failure::Device {
             operation: "load NCCL".to_owned(),
-            what: format!(
+            message: format!(
                 "{error}; it comes with a libtorch for CUDA, whose folders are named in LD_LIBRARY_PATH"
             ),
         })?;
@@ -72,7 +72,7 @@ impl Nccl {
         self.version
     }
 
-    /// The name of a new group. The process that made it is where its members meet.
+    /// Creates the id of a new group. This process hosts the group's rendezvous.
     pub(in crate::devices) fn unique_id(&self) -> Result<UniqueId, CollectiveError> {
         let mut id = sys::UniqueId([0; 128]);
         // SAFETY: writes 128 bytes.
@@ -84,20 +84,24 @@ impl Nccl {
     }
 }
 
-/// This process's place in a group of GPUs. Dropping it ends the group, and waits until the device is done with it; that may take for ever.
+/// An NCCL communicator. Dropping it aborts the group and waits for the device, which may block
+/// forever.
 pub(in crate::devices) struct Communicator {
     nccl: Arc<Nccl>,
     raw: sys::Comm,
-    /// Where a thread of NCCL stores the result of a shrink; on the heap, so that it stays put.
+    /// Where an NCCL thread stores the result of a shrink. It is on the heap so that its address is
+    /// stable.
     child: Arc<AtomicPtr<c_void>>,
 }
 
-// SAFETY: NCCL lets any thread use a communicator, one at a time; every call here takes `self`, which is not `Sync`.
+// SAFETY: NCCL lets any thread use a communicator, one at a time; every call here takes `self`,
+// which is not `Sync`.
 unsafe impl Send for Communicator {}
 
 impl Communicator {
-    /// Begins to join the group; it stands once [`Communicator::progress`] says so. The calling thread has entered the device.
-    pub(in crate::devices) fn begin(
+    /// Starts joining the group; poll [`Communicator::progress`] until it is done. The device must
+    /// be current on the calling thread.
+    pub(in crate::devices) fn start_init(
         nccl: Arc<Nccl>,
         id: &UniqueId,
         rank: u32,
@@ -117,12 +121,12 @@ impl Communicator {
             let id = sys::UniqueId(bytes);
             (nccl.symbols.comm_init_rank_config)(&raw mut raw, world, id, rank, &raw mut config)
         };
-        let begun = nccl
+        let result = nccl
             .symbols
             .check("join an NCCL group", std::ptr::null_mut(), status);
-        // What was begun and failed is ended too.
+        // Wrap the handle even on failure, so that dropping it aborts the partial initialisation.
         let communicator = Self::from_raw(nccl, raw);
-        begun.map(|_| communicator)
+        result.map(|_| communicator)
     }
 
     fn from_raw(nccl: Arc<Nccl>, raw: sys::Comm) -> Self {
@@ -130,8 +134,8 @@ impl Communicator {
         Self { nccl, raw, child }
     }
 
-    /// Begins to end its collectives as an abort does, but keeps it fit for a shrink. False if that
-    /// is not possible.
+    /// Starts cancelling all operations like an abort, but leaves the communicator usable for a
+    /// shrink. Returns false if that is not possible.
     pub(in crate::devices) fn revoke(&self) -> bool {
         let symbols = &self.nccl.symbols;
         // With a call in progress, NCCL 2.28 would free that call's job and keep the pointer.
@@ -145,8 +149,8 @@ impl Communicator {
         self.check("revoke an NCCL group", status).is_ok()
     }
 
-    /// Begins a child of this revoked communicator without the `excluded` ranks. It can be taken
-    /// once [`Communicator::progress`] of this one is done.
+    /// Starts creating a child of this revoked communicator without the `excluded` ranks. Call
+    /// `take_child` once [`Communicator::progress`] is done.
     pub(in crate::devices) fn shrink(&self, excluded: &mut [c_int]) -> Result<(), CollectiveError> {
         let shrink = self.nccl.symbols.comm_shrink.expect("`revoke` found it");
         let count = c_int::try_from(excluded.len()).unwrap_or(c_int::MAX);
@@ -171,19 +175,20 @@ impl Communicator {
         (!raw.is_null()).then(|| Self::from_raw(Arc::clone(&self.nccl), raw))
     }
 
-    /// How far the newest call is.
+    /// Polls the latest non-blocking call.
     ///
     /// # Errors
-    /// What went wrong since, on any thread of NCCL's.
+    /// Any asynchronous error from NCCL's threads.
     pub(in crate::devices) fn progress(&self) -> Result<Progress, CollectiveError> {
-        let mut found = sys::SUCCESS;
+        let mut async_status = sys::SUCCESS;
         // SAFETY: the communicator is alive.
-        let status = unsafe { (self.nccl.symbols.comm_get_async_error)(self.raw, &raw mut found) };
+        let status =
+            unsafe { (self.nccl.symbols.comm_get_async_error)(self.raw, &raw mut async_status) };
         self.check("ask after an NCCL group", status)?;
-        self.check("reduce over GPUs", found)
+        self.check("reduce over GPUs", async_status)
     }
 
-    /// Queues an all-reduce in place of `elements` values at `address` on the device.
+    /// Queues an in-place all-reduce of `elements` values at the device `address`.
     pub(in crate::devices) fn all_reduce(
         &self,
         address: u64,
@@ -191,22 +196,23 @@ impl Communicator {
         op: ReduceOp,
         stream: &Stream,
     ) -> Result<Progress, CollectiveError> {
-        let pointer = on_device(address)?;
+        let pointer = device_pointer(address)?;
         let op = match op {
             ReduceOp::Sum => sys::SUM,
             ReduceOp::Min => sys::MIN,
             ReduceOp::Max => sys::MAX,
         };
-        // SAFETY: device memory, which is lent until the operation is over; the device refuses what lies beyond its memory.
+        // SAFETY: this is device memory, borrowed until the operation completes. The device faults
+        // on accesses outside its memory.
         let status = unsafe {
-            let (dtype, stream) = (number_type(dtype), stream.raw());
+            let (dtype, stream) = (nccl_dtype(dtype), stream.raw());
             let all_reduce = self.nccl.symbols.all_reduce;
             all_reduce(pointer, pointer, elements, dtype, op, self.raw, stream)
         };
         self.check("begin a reduction over GPUs", status)
     }
 
-    /// Queues a copy of what rank `root` has there to everyone else.
+    /// Queues an in-place broadcast from rank `root`.
     pub(in crate::devices) fn broadcast(
         &self,
         address: u64,
@@ -214,11 +220,11 @@ impl Communicator {
         root: u32,
         stream: &Stream,
     ) -> Result<Progress, CollectiveError> {
-        let pointer = on_device(address)?;
+        let pointer = device_pointer(address)?;
         let root = c_int::try_from(root).unwrap_or(c_int::MAX);
         // SAFETY: as in `all_reduce`.
         let status = unsafe {
-            let (dtype, stream) = (number_type(dtype), stream.raw());
+            let (dtype, stream) = (nccl_dtype(dtype), stream.raw());
             let broadcast = self.nccl.symbols.broadcast;
             broadcast(pointer, pointer, elements, dtype, root, self.raw, stream)
         };
@@ -233,22 +239,24 @@ impl Communicator {
 impl Drop for Communicator {
     fn drop(&mut self) {
         if !self.raw.is_null() {
-            // SAFETY: the communicator is alive, and nobody uses it after this. What it says to its end changes nothing.
+            // SAFETY: the communicator is alive and is not used afterwards. The status is
+            // irrelevant here.
             let _ = unsafe { (self.nccl.symbols.comm_abort)(self.raw) };
         }
-        // A shrink that failed leaves a child too, into which the parent points until its abort.
+        // Even a failed shrink leaves a child. Drop it last, because the parent points into it
+        // until aborted.
         drop(self.take_child());
     }
 }
 
-fn on_device(address: u64) -> Result<*mut c_void, CollectiveError> {
+fn device_pointer(address: u64) -> Result<*mut c_void, CollectiveError> {
     check_is_on_device(address)?;
     Ok(std::ptr::with_exposed_provenance_mut(
         usize::try_from(address).unwrap_or_default(),
     ))
 }
 
-fn number_type(dtype: Dtype) -> c_int {
+fn nccl_dtype(dtype: Dtype) -> c_int {
     match dtype {
         Dtype::F32 => sys::FLOAT32,
         Dtype::I32 => sys::INT32,
@@ -260,13 +268,13 @@ fn number_type(dtype: Dtype) -> c_int {
 mod tests {
     use super::*;
 
-    fn refusal(library: &OsStr) -> String {
+    fn load_error(library: &OsStr) -> String {
         Nccl::load(library).err().unwrap().to_string()
     }
 
     #[test]
-    fn library_that_is_missing_is_told_with_what_to_do() {
-        let error = refusal("libnccl-of-nobody.so".as_ref());
+    fn missing_library_error_includes_a_hint() {
+        let error = load_error("libnccl-of-nobody.so".as_ref());
         assert!(error.starts_with("could not load NCCL: "), "{error}");
         assert!(
             error.contains("libnccl-of-nobody.so") && error.contains("LD_LIBRARY_PATH"),
@@ -275,14 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn library_that_lacks_a_function_is_refused_with_its_name() {
+    fn missing_symbol_error_names_the_symbol() {
         let library = convoy_gpu_stand_in::driver::nccl_without_broadcast();
-        let error = refusal(library.as_os_str());
+        let error = load_error(library.as_os_str());
         assert!(error.contains("ncclBroadcast"), "{error}");
     }
 
     #[test]
-    fn version_reads_as_nccl_writes_it() {
+    fn version_is_displayed_as_major_minor_patch() {
         convoy_gpu_stand_in::driver::install();
         let nccl = Nccl::get().unwrap();
         assert_eq!(nccl.version().to_string(), "2.28.9");

@@ -1,6 +1,6 @@
 //! NCCL's C interface (nccl.h), loaded at run time: the program builds and runs without it.
 //!
-//! Only what has been there since 2.17 is needed; what came later is used where it is found.
+//! Requires NCCL 2.17. Newer functions are used if present.
 #![expect(unsafe_code, reason = "FFI: symbols of a library")]
 
 use std::error::Error;
@@ -22,18 +22,14 @@ pub(super) type Comm = *mut c_void;
 #[derive(Clone, Copy)]
 pub(super) struct UniqueId(pub(super) [u8; 128]);
 
-/// `ncclDataType_t`, as far as anything of ours has it.
+/// The `ncclDataType_t` values that Convoy uses.
 pub(super) const INT32: c_int = 2;
-/// See [`INT32`].
 pub(super) const INT64: c_int = 4;
-/// See [`INT32`].
 pub(super) const FLOAT32: c_int = 7;
 
 /// `ncclRedOp_t`.
 pub(super) const SUM: c_int = 0;
-/// See [`SUM`].
 pub(super) const MAX: c_int = 2;
-/// See [`SUM`].
 pub(super) const MIN: c_int = 3;
 
 /// `NCCL_REVOKE_DEFAULT` and `NCCL_SHRINK_DEFAULT`.
@@ -42,7 +38,7 @@ pub(super) const NO_FLAGS: c_int = 0;
 /// `NCCL_CONFIG_UNDEF_INT`.
 const UNSET: c_int = c_int::MIN;
 
-/// `ncclConfig_t` as of 2.17. Later ones are longer at their end; NCCL goes by `size` and `version`.
+/// `ncclConfig_t` as of 2.17. Later versions append fields; NCCL checks `size` and `version`.
 #[repr(C)]
 pub(super) struct Config {
     size: usize,
@@ -57,7 +53,7 @@ pub(super) struct Config {
 }
 
 impl Config {
-    /// With calls that return before they are done, and else what NCCL chooses.
+    /// Non-blocking calls, with defaults for everything else.
     pub(super) fn non_blocking() -> Self {
         Self {
             size: size_of::<Self>(),
@@ -107,13 +103,13 @@ pub(super) struct Symbols {
     pub(super) comm_revoke: Option<unsafe extern "C" fn(Comm, c_int) -> Status>,
     /// Since 2.27.
     pub(super) comm_shrink: Option<CommShrink>,
-    /// What went wrong last, in more words than the status has.
+    /// Describes the last error in more detail than the status code.
     pub(super) get_last_error: Option<unsafe extern "C" fn(Comm) -> *const c_char>,
-    /// The symbols above point into it.
+    /// Keeps the function pointers above valid.
     _library: Library,
 }
 
-/// NCCL is not there, or lacks something.
+/// The NCCL library or a required symbol is missing.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct LoadError(String);
@@ -121,27 +117,32 @@ pub(super) struct LoadError(String);
 impl Symbols {
     /// Finds all functions in the library of this name or path.
     pub(super) fn load(name: &OsStr) -> Result<Self, LoadError> {
-        // The error itself says no more than which call failed.
-        let told = |error: libloading::Error| {
+        // Prefer the source: the error itself only names the failed call.
+        let load_error = |error: libloading::Error| {
             let cause = error.source().map(ToString::to_string);
             LoadError(cause.unwrap_or_else(|| error.to_string()))
         };
-        // SAFETY: the library's constructors are NVIDIA's. Its symbols stay its own: libtorch may have brought another copy.
-        let library = unsafe { Library::open(Some(name), RTLD_NOW | RTLD_LOCAL) }.map_err(told)?;
-        // SAFETY: each function is declared above as nccl.h has it; the library stays open as long as they are held.
+        // SAFETY: the library's constructors are NVIDIA's. `RTLD_LOCAL` keeps its symbols private,
+        // since libtorch may have loaded another copy.
+        let library =
+            unsafe { Library::open(Some(name), RTLD_NOW | RTLD_LOCAL) }.map_err(load_error)?;
+        // SAFETY: the signatures above match nccl.h, and the library stays open as long as they are
+        // held.
         unsafe {
             Ok(Self {
-                get_version: *library.get(b"ncclGetVersion").map_err(told)?,
-                get_error_string: *library.get(b"ncclGetErrorString").map_err(told)?,
-                get_unique_id: *library.get(b"ncclGetUniqueId").map_err(told)?,
-                comm_init_rank_config: *library.get(b"ncclCommInitRankConfig").map_err(told)?,
-                comm_get_async_error: *library.get(b"ncclCommGetAsyncError").map_err(told)?,
-                comm_abort: *library.get(b"ncclCommAbort").map_err(told)?,
-                all_reduce: *library.get(b"ncclAllReduce").map_err(told)?,
-                broadcast: *library.get(b"ncclBroadcast").map_err(told)?,
-                comm_revoke: library.get(b"ncclCommRevoke").ok().map(|found| *found),
-                comm_shrink: library.get(b"ncclCommShrink").ok().map(|found| *found),
-                get_last_error: library.get(b"ncclGetLastError").ok().map(|found| *found),
+                get_version: *library.get(b"ncclGetVersion").map_err(load_error)?,
+                get_error_string: *library.get(b"ncclGetErrorString").map_err(load_error)?,
+                get_unique_id: *library.get(b"ncclGetUniqueId").map_err(load_error)?,
+                comm_init_rank_config: *library
+                    .get(b"ncclCommInitRankConfig")
+                    .map_err(load_error)?,
+                comm_get_async_error: *library.get(b"ncclCommGetAsyncError").map_err(load_error)?,
+                comm_abort: *library.get(b"ncclCommAbort").map_err(load_error)?,
+                all_reduce: *library.get(b"ncclAllReduce").map_err(load_error)?,
+                broadcast: *library.get(b"ncclBroadcast").map_err(load_error)?,
+                comm_revoke: library.get(b"ncclCommRevoke").ok().map(|symbol| *symbol),
+                comm_shrink: library.get(b"ncclCommShrink").ok().map(|symbol| *symbol),
+                get_last_error: library.get(b"ncclGetLastError").ok().map(|symbol| *symbol),
                 _library: library,
             })
         }

@@ -1,4 +1,5 @@
-//! Members of test rings.
+//! Shared helpers for the ring tests: set up members on loopback, connect them, and run them on
+//! threads.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::mpsc;
@@ -9,7 +10,7 @@ use convoy_collective::{AbortHandle, CollectiveError, Identity, Peer, RingListen
 use convoy_common::ids::{Attempt, Incarnation, JobId, Rank};
 
 /// Long enough for a loaded machine; only reached when something hangs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn loopback() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, 0))
@@ -46,63 +47,73 @@ pub(crate) fn peer(rank: u32, address: SocketAddr) -> Peer {
 }
 
 /// Everything that one member needs to connect.
-pub(crate) struct Seat {
+pub(crate) struct RankSetup {
     pub(crate) listener: RingListener,
-    pub(crate) me: Identity,
+    pub(crate) identity: Identity,
     pub(crate) next: Peer,
     pub(crate) previous: Peer,
     pub(crate) abort: AbortHandle,
 }
 
-impl Seat {
-    pub(crate) fn connect(&self, limit: Duration) -> Result<TcpRing, CollectiveError> {
+impl RankSetup {
+    pub(crate) fn connect(&self, timeout: Duration) -> Result<TcpRing, CollectiveError> {
         let Self {
             listener,
-            me,
+            identity,
             next,
             previous,
             abort,
         } = self;
-        TcpRing::connect(listener, me.clone(), *next, *previous, limit, abort.clone())
+        TcpRing::connect(
+            listener,
+            identity.clone(),
+            *next,
+            *previous,
+            timeout,
+            abort.clone(),
+        )
     }
 }
 
-/// Seats of a ring of `world` members that know each other.
-pub(crate) fn seats(world: u32) -> Vec<Seat> {
-    seats_with(world, listener)
+/// The setups of all `world` members of a ring, in rank order.
+pub(crate) fn ring_setups(world: u32) -> Vec<RankSetup> {
+    ring_setups_with(world, listener)
 }
 
-/// The same, with listeners of one's own.
-pub(crate) fn seats_with(world: u32, listener: impl Fn() -> RingListener) -> Vec<Seat> {
+/// Like `ring_setups`, with custom listeners.
+pub(crate) fn ring_setups_with(world: u32, listener: impl Fn() -> RingListener) -> Vec<RankSetup> {
     let listeners: Vec<_> = (0..world).map(|_| listener()).collect();
     let addresses: Vec<_> = listeners.iter().map(RingListener::local_addr).collect();
     let neighbour = |rank: u32| peer(rank % world, addresses[(rank % world) as usize]);
-    let seat = |(listener, rank): (RingListener, u32)| Seat {
+    let setup = |(listener, rank): (RingListener, u32)| RankSetup {
         listener,
-        me: identity(rank, world),
+        identity: identity(rank, world),
         next: neighbour(rank + 1),
         previous: neighbour(rank + world - 1),
         abort: AbortHandle::new(),
     };
-    listeners.into_iter().zip(0..).map(seat).collect()
+    listeners.into_iter().zip(0..).map(setup).collect()
 }
 
-/// Connects all seats, each on a thread of its own.
-pub(crate) fn connect(seats: &[Seat]) -> Vec<TcpRing> {
-    each(seats, |seat| seat.connect(PATIENCE).unwrap())
+/// Connects all members concurrently.
+pub(crate) fn connect(setups: &[RankSetup]) -> Vec<TcpRing> {
+    parallel_map(setups, |setup| setup.connect(TIMEOUT).unwrap())
 }
 
-/// Does something with each item on a thread of its own; results in the order of the items.
-pub(crate) fn each<I, R>(items: impl IntoIterator<Item = I>, act: impl Fn(I) -> R + Sync) -> Vec<R>
+/// Runs `work` on each item in its own thread. Returns the results in order.
+pub(crate) fn parallel_map<I, R>(
+    items: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> R + Sync,
+) -> Vec<R>
 where
     I: Send,
     R: Send,
 {
     thread::scope(|scope| {
-        let act = &act;
+        let work = &work;
         let threads: Vec<_> = items
             .into_iter()
-            .map(|item| scope.spawn(move || act(item)))
+            .map(|item| scope.spawn(move || work(item)))
             .collect();
         threads
             .into_iter()
@@ -111,13 +122,13 @@ where
     })
 }
 
-/// Fails the test, instead of hanging it, if `act` does not return.
-pub(crate) fn without_hanging<R: Send + 'static>(act: impl FnOnce() -> R + Send + 'static) -> R {
+/// Runs `work`, and fails the test if it hangs.
+pub(crate) fn with_timeout<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> R {
     let (done, result) = mpsc::channel();
-    let thread = thread::spawn(move || done.send(act()));
-    match result.recv_timeout(PATIENCE) {
+    let thread = thread::spawn(move || done.send(work()));
+    match result.recv_timeout(TIMEOUT) {
         Ok(result) => result,
-        Err(mpsc::RecvTimeoutError::Timeout) => panic!("nothing happened for {PATIENCE:?}"),
+        Err(mpsc::RecvTimeoutError::Timeout) => panic!("nothing happened for {TIMEOUT:?}"),
         Err(mpsc::RecvTimeoutError::Disconnected) => panic!("it panicked: {:?}", thread.join()),
     }
 }

@@ -1,4 +1,5 @@
-//! How rings end: every wait returns, with the reason.
+//! Tests of ring failures: after a lost peer, an abort or a mismatch, every wait returns with the
+//! cause.
 
 use std::io::Read;
 use std::net::TcpListener;
@@ -12,11 +13,11 @@ use convoy_collective::{
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::cable::{Cable, Fate};
-use crate::world::{PATIENCE, connect, each, listener, peer, seats, without_hanging};
+use crate::fixture::{TIMEOUT, connect, listener, parallel_map, peer, ring_setups, with_timeout};
+use crate::proxy::{FaultProxy, ProxyFault};
 
-/// More than sockets hold, so that no rank can complete it alone.
-const MANY: usize = 4 << 20;
+/// Exceeds the socket buffers, so that no rank can finish sending on its own.
+const LARGE_LEN: usize = 4 << 20;
 
 fn tag(step: u64) -> OpTag {
     OpTag {
@@ -40,22 +41,23 @@ fn reduce(collective: &dyn Collective, elements: usize, step: u64) -> Result<(),
     collective.wait(submit(collective, elements, step)?)
 }
 
-/// A ring whose connection from rank 0 to rank 1 is a cable, which must hold during the handshake.
-fn ring_with_cable(world: u32, bytes: usize, fate: Fate) -> (Vec<TcpRing>, Cable) {
-    let mut seats = seats(world);
-    let cable = Cable::lay(seats[1].listener.local_addr(), &[bytes], fate);
-    seats[0].next.address = cable.address();
-    (connect(&seats), cable)
+/// A ring whose connection from rank 0 to rank 1 fails after `bytes`, which must be enough for the
+/// handshake.
+fn ring_with_proxy(world: u32, bytes: usize, fault: ProxyFault) -> (Vec<TcpRing>, FaultProxy) {
+    let mut setups = ring_setups(world);
+    let proxy = FaultProxy::start(setups[1].listener.local_addr(), &[bytes], fault);
+    setups[0].next.address = proxy.address();
+    (connect(&setups), proxy)
 }
 
 #[test]
 fn a_peer_that_leaves_between_operations_breaks_the_ring_at_once() {
-    without_hanging(|| {
-        let mut rings = connect(&seats(3));
-        each(&rings, |ring| reduce(ring, 10, 0).unwrap());
+    with_timeout(|| {
+        let mut rings = connect(&ring_setups(3));
+        parallel_map(&rings, |ring| reduce(ring, 10, 0).unwrap());
         drop(rings.remove(1));
         for ring in &rings {
-            let error = reduce(ring, MANY, 1).unwrap_err();
+            let error = reduce(ring, LARGE_LEN, 1).unwrap_err();
             assert!(
                 matches!(error.failure(), Failure::PeerLost { .. }),
                 "{error}"
@@ -65,13 +67,13 @@ fn a_peer_that_leaves_between_operations_breaks_the_ring_at_once() {
 }
 
 #[test]
-fn the_error_names_rank_and_address_and_stays() {
-    without_hanging(|| {
-        let seats = seats(2);
-        let address = seats[1].listener.local_addr();
-        let mut rings = connect(&seats);
+fn first_error_names_rank_and_address_and_is_sticky() {
+    with_timeout(|| {
+        let setups = ring_setups(2);
+        let address = setups[1].listener.local_addr();
+        let mut rings = connect(&setups);
         drop(rings.remove(1));
-        let first = reduce(&rings[0], MANY, 0).unwrap_err();
+        let first = reduce(&rings[0], LARGE_LEN, 0).unwrap_err();
         assert!(
             first
                 .to_string()
@@ -86,16 +88,17 @@ fn the_error_names_rank_and_address_and_stays() {
 
 #[test]
 fn a_peer_that_dies_in_an_operation_breaks_it_everywhere() {
-    without_hanging(|| {
-        let (rings, _cable) = ring_with_cable(4, MANY, Fate::Cut);
-        let errors = each(rings, |ring| reduce(&ring, MANY, 0).unwrap_err());
+    with_timeout(|| {
+        let (rings, _proxy) = ring_with_proxy(4, LARGE_LEN, ProxyFault::Cut);
+        let errors = parallel_map(rings, |ring| reduce(&ring, LARGE_LEN, 0).unwrap_err());
         for error in &errors {
             assert!(
                 matches!(error.failure(), Failure::PeerLost { .. }),
                 "{error}"
             );
         }
-        // Whoever notices first blames the cable; the others may blame those who left because of it.
+        // The first rank to notice blames its peer across the proxy; the others may blame ranks
+        // that left in reaction.
         let blamed = |rank: usize, other: u32| {
             let error = errors[rank].to_string();
             error.starts_with(&format!("lost rank {other} at 127.0.0.1"))
@@ -106,29 +109,34 @@ fn a_peer_that_dies_in_an_operation_breaks_it_everywhere() {
 }
 
 #[test]
-fn abort_ends_an_operation_that_is_stuck_and_gives_the_buffers_back() {
-    without_hanging(|| {
-        let (rings, cable) = ring_with_cable(2, MANY, Fate::Stall);
+fn abort_unblocks_a_stuck_operation_and_releases_the_buffers() {
+    with_timeout(|| {
+        let (rings, proxy) = ring_with_proxy(2, LARGE_LEN, ProxyFault::Stall);
         let buffers: Vec<_> = (0..3)
-            .map(|_| Arc::new(HostBuffer::new(vec![1f32; MANY])))
+            .map(|_| Arc::new(HostBuffer::new(vec![1f32; LARGE_LEN])))
             .collect();
         let submit = |(step, buffer): (usize, &Arc<HostBuffer<f32>>)| {
-            let lent: Arc<dyn SharedBuffer> = Arc::clone(buffer) as _;
+            let shared: Arc<dyn SharedBuffer> = Arc::clone(buffer) as _;
             rings[0]
-                .submit(lent, ReduceOp::Sum, tag(step as u64), ReadyEvent::Immediate)
+                .submit(
+                    shared,
+                    ReduceOp::Sum,
+                    tag(step as u64),
+                    ReadyEvent::Immediate,
+                )
                 .unwrap()
         };
         let tickets: Vec<_> = buffers.iter().enumerate().map(submit).collect();
         let abort = rings[0].abort_handle();
         let errors = thread::scope(|scope| {
-            scope.spawn(|| reduce(&rings[1], MANY, 0).unwrap_err());
+            scope.spawn(|| reduce(&rings[1], LARGE_LEN, 0).unwrap_err());
             let waiting = scope.spawn(|| {
                 tickets
                     .into_iter()
                     .map(|ticket| rings[0].wait(ticket).unwrap_err())
                     .collect()
             });
-            let _ends = cable.wait_until_used_up();
+            let _sockets = proxy.wait_for_fault();
             abort.abort("stop for attempt 3.6");
             abort.abort("another reason");
             let errors: Vec<CollectiveError> = waiting.join().unwrap();
@@ -146,14 +154,14 @@ fn abort_ends_an_operation_that_is_stuck_and_gives_the_buffers_back() {
 }
 
 #[test]
-fn abort_ends_a_connect_in_progress() {
-    without_hanging(|| {
-        let mut seats = seats(2);
-        // A next rank that takes the hello and never answers.
-        let silent = TcpListener::bind(crate::world::loopback()).unwrap();
-        seats[0].next.address = silent.local_addr().unwrap();
-        let abort = seats[0].abort.clone();
-        let connecting = thread::spawn(move || seats[0].connect(PATIENCE * 10).unwrap_err());
+fn abort_interrupts_a_connect_in_progress() {
+    with_timeout(|| {
+        let mut setups = ring_setups(2);
+        // A next rank that reads the hello and never responds.
+        let silent = TcpListener::bind(crate::fixture::loopback()).unwrap();
+        setups[0].next.address = silent.local_addr().unwrap();
+        let abort = setups[0].abort.clone();
+        let connecting = thread::spawn(move || setups[0].connect(TIMEOUT * 10).unwrap_err());
         let (mut stream, _) = silent.accept().unwrap();
         stream.read_exact(&mut [0; 14]).unwrap();
         abort.abort("stop for attempt 3.6");
@@ -163,55 +171,55 @@ fn abort_ends_a_connect_in_progress() {
 }
 
 #[test]
-fn an_abort_before_connect_counts() {
-    let seat = &seats(2)[0];
-    seat.abort.abort("stop for attempt 3.6");
+fn connect_fails_if_already_aborted() {
+    let setup = &ring_setups(2)[0];
+    setup.abort.abort("stop for attempt 3.6");
     assert!(matches!(
-        seat.connect(PATIENCE).unwrap_err().failure(),
+        setup.connect(TIMEOUT).unwrap_err().failure(),
         Failure::Aborted { .. }
     ));
 }
 
 #[test]
-fn ranks_that_do_different_things_break_the_ring_naming_both() {
-    without_hanging(|| {
-        let rings = connect(&seats(2));
-        let errors = each(&rings, |ring| {
-            reduce(ring, MANY, u64::from(ring.rank().0) + 40)
+fn step_mismatch_breaks_the_ring_and_names_both_steps() {
+    with_timeout(|| {
+        let rings = connect(&ring_setups(2));
+        let errors = parallel_map(&rings, |ring| {
+            reduce(ring, LARGE_LEN, u64::from(ring.rank().0) + 40)
                 .unwrap_err()
                 .to_string()
         });
-        let (mine, theirs) = (
+        let (rank0_op, rank1_op) = (
             "step 40 phase 0 bucket 0: sum of 4194304 f32",
             "step 41 phase 0 bucket 0: sum of 4194304 f32",
         );
-        let explained = |error: &&String| {
-            error.contains("out of step") && error.contains(mine) && error.contains(theirs)
+        let names_both = |error: &&String| {
+            error.contains("out of step") && error.contains(rank0_op) && error.contains(rank1_op)
         };
-        assert!(errors.iter().find(explained).is_some(), "{errors:?}");
+        assert!(errors.iter().find(names_both).is_some(), "{errors:?}");
     });
 }
 
 #[test]
-fn different_lengths_break_the_ring_naming_both() {
-    without_hanging(|| {
-        let rings = connect(&seats(2));
-        let errors = each(&rings, |ring| {
+fn length_mismatch_breaks_the_ring_and_names_both_lengths() {
+    with_timeout(|| {
+        let rings = connect(&ring_setups(2));
+        let errors = parallel_map(&rings, |ring| {
             reduce(ring, 10 + ring.rank().0 as usize, 0)
                 .unwrap_err()
                 .to_string()
         });
-        let explained =
+        let names_both =
             |error: &&String| error.contains("sum of 10 f32") && error.contains("sum of 11 f32");
-        assert!(errors.iter().find(explained).is_some(), "{errors:?}");
+        assert!(errors.iter().find(names_both).is_some(), "{errors:?}");
     });
 }
 
 #[test]
-fn dropping_a_ring_with_operations_in_flight_gives_their_buffers_back() {
-    without_hanging(|| {
-        let rings = connect(&seats(2));
-        let buffer = Arc::new(HostBuffer::new(vec![1f32; MANY]));
+fn dropping_a_ring_releases_the_buffers_in_flight() {
+    with_timeout(|| {
+        let rings = connect(&ring_setups(2));
+        let buffer = Arc::new(HostBuffer::new(vec![1f32; LARGE_LEN]));
         let ticket = rings[0]
             .submit(buffer.clone(), ReduceOp::Sum, tag(0), ReadyEvent::Immediate)
             .unwrap();
@@ -222,10 +230,10 @@ fn dropping_a_ring_with_operations_in_flight_gives_their_buffers_back() {
 }
 
 #[test]
-fn what_is_complete_stays_complete_after_the_end() {
-    without_hanging(|| {
-        let rings = connect(&seats(2));
-        let tickets = each(&rings, |ring| {
+fn completed_operation_still_succeeds_after_an_abort() {
+    with_timeout(|| {
+        let rings = connect(&ring_setups(2));
+        let tickets = parallel_map(&rings, |ring| {
             let first = submit(ring, 1_000, 0).unwrap();
             reduce(ring, 1_000, 1).unwrap();
             first
@@ -239,19 +247,19 @@ fn what_is_complete_stays_complete_after_the_end() {
 
 #[test]
 fn a_rank_may_leave_as_soon_as_its_last_operation_is_complete() {
-    without_hanging(|| {
+    with_timeout(|| {
         for round in 0..50 {
-            let rings = connect(&seats(3));
-            let ends = each(rings, |ring| reduce(&ring, 1 + 4_000 * round, 0));
-            assert!(ends.iter().all(Result::is_ok), "{ends:?}");
+            let rings = connect(&ring_setups(3));
+            let results = parallel_map(rings, |ring| reduce(&ring, 1 + 4_000 * round, 0));
+            assert!(results.iter().all(Result::is_ok), "{results:?}");
         }
     });
 }
 
 #[test]
-fn too_many_operations_in_flight_are_refused_and_break_nothing() {
-    without_hanging(|| {
-        let rings = connect(&seats(2));
+fn full_queue_rejects_an_operation_without_breaking_the_ring() {
+    with_timeout(|| {
+        let rings = connect(&ring_setups(2));
         let tickets: Vec<_> = (0..4_096)
             .map(|step| submit(&rings[0], 1, step).unwrap())
             .collect();
@@ -271,10 +279,10 @@ fn too_many_operations_in_flight_are_refused_and_break_nothing() {
 
 #[test]
 fn a_ring_of_one_needs_no_neighbours_and_can_be_aborted() {
-    let seat = &seats(1)[0];
-    let ring = seat.connect(PATIENCE).unwrap();
+    let setup = &ring_setups(1)[0];
+    let ring = setup.connect(TIMEOUT).unwrap();
     reduce(&ring, 100, 0).unwrap();
-    seat.abort.abort("stop");
+    setup.abort.abort("stop");
     assert_eq!(
         reduce(&ring, 100, 1).unwrap_err().to_string(),
         "aborted: stop"
@@ -282,8 +290,8 @@ fn a_ring_of_one_needs_no_neighbours_and_can_be_aborted() {
 }
 
 #[test]
-fn abort_and_departure_break_a_group_in_one_process() {
-    without_hanging(|| {
+fn abort_or_drop_breaks_an_in_process_group() {
+    with_timeout(|| {
         let mut group = InProcess::group(3);
         let ticket = submit(&group[0], 10, 0).unwrap();
         let abort = group[1].abort_handle();
@@ -309,7 +317,7 @@ fn abort_and_departure_break_a_group_in_one_process() {
 }
 
 #[test]
-fn members_of_one_process_that_do_different_things_learn_of_both() {
+fn in_process_step_mismatch_names_both_steps() {
     let group = InProcess::group(2);
     let _ticket = submit(&group[0], 10, 40).unwrap();
     let error = submit(&group[1], 10, 41).unwrap_err().to_string();
@@ -320,25 +328,25 @@ fn members_of_one_process_that_do_different_things_learn_of_both() {
 }
 
 #[test]
-fn nobody_there_is_told_after_the_deadline() {
+fn connect_timeout_names_the_missing_neighbours() {
     let listener = listener();
-    let nobody = { crate::world::listener().local_addr() };
-    let me = crate::world::identity(0, 2);
-    let limit = std::time::Duration::from_millis(50);
+    let unused_address = { crate::fixture::listener().local_addr() };
+    let me = crate::fixture::identity(0, 2);
+    let timeout = std::time::Duration::from_millis(50);
     let abort = AbortHandle::new();
     let error = TcpRing::connect(
         &listener,
         me,
-        peer(1, nobody),
-        peer(1, nobody),
-        limit,
+        peer(1, unused_address),
+        peer(1, unused_address),
+        timeout,
         abort,
     )
     .unwrap_err()
     .to_string();
     assert!(
         error.contains(&format!(
-            "next rank 1 at {nobody} is not reached (Connection refused"
+            "next rank 1 at {unused_address} is not reached (Connection refused"
         )),
         "{error}"
     );
@@ -349,13 +357,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, rng_seed: RngSeed::Fixed(2), ..ProptestConfig::default() })]
 
     #[test]
-    fn wherever_a_connection_breaks_all_waits_end(world in 2u32..5, bytes in prop_oneof![120usize..600, 120usize..300_000]) {
-        without_hanging(move || {
-            let (rings, _cable) = ring_with_cable(world, bytes, Fate::Cut);
-            let ends = each(rings, |ring| {
+    fn all_waits_fail_wherever_a_connection_breaks(world in 2u32..5, bytes in prop_oneof![120usize..600, 120usize..300_000]) {
+        with_timeout(move || {
+            let (rings, _proxy) = ring_with_proxy(world, bytes, ProxyFault::Cut);
+            let results = parallel_map(rings, |ring| {
                 (0..100).map(|step| reduce(&ring, 10_000, step)).find_map(Result::err)
             });
-            assert!(ends.iter().all(Option::is_some));
+            assert!(results.iter().all(Option::is_some));
         });
     }
 }

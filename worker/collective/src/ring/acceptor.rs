@@ -1,0 +1,378 @@
+//! The listening side of the ring handshake: accepts the previous rank's connection and rejects all
+//! others, without blocking.
+
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::{Duration, Instant};
+
+use convoy_access::{ClusterKey, Nonce, Proof, Role};
+use rustix::event::PollFlags;
+
+use crate::error::{CollectiveError, Failure};
+
+use super::frame::{Challenge, Frame, FrameError, FrameReader, Hello, Rejection, prove};
+use super::member::{Identity, Peer, RingListener};
+
+/// The limit on concurrent handshakes. Only one is expected; the rest allow for stale attempts and
+/// unknown peers.
+const MAX_HANDSHAKES: usize = 32;
+
+/// A handshake is about 200 bytes each way, so a slower peer is not the previous rank.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the handshake with incoming connections until one is the previous rank.
+#[derive(Debug)]
+pub(super) struct Acceptor<'a> {
+    listener: &'a TcpListener,
+    /// If set, peers must prove that they have this key.
+    key: Option<ClusterKey>,
+    identity: Identity,
+    previous: Peer,
+    handshakes: Vec<Handshake>,
+    admitted: Option<TcpStream>,
+    /// The address of the last rejected peer, and the reason.
+    last_rejection: Option<String>,
+}
+
+#[derive(Debug)]
+struct Handshake {
+    stream: TcpStream,
+    address: SocketAddr,
+    deadline: Instant,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    AwaitingHello(FrameReader),
+    /// The challenge includes our own proof of the key.
+    SendingChallenge {
+        challenge: Vec<u8>,
+        sent: usize,
+        expected: ExpectedProof,
+    },
+    AwaitingProof {
+        reader: FrameReader,
+        expected: ExpectedProof,
+    },
+    SendingResponse {
+        response: Vec<u8>,
+        sent: usize,
+        admit: bool,
+    },
+}
+
+/// A peer's hello, and the proof that it must send next.
+#[derive(Clone, Debug)]
+struct ExpectedProof {
+    hello: Hello,
+    proof: Proof,
+}
+
+enum HandshakeStatus {
+    Pending,
+    Admitted,
+    Closed,
+}
+
+impl<'a> Acceptor<'a> {
+    pub(super) fn new(listener: &'a RingListener, identity: Identity, previous: Peer) -> Self {
+        Self {
+            listener: listener.listener(),
+            key: listener.key(),
+            identity,
+            previous,
+            handshakes: Vec::new(),
+            admitted: None,
+            last_rejection: None,
+        }
+    }
+
+    pub(super) fn has_admitted(&self) -> bool {
+        self.admitted.is_some()
+    }
+
+    /// The previous rank's connection, if it was admitted.
+    pub(super) fn into_stream(self) -> Option<TcpStream> {
+        self.admitted
+    }
+
+    /// Describes the missing rank and the last rejected peer, for the timeout error.
+    pub(super) fn describe_failure(&self) -> String {
+        let Peer { rank, address, .. } = self.previous;
+        let last_rejection = self
+            .last_rejection
+            .as_deref()
+            .map(|last_rejection| format!(" (last refused: {last_rejection})"));
+        format!(
+            "previous rank {rank} at {address} has not connected{}",
+            last_rejection.unwrap_or_default()
+        )
+    }
+
+    /// The sockets and events to poll.
+    pub(super) fn interests(&self) -> impl Iterator<Item = (BorrowedFd<'_>, PollFlags)> {
+        let handshakes = self.handshakes.iter().map(|handshake| {
+            let flags = match handshake.stage {
+                Stage::AwaitingHello(_) | Stage::AwaitingProof { .. } => PollFlags::IN,
+                Stage::SendingChallenge { .. } | Stage::SendingResponse { .. } => PollFlags::OUT,
+            };
+            (handshake.stream.as_fd(), flags)
+        });
+        // At the limit, further connections wait in the listen backlog.
+        let listener = (self.handshakes.len() < MAX_HANDSHAKES)
+            .then(|| (self.listener.as_fd(), PollFlags::IN));
+        handshakes.chain(listener)
+    }
+
+    /// When the next handshake times out.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.handshakes
+            .iter()
+            .map(|handshake| handshake.deadline)
+            .min()
+    }
+
+    /// Accepts new connections and advances each handshake until it would block.
+    ///
+    /// # Errors
+    /// If the listening socket fails.
+    pub(super) fn step(&mut self, now: Instant) -> Result<(), CollectiveError> {
+        self.accept(now)?;
+        for mut handshake in std::mem::take(&mut self.handshakes) {
+            match self.advance(&mut handshake) {
+                // A second connection from the previous rank means that it has abandoned the first.
+                HandshakeStatus::Admitted => self.admitted = Some(handshake.stream),
+                HandshakeStatus::Pending if now < handshake.deadline => {
+                    self.handshakes.push(handshake)
+                }
+                HandshakeStatus::Pending | HandshakeStatus::Closed => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, now: Instant) -> Result<(), CollectiveError> {
+        while self.handshakes.len() < MAX_HANDSHAKES {
+            match self.listener.accept() {
+                Ok((stream, address)) => {
+                    if stream
+                        .set_nonblocking(true)
+                        .and_then(|()| stream.set_nodelay(true))
+                        .is_ok()
+                    {
+                        let stage = Stage::AwaitingHello(FrameReader::default());
+                        self.handshakes.push(Handshake {
+                            stream,
+                            address,
+                            deadline: now + HANDSHAKE_TIMEOUT,
+                            stage,
+                        });
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if is_connection_error(&error) => {}
+                Err(source) => {
+                    let operation = "accept ring neighbours".to_owned();
+                    return Err(Failure::System { operation, source }.into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, handshake: &mut Handshake) -> HandshakeStatus {
+        loop {
+            let next = match &mut handshake.stage {
+                Stage::AwaitingHello(reader) => match reader.receive(&mut handshake.stream) {
+                    Ok(None) => return HandshakeStatus::Pending,
+                    Ok(Some(frame)) => self.on_hello(frame, handshake.address),
+                    Err(_) => None,
+                },
+                Stage::SendingChallenge {
+                    challenge,
+                    sent,
+                    expected,
+                } => match try_write(&mut handshake.stream, challenge, sent) {
+                    Ok(false) => return HandshakeStatus::Pending,
+                    Ok(true) => Some(Stage::AwaitingProof {
+                        reader: FrameReader::default(),
+                        expected: expected.clone(),
+                    }),
+                    Err(_) => None,
+                },
+                Stage::AwaitingProof { reader, expected } => {
+                    match reader.receive(&mut handshake.stream) {
+                        Ok(None) => return HandshakeStatus::Pending,
+                        Ok(Some(frame)) => {
+                            let expected = expected.clone();
+                            Some(self.on_proof(frame, &expected, handshake.address))
+                        }
+                        Err(_) => None,
+                    }
+                }
+                Stage::SendingResponse {
+                    response,
+                    sent,
+                    admit,
+                } => match try_write(&mut handshake.stream, response, sent) {
+                    Ok(false) => return HandshakeStatus::Pending,
+                    Ok(true) if *admit => return HandshakeStatus::Admitted,
+                    Ok(true) | Err(_) => None,
+                },
+            };
+            match next {
+                Some(stage) => handshake.stage = stage,
+                None => return HandshakeStatus::Closed,
+            }
+        }
+    }
+
+    /// Handles a peer's first frame. Returns `None`, to close without a response, if the frame is
+    /// malformed.
+    fn on_hello(&mut self, frame: Result<Frame, FrameError>, address: SocketAddr) -> Option<Stage> {
+        let hello = match frame {
+            Ok(Frame::Hello(hello)) => hello,
+            Ok(Frame::Accepted | Frame::Rejected(_) | Frame::Challenge(_) | Frame::Proof(_)) => {
+                let reason = "a handshake begins with a hello".to_owned();
+                return Some(self.reject(Rejection::permanent(reason), address));
+            }
+            Err(error @ FrameError::Version { .. }) => {
+                return Some(self.reject(Rejection::permanent(error.to_string()), address));
+            }
+            Err(error) => {
+                tracing::debug!(%address, %error, "closed a stranger's connection");
+                return None;
+            }
+        };
+        let rejection = match (&self.key, hello.nonce) {
+            (None, None) => return Some(self.admit_or_reject(&hello, address)),
+            (Some(key), Some(_)) => match start_challenge(key, hello) {
+                Ok(stage) => return Some(stage),
+                Err(error) => Rejection {
+                    is_temporary: true,
+                    reason: format!("it can draw no random number: {error}"),
+                },
+            },
+            (Some(_), None) => Rejection::permanent(
+                "a proof of the cluster key is needed, and none was offered: give that worker the same --cluster-key FILE"
+                    .to_owned(),
+            ),
+            (None, Some(_)) => Rejection::permanent(
+                "a proof of the cluster key was asked for, and this worker has none: give it the same --cluster-key FILE"
+                    .to_owned(),
+            ),
+        };
+        Some(self.reject(rejection, address))
+    }
+
+    /// Verifies a peer's proof. Until that succeeds, responses reveal nothing about this ring.
+    fn on_proof(
+        &mut self,
+        frame: Result<Frame, FrameError>,
+        expected: &ExpectedProof,
+        address: SocketAddr,
+    ) -> Stage {
+        // Proofs are compared in constant time.
+        if matches!(frame, Ok(Frame::Proof(proof)) if proof == expected.proof) {
+            return self.admit_or_reject(&expected.hello, address);
+        }
+        let reason = "the cluster key of that worker is not the one of this one".to_owned();
+        self.reject(Rejection::permanent(reason), address)
+    }
+
+    fn admit_or_reject(&mut self, hello: &Hello, address: SocketAddr) -> Stage {
+        match self.find_mismatch(hello) {
+            None => start_response(&Frame::Accepted, true),
+            Some(rejection) => self.reject(rejection, address),
+        }
+    }
+
+    fn reject(&mut self, rejection: Rejection, address: SocketAddr) -> Stage {
+        tracing::warn!(%address, reason = %rejection.reason, "refused a connection to the ring");
+        self.last_rejection = Some(format!("{address}: {}", rejection.reason));
+        start_response(&Frame::Rejected(rejection), false)
+    }
+
+    /// Returns a rejection unless `hello` is from the previous rank of this ring.
+    fn find_mismatch(&self, hello: &Hello) -> Option<Rejection> {
+        let (actual, identity) = (&hello.sender, &self.identity);
+        let mut differences = Vec::new();
+        let mut compare =
+            |field: &str, actual: &dyn std::fmt::Display, expected: &dyn std::fmt::Display| {
+                let (actual, expected) = (actual.to_string(), expected.to_string());
+                if actual != expected {
+                    differences.push(format!("{field} {actual} came, {expected} expected"));
+                }
+            };
+        compare("job", &actual.job, &identity.job);
+        compare("attempt", &actual.attempt, &identity.attempt);
+        compare("world", &actual.world, &identity.world);
+        compare("rank", &actual.rank, &self.previous.rank);
+        compare(
+            "incarnation",
+            &actual.incarnation,
+            &self.previous.incarnation,
+        );
+        compare("a connection to rank", &hello.to, &identity.rank);
+        compare(
+            "a connection to incarnation",
+            &hello.to_incarnation,
+            &identity.incarnation,
+        );
+        let is_temporary = actual.job == identity.job && actual.attempt > identity.attempt;
+        (!differences.is_empty()).then(|| Rejection {
+            is_temporary,
+            reason: differences.join("; "),
+        })
+    }
+}
+
+fn start_response(response: &Frame, admit: bool) -> Stage {
+    Stage::SendingResponse {
+        response: response.encode(),
+        sent: 0,
+        admit,
+    }
+}
+
+/// Builds the challenge, which proves that this side has the key, and computes the proof expected
+/// in return.
+fn start_challenge(key: &ClusterKey, hello: Hello) -> io::Result<Stage> {
+    let nonce = Nonce::fresh()?;
+    let hello_bytes = Frame::Hello(hello.clone()).encode();
+    let challenge = Challenge {
+        nonce,
+        proof: prove(key, Role::Listener, &hello_bytes, &nonce),
+    };
+    let proof = prove(key, Role::Dialer, &hello_bytes, &nonce);
+    Ok(Stage::SendingChallenge {
+        challenge: Frame::Challenge(challenge).encode(),
+        sent: 0,
+        expected: ExpectedProof { hello, proof },
+    })
+}
+
+/// Writes from offset `sent` without blocking. Returns true once everything is written.
+fn try_write(stream: &mut TcpStream, bytes: &[u8], sent: &mut usize) -> io::Result<bool> {
+    while *sent < bytes.len() {
+        match stream.write(&bytes[*sent..]) {
+            Ok(count) => *sent += count,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
+}
+
+/// Whether an `accept` error concerns only one connection, so that the listener still works.
+fn is_connection_error(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::Interrupted
+    )
+}

@@ -1,0 +1,82 @@
+//! A TCP proxy for fault injection. It cuts or stalls a connection after a given number of bytes.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc;
+use std::thread;
+
+use crate::fixture::loopback;
+
+/// What the proxy does when the byte limit is reached.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ProxyFault {
+    /// Closes the connection on both sides.
+    Cut,
+    /// Silently stops forwarding.
+    Stall,
+}
+
+/// Forwards connections to a listener.
+pub(crate) struct FaultProxy {
+    address: SocketAddr,
+    faulted: mpsc::Receiver<Vec<TcpStream>>,
+}
+
+impl FaultProxy {
+    /// Serves one connection per entry of `byte_limits`, in order: forwards that many bytes to
+    /// `target`, then applies `fault`. Responses are not counted.
+    pub(crate) fn start(target: SocketAddr, byte_limits: &[usize], fault: ProxyFault) -> Self {
+        let listener = TcpListener::bind(loopback()).unwrap();
+        let address = listener.local_addr().unwrap();
+        let (sender, faulted) = mpsc::channel();
+        let byte_limits = byte_limits.to_vec();
+        thread::spawn(move || {
+            for bytes in byte_limits {
+                let (from, _) = listener.accept().unwrap();
+                let Ok(to) = TcpStream::connect(target) else {
+                    return;
+                };
+                let reverse = (to.try_clone().unwrap(), from.try_clone().unwrap());
+                thread::spawn(move || forward(reverse.0, &reverse.1, usize::MAX));
+                forward(from.try_clone().unwrap(), &to, bytes);
+                let sockets = vec![from, to];
+                if let ProxyFault::Cut = fault {
+                    sockets
+                        .iter()
+                        .for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+                }
+                // The receiver keeps the sockets open until the test ends.
+                let _ = sender.send(sockets);
+            }
+        });
+        Self { address, faulted }
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Blocks until the byte limit is reached. Dropping the returned sockets closes the connection.
+    pub(crate) fn wait_for_fault(&self) -> Vec<TcpStream> {
+        self.faulted.recv().unwrap()
+    }
+}
+
+fn forward(mut from: TcpStream, mut to: &TcpStream, mut bytes: usize) {
+    let mut chunk = [0; 1 << 14];
+    while bytes > 0 {
+        let max_read = bytes.min(chunk.len());
+        match from.read(&mut chunk[..max_read]) {
+            Ok(0) | Err(_) => break,
+            Ok(received) => {
+                if to.write_all(&chunk[..received]).is_err() {
+                    break;
+                }
+                bytes -= received;
+            }
+        }
+    }
+    if bytes > 0 {
+        let _ = to.shutdown(Shutdown::Write);
+    }
+}
