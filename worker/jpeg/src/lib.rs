@@ -1,21 +1,21 @@
-//! Decodes a rectangle of a JPEG image, at its own or a reduced size, with libjpeg-turbo.
+//! Decodes a rectangular region of a JPEG image, at full or reduced size, with libjpeg-turbo.
 //!
-//! **Invariant:** a rectangle has the pixels that it has in the whole image, on every CPU.
-//! **Absent:** limits on the size, and Exif; both are the caller's.
+//! **Invariant:** decoding a region gives the same pixels as cropping the decoded image, on every
+//! CPU.
+//! **Absent:** size limits and Exif handling; both are left to the caller.
 #![expect(unsafe_code, reason = "FFI: one call, with slices")]
 
 use std::ffi::{CStr, c_char};
 
-// The shim calls it; naming it has it linked.
+// Only the C shim calls the library; this import makes it link.
 use mozjpeg_sys as _;
 
 /// libjpeg's `JMSG_LENGTH_MAX`.
 const MESSAGE_BYTES: usize = 200;
 
-/// What the header of a file says.
+/// The image dimensions from a JPEG header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
-#[expect(missing_docs, reason = "the names say it")]
 pub struct Header {
     pub width: u32,
     pub height: u32,
@@ -26,7 +26,6 @@ pub struct Header {
 /// A rectangle of pixels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
-#[expect(missing_docs, reason = "the names say it")]
 pub struct Region {
     pub left: u32,
     pub top: u32,
@@ -34,9 +33,8 @@ pub struct Region {
     pub height: u32,
 }
 
-/// By how much both sides are divided, in the transform of each block.
+/// The factor by which width and height are scaled down during the inverse DCT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it")]
 pub enum Reduction {
     None = 1,
     Half = 2,
@@ -44,7 +42,7 @@ pub enum Reduction {
     Eighth = 8,
 }
 
-/// The bytes are no JPEG image that libjpeg can decode; the text is its reason.
+/// libjpeg could not decode the data. Holds libjpeg's error message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct JpegError(String);
@@ -63,7 +61,7 @@ unsafe extern "C" {
 }
 
 impl Region {
-    /// All of an image of this width and height.
+    /// The region that covers a whole image of this size.
     #[must_use]
     pub fn whole((width, height): (u32, u32)) -> Self {
         Self {
@@ -82,10 +80,10 @@ impl Region {
 }
 
 impl Reduction {
-    /// The strongest first.
+    /// Largest reduction first.
     pub const ALL: [Self; 4] = [Self::Eighth, Self::Quarter, Self::Half, Self::None];
 
-    /// What it leaves of a width and height.
+    /// Returns the reduced width and height.
     #[must_use]
     pub fn apply(self, (width, height): (u32, u32)) -> (u32, u32) {
         (width.div_ceil(self as u32), height.div_ceil(self as u32))
@@ -93,42 +91,42 @@ impl Reduction {
 }
 
 impl Header {
-    /// Reads no pixel.
+    /// Reads the header without decoding pixels.
     ///
     /// # Errors
-    /// If it is damaged, or of a kind that libjpeg does not decode.
+    /// If the header is corrupt, or libjpeg does not support the file's variant.
     pub fn read(bytes: &[u8]) -> Result<Self, JpegError> {
-        call(bytes, Reduction::None, None, &mut [])
+        call_shim(bytes, Reduction::None, None, &mut [])
     }
 }
 
-/// The pixels of `region` of the reduced image, row by row, each with [`Header::channels`] bytes.
-/// A progressive file takes two bytes for each value of the whole image meanwhile.
+/// Decodes `region` of the reduced image, row-major, with [`Header::channels`] bytes per pixel. A
+/// progressive file temporarily needs two bytes per value of the whole image.
 ///
 /// # Errors
-/// As [`Header::read`], and if the region is empty or not inside the image. Damage in the pixels
-/// themselves is worked around.
+/// As [`Header::read`], or if the region is empty or out of bounds. Corrupt pixel data is
+/// tolerated.
 pub fn decode(
     bytes: &[u8],
     header: Header,
     reduction: Reduction,
     region: Region,
 ) -> Result<Vec<u8>, JpegError> {
-    let sides = [region.width, region.height, header.channels];
-    let mut pixels = vec![0; sides.iter().map(|side| *side as usize).product()];
-    call(bytes, reduction, Some(&region), &mut pixels)?;
+    let dims = [region.width, region.height, header.channels];
+    let mut pixels = vec![0; dims.iter().map(|dim| *dim as usize).product()];
+    call_shim(bytes, reduction, Some(&region), &mut pixels)?;
     Ok(pixels)
 }
 
-fn call(
+fn call_shim(
     bytes: &[u8],
     reduction: Reduction,
     region: Option<&Region>,
     out: &mut [u8],
 ) -> Result<Header, JpegError> {
     let (mut header, mut message) = (Header::default(), [0_u8; MESSAGE_BYTES]);
-    // SAFETY: each pointer comes with its length, against which the shim checks the region.
-    // It keeps none of them, and libjpeg's jumps end inside it.
+    // SAFETY: each pointer comes with its length, against which the shim checks the region. The
+    // shim retains no pointer, and libjpeg's `longjmp`s never leave it.
     let succeeded = unsafe {
         convoy_jpeg_decode(
             bytes.as_ptr(),

@@ -4,8 +4,8 @@ use super::*;
 
 const SIZE: (u32, u32) = (203, 157);
 
-/// Every block differs from its neighbours in every channel.
-fn encoded(
+/// Encodes a test image in which every block differs from its neighbours in every channel.
+fn encode_test_image(
     colour: ColorType,
     channels: u32,
     configure: impl Fn(&mut Encoder<&mut Vec<u8>>),
@@ -22,16 +22,16 @@ fn encoded(
     bytes
 }
 
-fn kinds_of_file() -> Vec<Vec<u8>> {
+fn jpeg_variants() -> Vec<Vec<u8>> {
     use SamplingFactor::{F_1_1, F_1_2, F_2_1, F_2_2, F_4_1, F_4_2};
     let mut files = vec![
-        encoded(ColorType::Luma, 1, |_| {}),
-        encoded(ColorType::Cmyk, 4, |_| {}),
-        encoded(ColorType::CmykAsYcck, 4, |_| {}),
+        encode_test_image(ColorType::Luma, 1, |_| {}),
+        encode_test_image(ColorType::Cmyk, 4, |_| {}),
+        encode_test_image(ColorType::CmykAsYcck, 4, |_| {}),
     ];
     for sampling in [F_1_1, F_1_2, F_2_1, F_2_2, F_4_1, F_4_2] {
         for (is_progressive, restarts) in [(false, 0), (false, 5), (true, 0)] {
-            files.push(encoded(ColorType::Rgb, 3, |encoder| {
+            files.push(encode_test_image(ColorType::Rgb, 3, |encoder| {
                 encoder.set_sampling_factor(sampling);
                 encoder.set_progressive(is_progressive);
                 encoder.set_restart_interval(restarts);
@@ -42,18 +42,24 @@ fn kinds_of_file() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn region_has_the_pixels_of_the_whole_image_in_every_kind_of_file() {
-    for (kind, bytes) in kinds_of_file().iter().enumerate() {
+fn region_equals_a_crop_of_the_whole_image_in_every_jpeg_variant() {
+    for (kind, bytes) in jpeg_variants().iter().enumerate() {
         let header = Header::read(bytes).unwrap();
         assert_eq!((header.width, header.height), SIZE);
         for reduction in Reduction::ALL {
-            let (across, down) = reduction.apply(SIZE);
-            let whole = decode(bytes, header, reduction, Region::whole((across, down))).unwrap();
-            for turn in 0..40 {
-                let (left, top) = (turn * 37 % across, turn * 11 % down);
+            let (image_width, image_height) = reduction.apply(SIZE);
+            let whole = decode(
+                bytes,
+                header,
+                reduction,
+                Region::whole((image_width, image_height)),
+            )
+            .unwrap();
+            for case in 0..40 {
+                let (left, top) = (case * 37 % image_width, case * 11 % image_height);
                 let (width, height) = (
-                    1 + turn * 53 % (across - left),
-                    1 + turn * 29 % (down - top),
+                    1 + case * 53 % (image_width - left),
+                    1 + case * 29 % (image_height - top),
                 );
                 let region = Region {
                     left,
@@ -62,24 +68,26 @@ fn region_has_the_pixels_of_the_whole_image_in_every_kind_of_file() {
                     height,
                 };
                 let channels = header.channels as usize;
-                let rows = whole.chunks(across as usize * channels).skip(top as usize);
-                let cut = |row: &[u8]| {
+                let rows = whole
+                    .chunks(image_width as usize * channels)
+                    .skip(top as usize);
+                let crop = |row: &[u8]| {
                     row[left as usize * channels..][..width as usize * channels].to_vec()
                 };
-                let expected = Vec::from_iter(rows.take(height as usize).flat_map(cut));
-                let found = decode(bytes, header, reduction, region).unwrap();
-                assert!(found == expected, "file {kind}, {reduction:?}, {region:?}");
+                let expected = Vec::from_iter(rows.take(height as usize).flat_map(crop));
+                let actual = decode(bytes, header, reduction, region).unwrap();
+                assert!(actual == expected, "file {kind}, {reduction:?}, {region:?}");
             }
         }
     }
 }
 
 #[test]
-fn wrong_bytes_regions_and_headers_are_errors() {
+fn invalid_bytes_regions_and_headers_are_errors() {
     let reason = Header::read(b"GIF89a").unwrap_err().to_string();
     assert!(reason.contains("Not a JPEG file"), "{reason}");
     assert!(Header::read(&[]).is_err());
-    let bytes = encoded(ColorType::Rgb, 3, |_| {});
+    let bytes = encode_test_image(ColorType::Rgb, 3, |_| {});
     let (header, whole) = (Header::read(&bytes).unwrap(), Region::whole(SIZE));
     let grey = Header {
         channels: 1,
@@ -107,8 +115,8 @@ fn wrong_bytes_regions_and_headers_are_errors() {
 }
 
 #[test]
-fn file_with_endless_scans_is_refused() {
-    let bytes = encoded(ColorType::Luma, 1, |encoder| encoder.set_progressive(true));
+fn file_with_too_many_scans_is_rejected() {
+    let bytes = encode_test_image(ColorType::Luma, 1, |encoder| encoder.set_progressive(true));
     let (body, end) = bytes.split_at(bytes.len() - 2);
     let last_scan = body
         .windows(2)
