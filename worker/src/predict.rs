@@ -290,8 +290,8 @@ impl<'a> Predictor<'a> {
         let heat = self.model.explain(&self.tensor(image)?)?;
         let heat = heat.context("--explain needs a network whose answer comes from feature maps by pooling or flatten(), as a CNN's does")?;
         let (shape, input) = (self.model.task.images, &self.trained.images);
-        let mut drawing = Drawing::of_values(image, shape, &input.mean, &input.std);
-        drawing.heat(&heat, shape[2]);
+        let mut drawing = Drawing::from_normalised(image, shape, &input.mean, &input.std);
+        drawing.draw_heatmap(&heat, shape[2]);
         if let Some(pictures) = &mut self.pictures {
             drawing.save(&pictures.path(file, "gradcam"))?;
         }

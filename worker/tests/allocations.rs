@@ -176,7 +176,7 @@ fn pipeline(data: &DataSpec, splits: &Splits, plan: &EpochPlan, shards: &[ShardI
     let (mean, std, augment) = (&data.mean, &data.std, &data.augment);
     let transform = Transform::training(train.shape(), mean, std, augment, SEED)
         .unwrap()
-        .in_layout(layout(MemoryFormat::ChannelsLast));
+        .with_layout(layout(MemoryFormat::ChannelsLast));
     let epochs = EpochIndex(0)..EpochIndex(EPOCHS);
     let requests = training_requests(plan, epochs, shards, StepIndex(0));
     let ordering = SampleOrdering::Shuffled { seed: SEED };

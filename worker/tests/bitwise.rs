@@ -210,7 +210,7 @@ fn pipeline(data: &DataSpec, splits: &Splits, plan: &EpochPlan, shards: &[ShardI
     let train = Arc::clone(&splits.train);
     let transform = Transform::training(train.shape(), &data.mean, &data.std, &data.augment, SEED)
         .unwrap()
-        .in_layout(layout(MemoryFormat::ChannelsLast));
+        .with_layout(layout(MemoryFormat::ChannelsLast));
     let requests = training_requests(plan, EpochIndex(0)..EpochIndex(9), shards, StepIndex(0));
     let ordering = SampleOrdering::Shuffled { seed: SEED };
     Pipeline::start(train, transform, ordering, requests, 1, 6).unwrap()

@@ -150,7 +150,7 @@ impl Bench {
         } = &self.data;
         let transform = Transform::training(train.shape(), mean, std, augment, SEED)
             .unwrap()
-            .in_layout(layout(MemoryFormat::ChannelsLast));
+            .with_layout(layout(MemoryFormat::ChannelsLast));
         let epochs = EpochIndex(0)..EpochIndex(1);
         let requests = training_requests(&self.plan, epochs, &owned, StepIndex(member.step));
         let order = SampleOrdering::Shuffled { seed: SEED };

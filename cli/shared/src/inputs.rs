@@ -15,7 +15,7 @@ use convoy_client::{Caller, upload_network};
 use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::spec::{HubAddress, JobSpec, ModelSpec, WeightsSource};
 use convoy_common::task::Task;
-use convoy_data::{DataSource, Delivery, identity_of};
+use convoy_data::{DataSource, Delivery, path_identity};
 use convoy_inputs::{FileList, PinnedFiles, Progress, Store};
 use convoy_network::NetworkFile;
 use convoy_proto::v1;
@@ -146,7 +146,7 @@ impl Shipment<'_> {
         let missing_here = (!path.is_file()).then(|| path.to_path_buf());
         if self.spec.fork.is_some()
             || self
-                .must_upload(kind, missing_here, &identity_of(path))
+                .must_upload(kind, missing_here, &path_identity(path))
                 .await?
         {
             let name = path.file_name().unwrap_or_default().into();

@@ -7,7 +7,7 @@ use anyhow::Context;
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, NetworkSource, is_remote};
 use convoy_common::task::Task;
-use convoy_data::{Choices, Files, ImageShape, Recognised, Splits, Transform};
+use convoy_data::{Files, ImageShape, LayoutChoices, RecognisedDataset, Splits, Transform};
 use convoy_files::sha256_of;
 use convoy_inputs::Store;
 use convoy_network::{BuiltIn, NetworkFile};
@@ -143,8 +143,8 @@ pub fn declared_task(model: &ModelSpec, file: Option<&NetworkFile>) -> Option<Ta
 pub fn recognise(
     path: &Path,
     task: Option<&Task>,
-    choices: &Choices,
-) -> anyhow::Result<Recognised> {
+    choices: &LayoutChoices,
+) -> anyhow::Result<RecognisedDataset> {
     let classifier = Task::classifier([3, 0, 0], 0);
     Ok(with_files(|files| {
         files.recognise(path, task.unwrap_or(&classifier), choices)

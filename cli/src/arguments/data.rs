@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use convoy_common::spec::DataLayout;
-use convoy_data::Choices;
+use convoy_data::LayoutChoices;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {
@@ -31,8 +31,8 @@ pub(crate) struct ReadingArguments {
 }
 
 impl ReadingArguments {
-    pub(crate) fn choices(&self) -> Choices {
-        Choices {
+    pub(crate) fn choices(&self) -> LayoutChoices {
+        LayoutChoices {
             layout: self.layout,
             labels: self.labels.clone(),
             columns: self.column.clone(),

@@ -142,7 +142,7 @@ impl BrokenSamples {
             if matches!(defect, Defect::UnknownClass { .. })
                 || on_broken == OnBroken::Fail && self.empty_split.is_none()
             {
-                *cure = format!("; {}", defect.cure());
+                *cure = format!("; {}", defect.hint());
             } else if self.empty_split.is_some() {
                 "; repair or replace each such file".clone_into(cure);
             }

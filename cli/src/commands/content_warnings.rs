@@ -23,7 +23,7 @@ pub(super) fn warnings(
     };
     let share =
         |samples: &Occurrences, all: u64| format!("{} of {}", grouped(samples.count), grouped(all));
-    for (copies, (name, split)) in found.copies.iter().zip(splits) {
+    for (copies, (name, split)) in found.duplicates.iter().zip(splits) {
         let share = share(copies, split.len() as u64);
         warn(
             copies,

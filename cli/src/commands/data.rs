@@ -7,7 +7,7 @@ use convoy_cli::spec_file;
 use convoy_cli::words::{count, printable};
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
-use convoy_data::{Files, ImagesError, Packing, Split, pack, spec_lines};
+use convoy_data::{Files, ImagesError, PackOptions, Split, pack, spec_lines};
 use convoy_output::{eprint_line, print_line};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
@@ -85,7 +85,7 @@ fn labelled_or_all(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Op
 
 /// Writes shards, and says how to train on them.
 pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
-    let packing = Packing {
+    let packing = PackOptions {
         shard_bytes: arguments.shard_mb * 1_000_000,
         longest_side: arguments.longest_side,
     };

@@ -12,7 +12,7 @@ use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::words::{count, printable};
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
-use convoy_data::{Recognised, TaskData, image_files};
+use convoy_data::{RecognisedDataset, TaskStats, image_files};
 use convoy_files::CreateOutcome;
 use convoy_output::{eprint_line, print_line};
 
@@ -99,14 +99,14 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn print_guesses(found: &Recognised) {
+pub(super) fn print_guesses(found: &RecognisedDataset) {
     for note in &found.notes {
         eprint_line(format_args!("note: {}", printable(note)));
     }
 }
 
 /// How the data are read, and the built-in network for their labels.
-fn built_in(data: &Path, arguments: &NewArguments) -> anyhow::Result<(Recognised, Lines)> {
+fn built_in(data: &Path, arguments: &NewArguments) -> anyhow::Result<(RecognisedDataset, Lines)> {
     let NewArguments {
         task,
         ignore_index,
@@ -153,11 +153,11 @@ fn built_in(data: &Path, arguments: &NewArguments) -> anyhow::Result<(Recognised
 }
 
 fn check_enough_classes(
-    data: &TaskData,
+    data: &TaskStats,
     masks: &MasksSpec,
     ignore_index: Option<u16>,
 ) -> anyhow::Result<()> {
-    let TaskData { task, classes, .. } = *data;
+    let TaskStats { task, classes, .. } = *data;
     let fewest = if task == TaskName::Segmentation { 2 } else { 1 };
     // Grey levels are no indexes, and the ignored one is not among them.
     let is_class = |value: u16| u32::from(value) < classes && masks.levels.is_empty();
@@ -182,7 +182,7 @@ fn name_and_file(out: Option<&Path>, folder: &Path) -> (String, PathBuf) {
 }
 
 /// Says how the data were read, and what is in them.
-fn report(found: &Recognised, workload: &Workload) {
+fn report(found: &RecognisedDataset, workload: &Workload) {
     let layout = found
         .images
         .layout

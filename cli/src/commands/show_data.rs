@@ -98,10 +98,10 @@ fn training_samples(
         None => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
     };
     let is_balanced = spec.training.balance_classes == Balance::Sampling;
-    let balanced = is_balanced.then(|| BalancedEpochs::of(&**dataset, seed).map(Arc::new));
+    let balanced = is_balanced.then(|| BalancedEpochs::new(&**dataset, seed).map(Arc::new));
     let maker = |transform, ordering| BatchMaker::new(Arc::clone(dataset), transform, ordering);
     let train =
-        maker(transform, SampleOrdering::Shuffled { seed })?.of_epochs(balanced.transpose()?);
+        maker(transform, SampleOrdering::Shuffled { seed })?.with_balancing(balanced.transpose()?);
     let unused = maker(plain, SampleOrdering::Sequential)?;
     let batch = u64::from(spec.training.global_batch);
     let plan = EpochPlan::new(dataset.len() as u64, batch, spec.data_shards())?;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use convoy_common::spec::DataSpec;
 use convoy_common::task::Task;
-use convoy_data::{Choices, Files, Recognised, open_for};
+use convoy_data::{Files, LayoutChoices, RecognisedDataset, open_for};
 use image::{GrayImage, ImageFormat};
 use serde_json::{Value, json};
 use zip::ZipWriter;
@@ -146,8 +146,8 @@ fn task(targets: Value) -> Task {
 }
 
 fn read_as_recognised(path: &Path, task: &Task) {
-    match Files::default().recognise(path, task, &Choices::default()) {
-        Ok(Recognised { mut images, .. }) => {
+    match Files::default().recognise(path, task, &LayoutChoices::default()) {
+        Ok(RecognisedDataset { mut images, .. }) => {
             images.test = Some(images.train.clone());
             images.folders[1] = images.folders[0].clone();
             images.labels.test_subset = images.labels.train_subset.clone();

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec};
 use convoy_data::synthetic::tiff;
-use convoy_data::{Files, Packing, open, pack};
+use convoy_data::{Files, PackOptions, open, pack};
 use image::{DynamicImage, ImageFormat, Rgb, RgbImage};
 
 /// Ends the name of a manifest.
@@ -122,7 +122,7 @@ fn shard(classes: &[Vec<u8>], longest_side: Option<u32>) -> Vec<u8> {
         fs::create_dir_all(images.join(class)).expect("a folder");
         fs::write(images.join(class).join("0.png"), image).expect("a file");
     }
-    let packing = Packing {
+    let packing = PackOptions {
         shard_bytes: 1 << 20,
         longest_side,
     };

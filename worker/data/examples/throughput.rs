@@ -1,5 +1,5 @@
-//! How many images a second the pipeline prepares, cropped and mirrored, from files in the page cache:
-//! `cargo run --release -p convoy-data --example throughput -- [THREADS] [ROUNDS]`.
+//! Measures the data pipeline's images per second, with crop and flip, from files in the page
+//! cache: `cargo run --release -p convoy-data --example throughput -- [THREADS] [ROUNDS]`.
 
 use std::error::Error;
 use std::time::Instant;
@@ -41,7 +41,7 @@ fn measure(spec: &DataSpec, threads: usize, layout: Layout) -> Result<(), Box<dy
         ..AugmentSpec::default()
     };
     let transform =
-        Transform::training(shape, &spec.mean, &spec.std, &augment, 1)?.in_layout(layout);
+        Transform::training(shape, &spec.mean, &spec.std, &augment, 1)?.with_layout(layout);
     let plan = EpochPlan::new(u64::from(SAMPLES), BATCH, 1)?;
     let epochs = EpochIndex(0)..EpochIndex(EPOCHS);
     let requests = training_requests(&plan, epochs, &[ShardIndex(0)], StepIndex(0));

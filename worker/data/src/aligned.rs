@@ -1,31 +1,31 @@
-//! Floats that start where a cache line does.
+//! A reusable `f32` buffer aligned to a cache line.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 
-/// Alignment of the first float in bytes: a cache line, the widest vector register (AVX-512) and what libtorch gives its own
-/// CPU tensors.
+/// The size of a cache line and of the widest vector register (AVX-512), and the alignment of
+/// libtorch's CPU tensors.
 pub const ALIGNMENT_BYTES: usize = 64;
 
-/// Floats that may lie before the first one, so that it can be aligned.
+/// Extra floats allocated so that the start can be aligned.
 const SLACK: usize = ALIGNMENT_BYTES / size_of::<f32>() - 1;
 
-/// A slice of floats in memory of its own; the first lies on a multiple of [`ALIGNMENT_BYTES`].
+/// An owned slice of floats that starts at a multiple of [`ALIGNMENT_BYTES`].
 #[derive(Default)]
 pub struct AlignedFloats {
-    /// Moves with its owner but never in memory, so that `start` stays right.
+    /// The heap allocation does not move with its owner, so `start` stays aligned.
     memory: Vec<f32>,
     start: usize,
     length: usize,
 }
 
 impl AlignedFloats {
-    /// Makes it `length` floats long. Values are those of earlier use or 0; memory is kept, and replaced only by more: then with
-    /// room for `spare` floats beyond.
+    /// Sets the length, leaving stale values or zeros. Reallocates only to grow, and then reserves
+    /// `spare` extra floats.
     pub(crate) fn resize(&mut self, length: usize, spare: usize) {
         if self.start + length > self.memory.len() {
             self.memory = vec![0.0; length + spare + SLACK];
-            // The offset may be unknown in theory; unaligned floats are slower, not wrong.
+            // `align_offset` may in theory fail; unaligned floats are slower but still correct.
             self.start = self
                 .memory
                 .as_ptr()
@@ -86,14 +86,14 @@ mod tests {
     }
 
     #[test]
-    fn floats_of_any_number_are_aligned() {
-        let mut others = Vec::new();
+    fn buffers_of_any_length_are_aligned() {
+        let mut allocations = Vec::new();
         for length in (1..200).chain([1_000_003]) {
             let mut floats = AlignedFloats::default();
             floats.resize(length, 0);
             assert_eq!(floats.len(), length);
             assert_aligned(&floats);
-            others.push(floats);
+            allocations.push(floats);
         }
     }
 
@@ -102,10 +102,10 @@ mod tests {
         let mut floats = AlignedFloats::default();
         assert!(floats.is_empty());
         floats.resize(1_000, 0);
-        let place = floats.as_ptr();
+        let address = floats.as_ptr();
         for length in [10, 0, 1_000, 7] {
             floats.resize(length, 0);
-            assert_eq!((floats.len(), floats.as_ptr()), (length, place));
+            assert_eq!((floats.len(), floats.as_ptr()), (length, address));
         }
         floats.resize(100_000, 0);
         assert_eq!(floats.len(), 100_000);

@@ -1,8 +1,8 @@
-//! The augmentation pipeline that all data formats share: [`STEPS`], on an image that is cropped
-//! and scaled to the network's input size already.
+//! The augmentation pipeline shared by all data formats. Runs [`STEPS`] on an image that is already
+//! cropped and scaled to the network's input size.
 //!
-//! `crop_padding` and `flip` come last. [`Transform`](crate::Transform) folds them into
-//! normalisation, unless targets have to follow ([`crop_and_flip`]).
+//! `crop_padding` and `flip` come last. [`Transform`](crate::Transform) fuses them with
+//! normalisation, unless the targets must be transformed too ([`crop_and_flip`]).
 
 mod colours;
 mod filters;
@@ -14,16 +14,16 @@ mod tests;
 
 use convoy_common::spec::AugmentSpec;
 
-use crate::draws::Draws;
+use crate::sample_rng::SampleRng;
 
 pub(crate) use colours::grey;
 pub(crate) use geometry::{Canvas, crop_and_flip};
 
 /// The augmentations, in the order in which they are applied.
 ///
-/// **Invariant:** a step whose key is unset draws nothing, so that adding one changes no bits of
-/// existing jobs. What it draws never depends on the pixels.
-const STEPS: &[fn(&mut Canvas, &AugmentSpec, &mut Draws)] = &[
+/// **Invariant:** a step that the spec does not enable consumes no random numbers, so adding a step
+/// leaves existing jobs bit-identical. A step's random draws never depend on the pixels.
+const STEPS: &[fn(&mut Canvas, &AugmentSpec, &mut SampleRng)] = &[
     geometry::vertical_flip,
     colours::color_jitter,
     colours::grayscale,
@@ -36,6 +36,6 @@ const STEPS: &[fn(&mut Canvas, &AugmentSpec, &mut Draws)] = &[
 ];
 
 /// Runs all [`STEPS`] on one training image.
-pub(crate) fn apply(image: &mut Canvas, spec: &AugmentSpec, draws: &mut Draws) {
-    STEPS.iter().for_each(|step| step(image, spec, draws));
+pub(crate) fn apply(image: &mut Canvas, spec: &AugmentSpec, rng: &mut SampleRng) {
+    STEPS.iter().for_each(|step| step(image, spec, rng));
 }

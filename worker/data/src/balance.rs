@@ -1,4 +1,4 @@
-//! What makes up for classes with uneven numbers of samples: weights for the loss, or epochs that take as many of each.
+//! Two remedies for class imbalance: loss weights, or epochs that sample every class equally often.
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::order::{SampleOrder, hash_u64};
@@ -6,7 +6,7 @@ use convoy_common::order::{SampleOrder, hash_u64};
 use crate::dataset::Dataset;
 use crate::error::DataError;
 
-/// The samples of each class.
+/// The sample indexes of each class.
 fn by_class(split: &dyn Dataset) -> Result<Vec<Vec<u64>>, DataError> {
     let mut classes = vec![Vec::new(); split.classes() as usize];
     for index in 0..split.len() {
@@ -17,24 +17,26 @@ fn by_class(split: &dyn Dataset) -> Result<Vec<Vec<u64>>, DataError> {
     Ok(classes)
 }
 
-/// For each class the weight with which all classes count alike in sum: samples divided by classes and by the samples of the class, as
-/// scikit-learn's `"balanced"`. 1 for classes without samples.
+/// Loss weights that make all classes contribute equally: `samples / (classes * class samples)`, as
+/// scikit-learn's `"balanced"`. Empty classes get 1.
 ///
 /// # Errors
 /// If a sample can't be read.
 pub fn balanced_weights(split: &dyn Dataset) -> Result<Vec<f32>, DataError> {
-    let fair = split.len() as f64 / f64::from(split.classes());
+    let mean_class_size = split.len() as f64 / f64::from(split.classes());
     let weight = |samples: &Vec<u64>| match samples.len() {
         0 => 1.0,
-        count => (fair / count as f64) as f32,
+        count => (mean_class_size / count as f64) as f32,
     };
     Ok(by_class(split)?.iter().map(weight).collect())
 }
 
-/// Epochs that are as long as the split, and take as many samples of every class that has some.
+/// Class-balanced sampling: each epoch is as long as the split, and has equally many samples of
+/// every non-empty class.
 ///
-/// An epoch is a list of entries, and entry `n` of it is of class `n mod classes`. Each class goes through its samples in rounds, in another
-/// order each time, and continues in the next epoch where it stopped: in the long run all samples of a class count alike.
+/// Entry `n` of an epoch belongs to class `n mod classes`. Each class cycles through its samples,
+/// reshuffled on every pass and continuing across epochs, so in the long run its samples are used
+/// equally often.
 #[derive(Debug)]
 pub struct BalancedEpochs {
     classes: Vec<Vec<u64>>,
@@ -43,11 +45,11 @@ pub struct BalancedEpochs {
 }
 
 impl BalancedEpochs {
-    /// Those of a job with this seed.
+    /// Groups the samples of `split` by class. `seed` is the job's seed.
     ///
     /// # Errors
     /// If a sample can't be read.
-    pub fn of(split: &dyn Dataset, seed: u64) -> Result<Self, DataError> {
+    pub fn new(split: &dyn Dataset, seed: u64) -> Result<Self, DataError> {
         let mut classes = by_class(split)?;
         let unlabelled = split.len() - classes.iter().map(Vec::len).sum::<usize>();
         if unlabelled > 0 {
@@ -61,18 +63,17 @@ impl BalancedEpochs {
         })
     }
 
-    /// The sample that is entry `entry` of an epoch.
+    /// The sample index for an entry of an epoch.
     pub(crate) fn sample(&self, epoch: EpochIndex, entry: u64) -> u64 {
         let classes = self.classes.len() as u64;
         let class = entry % classes;
-        // Below the number of classes.
         let samples = &self.classes[class as usize];
-        let of_epoch = (self.entries - class).div_ceil(classes);
-        let before = u64::from(epoch.0) * of_epoch + entry / classes;
+        let entries_per_epoch = (self.entries - class).div_ceil(classes);
+        let drawn = u64::from(epoch.0) * entries_per_epoch + entry / classes;
         let count = samples.len() as u64;
-        let round = EpochIndex(u32::try_from(before / count).unwrap_or(u32::MAX));
+        let round = EpochIndex(u32::try_from(drawn / count).unwrap_or(u32::MAX));
         let order = SampleOrder::new(self.seed ^ hash_u64(class), round, count);
-        samples[order.sample_at(before % count) as usize]
+        samples[order.sample_at(drawn % count) as usize]
     }
 }
 
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rare_classes_weigh_as_much_more_as_they_are_rarer() {
+    fn class_weights_are_inversely_proportional_to_frequency() {
         let folder = tempfile::tempdir().unwrap();
         // Classes 0 and 1 have two samples, class 2 one.
         let files = write_idx_dataset(folder.path(), 5, 5, 8, 3, 1).unwrap();
@@ -93,30 +94,36 @@ mod tests {
     }
 
     #[test]
-    fn balanced_epochs_take_every_class_as_often_and_every_sample_of_it() {
+    fn balanced_epochs_use_classes_and_their_samples_equally_often() {
         let epochs = BalancedEpochs {
             classes: vec![(0..80).collect(), (80..90).collect(), vec![90]],
             entries: 91,
             seed: 7,
         };
-        let mut taken = [0; 91];
-        let mut firsts = Vec::new();
+        let mut use_counts = [0; 91];
+        let mut first_samples = Vec::new();
         for epoch in (0..8).map(EpochIndex) {
             let samples: Vec<u64> = (0..91).map(|entry| epochs.sample(epoch, entry)).collect();
-            let of = |class: std::ops::Range<u64>| {
+            let count_in = |class: std::ops::Range<u64>| {
                 let samples = samples.iter().filter(|sample| class.contains(sample));
                 samples.count()
             };
-            assert_eq!([of(0..80), of(80..90), of(90..91)], [31, 30, 30]);
+            assert_eq!(
+                [count_in(0..80), count_in(80..90), count_in(90..91)],
+                [31, 30, 30]
+            );
             samples
                 .iter()
-                .for_each(|sample| taken[*sample as usize] += 1);
-            firsts.push(samples[0]);
+                .for_each(|sample| use_counts[*sample as usize] += 1);
+            first_samples.push(samples[0]);
         }
-        // 8 x 31 of 80 samples, 8 x 30 of 10.
-        assert!(taken[..80].iter().all(|count| (3..=4).contains(count)));
-        assert!(taken[80..90].iter().all(|count| *count == 24));
-        firsts.dedup();
-        assert!(firsts.len() > 4, "each epoch has others: {firsts:?}");
+        // Over 8 epochs, class 0 has 8 x 31 draws from 80 samples, and class 1 has 8 x 30 from 10.
+        assert!(use_counts[..80].iter().all(|count| (3..=4).contains(count)));
+        assert!(use_counts[80..90].iter().all(|count| *count == 24));
+        first_samples.dedup();
+        assert!(
+            first_samples.len() > 4,
+            "each epoch has others: {first_samples:?}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! What a step asks for and what it gets.
+//! Micro-batch requests, and the [`BatchMaker`] that builds each batch from a dataset. A *position*
+//! here is an index into an epoch's sample order.
 
 use std::any::Any;
 use std::ops::Range;
@@ -11,40 +12,36 @@ use convoy_common::order::{SampleOrder, sample_hash};
 use crate::aligned::AlignedFloats;
 use crate::balance::BalancedEpochs;
 use crate::dataset::{Dataset, ImageShape};
-use crate::draws::Draws;
 use crate::error::DataError;
+use crate::sample_rng::SampleRng;
 use crate::stored::StoredImages;
 use crate::transform::{Layout, Transform};
 
-/// A label that losses leave out, as PyTorch's do.
+/// The label that losses ignore: PyTorch's default `ignore_index`.
 pub const NO_LABEL: i64 = -100;
 
-/// Keeps the draws apart from whatever else is drawn from the job's seed; the value means nothing.
-const SAMPLES: u64 = 0x51ed_270b_9e1f_6c3d;
+/// An arbitrary constant that separates this random stream from others with the job's seed.
+const SAMPLE_STREAM: u64 = 0x51ed_270b_9e1f_6c3d;
 
 /// A part of a dataset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Split {
-    /// What is trained on.
     Train,
-    /// What is evaluated on.
     Test,
-    /// The validation split, for choices such as the best checkpoint.
+    /// Used for decisions such as picking the best checkpoint.
     Validation,
 }
 
-/// One micro-batch: which positions of which epoch.
+/// Identifies one micro-batch: a range of positions in an epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRequest {
-    /// The split they belong to.
     pub split: Split,
-    /// The pass whose order applies.
+    /// Selects the sample order.
     pub epoch: EpochIndex,
     /// The job's step, counted over all epochs.
     pub step: StepIndex,
-    /// The shard they belong to.
     pub shard: ShardIndex,
-    /// Positions in the epoch's order, or samples where the ordering is sequential.
+    /// Positions in the epoch's order. With sequential ordering, these are sample indexes.
     pub positions: Range<u64>,
 }
 
@@ -57,25 +54,26 @@ pub type PinBatch = fn(&Batch, ImageShape) -> PinnedCopy;
 /// A micro-batch, ready for the device.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// What was asked for.
     pub request: BatchRequest,
-    /// Normalised pixels, image by image in the order of the positions; none where `stored` has them.
+    /// Normalised images in position order. Empty if `stored` is set.
     pub images: AlignedFloats,
-    /// The images where they are left to a GPU.
+    /// The raw images, if the rest of the transform runs on a GPU.
     pub stored: Option<StoredImages>,
-    /// Present after [`BatchMaker::pinned_by`].
+    /// Set if enabled by [`BatchMaker::with_pinning`].
     pub pinned: Option<PinnedCopy>,
-    /// How the values of an image lie.
+    /// Memory layout of each image.
     pub layout: Layout,
-    /// Classes, one per image; [`NO_LABEL`] where there is nothing to learn.
+    /// One class per image, or [`NO_LABEL`] for a sample that the loss should ignore.
     pub labels: Vec<i64>,
-    /// For each of [`Sample::fields`](crate::Sample::fields) the values of all samples, one after the other.
+    /// For each of [`Sample::fields`](crate::Sample::fields), the concatenated values of all
+    /// samples.
     pub fields: Vec<Vec<f32>>,
-    /// The samples, by their index in the split; none where images were made up.
+    /// Each sample's index in the split. Empty for synthetic images.
     pub samples: Vec<u64>,
-    /// Wrapping sum of [`sample_hash`] over the entries of the epoch, which are samples as a rule: what the accounting adds up.
+    /// Wrapping sum of [`sample_hash`] over the batch's epoch entries (sample indexes, unless
+    /// classes are balanced). Used for sample accounting.
     pub sample_hash_sum: u64,
-    /// Samples that are broken, and that a blank one stands in for.
+    /// Number of broken samples that were replaced by blank ones.
     pub skipped: u64,
 }
 
@@ -93,19 +91,19 @@ impl Batch {
     }
 }
 
-/// Which sample stands at a position.
+/// How positions in an epoch map to samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SampleOrdering {
-    /// Training: every epoch in another order, drawn from the job's seed.
+    /// For training: a different order in each epoch, derived from the job's seed.
     Shuffled {
         /// The job's seed.
         seed: u64,
     },
-    /// Evaluation: position and sample are the same.
+    /// For evaluation: the position is the sample index.
     Sequential,
 }
 
-/// The memory of a batch, used again and again.
+/// A batch's allocations, recycled for later batches.
 #[derive(Default)]
 pub(crate) struct Buffers {
     images: AlignedFloats,
@@ -127,7 +125,8 @@ impl From<Batch> for Buffers {
     }
 }
 
-/// Turns requests for one split into batches; the same request gives the same batch on every thread and worker.
+/// Turns requests for one split into batches; the same request gives the same batch on every thread
+/// and worker.
 pub struct BatchMaker {
     dataset: Arc<dyn Dataset>,
     transform: Transform,
@@ -137,7 +136,7 @@ pub struct BatchMaker {
 }
 
 impl BatchMaker {
-    /// Makes batches of `dataset`: its samples in the order `ordering`, its images through `transform`.
+    /// Creates a maker that reads `dataset` in `ordering` and applies `transform` to the images.
     ///
     /// # Errors
     /// If the transform is for images of another shape.
@@ -161,15 +160,16 @@ impl BatchMaker {
         })
     }
 
-    /// Has an epoch consist of these entries, not of each sample once. The accounting counts entries then.
+    /// Uses class-balanced epochs instead of each sample once. Sample accounting then counts epoch
+    /// entries.
     #[must_use]
-    pub fn of_epochs(self, balanced: Option<Arc<BalancedEpochs>>) -> Self {
+    pub fn with_balancing(self, balanced: Option<Arc<BalancedEpochs>>) -> Self {
         Self { balanced, ..self }
     }
 
-    /// Has the data threads pin each batch for a GPU.
+    /// Makes the data threads copy each batch to pinned memory for a GPU.
     #[must_use]
-    pub fn pinned_by(self, pin: Option<PinBatch>) -> Self {
+    pub fn with_pinning(self, pin: Option<PinBatch>) -> Self {
         Self { pin, ..self }
     }
 
@@ -178,7 +178,8 @@ impl BatchMaker {
         Batch { pinned, ..batch }
     }
 
-    /// Fills `buffers` with what `request` asks for; gives up between two samples once `stopped` is set.
+    /// Builds the requested batch in `buffers`. Checks `stopped` before each sample, and aborts if
+    /// it is set.
     pub(crate) fn make(
         &self,
         request: BatchRequest,
@@ -194,42 +195,43 @@ impl BatchMaker {
             mut fields,
             mut samples,
         } = buffers;
-        // A GPU looks bytes up in tables; floats are normalised here.
-        let leaves_the_rest = self.transform.is_left_to_a_gpu() && !self.dataset.has_floats();
-        let mut stored = leaves_the_rest.then(|| self.emptied(stored));
+        // The GPU normalises bytes with lookup tables, so float images must be normalised here.
+        let defer_to_gpu = self.transform.is_deferred_to_gpu() && !self.dataset.has_floats();
+        let mut stored = defer_to_gpu.then(|| self.cleared(stored));
         labels.clear();
         fields.iter_mut().for_each(Vec::clear);
         samples.clear();
-        // Where it takes new memory, then for one more: micro-batches differ by a sample, and the largest need not come first.
+        // Reserve one extra sample: micro-batches differ in size by one, and a larger one may come
+        // later.
         if labels.capacity() < count {
             labels.reserve_exact(count + 1);
             samples.reserve_exact(count + 1);
         }
-        // Old values stay: each is overwritten below.
-        images.resize(if leaves_the_rest { 0 } else { count * values }, values);
+        // No need to clear: every value is overwritten below.
+        images.resize(if defer_to_gpu { 0 } else { count * values }, values);
         let order = self.order_of(request.epoch);
         let (mut sample_hash_sum, mut skipped) = (0u64, 0);
-        let mut places = images.chunks_exact_mut(values);
+        let mut image_slots = images.chunks_exact_mut(values);
         for position in request.positions.clone() {
             if stopped.load(Ordering::Relaxed) {
                 return Err(DataError::Stopped);
             }
-            let (entry, index) = self.at(order.as_ref(), request.epoch, position);
-            let draws = self.draws(request.step, position);
-            let sample = self.dataset.get(index as usize, draws)?;
+            let (entry, index) = self.entry_and_sample(order.as_ref(), request.epoch, position);
+            let rng = self.sample_rng(request.step, position);
+            let sample = self.dataset.get(index as usize, rng)?;
             let (pixels, step) = (&sample.pixels, request.step);
-            match (&mut stored, places.next()) {
+            match (&mut stored, image_slots.next()) {
                 (Some(stored), _) => {
                     self.transform
                         .store(&pixels.to_bytes(), step, position, stored)
                 }
-                (None, Some(image)) => self.transform.apply_to(pixels, step, position, image),
+                (None, Some(image)) => self.transform.apply_pixels(pixels, step, position, image),
                 (None, None) => unreachable!("there is room for every image"),
             }
             labels.push(sample.label.map_or(NO_LABEL, i64::from));
-            append(&mut fields, &sample.fields);
+            append_fields(&mut fields, &sample.fields);
             samples.push(index);
-            skipped += u64::from(sample.flaws.is_skipped);
+            skipped += u64::from(sample.issues.is_skipped);
             sample_hash_sum = sample_hash_sum.wrapping_add(sample_hash(entry));
         }
         Ok(Batch {
@@ -246,15 +248,20 @@ impl BatchMaker {
         })
     }
 
-    fn emptied(&self, stored: Option<StoredImages>) -> StoredImages {
-        let mut stored = stored.unwrap_or_else(|| self.transform.stored());
+    fn cleared(&self, stored: Option<StoredImages>) -> StoredImages {
+        let mut stored = stored.unwrap_or_else(|| self.transform.new_stored_images());
         stored.pixels.clear();
         stored.placements.clear();
         stored
     }
 
-    /// The entry of the epoch at a position, and its sample.
-    fn at(&self, order: Option<&SampleOrder>, epoch: EpochIndex, position: u64) -> (u64, u64) {
+    /// Returns `(epoch entry, sample index)` for a position. They differ only with class balancing.
+    fn entry_and_sample(
+        &self,
+        order: Option<&SampleOrder>,
+        epoch: EpochIndex,
+        position: u64,
+    ) -> (u64, u64) {
         let entry = order.map_or(position, |order| order.sample_at(position));
         match &self.balanced {
             Some(epochs) => (entry, epochs.sample(epoch, entry)),
@@ -272,14 +279,16 @@ impl BatchMaker {
         if positions.start > positions.end || positions.end > samples {
             return Err(no_such_positions);
         }
-        // Below the number of samples, which is a usize.
+        // Fits: at most the number of samples, which is a usize.
         Ok((positions.end - positions.start) as usize)
     }
 
-    /// What changes a sample at random, where samples are trained on.
-    fn draws(&self, step: StepIndex, position: u64) -> Option<Draws> {
+    /// The generator for augmenting a training sample. `None` in evaluation.
+    fn sample_rng(&self, step: StepIndex, position: u64) -> Option<SampleRng> {
         match self.ordering {
-            SampleOrdering::Shuffled { seed } => Some(Draws::of(SAMPLES, seed, step, position)),
+            SampleOrdering::Shuffled { seed } => {
+                Some(SampleRng::new(SAMPLE_STREAM, seed, step, position))
+            }
             SampleOrdering::Sequential => None,
         }
     }
@@ -294,9 +303,9 @@ impl BatchMaker {
     }
 }
 
-fn append(fields: &mut Vec<Vec<f32>>, sample: &[Vec<f32>]) {
+fn append_fields(fields: &mut Vec<Vec<f32>>, sample: &[Vec<f32>]) {
     fields.resize_with(sample.len(), Vec::new);
-    for (all, values) in fields.iter_mut().zip(sample) {
-        all.extend_from_slice(values);
+    for (batch_values, values) in fields.iter_mut().zip(sample) {
+        batch_values.extend_from_slice(values);
     }
 }

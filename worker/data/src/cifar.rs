@@ -1,7 +1,8 @@
-//! CIFAR-10 and CIFAR-100 in their binary version (<https://www.cs.toronto.edu/~kriz/cifar.html>, "Binary version").
+//! CIFAR-10 and CIFAR-100 in their binary version (<https://www.cs.toronto.edu/~kriz/cifar.html>,
+//! "Binary version").
 //!
-//! A file is nothing but records of the same length: one label byte (CIFAR-100: two, coarse and fine), then the red, the
-//! green and the blue plane of an image of 32 x 32 pixels, row by row.
+//! A file is a sequence of fixed-size records: one label byte (CIFAR-100: two, coarse and fine),
+//! then the red, green and blue planes of a 32 x 32 image, row-major.
 
 #[cfg(test)]
 mod tests;
@@ -11,10 +12,10 @@ use std::path::{Path, PathBuf};
 use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
 
 use crate::dataset::{Dataset, ImageShape, Sample};
-use crate::draws::Draws;
 use crate::error::DataError;
 use crate::files;
 use crate::problem::FileProblem;
+use crate::sample_rng::SampleRng;
 use crate::storage::{FileBytes, map_plain};
 
 /// Shape of all images.
@@ -24,10 +25,8 @@ pub(crate) const CIFAR_SHAPE: ImageShape = ImageShape {
     width: 32,
 };
 
-/// Bytes of an image.
 const IMAGE_BYTES: u64 = 3 * 32 * 32;
 
-/// Which of the two datasets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CifarVersion {
     Cifar10,
@@ -76,40 +75,40 @@ impl CifarVersion {
         self.label_bytes() + IMAGE_BYTES
     }
 
-    /// Classes of the dataset; a model may have more.
-    pub(crate) fn labels(self) -> u32 {
+    /// Number of classes in the dataset; a model may have more.
+    pub(crate) fn class_count(self) -> u32 {
         match self {
             Self::Cifar10 => 10,
             Self::Cifar100 => 100,
         }
     }
 
-    fn archive(self) -> &'static str {
+    fn archive_name(self) -> &'static str {
         match self {
             Self::Cifar10 => "cifar-10-binary.tar.gz",
             Self::Cifar100 => "cifar-100-binary.tar.gz",
         }
     }
 
-    fn unpacked(self) -> &'static str {
+    fn unpacked_folder(self) -> &'static str {
         match self {
             Self::Cifar10 => "cifar-10-batches-bin",
             Self::Cifar100 => "cifar-100-binary",
         }
     }
 
-    /// The folder of the files: `folder` itself, or the one in it that the archive unpacks to. Whether there is a folder at all
-    /// is one mistake less that looks like a missing file.
+    /// Returns the folder with the data files: `folder`, or the subfolder that the archive unpacks
+    /// to. A missing `folder` gets its own error, so that it is not reported as a missing file.
     pub(crate) fn find_folder(self, folder: &Path) -> Result<PathBuf, DataError> {
         if !files::is_dir(folder) {
             return Err(DataError::NoFolder {
                 path: folder.to_path_buf(),
-                archive: self.archive(),
-                unpacked: self.unpacked(),
+                archive: self.archive_name(),
+                unpacked: self.unpacked_folder(),
             });
         }
         let has_files = |folder: &Path| files::exists(&folder.join(self.test_files()[0]));
-        let inner = folder.join(self.unpacked());
+        let inner = folder.join(self.unpacked_folder());
         let is_inner = !has_files(folder) && has_files(&inner);
         Ok(if is_inner {
             inner
@@ -119,8 +118,8 @@ impl CifarVersion {
     }
 }
 
-/// One split: the samples of its files, one file after the other. Images stay in the mapped files, labels are copied, so
-/// that the range check holds for good.
+/// One split: the concatenated samples of its files. Images stay in the mapped files. Labels are
+/// copied, so that they cannot change after their range check.
 pub(crate) struct CifarDataset {
     version: CifarVersion,
     files: Vec<RecordFile>,
@@ -130,8 +129,8 @@ pub(crate) struct CifarDataset {
 
 struct RecordFile {
     bytes: FileBytes,
-    /// Number of its first sample.
-    first: usize,
+    /// Index of the file's first sample in the split.
+    first_sample: usize,
 }
 
 impl CifarDataset {
@@ -159,13 +158,13 @@ impl CifarDataset {
 
     fn append(&mut self, path: &Path) -> Result<(), FileProblem> {
         let version = self.version;
-        let archive = version.archive();
-        // Python's files have the same names, without `.bin`.
+        let archive = version.archive_name();
+        // The Python version of the dataset has the same file names without `.bin`.
         let missing = match path.with_extension("").exists() {
             true => FileProblem::PythonVersion { archive },
             false => FileProblem::MissingInFolder {
                 archive,
-                unpacked: version.unpacked(),
+                unpacked: version.unpacked_folder(),
             },
         };
         let bytes = map_plain(path).map_err(|problem| {
@@ -180,38 +179,42 @@ impl CifarDataset {
         if actual == 0 {
             return Err(FileProblem::NoSamples);
         }
-        let beginning = bytes.slice(0, actual.min(SNIFF_BYTES as u64))?;
-        // Asked only about what is no such file: the pixels of an image may all be letters.
-        let wrong =
-            |problem| PlaceholderFile::detect(beginning).map_or(problem, FileProblem::Impostor);
+        let prefix = bytes.slice(0, actual.min(SNIFF_BYTES as u64))?;
+        // Check for other file types only after a failure: valid pixels can look like text.
+        let diagnose =
+            |problem| PlaceholderFile::detect(prefix).map_or(problem, FileProblem::Impostor);
         if actual != expected {
-            return Err(wrong(FileProblem::PartOfRecord {
+            return Err(diagnose(FileProblem::PartialRecord {
                 expected,
                 actual,
                 record_bytes,
             }));
         }
-        let first = self.labels.len();
-        let label_at = version.label_bytes() as usize - 1;
+        let first_sample = self.labels.len();
+        let label_offset = version.label_bytes() as usize - 1;
         let records = bytes.slice(0, actual)?.chunks_exact(record_bytes as usize);
-        self.labels.extend(records.map(|record| record[label_at]));
-        check_labels(&self.labels[first..], version, self.classes).map_err(wrong)?;
-        self.files.push(RecordFile { bytes, first });
+        self.labels
+            .extend(records.map(|record| record[label_offset]));
+        check_labels(&self.labels[first_sample..], version, self.classes).map_err(diagnose)?;
+        self.files.push(RecordFile {
+            bytes,
+            first_sample,
+        });
         Ok(())
     }
 }
 
 fn check_labels(labels: &[u8], version: CifarVersion, classes: u32) -> Result<(), FileProblem> {
-    let first_from = |bound: u32| labels.iter().position(|label| u32::from(*label) >= bound);
-    if let Some(record) = first_from(version.labels()) {
+    let first_at_least = |bound: u32| labels.iter().position(|label| u32::from(*label) >= bound);
+    if let Some(record) = first_at_least(version.class_count()) {
         return Err(FileProblem::NoSuchLabel {
             record,
             label: labels[record],
             format: version.name(),
-            largest: version.labels() - 1,
+            largest: version.class_count() - 1,
         });
     }
-    match first_from(classes) {
+    match first_at_least(classes) {
         Some(index) => Err(FileProblem::LabelOutOfRange {
             index,
             label: labels[index].into(),
@@ -234,17 +237,19 @@ impl Dataset for CifarDataset {
         self.classes
     }
 
-    fn get(&self, index: usize, _draws: Option<Draws>) -> Result<Sample<'_>, DataError> {
+    fn get(&self, index: usize, _rng: Option<SampleRng>) -> Result<Sample<'_>, DataError> {
         let no_such_sample = || DataError::NoSuchSample {
             index,
             samples: self.labels.len(),
         };
         let label = *self.labels.get(index).ok_or_else(no_such_sample)?;
         // The last file that starts at or before the sample; no file is empty.
-        let after = self.files.partition_point(|file| file.first <= index);
+        let after = self
+            .files
+            .partition_point(|file| file.first_sample <= index);
         let file = self.files[..after].last().ok_or_else(no_such_sample)?;
-        let record = (index - file.first) as u64 * self.version.record_bytes();
-        // Open checked the length, so that this can't fail; an error costs nothing and beats a panic.
+        let record = (index - file.first_sample) as u64 * self.version.record_bytes();
+        // Can't fail, since `open` checked the length. An error is still better than a panic.
         let pixels = file
             .bytes
             .slice(record + self.version.label_bytes(), IMAGE_BYTES)
@@ -253,7 +258,7 @@ impl Dataset for CifarDataset {
             pixels: pixels.into(),
             label: Some(label.into()),
             fields: Vec::new(),
-            flaws: crate::Flaws::default(),
+            issues: crate::SampleIssues::default(),
         })
     }
 

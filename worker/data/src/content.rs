@@ -1,11 +1,11 @@
-//! What is suspicious in samples that can be read: copies across splits, conflicting labels, blank
-//! images, masks of one value, clipped boxes, and class names that are nearly equal.
+//! Data quality checks on readable samples: duplicates across splits, conflicting labels, blank
+//! images, uniform masks, clipped boxes, and nearly equal class names.
 //!
-//! Images are compared as the network gets them in an evaluation, so a copy in another lossless
-//! format is found, and one that was compressed again is not.
+//! Images are compared after evaluation preprocessing, so a duplicate in another lossless format is
+//! found, but a recompressed one is not.
 //!
-//! **Invariant:** 24 bytes are kept of a sample, and the findings don't depend on the order in which
-//! samples are added.
+//! **Invariant:** 24 bytes are stored per sample, and the findings don't depend on the order in
+//! which samples are added.
 
 mod class_names;
 
@@ -19,24 +19,23 @@ use crate::dataset::{Pixels, Sample};
 
 pub use class_names::similar_classes;
 
-/// Examples that a finding keeps.
+/// Maximum number of examples per finding.
 const MAX_EXAMPLES: usize = 3;
 
-/// A sample of a dataset.
+/// Identifies a sample of a dataset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SampleId {
-    /// The number of its split; 0 is the training split.
+    /// Index of the split; 0 is the training split.
     pub split: u8,
     /// Its index in that split.
     pub index: u32,
 }
 
-/// Samples that have something in common.
+/// The samples affected by one kind of finding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Occurrences {
-    /// How many.
     pub count: u64,
-    /// The first of them, each with the sample that it was compared with, if any.
+    /// The first few samples, each with the one that it duplicates or conflicts with, if any.
     pub examples: Vec<(SampleId, Option<SampleId>)>,
 }
 
@@ -52,44 +51,44 @@ impl Occurrences {
 /// What a [`ContentCheck`] found.
 #[derive(Debug, Default)]
 pub struct ContentFindings {
-    /// Samples that were added.
+    /// Number of samples checked.
     pub samples: u64,
-    /// For each split, its samples whose inputs a training sample has too; none for that split itself.
-    pub copies: [Occurrences; 3],
+    /// Per split, the samples whose inputs also occur in the training split. Entry 0 is empty.
+    pub duplicates: [Occurrences; 3],
     /// Inputs that occur with different targets, each counted once.
     pub conflicts: Occurrences,
-    /// Images of one colour. They count as neither copies nor conflicts.
+    /// Single-colour images. They count as neither duplicates nor conflicts.
     pub blank: Occurrences,
     /// Images whose file ends early.
     pub truncated: Occurrences,
-    /// Samples that have a mask.
+    /// Number of samples that have a mask.
     pub with_mask: u64,
-    /// Those with a mask of one value, besides ignored pixels.
+    /// Samples whose mask has a single value, apart from ignored pixels.
     pub uniform_masks: Occurrences,
     /// Samples with boxes that reach beyond the image.
     pub clipped: Occurrences,
-    /// How many such boxes there are.
+    /// Total number of boxes that reach beyond their image.
     pub clipped_boxes: u64,
-    /// For each class, the samples in which it occurs.
+    /// For each class, the number of samples that contain it.
     pub class_counts: Vec<u64>,
 }
 
-/// Hashes of 64 bits: two of a million samples share one by chance once in 30 million datasets.
+/// 64 bits suffice: with a million samples, one dataset in 30 million has a collision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Hashes {
+struct SampleHashes {
     inputs: u64,
     sample: SampleId,
     targets: u64,
 }
 
-/// Collects samples from any thread.
+/// Accumulates findings over samples added from any thread.
 pub struct ContentCheck {
     task: Task,
-    seen: Mutex<(ContentFindings, Vec<Hashes>)>,
+    state: Mutex<(ContentFindings, Vec<SampleHashes>)>,
 }
 
 impl ContentCheck {
-    /// For the samples of a network with this task, which may be [`Task::classifier`].
+    /// `task` is the network's task, which may be [`Task::classifier`].
     #[must_use]
     pub fn new(task: Task) -> Self {
         let findings = ContentFindings {
@@ -98,23 +97,23 @@ impl ContentCheck {
         };
         Self {
             task,
-            seen: Mutex::new((findings, Vec::new())),
+            state: Mutex::new((findings, Vec::new())),
         }
     }
 
-    /// Looks at a sample that is not augmented.
+    /// Checks one sample, which must not be augmented.
     pub fn add(&self, id: SampleId, sample: &Sample<'_>) {
         let pixels = pixel_bytes(sample);
         let is_blank = !self.task.without_image && is_uniform(&pixels, self.task.images);
         let (inputs, targets) = self.hashes(sample, &pixels);
         let (classes, is_mask_uniform) = (self.classes(sample), self.is_mask_uniform(sample));
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let (findings, hashes) = &mut *seen;
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let (findings, hashes) = &mut *state;
         findings.samples += 1;
         if is_blank {
             findings.blank.add(id, None);
         } else {
-            hashes.push(Hashes {
+            hashes.push(SampleHashes {
                 inputs,
                 sample: id,
                 targets,
@@ -124,9 +123,9 @@ impl ContentCheck {
         if is_mask_uniform == Some(true) {
             findings.uniform_masks.add(id, None);
         }
-        if sample.flaws.clipped_boxes > 0 {
+        if sample.issues.clipped_boxes > 0 {
             findings.clipped.add(id, None);
-            findings.clipped_boxes += u64::from(sample.flaws.clipped_boxes);
+            findings.clipped_boxes += u64::from(sample.issues.clipped_boxes);
         }
         for class in classes {
             if let Some(count) = findings.class_counts.get_mut(class) {
@@ -135,28 +134,28 @@ impl ContentCheck {
         }
     }
 
-    /// Records a sample that [`Dataset::is_truncated`](crate::Dataset::is_truncated).
+    /// Records a sample for which [`Dataset::is_truncated`](crate::Dataset::is_truncated) is true.
     pub fn add_truncated(&self, id: SampleId) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.0.truncated.add(id, None);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.0.truncated.add(id, None);
     }
 
-    /// Compares all samples with each other.
+    /// Finds duplicates and conflicts, and returns all findings.
     #[must_use]
     pub fn finish(self) -> ContentFindings {
-        let seen = self.seen.into_inner();
-        let (mut findings, mut hashes) = seen.unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.into_inner();
+        let (mut findings, mut hashes) = state.unwrap_or_else(PoisonError::into_inner);
         hashes.sort_unstable();
-        for equal in hashes.chunk_by(|one, other| one.inputs == other.inputs) {
-            // A training sample, if there is one among them.
-            let first = equal[0];
+        for group in hashes.chunk_by(|entry, other| entry.inputs == other.inputs) {
+            // Training samples sort first.
+            let first = group[0];
             if first.sample.split == 0 {
-                for copy in equal.iter().filter(|one| one.sample.split > 0) {
-                    let copies = &mut findings.copies[usize::from(copy.sample.split)];
-                    copies.add(copy.sample, Some(first.sample));
+                for duplicate in group.iter().filter(|entry| entry.sample.split > 0) {
+                    let duplicates = &mut findings.duplicates[usize::from(duplicate.sample.split)];
+                    duplicates.add(duplicate.sample, Some(first.sample));
                 }
             }
-            if let Some(other) = equal.iter().find(|one| one.targets != first.targets) {
+            if let Some(other) = group.iter().find(|entry| entry.targets != first.targets) {
                 findings.conflicts.add(first.sample, Some(other.sample));
             }
         }
@@ -172,13 +171,13 @@ impl ContentCheck {
         targets.map(|(field, values)| (&field.kind, values.as_slice()))
     }
 
-    /// Of the image with all other inputs, and of the targets.
+    /// Returns `(hash of the image and other inputs, hash of the targets)`.
     fn hashes(&self, sample: &Sample<'_>, pixels: &[u8]) -> (u64, u64) {
-        let chain = |all: u64, next: u64| mix(all.wrapping_add(1)) ^ next;
+        let chain = |combined: u64, next: u64| mix(combined.wrapping_add(1)) ^ next;
         let inputs = sample.fields.iter().take(self.task.inputs.len());
         let inputs = inputs.map(|values| hash_values(values));
         let targets = self.targets(sample).map(|(kind, values)| match kind {
-            // In any order.
+            // Summed, so that the order of the boxes does not matter.
             FieldKind::Boxes { .. } => boxes(values).map(hash_values).fold(0, u64::wrapping_add),
             // An image may have several captions.
             FieldKind::Text { .. } | FieldKind::View => 0,
@@ -193,21 +192,21 @@ impl ContentCheck {
         (inputs.fold(hash(pixels), chain), targets.fold(label, chain))
     }
 
-    /// Those that occur in its targets, each once.
+    /// The distinct classes in the sample's targets.
     fn classes(&self, sample: &Sample<'_>) -> Vec<usize> {
         let mut classes = Vec::from_iter(sample.label.map(|label| label as usize));
-        let known = |value: f32| (value >= 0.0).then_some(value as usize);
+        let to_class = |value: f32| (value >= 0.0).then_some(value as usize);
         for (kind, values) in self.targets(sample) {
             match kind {
                 FieldKind::Class | FieldKind::Mask { .. } => {
-                    let runs = values.chunk_by(|one, next| one == next);
-                    classes.extend(runs.filter_map(|run| known(run[0])));
+                    let runs = values.chunk_by(|previous, next| previous == next);
+                    classes.extend(runs.filter_map(|run| to_class(run[0])));
                 }
                 FieldKind::Classes => {
-                    classes.extend((0..values.len()).filter(|at| values[*at] > 0.0))
+                    classes.extend((0..values.len()).filter(|index| values[*index] > 0.0))
                 }
                 FieldKind::Boxes { .. } => {
-                    classes.extend(boxes(values).filter_map(|row| known(row[4])))
+                    classes.extend(boxes(values).filter_map(|row| to_class(row[4])))
                 }
                 FieldKind::Instances { .. }
                 | FieldKind::Text { .. }
@@ -227,28 +226,32 @@ impl ContentCheck {
         let masks = masks.filter(|(kind, _)| {
             matches!(kind, FieldKind::Mask { .. } | FieldKind::Instances { .. })
         });
-        let each = masks.filter_map(|(_, values)| {
-            let mut known = values.iter().filter(|value| **value != MISSING);
-            let first = known.next()?;
-            Some(known.all(|value| value == first))
+        let results = masks.filter_map(|(_, values)| {
+            let mut labelled = values.iter().filter(|value| **value != MISSING);
+            let first = labelled.next()?;
+            Some(labelled.all(|value| value == first))
         });
-        each.reduce(|one, other| one || other)
+        results.reduce(|a, b| a || b)
     }
 }
 
-/// Plane by plane, with as many bytes for each value.
+/// The raw bytes of the image, plane by plane, with a fixed number of bytes per value.
 fn pixel_bytes<'a>(sample: &'a Sample<'_>) -> Cow<'a, [u8]> {
     match &sample.pixels {
         Pixels::Bytes(bytes) => Cow::Borrowed(bytes),
-        Pixels::Floats(floats) => floats.iter().flat_map(|one| one.to_le_bytes()).collect(),
+        Pixels::Floats(floats) => floats
+            .iter()
+            .flat_map(|value| value.to_le_bytes())
+            .collect(),
     }
 }
 
 fn is_uniform(pixels: &[u8], [channels, height, width]: [usize; 3]) -> bool {
     let plane = pixels.len() / channels;
-    let value = plane / (height * width);
+    let value_bytes = plane / (height * width);
     let mut planes = pixels.chunks_exact(plane);
-    height * width > 1 && planes.all(|plane| plane[value..] == plane[..plane.len() - value])
+    height * width > 1
+        && planes.all(|plane| plane[value_bytes..] == plane[..plane.len() - value_bytes])
 }
 
 fn boxes(values: &[f32]) -> impl Iterator<Item = &[f32]> {

@@ -1,25 +1,23 @@
-//! What a split of a dataset looks like to the rest, whatever its format.
+//! The [`Dataset`] trait, a format-independent interface to one split, and the samples that it
+//! returns.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use crate::draws::Draws;
 use crate::error::DataError;
+use crate::sample_rng::SampleRng;
 
-/// Shape of the images of a dataset, all alike.
+/// The shape shared by all images of a dataset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ImageShape {
-    /// Colour planes.
     pub channels: usize,
-    /// Rows.
     pub height: usize,
-    /// Columns.
     pub width: usize,
 }
 
 impl ImageShape {
-    /// Values of one image: channels times height times width.
+    /// Number of values in one image: channels times height times width.
     #[must_use]
     pub fn values(&self) -> usize {
         self.channels * self.height * self.width
@@ -32,12 +30,12 @@ impl fmt::Display for ImageShape {
     }
 }
 
-/// The values of an image: channel by channel, row by row, as many as [`ImageShape::values`] says.
+/// An image's [`ImageShape::values`] values, in planar (CHW) order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Pixels<'a> {
     /// 0 is black and 255 white.
     Bytes(Cow<'a, [u8]>),
-    /// 0 is black and 1 white; values may lie beyond both.
+    /// 0 is black and 1 white; values may be outside that range.
     Floats(Vec<f32>),
 }
 
@@ -64,7 +62,7 @@ impl Pixels<'_> {
             Self::Bytes(bytes) => Cow::Borrowed(bytes),
             Self::Floats(floats) => floats
                 .iter()
-                .map(|one| (255.0 * one).round() as u8)
+                .map(|value| (255.0 * value).round() as u8)
                 .collect(),
         }
     }
@@ -82,25 +80,25 @@ impl<'a> From<&'a [u8]> for Pixels<'a> {
     }
 }
 
-/// One sample, its pixels as they are stored or nearly so.
+/// One sample, with its pixels not yet normalised.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample<'a> {
-    /// Its image.
     pub pixels: Pixels<'a>,
-    /// Class, below [`Dataset::classes`]; none for a sample that can't be read, from which nothing is learned.
+    /// Class index, below [`Dataset::classes`]. `None` for an unreadable sample, which the loss
+    /// ignores.
     pub label: Option<u32>,
-    /// The values of each of [`Task::fields`](convoy_common::task::Task::fields), where the network declares any.
+    /// The values of each of [`Task::fields`](convoy_common::task::Task::fields), if the network
+    /// declares any.
     pub fields: Vec<Vec<f32>>,
-    /// What was wrong with it.
-    pub flaws: Flaws,
+    pub issues: SampleIssues,
 }
 
-/// What reading a sample had to make up for.
+/// Problems that were worked around while reading a sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Flaws {
-    /// It can't be read, and a blank sample stands in for it (`data.on_broken = "skip"`).
+pub struct SampleIssues {
+    /// The sample was unreadable and replaced by a blank one (`data.on_broken = "skip"`).
     pub is_skipped: bool,
-    /// Its boxes that reach beyond its image.
+    /// Number of boxes that extended beyond the image.
     pub clipped_boxes: u32,
 }
 
@@ -125,23 +123,24 @@ pub trait Dataset: Send + Sync {
     /// Number of classes; every label is below it.
     fn classes(&self) -> u32;
 
-    /// Names of the classes in the order of their labels; none where the data name none.
+    /// Class names in label order. Empty if the dataset has no names.
     fn class_names(&self) -> &[String] {
         &[]
     }
 
-    /// What its user should know about it, a sentence each.
+    /// Messages about the dataset for the user, one sentence each.
     fn notes(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Sample `index`, `0 <= index < len()`. To be trained on, it may be changed at random by `draws`; else it is always the same.
+    /// Reads sample `index`. With `rng` (in training) it may be randomly augmented; otherwise it is
+    /// always the same.
     ///
     /// # Errors
     /// If there is no such sample or it can't be read.
-    fn get(&self, index: usize, draws: Option<Draws>) -> Result<Sample<'_>, DataError>;
+    fn get(&self, index: usize, rng: Option<SampleRng>) -> Result<Sample<'_>, DataError>;
 
-    /// The class of sample `index`, as far as it is known without its pixels.
+    /// The label of sample `index`, as far as it is known without decoding the image.
     ///
     /// # Errors
     /// As [`Dataset::get`].
@@ -149,20 +148,21 @@ pub trait Dataset: Send + Sync {
         Ok(self.get(index, None)?.label)
     }
 
-    /// The image file of a sample, where it has one.
+    /// The sample's image file, if it has one.
     fn path(&self, _index: usize) -> Option<PathBuf> {
         None
     }
 
-    /// Whether a sample's file ends early, so that [`Dataset::get`] makes up a part of its image.
-    /// It reads the whole file: it is for commands that check data.
+    /// Whether the sample's file is truncated, so that [`Dataset::get`] fills in part of the image.
+    /// Reads the whole file, so use it only in commands that check data.
     fn is_truncated(&self, _index: usize) -> bool {
         false
     }
 
     /// Visits the files that [`Dataset::get`] reads, beyond those that were opened with the split.
-    fn each_file(&self, _visit: &mut dyn FnMut(&Path)) {}
+    fn for_each_file(&self, _visit: &mut dyn FnMut(&Path)) {}
 
-    /// BLAKE3 over what identifies the split without reading every pixel: headers, lengths and labels.
+    /// BLAKE3 over what identifies the split without reading every pixel: headers, lengths and
+    /// labels.
     fn index_hash(&self) -> [u8; 32];
 }

@@ -1,4 +1,4 @@
-//! What can be wrong with data: which file, which numbers, what to do.
+//! The data crate's error type. Messages name the file, the offending values and a fix.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,28 +12,24 @@ use crate::problem::FileProblem;
 /// Why a dataset can't be opened or a batch can't be prepared.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
-    /// A [`PathPolicy`](crate::PathPolicy) gave this reason against a file.
+    /// A [`PathPolicy`](crate::PathPolicy) denied access to a file, for this reason.
     #[error("{0}")]
     NotAllowed(String),
-    /// Keys that place whole images, in a classifier's spec.
+    /// A classifier's spec sets options that apply only to other tasks.
     #[error(
         "data.letterbox, data.augment.scale_jitter and data.augment.mosaic are for boxes, masks and other targets, and this network is a classifier: leave them out, and use data.augment.random_resized_crop"
     )]
     NotForClassifiers,
-    /// Balanced sampling would never take them.
+    /// Some samples have no label, so balanced sampling would never pick them.
     #[error(
         "training.balance_classes = \"sampling\" needs a class for every sample, and {unlabelled} have none: label them, or leave the key out"
     )]
-    Unlabelled {
-        /// How many.
-        unlabelled: usize,
-    },
-    /// Skipping would leave nothing of a split.
+    Unlabelled { unlabelled: usize },
+    /// Every sample that was tried in a split is broken.
     #[error(
         "data.on_broken = \"skip\" leaves nothing of the {split} split: {tried} of its {samples} samples were tried, and all are broken. \
          One is {path:?}: {defect}. Repair the files; `convoy validate` names them all"
     )]
-    #[expect(missing_docs, reason = "the message says what they are")]
     AllSkipped {
         split: &'static str,
         tried: usize,
@@ -41,61 +37,53 @@ pub enum DataError {
         path: PathBuf,
         defect: Box<Defect>,
     },
-    /// One file is wrong by itself.
+    /// A file named in the job spec is invalid.
     #[error(
         "{key} = {path:?}: {problem}",
         path = redacted_path(.path)
     )]
     File {
-        /// Where the job spec names it.
+        /// The spec key that names the file.
         key: &'static str,
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         #[source]
         problem: FileProblem,
     },
-    /// One file of a folder is wrong by itself.
+    /// A file in `data.folder` is invalid.
     #[error(
         "{path:?}, of data.folder: {problem}",
         path = redacted_path(.path)
     )]
     FileOfFolder {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         #[source]
         problem: FileProblem,
     },
-    /// There is no folder.
+    /// `data.folder` does not exist.
     #[error(
         "data.folder = {path:?}: there is no such folder; it must be the one that {archive} unpacks to, {unpacked}",
         path = redacted_path(.path)
     )]
     NoFolder {
-        /// As the job spec names it.
+        /// The path from the job spec.
         path: PathBuf,
         /// Name of the dataset's archive.
         archive: &'static str,
-        /// Name of the folder in it.
+        /// Name of the folder that the archive unpacks to.
         unpacked: &'static str,
     },
-    /// Two files that belong together don't.
+    /// An image file and its label file have different sample counts.
     #[error(
         "{images_path:?} holds {images} images but {labels_path:?} holds {labels} labels: they do not belong together; \
          check the paths under [data]"
     )]
     CountsDiffer {
-        /// File of the images.
         images_path: PathBuf,
-        /// How many.
         images: u64,
-        /// File of the labels.
         labels_path: PathBuf,
-        /// How many.
         labels: u64,
     },
-    /// Something is wrong with images that are files of their own.
+    /// An error in a dataset of individual image files.
     #[error(transparent)]
     Images(#[from] ImagesError),
     /// The two splits have images of different shapes.
@@ -104,37 +92,31 @@ pub enum DataError {
          check the paths under [data]"
     )]
     SplitShapesDiffer {
-        /// File of the training images.
         train_path: PathBuf,
-        /// Their shape.
         train: ImageShape,
-        /// File of the test images.
         test_path: PathBuf,
-        /// Their shape.
         test: ImageShape,
     },
-    /// `mean` or `std` has another number of values than the images have channels.
+    /// `mean` or `std` does not have one value per channel.
     #[error(
         "{key} has {values} values, but the images have {channels} channels: give one value per channel"
     )]
     ChannelsDiffer {
         /// `data.mean` or `data.std`.
         key: &'static str,
-        /// How many values it has.
         values: usize,
         /// Channels of the images.
         channels: usize,
     },
-    /// `mean` or `std` can't be computed with.
+    /// `mean` or `std` has an invalid value.
     #[error(
         "{key}[{channel}] = {value} can't be used: means must be finite, standard deviations finite and above 0"
     )]
     BadNormalisation {
         /// `data.mean` or `data.std`.
         key: &'static str,
-        /// Which channel, from 0.
+        /// Zero-based channel index.
         channel: usize,
-        /// Its value.
         value: f32,
     },
     /// A crop could miss the image altogether.
@@ -148,55 +130,43 @@ pub enum DataError {
         /// Shape of the images.
         shape: ImageShape,
     },
-    /// The transform was made for images of another shape.
+    /// The transform and the dataset have different image shapes.
     #[error(
         "the transform is made for images of {transform}, the dataset holds images of {dataset}"
     )]
     TransformShapeDiffers {
-        /// What the transform takes.
         transform: ImageShape,
-        /// What the dataset has.
         dataset: ImageShape,
     },
-    /// There is no such sample.
+    /// The sample index is out of range.
     #[error("sample {index} was asked for, but there are only {samples}")]
-    NoSuchSample {
-        /// The one asked for, from 0.
-        index: usize,
-        /// How many there are.
-        samples: usize,
-    },
-    /// A request goes beyond the dataset.
+    NoSuchSample { index: usize, samples: usize },
+    /// A batch request is out of range.
     #[error("positions {start}..{end} were asked for, but the dataset has only {samples} samples")]
     NoSuchPositions {
         /// First position.
         start: u64,
         /// One past the last position.
         end: u64,
-        /// How many samples there are.
         samples: u64,
     },
-    /// The operating system gave no thread.
+    /// A data thread could not be spawned.
     #[error("cannot start data thread {index} of {threads}: {source}")]
     NoThread {
-        /// Which, from 0.
         index: usize,
-        /// How many were wanted.
         threads: usize,
-        /// Why.
         source: io::Error,
     },
-    /// Our own mistake, kept from becoming a hang.
+    /// A data thread panicked. Reported as an error so that the consumer does not hang.
     #[error(
         "a data thread panicked while {doing}: {message}; this is a bug in Convoy, please report it"
     )]
     Panicked {
-        /// What it was doing.
+        /// What the thread was doing.
         doing: String,
-        /// What the panic said.
         message: String,
     },
-    /// The pipeline was dropped while this batch was prepared; nobody is left to see it.
+    /// The pipeline was dropped while the batch was being prepared. Never reaches a caller.
     #[error("the pipeline was stopped")]
     Stopped,
 }

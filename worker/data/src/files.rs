@@ -1,9 +1,10 @@
-//! Where readers get their files: from the disk as it is, or from a job's pinned list.
+//! File access for dataset readers: either directly from disk, or through a job's *pinned list*,
+//! the fixed set of files recorded for the job.
 //!
-//! Readers call the functions of this module in place of `std::fs`. What these do is set for a
-//! thread by [`Files::scope`], as a subscriber is for `tracing`. To pin a data set, it is opened
-//! once while every answer is recorded. Opened from that list later, it has the same samples,
-//! whatever was added to its folders. An archive may stand for a folder.
+//! Readers call this module's functions instead of `std::fs`. [`Files::scope`] selects the source
+//! for the current thread, like a `tracing` subscriber. To pin a dataset, it is opened once with
+//! every access recorded. Opening it from that list later gives the same samples, even if files
+//! were added to its folders. Archives can be read as folders.
 
 pub(crate) mod archive;
 pub(crate) mod audit;
@@ -25,7 +26,7 @@ use self::archive::{Archive, Format};
 use self::audit::Audit;
 use self::guard::Guard;
 use crate::error::DataError;
-use crate::images::Budget;
+use crate::images::CacheBudget;
 use crate::splits::{Splits, open_for};
 
 pub use self::guard::PathPolicy;
@@ -35,23 +36,23 @@ thread_local! {
     static CURRENT: RefCell<Files> = RefCell::default();
 }
 
-/// A source of files; by default the disk. Clones are the same one.
+/// A source of files; by default the disk. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     shared: Arc<Shared>,
     archives: Option<Arc<Archives>>,
     audit: Option<Arc<Audit>>,
     guard: Option<Arc<Guard>>,
-    /// See [`audit::refuse`].
+    /// See [`audit::reject_if_strict`].
     is_strict: bool,
-    /// Shared by the datasets that are opened from it; by default nothing.
-    pub(crate) image_budget: Budget,
+    /// Memory for decoded images, shared by all datasets opened from this source. Zero by default.
+    pub(crate) image_budget: CacheBudget,
 }
 
-/// The archives that stand for folders, each indexed when it is first looked into.
+/// The archives that are read as folders. Each is indexed on first access.
 #[derive(Debug)]
 struct Archives {
-    /// Zip archives always do, and those that a reader unpacked.
+    /// Whether tar archives count. Zip archives and those unpacked by a reader always do.
     includes_tar: bool,
     indexes: Mutex<BTreeMap<PathBuf, Arc<Archive>>>,
 }
@@ -67,25 +68,25 @@ impl From<Shared> for Files {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Answers for all paths; while recording, only for those that were downloaded.
+    /// If set, serves all paths. While recording, serves only the downloaded files.
     pinned: Option<PinnedFiles>,
-    /// What was asked of the disk, while recording.
-    seen: Option<Mutex<BTreeMap<Vec<u8>, Seen>>>,
-    /// Where the files lie that readers unpacked, by the names that they gave them.
+    /// The paths accessed on disk. `Some` only while recording.
+    recorded: Option<Mutex<BTreeMap<Vec<u8>, PathUse>>>,
+    /// Maps the logical path of each file that a reader unpacked to its real location.
     unpacked: Mutex<BTreeMap<PathBuf, PathBuf>>,
     progress: Arc<Progress>,
 }
 
-/// What a reader found at a path; a later case replaces an earlier one.
+/// What a reader found at a path. In a recording, later variants override earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Seen {
+pub(crate) enum PathUse {
     Folder,
-    Unread,
-    Read,
+    UnreadFile,
+    ReadFile,
 }
 
 impl Files {
-    /// The files of a list, or else those on the disk. Work on them counts as `progress`.
+    /// Reads from `pinned` if given, otherwise from disk. File activity advances `progress`.
     #[must_use]
     pub fn new(pinned: Option<PinnedFiles>, progress: Arc<Progress>) -> Self {
         Self::from(Shared {
@@ -95,20 +96,20 @@ impl Files {
         })
     }
 
-    /// The disk beside what was `downloaded`, with a record of what is asked of it.
+    /// Reads from disk and from the `downloaded` files, and records every disk access.
     pub(crate) fn recording(downloaded: PinnedFiles, progress: Arc<Progress>) -> Self {
         Self::from(Shared {
             pinned: Some(downloaded),
-            seen: Some(Mutex::default()),
+            recorded: Some(Mutex::default()),
             progress,
             ..Shared::default()
         })
     }
 
-    /// As [`open_for`], from this source. With a list, its paths replace those of `spec`.
+    /// Runs [`open_for`] on this source. A pinned list's root paths replace those in `spec`.
     ///
     /// # Errors
-    /// As there.
+    /// See [`open_for`].
     pub fn open(
         &self,
         spec: &DataSpec,
@@ -127,17 +128,17 @@ impl Files {
         self.scope(|| open_for(&spec, classes, task))
     }
 
-    /// The same files. Datasets that are opened from them keep so many bytes of decoded images, all
-    /// splits together.
+    /// Lets datasets opened from the result cache up to `bytes` of decoded images, across all
+    /// splits.
     #[must_use]
     pub fn with_image_cache(&self, bytes: u64) -> Self {
         Self {
-            image_budget: Budget::new(bytes),
+            image_budget: CacheBudget::new(bytes),
             ..self.clone()
         }
     }
 
-    /// The same files, with archives as folders.
+    /// Treats archives as folders.
     #[must_use]
     pub fn with_archives(self, includes_tar: bool) -> Self {
         let archives = Archives {
@@ -150,7 +151,7 @@ impl Files {
         }
     }
 
-    /// The same files, of which readers refuse what they would misread.
+    /// Makes readers reject data that they would otherwise misread.
     pub(crate) fn strict(self, is_strict: bool) -> Self {
         Self {
             is_strict: self.is_strict || is_strict,
@@ -158,16 +159,16 @@ impl Files {
         }
     }
 
-    /// The archive that `path` is or lies in, and the name within it.
-    pub(crate) fn archive_around(&self, path: &Path) -> Option<(PathBuf, PathBuf)> {
+    /// If `path` is an archive or inside one, returns the archive's path and the name within it.
+    pub(crate) fn enclosing_archive(&self, path: &Path) -> Option<(PathBuf, PathBuf)> {
         let archives = self.archives.as_ref()?;
-        let is_archive = |above: &&Path| {
-            let is_unpacked = || locked(&self.shared.unpacked).contains_key(*above);
-            Format::from_path(above).is_some_and(|format| {
+        let is_archive = |ancestor: &&Path| {
+            let is_unpacked = || locked(&self.shared.unpacked).contains_key(*ancestor);
+            Format::from_path(ancestor).is_some_and(|format| {
                 is_unpacked()
                     || (format == Format::Zip || archives.includes_tar)
-                        && (locked(&archives.indexes).contains_key(*above)
-                            || self.look_outside(above) == Some(Seen::Unread))
+                        && (locked(&archives.indexes).contains_key(*ancestor)
+                            || self.stat_outside_archives(ancestor) == Some(PathUse::UnreadFile))
             })
         };
         let archive = path.ancestors().filter(is_archive).last()?;
@@ -175,25 +176,28 @@ impl Files {
         Some((archive.to_path_buf(), name))
     }
 
-    /// Passes on the files that lie in no archive, which is a file of its own in a list.
+    /// Wraps `visit` to skip paths inside archives, since a pinned list has each archive as a
+    /// single file.
     pub(crate) fn outside_archives<'a>(
         &'a self,
         visit: &'a mut dyn FnMut(&Path),
     ) -> impl FnMut(&Path) + 'a {
         move |path| {
-            if self.archive_around(path).is_none() {
+            if self.enclosing_archive(path).is_none() {
                 visit(path);
             }
         }
     }
 
-    fn member(&self, path: &Path) -> io::Result<Option<(Arc<Archive>, PathBuf)>> {
-        let Some(((path, name), archives)) = self.archive_around(path).zip(self.archives.as_ref())
+    /// Like `enclosing_archive`, but returns the archive's index, building it on first use.
+    fn archive_entry(&self, path: &Path) -> io::Result<Option<(Arc<Archive>, PathBuf)>> {
+        let Some(((path, name), archives)) =
+            self.enclosing_archive(path).zip(self.archives.as_ref())
         else {
             return Ok(None);
         };
-        if let Some(known) = locked(&archives.indexes).get(&path) {
-            return Ok(Some((Arc::clone(known), name)));
+        if let Some(existing) = locked(&archives.indexes).get(&path) {
+            return Ok(Some((Arc::clone(existing), name)));
         }
         let format = Format::from_path(&path).unwrap_or(Format::Zip);
         let archive = Arc::new(Archive::open(locate(&path)?, format)?);
@@ -201,19 +205,19 @@ impl Files {
         Ok(Some((archive, name)))
     }
 
-    /// A folder or a regular file that is in no archive.
-    fn look_outside(&self, path: &Path) -> Option<Seen> {
-        let seen = |is_folder| match is_folder {
-            true => Seen::Folder,
-            false => Seen::Unread,
+    /// Whether `path` is a folder or a regular file, without treating archives as folders.
+    fn stat_outside_archives(&self, path: &Path) -> Option<PathUse> {
+        let to_usage = |is_folder| match is_folder {
+            true => PathUse::Folder,
+            false => PathUse::UnreadFile,
         };
-        if let Some(pinned) = self.list_for(path) {
-            return Some(seen(pinned.list().find(path)? == EntryKind::Folder));
+        if let Some(pinned) = self.pinned_list_for(path) {
+            return Some(to_usage(pinned.list().find(path)? == EntryKind::Folder));
         }
-        let found = fs::metadata(path).ok();
-        let found = found.filter(|found| found.is_dir() || found.is_file())?;
-        self.note(path, seen(found.is_dir()));
-        Some(seen(found.is_dir()))
+        let metadata = fs::metadata(path).ok();
+        let metadata = metadata.filter(|metadata| metadata.is_dir() || metadata.is_file())?;
+        self.record_use(path, to_usage(metadata.is_dir()));
+        Some(to_usage(metadata.is_dir()))
     }
 
     /// The source of this thread.
@@ -233,7 +237,7 @@ impl Files {
         work()
     }
 
-    /// Whether addresses have yet to be downloaded.
+    /// Whether there is no pinned list, so that URLs still have to be downloaded.
     pub(crate) fn is_disk(&self) -> bool {
         self.shared.pinned.is_none()
     }
@@ -242,24 +246,26 @@ impl Files {
         &self.shared.progress
     }
 
-    /// Adds to the record, if there is one and `path` is on the disk.
-    pub(crate) fn note(&self, path: &Path, how: Seen) {
-        if let Some(seen) = self.shared.seen.as_ref().filter(|_| path.is_absolute()) {
-            let mut seen = locked(seen);
-            let known = seen.entry(entry_name(path)).or_insert(how);
-            *known = how.max(*known);
+    /// Records an access, if recording is on and `path` is on disk.
+    pub(crate) fn record_use(&self, path: &Path, usage: PathUse) {
+        if let Some(recorded) = self.shared.recorded.as_ref().filter(|_| path.is_absolute()) {
+            let mut recorded = locked(recorded);
+            let existing = recorded.entry(entry_name(path)).or_insert(usage);
+            *existing = usage.max(*existing);
         }
     }
 
-    pub(crate) fn take_record(&self) -> BTreeMap<Vec<u8>, Seen> {
-        let seen = self.shared.seen.as_ref();
-        seen.map_or_else(BTreeMap::new, |seen| std::mem::take(&mut *locked(seen)))
+    pub(crate) fn take_record(&self) -> BTreeMap<Vec<u8>, PathUse> {
+        let recorded = self.shared.recorded.as_ref();
+        recorded.map_or_else(BTreeMap::new, |recorded| {
+            std::mem::take(&mut *locked(recorded))
+        })
     }
 
-    /// The list that answers for `path`. Names of downloads are not absolute.
-    fn list_for(&self, path: &Path) -> Option<&PinnedFiles> {
+    /// The pinned list that serves `path`, if any. Downloaded files have relative paths.
+    fn pinned_list_for(&self, path: &Path) -> Option<&PinnedFiles> {
         let _ = self.shared.progress.advance(0);
-        let is_recorded = self.shared.seen.is_some() && path.is_absolute();
+        let is_recorded = self.shared.recorded.is_some() && path.is_absolute();
         self.shared.pinned.as_ref().filter(|_| !is_recorded)
     }
 }
@@ -268,61 +274,65 @@ fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Counts as progress of a long loop.
+/// Signals that a long-running loop is still making progress.
 ///
 /// # Errors
 /// If the work was cancelled.
-pub(crate) fn advance() -> io::Result<()> {
+pub(crate) fn report_progress() -> io::Result<()> {
     CURRENT.with_borrow(|files| files.progress().advance(0).map_err(io::Error::other))
 }
 
 pub(crate) fn is_dir(path: &Path) -> bool {
-    look(path) == Some(Seen::Folder)
+    stat(path) == Some(PathUse::Folder)
 }
 
 pub(crate) fn is_file(path: &Path) -> bool {
-    look(path) == Some(Seen::Unread)
+    stat(path) == Some(PathUse::UnreadFile)
 }
 
 pub(crate) fn exists(path: &Path) -> bool {
-    look(path).is_some() || (Files::current().is_disk() && path.exists())
+    stat(path).is_some() || (Files::current().is_disk() && path.exists())
 }
 
-/// A folder or a regular file.
-fn look(path: &Path) -> Option<Seen> {
+/// Whether `path` is a folder or a regular file. `None` if it is neither.
+fn stat(path: &Path) -> Option<PathUse> {
     let files = Files::current();
-    match files.member(path).ok()? {
-        Some((archive, name)) if archive.has_file(&name) => Some(Seen::Unread),
-        Some((archive, name)) => archive.children(&name).map(|_| Seen::Folder),
-        None => files.look_outside(path),
+    match files.archive_entry(path).ok()? {
+        Some((archive, name)) if archive.has_file(&name) => Some(PathUse::UnreadFile),
+        Some((archive, name)) => archive.children(&name).map(|_| PathUse::Folder),
+        None => files.stat_outside_archives(path),
     }
 }
 
-/// Indexes the archive that `path` is or lies in, if there is one.
+/// Indexes the archive at or containing `path`, if there is one.
 ///
 /// # Errors
-/// If it is damaged: other functions would only find nothing in it.
+/// If the archive is corrupt. Functions such as `is_file` would just find nothing in it.
 pub(crate) fn check_archive(path: &Path) -> io::Result<()> {
-    Files::current().member(path).map(drop)
+    Files::current().archive_entry(path).map(drop)
 }
 
-/// Those names in `folder` that `keep` accepts, each with whether it is a folder.
+/// Lists the entries of `folder` that `keep` accepts, as `(name, is_folder)`.
 pub(crate) fn entries(
     folder: &Path,
     keep: impl Fn(&Path, bool) -> bool,
 ) -> io::Result<Vec<(PathBuf, bool)>> {
     let files = Files::current();
-    advance()?;
-    if let Some((archive, name)) = files.member(folder)? {
+    report_progress()?;
+    if let Some((archive, name)) = files.archive_entry(folder)? {
         let children = archive.children(&name).ok_or(io::ErrorKind::NotFound)?;
-        let kept = children.iter().filter(|(name, is)| keep(name, **is));
-        return Ok(kept.map(|(name, is)| (name.clone(), *is)).collect());
+        let kept = children
+            .iter()
+            .filter(|(name, is_subfolder)| keep(name, **is_subfolder));
+        return Ok(kept
+            .map(|(name, is_subfolder)| (name.clone(), *is_subfolder))
+            .collect());
     }
     let folder = match folder.as_os_str().is_empty() {
         true => Path::new("."),
         false => folder,
     };
-    if let Some(pinned) = files.list_for(folder) {
+    if let Some(pinned) = files.pinned_list_for(folder) {
         if !is_dir(folder) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -331,58 +341,60 @@ pub(crate) fn entries(
             .filter(|(name, is_folder)| keep(name, *is_folder))
             .collect());
     }
-    files.admit(folder)?;
+    files.check_access(folder)?;
     let mut kept = Vec::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let (name, kind) = (PathBuf::from(entry.file_name()), entry.file_type()?);
         let is_folder = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
         if keep(&name, is_folder) {
-            let how = if is_folder {
-                Seen::Folder
+            let usage = if is_folder {
+                PathUse::Folder
             } else {
-                Seen::Unread
+                PathUse::UnreadFile
             };
-            files.note(&folder.join(&name), how);
+            files.record_use(&folder.join(&name), usage);
             kept.push((name, is_folder));
         }
         let _ = files.progress().advance(0);
     }
-    files.note(folder, Seen::Folder);
+    files.record_use(folder, PathUse::Folder);
     Ok(kept)
 }
 
-/// Where a file is opened that is mapped or read in parts.
+/// Resolves `path` to a real file on disk, for memory mapping or partial reads.
 pub(crate) fn locate(path: &Path) -> io::Result<PathBuf> {
     let files = Files::current();
     audit::mark_used(path);
-    let around = files.archive_around(path);
-    if around.is_some_and(|(_, name)| name != Path::new("")) {
+    let enclosing = files.enclosing_archive(path);
+    if enclosing.is_some_and(|(_, name)| name != Path::new("")) {
         let reason = "it lies in an archive itself; unpack that one, and name the folder";
         return Err(io::Error::other(reason));
     }
     if let Some(unpacked) = locked(&files.shared.unpacked).get(path) {
         return Ok(unpacked.clone());
     }
-    if let Some(pinned) = files.list_for(path) {
+    if let Some(pinned) = files.pinned_list_for(path) {
         return pinned.locate(path);
     }
     if path.is_file() {
-        files.admit(path)?;
-        files.note(path, Seen::Read);
+        files.check_access(path)?;
+        files.record_use(path, PathUse::ReadFile);
     }
     Ok(path.to_path_buf())
 }
 
-/// Where to keep what is decompressed from `source`. From now on it has the name `beside`.
-pub(crate) fn unpacked(source: &Path, beside: &Path) -> PathBuf {
+/// Returns where to store the decompressed form of `source`, and makes `logical_path` resolve to
+/// it.
+pub(crate) fn register_unpacked(source: &Path, logical_path: &Path) -> PathBuf {
     let files = Files::current();
-    let path = match files.list_for(source) {
-        Some(pinned) => pinned.unpacked_path(source, beside),
-        // No file can be made at an empty path.
-        None if files.admit(beside).is_err() => PathBuf::new(),
-        None => Store::unpacked_in_view(source, beside).unwrap_or_else(|| beside.to_path_buf()),
+    let path = match files.pinned_list_for(source) {
+        Some(pinned) => pinned.unpacked_path(source, logical_path),
+        // An empty path makes creating the file fail.
+        None if files.check_access(logical_path).is_err() => PathBuf::new(),
+        None => Store::unpacked_in_view(source, logical_path)
+            .unwrap_or_else(|| logical_path.to_path_buf()),
     };
-    locked(&files.shared.unpacked).insert(beside.to_path_buf(), path.clone());
+    locked(&files.shared.unpacked).insert(logical_path.to_path_buf(), path.clone());
     path
 }

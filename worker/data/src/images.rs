@@ -1,11 +1,11 @@
-//! Photographs and other images of any size, with their labels in any of the [`layouts`].
+//! Datasets of image files of any size, with labels in any of the supported [`layouts`].
 //!
-//! Images are listed once, when a split is opened, and decoded whenever a sample is wanted. What is done to an image up to the size that
-//! the network gets happens here ([`view`]); the rest is done by [`Transform`](crate::Transform), as for every other dataset.
+//! Images are listed once when a split is opened, and decoded on demand. [`view`] crops and scales
+//! them to the network's input size; [`Transform`](crate::Transform) does the rest, as for other
+//! datasets.
 
 mod cache;
 mod class_list;
-mod contents;
 mod dataset;
 mod decode;
 pub(crate) mod download;
@@ -16,16 +16,17 @@ mod jpeg;
 mod layouts;
 mod limits;
 mod listing;
-mod located;
 mod lookup;
+mod oriented_jpeg;
 mod pack;
-mod photo;
+mod pixel_stats;
 mod probe;
 mod raster;
 mod raw;
 mod reader;
 mod recognition;
 mod remote;
+mod resolved;
 mod samples;
 mod shards;
 mod sheet;
@@ -54,32 +55,32 @@ use crate::splits::Splits;
 
 use dataset::ImagesDataset;
 use listing::Listing;
-use located::Located;
+use resolved::ResolvedSpec;
 use samples::cells::Cell;
 use sources::Source;
 use view::View;
 
-pub(crate) use cache::Budget;
+pub(crate) use cache::CacheBudget;
 pub use cache::MEMORY_VARIABLE;
 pub use drawing::{Drawing, save_mask};
 pub use error::{Defect, ImagesError};
 pub use limits::lower_pixel_limit;
-pub use pack::{PackedSplit, Packing, pack, spec_lines};
+pub use pack::{PackOptions, PackedSplit, pack, spec_lines};
 pub use probe::decoding_digest;
-pub(crate) use raw::augmented;
+pub(crate) use raw::with_augmentation;
 pub use reader::{ImageReader, image_files, image_input, labelled_images};
-pub use recognition::{Choices, LabelKind, Recognised, TaskData};
+pub use recognition::{LabelKind, LayoutChoices, RecognisedDataset, TaskStats};
 pub use remote::{RemoteFiles, remote_files, remote_files_with};
-pub use view::Frame;
+pub use view::InverseTransform;
 
 /// The samples of each split.
-struct Listed<S> {
+struct SplitSamples<S> {
     train: S,
     test: S,
     validation: Option<S>,
 }
 
-impl<S> Listed<S> {
+impl<S> SplitSamples<S> {
     fn into_datasets<D: Dataset + 'static>(self, dataset: impl Fn(S) -> D) -> Splits {
         let shared = |samples| Arc::new(dataset(samples)) as Arc<dyn Dataset>;
         Splits {
@@ -90,81 +91,83 @@ impl<S> Listed<S> {
     }
 }
 
-/// Opens all splits.
+/// Opens all splits of a classification dataset.
 pub(crate) fn open(
     spec: &ImagesSpec,
     data: &DataSpec,
     classes: Option<u32>,
 ) -> Result<Splits, ImagesError> {
-    let located = Located::new(spec)?;
-    let (files, names) = classified(&located, Split::Train, None)?;
-    let classes = checked_classes(&located.spec.train, &names, classes)?;
-    located
+    let resolved = ResolvedSpec::new(spec)?;
+    let (files, names) = read_classified(&resolved, Split::Train, None)?;
+    let classes = checked_classes(&resolved.spec.train, &names, classes)?;
+    resolved
         .files
-        .scope(|| contents::note_losses(&files, &spec.pixels));
-    let read = |split| Ok(classified(&located, split, Some(&names))?.0);
-    let splits = split(&located, files, read, Listing::split, Listing::len)?;
-    check_several_labels(&located.spec.train, &splits.train, &names)?;
-    let names = all_names(names, classes);
+        .scope(|| pixel_stats::warn_about_lost_data(&files, &spec.pixels));
+    let read = |split| Ok(read_classified(&resolved, split, Some(&names))?.0);
+    let splits = build_splits(&resolved, files, read, Listing::split, Listing::len)?;
+    check_several_labels(&resolved.spec.train, &splits.train, &names)?;
+    let names = pad_class_names(names, classes);
     let dataset = |files| ImagesDataset {
         files,
-        source: located.files.clone().unaudited(),
+        source: resolved.files.clone().unaudited(),
         names: Arc::clone(&names),
         classes,
-        view: View::of(spec, data),
-        cache: cache::ImageCache::new(&located.files),
+        view: View::from_spec(spec, data),
+        cache: cache::ImageCache::new(&resolved.files),
         on_broken: spec.on_broken,
     };
     Ok(splits.into_datasets(dataset))
 }
 
-/// Of a class without images nothing is known but its number.
-fn all_names(names: Vec<String>, classes: u32) -> Arc<[String]> {
+/// Classes without images have no known name, so they are named by their index.
+fn pad_class_names(names: Vec<String>, classes: u32) -> Arc<[String]> {
     let numbers = (names.len()..classes as usize).map(|class| class.to_string());
     names.into_iter().chain(numbers).collect()
 }
 
-/// Training, test and validation samples: from paths of their own, or as shares that are taken from the first.
-fn split<S>(
-    located: &Located,
+/// Builds the three splits. Test and validation samples are either `read` from their own paths, or
+/// split off the training samples by `take`.
+fn build_splits<S>(
+    resolved: &ResolvedSpec,
     mut train: S,
     read: impl Fn(Split) -> Result<S, ImagesError>,
     take: impl Fn(&S, Range<f64>) -> (S, S),
     count: impl Fn(&S) -> usize,
-) -> Result<Listed<S>, ImagesError> {
-    let spec = &located.spec;
-    let filled = |split, samples| match count(&samples) {
+) -> Result<SplitSamples<S>, ImagesError> {
+    let spec = &resolved.spec;
+    let require_samples = |split_name, samples| match count(&samples) {
         0 => Err(ImagesError::EmptySplit {
             path: spec.train.clone(),
-            split,
+            split: split_name,
         }),
         _ => Ok(samples),
     };
     let mut taken = 0.0;
-    let mut held_out = |own, split, from| match from {
-        HeldOutSplit::Files(_) => filled(split, read(own)?),
+    let mut held_out = |split, split_name, source| match source {
+        HeldOutSplit::Files(_) => require_samples(split_name, read(split)?),
         HeldOutSplit::Share(share) => {
-            let (others, samples) = take(&train, taken..taken + share);
-            (train, taken) = (others, taken + share);
-            filled(split, samples)
+            let (remaining, samples) = take(&train, taken..taken + share);
+            (train, taken) = (remaining, taken + share);
+            require_samples(split_name, samples)
         }
     };
     let test = held_out(Split::Test, "test", spec.test_split())?;
     let validation = spec
         .validation_split()
-        .map(|from| held_out(Split::Validation, "validation", from))
+        .map(|source| held_out(Split::Validation, "validation", source))
         .transpose()?;
     if audit::is_active() {
-        located.files.scope(|| unused::count(located));
+        resolved.files.scope(|| unused::count(resolved));
     }
-    Ok(Listed {
-        train: filled("training", train)?,
+    Ok(SplitSamples {
+        train: require_samples("training", train)?,
         test,
         validation,
     })
 }
 
-/// How many classes there are, if these images can be told apart by a network that has so many.
+/// Checks that the data has more than one class and no more than the network's `classes`. Returns
+/// the class count to use.
 fn checked_classes(
     path: &Path,
     names: &[String],
@@ -186,7 +189,7 @@ fn checked_classes(
     }
 }
 
-/// Data may list several classes, and have images of only one. `train` is not empty.
+/// Catches data that lists several classes but has images of only one. `train` must not be empty.
 fn check_several_labels(path: &Path, train: &Listing, names: &[String]) -> Result<(), ImagesError> {
     let (count, first) = (train.len(), train.label(0));
     if (1..count).any(|index| train.label(index) != first) {
@@ -194,20 +197,20 @@ fn check_several_labels(path: &Path, train: &Listing, names: &[String]) -> Resul
     }
     let reason = format!(
         "all {count} training images are of the class {}, so nothing can be learned; add images of other classes, or choose other labels with --column or data.labels.columns",
-        error::cut(&names[first as usize])
+        error::quote_truncated(&names[first as usize])
     );
-    audit::refuse_new_job(error::unusable(path, reason))
+    audit::reject_if_new_job(error::unusable(path, reason))
 }
 
-/// Whether a path of `[data]`, or a pattern, names anything on this machine.
-pub(crate) fn is_there(path: &Path) -> bool {
+/// Whether a path or pattern from `[data]` matches anything on this machine.
+pub(crate) fn path_exists(path: &Path) -> bool {
     let files = Files::default().with_archives(true);
     path.exists() || files.scope(|| sources::find("data", path).is_ok())
 }
 
-/// Whether a folder is there only by chance: it is empty, or it is where a node works, `base`, or
-/// lies above that, as `.` and `..` do.
-pub(crate) fn is_hollow(folder: &Path, base: &Path) -> bool {
+/// Whether `folder` exists but is unlikely to be the dataset: it is empty, or it is the node's
+/// working folder `base` or an ancestor (as `.` and `..` are).
+pub(crate) fn is_incidental_folder(folder: &Path, base: &Path) -> bool {
     let real = |path: &Path| path.canonicalize().ok();
     let holds_base = real(base)
         .zip(real(folder))
@@ -218,67 +221,67 @@ pub(crate) fn is_hollow(folder: &Path, base: &Path) -> bool {
     is_empty || (holds_base && matches!(sources::find("data", folder), Ok(Source::Folders(_))))
 }
 
-/// The images of a split with their classes, and the names of these: the `known` ones, or its own.
-fn classified(
-    located: &Located,
+/// Reads a split's labelled images. Also returns the class names: `known_names` if given, otherwise
+/// those found in the split.
+fn read_classified(
+    resolved: &ResolvedSpec,
     split: Split,
-    known: Option<&[String]>,
+    known_names: Option<&[String]>,
 ) -> Result<(Listing, Vec<String>), ImagesError> {
     let task = Task::classifier([0; 3], 0);
-    let mut list = located.read(split, &task)?;
-    let names = samples::classes::assign(&mut list, &task, known)?;
+    let mut list = resolved.read(split, &task)?;
+    let names = samples::classes::assign(&mut list, &task, known_names)?;
     let labels = list.cells.iter().filter_map(Cell::class);
     Ok((list.files.with_labels(labels), names))
 }
 
 impl Files {
-    /// As [`Files::open`], for a command that checks the data. It also returns a sentence for each
-    /// kind of file or row that is not used. If `is_new`, no job has begun with the spec, and data
-    /// that would be misread are refused.
+    /// Like [`Files::open`], for commands that check data. Also returns a message for each kind of
+    /// unused file or row. With `is_new_job`, data that would be misread is rejected.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Files::open`].
     pub fn inspect(
         &self,
         spec: &DataSpec,
         classes: Option<u32>,
         task: Option<&Task>,
-        is_new: bool,
+        is_new_job: bool,
     ) -> Result<(Splits, Vec<String>), DataError> {
-        let files = self.audited(is_new).strict(is_new);
+        let files = self.audited(is_new_job).strict(is_new_job);
         let splits = files.open(spec, classes, task)?;
         Ok((splits, files.take_notes()))
     }
 
-    /// The notes of [`Files::inspect`] about files and rows, for a command that reads the split
-    /// `wanted` itself, and so meets its errors. Other splits may be unreadable.
+    /// The messages of [`Files::inspect`] about unused files and rows. Errors are ignored: the
+    /// caller reads `split` itself and sees its errors then, and other splits may be unreadable.
     #[must_use]
-    pub fn warnings(&self, spec: &ImagesSpec, task: &Task, wanted: Split) -> Vec<String> {
+    pub fn warnings(&self, spec: &ImagesSpec, task: &Task, split: Split) -> Vec<String> {
         let files = self.audited(false);
-        let _ = files.scope(|| read_all_splits(spec, task, wanted));
+        let _ = files.scope(|| read_all_splits(spec, task, split));
         files.take_notes()
     }
 }
 
-/// Which files are unused is known only once every split is read.
-fn read_all_splits(spec: &ImagesSpec, task: &Task, wanted: Split) -> Result<(), ImagesError> {
-    let located = Located::new(spec)?;
+/// Reads every split, since only then is it known which files are unused.
+fn read_all_splits(spec: &ImagesSpec, task: &Task, split: Split) -> Result<(), ImagesError> {
+    let resolved = ResolvedSpec::new(spec)?;
     if spec.test.is_some() {
-        located.read(Split::Test, task)?;
-        // An evaluation must not unpack the training split for this.
-        if wanted == Split::Test
+        resolved.read(Split::Test, task)?;
+        // Don't make an evaluation unpack a Parquet training split just for warnings.
+        if split == Split::Test
             && matches!(
-                sources::find("data.train", &located.spec.train)?,
+                sources::find("data.train", &resolved.spec.train)?,
                 Source::Tables(_)
             )
         {
             return Ok(());
         }
     }
-    located.read(Split::Train, task)?;
+    resolved.read(Split::Train, task)?;
     if spec.validation.is_some() {
-        located.read(Split::Validation, task)?;
+        resolved.read(Split::Validation, task)?;
     }
-    located.files.scope(|| unused::count(&located));
+    resolved.files.scope(|| unused::count(&resolved));
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Finds out which files a job's data consist of, and what they hold.
+//! Builds the list of a job's data files with their content hashes. The job *pins* this list, so
+//! that all its workers read exactly these files.
 
 #[cfg(test)]
 mod tests;
@@ -18,59 +19,59 @@ use convoy_inputs::{
 use convoy_stores::Environment;
 
 use crate::error::DataError;
-use crate::files::{Files, PathPolicy, Seen};
+use crate::files::{Files, PathPolicy, PathUse};
 use crate::images::{self, ImagesError, download};
 
-/// The data of a job, as one machine understands its spec.
+/// A job's data, with the spec's paths resolved on one machine.
 #[derive(Clone)]
 pub struct DataSource {
-    /// With absolute paths.
+    /// All paths are absolute.
     data: DataSpec,
     classes: Option<u32>,
     origin: ListOrigin,
-    /// The job's `[env]`, which may say how buckets are reached.
+    /// The job's `[env]`, which may configure access to buckets.
     env: BTreeMap<String, String>,
     policy: Option<Arc<dyn PathPolicy>>,
 }
 
-/// Where the nodes of a job get the files that lie on a disk.
+/// How a job's nodes get data files that are on a disk rather than at a remote address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// From where they lie.
+    /// Nodes read the files at their original paths.
     InPlace,
-    /// From their stores.
+    /// The files are uploaded, and nodes read them from their input stores.
     Upload,
 }
 
-/// A list of all files, with the claims that keep the downloaded ones in the store.
+/// The list of a job's data files, with the claims that keep downloaded files in the store.
 #[derive(Debug)]
 pub struct ListedData {
-    /// The list.
     pub list: FileList,
-    /// One for each address.
+    /// One claim per remote address.
     pub downloads: Vec<Claim>,
 }
 
 impl DataSource {
-    /// For a spec whose relative paths are as written, and start from the absolute `base`.
+    /// `spec` must still have its unresolved paths. Relative ones are resolved against the absolute
+    /// `base`.
     #[must_use]
     pub fn new(spec: &JobSpec, base: &Path) -> Self {
         let mut resolved = spec.clone();
         resolved.resolve_paths(base);
-        let root = |(written, path): (PathBuf, PathBuf)| match is_remote(&path) {
+        let root = |(spec_path, path): (PathBuf, PathBuf)| match is_remote(&path) {
             true => Root {
                 path: download::root_name(&path),
                 is_relative: false,
             },
             false => Root {
                 path,
-                is_relative: written.is_relative(),
+                is_relative: spec_path.is_relative(),
             },
         };
         let locations = spec.data.files.locations().into_iter();
         let roots = locations.zip(resolved.data.files.locations()).map(root);
         let roots = Vec::from_iter(roots);
-        // Where it means nothing, the same files have the same list on every node.
+        // Omit an unused base, so that the same files produce the same list on every node.
         let base = match roots.iter().any(|root| root.is_relative) {
             true => base.to_path_buf(),
             false => PathBuf::new(),
@@ -84,57 +85,57 @@ impl DataSource {
         }
     }
 
-    /// From now on [`DataSource::list`] opens no file or folder against `policy`, and fails if the
-    /// data need one.
+    /// Makes [`DataSource::list`] fail instead of opening a file or folder that `policy` forbids.
     pub fn restrict(&mut self, policy: Arc<dyn PathPolicy>) {
         self.policy = Some(policy);
     }
 
-    /// Its paths, as a list of it will have them.
+    /// The data's base and root paths, as recorded in the file list.
     #[must_use]
     pub fn origin(&self) -> &ListOrigin {
         &self.origin
     }
 
-    /// Its paths that are no addresses.
+    /// The root paths that are not remote addresses.
     pub fn local_paths(&self) -> impl Iterator<Item = &Path> {
         let paths = self.origin.roots.iter().map(|root| root.path.as_path());
         paths.filter(|path| !is_remote(path))
     }
 
-    /// The first of these that names nothing on this machine.
+    /// The first local path that does not exist on this machine.
     #[must_use]
     pub fn missing_path(&self) -> Option<&Path> {
-        self.local_paths().find(|path| !images::is_there(path))
+        self.local_paths().find(|path| !images::path_exists(path))
     }
 
-    /// As [`DataSource::missing_path`], or else a folder that every node has without having the
-    /// data, such as `.`.
+    /// Like [`DataSource::missing_path`], but also reports a folder such as `.` that exists on
+    /// every node without holding the data.
     #[must_use]
     pub fn missing_on_node(&self) -> Option<&Path> {
-        let is_hollow =
-            |root: &&Root| root.is_relative && images::is_hollow(&root.path, &self.origin.base);
+        let has_no_data = |root: &&Root| {
+            root.is_relative && images::is_incidental_folder(&root.path, &self.origin.base)
+        };
         let are_images = matches!(self.data.files, DataFiles::Images(_));
-        let hollow = || {
+        let root_without_data = || {
             self.origin
                 .roots
                 .iter()
-                .find(is_hollow)
+                .find(has_no_data)
                 .filter(|_| are_images)
         };
         self.missing_path()
-            .or_else(|| hollow().map(|root| root.path.as_path()))
+            .or_else(|| root_without_data().map(|root| root.path.as_path()))
     }
 
-    /// The same on two machines only if these paths lead to the very same files, as on a shared
-    /// file system.
+    /// A value that is equal on two machines only if the local paths lead to the very same files,
+    /// as on a shared file system.
     #[must_use]
     pub fn identity(&self) -> Vec<u8> {
-        self.local_paths().flat_map(identity_of).collect()
+        self.local_paths().flat_map(path_identity).collect()
     }
 
-    /// Downloads what addresses name, opens the data as a worker would, and lists every file that
-    /// this or a sample reads. Only files that `stamps` don't know are read for their digests.
+    /// Downloads remote data, opens the dataset as a worker would, and lists every file needed to
+    /// open it or read its samples. Only files that are not cached in `stamps` are hashed.
     ///
     /// # Errors
     /// If the data can't be used, or a file can't be read or downloaded.
@@ -165,27 +166,28 @@ impl DataSource {
         let list = |entries: &_| FileList::new(&self.origin, entries).map_err(ImagesError::from);
         let downloaded = PinnedFiles::new(list(&entries)?, store.clone(), self.origin.base.clone());
         progress.start_stage("listing the data", 0);
-        let files = Files::recording(downloaded, Arc::clone(progress)).guarded(self.policy.clone());
+        let files =
+            Files::recording(downloaded, Arc::clone(progress)).with_policy(self.policy.clone());
         let splits = files.open(&self.data, self.classes, task);
-        files.check_admitted()?;
+        files.check_no_denials()?;
         let splits = splits?;
         for split in [&splits.train, &splits.test]
             .into_iter()
             .chain(&splits.validation)
         {
-            split.each_file(&mut |path| {
-                if files.admit(path).is_ok() {
-                    files.note(path, Seen::Read);
+            split.for_each_file(&mut |path| {
+                if files.check_access(path).is_ok() {
+                    files.record_use(path, PathUse::ReadFile);
                 }
             });
         }
         drop(splits);
-        files.check_admitted()?;
+        files.check_no_denials()?;
         let kind = match delivery {
             Delivery::InPlace => EntryKind::InPlace,
             Delivery::Upload => EntryKind::Stored,
         };
-        entries.append(&mut with_contents(
+        entries.append(&mut hash_entries(
             files.take_record(),
             kind,
             stamps,
@@ -198,43 +200,45 @@ impl DataSource {
     }
 }
 
-/// See [`DataSource::identity`]. A pattern of files has that of its folder.
+/// See [`DataSource::identity`]. A file pattern has the identity of its folder.
 #[must_use]
-pub fn identity_of(path: &Path) -> Vec<u8> {
+pub fn path_identity(path: &Path) -> Vec<u8> {
     let stamp = |path: &Path| Some(Stamp::from_metadata(Path::new(""), &path.metadata().ok()?));
     let stamp = path.ancestors().take(2).find_map(stamp);
     stamp.map_or_else(Vec::new, |stamp| stamp.0.to_vec())
 }
 
-fn with_contents(
-    record: BTreeMap<Vec<u8>, Seen>,
+fn hash_entries(
+    record: BTreeMap<Vec<u8>, PathUse>,
     kind: fn(ContentId) -> EntryKind,
     stamps: &Stamps,
     progress: &Progress,
 ) -> Result<BTreeMap<Vec<u8>, EntryKind>, ImagesError> {
-    let read = record.iter().filter(|(_, seen)| **seen == Seen::Read);
-    let read: Vec<&Path> = read
+    let read_paths = record
+        .iter()
+        .filter(|(_, access)| **access == PathUse::ReadFile);
+    let read_paths: Vec<&Path> = read_paths
         .map(|(name, _)| Path::new(OsStr::from_bytes(name)))
         .collect();
-    let path = |index: usize| read[index].into();
+    let path = |index: usize| read_paths[index].into();
     let mut contents = stamps
-        .hash_files(read.len(), path, "reading the data", progress)?
+        .hash_files(read_paths.len(), path, "reading the data", progress)?
         .into_iter();
-    let entry = |(name, seen): (Vec<u8>, Seen)| {
-        let found = match seen {
-            Seen::Folder => Ok(EntryKind::Folder),
-            Seen::Unread => Ok(EntryKind::Unread),
-            Seen::Read => contents
+    let entry = |(name, access): (Vec<u8>, PathUse)| {
+        let entry_kind = match access {
+            PathUse::Folder => Ok(EntryKind::Folder),
+            PathUse::UnreadFile => Ok(EntryKind::Unread),
+            PathUse::ReadFile => contents
                 .next()
                 .expect("one for each file that is read")
                 .map(kind),
         };
-        let failed = |source| ImagesError::Io {
+        let io_error = |source| ImagesError::Io {
             path: OsStr::from_bytes(&name).into(),
             source,
         };
-        let found = found.map_err(failed)?;
-        Ok((name, found))
+        let entry_kind = entry_kind.map_err(io_error)?;
+        Ok((name, entry_kind))
     };
     record.into_iter().map(entry).collect()
 }

@@ -1,10 +1,11 @@
-//! Batches prepared ahead of the step, on threads of their own, handed out in the order of the requests.
+//! Prefetches batches on background threads and returns them in request order.
 //!
-//! One lock guards the queue of batches; it is held to claim a request and to deliver a batch, never while one is made.
+//! One lock guards the queue. It is held to claim a request and to deliver a batch, never while a
+//! batch is built.
 //!
-//! **Invariant:** at most `depth` batches are claimed and not yet taken. Each has a place in the queue from the moment it is
-//! claimed, so that order needs no sorting, and whoever claimed a place always fills it: with a batch, an error or, if the
-//! code panics, with that.
+//! **Invariant:** at most `depth` batches are claimed but not yet consumed. Claiming reserves a
+//! slot in the queue, so no sorting is needed. The claiming thread always fills its slot with a
+//! batch or an error, even if building the batch panics.
 
 #[cfg(test)]
 mod tests;
@@ -21,64 +22,66 @@ use crate::dataset::Dataset;
 use crate::error::DataError;
 use crate::transform::Transform;
 
-/// A running pipeline. Dropping it stops and joins its threads; each finishes at most the sample it is working on.
+/// A running pipeline. Dropping it stops and joins its threads; each finishes at most the sample it
+/// is working on.
 pub struct Pipeline {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
 struct Shared {
-    makers: Makers,
+    makers: SplitMakers,
     queue: Mutex<Queue>,
-    /// Told when a request may be claimed or there will be no more.
-    room: Condvar,
-    /// Told when the batch at the front may be there or there will be no more.
+    /// Notified when a request can be claimed or the queue is closed.
+    has_capacity: Condvar,
+    /// Notified when the front batch may be ready or the queue is closed.
     ready: Condvar,
     stopped: AtomicBool,
     depth: usize,
 }
 
-/// Who makes the batches of a split: what has no maker of its own is of the only dataset.
-struct Makers {
+/// Builds the batches of each split. A split that is `None` falls back to `train`.
+struct SplitMakers {
     train: BatchMaker,
     test: Option<BatchMaker>,
     validation: Option<BatchMaker>,
 }
 
-impl Makers {
-    fn of(&self, split: Split) -> &BatchMaker {
-        let own = match split {
+impl SplitMakers {
+    fn for_split(&self, split: Split) -> &BatchMaker {
+        let dedicated = match split {
             Split::Train => None,
             Split::Test => self.test.as_ref(),
             Split::Validation => self.validation.as_ref(),
         };
-        own.unwrap_or(&self.train)
+        dedicated.unwrap_or(&self.train)
     }
 }
 
 struct Queue {
     requests: Box<dyn Iterator<Item = BatchRequest> + Send>,
     /// No more requests will be claimed.
-    ended: bool,
-    /// Batches taken so far, which is the number of the batch at the front of `places`.
-    taken: u64,
-    /// One place per claimed batch, in the order of the requests; empty while the batch is made.
-    places: VecDeque<Option<Result<Batch, DataError>>>,
-    free: Vec<Buffers>,
+    closed: bool,
+    /// The number of batches consumed, which is also the sequence number of the first slot.
+    consumed: u64,
+    /// One slot per claimed batch, in request order; `None` while the batch is being built.
+    slots: VecDeque<Option<Result<Batch, DataError>>>,
+    free_buffers: Vec<Buffers>,
 }
 
-/// A request that a thread took upon itself.
+/// A request that a thread has claimed.
 struct Claim {
-    number: u64,
+    sequence: u64,
     request: BatchRequest,
     buffers: Buffers,
 }
 
 impl Pipeline {
-    /// Starts a pipeline for requests of one dataset, whichever split they name; otherwise as [`Pipeline::start_job`].
+    /// Like [`Pipeline::start_job`], but serves all requests from one dataset, regardless of their
+    /// split.
     ///
     /// # Errors
-    /// If the transform is for images of another shape, or if the operating system gives no thread.
+    /// If the transform is for a different image shape, or a thread can't be spawned.
     pub fn start(
         dataset: Arc<dyn Dataset>,
         transform: Transform,
@@ -87,7 +90,7 @@ impl Pipeline {
         threads: usize,
         depth: usize,
     ) -> Result<Self, DataError> {
-        let makers = Makers {
+        let makers = SplitMakers {
             train: BatchMaker::new(dataset, transform, ordering)?,
             test: None,
             validation: None,
@@ -95,12 +98,12 @@ impl Pipeline {
         Self::start_with(makers, Box::new(requests), threads, depth)
     }
 
-    /// Starts `threads` threads that keep up to `depth` batches of `requests` prepared; 0 of either is taken as 1. Batches
-    /// of the one split are prepared while those of the other are used, so that neither an evaluation nor the epoch after it
-    /// begins with a wait.
+    /// Starts `threads` threads that prefetch up to `depth` batches; 0 is treated as 1 for both.
+    /// Prefetching continues across splits, so neither an evaluation nor the following epoch starts
+    /// with a stall.
     ///
     /// # Errors
-    /// If the operating system gives no thread.
+    /// If a thread can't be spawned.
     pub fn start_job(
         train: BatchMaker,
         test: BatchMaker,
@@ -109,7 +112,7 @@ impl Pipeline {
         threads: usize,
         depth: usize,
     ) -> Result<Self, DataError> {
-        let makers = Makers {
+        let makers = SplitMakers {
             train,
             test: Some(test),
             validation,
@@ -118,7 +121,7 @@ impl Pipeline {
     }
 
     fn start_with(
-        makers: Makers,
+        makers: SplitMakers,
         requests: Box<dyn Iterator<Item = BatchRequest> + Send>,
         threads: usize,
         depth: usize,
@@ -126,20 +129,21 @@ impl Pipeline {
         let (threads, depth) = (threads.max(1), depth.max(1));
         let queue = Queue {
             requests,
-            ended: false,
-            taken: 0,
-            places: VecDeque::with_capacity(depth),
-            free: Vec::with_capacity(2 * depth),
+            closed: false,
+            consumed: 0,
+            slots: VecDeque::with_capacity(depth),
+            free_buffers: Vec::with_capacity(2 * depth),
         };
         let shared = Arc::new(Shared {
             makers,
             queue: Mutex::new(queue),
-            room: Condvar::new(),
+            has_capacity: Condvar::new(),
             ready: Condvar::new(),
             stopped: AtomicBool::new(false),
             depth,
         });
-        // Threads join the pipeline one by one, so that an early return stops and joins those that run.
+        // Create the pipeline first, so that an early return drops it and joins the threads already
+        // started.
         let mut pipeline = Self {
             shared,
             threads: Vec::with_capacity(threads),
@@ -148,7 +152,7 @@ impl Pipeline {
             let shared = Arc::clone(&pipeline.shared);
             let thread = std::thread::Builder::new()
                 .name(format!("data-{index}"))
-                .spawn(move || shared.make_batches())
+                .spawn(move || shared.run_thread())
                 .map_err(|source| DataError::NoThread {
                     index,
                     threads,
@@ -159,8 +163,8 @@ impl Pipeline {
         Ok(pipeline)
     }
 
-    /// The next batch in the order of the requests; waits for it. `None` after the last one and after an error: the first
-    /// error is handed out in its batch's place and ends the pipeline.
+    /// Blocks until the next batch is ready. The first error is returned instead of its batch and
+    /// closes the pipeline. Returns `None` after the last batch or an error.
     ///
     /// # Errors
     /// If the batch can't be prepared.
@@ -168,10 +172,10 @@ impl Pipeline {
         let mut queue = self.shared.lock();
         loop {
             if let Some(result) = queue.take_front() {
-                self.shared.room.notify_all();
+                self.shared.has_capacity.notify_all();
                 return Some(result);
             }
-            if queue.ended && queue.places.is_empty() {
+            if queue.closed && queue.slots.is_empty() {
                 return None;
             }
             queue = wait(&self.shared.ready, queue);
@@ -180,18 +184,18 @@ impl Pipeline {
 
     /// Calls `visit` with the next batch if that is ready, and leaves it in the queue.
     pub fn peek(&self, visit: impl FnOnce(&Batch)) {
-        if let Some(Some(Ok(batch))) = self.shared.lock().places.front() {
+        if let Some(Some(Ok(batch))) = self.shared.lock().slots.front() {
             visit(batch);
         }
     }
 
-    /// Gives a batch's memory back, for one of the next. A pipeline whose batches all come back allocates nothing once it
-    /// has run for a few batches.
+    /// Returns a batch's buffers for reuse. If every batch is recycled, the pipeline stops
+    /// allocating after the first few.
     pub fn recycle(&self, batch: Batch) {
         let mut queue = self.shared.lock();
-        // Batches of another pipeline may come back here too; what can't be of use is freed.
-        if queue.free.len() < 2 * self.shared.depth {
-            queue.free.push(Buffers::from(batch));
+        // Batches from another pipeline may be recycled here too, so surplus buffers are freed.
+        if queue.free_buffers.len() < 2 * self.shared.depth {
+            queue.free_buffers.push(Buffers::from(batch));
         }
     }
 }
@@ -199,53 +203,53 @@ impl Pipeline {
 impl Drop for Pipeline {
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::Relaxed);
-        self.shared.lock().ended = true;
-        self.shared.room.notify_all();
+        self.shared.lock().closed = true;
+        self.shared.has_capacity.notify_all();
         for thread in self.threads.drain(..) {
-            // A thread that panicked outside of what is caught has said so on stderr; there is nobody else to tell.
+            // An uncaught panic has already been printed to stderr, and `drop` cannot report it.
             let _ = thread.join();
         }
     }
 }
 
 impl Shared {
-    /// Poison is of no concern: nothing that can panic runs between two changes that belong together.
+    /// Ignores poisoning: nothing can panic while the queue is inconsistent.
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn make_batches(&self) {
+    fn run_thread(&self) {
         while let Some(Claim {
-            number,
+            sequence,
             request,
             buffers,
         }) = self.claim()
         {
-            let maker = self.makers.of(request.split);
-            let making = || Ok(maker.pin(maker.make(request.clone(), buffers, &self.stopped)?));
-            let result = catch_unwind(AssertUnwindSafe(making)).unwrap_or_else(|panic| {
+            let maker = self.makers.for_split(request.split);
+            let build = || Ok(maker.pin(maker.make(request.clone(), buffers, &self.stopped)?));
+            let result = catch_unwind(AssertUnwindSafe(build)).unwrap_or_else(|panic| {
                 Err(DataError::Panicked {
                     doing: format!("preparing {request:?}"),
-                    message: message_of(&*panic),
+                    message: panic_message(&*panic),
                 })
             });
-            self.lock().deliver(number, result);
+            self.lock().deliver(sequence, result);
             self.ready.notify_all();
         }
     }
 
-    /// Waits for room and takes the next request; `None` when there is nothing more to do.
+    /// Waits for a free slot and claims the next request. Returns `None` once the queue is closed.
     fn claim(&self) -> Option<Claim> {
         let mut queue = self.lock();
-        while !queue.ended && queue.places.len() >= self.depth {
-            queue = wait(&self.room, queue);
+        while !queue.closed && queue.slots.len() >= self.depth {
+            queue = wait(&self.has_capacity, queue);
         }
-        if queue.ended {
+        if queue.closed {
             return None;
         }
         let claim = queue.claim();
         if claim.is_none() {
-            self.room.notify_all();
+            self.has_capacity.notify_all();
             self.ready.notify_all();
         }
         claim
@@ -257,50 +261,50 @@ impl Queue {
         let requests = &mut self.requests;
         match catch_unwind(AssertUnwindSafe(|| requests.next())) {
             Ok(Some(request)) => {
-                let number = self.taken + self.places.len() as u64;
-                self.places.push_back(None);
-                let buffers = self.free.pop().unwrap_or_default();
+                let sequence = self.consumed + self.slots.len() as u64;
+                self.slots.push_back(None);
+                let buffers = self.free_buffers.pop().unwrap_or_default();
                 Some(Claim {
-                    number,
+                    sequence,
                     request,
                     buffers,
                 })
             }
             Ok(None) => {
-                self.ended = true;
+                self.closed = true;
                 None
             }
             Err(panic) => {
-                let doing = "asking for the next request".to_owned();
+                let operation = "asking for the next request".to_owned();
                 let error = DataError::Panicked {
-                    doing,
-                    message: message_of(&*panic),
+                    doing: operation,
+                    message: panic_message(&*panic),
                 };
-                self.places.push_back(Some(Err(error)));
-                self.ended = true;
+                self.slots.push_back(Some(Err(error)));
+                self.closed = true;
                 None
             }
         }
     }
 
-    fn deliver(&mut self, number: u64, result: Result<Batch, DataError>) {
-        // After an error there are no places any more, and what was still in the making is dropped.
-        let place = number
-            .checked_sub(self.taken)
-            .and_then(|index| self.places.get_mut(index as usize));
-        if let Some(place) = place {
-            *place = Some(result);
+    fn deliver(&mut self, sequence: u64, result: Result<Batch, DataError>) {
+        // An error clears the slots, so batches that were still in flight are dropped.
+        let slot = sequence
+            .checked_sub(self.consumed)
+            .and_then(|index| self.slots.get_mut(index as usize));
+        if let Some(slot) = slot {
+            *slot = Some(result);
         }
     }
 
-    /// The batch at the front, once it is there.
+    /// Removes the front batch if it is ready.
     fn take_front(&mut self) -> Option<Result<Batch, DataError>> {
-        let result = self.places.front_mut()?.take()?;
-        self.places.pop_front();
-        self.taken += 1;
+        let result = self.slots.front_mut()?.take()?;
+        self.slots.pop_front();
+        self.consumed += 1;
         if result.is_err() {
-            self.places.clear();
-            self.ended = true;
+            self.slots.clear();
+            self.closed = true;
         }
         Some(result)
     }
@@ -312,7 +316,7 @@ fn wait<'a>(condition: &Condvar, queue: MutexGuard<'a, Queue>) -> MutexGuard<'a,
         .unwrap_or_else(PoisonError::into_inner)
 }
 
-fn message_of(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "no message".to_owned())

@@ -1,4 +1,4 @@
-//! What can be wrong with one file, whatever else there is.
+//! Errors in a single IDX or CIFAR data file.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,47 +8,42 @@ use convoy_files::FileError;
 
 use crate::error::DataError;
 
-/// What is wrong with one file.
+/// An error in one data file. [`DataError::File`] adds the path and the spec key.
 #[derive(Debug, thiserror::Error)]
 pub enum FileProblem {
-    /// It isn't there.
     #[error(
         "the file does not exist; run `cargo xtask quickstart` to fetch the dataset of the examples, or correct the path"
     )]
     Missing,
-    /// It isn't in the folder of a dataset.
+    /// The file is missing from the dataset's folder.
     #[error(
         "the file does not exist; data.folder must be the folder that {archive} unpacks to, {unpacked}"
     )]
     MissingInFolder {
         /// Name of the dataset's archive.
         archive: &'static str,
-        /// Name of the folder in it.
+        /// Name of the folder that the archive unpacks to.
         unpacked: &'static str,
     },
-    /// The folder holds the dataset for Python.
+    /// The folder holds the Python version of the dataset instead of the binary one.
     #[error(
         "the folder holds the Python version of the dataset; the binary one is read: fetch {archive} and unpack it"
     )]
     PythonVersion {
-        /// Name of the right archive.
+        /// Name of the archive with the binary version.
         archive: &'static str,
     },
-    /// It isn't what its name says.
+    /// The file's content is not what its name suggests.
     #[error("{0}")]
     Impostor(PlaceholderFile),
-    /// A folder, a pipe, a device.
+    /// The path is a folder, pipe or device.
     #[error("this is no regular file; correct the path")]
     NotAFile,
-    /// The operating system refused.
     #[error("cannot {operation}: {source}")]
     Io {
-        /// What was tried.
         operation: &'static str,
-        /// Why not.
         source: io::Error,
     },
-    /// It can't be mapped.
     #[error("cannot map into memory: {0}")]
     Map(#[source] mmap_io::MmapIoError),
     /// The compressed stream is broken.
@@ -57,27 +52,26 @@ pub enum FileProblem {
     /// The decompressed file can't be written.
     #[error("cannot keep the decompressed file: {0}")]
     Decompressed(#[source] FileError),
-    /// The file beside the `.gz` is not what is inside the `.gz`.
+    /// The decompressed copy does not match the content of the `.gz`.
     #[error(
         "it should be the decompressed {gz:?}, but {difference}; delete it, it will be made again"
     )]
     Stale {
         /// The compressed file.
         gz: PathBuf,
-        /// In which way it differs.
         difference: String,
     },
-    /// Shorter than a header.
+    /// The file is shorter than an IDX header.
     #[error(
         "truncated: {actual} bytes are fewer than the {expected} of an IDX header; fetch it again"
     )]
     HeaderTruncated {
-        /// Bytes of the header.
+        /// Header size in bytes.
         expected: u64,
-        /// Bytes that are there.
+        /// File size in bytes.
         actual: u64,
     },
-    /// It doesn't start as IDX files do.
+    /// The file lacks the IDX magic number.
     #[error(
         "not an IDX file: it starts with {found:02x?}, not with 00 00 08{}",
         gzip_hint(found)
@@ -86,7 +80,7 @@ pub enum FileProblem {
         /// The first four bytes.
         found: [u8; 4],
     },
-    /// IDX, but of other numbers.
+    /// An IDX file with an unsupported element type.
     #[error(
         "its elements have IDX type {found:#04x}; images must be unsigned bytes (0x08), labels integers of at most 32 bits"
     )]
@@ -101,26 +95,22 @@ pub enum FileProblem {
     Dimensions {
         /// "images" or "labels".
         content: &'static str,
-        /// How many they have.
+        /// The number of dimensions that `content` should have.
         expected: u8,
         /// Fourth byte of the file.
         found: u8,
     },
-    /// The header is written the wrong way round.
     #[error(
         "the numbers of its header are in little-endian byte order; IDX has them big-endian: write them with struct.pack(\">I\", ...), \
          or as \">u4\" of numpy"
     )]
     LittleEndian,
-    /// More than labels.
+    /// The label file has several values per sample.
     #[error(
         "it has {columns} numbers for each sample; labels are one: write the number of each sample's class"
     )]
-    LabelColumns {
-        /// How many.
-        columns: u32,
-    },
-    /// Four dimensions, none of them the channels.
+    LabelColumns { columns: u32 },
+    /// The file has four dimensions, but none can be the channel axis.
     #[error(
         "its samples are {first} x {second} x {third}: one of the outer sides must be the channels, at most {limit}"
     )]
@@ -131,50 +121,41 @@ pub enum FileProblem {
         second: u32,
         /// Fourth dimension.
         third: u32,
-        /// Most channels.
+        /// Maximum number of channels.
         limit: u32,
     },
-    /// Nothing in it.
     #[error("it holds no samples")]
     NoSamples,
-    /// Images without pixels.
     #[error("its images are {height} x {width} pixels: both sides must be at least 1")]
-    NoPixels {
-        /// Rows.
-        height: u32,
-        /// Columns.
-        width: u32,
-    },
-    /// Larger than anything this format is used for.
+    NoPixels { height: u32, width: u32 },
+    /// The images are implausibly large for this format.
     #[error(
         "its images are {height} x {width} pixels; sides above {limit} are refused: the header is probably damaged"
     )]
     SideTooLarge {
-        /// Rows.
         height: u32,
-        /// Columns.
         width: u32,
         /// The longest side allowed.
         limit: u32,
     },
-    /// More than may be decompressed.
+    /// The decompressed size exceeds the limit.
     #[error(
-        "its header announces {bytes} bytes decompressed; at most {limit} are allowed {place}; decompress it yourself and name that file"
+        "its header announces {bytes} bytes decompressed; at most {limit} are allowed {destination}; decompress it yourself and name that file"
     )]
     TooLarge {
-        /// Bytes of header and samples.
+        /// Size of the header and samples.
         bytes: u64,
-        /// The most allowed.
+        /// Maximum size in bytes.
         limit: u64,
         /// "on disk" or "in memory".
-        place: &'static str,
+        destination: &'static str,
     },
     /// Fewer bytes than the header promises.
     #[error("truncated: the header announces {expected} bytes, {actual} are there; fetch it again")]
     Truncated {
-        /// Bytes of header and samples.
+        /// Size of the header and samples in bytes.
         expected: u64,
-        /// Bytes that are there.
+        /// File size in bytes.
         actual: u64,
     },
     /// More bytes than the header promises.
@@ -182,22 +163,21 @@ pub enum FileProblem {
         "the header announces {expected} bytes, but {actual} are there; the file is damaged, fetch it again"
     )]
     TrailingBytes {
-        /// Bytes of header and samples.
+        /// Size of the header and samples in bytes.
         expected: u64,
-        /// Bytes that are there, as far as they were read.
+        /// Bytes read; the file may be longer still.
         actual: u64,
     },
-    /// Not a whole number of records.
+    /// The file ends in the middle of a record.
     #[error(
         "truncated: {expected} bytes would be {} records of {record_bytes} bytes, {actual} are there; fetch it again",
         expected / record_bytes
     )]
-    PartOfRecord {
-        /// Bytes of the records that are there, with the last one whole.
+    PartialRecord {
+        /// The file size rounded up to whole records.
         expected: u64,
-        /// Bytes that are there.
+        /// File size in bytes.
         actual: u64,
-        /// Bytes of a record.
         record_bytes: u64,
     },
     /// A label that the format doesn't have.
@@ -205,30 +185,28 @@ pub enum FileProblem {
         "label {label} of record {record}: {format} has labels 0 to {largest}; the file is damaged or of another format"
     )]
     NoSuchLabel {
-        /// The first such record, from 0.
+        /// Index of the first invalid record.
         record: usize,
-        /// Its label.
         label: u8,
         /// Name of the format.
         format: &'static str,
-        /// The largest label it has.
+        /// The format's largest label.
         largest: u32,
     },
     /// A label the model has no output for.
     #[error("label {label} of sample {index} is out of range: model.classes = {classes} allows 0 to {}; set model.classes to the number of classes in the data, or correct the file", classes.saturating_sub(1))]
     LabelOutOfRange {
-        /// The first such sample, from 0.
+        /// Index of the first invalid sample.
         index: usize,
-        /// Its label.
         label: i64,
-        /// As the spec says it.
+        /// The value of `model.classes`.
         classes: u32,
     },
 }
 
 impl FileProblem {
-    /// The error that also names the file.
-    pub(crate) fn of(self, file: &crate::storage::NamedFile<'_>) -> DataError {
+    /// Adds the file's path and spec key.
+    pub(crate) fn in_file(self, file: &crate::storage::NamedFile<'_>) -> DataError {
         DataError::File {
             key: file.key,
             path: file.path.to_path_buf(),

@@ -1,4 +1,5 @@
-//! Which micro-batches a worker computes, as pure functions of the plan and of the shards it owns.
+//! Lists the micro-batches that a worker computes, as pure functions of the epoch plan and of the
+//! data shards (fixed parts of each batch) that the worker owns.
 
 #[cfg(test)]
 mod tests;
@@ -11,8 +12,8 @@ use convoy_common::partition::{EpochPlan, part};
 
 use crate::batch::{BatchRequest, Split};
 
-/// The training batches of the owner of `owned`: from step `start` of the job (counted over all epochs) to the end of
-/// `epochs`, the shards of a step in ascending order. Steps before `epochs` are left out.
+/// The training requests for the `owned` shards, from global step `start` to the end of `epochs`.
+/// Within a step, shards are in ascending order. Steps before `epochs` are skipped.
 pub fn training_requests(
     plan: &EpochPlan,
     epochs: Range<EpochIndex>,
@@ -24,9 +25,9 @@ pub fn training_requests(
     let first = start.0.max(u64::from(epochs.start.0) * steps_per_epoch);
     let end = u64::from(epochs.end.0) * steps_per_epoch;
     // Shared, so that a step's requests allocate nothing.
-    let shards: Arc<[ShardIndex]> = ascending(owned).into();
+    let shards: Arc<[ShardIndex]> = sorted_unique(owned).into();
     (first..end).flat_map(move |step| {
-        // Below `epochs.end`, which is a u32.
+        // Less than `epochs.end`, so it fits in a u32.
         let epoch = EpochIndex((step / steps_per_epoch) as u32);
         let step_of_epoch = step % steps_per_epoch;
         let shards = Arc::clone(&shards);
@@ -41,13 +42,14 @@ pub fn training_requests(
     })
 }
 
-/// The evaluation batches of the owner of `owned`: the test split's `samples` are cut into `data_shards` shards and each
-/// shard into micro-batches of at most `micro_batch` samples, as even as can be. A shard without samples has none.
+/// The evaluation requests for the `owned` shards. The `samples` are divided evenly into
+/// `data_shards` shards, and each shard into batches of at most `micro_batch`. An empty shard has
+/// no batches.
 ///
-/// Epoch and step are 0 in every request; nothing about a test image depends on them.
+/// Epoch and step are 0 in every request, since test images do not depend on them.
 ///
 /// # Panics
-/// If `micro_batch` or `data_shards` is 0: an error of the caller.
+/// If `micro_batch` or `data_shards` is 0.
 pub fn evaluation_requests(
     samples: u64,
     data_shards: u32,
@@ -58,36 +60,37 @@ pub fn evaluation_requests(
         micro_batch > 0 && data_shards > 0,
         "micro-batches of {micro_batch} samples, {data_shards} shards"
     );
-    ascending(owned).into_iter().flat_map(move |shard| {
+    sorted_unique(owned).into_iter().flat_map(move |shard| {
         let positions = part(samples, u64::from(data_shards), u64::from(shard.0));
         let length = positions.end - positions.start;
         let batches = length.div_ceil(micro_batch);
         (0..batches).map(move |batch| {
-            let within = part(length, batches, batch);
+            let range = part(length, batches, batch);
             BatchRequest {
                 split: Split::Test,
                 epoch: EpochIndex(0),
                 step: StepIndex(0),
                 shard,
-                positions: positions.start + within.start..positions.start + within.end,
+                positions: positions.start + range.start..positions.start + range.end,
             }
         })
     })
 }
 
-/// How test and validation split are evaluated after each epoch, cut into as many shards as a step.
+/// The sizes of the evaluation after each epoch. It uses the same number of shards as a training
+/// step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Evaluation {
-    /// Samples of the test split.
+pub struct EvaluationSizes {
+    /// Size of the test split.
     pub samples: u64,
-    /// Those of the validation split, which comes first; 0 without one.
+    /// Size of the validation split, which is evaluated first; 0 if there is none.
     pub validation_samples: u64,
-    /// Most samples of a batch, at least 1.
+    /// Maximum batch size, at least 1.
     pub micro_batch: u64,
 }
 
-impl Evaluation {
-    /// Batches of a split that the owner of `owned` computes in one evaluation.
+impl EvaluationSizes {
+    /// The number of batches of `split` in one evaluation of the `owned` shards.
     ///
     /// # Panics
     /// As [`evaluation_requests`].
@@ -102,20 +105,22 @@ impl Evaluation {
         plan: &EpochPlan,
         owned: &[ShardIndex],
     ) -> impl Iterator<Item = BatchRequest> + Send + use<> {
-        let of =
+        let requests_for =
             |samples| evaluation_requests(samples, plan.data_shards(), owned, self.micro_batch);
-        let validation = of(self.validation_samples).map(|request| BatchRequest {
+        let validation = requests_for(self.validation_samples).map(|request| BatchRequest {
             split: Split::Validation,
             ..request
         });
-        validation.chain(of(self.samples))
+        validation.chain(requests_for(self.samples))
     }
 }
 
-/// Everything that the owner of `owned` computes after `start` completed steps, for one pipeline: the training batches of
-/// what is left of an epoch, then the evaluation of it, then the next epoch up to the end of `epochs`. Evaluation batches
-/// carry the epoch that has ended and the number of steps completed by then. An epoch that ends at `start` is evaluated if
-/// `phase` says so; where it is to finish, nothing is left to compute.
+/// All requests for the `owned` shards after `start` completed steps: the rest of the current
+/// epoch, its evaluation, and so on to the end of `epochs`. Evaluation requests carry the epoch
+/// that just ended and the number of steps completed.
+///
+/// With [`Phase::Evaluate`], the epoch that ended at `start` is evaluated first. With
+/// [`Phase::Finish`], there are no requests.
 ///
 /// # Panics
 /// As [`evaluation_requests`].
@@ -125,34 +130,34 @@ pub fn job_requests(
     owned: &[ShardIndex],
     start: StepIndex,
     phase: Phase,
-    evaluation: Evaluation,
+    evaluation: EvaluationSizes,
 ) -> impl Iterator<Item = BatchRequest> + Send + use<> {
     let plan = *plan;
     let owned = owned.to_vec();
-    let begun = match phase {
+    let current_epoch = match phase {
         Phase::Train => start.0 / plan.steps(),
-        // Of the epoch that has ended only the evaluation is left.
+        // The previous epoch still has to be evaluated.
         Phase::Evaluate => (start.0 / plan.steps()).saturating_sub(1),
         Phase::Finish => u64::MAX,
     };
-    let first = begun.max(u64::from(epochs.start.0));
-    // Both below `epochs.end`, which is a u32, or there is no epoch.
-    let left = (first..u64::from(epochs.end.0)).map(|epoch| EpochIndex(epoch as u32));
-    left.flat_map(move |epoch| {
+    let first = current_epoch.max(u64::from(epochs.start.0));
+    // Each epoch is less than `epochs.end`, so it fits in a u32.
+    let remaining = (first..u64::from(epochs.end.0)).map(|epoch| EpochIndex(epoch as u32));
+    remaining.flat_map(move |epoch| {
         let end = StepIndex(u64::from(epoch.next().0) * plan.steps());
         let training = training_requests(&plan, epoch..epoch.next(), &owned, start);
-        let evaluated = evaluation
+        let evaluating = evaluation
             .requests(&plan, &owned)
             .map(move |request| BatchRequest {
                 epoch,
                 step: end,
                 ..request
             });
-        training.chain(evaluated)
+        training.chain(evaluating)
     })
 }
 
-fn ascending(owned: &[ShardIndex]) -> Vec<ShardIndex> {
+fn sorted_unique(owned: &[ShardIndex]) -> Vec<ShardIndex> {
     let mut shards = owned.to_vec();
     shards.sort_unstable();
     shards.dedup();

@@ -1,4 +1,4 @@
-//! The guard of `data.on_broken = "skip"`: a split must keep some samples.
+//! With `data.on_broken = "skip"`, checks that no split consists entirely of broken samples.
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::order::SampleOrder;
@@ -11,16 +11,16 @@ use crate::files::Files;
 use crate::images::ImagesError;
 use crate::splits::Splits;
 
-/// Samples that are tried, from all over a split: a large one would take hours. If 1 % of it is
-/// sound, they are all broken once in 20,000 datasets.
-const MAX_TRIED: usize = 1_000;
+/// Checking all of a large split would take hours, so it is sampled at random. If 1% of it is
+/// valid, the chance of finding only broken samples is 1 in 20,000.
+const MAX_SAMPLES_PROBED: usize = 1_000;
 
 impl Files {
-    /// Reads samples of each of `splits`, which were opened with the same arguments, until it finds
-    /// a sound one. Without `data.on_broken = "skip"` it reads nothing.
+    /// Reads samples from each split until one is valid. `splits` must have been opened with the
+    /// same arguments. Does nothing unless `data.on_broken = "skip"`.
     ///
     /// # Errors
-    /// If a split would be skipped whole; with the defect of one file.
+    /// If all probed samples of a split are broken. The error describes one of them.
     pub fn check_skipping(
         &self,
         spec: &DataSpec,
@@ -28,25 +28,26 @@ impl Files {
         task: Option<&Task>,
         splits: &Splits,
     ) -> Result<(), DataError> {
-        let mut failing = spec.clone();
-        let DataFiles::Images(images) = &mut failing.files else {
+        let mut strict = spec.clone();
+        let DataFiles::Images(images) = &mut strict.files else {
             return Ok(());
         };
         if std::mem::replace(&mut images.on_broken, OnBroken::Fail) == OnBroken::Fail {
             return Ok(());
         }
-        for (number, (split, dataset)) in splits.named().enumerate() {
-            if has_sound_sample(dataset)? {
+        for (split_index, (split, dataset)) in splits.named().enumerate() {
+            if has_valid_sample(dataset)? {
                 continue;
             }
-            let failing = self.open(&failing, classes, task)?;
-            let (_, dataset) = failing.named().nth(number).expect("the same splits");
+            // Reopen without skipping, to get the error of a broken sample.
+            let strict = self.open(&strict, classes, task)?;
+            let (_, dataset) = strict.named().nth(split_index).expect("the same splits");
             let samples = dataset.len();
-            return match dataset.get(tried(samples).next().unwrap_or(0), None) {
+            return match dataset.get(probe_indexes(samples).next().unwrap_or(0), None) {
                 Err(DataError::Images(ImagesError::Broken { path, defect })) => {
                     Err(DataError::AllSkipped {
                         split,
-                        tried: samples.min(MAX_TRIED),
+                        tried: samples.min(MAX_SAMPLES_PROBED),
                         samples,
                         path,
                         defect: Box::new(defect),
@@ -59,15 +60,16 @@ impl Files {
     }
 }
 
-/// The same on every worker.
-fn tried(samples: usize) -> impl Iterator<Item = usize> {
+/// A pseudo-random selection that is the same on every worker.
+fn probe_indexes(samples: usize) -> impl Iterator<Item = usize> {
     let order = SampleOrder::new(0, EpochIndex(0), samples as u64);
-    (0..samples.min(MAX_TRIED) as u64).map(move |position| order.sample_at(position) as usize)
+    (0..samples.min(MAX_SAMPLES_PROBED) as u64)
+        .map(move |position| order.sample_at(position) as usize)
 }
 
-fn has_sound_sample(dataset: &dyn Dataset) -> Result<bool, DataError> {
-    for index in tried(dataset.len()) {
-        if !dataset.get(index, None)?.flaws.is_skipped {
+fn has_valid_sample(dataset: &dyn Dataset) -> Result<bool, DataError> {
+    for index in probe_indexes(dataset.len()) {
+        if !dataset.get(index, None)?.issues.is_skipped {
             return Ok(true);
         }
     }

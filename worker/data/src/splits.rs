@@ -1,4 +1,4 @@
-//! The two splits of a job's dataset, opened and checked as the spec says.
+//! Opens and validates the training, test and optional validation splits of a job's dataset.
 
 use std::fmt;
 use std::path::Path;
@@ -17,26 +17,22 @@ use crate::{images, normalisation};
 /// The dataset of a job.
 #[derive(Clone)]
 pub struct Splits {
-    /// What is trained on.
     pub train: Arc<dyn Dataset>,
-    /// What is evaluated on.
     pub test: Arc<dyn Dataset>,
-    /// The validation split, if there is one beside the test split.
+    /// Present only if the spec has a validation split in addition to the test split.
     pub validation: Option<Arc<dyn Dataset>>,
 }
 
-/// What all workers of a job must agree on before they train together.
+/// Identifies a dataset. All workers of a job must agree on it before they train together.
 ///
-/// Labels, headers and lengths enter it, pixels do not: it tells another dataset, another version or a cut file from the
-/// right one in milliseconds (of images that are files of their own, names and labels only). Content is what a job's pinned file
-/// list is for.
+/// It covers labels, headers and lengths (for individual image files, only names and labels), but
+/// not pixels. That detects a wrong dataset, a wrong version or a truncated file in milliseconds.
+/// Content is verified by the job's pinned file list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
-    /// Samples of the training split.
     pub train_samples: u64,
-    /// Samples of the test split.
     pub test_samples: u64,
-    /// BLAKE3 over both splits' [`Dataset::index_hash`].
+    /// BLAKE3 over the [`Dataset::index_hash`] of all splits.
     pub index_hash: [u8; 32],
 }
 
@@ -52,7 +48,7 @@ impl fmt::Display for Fingerprint {
 }
 
 impl Splits {
-    /// The training, the test and the validation split, as messages call them.
+    /// The splits, each with its name for use in messages.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, &dyn Dataset)> {
         let validation = self
             .validation
@@ -63,14 +59,14 @@ impl Splits {
             .chain(validation)
     }
 
-    /// Samples of the test or the validation split, whichever has more.
+    /// The size of the test or validation split, whichever is larger.
     #[must_use]
     pub fn largest_evaluation(&self) -> usize {
         let validation = self.validation.as_ref().map_or(0, |split| split.len());
         validation.max(self.test.len())
     }
 
-    /// The fingerprint of both splits: the same on every machine with the same files, compressed or not.
+    /// The same on every machine that has the same files, whether or not they are compressed.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 dataset fingerprint v1");
@@ -87,13 +83,16 @@ impl Splits {
     }
 }
 
-/// Opens both splits of `spec` and checks everything but the pixels. Without `classes` there are as many as the data have.
+/// Opens the splits of `spec` and validates everything except the pixels. If `classes` is `None`,
+/// the number comes from the data.
 ///
-/// A `.gz` file is decompressed once, beside itself; where its folder can't be written, into memory.
+/// A `.gz` file is decompressed once, next to the original, or into memory if its folder is not
+/// writable.
 ///
 /// # Errors
-/// If a file is missing, damaged or of another format, if files that belong together differ, if a label has no class, or
-/// if `mean` and `std` don't fit the images. The error names the file, the numbers and what to do.
+/// If a file is missing, damaged or in the wrong format, related files disagree, a label has no
+/// class, or `mean` and `std` don't fit the images. The error names the file and values, and
+/// suggests a fix.
 pub fn open(spec: &DataSpec, classes: Option<u32>) -> Result<Splits, DataError> {
     let is_letterboxed = matches!(&spec.files, DataFiles::Images(images) if images.letterbox);
     if is_letterboxed || spec.augment.has_random_placement() {
@@ -106,13 +105,13 @@ pub fn open(spec: &DataSpec, classes: Option<u32>) -> Result<Splits, DataError> 
         DataFiles::Images(images) => images::open(images, spec, classes)?,
     };
     if !matches!(spec.files, DataFiles::Images(_)) {
-        splits.train = images::augmented(splits.train, &spec.augment);
+        splits.train = images::with_augmentation(splits.train, &spec.augment);
     }
     normalisation::tables(splits.train.shape(), &spec.mean, &spec.std)?;
     Ok(splits)
 }
 
-/// Opens the data of a job: with the inputs and targets that its network declares, or else as [`open`] does.
+/// Opens a job's data with the inputs and targets of `task`. Without a task, this is [`open`].
 ///
 /// # Errors
 /// As [`open`], and if the data lack an input or target.
@@ -160,7 +159,7 @@ fn open_cifar(
     classes: Option<u32>,
 ) -> Result<Splits, DataError> {
     let folder = &version.find_folder(folder)?;
-    let classes = classes.unwrap_or_else(|| version.labels());
+    let classes = classes.unwrap_or_else(|| version.class_count());
     let split = |files| CifarDataset::open(version, folder, files, classes);
     Ok(Splits {
         train: Arc::new(split(version.train_files())?),

@@ -1,4 +1,5 @@
-//! The bytes of a file: mapped where possible, in memory where a `.gz` can't be decompressed beside itself.
+//! Gives access to the bytes of an IDX or CIFAR file. Files are memory-mapped, except for a `.gz`
+//! that can't be decompressed to disk, which is held in memory.
 
 mod gzip;
 #[cfg(test)]
@@ -17,7 +18,7 @@ use crate::problem::FileProblem;
 
 pub use gzip::{MAX_DECOMPRESSED_BYTES, MAX_IN_MEMORY_BYTES};
 
-/// A file and where the spec names it.
+/// A file's path, and the spec key that names it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NamedFile<'a> {
     pub(crate) key: &'static str,
@@ -53,43 +54,44 @@ impl FileBytes {
     }
 }
 
-/// Opens a file; a `.gz` by way of its decompressed sibling, unless a browser has unpacked it and kept the name.
+/// Opens a file, or the decompressed copy of a `.gz`. A `.gz` that is not actually compressed is
+/// read directly: browsers may unpack a download but keep its name.
 pub(crate) fn open_bytes(file: &NamedFile<'_>, content: Content) -> Result<FileBytes, DataError> {
-    let located = locate(file.path).map_err(|problem| problem.of(file))?;
-    let is_named_so = file
+    let local_path = locate(file.path).map_err(|problem| problem.in_file(file))?;
+    let has_gz_extension = file
         .path
         .extension()
         .is_some_and(|extension| extension == "gz");
-    if is_named_so && begins_as_gzip(&located).map_err(|problem| problem.of(file))? {
-        let plain = files::unpacked(file.path, &file.path.with_extension(""));
-        let path = &located;
+    if has_gz_extension && has_gzip_magic(&local_path).map_err(|problem| problem.in_file(file))? {
+        let plain = files::register_unpacked(file.path, &file.path.with_extension(""));
+        let path = &local_path;
         gzip::open_gz(&NamedFile { path, ..*file }, &plain, content)
     } else {
-        map(&located).map_err(|problem| problem.of(file))
+        map(&local_path).map_err(|problem| problem.in_file(file))
     }
 }
 
 fn locate(path: &Path) -> Result<PathBuf, FileProblem> {
-    let located = files::locate(path).map_err(|_| FileProblem::Missing)?;
-    check_regular(&located).map(|()| located)
+    let local_path = files::locate(path).map_err(|_| FileProblem::Missing)?;
+    check_regular(&local_path).map(|()| local_path)
 }
 
-fn begins_as_gzip(path: &Path) -> Result<bool, FileProblem> {
-    let mut beginning = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(2).read_to_end(&mut beginning));
+fn has_gzip_magic(path: &Path) -> Result<bool, FileProblem> {
+    let mut magic = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(2).read_to_end(&mut magic));
     read.map_err(|source| FileProblem::Io {
         operation: "read",
         source,
     })?;
-    Ok(beginning == [0x1f, 0x8b])
+    Ok(magic == [0x1f, 0x8b])
 }
 
-/// Maps a file that is nothing but itself: no `.gz`.
+/// Maps a file without handling `.gz`.
 pub(crate) fn map_plain(path: &Path) -> Result<FileBytes, FileProblem> {
     map(&locate(path)?)
 }
 
-/// Opening a pipe would block and a folder has no bytes, so that both are refused by name.
+/// Rejects anything but a regular file before opening it, since opening a pipe would block.
 fn check_regular(path: &Path) -> Result<(), FileProblem> {
     match std::fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => Ok(()),

@@ -1,16 +1,16 @@
-//! Images that leave this crate as they are stored, for a GPU to do the rest.
+//! Unprocessed 8-bit images, for cropping, flipping and normalising on a GPU.
 
 use std::sync::Arc;
 
-/// The images of a micro-batch with all that is to be done to them: the same values come of it as of
+/// A micro-batch of raw images and the transform to apply to them. The result equals that of
 /// [`Transform::apply`](crate::Transform::apply).
 #[derive(Clone, Debug, Default)]
 pub struct StoredImages {
-    /// Image by image, channel by channel, row by row.
+    /// In NCHW order.
     pub pixels: Vec<u8>,
-    /// Three numbers for each image: by how many rows it is moved up and by how many columns to the left, what comes in being black, and
-    /// whether it is mirrored left to right afterwards (1) or not (0).
+    /// Three values per image: rows to shift up, columns to shift left (both padding with black),
+    /// and 1 to then flip horizontally or 0 not to.
     pub placements: Vec<i64>,
-    /// The float that each byte becomes, 256 for each channel.
+    /// Byte-to-float lookup tables, with 256 entries per channel.
     pub tables: Arc<[f32]>,
 }

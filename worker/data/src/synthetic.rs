@@ -1,7 +1,9 @@
-//! A small dataset made from a seed, written as IDX or as CIFAR: for tests of every crate, where nothing may be downloaded.
+//! Generates small seeded datasets in IDX or CIFAR format, so that tests in any crate can run
+//! without downloads.
 //!
-//! Each class is a pair of blobs, at a height and a distance from the middle of its own, on noise. Mirroring changes nothing
-//! about the class, so that a CNN learns it in seconds with and without augmentation.
+//! Each image is a symmetric pair of blobs on noise; the class determines their height and distance
+//! from the centre. Flipping preserves the class, so a CNN learns it in seconds with or without
+//! augmentation.
 
 mod cifar;
 mod shapes;
@@ -20,47 +22,37 @@ pub use cifar::{write_cifar10_dataset, write_cifar100_dataset};
 pub use shapes::write_shapes;
 pub use tiff::tiff;
 
-/// What to make.
+/// The parameters of a generated dataset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyntheticDataset {
-    /// Samples of the training split.
     pub train_samples: u32,
-    /// Samples of the test split.
     pub test_samples: u32,
-    /// Rows and columns of an image, at least 8 for the classes to look different.
+    /// Image width and height. The classes are only distinguishable from 8 pixels up.
     pub side_px: u32,
     /// Number of classes, 1 to 256; sample `i` has class `i mod classes`.
     pub classes: u32,
     /// Determines every pixel.
     pub seed: u64,
-    /// How the files are written.
     pub compression: FileCompression,
 }
 
-/// How files are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileCompression {
-    /// As they are.
     Plain,
-    /// As `.gz`.
     Gzip,
 }
 
 /// The four files of a dataset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdxFiles {
-    /// Training images.
     pub train_images: PathBuf,
-    /// Training labels.
     pub train_labels: PathBuf,
-    /// Test images.
     pub test_images: PathBuf,
-    /// Test labels.
     pub test_labels: PathBuf,
 }
 
 impl IdxFiles {
-    /// The files named as MNIST's in `folder`, with `suffix` after each name ("" or ".gz").
+    /// MNIST's file names in `folder`, each followed by `suffix` ("" or ".gz").
     #[must_use]
     pub fn in_folder(folder: &Path, suffix: &str) -> Self {
         let file = |name: &str| folder.join(format!("{name}{suffix}"));
@@ -89,7 +81,7 @@ impl IdxFiles {
     }
 }
 
-/// Writes plain IDX files; see [`SyntheticDataset`] for the numbers.
+/// Writes uncompressed IDX files. See [`SyntheticDataset`] for the parameters.
 ///
 /// # Errors
 /// If a file can't be written.
@@ -114,7 +106,7 @@ pub fn write_idx_dataset(
 }
 
 impl SyntheticDataset {
-    /// Writes the four files into `folder`, which is created, and over what was there.
+    /// Creates `folder` and writes the four files, overwriting existing ones.
     ///
     /// # Errors
     /// If a file can't be written.
@@ -159,7 +151,7 @@ impl SyntheticDataset {
             Ok(())
         })?;
         self.write_file(labels, &[samples], |file| {
-            // Below 256, as there are no more classes.
+            // There are at most 256 classes.
             let values: Vec<u8> = (0..samples).map(|sample| class_of(sample) as u8).collect();
             file.write_all(&values)
         })
@@ -193,25 +185,26 @@ impl SyntheticDataset {
         file.flush()
     }
 
-    /// One image: integer arithmetic only, so that it is the same on every machine.
+    /// Generates one image. Uses only integer arithmetic, so it is the same on every machine.
     fn image(&self, class: u32, seed: u64) -> Vec<u8> {
         let side = i64::from(self.side_px);
-        // Classes lie on a grid: rows are heights, columns are distances from the middle.
+        // Classes form a grid: the row sets the blobs' height, the column their distance from the
+        // centre.
         let columns = self.classes.isqrt().max(1);
         let rows = i64::from(self.classes.div_ceil(columns));
         let (row, column) = (i64::from(class / columns), i64::from(class % columns));
-        let reach = side / 16;
-        let jitter = |draw: u64| (draw % (2 * reach as u64 + 1)) as i64 - reach;
+        let max_jitter = side / 16;
+        let jitter = |draw: u64| (draw % (2 * max_jitter as u64 + 1)) as i64 - max_jitter;
         let centre_y = (2 * row + 1) * side / (2 * rows) + jitter(mix(seed ^ 1));
         let distance = column * (side / 2 - 1) / i64::from(columns - 1).max(1);
-        let middle = side / 2 + jitter(mix(seed ^ 2));
+        let centre_x = side / 2 + jitter(mix(seed ^ 2));
         let radius = (side / 6).max(1);
         let mut noise = SplitMix64::new(seed);
         let mut image = Vec::with_capacity((side * side) as usize);
         for y in 0..side {
             for x in 0..side {
-                let across = (x - middle).abs() - distance;
-                let squared = across * across + (y - centre_y) * (y - centre_y);
+                let dx = (x - centre_x).abs() - distance;
+                let squared = dx * dx + (y - centre_y) * (y - centre_y);
                 let blob = (190 - 140 * squared / (radius * radius)).max(0);
                 // At most 190 + 63.
                 image.push((blob + (noise.draw() % 64) as i64) as u8);
@@ -238,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn same_seed_writes_the_same_bytes_and_another_seed_others() {
+    fn seed_determines_the_bytes() {
         let folder = tempfile::tempdir().unwrap();
         let images = |name: &str, seed| {
             let files = dataset(seed, 10).write(&folder.path().join(name)).unwrap();
@@ -253,15 +246,15 @@ mod tests {
         assert_ne!(first.0[16..], first.1[16..], "the splits differ");
     }
 
-    /// The nearest mean image names the class: a CNN will find more than that.
+    /// If a nearest-mean classifier can separate the classes, so can a CNN.
     #[test]
-    fn classes_can_be_told_apart_also_mirrored() {
+    fn classes_are_separable_even_when_flipped() {
         let dataset = SyntheticDataset {
             side_px: 16,
             ..dataset(3, 10)
         };
         let means: Vec<Vec<f64>> = (0..10).map(|class| mean_image(&dataset, class)).collect();
-        let mut right = 0;
+        let mut correct = 0;
         for trial in 0..200u32 {
             let class = trial % 10;
             let mut image = dataset.image(class, mix(u64::from(trial) + 1_000_000));
@@ -276,9 +269,9 @@ mod tests {
             };
             let nearest =
                 (0..10).min_by(|a, b| distance(&means[*a]).total_cmp(&distance(&means[*b])));
-            right += u32::from(nearest == Some(class as usize));
+            correct += u32::from(nearest == Some(class as usize));
         }
-        assert!(right >= 190, "{right} of 200 recognised");
+        assert!(correct >= 190, "{correct} of 200 recognised");
     }
 
     fn mean_image(dataset: &SyntheticDataset, class: u32) -> Vec<f64> {

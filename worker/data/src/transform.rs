@@ -1,5 +1,5 @@
-//! From bytes to normalised floats by lookup tables, with `crop_padding` and `flip` in the same
-//! pass. For small images that need no other augmentation, this pass is all the work there is.
+//! Converts pixel bytes to normalised floats with lookup tables, applying `crop_padding` and `flip`
+//! in the same pass. Small images without other augmentations need only this pass.
 
 mod interleaving;
 #[cfg(test)]
@@ -10,39 +10,40 @@ use convoy_common::spec::AugmentSpec;
 
 use self::interleaving::Interleaving;
 use crate::dataset::{ImageShape, Pixels};
-use crate::draws::Draws;
 use crate::error::DataError;
 use crate::normalisation;
+use crate::sample_rng::SampleRng;
 use crate::stored::StoredImages;
 
-/// Keeps the draws apart from whatever else is drawn from the job's seed; the value means nothing.
-const PLACEMENT: u64 = 0xa06f_3a7c_5b19_d2e4;
+/// An arbitrary value that separates this random stream from others derived from the job's seed.
+const PLACEMENT_SALT: u64 = 0xa06f_3a7c_5b19_d2e4;
 
-/// In which order the values of a batch of images lie in memory; which values they are is the same.
+/// The memory layout of a batch of images.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Layout {
-    /// Image by image, in it plane by plane, row by row: PyTorch's contiguous format.
+    /// Planar: PyTorch's contiguous format.
     #[default]
     Nchw,
-    /// Image by image, in it row by row, in it pixel by pixel with the channels side by side: PyTorch's channels_last
-    /// format, strides `[H * W * C, 1, W * C, C]` for the dimensions N, C, H, W.
+    /// Interleaved channels: PyTorch's channels_last format, with strides
+    /// `[H * W * C, 1, W * C, C]` for the dimensions N, C, H, W.
     Nhwc,
 }
 
-/// Normalisation, and for training the random changes.
+/// Normalisation, plus a random crop and flip for training.
 ///
-/// What happens to an image depends on the job's seed, the step and the position in the epoch, on nothing else.
+/// The random choices depend only on the job's seed, the step and the sample's position in the
+/// epoch.
 #[derive(Clone, Debug)]
 pub struct Transform {
     shape: ImageShape,
-    /// Per channel, the float that each byte becomes.
+    /// One byte-to-float table per channel.
     tables: Vec<[f32; 256]>,
     /// Per channel, mean and standard deviation.
-    scales: Vec<(f32, f32)>,
+    mean_std: Vec<(f32, f32)>,
     augmentation: Option<Augmentation>,
     layout: Layout,
-    /// Whether batches hold images as they are stored.
-    leaves_the_rest: bool,
+    /// See [`Transform::defer_to_gpu`].
+    deferred_to_gpu: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,22 +53,24 @@ struct Augmentation {
     flip: bool,
 }
 
-/// Where an image ends up. The crop is shifted first, then mirrored.
+/// The random crop offset and flip of one image. The flip is applied after the crop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Placement {
-    /// Rows by which the crop lies below the image, negative for above.
+    /// The crop's vertical offset in rows; negative is up.
     down: isize,
-    /// Columns by which the crop lies to the right of the image.
+    /// The crop's horizontal offset in columns; negative is left.
     right: isize,
     mirrored: bool,
 }
 
 impl Transform {
-    /// For training images: `(pixel / 255 - mean) / std` per channel after a random crop and a random flip as `augment` says.
-    /// The padding around the image is black (0), so that it is normalised like any black pixel.
+    /// For training images: a random crop and flip according to `augment`, then
+    /// `(pixel / 255 - mean) / std` per channel. Padding is black (0), and is normalised like any
+    /// black pixel.
     ///
     /// # Errors
-    /// If `mean` and `std` don't have a usable value for each channel, or if a crop could miss the image.
+    /// If `mean` and `std` don't have a usable value for each channel, or if a crop could miss the
+    /// image.
     pub fn training(
         shape: ImageShape,
         mean: &[f32],
@@ -87,9 +90,9 @@ impl Transform {
             padding,
             flip: augment.flip,
         };
-        let changes_something = padding > 0 || augment.flip;
+        let is_active = padding > 0 || augment.flip;
         Ok(Self {
-            augmentation: changes_something.then_some(augmentation),
+            augmentation: is_active.then_some(augmentation),
             ..Self::evaluation(shape, mean, std)?
         })
     }
@@ -103,70 +106,72 @@ impl Transform {
         Ok(Self {
             shape,
             tables: normalisation::tables(shape, &mean, &std)?,
-            scales: mean.into_iter().zip(std).collect(),
+            mean_std: mean.into_iter().zip(std).collect(),
             augmentation: None,
             layout: Layout::Nchw,
-            leaves_the_rest: false,
+            deferred_to_gpu: false,
         })
     }
 
-    /// The same values in another order.
+    /// Sets the memory layout of the output.
     #[must_use]
-    pub fn in_layout(self, layout: Layout) -> Self {
+    pub fn with_layout(self, layout: Layout) -> Self {
         Self { layout, ..self }
     }
 
-    /// Batches are to hold images as they are stored, with what is to be done to them: a GPU has better hands for it.
+    /// Makes batches hold [`StoredImages`]: raw bytes and transform parameters, which a GPU applies
+    /// faster.
     #[must_use]
-    pub fn left_to_a_gpu(self) -> Self {
+    pub fn defer_to_gpu(self) -> Self {
         Self {
-            leaves_the_rest: true,
+            deferred_to_gpu: true,
             ..self
         }
     }
 
-    /// See [`Transform::left_to_a_gpu`].
-    pub(crate) fn is_left_to_a_gpu(&self) -> bool {
-        self.leaves_the_rest
+    pub(crate) fn is_deferred_to_gpu(&self) -> bool {
+        self.deferred_to_gpu
     }
 
-    /// Room for images that are left to a GPU.
+    /// An empty [`StoredImages`] with this transform's lookup tables.
     #[must_use]
-    pub fn stored(&self) -> StoredImages {
+    pub fn new_stored_images(&self) -> StoredImages {
         StoredImages {
             tables: self.tables.iter().flatten().copied().collect(),
             ..StoredImages::default()
         }
     }
 
-    /// Adds an image and what [`Transform::apply`] would do to it.
-    pub fn store(&self, pixels: &[u8], step: StepIndex, position: u64, into: &mut StoredImages) {
+    /// Appends a raw image to `batch`, with the crop and flip that [`Transform::apply`] would use.
+    pub fn store(&self, pixels: &[u8], step: StepIndex, position: u64, batch: &mut StoredImages) {
         let Placement {
             down,
             right,
             mirrored,
         } = self.placement(step, position);
-        into.pixels.extend_from_slice(pixels);
-        into.placements
+        batch.pixels.extend_from_slice(pixels);
+        batch
+            .placements
             .extend([down as i64, right as i64, i64::from(mirrored)]);
     }
 
-    /// Shape of the images it takes and gives.
+    /// The shape of both input and output images.
     #[must_use]
     pub fn shape(&self) -> ImageShape {
         self.shape
     }
 
-    /// How it lays out the values of an image.
+    /// The memory layout of the output.
     #[must_use]
     pub fn layout(&self) -> Layout {
         self.layout
     }
 
-    /// Writes the image made from `pixels` at `position` of the epoch, in the job's step `step`.
+    /// Transforms `pixels` into `image`. `step` and the sample's `position` in the epoch select the
+    /// crop and flip.
     ///
     /// # Panics
-    /// If `pixels` or `image` is not as long as the shape says: an error of the caller.
+    /// If the length of `pixels` or `image` does not match the shape.
     pub fn apply(&self, pixels: &[u8], step: StepIndex, position: u64, image: &mut [f32]) {
         assert_eq!(
             pixels.len(),
@@ -185,8 +190,8 @@ impl Transform {
         let planes = pixels.chunks_exact(plane).zip(&self.tables);
         match self.layout {
             Layout::Nchw => {
-                for ((from, table), to) in planes.zip(image.chunks_exact_mut(plane)) {
-                    self.place(from, placement, table, to, Interleaving::PLANAR);
+                for ((src, table), dst) in planes.zip(image.chunks_exact_mut(plane)) {
+                    self.write_plane(src, placement, table, dst, Interleaving::PLANAR);
                 }
             }
             Layout::Nhwc
@@ -195,19 +200,31 @@ impl Transform {
                 self.interleave_rgb(pixels, placement.mirrored, image);
             }
             Layout::Nhwc => {
-                let of = self.shape.channels;
-                for (channel, (from, table)) in planes.enumerate() {
-                    self.place(from, placement, table, image, Interleaving { channel, of });
+                let channels = self.shape.channels;
+                for (channel, (src, table)) in planes.enumerate() {
+                    self.write_plane(
+                        src,
+                        placement,
+                        table,
+                        image,
+                        Interleaving { channel, channels },
+                    );
                 }
             }
         }
     }
 
-    /// As [`Transform::apply`], for bytes and floats.
+    /// Like [`Transform::apply`], but also accepts float pixels.
     ///
     /// # Panics
-    /// As there.
-    pub fn apply_to(&self, pixels: &Pixels<'_>, step: StepIndex, position: u64, image: &mut [f32]) {
+    /// If a length does not match the shape.
+    pub fn apply_pixels(
+        &self,
+        pixels: &Pixels<'_>,
+        step: StepIndex,
+        position: u64,
+        image: &mut [f32],
+    ) {
         let floats = match pixels {
             Pixels::Bytes(bytes) => return self.apply(bytes, step, position, image),
             Pixels::Floats(floats) => floats,
@@ -228,7 +245,7 @@ impl Transform {
             right,
             mirrored,
         } = self.placement(step, position);
-        let planes = floats.chunks_exact(height * width).zip(&self.scales);
+        let planes = floats.chunks_exact(height * width).zip(&self.mean_std);
         for (channel, (plane, (mean, std))) in planes.enumerate() {
             let (start, stride) = match self.layout {
                 Layout::Nchw => (channel * plane.len(), 1),
@@ -246,10 +263,10 @@ impl Transform {
         }
     }
 
-    /// One image, normalised and not augmented, for a transform made by [`Transform::evaluation`].
+    /// Normalises one image. Meant for a [`Transform::evaluation`], which does not augment.
     pub(crate) fn normalised(&self, pixels: &Pixels<'_>) -> Vec<f32> {
         let mut values = vec![0.0; pixels.len()];
-        self.apply_to(pixels, StepIndex(0), 0, &mut values);
+        self.apply_pixels(pixels, StepIndex(0), 0, &mut values);
         values
     }
 
@@ -262,21 +279,22 @@ impl Transform {
         else {
             return Placement::default();
         };
-        // All three are always drawn, so that one setting never changes what another draws.
-        let mut draws = Draws::of(PLACEMENT, seed, step, position);
-        let mut shift = || draws.below(2 * padding as u64 + 1) as isize - padding as isize;
+        // Always draw all three values, so that one setting never affects another's random numbers.
+        let mut rng = SampleRng::new(PLACEMENT_SALT, seed, step, position);
+        let mut shift = || rng.below(2 * padding as u64 + 1) as isize - padding as isize;
         let (down, right) = (shift(), shift());
         Placement {
             down,
             right,
-            mirrored: draws.below(2) == 1 && flip,
+            mirrored: rng.below(2) == 1 && flip,
         }
     }
 
-    /// One pass over `to` instead of one for each channel: a photograph's floats exceed the L2 cache.
-    fn interleave_rgb(&self, from: &[u8], mirrored: bool, to: &mut [f32]) {
+    /// Makes one pass over `dst` instead of one per channel, because a large image's floats exceed
+    /// the L2 cache.
+    fn interleave_rgb(&self, src: &[u8], mirrored: bool, dst: &mut [f32]) {
         let ImageShape { height, width, .. } = self.shape;
-        for (y, row) in to
+        for (y, row) in dst
             .as_chunks_mut::<3>()
             .0
             .chunks_exact_mut(width)
@@ -284,7 +302,7 @@ impl Transform {
         {
             let [red, green, blue] = [0, 1, 2].map(|channel| {
                 let (bytes, table) = (
-                    &from[(channel * height + y) * width..],
+                    &src[(channel * height + y) * width..],
                     &self.tables[channel],
                 );
                 bytes.iter().map(move |byte| table[usize::from(*byte)])
@@ -298,17 +316,17 @@ impl Transform {
         }
     }
 
-    /// Writes the crop of one plane into its channel of `to`; what lies outside the image is black.
-    fn place(
+    /// Writes the crop of one plane into its channel of `dst`. Pixels outside the image are black.
+    fn write_plane(
         &self,
-        from: &[u8],
+        src: &[u8],
         placement: Placement,
         table: &[f32; 256],
-        to: &mut [f32],
-        pixels: Interleaving,
+        dst: &mut [f32],
+        interleaving: Interleaving,
     ) {
         if placement == Placement::default() {
-            return pixels.look_up(table, from, to);
+            return interleaving.look_up(table, src, dst);
         }
         let ImageShape { height, width, .. } = self.shape;
         let Placement {
@@ -317,39 +335,43 @@ impl Transform {
             mirrored,
         } = placement;
         let black = table[0];
-        // Columns of the crop that lie inside the image, and where they come from.
-        let inside = inside(right, width);
+        // The crop's columns that are inside the image, and their source offset.
+        let inside = overlap(right, width);
         let source_start = inside.start.saturating_add_signed(right);
         let target = if mirrored {
             width - inside.end..width - inside.start
         } else {
             inside.clone()
         };
-        for (y, row) in to.chunks_exact_mut(width * pixels.of).enumerate() {
+        for (y, row) in dst
+            .chunks_exact_mut(width * interleaving.channels)
+            .enumerate()
+        {
             let Some(source_y) = y.checked_add_signed(down).filter(|y| *y < height) else {
-                pixels.fill(black, row);
+                interleaving.fill(black, row);
                 continue;
             };
-            let source = &from[source_y * width + source_start..][..inside.len()];
-            let (before, rest) = row.split_at_mut(target.start * pixels.of);
-            let (within, after) = rest.split_at_mut(target.len() * pixels.of);
-            pixels.fill(black, before);
-            pixels.fill(black, after);
+            let source = &src[source_y * width + source_start..][..inside.len()];
+            let (before, rest) = row.split_at_mut(target.start * interleaving.channels);
+            let (within, after) = rest.split_at_mut(target.len() * interleaving.channels);
+            interleaving.fill(black, before);
+            interleaving.fill(black, after);
             if mirrored {
-                pixels.look_up_reversed(table, source, within);
+                interleaving.look_up_reversed(table, source, within);
             } else {
-                pixels.look_up(table, source, within);
+                interleaving.look_up(table, source, within);
             }
         }
     }
 }
 
-/// The indexes `i` of `0..length` for which `i + shift` is in `0..length` as well; `shift` is shorter than `length`.
-fn inside(shift: isize, length: usize) -> std::ops::Range<usize> {
-    let cut = shift.unsigned_abs();
+/// The indexes `i` for which both `i` and `i + shift` are in `0..length`. Requires
+/// `|shift| < length`.
+fn overlap(shift: isize, length: usize) -> std::ops::Range<usize> {
+    let margin = shift.unsigned_abs();
     if shift < 0 {
-        cut..length
+        margin..length
     } else {
-        0..length - cut
+        0..length - margin
     }
 }

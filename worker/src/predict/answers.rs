@@ -28,13 +28,13 @@ impl Predictor<'_> {
             {
                 None => self.of_whole_image(kind, values)?,
                 Some(table) => {
-                    let mut drawing = Drawing::of_sample(table, index)?;
+                    let mut drawing = Drawing::from_sample(table, index)?;
                     let frame = table.frame(drawing.size());
                     predicted.size = Some(frame.size);
                     let answer = if let Some(FieldKind::Boxes { nms_iou, .. }) = kind {
                         self.boxes(values, *nms_iou, frame, &mut drawing)
                     } else {
-                        let mask = frame.mask(values);
+                        let mask = frame.map_mask(values);
                         if let Some(masks) = &mut self.masks {
                             save_mask(
                                 &mask,
@@ -96,7 +96,7 @@ impl Predictor<'_> {
             }
             Some(FieldKind::Image | FieldKind::View) => {
                 let input = &self.trained.images;
-                let drawing = Drawing::of_values(values, shape, &input.mean, &input.std);
+                let drawing = Drawing::from_normalised(values, shape, &input.mean, &input.std);
                 return Ok((
                     PredictedValue::Text("an image: --draw writes it".to_owned()),
                     Some(drawing),

@@ -164,7 +164,8 @@ impl Reviewer {
         let scale = f64::from(SIDE_PX) / height.max(width) as f64;
         let size = [width, height].map(|side| ((side as f64 * scale).round() as u32).max(1));
         let image = || {
-            Drawing::of_values(&one.image, self.shape, &input.mean, &input.std).resized(size.into())
+            Drawing::from_normalised(&one.image, self.shape, &input.mean, &input.std)
+                .resized(size.into())
         };
         if let FieldKind::Boxes { nms_iou, .. } = self.kind {
             let sides = [
@@ -185,7 +186,7 @@ impl Reviewer {
         }
         Vec::from([&one.target, &one.predicted].map(|mask| {
             let mut drawing = image();
-            drawing.mask(mask, width);
+            drawing.draw_mask(mask, width);
             drawing
         }))
     }

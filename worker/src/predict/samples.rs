@@ -10,8 +10,8 @@ use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec, MasksSpec};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 use convoy_data::{
-    Choices, DataError, Dataset, Files, ImageReader, ImagesError, Recognised, Split, TaskDataset,
-    image_files, labelled_images,
+    DataError, Dataset, Files, ImageReader, ImagesError, LayoutChoices, RecognisedDataset, Split,
+    TaskDataset, image_files, labelled_images,
 };
 use convoy_output::eprint_line;
 
@@ -215,9 +215,9 @@ fn measured(
         };
         return Ok((images, wanted));
     }
-    let choices = Choices {
+    let choices = LayoutChoices {
         is_exact: true,
-        ..Choices::default()
+        ..LayoutChoices::default()
     };
     let mut found = Files::default().recognise(path, task, &choices)?;
     // A palette that no label map names may number the classes otherwise than the model's.
@@ -241,7 +241,7 @@ fn measured(
     test_split(path, found)
 }
 
-fn test_split(path: &Path, found: Recognised) -> anyhow::Result<(ImagesSpec, Split)> {
+fn test_split(path: &Path, found: RecognisedDataset) -> anyhow::Result<(ImagesSpec, Split)> {
     let shown = redacted_path(path);
     let shown = shown.display();
     let within =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use convoy_common::task::{BOX_VALUES, FieldKind, Task};
 use convoy_common::trained::{MetricResult, PredictedValue, ScoredLabel};
-use convoy_data::{Drawing, Frame, TaskDataset};
+use convoy_data::{Drawing, InverseTransform, TaskDataset};
 use convoy_metrics::{Detection, Tally, detections};
 
 use super::Predictor;
@@ -44,10 +44,10 @@ impl OriginalTally {
             let Some(target) = task.target_of(prediction) else {
                 continue;
             };
-            let frame = dataset.frame(Drawing::of_sample(dataset, index)?.size());
+            let frame = dataset.frame(Drawing::from_sample(dataset, index)?.size());
             let predicted = match matches!(task.targets[target].kind, FieldKind::Boxes { .. }) {
                 true => original_boxes(&row[range], frame),
-                false => frame.mask(&row[range]),
+                false => frame.map_mask(&row[range]),
             };
             let truth = dataset.original_target(index, target, frame.size)?;
             self.tally
@@ -64,9 +64,10 @@ impl OriginalTally {
     }
 }
 
-fn original_boxes(rows: &[f32], frame: Frame) -> Vec<f32> {
+fn original_boxes(rows: &[f32], frame: InverseTransform) -> Vec<f32> {
     let original = |&[edges @ .., class, score]: &[f32; BOX_VALUES]| {
-        let [left, top, right, bottom] = frame.edges(edges.map(f64::from)).map(|edge| edge as f32);
+        let [left, top, right, bottom] =
+            frame.map_box(edges.map(f64::from)).map(|edge| edge as f32);
         [left, top, right, bottom, class, score]
     };
     rows.as_chunks().0.iter().flat_map(original).collect()
@@ -78,13 +79,13 @@ impl Predictor<'_> {
         &self,
         rows: &[f32],
         nms_iou: f64,
-        frame: Frame,
+        frame: InverseTransform,
         drawing: &mut Drawing,
     ) -> PredictedValue {
         let names = &self.trained.classes;
         let mut found = detections(rows, names.len(), nms_iou);
         for one in &mut found {
-            one.edges = frame.edges(one.edges);
+            one.edges = frame.map_box(one.edges);
         }
         // A box in the padding is not in the image.
         let has_area = |[left, top, right, bottom]: [f64; 4]| left < right && top < bottom;
@@ -110,7 +111,7 @@ impl Predictor<'_> {
         drawing: &mut Drawing,
     ) -> PredictedValue {
         if self.pictures.is_some() {
-            drawing.mask(mask, drawing.size().0 as usize);
+            drawing.draw_mask(mask, drawing.size().0 as usize);
             if !names.is_empty() {
                 drawing.label_regions(mask, |class| writable(names, class));
             }
@@ -131,7 +132,7 @@ pub(super) fn draw_boxes(
     label: impl Fn(&Detection) -> String,
 ) {
     for one in found {
-        drawing.outline(one.edges, one.class);
+        drawing.draw_box(one.edges, one.class);
     }
     for one in found.iter().rev() {
         drawing.label_box(&label(one), one.edges, one.class);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use convoy_common::ids::{EpochIndex, Position, ShardIndex, StepIndex};
 use convoy_common::spec::DataFiles;
 use convoy_data::{
-    Batch, BatchMaker, DataError, Dataset, Evaluation, PinBatch, Pipeline, SampleOrdering,
+    Batch, BatchMaker, DataError, Dataset, EvaluationSizes, PinBatch, Pipeline, SampleOrdering,
     Transform, job_requests, training_requests,
 };
 use convoy_training::{BatchSource, TrainingError};
@@ -26,9 +26,9 @@ const MAX_EVALUATION_BATCH: u64 = 250;
 /// No batch is larger than a data shard of a step, so evaluation fits into the memory in which
 /// training does, on any device. The size follows from the spec alone: results don't depend on the
 /// number of workers.
-pub(super) fn evaluation(loaded: &Loaded) -> Evaluation {
+pub(super) fn evaluation(loaded: &Loaded) -> EvaluationSizes {
     let shard = loaded.plan.largest_shard();
-    Evaluation {
+    EvaluationSizes {
         samples: loaded.splits.test.len() as u64,
         validation_samples: loaded
             .splits
@@ -58,19 +58,19 @@ fn makers(loaded: &Loaded) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>
     let mut pin: Option<PinBatch> = None;
     if loaded.trainer.processor().is_gpu() {
         pin = Some(convoy_training::pin_batch);
-        (changed, plain) = (changed.left_to_a_gpu(), plain.left_to_a_gpu());
+        (changed, plain) = (changed.defer_to_gpu(), plain.defer_to_gpu());
     }
     let train = BatchMaker::new(
         Arc::clone(&splits.train),
-        changed.in_layout(layout),
+        changed.with_layout(layout),
         SampleOrdering::Shuffled { seed },
     )?
-    .of_epochs(loaded.balanced.clone())
-    .pinned_by(pin);
-    let plain = plain.in_layout(layout);
+    .with_balancing(loaded.balanced.clone())
+    .with_pinning(pin);
+    let plain = plain.with_layout(layout);
     let evaluated = |split: &Arc<dyn Dataset>| {
         BatchMaker::new(Arc::clone(split), plain.clone(), SampleOrdering::Sequential)
-            .map(|maker| maker.pinned_by(pin))
+            .map(|maker| maker.with_pinning(pin))
     };
     let validation = splits.validation.as_ref().map(evaluated).transpose()?;
     Ok((train, evaluated(&splits.test)?, validation))

@@ -205,7 +205,7 @@ pub(super) fn trainer(
 fn balanced(spec: &JobSpec, splits: &Splits) -> Result<Option<Arc<BalancedEpochs>>, DataError> {
     match spec.training.balance_classes {
         Balance::Sampling => {
-            let epochs = BalancedEpochs::of(&*splits.train, spec.training.seed)?;
+            let epochs = BalancedEpochs::new(&*splits.train, spec.training.seed)?;
             Ok(Some(Arc::new(epochs)))
         }
         Balance::None | Balance::Weights => Ok(None),

@@ -155,7 +155,7 @@ fn batches(
     std: &[f32],
 ) -> Result<Pipeline, Failure> {
     let transform =
-        Transform::evaluation(splits.train.shape(), mean, std)?.in_layout(layout(format));
+        Transform::evaluation(splits.train.shape(), mean, std)?.with_layout(layout(format));
     let plan = EpochPlan::new(u64::from(SAMPLES), BATCH, 1)?;
     let epochs = EpochIndex(0)..EpochIndex(1000);
     let requests = training_requests(&plan, epochs, &[ShardIndex(0)], StepIndex(0));

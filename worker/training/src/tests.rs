@@ -153,7 +153,7 @@ fn batches_in(
         SEED,
     )
     .unwrap()
-    .in_layout(layout);
+    .with_layout(layout);
     let requests = training_requests(
         &plan(),
         EpochIndex(0)..EpochIndex(epochs),
@@ -335,7 +335,7 @@ fn evaluate(
     let requests: Vec<_> = evaluation_requests(samples, DATA_SHARDS, &owned, micro_batch).collect();
     let transform = Transform::evaluation(splits.test.shape(), &spec.mean, &spec.std)
         .unwrap()
-        .in_layout(Layout::Nhwc);
+        .with_layout(Layout::Nhwc);
     let number = requests.len();
     let mut source = Pipeline::start(
         Arc::clone(&splits.test),

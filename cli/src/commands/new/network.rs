@@ -5,7 +5,7 @@ use std::path::Path;
 
 use convoy_common::spec::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
 use convoy_common::task::Task;
-use convoy_data::TaskData;
+use convoy_data::TaskStats;
 use convoy_network::{NetworkFile, Preparation, Split};
 
 use super::quoted;
@@ -49,11 +49,11 @@ impl Lines {
     }
 
     pub(super) fn built_in(
-        data: &TaskData,
+        data: &TaskStats,
         all_layers: bool,
         on_gpus: bool,
     ) -> anyhow::Result<Self> {
-        let TaskData { task, classes, .. } = *data;
+        let TaskStats { task, classes, .. } = *data;
         let [height, width] = input_size(data, on_gpus);
         let mut model = format!(
             "{RESNET}\ntask = \"{task}\"\nclasses = {classes}\ninput_shape = [3, {height}, {width}]           # channels, height, width"
@@ -157,7 +157,7 @@ fn pretrained(all_layers: Option<Recipe>) -> (String, Recipe) {
 }
 
 /// Height and width that hold most images without padding, and enlarge none more than twice.
-fn input_size(data: &TaskData, on_gpus: bool) -> [u32; 2] {
+fn input_size(data: &TaskStats, on_gpus: bool) -> [u32; 2] {
     let sides = || {
         data.sizes
             .iter()
@@ -200,7 +200,7 @@ mod tests {
     fn input_has_the_shape_of_the_images_and_grows_for_small_objects_and_gpus() {
         let check = |task, sizes: &[(u32, u32)], box_size, on_gpus, expected: [u32; 2]| {
             let (sizes, box_sizes) = (sizes.to_vec(), vec![box_size]);
-            let data = TaskData {
+            let data = TaskStats {
                 task,
                 classes: 3,
                 sizes,

@@ -40,7 +40,7 @@ pub(super) fn compose(title: &str, tiles: &[Tile], legend: &[(String, [u8; 3])])
     let mut sheet = Drawing::blank((width, top + count.div_ceil(columns) * down), PAPER);
     sheet.write(title, (GAP_PX, GAP_PX), INK);
     for ((name, colour), corner) in legend.iter().zip(corners) {
-        sheet.tag(name, corner, *colour);
+        sheet.draw_tag(name, corner, *colour);
     }
     for (number, (tile, text)) in (0..).zip(tiles.iter().zip(texts)) {
         let (left, mut top) = (

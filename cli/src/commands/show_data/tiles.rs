@@ -114,7 +114,7 @@ impl<'a> Painter<'a> {
     fn picture(&self, values: &[f32]) -> Drawing {
         let shape = self.dataset.shape();
         let sides = [shape.channels, shape.height, shape.width];
-        let drawing = Drawing::of_values(values, sides, &self.mean, &self.std);
+        let drawing = Drawing::from_normalised(values, sides, &self.mean, &self.std);
         let (width, height) = drawing.size();
         let longer = width.max(height);
         let side = (longer * (ENLARGED_SIDE_PX / longer).max(1)).min(MAX_SIDE_PX);
@@ -129,7 +129,7 @@ impl<'a> Painter<'a> {
             let known = values.iter().filter(|value| **value != MISSING);
             self.coloured.extend(known.map(|value| *value as usize));
         }
-        picture.cover(values, self.dataset.shape().width, |value| match value {
+        picture.overlay(values, self.dataset.shape().width, |value| match value {
             MISSING => Some(IGNORED),
             0.0 if !is_of_classes => None,
             _ => Some(Drawing::colour(value as usize)),
@@ -144,7 +144,7 @@ impl<'a> Painter<'a> {
         for &[edges @ .., class, _] in rows.clone() {
             let (edges, class) = (edges.map(|edge| f64::from(edge) * scale), class as usize);
             self.coloured.insert(class);
-            picture.outline(edges, class);
+            picture.draw_box(edges, class);
             picture.label_box(&self.name(class), edges, class);
         }
         rows.count()

@@ -8,7 +8,9 @@ use comfy_table::Cell;
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
-use convoy_data::{Choices, Packing, Pipeline, SampleOrdering, Transform, pack, spec_lines};
+use convoy_data::{
+    LayoutChoices, PackOptions, Pipeline, SampleOrdering, Transform, pack, spec_lines,
+};
 use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde::{Deserialize, Serialize};
@@ -76,11 +78,12 @@ pub(super) async fn run(arguments: &DataArguments, spawner: &Spawner) -> anyhow:
     }
     let folder = Folder::create(&std::env::temp_dir(), "data")?;
     let packed = folder.path().join("packed");
-    let packing = Packing {
+    let packing = PackOptions {
         shard_bytes: ARCHIVE_BYTES,
         longest_side: Some(LONGEST_SIDE_PX),
     };
-    let found = convoy_cli::spec_file::recognise(&arguments.images, None, &Choices::default())?;
+    let found =
+        convoy_cli::spec_file::recognise(&arguments.images, None, &LayoutChoices::default())?;
     let splits = pack(&found.images, &packed, packing, &|| {})?;
     let shards = spec_lines(&packed, &splits);
     let (_, shards) = shards.first().context("there are no images")?;

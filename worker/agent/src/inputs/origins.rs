@@ -10,7 +10,7 @@ use convoy_client::inputs::run_on_thread;
 use convoy_client::{Endpoints, fetch_network, random_u64};
 use convoy_common::inputs::InputKind;
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
-use convoy_data::{DataSource, Delivery, identity_of};
+use convoy_data::{DataSource, Delivery, path_identity};
 use convoy_files::{create_with_sha256, ensure_folder, sha256_of};
 use convoy_inputs::{Claim, Progress, digest_of};
 use convoy_proto::v1;
@@ -68,7 +68,7 @@ impl Inputs {
         };
         let absent = |path: &Path| missing(format!("there is no {}", path.display()));
         let file = |path: &Path| match path.is_file() {
-            true => found(path.display().to_string(), identity_of(path)),
+            true => found(path.display().to_string(), path_identity(path)),
             false => absent(path),
         };
         // To a member, what is closed is missing, so that `convoy submit` uploads it.

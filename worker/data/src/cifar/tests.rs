@@ -8,21 +8,21 @@ use super::*;
 use crate::splits::{Fingerprint, Splits, open};
 use crate::synthetic::{write_cifar10_dataset, write_cifar100_dataset};
 
-const RECORD: usize = 3_073;
+const RECORD_BYTES: usize = 3_073;
 const CLASSES: u32 = 4;
 
-/// 13 training images (3, 2, 3, 2, 3 in the five files or so) and 6 test images.
-fn small() -> (TempDir, DataSpec) {
+/// 13 training images, spread over the five files, and 6 test images.
+fn small_dataset() -> (TempDir, DataSpec) {
     let folder = tempfile::tempdir().unwrap();
     let spec = write_cifar10_dataset(folder.path(), 13, 6, CLASSES, 3).unwrap();
     (folder, spec)
 }
 
-/// Writes a good dataset, changes one file and gives back what opening it says.
+/// Writes a valid dataset, modifies one file, and returns the error from opening the dataset.
 fn error_after(name: &str, change: impl FnOnce(&mut Vec<u8>)) -> String {
-    let (folder, spec) = small();
+    let (folder, spec) = small_dataset();
     change_file(&folder.path().join(name), change);
-    error_of(&spec, CLASSES)
+    open_error(&spec, CLASSES)
 }
 
 fn change_file(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
@@ -31,7 +31,7 @@ fn change_file(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     std::fs::write(path, bytes).unwrap();
 }
 
-fn error_of(spec: &DataSpec, classes: u32) -> String {
+fn open_error(spec: &DataSpec, classes: u32) -> String {
     match open(spec, Some(classes)) {
         Ok(_) => panic!("opening should fail"),
         Err(error) => error.to_string(),
@@ -39,13 +39,13 @@ fn error_of(spec: &DataSpec, classes: u32) -> String {
 }
 
 #[track_caller]
-fn check(error: &str, parts: &[&str]) {
+fn assert_contains(error: &str, parts: &[&str]) {
     for part in parts {
         assert!(error.contains(part), "{part:?} is missing from: {error}");
     }
 }
 
-/// All samples of files, read the simple way.
+/// Reference reader: returns `(label, pixels)` for each record in the files.
 fn records(folder: &Path, names: &[&str], label_bytes: usize) -> Vec<(u32, Vec<u8>)> {
     let bytes = names
         .iter()
@@ -71,8 +71,8 @@ fn samples(dataset: &dyn Dataset) -> Vec<(u32, Vec<u8>)> {
 }
 
 #[test]
-fn samples_are_those_of_the_files_in_the_order_of_their_numbers() {
-    let (folder, spec) = small();
+fn samples_match_the_records_in_file_order() {
+    let (folder, spec) = small_dataset();
     let Splits { train, test, .. } = open(&spec, Some(CLASSES)).unwrap();
     let names = CifarVersion::Cifar10.train_files();
     assert_eq!(samples(&*train), records(folder.path(), names, 1));
@@ -97,7 +97,7 @@ fn samples_are_those_of_the_files_in_the_order_of_their_numbers() {
 }
 
 #[test]
-fn cifar100_has_its_fine_labels() {
+fn cifar100_uses_the_fine_labels() {
     let folder = tempfile::tempdir().unwrap();
     let spec = write_cifar100_dataset(folder.path(), 120, 20, 100, 3).unwrap();
     let Splits { train, test, .. } = open(&spec, Some(100)).unwrap();
@@ -107,22 +107,22 @@ fn cifar100_has_its_fine_labels() {
 }
 
 #[test]
-fn missing_folder_is_told_with_the_name_that_it_should_have() {
+fn missing_folder_error_gives_the_expected_name() {
     let spec = DataSpec {
         files: convoy_common::spec::DataFiles::Cifar10 {
             folder: PathBuf::from("/nowhere"),
         },
-        ..small().1
+        ..small_dataset().1
     };
     assert_eq!(
-        error_of(&spec, CLASSES),
+        open_error(&spec, CLASSES),
         "data.folder = \"/nowhere\": there is no such folder; it must be the one that cifar-10-binary.tar.gz unpacks to, \
          cifar-10-batches-bin"
     );
 }
 
 #[test]
-fn folder_in_which_the_archive_was_unpacked_does_as_well() {
+fn parent_of_the_unpacked_folder_is_accepted() {
     let folder = tempfile::tempdir().unwrap();
     let unpacked = folder.path().join("cifar-10-batches-bin");
     let mut spec = write_cifar10_dataset(&unpacked, 13, 6, CLASSES, 3).unwrap();
@@ -137,52 +137,54 @@ fn folder_in_which_the_archive_was_unpacked_does_as_well() {
 }
 
 #[test]
-fn version_for_python_is_told_apart() {
-    let (folder, spec) = small();
+fn python_version_is_detected() {
+    let (folder, spec) = small_dataset();
     for name in CifarVersion::Cifar10.train_files() {
         let file = folder.path().join(name);
         std::fs::rename(&file, file.with_extension("")).unwrap();
     }
-    check(
-        &error_of(&spec, CLASSES),
+    assert_contains(
+        &open_error(&spec, CLASSES),
         &["the Python version", "fetch cifar-10-binary.tar.gz"],
     );
 }
 
 #[test]
-fn page_that_was_saved_in_the_place_of_a_file_is_told_as_such() {
+fn html_page_instead_of_data_is_detected() {
     let page = b"<html><title>Not found</title></html>";
     let error = error_after("data_batch_2.bin", |bytes| *bytes = page.to_vec());
-    check(&error, &["data_batch_2.bin", "an HTML page, \"Not found\""]);
+    assert_contains(&error, &["data_batch_2.bin", "an HTML page, \"Not found\""]);
 }
 
 #[test]
-fn missing_file_is_named_with_the_folder_that_has_it() {
-    let (folder, spec) = small();
+fn missing_file_error_names_the_expected_folder() {
+    let (folder, spec) = small_dataset();
     let file = folder.path().join("data_batch_4.bin");
     std::fs::remove_file(&file).unwrap();
     let expected = format!(
         "{file:?}, of data.folder: the file does not exist; data.folder must be the folder that cifar-10-binary.tar.gz \
          unpacks to, cifar-10-batches-bin"
     );
-    assert_eq!(error_of(&spec, CLASSES), expected);
+    assert_eq!(open_error(&spec, CLASSES), expected);
     std::fs::create_dir(&file).unwrap();
-    check(
-        &error_of(&spec, CLASSES),
+    assert_contains(
+        &open_error(&spec, CLASSES),
         &["data_batch_4.bin", "no regular file"],
     );
 }
 
 #[test]
-fn truncated_file_is_told_with_both_lengths() {
-    check(
-        &error_after("data_batch_5.bin", |bytes| bytes.truncate(RECORD + 1_000)),
+fn truncated_file_is_reported_with_both_lengths() {
+    assert_contains(
+        &error_after("data_batch_5.bin", |bytes| {
+            bytes.truncate(RECORD_BYTES + 1_000)
+        }),
         &[
             "data_batch_5.bin",
             "6146 bytes would be 2 records of 3073 bytes, 4073 are there",
         ],
     );
-    check(
+    assert_contains(
         &error_after("test_batch.bin", |bytes| bytes.push(0)),
         &[
             "test_batch.bin",
@@ -192,17 +194,17 @@ fn truncated_file_is_told_with_both_lengths() {
 }
 
 #[test]
-fn empty_file_is_refused() {
-    check(
+fn empty_file_is_rejected() {
+    assert_contains(
         &error_after("data_batch_2.bin", Vec::clear),
         &["data_batch_2.bin", "it holds no samples"],
     );
 }
 
 #[test]
-fn label_without_a_class_is_told_with_file_and_record() {
-    check(
-        &error_after("data_batch_3.bin", |bytes| bytes[RECORD] = 7),
+fn label_beyond_model_classes_is_reported_with_file_and_record() {
+    assert_contains(
+        &error_after("data_batch_3.bin", |bytes| bytes[RECORD_BYTES] = 7),
         &[
             "data_batch_3.bin",
             "label 7 of sample 1",
@@ -212,9 +214,9 @@ fn label_without_a_class_is_told_with_file_and_record() {
 }
 
 #[test]
-fn label_that_the_format_does_not_have_is_told_as_damage() {
-    check(
-        &error_after("data_batch_3.bin", |bytes| bytes[RECORD] = 10),
+fn label_beyond_the_format_is_reported_as_corruption() {
+    assert_contains(
+        &error_after("data_batch_3.bin", |bytes| bytes[RECORD_BYTES] = 10),
         &[
             "data_batch_3.bin",
             "label 10 of record 1: CIFAR-10 has labels 0 to 9; the file is damaged",
@@ -223,22 +225,22 @@ fn label_that_the_format_does_not_have_is_told_as_damage() {
 }
 
 #[test]
-fn grey_normalisation_is_refused() {
-    let (_folder, spec) = small();
+fn grey_normalisation_is_rejected() {
+    let (_folder, spec) = small_dataset();
     let spec = DataSpec {
         mean: vec![0.5],
         ..spec
     };
-    check(
-        &error_of(&spec, CLASSES),
+    assert_contains(
+        &open_error(&spec, CLASSES),
         &["data.mean has 1 values", "3 channels"],
     );
 }
 
 #[test]
-fn fingerprint_is_that_of_the_files_wherever_they_are() {
+fn fingerprint_depends_on_the_files_and_not_their_location() {
     let fingerprint = |change: &dyn Fn(&Path)| -> Fingerprint {
-        let (folder, spec) = small();
+        let (folder, spec) = small_dataset();
         change(folder.path());
         open(&spec, Some(CLASSES)).unwrap().fingerprint()
     };
@@ -247,11 +249,11 @@ fn fingerprint_is_that_of_the_files_wherever_they_are() {
     let other_label =
         |folder: &Path| change_file(&folder.join("data_batch_1.bin"), |bytes| bytes[0] = 1);
     assert_ne!(fingerprint(&other_label), original);
-    // The same records in files of other lengths.
+    // Move a record to the next file: the same samples, but different file lengths.
     let moved = |folder: &Path| {
         let mut last = Vec::new();
         change_file(&folder.join("data_batch_1.bin"), |bytes| {
-            last = bytes.split_off(bytes.len() - RECORD)
+            last = bytes.split_off(bytes.len() - RECORD_BYTES)
         });
         change_file(&folder.join("data_batch_2.bin"), |bytes| {
             bytes.splice(0..0, last);
@@ -263,7 +265,7 @@ fn fingerprint_is_that_of_the_files_wherever_they_are() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever the lengths of the five files: sample `i` is record `i` of all of them one after the other.
+    /// For any lengths of the five files, sample `i` is record `i` of their concatenation.
     #[test]
     fn every_sample_is_found_in_files_of_any_length(lengths in proptest::collection::vec(1usize..6, 5)) {
         let folder = tempfile::tempdir().unwrap();
@@ -286,13 +288,13 @@ proptest! {
         }
     }
 
-    /// Whatever a file holds: no panic, and what is accepted is readable.
+    /// No file content causes a panic, and any accepted file is fully readable.
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(0u8..12, 0..3 * RECORD)) {
-        let (folder, spec) = small();
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(0u8..12, 0..3 * RECORD_BYTES)) {
+        let (folder, spec) = small_dataset();
         std::fs::write(folder.path().join("data_batch_2.bin"), &bytes).unwrap();
         if let Ok(splits) = open(&spec, Some(CLASSES)) {
-            prop_assert_eq!(bytes.len() % RECORD, 0);
+            prop_assert_eq!(bytes.len() % RECORD_BYTES, 0);
             prop_assert_eq!(samples(&*splits.train).len(), splits.train.len());
         }
     }

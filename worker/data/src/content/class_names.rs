@@ -1,11 +1,11 @@
-//! Class names that probably mean one class.
+//! Finds class names that are probably different spellings of the same class.
 
 use std::collections::{BTreeSet, HashMap};
 
 use icu_normalizer::ComposingNormalizerBorrowed;
 
-/// Characters of the longer of two names that may differ by a typo. Shorter words often differ by
-/// one letter (`cat`, `car`), and longer ones take too long to compare.
+/// Typos are detected only if the longer name has this many characters. Shorter words often differ
+/// by one letter (`cat`, `car`), and longer ones are too slow to compare.
 const TYPO_LENGTHS: std::ops::RangeInclusive<usize> = 5..=64;
 
 /// Pairs of classes whose names differ only in case, Unicode form, separators or the form of a
@@ -14,30 +14,31 @@ const TYPO_LENGTHS: std::ops::RangeInclusive<usize> = 5..=64;
 #[must_use]
 pub fn similar_classes(names: &[String], counts: &[u64]) -> Vec<[usize; 2]> {
     let mut classes =
-        Vec::from_iter((0..names.len().min(counts.len())).filter(|at| counts[*at] > 0));
+        Vec::from_iter((0..names.len().min(counts.len())).filter(|index| counts[*index] > 0));
     classes.sort_by_key(|class| std::cmp::Reverse(counts[*class]));
     let mut pairs = Vec::new();
     let mut by_key = HashMap::new();
-    // Two names that are one typo apart have one of these in common.
+    // Two names that are one typo apart share a deletion variant.
     let mut by_variant: HashMap<String, Vec<usize>> = HashMap::new();
     let rarest = classes.last().map_or(0, |class| counts[*class]);
     for class in classes {
-        let first = *by_key.entry(key(&names[class])).or_insert(class);
+        let first = *by_key.entry(normalised_key(&names[class])).or_insert(class);
         if first != class {
             pairs.push([class, first]);
             continue;
         }
-        let variants = variants(&names[class]);
-        let near = variants
+        let variants = deletion_variants(&names[class]);
+        let candidates = variants
             .iter()
             .filter_map(|variant| by_variant.get(variant));
         // Each list begins with the most frequent class.
-        let mut near = near.flat_map(|common| {
+        let mut candidates = candidates.flat_map(|common| {
             let common = common.iter().copied();
             common.take_while(|other| is_rare(counts[class], counts[*other]))
         });
         pairs.extend(
-            near.find(|other| is_typo(&names[class], &names[*other]))
+            candidates
+                .find(|other| is_typo(&names[class], &names[*other]))
                 .map(|other| [class, other]),
         );
         if is_rare(rarest, counts[class]) {
@@ -50,15 +51,15 @@ pub fn similar_classes(names: &[String], counts: &[u64]) -> Vec<[usize; 2]> {
     pairs
 }
 
-/// Whether a class of `count` samples may be a slip for one of `other`.
+/// Whether a class of `count` samples is rare enough to be a typo for one of `other` samples.
 fn is_rare(count: u64, other: u64) -> bool {
     count * if count <= 5 { 10 } else { 100 } <= other
 }
 
-/// What is equal for two spellings of one name.
-fn key(name: &str) -> String {
+/// Normalises a name, so that different spellings compare equal.
+fn normalised_key(name: &str) -> String {
     let name = ComposingNormalizerBorrowed::new_nfc().normalize(name.trim());
-    if let Some(number) = whole_number(&name) {
+    if let Some(number) = canonical_integer(&name) {
         return number;
     }
     // `a` and `A` are two classes of handwriting, and `A-` is a grade.
@@ -73,8 +74,8 @@ fn key(name: &str) -> String {
         }
         key.push_str(word);
     }
-    // Signs, as in `-0.5` and `HER2-`.
-    let sign = |is_there: bool| if is_there { "-" } else { "" };
+    // Keep leading and trailing signs, as in `-0.5` and `HER2-`.
+    let sign = |is_present: bool| if is_present { "-" } else { "" };
     [sign(name.starts_with('-')), &key, sign(name.ends_with('-'))].concat()
 }
 
@@ -83,31 +84,33 @@ fn words(name: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| !word.is_empty())
 }
 
-/// `1` for `01` and `1.0`.
-fn whole_number(name: &str) -> Option<String> {
+/// Returns `1` for `01` and `1.0`.
+fn canonical_integer(name: &str) -> Option<String> {
     let (whole, fraction) = name.split_once('.').unwrap_or((name, ""));
     let number: i128 = whole.parse().ok()?;
     let is_whole = fraction.bytes().all(|digit| digit == b'0');
     is_whole.then(|| number.to_string())
 }
 
-/// Its key, and that without each of its characters.
-fn variants(name: &str) -> BTreeSet<String> {
-    let key = key(name);
+/// The normalised name, plus each string obtained by deleting one non-digit from it.
+fn deletion_variants(name: &str) -> BTreeSet<String> {
+    let key = normalised_key(name);
     if key.chars().count() > *TYPO_LENGTHS.end() {
         return BTreeSet::new();
     }
-    let without =
-        |(at, letter): (usize, char)| [&key[..at], &key[at + letter.len_utf8()..]].concat();
+    let without = |(index, letter): (usize, char)| {
+        [&key[..index], &key[index + letter.len_utf8()..]].concat()
+    };
     let letters = key
         .char_indices()
         .filter(|(_, letter)| !letter.is_numeric());
     letters.map(without).chain([key.clone()]).collect()
 }
 
-/// One edit apart, but not in a number or in a short word, as `class_1` and `type_a` have them.
-fn is_typo(one: &str, other: &str) -> bool {
-    let marks = |name: &str| {
+/// Whether the names are one edit apart. Edits in numbers or short words (`class_1`, `type_a`)
+/// don't count.
+fn is_typo(first: &str, second: &str) -> bool {
+    let exact_parts = |name: &str| {
         let name = name.to_lowercase();
         let short = words(&name).filter(|word| word.chars().count() <= 3);
         let digits = name
@@ -115,12 +118,12 @@ fn is_typo(one: &str, other: &str) -> bool {
             .filter(|letter| !letter.is_alphabetic() && !"_- ".contains(*letter));
         (short.collect::<String>(), digits.collect::<String>())
     };
-    let keys = [one, other].map(key);
+    let keys = [first, second].map(normalised_key);
     let longer = keys[0].chars().count().max(keys[1].chars().count());
     TYPO_LENGTHS.contains(&longer)
         && strsim::osa_distance(&keys[0], &keys[1]) == 1
-        && marks(&ComposingNormalizerBorrowed::new_nfc().normalize(one))
-            == marks(&ComposingNormalizerBorrowed::new_nfc().normalize(other))
+        && exact_parts(&ComposingNormalizerBorrowed::new_nfc().normalize(first))
+            == exact_parts(&ComposingNormalizerBorrowed::new_nfc().normalize(second))
 }
 
 #[cfg(test)]
@@ -128,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spellings_of_one_name_are_told_from_names_that_are_merely_alike() {
+    fn alternative_spellings_match_but_distinct_similar_names_do_not() {
         for (first, count, second, is_similar) in [
             ("Apple", 19, "apple", true),
             ("limo\u{301}n", 19, "lim\u{f3}n", true),

@@ -1,4 +1,4 @@
-//! Zip and tar archives as read-only folders. Members are read where they lie, from any thread.
+//! Zip and tar archives as read-only folders. Entries are read in place, from any thread.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
@@ -12,10 +12,10 @@ use flate2::Crc;
 use flate2::read::DeflateDecoder;
 use zip::{CompressionMethod, ZipArchive};
 
-/// Folders within folders; nobody's data are deeper.
+/// Maximum folder nesting; no real dataset is deeper.
 const MAX_DEPTH: usize = 64;
 const TAR_BLOCK_BYTES: u64 = 512;
-/// Two blocks of zeros end a tar archive, and writers pad it to a record of 20.
+/// Two blocks of zeros end a tar archive, and writers pad it to a record of 20 blocks.
 const MAX_TAR_END_BYTES: u64 = 22 * TAR_BLOCK_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,62 +25,61 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// By the extension.
     pub(crate) fn from_path(path: &Path) -> Option<Self> {
         let extension = path.extension()?;
-        let is = |name: &str| extension.eq_ignore_ascii_case(name);
-        let tar = is("tar").then_some(Self::Tar);
-        is("zip").then_some(Self::Zip).or(tar)
+        let has_extension = |name: &str| extension.eq_ignore_ascii_case(name);
+        let tar = has_extension("tar").then_some(Self::Tar);
+        has_extension("zip").then_some(Self::Zip).or(tar)
     }
 }
 
 /// The index of an archive.
 #[derive(Debug)]
 pub(super) struct Archive {
-    located: PathBuf,
-    version: Version,
-    members: HashMap<PathBuf, Member>,
+    real_path: PathBuf,
+    version: FileVersion,
+    entries: HashMap<PathBuf, ArchiveEntry>,
     /// The names in each folder, with whether they are folders.
     folders: HashMap<PathBuf, BTreeMap<PathBuf, bool>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Member {
+struct ArchiveEntry {
     offset: u64,
     stored_bytes: u64,
     bytes: u64,
     is_deflated: bool,
-    /// A tar archive has none.
+    /// `None` in tar archives.
     crc: Option<u32>,
 }
 
-/// Changes whenever a file is replaced.
-pub(crate) type Version = (u64, Option<SystemTime>);
+/// A file's length and modification time, used to detect that it was replaced.
+pub(crate) type FileVersion = (u64, Option<SystemTime>);
 
-pub(crate) fn version(file: &Metadata) -> Version {
+pub(crate) fn version(file: &Metadata) -> FileVersion {
     (file.len(), file.modified().ok())
 }
 
-/// Without `.` and `..`; none for a name that leaves the archive.
+/// Resolves `.` and `..`. Returns `None` for a name that escapes the archive.
 pub(crate) fn normalised(name: &Path) -> Option<PathBuf> {
-    let mut plain = PathBuf::new();
+    let mut result = PathBuf::new();
     for component in name.components() {
         match component {
-            Component::Normal(part) => plain.push(part),
-            Component::ParentDir => plain.pop().then_some(())?,
+            Component::Normal(part) => result.push(part),
+            Component::ParentDir => result.pop().then_some(())?,
             Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
         }
     }
-    Some(plain)
+    Some(result)
 }
 
 impl Archive {
-    pub(super) fn open(located: PathBuf, format: Format) -> io::Result<Self> {
-        let file = File::open(&located)?;
+    pub(super) fn open(real_path: PathBuf, format: Format) -> io::Result<Self> {
+        let file = File::open(&real_path)?;
         let mut archive = Self {
             version: version(&file.metadata()?),
-            located,
-            members: HashMap::new(),
+            real_path,
+            entries: HashMap::new(),
             folders: HashMap::from([(PathBuf::new(), BTreeMap::new())]),
         };
         match format {
@@ -96,12 +95,12 @@ impl Archive {
                 "it is no whole zip archive ({error}); fetch it again"
             ))
         };
-        // Local headers are short, and each lies somewhere else.
+        // Use a small buffer: local headers are short and scattered across the file.
         let mut zip = ZipArchive::new(BufReader::with_capacity(512, file)).map_err(damaged)?;
         for index in 0..zip.len() {
-            super::advance()?;
+            super::report_progress()?;
             let entry = zip.by_index_raw(index).map_err(damaged)?;
-            // macOS writes UTF-8 without saying so.
+            // macOS writes UTF-8 names without setting the UTF-8 flag.
             let name = str::from_utf8(entry.name_raw())
                 .unwrap_or(entry.name())
                 .replace('\\', "/");
@@ -115,33 +114,40 @@ impl Archive {
                     "{name:?} in it is encrypted, or compressed otherwise than by Deflate; unzip it, and name the folder"
                 )));
             }
-            let member = Member {
+            let archive_entry = ArchiveEntry {
                 offset: entry.data_start().unwrap_or(u64::MAX),
                 stored_bytes: entry.compressed_size(),
                 bytes: entry.size(),
                 is_deflated,
                 crc: Some(entry.crc32()),
             };
-            self.insert(Path::new(&name), member)?;
+            self.insert(Path::new(&name), archive_entry)?;
         }
         Ok(())
     }
 
     fn index_tar(&mut self, file: &File) -> io::Result<()> {
-        each_tar_file(file, &self.located.clone(), &mut |entry| {
-            let member = Member {
+        for_each_tar_file(file, &self.real_path.clone(), &mut |entry| {
+            let archive_entry = ArchiveEntry {
                 offset: entry.raw_file_position(),
                 stored_bytes: entry.size(),
                 bytes: entry.size(),
                 is_deflated: false,
                 crc: None,
             };
-            self.insert(Path::new(OsStr::from_bytes(&entry.path_bytes())), member)
+            self.insert(
+                Path::new(OsStr::from_bytes(&entry.path_bytes())),
+                archive_entry,
+            )
         })
     }
 
-    fn insert(&mut self, name: &Path, member: Member) -> io::Result<()> {
-        if member.offset.saturating_add(member.stored_bytes) > self.version.0 {
+    fn insert(&mut self, name: &Path, archive_entry: ArchiveEntry) -> io::Result<()> {
+        if archive_entry
+            .offset
+            .saturating_add(archive_entry.stored_bytes)
+            > self.version.0
+        {
             return Err(io::Error::other("it is cut off: fetch it again"));
         }
         let name = normalised(name).filter(|name| (1..=MAX_DEPTH).contains(&name.iter().count()));
@@ -149,60 +155,62 @@ impl Archive {
             return Ok(());
         };
         let (mut child, mut is_folder) = (name.as_path(), false);
-        while let Some((folder, own)) = child.parent().zip(child.file_name()) {
+        while let Some((folder, child_name)) = child.parent().zip(child.file_name()) {
             let children = self.folders.entry(folder.to_path_buf()).or_default();
-            if children.insert(own.into(), is_folder).is_some() {
+            if children.insert(child_name.into(), is_folder).is_some() {
                 break;
             }
             (child, is_folder) = (folder, true);
         }
-        self.members.insert(name, member);
+        self.entries.insert(name, archive_entry);
         Ok(())
     }
 
     pub(super) fn has_file(&self, name: &Path) -> bool {
-        self.members.contains_key(name)
+        self.entries.contains_key(name)
     }
 
     pub(super) fn children(&self, folder: &Path) -> Option<&BTreeMap<PathBuf, bool>> {
         self.folders.get(folder)
     }
 
-    /// The content of a member and its length. A wrong checksum is an error at its end.
+    /// Returns a reader for an entry, and its length. A checksum mismatch is reported at the end of
+    /// the stream.
     pub(super) fn stream(&self, name: &Path) -> io::Result<(Box<dyn Read>, u64)> {
-        let member = *self.members.get(name).ok_or(io::ErrorKind::NotFound)?;
-        let mut file = File::open(&self.located)?;
+        let archive_entry = *self.entries.get(name).ok_or(io::ErrorKind::NotFound)?;
+        let mut file = File::open(&self.real_path)?;
         if version(&file.metadata()?) != self.version {
             let reason = "its archive was replaced after it was opened";
             return Err(io::Error::other(reason));
         }
-        file.seek(SeekFrom::Start(member.offset))?;
-        let stored = file.take(member.stored_bytes);
-        let content: Box<dyn Read> = match member.is_deflated {
-            true => Box::new(DeflateDecoder::new(stored).take(member.bytes)),
+        file.seek(SeekFrom::Start(archive_entry.offset))?;
+        let stored = file.take(archive_entry.stored_bytes);
+        let content: Box<dyn Read> = match archive_entry.is_deflated {
+            true => Box::new(DeflateDecoder::new(stored).take(archive_entry.bytes)),
             false => Box::new(stored),
         };
-        let Some(expected) = member.crc else {
-            return Ok((content, member.bytes));
+        let Some(expected) = archive_entry.crc else {
+            return Ok((content, archive_entry.bytes));
         };
-        let checked = Checked {
+        let crc_reader = CrcReader {
             content,
             crc: Crc::new(),
             expected,
         };
-        Ok((Box::new(checked), member.bytes))
+        Ok((Box::new(crc_reader), archive_entry.bytes))
     }
 }
 
-/// Visits the regular files of a tar archive, and warns if it does not end as a whole one does.
-pub(crate) fn each_tar_file(
+/// Visits the regular files of a tar archive, and warns if its end marker is missing or followed by
+/// data.
+pub(crate) fn for_each_tar_file(
     mut file: &File,
     path: &Path,
     visit: &mut dyn FnMut(&mut tar::Entry<'_, &File>) -> io::Result<()>,
 ) -> io::Result<()> {
     let (length, mut end) = (file.metadata()?.len(), 0);
     for entry in tar::Archive::new(file).entries_with_seek()? {
-        super::advance()?;
+        super::report_progress()?;
         let mut entry = entry.map_err(|error| {
             io::Error::other(match end {
                 0 => {
@@ -231,24 +239,24 @@ pub(crate) fn each_tar_file(
     file.seek(SeekFrom::Start(end.next_multiple_of(TAR_BLOCK_BYTES)))?;
     file.take(MAX_TAR_END_BYTES + 1).read_to_end(&mut rest)?;
     if (rest.len() as u64) < TAR_BLOCK_BYTES {
-        super::audit::note(format!(
+        super::audit::warn(format!(
             "{path:?} ends after {length} bytes without tar's end marker, so it is probably cut off and lacks files: fetch or write it again"
         ));
     } else if rest.len() as u64 > MAX_TAR_END_BYTES || rest.iter().any(|byte| *byte != 0) {
-        super::audit::note(format!(
+        super::audit::warn(format!(
             "{path:?} ends early, after {end} of its {length} bytes: fetch it again, or unpack joined archives with `tar --ignore-zeros -xf`"
         ));
     }
     Ok(())
 }
 
-struct Checked {
+struct CrcReader {
     content: Box<dyn Read>,
     crc: Crc,
     expected: u32,
 }
 
-impl Read for Checked {
+impl Read for CrcReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.content.read(buffer)?;
         self.crc.update(&buffer[..read]);

@@ -1,4 +1,5 @@
-//! What readers used and left out while a command checks a dataset. Workers keep no such record.
+//! Records which files dataset readers use and what they skip, so that a CLI command that checks a
+//! dataset can print warnings. Inactive in workers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -9,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use super::archive::normalised;
 use super::{CURRENT, Files, locked};
 
-/// The one kind of file that is left out without a warning: a README or a licence.
+/// The noun for READMEs and licences, the only skipped files that get a note instead of a warning.
 pub(crate) const DOCUMENT: &str = "document";
-/// For one noun.
+/// Maximum number of distinct reasons reported per noun.
 const MAX_LINES: usize = 8;
-/// That a note shows.
+/// Maximum number of examples per message.
 const MAX_EXAMPLES: usize = 3;
 
 /// A count, and the first examples.
@@ -21,15 +22,15 @@ type Tally = (usize, Vec<String>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
-    /// Files, and the folders above them.
+    /// Used files and their ancestor folders.
     used: Mutex<HashSet<PathBuf>>,
-    /// By singular noun and reason.
+    /// Keyed by `(singular noun, reason)`.
     counts: Mutex<BTreeMap<(String, String), Tally>>,
     notes: Mutex<Vec<String>>,
-    /// The lists of classes that lie with label files.
+    /// The class lists found next to label files.
     class_lists: Mutex<Vec<LocalClasses>>,
-    /// Whether no job has begun with the data.
-    is_new: bool,
+    /// Whether no job has started with this data yet.
+    is_new_job: bool,
 }
 
 /// The list of classes that some label files were written with.
@@ -37,15 +38,15 @@ pub(crate) struct Audit {
 pub(crate) struct LocalClasses {
     pub(crate) file: PathBuf,
     pub(crate) names: Vec<String>,
-    /// Whether they are also read with it.
+    /// Whether the label files are also read with this list.
     pub(crate) is_applied: bool,
 }
 
 impl Files {
-    /// The same files, with a record of what readers use and leave out.
-    pub(crate) fn audited(&self, is_new: bool) -> Self {
+    /// Enables recording of what readers use and skip.
+    pub(crate) fn audited(&self, is_new_job: bool) -> Self {
         let audit = Audit {
-            is_new,
+            is_new_job,
             ..Audit::default()
         };
         Self {
@@ -54,7 +55,7 @@ impl Files {
         }
     }
 
-    /// Ends the record, and returns it as lines for people.
+    /// Drains the record and formats it as messages for the user.
     pub(crate) fn take_notes(&self) -> Vec<String> {
         let Some(audit) = &self.audit else {
             return Vec::new();
@@ -62,7 +63,7 @@ impl Files {
         let notes = std::mem::take(&mut *locked(&audit.notes));
         let mut notes = Vec::from_iter(notes.iter().map(|note| format!("warning: {note}")));
         let counts = std::mem::take(&mut *locked(&audit.counts));
-        for ((noun, reason), (count, examples)) in shortened(counts) {
+        for ((noun, reason), (count, examples)) in merge_small_counts(counts) {
             let plural = if count == 1 { "" } else { "s" };
             let more = match count - examples.len() {
                 0 => String::new(),
@@ -78,7 +79,7 @@ impl Files {
         notes
     }
 
-    /// The same files for the datasets that were opened, whose reads are not recorded.
+    /// Disables recording, for use by datasets once they are open.
     pub(crate) fn unaudited(self) -> Self {
         Self {
             audit: None,
@@ -87,8 +88,10 @@ impl Files {
     }
 }
 
-/// The largest counts of each noun, and the sum of its others.
-fn shortened(counts: BTreeMap<(String, String), Tally>) -> BTreeMap<(String, String), Tally> {
+/// Keeps the `MAX_LINES` largest counts of each noun, and merges the rest into one.
+fn merge_small_counts(
+    counts: BTreeMap<(String, String), Tally>,
+) -> BTreeMap<(String, String), Tally> {
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, (count, _))| Reverse(*count));
     let (mut shortened, mut lines) = (BTreeMap::<_, Tally>::new(), BTreeMap::<_, usize>::new());
@@ -125,21 +128,21 @@ fn key(path: &Path) -> PathBuf {
 pub(crate) fn mark_used(path: &Path) {
     with_audit(|audit| {
         let (mut used, path) = (locked(&audit.used), key(path));
-        for above in path.ancestors() {
-            if !used.insert(above.to_path_buf()) {
+        for ancestor in path.ancestors() {
+            if !used.insert(ancestor.to_path_buf()) {
                 break;
             }
         }
     });
 }
 
-/// Whether a file was used, or one below a folder.
+/// Whether the file, or any file under the folder, was used.
 pub(crate) fn is_used(path: &Path) -> bool {
     with_audit(|audit| locked(&audit.used).contains(&key(path))).unwrap_or(false)
 }
 
-/// Counts a file, row or object toward the note "3 `noun`s `reason`: `example`, ...". The reason
-/// has no finite verb, so that it fits any number.
+/// Counts a file, row or object toward the message "3 `noun`s `reason`: `example`, ...". `reason`
+/// must read correctly after both a singular and a plural noun.
 pub(crate) fn count(noun: &str, reason: &str, example: impl FnOnce() -> String) {
     with_audit(|audit| {
         let mut counts = locked(&audit.counts);
@@ -152,8 +155,8 @@ pub(crate) fn count(noun: &str, reason: &str, example: impl FnOnce() -> String) 
     });
 }
 
-/// Records `list`, and returns the file of an earlier one that gives an index another name, unless
-/// both are applied.
+/// Records `list`, and returns the file of an earlier list that names some class index differently.
+/// Two lists that are both applied never conflict.
 pub(crate) fn conflicting_classes(list: LocalClasses) -> Option<PathBuf> {
     with_audit(|audit| {
         let mut lists = locked(&audit.class_lists);
@@ -168,19 +171,20 @@ pub(crate) fn conflicting_classes(list: LocalClasses) -> Option<PathBuf> {
     })?
 }
 
-/// Adds a sentence, once.
-pub(crate) fn note(sentence: String) {
+/// Adds a warning, unless it is a duplicate.
+pub(crate) fn warn(message: String) {
     with_audit(|audit| {
         let mut notes = locked(&audit.notes);
-        if !notes.contains(&sentence) {
-            notes.push(sentence);
+        if !notes.contains(&message) {
+            notes.push(message);
         }
     });
 }
 
-/// Refuses data that would be misread. Released builds accepted them, so the workers of a job
-/// without `data.layout` go on as those did, and the job keeps its samples.
-pub(crate) fn refuse<E: Display>(error: E) -> Result<(), E> {
+/// Rejects data that would be misread, or only warns if not in strict mode. Released builds
+/// accepted such data, so workers of a job without `data.layout` still do, and the job keeps its
+/// samples.
+pub(crate) fn reject_if_strict<E: Display>(error: E) -> Result<(), E> {
     match CURRENT.with_borrow(|files| files.is_strict) {
         true => Err(error),
         false => {
@@ -190,11 +194,12 @@ pub(crate) fn refuse<E: Display>(error: E) -> Result<(), E> {
     }
 }
 
-/// As [`refuse`], of data that released builds accepted with `data.layout` too.
-pub(crate) fn refuse_new_job<E: Display>(error: E) -> Result<(), E> {
-    if with_audit(|audit| audit.is_new) == Some(true) {
+/// Like [`reject_if_strict`], for data that released builds accepted even with `data.layout`. Fails
+/// only for a new job.
+pub(crate) fn reject_if_new_job<E: Display>(error: E) -> Result<(), E> {
+    if with_audit(|audit| audit.is_new_job) == Some(true) {
         return Err(error);
     }
-    note(error.to_string());
+    warn(error.to_string());
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Keeps readers from the files that a job may not use, whatever its tables and links name.
+//! Stops dataset readers from opening files that a job may not use, even if its tables or symlinks
+//! point to them.
 
 use std::fmt;
 use std::io;
@@ -13,11 +14,12 @@ pub trait PathPolicy: fmt::Debug + Send + Sync {
     /// `path` is absolute, and need not exist.
     ///
     /// # Errors
-    /// Why it may not be used, and what to do.
+    /// If access is denied. The message gives the reason and a hint.
     fn check(&self, path: &Path) -> Result<(), String>;
 }
 
-/// A policy, and its first error: readers may take a file that they can't open for a broken one.
+/// A policy and its first denial. The denial is stored because readers may treat a file that they
+/// can't open as merely broken.
 #[derive(Debug)]
 pub(super) struct Guard {
     policy: Arc<dyn PathPolicy>,
@@ -25,15 +27,16 @@ pub(super) struct Guard {
 }
 
 impl Files {
-    /// The same files, as far as `policy` allows them.
-    pub(crate) fn guarded(self, policy: Option<Arc<dyn PathPolicy>>) -> Self {
+    /// Restricts access to the paths that `policy` allows.
+    pub(crate) fn with_policy(self, policy: Option<Arc<dyn PathPolicy>>) -> Self {
         let denied = OnceLock::new();
         let guard = policy.map(|policy| Arc::new(Guard { policy, denied }));
         Self { guard, ..self }
     }
 
-    /// To be called before `path` is opened. Names of downloads are not absolute.
-    pub(crate) fn admit(&self, path: &Path) -> io::Result<()> {
+    /// Must be called before opening `path`. Relative paths refer to downloads and are always
+    /// allowed.
+    pub(crate) fn check_access(&self, path: &Path) -> io::Result<()> {
         let Some(guard) = self.guard.as_ref().filter(|_| path.is_absolute()) else {
             return Ok(());
         };
@@ -44,8 +47,8 @@ impl Files {
         })
     }
 
-    /// Fails if any path was not admitted so far.
-    pub(crate) fn check_admitted(&self) -> Result<(), DataError> {
+    /// Fails if any access has been denied so far.
+    pub(crate) fn check_no_denials(&self) -> Result<(), DataError> {
         let denied = self.guard.as_ref().and_then(|guard| guard.denied.get());
         denied.map_or(Ok(()), |reason| Err(DataError::NotAllowed(reason.clone())))
     }

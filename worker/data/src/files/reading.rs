@@ -1,25 +1,25 @@
-//! The bytes of a file, wherever its source has them.
+//! Reads a file's contents from the current source: the disk, an archive, or a job's pinned list.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::{Files, Seen, audit, locate};
+use super::{Files, PathUse, audit, locate};
 
 impl Files {
-    /// The content of a file of this source, and its length.
+    /// Returns a reader for a file of this source, and the file's length.
     ///
     /// # Errors
-    /// If it or its archive can't be opened.
+    /// If the file or its archive can't be opened.
     pub fn stream(&self, path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
         self.scope(|| stream(path))
     }
 }
 
-/// A file to be read from start to end, and its length. Pinned content was verified when it was
-/// staged.
+/// Returns a sequential reader and the file's length. Pinned files were already verified during
+/// staging.
 pub(crate) fn stream(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
-    if let Some((archive, name)) = Files::current().member(path)? {
+    if let Some((archive, name)) = Files::current().archive_entry(path)? {
         audit::mark_used(path);
         return archive.stream(&name);
     }
@@ -30,21 +30,21 @@ pub(crate) fn stream(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
 
 /// All bytes of a file, or the first `max_bytes` of a longer one.
 pub(crate) fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-    /// An archive may claim any length.
+    /// Caps the preallocation, since an archive can declare any length.
     const MAX_RESERVED_BYTES: u64 = 16 << 20;
     let files = Files::current();
     audit::mark_used(path);
-    let (content, length) = match (files.member(path)?, files.list_for(path)) {
+    let (content, length) = match (files.archive_entry(path)?, files.pinned_list_for(path)) {
         (Some((archive, name)), _) => {
             let (content, length) = archive.stream(&name)?;
             (content, length.min(MAX_RESERVED_BYTES))
         }
         (None, Some(pinned)) => return pinned.read(path, max_bytes),
         (None, None) => {
-            files.admit(path)?;
+            files.check_access(path)?;
             let file = File::open(path)?;
             let length = file.metadata()?.len();
-            files.note(path, Seen::Read);
+            files.record_use(path, PathUse::ReadFile);
             (Box::new(file) as Box<dyn Read>, length)
         }
     };

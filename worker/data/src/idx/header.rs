@@ -1,20 +1,20 @@
-//! The header of an IDX file: two zero bytes, the element type, the number of dimensions, then each dimension as a big-endian
-//! u32 (<http://yann.lecun.com/exdb/mnist/>, "the IDX file format").
+//! The header of an IDX file: two zero bytes, the element type, the number of dimensions, then each
+//! dimension as a big-endian u32 (<http://yann.lecun.com/exdb/mnist/>, "the IDX file format").
 
 use crate::dataset::ImageShape;
 use crate::problem::FileProblem;
 
-/// Longest side of an image: raw bytes are kept for small images only, and a batch of larger ones as floats would not fit;
-/// a larger number is a damaged header.
+/// Maximum image side. IDX is used only for small images, and a float batch of larger ones would
+/// not fit in memory, so a larger value means a corrupt header.
 pub const MAX_IMAGE_SIDE_PX: u32 = 4_096;
 
-/// Red, green, blue, and one more; a job's `mean` has as many values at most.
+/// RGB plus one; also the maximum length of a job's `mean`.
 const MAX_CHANNELS: u32 = 4;
 
-/// Dimensions of a file at most: samples, rows, columns and channels.
+/// Samples, rows, columns and channels.
 const MAX_DIMENSIONS: usize = 4;
 
-/// Numbers that QMNIST has for each sample: first its class, then where it comes from
+/// Values per label in QMNIST: the class, then provenance
 /// (<https://github.com/facebookresearch/qmnist>, "The extended labels").
 const QMNIST_COLUMNS: u32 = 8;
 
@@ -26,8 +26,8 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    /// The dimensions that files have who say no more than they must: samples, rows and columns, or samples alone.
-    fn dimensions(self) -> u8 {
+    /// Images have at least samples, rows and columns; labels have at least samples.
+    fn min_dimensions(self) -> u8 {
         match self {
             Content::Images => 3,
             Content::Labels => 1,
@@ -42,17 +42,17 @@ impl Content {
     }
 }
 
-/// Type of the numbers, big-endian.
+/// Elements are stored big-endian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Element {
+pub(crate) enum ElementType {
     U8,
     I8,
     I16,
     I32,
 }
 
-impl Element {
-    fn of(code: u8, content: Content) -> Result<Self, FileProblem> {
+impl ElementType {
+    fn from_code(code: u8, content: Content) -> Result<Self, FileProblem> {
         match (code, content) {
             (0x08, _) => Ok(Self::U8),
             (0x09, Content::Labels) => Ok(Self::I8),
@@ -70,8 +70,8 @@ impl Element {
         }
     }
 
-    /// The first number of `bytes`, which hold one.
-    pub(crate) fn first(self, bytes: &[u8]) -> i64 {
+    /// Decodes the first element of `bytes`, which must hold at least one.
+    pub(crate) fn read_first(self, bytes: &[u8]) -> i64 {
         match (self, bytes) {
             (Self::U8, [a, ..]) => i64::from(*a),
             (Self::I8, [a, ..]) => i64::from(a.cast_signed()),
@@ -82,30 +82,28 @@ impl Element {
     }
 }
 
-/// In which order the values of an image lie.
+/// The memory order of an image's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum ChannelOrder {
     /// Channel by channel.
-    Planes,
+    Planar,
     /// Pixel by pixel, each with all its channels.
-    Pixels,
+    Interleaved,
 }
 
-/// What a header says.
+/// A parsed IDX header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// Its own length.
-    pub(crate) bytes: u64,
-    pub(crate) element: Element,
+    pub(crate) header_bytes: u64,
+    pub(crate) element: ElementType,
     /// At least 1.
     pub(crate) samples: u32,
-    /// Of an image; labels are images of one value, or one row of them.
+    /// Shape of one sample. A label is a single value or a single row.
     pub(crate) shape: ImageShape,
-    pub(crate) order: Order,
+    pub(crate) order: ChannelOrder,
 }
 
 impl Header {
-    /// Most bytes that a header has.
     pub(crate) const MAX_BYTES: u64 = 4 + 4 * MAX_DIMENSIONS as u64;
 
     /// Reads the header at the start of `bytes`; anything after it is ignored.
@@ -116,41 +114,45 @@ impl Header {
         };
         let (magic, rest) = bytes
             .split_first_chunk::<4>()
-            .ok_or_else(|| truncated(content.dimensions()))?;
+            .ok_or_else(|| truncated(content.min_dimensions()))?;
         let [0, 0, code, count] = *magic else {
             return Err(FileProblem::NotIdx { found: *magic });
         };
-        let element = Element::of(code, content)?;
-        let most = content.dimensions() + 1;
-        if !(content.dimensions()..=most).contains(&count) {
+        let element = ElementType::from_code(code, content)?;
+        let max_dimensions = content.min_dimensions() + 1;
+        if !(content.min_dimensions()..=max_dimensions).contains(&count) {
             return Err(FileProblem::Dimensions {
                 content: content.name(),
-                expected: content.dimensions(),
+                expected: content.min_dimensions(),
                 found: count,
             });
         }
-        let (sides, _) = rest.as_chunks::<4>();
-        let sides = sides.get(..usize::from(count));
-        let sides = sides.ok_or_else(|| truncated(count))?;
-        let read = |number: fn([u8; 4]) -> u32| {
-            let sides: Vec<u32> = sides.iter().copied().map(number).collect();
-            Self::of(element, &sides, content)
+        let (dims, _) = rest.as_chunks::<4>();
+        let dims = dims.get(..usize::from(count));
+        let dims = dims.ok_or_else(|| truncated(count))?;
+        let read = |decode: fn([u8; 4]) -> u32| {
+            let dims: Vec<u32> = dims.iter().copied().map(decode).collect();
+            Self::from_dims(element, &dims, content)
         };
-        // No size that is too large one way round is right the other way round by chance.
+        // If the header is valid only as little-endian, report that: it does not happen by chance.
         read(u32::from_be_bytes).map_err(|problem| match read(u32::from_le_bytes) {
             Ok(_) => FileProblem::LittleEndian,
             Err(_) => problem,
         })
     }
 
-    fn of(element: Element, sides: &[u32], content: Content) -> Result<Self, FileProblem> {
-        let ([channels, height, width], order) = match (content, sides) {
-            (Content::Images, [_, height, width]) => ([1, *height, *width], Order::Planes),
+    fn from_dims(
+        element: ElementType,
+        dims: &[u32],
+        content: Content,
+    ) -> Result<Self, FileProblem> {
+        let ([channels, height, width], order) = match (content, dims) {
+            (Content::Images, [_, height, width]) => ([1, *height, *width], ChannelOrder::Planar),
             (Content::Images, [_, height, width, channels]) if *channels <= MAX_CHANNELS => {
-                ([*channels, *height, *width], Order::Pixels)
+                ([*channels, *height, *width], ChannelOrder::Interleaved)
             }
             (Content::Images, [_, channels, height, width]) if *channels <= MAX_CHANNELS => {
-                ([*channels, *height, *width], Order::Planes)
+                ([*channels, *height, *width], ChannelOrder::Planar)
             }
             (Content::Images, [_, first, second, third]) => {
                 return Err(FileProblem::NoChannels {
@@ -161,12 +163,14 @@ impl Header {
                 });
             }
             (Content::Labels, [_, columns]) => match (element, *columns) {
-                (_, 1) | (Element::I32, QMNIST_COLUMNS) => ([1, 1, *columns], Order::Planes),
+                (_, 1) | (ElementType::I32, QMNIST_COLUMNS) => {
+                    ([1, 1, *columns], ChannelOrder::Planar)
+                }
                 (_, columns) => return Err(FileProblem::LabelColumns { columns }),
             },
-            (_, _) => ([1, 1, 1], Order::Planes),
+            (_, _) => ([1, 1, 1], ChannelOrder::Planar),
         };
-        let samples = sides.first().copied().unwrap_or_default();
+        let samples = dims.first().copied().unwrap_or_default();
         if samples == 0 {
             return Err(FileProblem::NoSamples);
         }
@@ -181,7 +185,7 @@ impl Header {
             });
         }
         Ok(Self {
-            bytes: 4 + 4 * sides.len() as u64,
+            header_bytes: 4 + 4 * dims.len() as u64,
             element,
             samples,
             shape: ImageShape {
@@ -200,13 +204,14 @@ impl Header {
 
     /// Bytes of the whole file, below 2^59.
     pub(crate) fn file_bytes(&self) -> u64 {
-        self.bytes + u64::from(self.samples) * self.sample_bytes()
+        self.header_bytes + u64::from(self.samples) * self.sample_bytes()
     }
 
-    /// Whether a file with this header and `actual` bytes is whole.
+    /// Checks the `actual` file length against the header.
     pub(crate) fn check_length(&self, actual: u64) -> Result<(), FileProblem> {
         let expected = self.file_bytes();
-        // Sides of images that are the wrong way round are too long; the number of labels shows it only here.
+        // Little-endian image headers fail in `parse`, as their sides are too large. For labels,
+        // only the file length reveals the mistake.
         let swapped = Self {
             samples: self.samples.swap_bytes(),
             ..*self

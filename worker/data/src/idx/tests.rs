@@ -11,19 +11,19 @@ use crate::synthetic::{FileCompression, IdxFiles, SyntheticDataset, write_idx_da
 const CLASSES: u32 = 4;
 
 /// 12 training and 8 test images of 8 x 8 pixels.
-fn small(folder: &Path) -> IdxFiles {
+fn small_dataset(folder: &Path) -> IdxFiles {
     write_idx_dataset(folder, 12, 8, 8, CLASSES, 5).unwrap()
 }
 
-/// Writes a good dataset, changes it and gives back what opening it says.
+/// Writes a valid dataset, modifies it, and returns the error from opening it.
 fn error_after(change: impl FnOnce(&IdxFiles)) -> String {
     let folder = tempfile::tempdir().unwrap();
-    let files = small(folder.path());
+    let files = small_dataset(folder.path());
     change(&files);
-    error_of(&files.data_spec(), CLASSES)
+    open_error(&files.data_spec(), CLASSES)
 }
 
-fn error_of(spec: &DataSpec, classes: u32) -> String {
+fn open_error(spec: &DataSpec, classes: u32) -> String {
     match open(spec, Some(classes)) {
         Ok(_) => panic!("opening should fail"),
         Err(error) => error.to_string(),
@@ -43,16 +43,16 @@ fn set_bytes(path: &Path, start: usize, new: &[u8]) {
 }
 
 #[track_caller]
-fn check(error: &str, parts: &[&str]) {
+fn assert_contains(error: &str, parts: &[&str]) {
     for part in parts {
         assert!(error.contains(part), "{part:?} is missing from: {error}");
     }
 }
 
 #[test]
-fn samples_are_those_that_were_written() {
+fn written_samples_are_read_back() {
     let folder = tempfile::tempdir().unwrap();
-    let files = small(folder.path());
+    let files = small_dataset(folder.path());
     let splits = open(&files.data_spec(), Some(CLASSES)).unwrap();
     let images = std::fs::read(&files.train_images).unwrap();
     assert_eq!((splits.train.len(), splits.test.len()), (12, 8));
@@ -83,9 +83,9 @@ fn samples_are_those_that_were_written() {
 }
 
 #[test]
-fn missing_file_is_named_with_its_key_and_what_to_do() {
+fn missing_file_error_has_the_spec_key_and_a_hint() {
     let error = error_after(|files| std::fs::remove_file(&files.test_labels).unwrap());
-    check(
+    assert_contains(
         &error,
         &[
             "data.test_labels",
@@ -97,37 +97,37 @@ fn missing_file_is_named_with_its_key_and_what_to_do() {
 }
 
 #[test]
-fn folder_in_place_of_a_file_is_refused() {
+fn folder_instead_of_a_file_is_rejected() {
     let error = error_after(|files| {
         std::fs::remove_file(&files.train_images).unwrap();
         std::fs::create_dir(&files.train_images).unwrap();
     });
-    check(&error, &["data.train_images", "no regular file"]);
+    assert_contains(&error, &["data.train_images", "no regular file"]);
 }
 
 #[test]
-fn truncated_images_are_told_with_both_sizes() {
+fn truncated_images_are_reported_with_both_sizes() {
     let error = error_after(|files| change_bytes(&files.train_images, |bytes| bytes.truncate(700)));
-    check(
+    assert_contains(
         &error,
         &["data.train_images", "truncated", "784 bytes", "700"],
     );
 }
 
 #[test]
-fn truncated_header_is_told_with_both_sizes() {
+fn truncated_header_is_reported_with_both_sizes() {
     let cut_to = |length| {
         error_after(|files| change_bytes(&files.train_images, |bytes| bytes.truncate(length)))
     };
-    check(&cut_to(15), &["truncated: 15 bytes are fewer than the 16"]);
-    check(&cut_to(3), &["truncated: 3 bytes are fewer than the 16"]);
-    check(&cut_to(0), &["truncated: 0 bytes are fewer than the 16"]);
+    assert_contains(&cut_to(15), &["truncated: 15 bytes are fewer than the 16"]);
+    assert_contains(&cut_to(3), &["truncated: 3 bytes are fewer than the 16"]);
+    assert_contains(&cut_to(0), &["truncated: 0 bytes are fewer than the 16"]);
 }
 
 #[test]
-fn trailing_bytes_are_refused() {
+fn trailing_bytes_are_rejected() {
     let error = error_after(|files| change_bytes(&files.test_images, |bytes| bytes.push(0)));
-    check(
+    assert_contains(
         &error,
         &["data.test_images", "announces 528 bytes, but 529 are there"],
     );
@@ -136,22 +136,22 @@ fn trailing_bytes_are_refused() {
 #[test]
 fn wrong_magic_shows_the_bytes_found() {
     let error = error_after(|files| set_bytes(&files.train_images, 0, b"\x89PNG"));
-    check(&error, &["not an IDX file", "[89, 50, 4e, 47]"]);
+    assert_contains(&error, &["not an IDX file", "[89, 50, 4e, 47]"]);
 }
 
 #[test]
 fn gzip_under_a_plain_name_is_recognised() {
     let error = error_after(|files| set_bytes(&files.train_images, 0, &[0x1f, 0x8b, 8, 0]));
-    check(&error, &["it is gzip: give it a name that ends in .gz"]);
+    assert_contains(&error, &["it is gzip: give it a name that ends in .gz"]);
 }
 
 #[test]
-fn elements_other_than_bytes_are_refused() {
+fn elements_other_than_bytes_are_rejected() {
     let error = error_after(|files| set_bytes(&files.train_images, 2, &[0x0d]));
-    check(&error, &["IDX type 0x0d"]);
+    assert_contains(&error, &["IDX type 0x0d"]);
 }
 
-/// Changes the header's dimensions, and with them what the values mean.
+/// Replaces the header's `old` dimensions with `new`, keeping the data.
 fn set_dimensions(path: &Path, old: usize, new: &[u32]) {
     change_bytes(path, |bytes| {
         let values = bytes.split_off(4 + 4 * old);
@@ -163,11 +163,11 @@ fn set_dimensions(path: &Path, old: usize, new: &[u32]) {
 }
 
 #[test]
-fn channels_may_be_a_dimension_of_their_own_first_or_last() {
+fn channel_dimension_may_come_first_or_last() {
     let folder = tempfile::tempdir().unwrap();
-    let values = std::fs::read(small(folder.path()).train_images).unwrap()[16..].to_vec();
+    let values = std::fs::read(small_dataset(folder.path()).train_images).unwrap()[16..].to_vec();
     // The same values are also images of 2 x 8 pixels with 4 channels.
-    let planes = |at: usize| values[at % 16 * 4 + at / 16];
+    let planes = |index: usize| values[index % 16 * 4 + index / 16];
     for (shape, channels, first) in [
         ([8, 8, 1], 1, values[..64].to_vec()),
         ([1, 8, 8], 1, values[..64].to_vec()),
@@ -175,15 +175,15 @@ fn channels_may_be_a_dimension_of_their_own_first_or_last() {
         ([2, 8, 4], 4, (0..64).map(planes).collect()),
     ] {
         let folder = tempfile::tempdir().unwrap();
-        let files = small(folder.path());
-        let with = |samples: u32| [&[samples][..], &shape[..]].concat();
-        set_dimensions(&files.train_images, 3, &with(12));
-        set_dimensions(&files.test_images, 3, &with(8));
+        let files = small_dataset(folder.path());
+        let dims = |samples: u32| [&[samples][..], &shape[..]].concat();
+        set_dimensions(&files.train_images, 3, &dims(12));
+        set_dimensions(&files.test_images, 3, &dims(8));
         let mut spec = files.data_spec();
         (spec.mean, spec.std) = (vec![0.5; channels], vec![0.5; channels]);
         let splits = open(&spec, Some(CLASSES)).unwrap();
-        let found = splits.train.shape();
-        assert_eq!((found.channels, found.values()), (channels, 64));
+        let actual = splits.train.shape();
+        assert_eq!((actual.channels, actual.values()), (channels, 64));
         assert_eq!(
             splits.train.get(0, None).unwrap().pixels.to_bytes(),
             first,
@@ -191,22 +191,22 @@ fn channels_may_be_a_dimension_of_their_own_first_or_last() {
         );
     }
     let error = error_after(|files| set_dimensions(&files.train_images, 3, &[1, 8, 12, 8]));
-    check(
+    assert_contains(
         &error,
         &["its samples are 8 x 12 x 8", "the channels, at most 4"],
     );
 }
 
 #[test]
-fn labels_are_the_same_in_whatever_integers_they_are_written() {
+fn labels_are_independent_of_their_integer_type() {
     let folder = tempfile::tempdir().unwrap();
-    let files = small(folder.path());
+    let files = small_dataset(folder.path());
     let fingerprint = open(&files.data_spec(), Some(CLASSES))
         .unwrap()
         .fingerprint();
     let rewrite = |code: u8, columns: Option<u32>, value: fn(u8) -> Vec<u8>| {
         let folder = tempfile::tempdir().unwrap();
-        let files = small(folder.path());
+        let files = small_dataset(folder.path());
         change_bytes(&files.train_labels, |bytes| {
             let labels = bytes.split_off(8);
             bytes[2] = code;
@@ -232,38 +232,38 @@ fn labels_are_the_same_in_whatever_integers_they_are_written() {
     );
     assert_eq!(rewrite(12, Some(8), qmnist).unwrap(), fingerprint);
     let one_hot = rewrite(8, Some(4), |label| {
-        (0..4).map(|at| u8::from(at == label)).collect()
+        (0..4).map(|index| u8::from(index == label)).collect()
     });
-    check(
+    assert_contains(
         &one_hot.unwrap_err().to_string(),
         &["4 numbers for each sample"],
     );
     let negative = rewrite(9, None, |_| vec![0xff]).unwrap_err().to_string();
-    check(&negative, &["label -1 of sample 0 is out of range"]);
+    assert_contains(&negative, &["label -1 of sample 0 is out of range"]);
 }
 
 #[test]
-fn header_the_wrong_way_round_is_named() {
-    let turn = |path: &Path, dimensions: usize| {
+fn little_endian_header_is_detected() {
+    let swap_endianness = |path: &Path, dimensions: usize| {
         change_bytes(path, |bytes| {
             let header = &mut bytes[4..4 + 4 * dimensions];
             header.chunks_exact_mut(4).for_each(<[u8]>::reverse);
         });
     };
-    let labels = error_after(|files| turn(&files.train_labels, 1));
-    check(
+    let labels = error_after(|files| swap_endianness(&files.train_labels, 1));
+    assert_contains(
         &labels,
         &["data.train_labels", "little-endian", "struct.pack(\">I\""],
     );
-    let images = error_after(|files| turn(&files.test_images, 3));
-    check(&images, &["data.test_images", "little-endian"]);
+    let images = error_after(|files| swap_endianness(&files.test_images, 3));
+    assert_contains(&images, &["data.test_images", "little-endian"]);
 }
 
 #[test]
-fn a_page_that_was_saved_in_the_place_of_the_data_is_told_as_such() {
+fn html_page_instead_of_data_is_detected() {
     let page = "<!DOCTYPE html>\n<html><title>403 Forbidden</title></html>";
     let error = error_after(|files| std::fs::write(&files.train_images, page).unwrap());
-    check(
+    assert_contains(
         &error,
         &["data.train_images", "an HTML page, \"403 Forbidden\""],
     );
@@ -272,10 +272,10 @@ fn a_page_that_was_saved_in_the_place_of_the_data_is_told_as_such() {
 #[test]
 fn swapped_images_and_labels_are_recognised() {
     let folder = tempfile::tempdir().unwrap();
-    let mut files = small(folder.path());
+    let mut files = small_dataset(folder.path());
     std::mem::swap(&mut files.train_images, &mut files.train_labels);
-    check(
-        &error_of(&files.data_spec(), CLASSES),
+    assert_contains(
+        &open_error(&files.data_spec(), CLASSES),
         &[
             "data.train_images",
             "1 dimensions, but images have 3",
@@ -285,9 +285,9 @@ fn swapped_images_and_labels_are_recognised() {
 }
 
 #[test]
-fn label_out_of_range_is_named_with_its_place() {
+fn label_out_of_range_is_reported_with_its_index() {
     let error = error_after(|files| set_bytes(&files.test_labels, 8 + 5, &[4]));
-    check(
+    assert_contains(
         &error,
         &[
             "data.test_labels",
@@ -298,14 +298,14 @@ fn label_out_of_range_is_named_with_its_place() {
 }
 
 #[test]
-fn fewer_labels_than_images_are_refused() {
+fn fewer_labels_than_images_are_rejected() {
     let error = error_after(|files| {
         change_bytes(&files.train_labels, |bytes| {
             bytes.truncate(8 + 11);
             bytes[7] = 11;
         });
     });
-    check(
+    assert_contains(
         &error,
         &[
             "12 images",
@@ -317,26 +317,26 @@ fn fewer_labels_than_images_are_refused() {
 }
 
 #[test]
-fn empty_split_is_refused() {
+fn empty_split_is_rejected() {
     let error = error_after(|files| {
         change_bytes(&files.test_images, |bytes| {
             bytes.truncate(16);
             bytes[7] = 0;
         });
     });
-    check(&error, &["data.test_images", "holds no samples"]);
+    assert_contains(&error, &["data.test_images", "holds no samples"]);
 }
 
 #[test]
-fn images_without_pixels_and_huge_images_are_refused() {
+fn empty_and_huge_images_are_rejected() {
     let with_height =
         |height: u32| error_after(|files| set_bytes(&files.train_images, 8, &height.to_be_bytes()));
-    check(&with_height(0), &["0 x 8 pixels"]);
-    check(
+    assert_contains(&with_height(0), &["0 x 8 pixels"]);
+    assert_contains(
         &with_height(5_000),
         &["5000 x 8 pixels", "sides above 4096"],
     );
-    check(&with_height(u32::MAX), &["4294967295 x 8 pixels"]);
+    assert_contains(&with_height(u32::MAX), &["4294967295 x 8 pixels"]);
 }
 
 #[test]
@@ -349,28 +349,28 @@ fn largest_dimensions_do_not_overflow() {
         );
     });
     let expected = 16 + u64::from(u32::MAX) * 4_096 * 4_096;
-    check(&error, &["truncated", &expected.to_string(), "784"]);
+    assert_contains(&error, &["truncated", &expected.to_string(), "784"]);
 }
 
 #[test]
-fn splits_of_different_shapes_are_refused() {
+fn splits_of_different_shapes_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
-    let mut files = small(&folder.path().join("a"));
+    let mut files = small_dataset(&folder.path().join("a"));
     let other = write_idx_dataset(&folder.path().join("b"), 4, 8, 9, CLASSES, 5).unwrap();
     files.test_images = other.test_images;
-    check(
-        &error_of(&files.data_spec(), CLASSES),
+    assert_contains(
+        &open_error(&files.data_spec(), CLASSES),
         &["1 x 8 x 8", "1 x 9 x 9"],
     );
 }
 
 #[test]
-fn normalisation_for_other_channels_is_refused() {
+fn normalisation_with_the_wrong_channel_count_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
-    let mut spec = small(folder.path()).data_spec();
+    let mut spec = small_dataset(folder.path()).data_spec();
     spec.std = vec![0.2; 3];
-    check(
-        &error_of(&spec, CLASSES),
+    assert_contains(
+        &open_error(&spec, CLASSES),
         &["data.std has 3 values", "1 channels"],
     );
 }
@@ -398,40 +398,46 @@ fn fingerprint_is_the_same_for_plain_and_compressed_files() {
 }
 
 #[test]
-fn fingerprint_tells_other_labels_other_counts_and_swapped_splits_apart() {
+fn fingerprint_changes_with_labels_and_swapped_splits() {
     let folder = tempfile::tempdir().unwrap();
-    let files = small(folder.path());
-    let print = |spec: &DataSpec| open(spec, Some(CLASSES)).unwrap().fingerprint();
-    let original = print(&files.data_spec());
+    let files = small_dataset(folder.path());
+    let fingerprint = |spec: &DataSpec| open(spec, Some(CLASSES)).unwrap().fingerprint();
+    let original = fingerprint(&files.data_spec());
     let mut swapped = files.clone();
     std::mem::swap(&mut swapped.train_images, &mut swapped.test_images);
     std::mem::swap(&mut swapped.train_labels, &mut swapped.test_labels);
-    assert_ne!(print(&swapped.data_spec()).index_hash, original.index_hash);
+    assert_ne!(
+        fingerprint(&swapped.data_spec()).index_hash,
+        original.index_hash
+    );
     set_bytes(&files.train_labels, 8, &[3]);
-    assert_ne!(print(&files.data_spec()).index_hash, original.index_hash);
+    assert_ne!(
+        fingerprint(&files.data_spec()).index_hash,
+        original.index_hash
+    );
 }
 
-struct Pair {
+struct FilePair {
     _folder: TempDir,
     images: PathBuf,
     labels: PathBuf,
 }
 
-fn pair(suffix: &str, images: &[u8], labels: &[u8]) -> Pair {
+fn write_pair(suffix: &str, images: &[u8], labels: &[u8]) -> FilePair {
     let folder = tempfile::tempdir().unwrap();
     let [images_path, labels_path] =
         ["images", "labels"].map(|name| folder.path().join(format!("{name}{suffix}")));
     std::fs::write(&images_path, images).unwrap();
     std::fs::write(&labels_path, labels).unwrap();
-    Pair {
+    FilePair {
         _folder: folder,
         images: images_path,
         labels: labels_path,
     }
 }
 
-/// Opens whatever it is and reads all samples: nothing may panic.
-fn open_and_read(files: &Pair) -> Result<usize, DataError> {
+/// Opens the files and reads all samples. Must not panic on any input.
+fn open_and_read(files: &FilePair) -> Result<usize, DataError> {
     let images = NamedFile {
         key: "images",
         path: &files.images,
@@ -462,9 +468,9 @@ fn almost_idx(dimensions: u8) -> impl Strategy<Value = Vec<u8>> {
             let mut bytes = vec![0, 0, 8, dimensions];
             bytes.extend(header.iter().flat_map(|dimension| dimension.to_be_bytes()));
             bytes.extend(body);
-            if let Some((place, value)) = damage {
-                let place = usize::from(place) % bytes.len();
-                bytes[place] = value;
+            if let Some((offset, value)) = damage {
+                let offset = usize::from(offset) % bytes.len();
+                bytes[offset] = value;
             }
             bytes
         })
@@ -473,22 +479,22 @@ fn almost_idx(dimensions: u8) -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(images: Vec<u8>, labels: Vec<u8>, gz: bool) {
-        let _ = open_and_read(&pair(if gz { ".gz" } else { "" }, &images, &labels));
+        let _ = open_and_read(&write_pair(if gz { ".gz" } else { "" }, &images, &labels));
     }
 
     #[test]
     fn damaged_files_never_panic(
         images in almost_idx(3), labels in almost_idx(1), more_images in almost_idx(4), more_labels in almost_idx(2),
     ) {
-        let _ = open_and_read(&pair("", &images, &labels));
-        let _ = open_and_read(&pair("", &more_images, &more_labels));
+        let _ = open_and_read(&write_pair("", &images, &labels));
+        let _ = open_and_read(&write_pair("", &more_images, &more_labels));
     }
 
     #[test]
-    fn whole_files_of_any_size_open(samples in 1u32..20, height in 1u32..6, width in 1u32..6) {
+    fn valid_files_of_any_size_open(samples in 1u32..20, height in 1u32..6, width in 1u32..6) {
         let header = [[0, 0, 8, 3], samples.to_be_bytes(), height.to_be_bytes(), width.to_be_bytes()].concat();
         let images = [header, vec![7; (samples * height * width) as usize]].concat();
         let labels = [vec![0, 0, 8, 1], samples.to_be_bytes().to_vec(), vec![9; samples as usize]].concat();
-        prop_assert_eq!(open_and_read(&pair("", &images, &labels)).unwrap(), samples as usize);
+        prop_assert_eq!(open_and_read(&write_pair("", &images, &labels)).unwrap(), samples as usize);
     }
 }

@@ -1,42 +1,44 @@
-//! Decoded images that stay in memory from epoch to epoch.
+//! An in-memory cache of decoded images, reused across epochs.
 //!
-//! Nothing is evicted: each epoch reads all images in a new order, so none is worth more than another.
-//! **Invariant:** a sample has the same pixels whether its image was kept or not.
+//! Nothing is evicted: each epoch reads all images in a new order, so all are equally worth
+//! caching.
+//! **Invariant:** a sample has the same pixels whether or not its image is cached.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::view::{Decoded, Purpose};
+use super::view::{DecodePurpose, DecodedImage};
 use crate::files::Files;
 
-/// Has the bytes of memory that a worker can count on; its agent sets it.
+/// The environment variable in which the agent passes a worker its available memory, in bytes.
 pub const MEMORY_VARIABLE: &str = "CONVOY_WORKER_MEMORY_BYTES";
-/// What an entry takes beside its pixels, generously.
-const ENTRY_BYTES: u64 = 256;
+/// A generous estimate of an entry's size without its pixels.
+const ENTRY_OVERHEAD_BYTES: u64 = 256;
 
-/// Bytes that are left; clones share them.
+/// The remaining cache capacity in bytes, shared between clones.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Budget(Arc<AtomicU64>);
+pub(crate) struct CacheBudget(Arc<AtomicU64>);
 
-/// The images of one split.
+/// The cached images of one split.
 pub(super) struct ImageCache {
-    budget: Budget,
-    images: Mutex<BTreeMap<(usize, Purpose), Arc<Decoded>>>,
+    budget: CacheBudget,
+    images: Mutex<BTreeMap<(usize, DecodePurpose), Arc<DecodedImage>>>,
 }
 
-impl Budget {
+impl CacheBudget {
     pub(crate) fn new(bytes: u64) -> Self {
         Self(Arc::new(bytes.into()))
     }
 
-    /// The first request that is too large ends it, so that no more images are decoded whole in vain.
-    fn take(&self, bytes: u64) -> bool {
-        let less = |left: u64| Some(left.saturating_sub(bytes));
+    /// The first request that does not fit exhausts the budget, so that no more images are
+    /// needlessly decoded in full.
+    fn try_reserve(&self, bytes: u64) -> bool {
+        let subtract = |remaining: u64| Some(remaining.saturating_sub(bytes));
         let before = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
-        before.is_ok_and(|left| left >= bytes)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        before.is_ok_and(|remaining| remaining >= bytes)
     }
 }
 
@@ -48,26 +50,30 @@ impl ImageCache {
         }
     }
 
-    /// The image of sample `index`, from memory or from `decode(may_keep)`. That decodes all of it
-    /// if it may be kept, and otherwise what the caller needs now.
+    /// Returns the image of sample `index` from the cache, or calls `decode(may_cache)`. `decode`
+    /// must decode the whole image if `may_cache` is true; otherwise only the needed part.
     pub(super) fn get<E>(
         &self,
         index: usize,
-        purpose: Purpose,
-        decode: impl FnOnce(bool) -> Result<Decoded, E>,
-    ) -> Result<Arc<Decoded>, E> {
+        purpose: DecodePurpose,
+        decode: impl FnOnce(bool) -> Result<DecodedImage, E>,
+    ) -> Result<Arc<DecodedImage>, E> {
         if let Some(image) = self.images().get(&(index, purpose)) {
             return Ok(Arc::clone(image));
         }
-        let may_keep = self.budget.0.load(Ordering::Relaxed) > 0;
-        let image = Arc::new(decode(may_keep)?);
-        if may_keep && self.budget.take(image.bytes() + ENTRY_BYTES) {
+        let may_cache = self.budget.0.load(Ordering::Relaxed) > 0;
+        let image = Arc::new(decode(may_cache)?);
+        if may_cache
+            && self
+                .budget
+                .try_reserve(image.memory_bytes() + ENTRY_OVERHEAD_BYTES)
+        {
             self.images().insert((index, purpose), Arc::clone(&image));
         }
         Ok(image)
     }
 
-    fn images(&self) -> MutexGuard<'_, BTreeMap<(usize, Purpose), Arc<Decoded>>> {
+    fn images(&self) -> MutexGuard<'_, BTreeMap<(usize, DecodePurpose), Arc<DecodedImage>>> {
         self.images.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,83 +1,86 @@
-//! Files that name classes: a name on each line, label maps with colours, YOLO's YAML, JSON.
+//! Parses files of class names: one name per line, label maps with colours, YOLO's YAML, and JSON.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::Value;
 
-use super::error::{ImagesError, cut, unusable, wrong};
+use super::error::{ImagesError, line_error, quote_truncated, unusable};
 use super::folders::has_extension;
-use super::layouts::yolo::Config;
-use super::sheet::{self, filled_lines};
+use super::layouts::yolo::YoloConfig;
+use super::sheet::{self, non_empty_lines};
 
-/// Names in the order of their indexes.
+/// Class names in index order.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct ClassList {
     pub(crate) names: Vec<String>,
-    /// One for each name, or none.
+    /// One per name, or empty.
     pub(crate) colours: Vec<[u8; 3]>,
 }
 
 pub(crate) fn read(path: &Path) -> Result<ClassList, ImagesError> {
-    let named = |names| ClassList {
+    let without_colours = |names| ClassList {
         names,
         colours: Vec::new(),
     };
     if has_extension(path, &["yaml", "yml"]) {
-        return Config::read_up_to(path, Some("names"))?
+        return YoloConfig::read_up_to(path, Some("names"))?
             .class_names()
-            .map(named);
+            .map(without_colours);
     }
-    let text = sheet::text(path)?;
+    let text = sheet::read_text(path)?;
     if has_extension(path, &["json"]) {
-        let names = of_json(&text).map_err(|reason| unusable(path, reason));
-        return names.map(named);
+        let names = parse_json(&text).map_err(|reason| unusable(path, reason));
+        return names.map(without_colours);
     }
-    let lines: Vec<(u64, &str)> = filled_lines(&text).collect();
+    let lines: Vec<(u64, &str)> = non_empty_lines(&text).collect();
     let rows = lines.iter().filter(|(_, line)| !line.starts_with('#'));
     let rows = rows.skip(usize::from(has_extension(path, &["csv"])));
-    let with_colours: Option<Vec<_>> = rows.clone().map(|(_, line)| coloured(line)).collect();
+    let with_colours: Option<Vec<_>> = rows
+        .clone()
+        .map(|(_, line)| parse_colour_line(line))
+        .collect();
     if let Some(rows) = with_colours.filter(|rows| !rows.is_empty()) {
         let (names, colours) = rows.into_iter().unzip();
         return Ok(ClassList { names, colours });
     }
     if !has_extension(path, &["csv"]) {
         let names = lines.iter().map(|(_, line)| (*line).to_owned());
-        return Ok(named(names.collect()));
+        return Ok(without_colours(names.collect()));
     }
     let pair = |(number, line): &(u64, &str)| {
         let pair = line.split_once([',', ';']);
         let pair = pair.map(|(index, name)| (index.trim().into(), name.trim().to_owned()));
-        let reason = || format!("{} is no index with a name", cut(line));
-        pair.ok_or_else(|| wrong(path, *number, reason()))
+        let reason = || format!("{} is no index with a name", quote_truncated(line));
+        pair.ok_or_else(|| line_error(path, *number, reason()))
     };
     let pairs = rows.map(pair).collect::<Result<_, _>>()?;
-    by_index(pairs)
-        .map(named)
+    names_by_index(pairs)
+        .map(without_colours)
         .map_err(|reason| unusable(path, reason))
 }
 
-/// `name:r,g,b::` as CVAT writes it, `name,r,g,b`, or `r g b name`.
-fn coloured(line: &str) -> Option<(String, [u8; 3])> {
+/// Parses `name:r,g,b::` (CVAT), `name,r,g,b` or `r g b name`.
+fn parse_colour_line(line: &str) -> Option<(String, [u8; 3])> {
     let separators: &[char] = match line.contains(',') {
         true => &[':', ','],
         false => &[' ', '\t'],
     };
-    let words = line.split(separators).map(str::trim);
-    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-    let colour = |words: &[&str]| {
-        let [red, green, blue] = words.first_chunk()?.map(|word| word.parse().ok());
+    let fields = line.split(separators).map(str::trim);
+    let fields: Vec<&str> = fields.filter(|field| !field.is_empty()).collect();
+    let colour = |fields: &[&str]| {
+        let [red, green, blue] = fields.first_chunk()?.map(|field| field.parse().ok());
         Some([red?, green?, blue?])
     };
-    if let Some(colour) = colour(words.get(1..)?) {
-        return Some((words[0].to_owned(), colour));
+    if let Some(colour) = colour(fields.get(1..)?) {
+        return Some((fields[0].to_owned(), colour));
     }
-    let name = words.get(3..).filter(|name| !name.is_empty())?;
-    Some((name.join(" "), colour(&words)?))
+    let name = fields.get(3..).filter(|name| !name.is_empty())?;
+    Some((name.join(" "), colour(&fields)?))
 }
 
-/// A list of names, names by index, or indexes by name.
-fn of_json(text: &str) -> Result<Vec<String>, String> {
+/// Accepts a list of names, an index-to-name map, or a name-to-index map.
+fn parse_json(text: &str) -> Result<Vec<String>, String> {
     let pair = |(key, value): (String, Value)| {
         let text = sheet::scalar(&value)?;
         Some(if value.is_number() {
@@ -89,13 +92,13 @@ fn of_json(text: &str) -> Result<Vec<String>, String> {
     let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if let Value::Object(map) = value {
         let pairs: Option<_> = map.into_iter().map(pair).collect();
-        return by_index(pairs.ok_or("it is no map between indexes and names of classes")?);
+        return names_by_index(pairs.ok_or("it is no map between indexes and names of classes")?);
     }
     serde_json::from_value(value).map_err(|_| "it is no list of names of classes".to_owned())
 }
 
-/// The names of the indexes from 0.
-pub(crate) fn by_index(mut names: BTreeMap<String, String>) -> Result<Vec<String>, String> {
+/// Converts an index-to-name map to a list. The indexes must count from 0 without gaps.
+pub(crate) fn names_by_index(mut names: BTreeMap<String, String>) -> Result<Vec<String>, String> {
     let indexes = 0..names.len();
     let name = |index: usize| {
         let name = names.remove(&index.to_string());

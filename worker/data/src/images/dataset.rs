@@ -1,4 +1,4 @@
-//! A split of images with one class each.
+//! The [`Dataset`] for classification: one split of image files with one class each.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use super::cache::ImageCache;
 use super::error::{Defect, ImagesError};
 use super::jpeg;
 use super::listing::Listing;
-use super::view::{Purpose, View};
-use crate::dataset::{Dataset, Flaws, ImageShape, Pixels, Sample};
-use crate::draws::Draws;
+use super::view::{DecodePurpose, View};
+use crate::dataset::{Dataset, ImageShape, Pixels, Sample, SampleIssues};
 use crate::error::DataError;
 use crate::files::Files;
+use crate::sample_rng::SampleRng;
 
 pub(super) struct ImagesDataset {
     pub(super) files: Listing,
     pub(super) source: Files,
-    /// Of all classes that training images have.
+    /// Names of all classes in the training split.
     pub(super) names: Arc<[String]>,
     pub(super) classes: u32,
     pub(super) view: View,
@@ -26,8 +26,9 @@ pub(super) struct ImagesDataset {
     pub(super) on_broken: OnBroken,
 }
 
-/// Decodes what was read from `path`, and tells a failed read from a defect of the content.
-pub(super) fn decoded<T, E: Into<Defect>>(
+/// Decodes the bytes read from `path`, reporting I/O errors and corrupt content as different
+/// errors.
+pub(super) fn decode_file<T, E: Into<Defect>>(
     path: &Path,
     bytes: std::io::Result<Vec<u8>>,
     decode: impl FnOnce(&[u8]) -> Result<T, E>,
@@ -36,21 +37,21 @@ pub(super) fn decoded<T, E: Into<Defect>>(
         path: path.to_path_buf(),
         source,
     })?;
-    decode(&bytes).map_err(|defect| defect.into().at(path))
+    decode(&bytes).map_err(|defect| defect.into().into_error(path))
 }
 
 impl ImagesDataset {
-    fn pixels(&self, index: usize, draws: Option<Draws>) -> Result<Pixels<'static>, ImagesError> {
-        let purpose = Purpose::new(draws.as_ref());
-        let image = self.cache.get(index, purpose, |may_keep| {
+    fn pixels(&self, index: usize, rng: Option<SampleRng>) -> Result<Pixels<'static>, ImagesError> {
+        let purpose = DecodePurpose::new(rng.as_ref());
+        let image = self.cache.get(index, purpose, |may_cache| {
             let bytes = self.source.scope(|| self.files.read(index));
-            decoded(&self.files.path(index), bytes, |bytes| match may_keep {
+            decode_file(&self.files.path(index), bytes, |bytes| match may_cache {
                 true => self.view.decode(bytes, purpose),
-                false => self.view.decode_seen(bytes, draws.as_ref()),
+                false => self.view.decode_crop(bytes, rng.as_ref()),
             })
         })?;
-        let pixels = self.view.of_decoded(&image, draws);
-        pixels.map_err(|reason| Defect::Image(reason).at(&self.files.path(index)))
+        let pixels = self.view.render_decoded(&image, rng);
+        pixels.map_err(|reason| Defect::Image(reason).into_error(&self.files.path(index)))
     }
 }
 
@@ -80,27 +81,28 @@ impl Dataset for ImagesDataset {
         &self.names
     }
 
-    fn get(&self, index: usize, draws: Option<Draws>) -> Result<Sample<'_>, DataError> {
+    fn get(&self, index: usize, rng: Option<SampleRng>) -> Result<Sample<'_>, DataError> {
         if index >= self.files.len() {
             let samples = self.files.len();
             return Err(DataError::NoSuchSample { index, samples });
         }
-        let (pixels, label) = match (self.pixels(index, draws), self.on_broken) {
+        let (pixels, label) = match (self.pixels(index, rng), self.on_broken) {
             (Ok(pixels), _) => (pixels, Some(self.files.label(index))),
             (Err(error @ ImagesError::Broken { .. }), OnBroken::Skip) => {
                 tracing::warn!(%error, "left out");
                 (vec![0; self.shape().values()].into(), None)
             }
-            // Another machine may read what this one can't: all workers see the same images, or none.
+            // Never skip on an I/O error: another machine may read the file, and all workers must
+            // see the same images.
             (Err(error), OnBroken::Skip | OnBroken::Fail) => return Err(error.into()),
         };
         Ok(Sample {
             pixels,
             label,
             fields: Vec::new(),
-            flaws: Flaws {
+            issues: SampleIssues {
                 is_skipped: label.is_none(),
-                ..Flaws::default()
+                ..SampleIssues::default()
             },
         })
     }
@@ -113,12 +115,12 @@ impl Dataset for ImagesDataset {
         (index < self.files.len()).then(|| self.files.path(index))
     }
 
-    fn each_file(&self, visit: &mut dyn FnMut(&Path)) {
+    fn for_each_file(&self, visit: &mut dyn FnMut(&Path)) {
         self.files
-            .each_file(&mut self.source.outside_archives(visit));
+            .for_each_file(&mut self.source.outside_archives(visit));
     }
 
-    /// Over names and labels: the files themselves are not read for it.
+    /// Hashes names and labels, without reading the files.
     fn index_hash(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 image files v1");
         for name in self.names.iter() {

@@ -1,7 +1,7 @@
-//! From a file to pixels, in every format in which people have photographs.
+//! Decodes image files in all supported formats.
 //!
-//! **Invariant:** the same bytes give the same pixels on every processor: there is one decoder for each format, and none of them asks the
-//! operating system.
+//! **Invariant:** the same bytes give the same pixels on every CPU. Each format has one decoder,
+//! and none depends on the operating system.
 
 use std::cell::Cell;
 use std::io::{self, Cursor};
@@ -17,41 +17,44 @@ use image::{
     ColorType, DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, Limits, RgbImage,
 };
 
-use super::photo::Photo;
+use super::oriented_jpeg::OrientedJpeg;
 use super::raster::Raster;
 use super::{jpeg, limits, tiff};
 
-/// A longer file is no photograph.
-pub(super) const MOST_BYTES: u64 = 512 << 20;
+/// No real image file is larger.
+pub(super) const MAX_FILE_BYTES: u64 = 512 << 20;
 
 thread_local! {
     static IS_DECODING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// All bytes of a file, and one more than allowed of a longer one.
+/// Reads a file, up to one byte past the limit so that oversized files can be detected.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
-    crate::files::read(path, MOST_BYTES + 1)
+    crate::files::read(path, MAX_FILE_BYTES + 1)
 }
 
-/// The image as people see it: of an animation the first frame, turned as the camera was held,
-/// without transparency, with 8 bits a channel.
+/// Decodes to 8-bit RGB: takes the first frame of an animation, applies the Exif orientation, and
+/// drops alpha.
 pub(super) fn decode(bytes: &[u8]) -> Result<RgbImage, String> {
-    decode_on(bytes, None)
+    decode_with_background(bytes, None)
 }
 
-/// The same in front of a background, if there is one.
-pub(super) fn decode_on(bytes: &[u8], background: Option<&Colour>) -> Result<RgbImage, String> {
-    guarded(bytes, |format| {
-        let has_bands = format == ImageFormat::Tiff && tiff::has_bands(bytes);
+/// Like [`decode`], but composites the image over `background` if given.
+pub(super) fn decode_with_background(
+    bytes: &[u8],
+    background: Option<&Colour>,
+) -> Result<RgbImage, String> {
+    run_decoder(bytes, |format| {
+        let has_bands = format == ImageFormat::Tiff && tiff::has_supported_colours(bytes);
         let needs_bands = has_bands
             && (tiff::has_overhanging_planes(bytes)
                 || tiff::is_fax(bytes)
-                || background.is_some() && !tiff::is_plain(bytes));
+                || background.is_some() && !tiff::fits_rgb8(bytes));
         if !needs_bands {
-            match upright(bytes, format) {
-                Ok(image) => return Ok(flattened(image, background.and_then(Colour::rgb))),
+            match decode_upright(bytes, format) {
+                Ok(image) => return Ok(flatten_alpha(image, background.and_then(Colour::rgb))),
                 Err(reason) if !has_bands => return Err(reason),
-                // The image crate knows few of TIFF's types.
+                // The image crate supports few TIFF sample types; fall back to our own reader.
                 Err(_) => {}
             }
         }
@@ -59,34 +62,34 @@ pub(super) fn decode_on(bytes: &[u8], background: Option<&Colour>) -> Result<Rgb
             background: background.cloned(),
             ..PixelsSpec::default()
         };
-        let raster = tiff::read(bytes)?.without_palette()?;
-        Ok(raster.planes(&spec, 3)?.to_rgb())
+        let raster = tiff::read(bytes)?.expand_palette()?;
+        Ok(raster.to_planes(&spec, 3)?.to_rgb())
     })
 }
 
-/// None for an image of another format.
-pub(super) fn photo(bytes: &[u8]) -> Result<Option<Photo<'_>>, String> {
+/// Returns `None` if the bytes are not a JPEG.
+pub(super) fn open_jpeg(bytes: &[u8]) -> Result<Option<OrientedJpeg<'_>>, String> {
     if image::guess_format(bytes).ok() != Some(ImageFormat::Jpeg) {
         return Ok(None);
     }
-    guarded(bytes, |_| Photo::open(bytes).map(Some))
+    run_decoder(bytes, |_| OrientedJpeg::open(bytes).map(Some))
 }
 
-/// The image with all its bands and levels. That of a TIFF file keeps its palette.
+/// Decodes all bands at full bit depth. A TIFF's palette is not applied.
 pub(super) fn raster(bytes: &[u8]) -> Result<Raster, String> {
-    guarded(bytes, |format| {
-        match format == ImageFormat::Tiff && tiff::has_bands(bytes) {
+    run_decoder(bytes, |format| {
+        match format == ImageFormat::Tiff && tiff::has_supported_colours(bytes) {
             true => tiff::read(bytes),
-            false => Raster::from_image(&upright(bytes, format)?),
+            false => Raster::from_image(&decode_upright(bytes, format)?),
         }
     })
 }
 
-/// Whether the header rules out more than 8 bits, further bands and transparency.
+/// Whether the header shows at most 8 bits, no extra bands and no alpha.
 pub(super) fn is_plain(bytes: &[u8]) -> bool {
-    let is_plain = guarded(bytes, |format| {
-        if format == ImageFormat::Tiff && tiff::has_bands(bytes) {
-            return Ok(tiff::is_plain(bytes));
+    let is_plain = run_decoder(bytes, |format| {
+        if format == ImageFormat::Tiff && tiff::has_supported_colours(bytes) {
+            return Ok(tiff::fits_rgb8(bytes));
         }
         Ok(format == ImageFormat::Jpeg
             || matches!(
@@ -97,34 +100,34 @@ pub(super) fn is_plain(bytes: &[u8]) -> bool {
     is_plain.unwrap_or(true)
 }
 
-/// Runs a decoder on bytes that may be anything. Its panic is an error, and is not printed.
-pub(super) fn guarded<T>(
+/// Runs a decoder on untrusted bytes. A panic becomes an error and is not printed.
+pub(super) fn run_decoder<T>(
     bytes: &[u8],
     decode: impl FnOnce(ImageFormat) -> Result<T, String>,
 ) -> Result<T, String> {
     static HOOK: Once = Once::new();
-    if bytes.len() as u64 > MOST_BYTES {
-        return Err(format!("it has more than {MOST_BYTES} bytes"));
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(format!("it has more than {MAX_FILE_BYTES} bytes"));
     }
-    let format = image::guess_format(bytes).map_err(|_| what_else(bytes))?;
-    if format == ImageFormat::Jpeg && jpeg::is_cut_off(bytes) {
+    let format = image::guess_format(bytes).map_err(|_| describe_unknown_format(bytes))?;
+    if format == ImageFormat::Jpeg && jpeg::lacks_end_marker(bytes) {
         return Err("the file is cut off".to_owned());
     }
-    if format == ImageFormat::Tiff && !tiff::is_sound(bytes) {
+    if format == ImageFormat::Tiff && !tiff::has_plausible_counts(bytes) {
         return Err("the file is damaged".to_owned());
     }
     HOOK.call_once(|| {
-        let print = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
             if !IS_DECODING.get() {
-                print(panic);
+                previous_hook(panic);
             }
         }));
     });
     let was_decoding = IS_DECODING.replace(true);
-    let ended = panic::catch_unwind(AssertUnwindSafe(|| decode(format)));
+    let result = panic::catch_unwind(AssertUnwindSafe(|| decode(format)));
     IS_DECODING.set(was_decoding);
-    ended.unwrap_or_else(|_| Err("its decoder panicked; the file is damaged".to_owned()))
+    result.unwrap_or_else(|_| Err("its decoder panicked; the file is damaged".to_owned()))
 }
 
 fn decoder(bytes: &[u8], format: ImageFormat) -> Result<impl ImageDecoder, String> {
@@ -132,7 +135,7 @@ fn decoder(bytes: &[u8], format: ImageFormat) -> Result<impl ImageDecoder, Strin
     let mut memory = Limits::default();
     memory.max_alloc = Some(limits::max_bytes());
     reader.limits(memory);
-    let decoder = reader.into_decoder().map_err(reason)?;
+    let decoder = reader.into_decoder().map_err(error_message)?;
     limits::check(
         decoder.dimensions(),
         decoder.color_type().bytes_per_pixel().into(),
@@ -140,46 +143,47 @@ fn decoder(bytes: &[u8], format: ImageFormat) -> Result<impl ImageDecoder, Strin
     Ok(decoder)
 }
 
-fn upright(bytes: &[u8], format: ImageFormat) -> Result<DynamicImage, String> {
+fn decode_upright(bytes: &[u8], format: ImageFormat) -> Result<DynamicImage, String> {
     if format == ImageFormat::Jpeg {
-        let photo = Photo::open(bytes)?;
-        return photo.read(Reduction::None, Region::whole(photo.size()));
+        let jpeg_image = OrientedJpeg::open(bytes)?;
+        return jpeg_image.read(Reduction::None, Region::whole(jpeg_image.size()));
     }
     let mut decoder = decoder(bytes, format)?;
-    // What can't be read of it says nothing about the pixels.
-    let turned = decoder.orientation().unwrap_or(Orientation::NoTransforms);
-    let mut image = DynamicImage::from_decoder(decoder).map_err(reason)?;
-    image.apply_orientation(turned);
+    // Unreadable orientation metadata does not mean that the pixels are corrupt.
+    let orientation = decoder.orientation().unwrap_or(Orientation::NoTransforms);
+    let mut image = DynamicImage::from_decoder(decoder).map_err(error_message)?;
+    image.apply_orientation(orientation);
     Ok(image)
 }
 
-fn reason(error: ImageError) -> String {
+fn error_message(error: ImageError) -> String {
     match matches!(error, ImageError::Limits(_)) {
         true => format!("decoding it takes more than {} bytes", limits::max_bytes()),
         false => error.to_string(),
     }
 }
 
-fn flattened(image: DynamicImage, background: Option<[u8; 3]>) -> RgbImage {
+fn flatten_alpha(image: DynamicImage, background: Option<[u8; 3]>) -> RgbImage {
     let Some(background) = background.filter(|_| image.color().has_alpha()) else {
         return image.into_rgb8();
     };
     let image = image.into_rgba8();
     RgbImage::from_fn(image.width(), image.height(), |x, y| {
         let pixel = image.get_pixel(x, y).0.map(u32::from);
-        let mixed =
-            |part: usize| pixel[part] * pixel[3] + u32::from(background[part]) * (255 - pixel[3]);
+        let blended = |channel: usize| {
+            pixel[channel] * pixel[3] + u32::from(background[channel]) * (255 - pixel[3])
+        };
         [0, 1, 2]
-            .map(|part| ((mixed(part) + 127) / 255) as u8)
+            .map(|channel| ((blended(channel) + 127) / 255) as u8)
             .into()
     })
 }
 
-fn what_else(bytes: &[u8]) -> String {
-    let beginning = &bytes[..bytes.len().min(SNIFF_BYTES)];
-    match (bytes, PlaceholderFile::detect(beginning)) {
+fn describe_unknown_format(bytes: &[u8]) -> String {
+    let prefix = &bytes[..bytes.len().min(SNIFF_BYTES)];
+    match (bytes, PlaceholderFile::detect(prefix)) {
         ([], _) => "the file is empty".to_owned(),
-        (_, Some(impostor)) => impostor.to_string(),
+        (_, Some(wrong_format)) => wrong_format.to_string(),
         (_, None) => {
             "it is no image of a known format (JPEG, PNG, WebP, BMP, TIFF or GIF)".to_owned()
         }

@@ -1,4 +1,6 @@
-//! Brings the files of an address into an input store.
+//! Downloads the files behind a URL (bucket or web server) into the local content-addressed input
+//! store. A *stamp* identifies one version of a remote file, so that unchanged files are not
+//! fetched again.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -17,29 +19,29 @@ use convoy_stores::{Environment, RemoteFile, activity, redacted};
 use super::error::ImagesError;
 use super::remote::{RemoteFiles, remote_files_with};
 
-/// A file of unknown length is checked against the store's limit after so many bytes.
-const UNCHECKED_BYTES: u64 = 256 << 20;
+/// A file of unknown length is checked against the store's size limit at this interval.
+const LIMIT_CHECK_INTERVAL_BYTES: u64 = 256 << 20;
 
 /// Hides the latency of a bucket without running into rate limits.
 const CONCURRENT_DOWNLOADS: usize = 8;
 
 /// Far below any timeout for lack of progress.
-const WATCH_PERIOD: Duration = Duration::from_millis(250);
+const ACTIVITY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Downloads for commands, which stay in the store while the process runs.
+/// Claims that keep a CLI command's downloads in the store until the process exits.
 static IN_USE: Mutex<Vec<Claim>> = Mutex::new(Vec::new());
 
-/// What stands for an address in a file list: no signature, and no closing slash.
-pub(crate) fn root_name(address: &Path) -> PathBuf {
-    let address = address.to_string_lossy();
-    let shown = redacted(&address);
-    shown.trim_end_matches('/').into()
+/// The name of a URL in a file list: without its signature and trailing slash.
+pub(crate) fn root_name(url: &Path) -> PathBuf {
+    let url = url.to_string_lossy();
+    let redacted_url = redacted(&url);
+    redacted_url.trim_end_matches('/').into()
 }
 
-/// Downloads into the user's store, and returns the path that corresponds to the address.
-pub(super) fn for_command(address: &Path, progress: &Progress) -> Result<PathBuf, ImagesError> {
+/// Downloads into the user's store, and returns the local path that corresponds to the URL.
+pub(super) fn for_command(url: &Path, progress: &Progress) -> Result<PathBuf, ImagesError> {
     let (list, claim) = into_store(
-        address,
+        url,
         &Environment::from_process(),
         &Store::for_user(),
         progress,
@@ -50,23 +52,23 @@ pub(super) fn for_command(address: &Path, progress: &Progress) -> Result<PathBuf
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .push(claim);
-    let root = root_name(address);
+    let root = root_name(url);
     Ok(view.join(root.strip_prefix(folder).unwrap_or(&root)))
 }
 
 /// Downloads what is not in `store` yet. The list's base is the folder that holds the files.
 pub(crate) fn into_store(
-    address: &Path,
+    url: &Path,
     environment: &Environment,
     store: &Store,
     progress: &Progress,
 ) -> Result<(FileList, Claim), ImagesError> {
-    let root = root_name(address);
+    let root = root_name(url);
     progress.start_stage(format!("listing {}", root.display()), 0);
-    let found = watching_servers(progress, || {
-        remote_files_with(&address.to_string_lossy(), environment)
+    let listing = with_server_progress(progress, || {
+        remote_files_with(&url.to_string_lossy(), environment)
     })?;
-    let base = match root.parent().filter(|_| !found.entry.is_empty()) {
+    let base = match root.parent().filter(|_| !listing.entry.is_empty()) {
         Some(folder) => folder.to_path_buf(),
         None => root.clone(),
     };
@@ -74,17 +76,19 @@ pub(crate) fn into_store(
     progress.start_stage("waiting for another download of the same data", 0);
     let _lease = store.lease(&origin.key(), progress)?;
     progress.end_stage();
-    // Until the digests are known, and with them the input's own name.
-    let unnamed = store.claim(origin.key())?;
-    let contents = watching_servers(progress, || download(&found, &root, &unnamed, progress))?;
+    // The input's id depends on the digests, so claim it by origin until they are known.
+    let temporary_claim = store.claim(origin.key())?;
+    let contents = with_server_progress(progress, || {
+        download(&listing, &root, &temporary_claim, progress)
+    })?;
     let entry = |(file, content): (&RemoteFile, ContentId)| {
-        let name = match file.name == found.entry {
+        let name = match file.name == listing.entry {
             true => root.clone(),
             false => origin.base.join(&file.name),
         };
         (entry_name(&name), EntryKind::Stored(content))
     };
-    let entries: BTreeMap<_, _> = found.files.iter().zip(contents).map(entry).collect();
+    let entries: BTreeMap<_, _> = listing.files.iter().zip(contents).map(entry).collect();
     let list = FileList::new(&origin, &entries)?;
     let claim = store.claim(list.id())?;
     if claim
@@ -93,7 +97,7 @@ pub(crate) fn into_store(
     {
         claim.mark_complete()?;
     }
-    unnamed.release()?;
+    temporary_claim.release()?;
     Ok((list, claim))
 }
 
@@ -105,92 +109,92 @@ fn origin(root: &Path, base: PathBuf) -> ListOrigin {
     ListOrigin { base, roots }
 }
 
-/// Counts answers without data, and pauses that a server asks for, as `progress` of `work`.
-fn watching_servers<T>(progress: &Progress, work: impl FnOnce() -> T) -> T {
-    let (working, ended) = mpsc::channel::<()>();
+/// Runs `work`, counting server responses without data and server-requested backoff as `progress`.
+fn with_server_progress<T>(progress: &Progress, work: impl FnOnce() -> T) -> T {
+    let (done_sender, done) = mpsc::channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
-            let mut seen = activity();
-            while ended.recv_timeout(WATCH_PERIOD) == Err(RecvTimeoutError::Timeout) {
-                if std::mem::replace(&mut seen, activity()) != seen {
+            let mut last_activity = activity();
+            while done.recv_timeout(ACTIVITY_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if std::mem::replace(&mut last_activity, activity()) != last_activity {
                     let _ = progress.advance(0);
                 }
             }
         });
-        let _working = working;
+        let _done_sender = done_sender;
         work()
     })
 }
 
-/// The content of each file.
+/// Downloads the files that are not in the store yet, and returns the `Content` of every file.
 fn download(
-    found: &RemoteFiles,
+    listing: &RemoteFiles,
     root: &Path,
     claim: &Claim,
     progress: &Progress,
 ) -> Result<Vec<ContentId>, ImagesError> {
-    let intake = ObjectWriter::new(claim)?;
-    let (store, files) = (claim.store(), &found.files);
+    let object_writer = ObjectWriter::new(claim)?;
+    let (store, files) = (claim.store(), &listing.files);
     let stamps = store.stamps(&claim.id());
-    let stamp = |file| stamp_of(found, root, file);
-    let is_there = |content: &ContentId| store.has(&content.digest);
-    let known_above = downloads_above(found, root, store);
-    let known = |file| {
+    let stamp = |file| stamp_of(listing, root, file);
+    let is_stored = |content: &ContentId| store.has(&content.digest);
+    let cached_in_parent = parent_download_lookup(listing, root, store);
+    let cached = |file| {
         stamps
             .get(stamp(file)?)
-            .filter(is_there)
-            .or_else(|| known_above(file))
+            .filter(is_stored)
+            .or_else(|| cached_in_parent(file))
     };
-    let known: Vec<Option<ContentId>> = files.iter().map(known).collect();
+    let cached: Vec<Option<ContentId>> = files.iter().map(cached).collect();
     let missing = files
         .iter()
-        .zip(&known)
-        .filter(|(_, known)| known.is_none());
+        .zip(&cached)
+        .filter(|(_, cached)| cached.is_none());
     let missing_bytes = missing
         .filter_map(|(file, _)| file.bytes)
         .fold(0, u64::saturating_add);
     claim.extend(
-        &Vec::from_iter(known.iter().flatten().copied()),
+        &Vec::from_iter(cached.iter().flatten().copied()),
         missing_bytes,
     )?;
     progress.start_stage(format!("downloading {}", root.display()), missing_bytes);
-    let into = Destination {
+    let destination = Destination {
         claim,
-        intake: &intake,
+        intake: &object_writer,
         stamps: &stamps,
         progress,
     };
     let contents = parallel_map(CONCURRENT_DOWNLOADS, files.len(), |index| {
         let file = &files[index];
-        let known = known[index].filter(is_there);
-        known.map_or_else(|| into.download(found, file, stamp(file)), Ok)
+        let cached = cached[index].filter(is_stored);
+        cached.map_or_else(|| destination.download(listing, file, stamp(file)), Ok)
     });
-    let finished = intake.finish();
+    let finished = object_writer.finish();
     let contents = contents?;
     finished?;
     stamps.finish();
     Ok(contents)
 }
 
-/// Finds a file among the downloads of the folders above `root`.
-fn downloads_above(
-    found: &RemoteFiles,
+/// Returns a function that finds a file in earlier downloads of `root`'s parent folders.
+fn parent_download_lookup(
+    listing: &RemoteFiles,
     root: &Path,
     store: &Store,
 ) -> impl Fn(&RemoteFile) -> Option<ContentId> {
     let folders = root.ancestors().skip(1);
-    let above = Vec::from_iter(folders.map(|folder| {
+    let parents = Vec::from_iter(folders.map(|folder| {
         (
             folder,
             store.stamps(&origin(folder, folder.to_owned()).key()),
         )
     }));
     move |file: &RemoteFile| {
-        let path = match file.name == found.entry {
+        let path = match file.name == listing.entry {
             true => root.to_owned(),
-            false => found.entry.is_empty().then(|| root.join(&file.name))?,
+            false => listing.entry.is_empty().then(|| root.join(&file.name))?,
         };
-        above.iter().find_map(|(folder, stamps)| {
+        parents.iter().find_map(|(folder, stamps)| {
             let name = path.strip_prefix(folder).ok()?.to_str()?;
             stamps
                 .get(version_stamp(
@@ -204,15 +208,16 @@ fn downloads_above(
     }
 }
 
-/// A file that a manifest lists is taken to change only with that. None if nothing tells changes.
-fn stamp_of(found: &RemoteFiles, root: &Path, file: &RemoteFile) -> Option<Stamp> {
-    let of_manifest = || {
-        let manifest = found
+/// A file without its own version is assumed to change only with the manifest that lists it. `None`
+/// if neither has a version.
+fn stamp_of(listing: &RemoteFiles, root: &Path, file: &RemoteFile) -> Option<Stamp> {
+    let manifest_version = || {
+        let manifest = listing
             .files
-            .binary_search_by(|file| file.name.cmp(&found.entry));
-        found.files[manifest.ok()?].version.as_ref()
+            .binary_search_by(|file| file.name.cmp(&listing.entry));
+        listing.files[manifest.ok()?].version.as_ref()
     };
-    let version = file.version.as_ref().or_else(of_manifest)?;
+    let version = file.version.as_ref().or_else(manifest_version)?;
     Some(version_stamp(root, &file.name, version, file.bytes))
 }
 
@@ -235,7 +240,7 @@ struct Destination<'a> {
 impl Destination<'_> {
     fn download(
         &self,
-        found: &RemoteFiles,
+        listing: &RemoteFiles,
         file: &RemoteFile,
         stamp: Option<Stamp>,
     ) -> Result<ContentId, ImagesError> {
@@ -249,12 +254,12 @@ impl Destination<'_> {
         self.progress.skip(offset);
         let mut sink = Sink {
             object,
-            to: self,
+            destination: self,
             reserved_bytes: file.bytes.unwrap_or(0),
             failure: None,
         };
-        let read = found.remote.read(file, offset, &mut sink);
-        // Reported as what it is, not as a failure of the server.
+        let read = listing.remote.read(file, offset, &mut sink);
+        // Check local errors first, so that they are not reported as server failures.
         sink.failure.map_or(Ok(()), Err)?;
         read?;
         let content = self.intake.accept_new(sink.object)?;
@@ -265,7 +270,7 @@ impl Destination<'_> {
 
 struct Sink<'a> {
     object: PartialObject,
-    to: &'a Destination<'a>,
+    destination: &'a Destination<'a>,
     reserved_bytes: u64,
     failure: Option<InputError>,
 }
@@ -275,10 +280,12 @@ impl Sink<'_> {
         let before = self.object.written_bytes();
         self.object.append(bytes)?;
         let after = self.object.written_bytes();
-        if after > self.reserved_bytes && before / UNCHECKED_BYTES != after / UNCHECKED_BYTES {
-            self.to.claim.extend(&[], after)?;
+        if after > self.reserved_bytes
+            && before / LIMIT_CHECK_INTERVAL_BYTES != after / LIMIT_CHECK_INTERVAL_BYTES
+        {
+            self.destination.claim.extend(&[], after)?;
         }
-        self.to.progress.advance(bytes.len() as u64)
+        self.destination.progress.advance(bytes.len() as u64)
     }
 }
 

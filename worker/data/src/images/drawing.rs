@@ -1,4 +1,4 @@
-//! Images with what is known of them, or what a model finds in them, drawn over them.
+//! Draws labels or predictions (boxes, masks, heatmaps, text) over images.
 
 mod mask;
 mod text;
@@ -13,7 +13,7 @@ use super::tasks::TaskDataset;
 
 pub use mask::save_mask;
 
-/// Okabe and Ito's colours, which people with any colour vision tell apart; further classes get darker and lighter ones.
+/// The colour-blind-safe Okabe-Ito palette. Further classes get darker and lighter variants.
 const COLOURS: [[u8; 3]; 7] = [
     [230, 159, 0],
     [86, 180, 233],
@@ -23,26 +23,26 @@ const COLOURS: [[u8; 3]; 7] = [
     [213, 94, 0],
     [204, 121, 167],
 ];
-/// How much of a colour covers the image.
+/// Opacity of overlays.
 const OPACITY: f32 = 0.55;
-/// An image of so many pixels a side gets lines one pixel wider.
+/// Lines get one pixel wider for each multiple of this in the image's shorter side.
 const SIDE_PER_LINE_PX: u32 = 300;
 
 /// An image to draw on.
 pub struct Drawing(RgbImage);
 
 impl Drawing {
-    /// The image of a sample, at its own size.
+    /// Loads a sample's image at its original size.
     ///
     /// # Errors
     /// If it can't be read.
-    pub fn of_sample(dataset: &TaskDataset, index: usize) -> Result<Self, ImagesError> {
+    pub fn from_sample(dataset: &TaskDataset, index: usize) -> Result<Self, ImagesError> {
         dataset.image(index).map(Self)
     }
 
-    /// An image as networks take and make them: plane by plane, normalised.
+    /// Converts a network's normalised, planar (CHW) input or output back to an image.
     #[must_use]
-    pub fn of_values(
+    pub fn from_normalised(
         values: &[f32],
         [channels, height, width]: [usize; 3],
         mean: &[f32],
@@ -52,8 +52,9 @@ impl Drawing {
             Rgb(std::array::from_fn(|colour| {
                 let channel = colour % channels;
                 let value = values[(channel * height + y as usize) * width + x as usize];
-                let of = |numbers: &[f32]| numbers.get(channel).copied().unwrap_or_default();
-                (255.0 * (value * of(std) + of(mean))).round() as u8
+                let channel_value =
+                    |numbers: &[f32]| numbers.get(channel).copied().unwrap_or_default();
+                (255.0 * (value * channel_value(std) + channel_value(mean))).round() as u8
             }))
         }))
     }
@@ -64,19 +65,19 @@ impl Drawing {
         Self(RgbImage::from_pixel(width, height, Rgb(colour)))
     }
 
-    /// At another width and height, without mixing pixels.
+    /// Resizes with nearest-neighbour sampling.
     #[must_use]
     pub fn resized(&self, (width, height): (u32, u32)) -> Self {
-        let (across, down) = (self.0.width() as usize, self.0.height() as usize);
+        let (image_width, image_height) = (self.0.width() as usize, self.0.height() as usize);
         Self(RgbImage::from_fn(width, height, |x, y| {
             self.0[(
-                nearest(x, width, across) as u32,
-                nearest(y, height, down) as u32,
+                nearest(x, width, image_width) as u32,
+                nearest(y, height, image_height) as u32,
             )]
         }))
     }
 
-    /// Copies another drawing to this top left corner, as far as it fits.
+    /// Copies another drawing to the given top left corner, clipping it to fit.
     pub fn paste(&mut self, other: &Self, (left, top): (u32, u32)) {
         for (x, y, pixel) in other.0.enumerate_pixels() {
             if let Some(target) = self.0.get_pixel_mut_checked(left + x, top + y) {
@@ -85,20 +86,20 @@ impl Drawing {
         }
     }
 
-    /// Writes a name on a patch of colour, which is moved left as far as it takes to fit.
-    pub fn tag(&mut self, name: &str, (left, top): (u32, u32), colour: [u8; 3]) {
-        let (across, down) = Self::CHARACTER_PX;
-        let width = (name.chars().count() as u32 * across + 2).min(self.0.width());
+    /// Writes a name on a coloured background, shifted left if needed to fit.
+    pub fn draw_tag(&mut self, name: &str, (left, top): (u32, u32), colour: [u8; 3]) {
+        let (char_width, char_height) = Self::CHARACTER_PX;
+        let width = (name.chars().count() as u32 * char_width + 2).min(self.0.width());
         let left = left.min(self.0.width() - width);
-        self.paste(&Self::blank((width, down), colour), (left, top));
+        self.paste(&Self::blank((width, char_height), colour), (left, top));
         let is_dark = crate::augment::grey(&colour) < 110;
         self.write(name, (left + 1, top), [if is_dark { 255 } else { 0 }; 3]);
     }
 
     /// The colour of a class, or of an instance.
     #[must_use]
-    pub fn colour(number: usize) -> [u8; 3] {
-        COLOURS[number % COLOURS.len()].map(|value| match number / COLOURS.len() % 3 {
+    pub fn colour(index: usize) -> [u8; 3] {
+        COLOURS[index % COLOURS.len()].map(|value| match index / COLOURS.len() % 3 {
             0 => value,
             1 => value / 2,
             _ => 128 + value / 2,
@@ -111,24 +112,25 @@ impl Drawing {
         self.0.dimensions()
     }
 
-    /// Colours each pixel by its number in a mask with rows of `width`, stretched over the image; 0 stays as it is.
-    pub fn mask(&mut self, mask: &[f32], width: usize) {
-        self.cover(mask, width, |number| {
-            (number >= 1.0).then(|| Self::colour(number as usize))
+    /// Overlays a mask of class indexes, `width` wide and stretched over the image. Index 0 is
+    /// transparent.
+    pub fn draw_mask(&mut self, mask: &[f32], width: usize) {
+        self.overlay(mask, width, |index| {
+            (index >= 1.0).then(|| Self::colour(index as usize))
         });
     }
 
     /// Colours each pixel by a value from 0 (blue) to 1 (red).
-    pub fn heat(&mut self, heat: &[f32], width: usize) {
-        self.cover(heat, width, |value| {
+    pub fn draw_heatmap(&mut self, heat: &[f32], width: usize) {
+        self.overlay(heat, width, |value| {
             Some([3.0, 2.0, 1.0].map(|peak| (255.0 * (1.5 - (4.0 * value - peak).abs())) as u8))
         });
     }
 
-    /// Outlines left, top, right and bottom in the colour of a class.
-    pub fn outline(&mut self, edges: [f64; 4], class: usize) {
+    /// Outlines a box (left, top, right, bottom) in its class's colour.
+    pub fn draw_box(&mut self, edges: [f64; 4], class: usize) {
         let (width, height) = self.size();
-        let line = 1 + width.min(height) / SIDE_PER_LINE_PX;
+        let line_width = 1 + width.min(height) / SIDE_PER_LINE_PX;
         let [left, top, right, bottom] = edges.map(|edge| edge.round() as u32);
         let (right, bottom) = (right.min(width), bottom.min(height));
         for y in top..bottom {
@@ -137,7 +139,7 @@ impl Drawing {
                     .min(right - 1 - x)
                     .min(y - top)
                     .min(bottom - 1 - y)
-                    < line
+                    < line_width
             };
             (left..right)
                 .filter(is_edge)
@@ -148,13 +150,13 @@ impl Drawing {
     /// Writes a name above the top left corner of a box, in the colour of its class.
     pub fn label_box(&mut self, name: &str, [left, top, ..]: [f64; 4], class: usize) {
         let top = (top as u32).saturating_sub(Self::CHARACTER_PX.1);
-        self.tag(name, (left as u32, top), Self::colour(class));
+        self.draw_tag(name, (left as u32, top), Self::colour(class));
     }
 
-    /// Writes it as a PNG file.
+    /// Saves the drawing as a PNG file.
     ///
     /// # Errors
-    /// If the disk does not take it.
+    /// If the write fails.
     pub fn save(&self, path: &Path) -> Result<(), ImagesError> {
         convoy_files::replace(path, |writer| {
             let mut bytes = Cursor::new(Vec::new());
@@ -166,13 +168,19 @@ impl Drawing {
         Ok(())
     }
 
-    /// Tints each pixel by its value in rows of `width`, stretched over the image.
-    pub fn cover(&mut self, values: &[f32], width: usize, colour: impl Fn(f32) -> Option<[u8; 3]>) {
-        let ((across, down), height) = (self.size(), values.len() / width);
+    /// Tints each pixel with `colour(value)`. `values` is a grid `width` wide, stretched over the
+    /// image.
+    pub fn overlay(
+        &mut self,
+        values: &[f32],
+        width: usize,
+        colour: impl Fn(f32) -> Option<[u8; 3]>,
+    ) {
+        let ((image_width, image_height), height) = (self.size(), values.len() / width);
         for (x, y, pixel) in self.0.enumerate_pixels_mut() {
-            if let Some(colour) =
-                colour(values[nearest(y, down, height) * width + nearest(x, across, width)])
-            {
+            if let Some(colour) = colour(
+                values[nearest(y, image_height, height) * width + nearest(x, image_width, width)],
+            ) {
                 pixel.0 = std::array::from_fn(|channel| {
                     (OPACITY * f32::from(colour[channel])
                         + (1.0 - OPACITY) * f32::from(pixel.0[channel])) as u8
@@ -182,7 +190,7 @@ impl Drawing {
     }
 }
 
-/// The index among `to` pixels that lies under the middle of one of `from` pixels.
+/// Maps a pixel index on an axis of `from` pixels to the nearest one on an axis of `to` pixels.
 fn nearest(index: u32, from: u32, to: usize) -> usize {
     (2 * index as usize + 1) * to / (2 * from as usize)
 }

@@ -1,4 +1,4 @@
-//! What can be wrong with images that are files of their own.
+//! Errors for datasets of image files, and helpers that format their messages.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,73 +11,62 @@ use convoy_files::FileError;
 use convoy_inputs::InputError;
 use convoy_stores::StoreError;
 
-/// Why images can't be trained on.
+/// Why an image dataset can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ImagesError {
-    /// There is neither a file nor a folder.
+    /// The path does not exist.
     #[error("{key} = {path:?}: there is no such file or folder; correct the path")]
     Missing {
-        /// Where the job spec names it.
+        /// The spec key that names the path.
         key: &'static str,
-        /// The path.
         path: PathBuf,
     },
-    /// The operating system refused.
+    /// A file or folder can't be read.
     #[error("cannot read {path:?}: {source}")]
-    Io {
-        /// The file or folder.
-        path: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
-    /// A folder of images that nobody sorted.
+    Io { path: PathBuf, source: io::Error },
+    /// The images are not sorted into class folders.
     #[error(
         "{key} = {path:?}: its images lie beside each other; put those of each class into a folder named after it, or write a metadata.csv with \
          the columns file_name and label"
     )]
     NoClasses {
-        /// Where the job spec names it.
+        /// The spec key that names the path.
         key: &'static str,
-        /// The folder.
         path: PathBuf,
     },
-    /// An archive of a format that is not read.
+    /// The archive format is not supported.
     #[error(
         "{key} = {path:?}: unpack this archive and name its folder; only .zip and .tar files are read as they are"
     )]
     Archive {
-        /// Where the job spec names it.
+        /// The spec key that names the path.
         key: &'static str,
-        /// The file.
         path: PathBuf,
     },
-    /// The folder above the splits.
+    /// The folder contains splits instead of classes.
     #[error("{key} = {path:?}: it holds the splits {splits}, not classes; name one of them")]
     Splits {
-        /// Where the job spec names it.
+        /// The spec key that names the path.
         key: &'static str,
-        /// The folder.
         path: PathBuf,
-        /// Names of the folders in it.
+        /// Names of the subfolders.
         splits: String,
     },
-    /// No image at all.
+    /// The folder contains no images.
     #[error("{key} = {path:?}: there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)")]
     NoImages {
-        /// Where the job spec names it.
+        /// The spec key that names the path.
         key: &'static str,
-        /// The folder.
         path: PathBuf,
     },
-    /// Folders within folders without end.
+    /// Folders are nested too deeply, probably through a symlink cycle.
     #[error("{path:?} lies more than {levels} folders deep; is there a link to a folder above it?")]
     TooDeep {
-        /// The folder.
         path: PathBuf,
-        /// Levels that are looked at.
+        /// The depth limit.
         levels: usize,
     },
-    /// Nothing to tell apart.
+    /// All images have the same class.
     #[error(
         "{path:?}: all images are of the class {class:?}; a network needs two or more to tell apart",
         path = redacted_path(.path)
@@ -85,10 +74,9 @@ pub enum ImagesError {
     OneClass {
         /// The training images.
         path: PathBuf,
-        /// Its name.
         class: String,
     },
-    /// More classes than the network has.
+    /// The data has more classes than the network.
     #[error(
         "{path:?} has {found} classes, but model.classes = {classes}; leave model.classes out to have one output for each class",
         path = redacted_path(.path)
@@ -96,12 +84,11 @@ pub enum ImagesError {
     TooManyClasses {
         /// The training images.
         path: PathBuf,
-        /// How many there are.
         found: u32,
-        /// As the spec says it.
+        /// The spec's `model.classes`.
         classes: u32,
     },
-    /// A class that nobody can learn.
+    /// An evaluation image has a class that no training image has.
     #[error(
         "{path:?}: no training image is of the class {class:?}; the classes are {known}",
         path = redacted_path(.path)
@@ -109,42 +96,39 @@ pub enum ImagesError {
     UnknownClass {
         /// The test images, or their manifest.
         path: PathBuf,
-        /// Its name.
         class: String,
-        /// All names, as far as they fit.
+        /// The training classes, truncated for display.
         known: String,
     },
-    /// A share of few files may be none.
+    /// There are too few images to give every split at least one.
     #[error(
         "{path:?} has too few images: the {split} split would be empty; add images, or change data.test_share or data.validation_share",
         path = redacted_path(.path)
     )]
     EmptySplit {
-        /// The images.
         path: PathBuf,
         /// "training", "test" or "validation".
         split: &'static str,
     },
-    /// A manifest of another encoding.
+    /// A manifest has an unsupported text encoding.
     #[error(transparent)]
     Encoding(#[from] DocumentErrors),
-    /// A line of a manifest that can't be used.
+    /// A line of a manifest is invalid.
     #[error(
         "{path:?}, line {line}: {reason}",
         path = redacted_path(.path)
     )]
     Manifest {
-        /// The manifest.
         path: PathBuf,
-        /// From 1.
+        /// Starts at 1.
         line: u64,
-        /// What is wrong, and what to do.
+        /// The problem and a hint.
         reason: String,
     },
-    /// One of several files.
+    /// A file in a shard pattern does not exist.
     #[error("there is no {path:?}; correct the pattern")]
     MissingShard {
-        /// The first that is missing.
+        /// The first missing file.
         path: PathBuf,
     },
     /// An archive, or a file or folder with targets, that can't be used.
@@ -153,22 +137,21 @@ pub enum ImagesError {
         path = redacted_path(.path)
     )]
     Unusable {
-        /// The file.
         path: PathBuf,
-        /// Why not, and what to do.
+        /// The problem and a hint.
         reason: String,
     },
-    /// The layout of a dataset can't be told.
+    /// The dataset's layout could not be detected.
     #[error("{path:?}: {reason}", path = redacted_path(.path))]
     Unrecognised {
-        /// What the user named.
+        /// The path that the user gave.
         path: PathBuf,
-        /// What was found, and how to choose.
+        /// What was found, and how to choose a layout.
         reason: String,
-        /// The labels that it has, if they are for another task.
+        /// The kind of labels found, if they are for another task.
         other: Option<LabelKind>,
     },
-    /// A network with a task, and data that have nothing but classes.
+    /// The network declares a task, but the data format provides only classes.
     #[error("a network that declares inputs or targets needs data.format = \"images\"")]
     TaskNeedsImages,
     /// A file can't be written.
@@ -177,17 +160,12 @@ pub enum ImagesError {
     /// Images can't be downloaded.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Their list or a download can't be kept.
+    /// The input store failed to save a file list or a download.
     #[error(transparent)]
     Input(#[from] InputError),
-    /// A file of a sample that `data.on_broken` decides about.
-    #[error("{path:?} can't be used: {defect}; {}", .defect.cure())]
-    Broken {
-        /// The file.
-        path: PathBuf,
-        /// Why not.
-        defect: Defect,
-    },
+    /// A sample's file is corrupt. `data.on_broken` decides whether to skip it.
+    #[error("{path:?} can't be used: {defect}; {}", .defect.hint())]
+    Broken { path: PathBuf, defect: Defect },
 }
 
 impl ImagesError {
@@ -209,31 +187,30 @@ pub enum Defect {
     /// A mask or boxes that were made for an image of another size.
     #[error("{0}")]
     Size(String),
-    /// A sound mask with values or colours that are neither a class nor ignored.
+    /// A readable mask with values or colours that are neither a class nor ignored.
     #[error("{reason}")]
     UnknownClass {
         /// The largest such value; 0 for colours.
         value: u16,
-        /// What was found.
         reason: String,
-        /// See [`Defect::cure`].
-        cure: String,
+        /// See [`Defect::hint`].
+        hint: String,
     },
 }
 
 impl Defect {
-    /// What the user can do about it.
+    /// How the user can fix the defect.
     #[must_use]
-    pub fn cure(&self) -> String {
+    pub fn hint(&self) -> String {
         match self {
             Self::Image(_) | Self::Mask(_) | Self::Size(_) => {
                 "replace or delete each such file; a job can leave it out with data.on_broken = \"skip\"".to_owned()
             }
-            Self::UnknownClass { cure, .. } => cure.clone(),
+            Self::UnknownClass { hint, .. } => hint.clone(),
         }
     }
 
-    pub(crate) fn at(self, path: &Path) -> ImagesError {
+    pub(crate) fn into_error(self, path: &Path) -> ImagesError {
         let path = path.to_path_buf();
         ImagesError::Broken { path, defect: self }
     }
@@ -245,13 +222,16 @@ impl From<String> for Defect {
     }
 }
 
-/// The first of `names` as a list in a sentence.
-pub(crate) fn listed(names: &[String]) -> String {
-    const MOST: usize = 10;
-    let shown = names.iter().take(MOST).map(|name| cut(name));
-    let mut text = shown.collect::<Vec<_>>().join(", ");
-    if names.len() > MOST {
-        text += &format!(" and {} more", names.len() - MOST);
+/// Formats the first few `names` for a message, followed by "and N more".
+pub(crate) fn format_names(names: &[String]) -> String {
+    const MAX_NAMES: usize = 10;
+    let quoted = names
+        .iter()
+        .take(MAX_NAMES)
+        .map(|name| quote_truncated(name));
+    let mut text = quoted.collect::<Vec<_>>().join(", ");
+    if names.len() > MAX_NAMES {
+        text += &format!(" and {} more", names.len() - MAX_NAMES);
     }
     text
 }
@@ -263,7 +243,7 @@ pub(crate) fn unusable(path: &Path, reason: impl ToString) -> ImagesError {
     }
 }
 
-pub(crate) fn wrong(path: &Path, line: u64, reason: String) -> ImagesError {
+pub(crate) fn line_error(path: &Path, line: u64, reason: String) -> ImagesError {
     ImagesError::Manifest {
         path: path.to_path_buf(),
         line,
@@ -271,10 +251,10 @@ pub(crate) fn wrong(path: &Path, line: u64, reason: String) -> ImagesError {
     }
 }
 
-/// What may be no name at all, short enough for a message.
-pub(crate) fn cut(name: &str) -> String {
-    const SHOWN: usize = 80;
-    match name.char_indices().nth(SHOWN) {
+/// Quotes arbitrary text for a message, truncating it if it is long.
+pub(crate) fn quote_truncated(name: &str) -> String {
+    const MAX_CHARS: usize = 80;
+    match name.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}...", &name[..end]),
         None => format!("{name:?}"),
     }

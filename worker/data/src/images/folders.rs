@@ -1,4 +1,4 @@
-//! The images in folders, as they come out of archives, cameras and file managers.
+//! Lists the images in folders, skipping the junk that archives, cameras and file managers leave.
 
 use std::path::{Path, PathBuf};
 
@@ -6,16 +6,16 @@ use super::error::ImagesError;
 use super::sources;
 use crate::files;
 
-/// What files with these endings hold is decided by their bytes.
-const IMAGES: [&str; 14] = [
+/// Extensions that mark a file as an image. The actual format is detected from the content.
+const IMAGE_EXTENSIONS: [&str; 14] = [
     "bmp", "gif", "jfif", "jpe", "jpeg", "jpg", "png", "tif", "tiff", "webp", "dib",
-    // Phones make them: who has some is told that they can't be read.
+    // Unsupported phone formats, listed so that users get an error for them.
     "avif", "heic", "heif",
 ];
 /// Folders that tools leave behind.
-const LEFT_BEHIND: [&str; 2] = ["__MACOSX", "@eaDir"];
-/// Folders of these names hold splits even in a spec without a layout.
-const SPLITS: [&str; 7] = [
+const JUNK_FOLDERS: [&str; 2] = ["__MACOSX", "@eaDir"];
+/// Folders with these names are treated as splits, even if the spec has no layout.
+const SPLIT_NAMES: [&str; 7] = [
     "train",
     "training",
     "test",
@@ -25,13 +25,13 @@ const SPLITS: [&str; 7] = [
     "validation",
 ];
 /// A folder with one of these files holds a job's checkpoints, a Python environment or a cache.
-const NOT_DATA: [&str; 3] = ["convoy-owner", "pyvenv.cfg", "CACHEDIR.TAG"];
-/// That are listed to recognise a dataset; ImageNet-21k has 14 million.
+const NON_DATA_MARKERS: [&str; 3] = ["convoy-owner", "pyvenv.cfg", "CACHEDIR.TAG"];
+/// Limit on the files listed to recognise a dataset; ImageNet-21k has 14 million.
 const MAX_FILES: usize = 30_000_000;
-/// Folders within folders; more come from links in a circle.
+/// Maximum folder depth; deeper nesting indicates a symlink cycle.
 const MAX_LEVELS: usize = 16;
 
-/// What a folder holds, by name.
+/// The names in one folder, by kind.
 #[derive(Default)]
 pub(crate) struct Entries {
     pub(crate) images: Vec<PathBuf>,
@@ -40,7 +40,7 @@ pub(crate) struct Entries {
     pub(crate) packed: Vec<PathBuf>,
 }
 
-/// All images in `folder` and below it, sorted, by their paths from it.
+/// All images under `folder`, recursively, as sorted relative paths.
 pub(crate) fn images_within(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let mut images = Vec::new();
     add_images(folder, Path::new(""), 0, &mut images)?;
@@ -50,10 +50,10 @@ pub(crate) fn images_within(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> 
 
 pub(crate) fn is_split(name: &Path) -> bool {
     let name = name.to_string_lossy().to_lowercase();
-    SPLITS.contains(&&*name)
+    SPLIT_NAMES.contains(&&*name)
 }
 
-/// Adds the images in the folder `name` of `root` and below it, each with its path from `root`.
+/// Recursively adds the images under `root/name`, as paths relative to `root`.
 fn add_images(
     root: &Path,
     name: &Path,
@@ -65,66 +65,69 @@ fn add_images(
         let levels = MAX_LEVELS;
         return Err(ImagesError::TooDeep { path, levels });
     }
-    let found = entries(&path)?;
-    images.extend(found.images.iter().map(|image| name.join(image)));
-    for folder in found.folders {
+    let children = entries(&path)?;
+    images.extend(children.images.iter().map(|image| name.join(image)));
+    for folder in children.folders {
         add_images(root, &name.join(folder), level + 1, images)?;
     }
     Ok(())
 }
 
-/// What file managers and archives leave behind is left out, and so is everything that is no image.
+/// Lists one folder, skipping junk and files that contain no images.
 pub(crate) fn entries(folder: &Path) -> Result<Entries, ImagesError> {
-    let failed = |source| ImagesError::Io {
+    let io_error = |source| ImagesError::Io {
         path: folder.to_path_buf(),
         source,
     };
-    let mut found = Entries::default();
+    let mut children = Entries::default();
     let keep = |name: &Path, is_folder| {
         let text = name.to_string_lossy();
-        !is_left_behind(&text) && (is_folder || is_image(name) || sources::is_packed(&text))
+        !is_junk_name(&text) && (is_folder || is_image(name) || sources::is_packed(&text))
     };
-    for (name, is_folder) in files::entries(folder, keep).map_err(failed)? {
+    for (name, is_folder) in files::entries(folder, keep).map_err(io_error)? {
         if is_folder {
-            found.folders.push(name);
+            children.folders.push(name);
         } else if is_image(&name) {
-            found.images.push(name);
+            children.images.push(name);
         } else {
-            found.packed.push(name);
+            children.packed.push(name);
         }
     }
-    found.folders.sort_unstable();
-    found.packed.sort_unstable();
-    Ok(found)
+    children.folders.sort_unstable();
+    children.packed.sort_unstable();
+    Ok(children)
 }
 
-/// By tools and systems, not by whoever made the images.
-pub(crate) fn is_left_behind(name: &str) -> bool {
-    (name.starts_with('.') && name != ".") || LEFT_BEHIND.contains(&name)
+/// Whether the name is hidden or was created by a tool, and so is not part of the dataset.
+pub(crate) fn is_junk_name(name: &str) -> bool {
+    (name.starts_with('.') && name != ".") || JUNK_FOLDERS.contains(&name)
 }
 
 pub(crate) fn is_image(name: &Path) -> bool {
-    has_extension(name, &IMAGES)
+    has_extension(name, &IMAGE_EXTENSIONS)
 }
 
 pub(crate) fn has_extension(path: &Path, extensions: &[&str]) -> bool {
-    let own = path.extension().unwrap_or_default();
-    extensions.iter().any(|one| own.eq_ignore_ascii_case(one))
+    let actual = path.extension().unwrap_or_default();
+    extensions
+        .iter()
+        .any(|extension| actual.eq_ignore_ascii_case(extension))
 }
 
-/// All files in `folder` and below it, sorted, by their paths from it. Links that lead nowhere
-/// count as files.
+/// All files under `folder`, recursively, as sorted relative paths. Dangling symlinks count as
+/// files.
 pub(crate) fn all_files(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
-    let (mut found, mut pending) = (Vec::new(), vec![PathBuf::new()]);
+    let (mut paths, mut pending) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(name) = pending.pop() {
         let path = folder.join(&name);
         if name.iter().count() > MAX_LEVELS {
             let levels = MAX_LEVELS;
             return Err(ImagesError::TooDeep { path, levels });
         }
-        let keep = |name: &Path, _| !is_left_behind(&name.to_string_lossy());
+        let keep = |name: &Path, _| !is_junk_name(&name.to_string_lossy());
         let entries = match files::entries(&path, keep) {
-            // As `lost+found`. Reading a split that needs it fails.
+            // Skip unreadable subfolders such as `lost+found`. If a split needs one, reading it
+            // fails later.
             Err(error)
                 if error.kind() == std::io::ErrorKind::PermissionDenied && path != folder =>
             {
@@ -132,21 +135,22 @@ pub(crate) fn all_files(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
             }
             entries => entries.map_err(ImagesError::io(&path))?,
         };
-        if entries
-            .iter()
-            .any(|(own, _)| NOT_DATA.iter().any(|mark| own == Path::new(mark)))
-        {
+        if entries.iter().any(|(child, _)| {
+            NON_DATA_MARKERS
+                .iter()
+                .any(|marker| child == Path::new(marker))
+        }) {
             continue;
         }
-        for (own, is_folder) in entries {
-            if is_folder { &mut pending } else { &mut found }.push(name.join(own));
+        for (child, is_folder) in entries {
+            if is_folder { &mut pending } else { &mut paths }.push(name.join(child));
         }
-        if found.len() > MAX_FILES {
+        if paths.len() > MAX_FILES {
             let reason =
                 format!("it has more than {MAX_FILES} files; name the folder of the dataset");
             return Err(super::error::unusable(folder, reason));
         }
     }
-    found.sort_unstable();
-    Ok(found)
+    paths.sort_unstable();
+    Ok(paths)
 }

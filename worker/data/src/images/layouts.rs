@@ -1,8 +1,9 @@
-//! The ways in which datasets lie on disks. Each module recognises one layout in a
-//! [`Survey`](super::recognition::Survey), and reads it into a [`SampleList`].
+//! The supported on-disk dataset layouts. Each submodule recognises one layout from a listing of
+//! the dataset's files ([`Survey`](super::recognition::Survey)), and reads it into a
+//! [`SampleList`].
 //!
-//! **Invariant:** reading does not guess the layout. The spec names it, or else the path of the
-//! split implies it, by a rule that never changes because stored jobs depend on it.
+//! **Invariant:** reading never guesses the layout. Either the spec names it, or the split's path
+//! implies it by a rule that must not change, because stored jobs depend on it.
 
 pub(crate) mod class_folders;
 pub(crate) mod coco;
@@ -22,20 +23,20 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::{DataLayout, ImagesSpec};
 use convoy_common::task::{Field, FieldKind, Task};
 
-use super::error::{ImagesError, cut, listed, unusable, wrong};
+use super::error::{ImagesError, format_names, line_error, quote_truncated, unusable};
 use super::folders::{self, has_extension};
-use super::lookup::{Lookup, parent};
-use super::recognition::names::Role;
+use super::lookup::{FileLookup, parent};
+use super::recognition::names::SplitRole;
 use super::samples::cells::Cell;
 use super::samples::{SampleList, box_format, classes};
-use super::sheet::{self, FILES, LABELS, Sheet, column_name, filled_lines};
+use super::sheet::{self, FILE_COLUMNS, LABEL_COLUMNS, Sheet, column_name, non_empty_lines};
 use super::sources::{self, Source};
 use crate::files::{self, audit};
 
-/// One split to read.
+/// Describes one split to read.
 #[derive(Clone, Copy)]
-pub(crate) struct Request<'a> {
-    /// Names `path` in messages.
+pub(crate) struct SplitRequest<'a> {
+    /// The spec key of `path`, for messages.
     pub(crate) key: &'static str,
     pub(crate) path: &'a Path,
     pub(crate) images: Option<&'a Path>,
@@ -43,101 +44,112 @@ pub(crate) struct Request<'a> {
     pub(crate) subset: Option<&'a str>,
     pub(crate) spec: &'a ImagesSpec,
     pub(crate) task: &'a Task,
-    /// Whether the spec has an address for `path`.
-    pub(crate) is_address: bool,
+    /// Whether the spec gives `path` as a URL.
+    pub(crate) is_url: bool,
 }
 
-impl Request<'_> {
-    /// Whether the spec names a layout. Without one, labels are taken exactly as they are written.
-    pub(crate) fn is_declared(&self) -> bool {
+impl SplitRequest<'_> {
+    /// Whether the spec sets `data.layout`. If not, labels are read literally.
+    pub(crate) fn has_explicit_layout(&self) -> bool {
         self.spec.layout.is_some()
     }
 
-    /// Without a layout, an address has the samples and classes that a classifier finds there.
+    /// Without an explicit layout, a URL yields the same samples and classes as it would for a
+    /// classifier.
     fn reads_as_classifier(&self) -> bool {
-        self.is_address && !self.is_declared() && takes_only_classes(self.task)
+        self.is_url && !self.has_explicit_layout() && takes_only_classes(self.task)
     }
 
     /// An empty list of images below `folder`.
-    pub(crate) fn list(&self, folder: &Path) -> SampleList {
-        SampleList::new(self.path, folder, self.is_declared())
+    pub(crate) fn empty_list(&self, folder: &Path) -> SampleList {
+        SampleList::new(self.path, folder, self.has_explicit_layout())
     }
 
-    /// For the images that the file at `path` names.
-    pub(crate) fn lookup(&self) -> Lookup {
-        Lookup::new(self.images.unwrap_or(parent(self.path)))
+    /// Creates a resolver for the image names in the file at `path`.
+    pub(crate) fn lookup(&self) -> FileLookup {
+        FileLookup::new(self.images.unwrap_or(parent(self.path)))
     }
 
-    /// The file of an image; none if it is missing and the spec says to go on.
-    pub(crate) fn find(&self, images: &mut Lookup, name: &str) -> Result<Option<PathBuf>, String> {
+    /// Resolves an image name to its file. `None` if it is missing and the spec sets
+    /// `skip_missing`.
+    pub(crate) fn find_image(
+        &self,
+        images: &mut FileLookup,
+        name: &str,
+    ) -> Result<Option<PathBuf>, String> {
         let found = images.try_find(name)?;
-        self.unless_missing(found, images, name)
+        self.check_found(found, images, name)
     }
 
-    fn unless_missing(
+    fn check_found(
         &self,
         found: Option<PathBuf>,
-        images: &Lookup,
+        images: &FileLookup,
         name: &str,
     ) -> Result<Option<PathBuf>, String> {
         if found.is_none() && !self.spec.labels.skip_missing {
-            return Err(images.missing(name));
+            return Err(images.missing_message(name));
         }
         if found.is_none() {
-            audit::count("image", "named but not found, left out", || cut(name));
+            audit::count("image", "named but not found, left out", || {
+                quote_truncated(name)
+            });
         }
         Ok(found)
     }
 
-    /// The images that the list at `path` names, by their paths from `folder`.
+    /// Reads the image list at `path`, and returns paths relative to `folder`.
     pub(crate) fn listed_images(&self, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
-        let (mut images, mut found) = (Lookup::new(folder), Vec::new());
-        images.prefers_last = !self.is_declared();
+        let (mut images, mut paths) = (FileLookup::new(folder), Vec::new());
+        images.prefers_last = !self.has_explicit_layout();
         let mut add = |name: &str| {
             // Further words may follow the name.
             let file = match images.try_find_within(name)? {
                 None => images.try_find_within(sheet::first_word(name))?,
                 file => file,
             };
-            found.extend(self.unless_missing(file, &images, name)?);
+            paths.extend(self.check_found(file, &images, name)?);
             Ok(())
         };
         if has_extension(self.path, &["txt"]) {
-            let text = sheet::text(self.path)?;
-            for (line, name) in filled_lines(&text).filter(|(_, name)| !name.starts_with("# ")) {
-                add(name).map_err(|reason| wrong(self.path, line, reason))?;
+            let text = sheet::read_text(self.path)?;
+            for (line, name) in non_empty_lines(&text).filter(|(_, name)| !name.starts_with("# ")) {
+                add(name).map_err(|reason| line_error(self.path, line, reason))?;
             }
-            return Ok(found);
+            return Ok(paths);
         }
         let sheet = Sheet::open(self.path, !self.spec.labels.no_header)?;
         let column = self.image_column(&sheet)?;
-        table::each_selected(self, &sheet, &mut |_, row| {
+        table::for_each_split_row(self, &sheet, &mut |_, row| {
             add(&sheet::scalar(&row[&column]).ok_or("there is no file name")?)
         })?;
-        Ok(found)
+        Ok(paths)
     }
 
     pub(crate) fn image_column(&self, sheet: &Sheet) -> Result<String, ImagesError> {
         let targets = Vec::from_iter(self.spec.labels.columns.values().flatten().cloned());
-        let named = self.spec.labels.image_column.as_ref();
+        let configured = self.spec.labels.image_column.as_ref();
         let is_usable = |name: &&String| {
             !sheet.types.has_images() || sheet.types.images.contains(&column_name(name))
         };
-        if let Some(name) = named.filter(|name| !is_usable(name)) {
+        if let Some(name) = configured.filter(|name| !is_usable(name)) {
             let reason = format!(
                 "data.labels.image_column is {}, and the columns with images are {}; name one of them",
-                cut(name),
-                listed(&sheet.types.images)
+                quote_truncated(name),
+                format_names(&sheet.types.images)
             );
-            audit::refuse_new_job(unusable(self.path, reason))?;
+            audit::reject_if_new_job(unusable(self.path, reason))?;
         }
-        match named.filter(is_usable).or(sheet.types.photos(&targets)) {
-            Some(name) => sheet.column(&[name], "image_column"),
-            None => sheet.column(&FILES, "image_column"),
+        match configured
+            .filter(is_usable)
+            .or(sheet.types.input_column(&targets))
+        {
+            Some(name) => sheet.require_column(&[name], "image_column"),
+            None => sheet.require_column(&FILE_COLUMNS, "image_column"),
         }
     }
 
-    /// For layouts that give nothing else.
+    /// Fails if the task needs more than a class per image. For layouts that provide only classes.
     pub(crate) fn check_only_classes(&self) -> Result<(), ImagesError> {
         let mut fields = self.task.fields();
         match fields.find(|field| !matches!(field.kind, FieldKind::Class | FieldKind::View)) {
@@ -152,16 +164,18 @@ impl Request<'_> {
     }
 }
 
-/// Whether class folders and their like can give all that the network takes.
+/// Whether the task needs only a class per image, as class folders provide.
 pub(crate) fn takes_only_classes(task: &Task) -> bool {
     let mut fields = task.fields();
     fields.all(|field| matches!(field.kind, FieldKind::Class | FieldKind::View))
 }
 
-/// The first target that masks or objects give: the one that `data.train_labels` is for.
+/// The target that `data.train_labels` refers to: the first mask or box target, or else the first
+/// target.
 pub(crate) fn main_target(task: &Task) -> Option<&Field> {
-    let find =
-        |is_wanted: fn(&FieldKind) -> bool| task.targets.iter().find(|one| is_wanted(&one.kind));
+    let find = |predicate: fn(&FieldKind) -> bool| {
+        task.targets.iter().find(|target| predicate(&target.kind))
+    };
     find(|kind| is_mask(kind) || matches!(kind, FieldKind::Boxes { .. })).or(task.targets.first())
 }
 
@@ -169,11 +183,11 @@ pub(crate) fn is_mask(kind: &FieldKind) -> bool {
     matches!(kind, FieldKind::Mask { .. } | FieldKind::Instances { .. })
 }
 
-/// What the column or folder of a field may be called, the likeliest first. Usual names count for
-/// the only field of a kind.
-pub(crate) fn names_of(field: &Field, task: &Task) -> Vec<String> {
-    let usual: &[&str] = match field.kind {
-        FieldKind::Class => &LABELS,
+/// Possible names of a field's column or folder, likeliest first. Conventional names apply only if
+/// the field is the only one of its kind.
+pub(crate) fn field_aliases(field: &Field, task: &Task) -> Vec<String> {
+    let conventional: &[&str] = match field.kind {
+        FieldKind::Class => &LABEL_COLUMNS,
         FieldKind::Classes => &["labels", "tags", "label"],
         FieldKind::Mask { .. } => &[
             "masks",
@@ -188,35 +202,44 @@ pub(crate) fn names_of(field: &Field, task: &Task) -> Vec<String> {
             &[]
         }
     };
-    let is_alike =
+    let is_same_kind =
         |other: &&Field| std::mem::discriminant(&other.kind) == std::mem::discriminant(&field.kind);
-    let is_only = task.fields().filter(is_alike).count() == 1;
+    let is_only = task.fields().filter(is_same_kind).count() == 1;
     let is_free = |name: &&&str| {
         is_only
             && task
                 .fields()
                 .all(|other| column_name(&other.name) != **name)
     };
-    let own = column_name(&field.name);
-    let plural = (!task.is_classifier).then(|| own.clone() + "s");
-    let usual = usual.iter().filter(is_free).map(|name| (*name).to_owned());
-    [own].into_iter().chain(plural).chain(usual).collect()
+    let field_name = column_name(&field.name);
+    let plural = (!task.is_classifier).then(|| field_name.clone() + "s");
+    let conventional = conventional
+        .iter()
+        .filter(is_free)
+        .map(|name| (*name).to_owned());
+    [field_name]
+        .into_iter()
+        .chain(plural)
+        .chain(conventional)
+        .collect()
 }
 
-pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
-    let (layout, path) = chosen(&request)?;
-    let request = &Request {
+pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError> {
+    let (layout, path) = resolve_layout(&request)?;
+    let request = &SplitRequest {
         path: &path,
         ..request
     };
     let mut list = match layout {
         DataLayout::ClassFolders => class_folders::read(request),
         DataLayout::Table if request.reads_as_classifier() => {
-            table::read(request).map(|list| named(list, request))
+            table::read(request).map(|list| with_class_names(list, request))
         }
         DataLayout::Table => table::read(request),
-        DataLayout::Webdataset => webdataset::read(request).map(|list| named(list, request)),
-        DataLayout::Parquet => parquet::read(request).map(|list| named(list, request)),
+        DataLayout::Webdataset => {
+            webdataset::read(request).map(|list| with_class_names(list, request))
+        }
+        DataLayout::Parquet => parquet::read(request).map(|list| with_class_names(list, request)),
         DataLayout::PairedFiles | DataLayout::Yolo | DataLayout::Voc | DataLayout::Labelme => {
             paired::read(request)
         }
@@ -228,8 +251,8 @@ pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
         || layout == DataLayout::Cvat
         || yolo::is_config(&path);
     if let Some(subset) = request.subset.filter(|_| !has_own_subsets) {
-        let kept = in_subset(request, &list, subset, layout)?;
-        list.retain(&kept);
+        let keep = in_subset(request, &list, subset, layout)?;
+        list.retain(&keep);
     }
     if let Some(file) = &request.spec.labels.class_names {
         list.class_names = super::class_list::read(file)?.names;
@@ -259,9 +282,9 @@ pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
     Ok(list)
 }
 
-/// For each image, whether it is on the list of this name, or lies below such a folder.
+/// For each image, whether it belongs to `subset`, which names either a `.txt` list or a folder.
 fn in_subset(
-    request: &Request<'_>,
+    request: &SplitRequest<'_>,
     list: &SampleList,
     subset: &str,
     layout: DataLayout,
@@ -274,39 +297,40 @@ fn in_subset(
             .as_deref()
             .unwrap_or(parent(request.path))
             .join(subset);
-        let listed = Request { path, ..*request }.listed_images(list.files.folder())?;
+        let listed = SplitRequest { path, ..*request }.listed_images(list.files.folder())?;
         let listed = BTreeSet::from_iter(listed.iter().map(PathBuf::as_path));
         return Ok(names.map(|name| listed.contains(name)).collect());
     }
-    // A class may be called as a split is.
+    // Skip the class folder, which may have the same name as a split.
     let (skipped, is_split) = (
         usize::from(layout == DataLayout::ClassFolders),
-        Role::from_name(subset).is_some(),
+        SplitRole::from_name(subset).is_some(),
     );
     let is_below = |name: &Path| {
         let mut folders = parent(name)
             .iter()
             .skip(skipped)
-            .map(|one| one.to_string_lossy());
+            .map(|folder| folder.to_string_lossy());
         folders
-            .find(|one| one == subset || (is_split && Role::from_name(one).is_some()))
-            .is_some_and(|one| one == subset)
+            .find(|folder| folder == subset || (is_split && SplitRole::from_name(folder).is_some()))
+            .is_some_and(|folder| folder == subset)
     };
     Ok(names.map(is_below).collect())
 }
 
-/// Archives have the classes that a classifier would find in them, whatever the network.
-fn named(mut list: SampleList, request: &Request<'_>) -> SampleList {
+/// Fills in missing class names as for a classifier, so that an archive has the same classes for
+/// any network.
+fn with_class_names(mut list: SampleList, request: &SplitRequest<'_>) -> SampleList {
     let is_unnamed = list.class_names.is_empty() && request.spec.labels.class_names.is_none();
     if is_unnamed && !request.task.is_classifier {
-        list.class_names = classes::names(list.labels.texts());
-        list.are_names = true;
+        list.class_names = classes::infer_names(list.labels.texts());
+        list.labels_are_names = true;
     }
     list
 }
 
-/// The layout of the split, and the file or folder that it reads.
-fn chosen(request: &Request<'_>) -> Result<(DataLayout, PathBuf), ImagesError> {
+/// Returns the split's layout, and the file or folder to read.
+fn resolve_layout(request: &SplitRequest<'_>) -> Result<(DataLayout, PathBuf), ImagesError> {
     let (key, path) = (request.key, request.path);
     let Some(layout) = request.spec.layout else {
         let classifier = Task::classifier([0; 3], 0);
@@ -315,7 +339,7 @@ fn chosen(request: &Request<'_>) -> Result<(DataLayout, PathBuf), ImagesError> {
         } else {
             request.task
         };
-        return implied(key, path, task);
+        return implied_layout(key, path, task);
     };
     if !files::exists(path) && !path.to_string_lossy().contains(['*', '{']) {
         let path = path.to_path_buf();
@@ -323,10 +347,10 @@ fn chosen(request: &Request<'_>) -> Result<(DataLayout, PathBuf), ImagesError> {
     }
     // A split without class folders may have a table instead.
     let has_table = files::is_file(path) && !request.spec.labels.columns.is_empty();
-    let inside = match layout {
+    let inner_file = match layout {
         DataLayout::ClassFolders if has_table => return Ok((DataLayout::Table, path.into())),
         DataLayout::Table => sources::manifest_inside(path),
-        DataLayout::Coco => coco::inside(path),
+        DataLayout::Coco => coco::find_annotation_file(path),
         DataLayout::ClassFolders
         | DataLayout::Webdataset
         | DataLayout::Parquet
@@ -337,11 +361,11 @@ fn chosen(request: &Request<'_>) -> Result<(DataLayout, PathBuf), ImagesError> {
         | DataLayout::Cvat
         | DataLayout::LabelStudio => None,
     };
-    Ok((layout, inside.unwrap_or_else(|| path.to_path_buf())))
+    Ok((layout, inner_file.unwrap_or_else(|| path.to_path_buf())))
 }
 
-/// What a path means in a spec without `data.layout`.
-pub(crate) fn implied(
+/// The layout that a path implies in a spec without `data.layout`, and the file or folder to read.
+pub(crate) fn implied_layout(
     key: &'static str,
     path: &Path,
     task: &Task,
@@ -362,11 +386,11 @@ pub(crate) fn implied(
         Source::Tables(_) => (DataLayout::Parquet, path.into()),
         Source::Folders(folder) if task.is_classifier => (DataLayout::ClassFolders, folder),
         Source::Folders(folder) => {
-            if let Some(file) = coco::inside(&folder) {
+            if let Some(file) = coco::find_annotation_file(&folder) {
                 return Ok((DataLayout::Coco, file));
             }
             let has_classes = task.fields().any(|field| field.kind == FieldKind::Class)
-                && paired::images_in(&folder)?.is_none()
+                && paired::image_subfolder(&folder)?.is_none()
                 && folders::entries(&folder)?.images.is_empty();
             match has_classes {
                 true => (DataLayout::ClassFolders, folder),

@@ -1,11 +1,11 @@
-//! How large an image may be. Sizes are checked in its header, before any memory is taken; the
-//! size of the file says nothing, since a blank page compresses to almost nothing.
+//! Limits on image size. The dimensions in the header are checked before memory is allocated. File
+//! size is no guide, because a blank image compresses to almost nothing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A gigabyte in 8-bit RGB.
 const MAX_PIXELS: u64 = 360_000_000;
-/// No camera makes longer sides.
+/// Longer than the side of any camera image.
 const MAX_SIDE_PX: u32 = 50_000;
 
 static PIXEL_LIMIT: AtomicU64 = AtomicU64::new(MAX_PIXELS);
@@ -16,12 +16,12 @@ pub fn lower_pixel_limit(pixels: u64) {
     PIXEL_LIMIT.fetch_min(pixels, Ordering::Relaxed);
 }
 
-/// Of the decoded pixels of one image.
+/// Maximum size of one decoded image.
 pub(super) fn max_bytes() -> u64 {
     3 * PIXEL_LIMIT.load(Ordering::Relaxed)
 }
 
-/// Returns the number of pixels.
+/// Checks the dimensions against the limits and returns the number of pixels.
 pub(super) fn check((width, height): (u32, u32), pixel_bytes: u64) -> Result<usize, String> {
     let pixels = u64::from(width) * u64::from(height);
     let limit = max_bytes() / pixel_bytes.max(3);
@@ -33,7 +33,7 @@ pub(super) fn check((width, height): (u32, u32), pixel_bytes: u64) -> Result<usi
     Ok(pixels as usize)
 }
 
-/// For an image that is kept as floats; returns their number.
+/// Like [`check`] for an image decoded to floats. Returns the number of floats.
 pub(super) fn check_values(size: (u32, u32), bands: usize) -> Result<usize, String> {
     match check(size, size_of::<f32>() as u64 * bands as u64)? * bands {
         0 => Err("it has no pixels".to_owned()),

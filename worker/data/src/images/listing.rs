@@ -1,4 +1,4 @@
-//! The images of a split with their labels: some dozen bytes for each beside its name.
+//! A compact list of a split's images and labels. Each image costs a few dozen bytes plus its name.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -13,43 +13,42 @@ use convoy_common::order::mix;
 
 use super::decode;
 use crate::files;
-use crate::files::archive::{Version, version};
+use crate::files::archive::{FileVersion, version};
 
 /// Images below one folder, or in archives.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {
     folder: PathBuf,
-    /// One after the other, relative to the folder or to their archive.
+    /// All image names, concatenated. They are relative to `folder` or to their archive.
     names: Vec<u8>,
-    /// Where each name ends.
-    ends: Vec<usize>,
+    /// End offset of each name in `names`.
+    name_ends: Vec<usize>,
     labels: Vec<u32>,
     archives: Arc<[Archive]>,
-    /// Of images that are no files of their own.
-    places: Vec<Place>,
+    /// Empty unless the images are stored in archives.
+    locations: Vec<ArchiveLocation>,
 }
 
-/// A file with many images, as it was when it was listed.
+/// An archive of images, with its version at the time of listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Archive {
     path: PathBuf,
-    /// Where it is opened.
-    located: PathBuf,
-    version: Version,
+    local_path: PathBuf,
+    version: FileVersion,
 }
 
-/// Where an image lies in an archive.
+/// The byte range of an image in an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ArchiveLocation {
     pub(crate) archive: u32,
     pub(crate) offset: u64,
     pub(crate) bytes: u64,
 }
 
-impl Place {
-    /// All bytes of the image, and one more than allowed of a longer one.
+impl ArchiveLocation {
+    /// Reads the image, up to one byte more than the size limit.
     pub(crate) fn read(&self, archive: &File) -> io::Result<Vec<u8>> {
-        let bytes = self.bytes.min(decode::MOST_BYTES + 1);
+        let bytes = self.bytes.min(decode::MAX_FILE_BYTES + 1);
         let mut image = vec![0; usize::try_from(bytes).unwrap_or_default()];
         archive.read_exact_at(&mut image, self.offset)?;
         Ok(image)
@@ -57,21 +56,21 @@ impl Place {
 }
 
 impl Listing {
-    pub(crate) fn of(folder: &Path) -> Self {
+    pub(crate) fn new(folder: &Path) -> Self {
         Self {
             folder: folder.to_path_buf(),
             ..Self::default()
         }
     }
 
-    /// Images get in by [`Listing::push_packed`].
-    pub(crate) fn of_archives(archives: &[PathBuf]) -> io::Result<Self> {
+    /// Creates an empty listing. Add images with [`Listing::push_packed`].
+    pub(crate) fn from_archives(archives: &[PathBuf]) -> io::Result<Self> {
         let archive = |path: &PathBuf| {
-            let located = files::locate(path)?;
+            let local_path = files::locate(path)?;
             Ok(Archive {
                 path: path.clone(),
-                version: version(&located.metadata()?),
-                located,
+                version: version(&local_path.metadata()?),
+                local_path,
             })
         };
         let archives: io::Result<Vec<Archive>> = archives.iter().map(archive).collect();
@@ -83,13 +82,13 @@ impl Listing {
 
     pub(crate) fn push(&mut self, name: &Path, label: u32) {
         self.names.extend(name.as_os_str().as_bytes());
-        self.ends.push(self.names.len());
+        self.name_ends.push(self.names.len());
         self.labels.push(label);
     }
 
-    pub(crate) fn push_packed(&mut self, name: &Path, label: u32, place: Place) {
+    pub(crate) fn push_packed(&mut self, name: &Path, label: u32, location: ArchiveLocation) {
         self.push(name, label);
-        self.places.push(place);
+        self.locations.push(location);
     }
 
     pub(crate) fn with_labels(self, labels: impl Iterator<Item = u32>) -> Self {
@@ -111,46 +110,48 @@ impl Listing {
         self.labels[index]
     }
 
-    /// The image's file; in an archive, as if that were a folder.
+    /// The image's path. An archive appears in the path as if it were a folder.
     pub(crate) fn path(&self, index: usize) -> PathBuf {
-        let folder = match self.places.get(index) {
-            Some(place) => &self.archives[place.archive as usize].path,
+        let folder = match self.locations.get(index) {
+            Some(location) => &self.archives[location.archive as usize].path,
             None => &self.folder,
         };
         folder.join(self.name(index))
     }
 
-    /// All bytes of an image, and one more than allowed of a longer one.
+    /// Reads an image, up to one byte more than the size limit.
     pub(crate) fn read(&self, index: usize) -> io::Result<Vec<u8>> {
-        let Some(place) = self.places.get(index) else {
+        let Some(location) = self.locations.get(index) else {
             return decode::read(&self.path(index));
         };
-        let archive = &self.archives[place.archive as usize];
-        let file = File::open(&archive.located)?;
+        let archive = &self.archives[location.archive as usize];
+        let file = File::open(&archive.local_path)?;
         if version(&file.metadata()?) != archive.version {
             let reason = "its archive was replaced after it was opened";
             return Err(io::Error::other(reason));
         }
-        place.read(&file)
+        location.read(&file)
     }
 
-    /// Visits the images that are files of their own.
-    pub(crate) fn each_file(&self, visit: &mut dyn FnMut(&Path)) {
-        (self.places.len()..self.len()).for_each(|index| visit(&self.path(index)));
+    /// Visits the images that are not stored in an archive.
+    pub(crate) fn for_each_file(&self, visit: &mut dyn FnMut(&Path)) {
+        (self.locations.len()..self.len()).for_each(|index| visit(&self.path(index)));
     }
 
     pub(crate) fn name(&self, index: usize) -> &Path {
-        let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
-        Path::new(OsStr::from_bytes(&self.names[start..self.ends[index]]))
+        let start = index
+            .checked_sub(1)
+            .map_or(0, |previous| self.name_ends[previous]);
+        Path::new(OsStr::from_bytes(&self.names[start..self.name_ends[index]]))
     }
 
-    /// All other images, and those between these two shares. Which an image belongs to follows from its name alone.
+    /// Returns `(rest, selected)`, selecting images by name with [`Self::in_shares`].
     pub(crate) fn split(&self, shares: Range<f64>) -> (Self, Self) {
-        let is_taken = self.in_shares(shares);
-        self.partition(|index| is_taken[index])
+        let is_selected = self.in_shares(shares);
+        self.partition(|index| is_selected[index])
     }
 
-    /// For each image, whether it lies between these two shares.
+    /// For each image, whether the hash of its name, scaled to 0..1, falls within `shares`.
     pub(crate) fn in_shares(&self, shares: Range<f64>) -> Vec<bool> {
         // Shares are at most 1.
         let bound = |share: f64| (share * (1_u64 << 32) as f64) as u64;
@@ -163,24 +164,24 @@ impl Listing {
         (0..self.len()).map(is_inside).collect()
     }
 
-    /// All other images, and those that are taken.
-    pub(crate) fn partition(&self, is_taken: impl Fn(usize) -> bool) -> (Self, Self) {
+    /// Returns `(rest, selected)`.
+    pub(crate) fn partition(&self, is_selected: impl Fn(usize) -> bool) -> (Self, Self) {
         let empty = || Self {
             folder: self.folder.clone(),
             archives: Arc::clone(&self.archives),
             ..Self::default()
         };
-        let (mut others, mut taken) = (empty(), empty());
+        let (mut rest, mut selected) = (empty(), empty());
         for index in 0..self.len() {
-            let split = if is_taken(index) {
-                &mut taken
+            let split = if is_selected(index) {
+                &mut selected
             } else {
-                &mut others
+                &mut rest
             };
             split.push(self.name(index), self.label(index));
-            split.places.extend(self.places.get(index));
+            split.locations.extend(self.locations.get(index));
         }
-        (others, taken)
+        (rest, selected)
     }
 
     pub(crate) fn hash(&self, hasher: &mut blake3::Hasher) {
@@ -189,10 +190,10 @@ impl Listing {
             hasher.update(&(name.len() as u64).to_le_bytes());
             hasher.update(name);
             hasher.update(&self.label(index).to_le_bytes());
-            // Images that were packed otherwise are others.
-            if let Some(place) = self.places.get(index) {
-                hasher.update(&place.offset.to_le_bytes());
-                hasher.update(&place.bytes.to_le_bytes());
+            // Repacking the images changes the hash.
+            if let Some(location) = self.locations.get(index) {
+                hasher.update(&location.offset.to_le_bytes());
+                hasher.update(&location.bytes.to_le_bytes());
             }
         }
     }

@@ -1,7 +1,7 @@
-//! From the name that a table or annotation file gives an image to its file.
+//! Resolves the image names in a table or annotation file to files.
 //!
-//! Names come from other machines: with a labelling server's path or address, without an
-//! extension, in another letter case or Unicode form.
+//! The names often come from another machine. They may include a labelling server's path or URL,
+//! lack an extension, or differ in letter case or Unicode form.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -10,25 +10,25 @@ use std::path::{Path, PathBuf};
 use icu_normalizer::ComposingNormalizerBorrowed;
 use percent_encoding::percent_decode_str;
 
-use super::error::cut;
+use super::error::quote_truncated;
 use super::folders::{images_within, is_image};
 use crate::files::{self, audit};
 
-/// Above a file, that its keys have: `video/frames/1.jpg` may repeat all but the first.
-const KEY_FOLDERS: usize = 2;
-/// Label Studio puts so many hexadecimal digits and a dash before an uploaded file's name.
-const UPLOAD_PREFIX: usize = 8;
+/// Parent folders included in an index key. In `video/frames/1.jpg`, only `video` may be unique.
+const MAX_KEY_FOLDERS: usize = 2;
+/// Label Studio prefixes an uploaded file's name with this many hex digits and a dash.
+const UPLOAD_PREFIX_LEN: usize = 8;
 
-/// In Unicode's composed form; macOS stores names decomposed.
-pub(crate) fn composed(text: &str) -> Cow<'_, str> {
+/// Normalises to Unicode NFC, because macOS stores names decomposed.
+pub(crate) fn to_nfc(text: &str) -> Cow<'_, str> {
     ComposingNormalizerBorrowed::new_nfc().normalize(text)
 }
 
-/// What names share that differ in letter case, Unicode form or leading zeros.
-pub(crate) fn folded(name: &str) -> String {
+/// Normalises letter case, Unicode form and leading zeros so that names can be compared.
+pub(crate) fn fold_name(name: &str) -> String {
     match name.bytes().all(|byte| byte.is_ascii_digit()) {
         true => name.trim_start_matches('0').to_owned(),
-        false => composed(name).to_lowercase(),
+        false => to_nfc(name).to_lowercase(),
     }
 }
 
@@ -44,26 +44,28 @@ pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new(""))
 }
 
-/// Image files by their names.
+/// An index of image files by name.
 #[derive(Default)]
 pub(crate) struct NameIndex {
     pub(crate) files: Vec<PathBuf>,
-    /// By each of their [`keys`].
+    /// Maps each of a file's [`index_keys`] to its index in `files`.
     by_name: HashMap<String, Vec<u32>>,
 }
 
-/// A file that a name may mean.
-pub(crate) struct Match<'a> {
+/// A file that a name may refer to.
+pub(crate) struct NameMatch<'a> {
     pub(crate) file: &'a Path,
-    /// How many of the folders above it the name has too.
-    pub(crate) folders: usize,
+    /// How many of the file's parent folders also appear in the name.
+    pub(crate) matched_folders: usize,
 }
 
-impl<'a> Match<'a> {
-    /// The folder that the name starts from.
+impl<'a> NameMatch<'a> {
+    /// The folder that the name is relative to.
     pub(crate) fn base(&self) -> &'a Path {
-        let mut above = self.file.ancestors();
-        above.nth(1 + self.folders).unwrap_or(Path::new(""))
+        let mut ancestors = self.file.ancestors();
+        ancestors
+            .nth(1 + self.matched_folders)
+            .unwrap_or(Path::new(""))
     }
 }
 
@@ -71,65 +73,74 @@ impl NameIndex {
     pub(crate) fn new(files: Vec<PathBuf>) -> Self {
         let mut by_name: HashMap<String, Vec<u32>> = HashMap::new();
         for (index, file) in (0..).zip(&files) {
-            let own = folded(&stem(file));
+            let folded_stem = fold_name(&stem(file));
             let folders = Vec::from_iter(
                 parent(file)
                     .iter()
                     .rev()
-                    .take(KEY_FOLDERS)
-                    .map(|name| folded(&name.to_string_lossy())),
+                    .take(MAX_KEY_FOLDERS)
+                    .map(|name| fold_name(&name.to_string_lossy())),
             );
-            for key in keys(&folders, &own) {
+            for key in index_keys(&folders, &folded_stem) {
                 by_name.entry(key).or_default().push(index);
             }
         }
         Self { files, by_name }
     }
 
-    /// The files that share most of their path with `written`.
-    pub(crate) fn matches(&self, written: &str) -> Vec<Match<'_>> {
-        let written = written.replace('\\', "/");
-        let path = match written.split_once("?d=") {
+    /// The files whose paths best match the end of `raw_name`.
+    pub(crate) fn matches(&self, raw_name: &str) -> Vec<NameMatch<'_>> {
+        let raw_name = raw_name.replace('\\', "/");
+        let path = match raw_name.split_once("?d=") {
             Some((_, path)) => path,
-            None if written.contains("://") => written.split('?').next().unwrap_or_default(),
-            None => &written,
+            None if raw_name.contains("://") => raw_name.split('?').next().unwrap_or_default(),
+            None => &raw_name,
         };
-        let found = self.matches_of_path(path);
+        let found = self.match_path(path);
         match found.is_empty() && path.contains('%') {
-            true => self.matches_of_path(&percent_decode_str(path).decode_utf8_lossy()),
+            true => self.match_path(&percent_decode_str(path).decode_utf8_lossy()),
             false => found,
         }
     }
 
-    fn matches_of_path(&self, path: &str) -> Vec<Match<'_>> {
+    fn match_path(&self, path: &str) -> Vec<NameMatch<'_>> {
         let mut parts = path.rsplit('/').filter(|part| !matches!(*part, "" | "."));
         let Some(name) = parts.next() else {
             return Vec::new();
         };
-        let folders: Vec<String> = parts.map(folded).collect();
-        let indexes = stems(name)
-            .into_iter()
-            .find_map(|stem| keys(&folders, &folded(stem)).find_map(|key| self.by_name.get(&key)));
-        let (name, exact) = (folded(name), Path::new(name));
+        let matched_folders: Vec<String> = parts.map(fold_name).collect();
+        let indexes = candidate_stems(name).into_iter().find_map(|stem| {
+            index_keys(&matched_folders, &fold_name(stem)).find_map(|key| self.by_name.get(&key))
+        });
+        let (name, exact) = (fold_name(name), Path::new(name));
         let scored = |index: &u32| {
             let file = self.files[*index as usize].as_path();
-            let above = parent(file).iter().rev().zip(&folders);
-            let shared = above.take_while(|(own, named)| folded(&own.to_string_lossy()) == **named);
+            let ancestors = parent(file).iter().rev().zip(&matched_folders);
+            let shared = ancestors.take_while(|(folder, named_folder)| {
+                fold_name(&folder.to_string_lossy()) == **named_folder
+            });
             let is_exact = file.ends_with(exact) || file.with_extension("").ends_with(exact);
-            let score = (shared.count(), folded(&file_name(file)) == name, is_exact);
+            let score = (
+                shared.count(),
+                fold_name(&file_name(file)) == name,
+                is_exact,
+            );
             (score, file)
         };
         let scored: Vec<_> = indexes.into_iter().flatten().map(scored).collect();
         let best = scored.iter().map(|(score, _)| *score).max();
         let best = scored.into_iter().filter(|(score, _)| Some(*score) == best);
-        best.map(|((folders, ..), file)| Match { file, folders })
-            .collect()
+        best.map(|((matched_folders, ..), file)| NameMatch {
+            file,
+            matched_folders,
+        })
+        .collect()
     }
 }
 
-/// A stem with the folders above it, which come nearest first; the longest key first.
-fn keys<'k>(folders: &'k [String], stem: &'k str) -> impl Iterator<Item = String> + 'k {
-    let depths = (0..=folders.len().min(KEY_FOLDERS)).rev();
+/// Keys of the form `stem/parent/grandparent`, longest first. `folders` starts with the parent.
+fn index_keys<'k>(folders: &'k [String], stem: &'k str) -> impl Iterator<Item = String> + 'k {
+    let depths = (0..=folders.len().min(MAX_KEY_FOLDERS)).rev();
     depths.map(move |depth| {
         folders[..depth]
             .iter()
@@ -137,29 +148,29 @@ fn keys<'k>(folders: &'k [String], stem: &'k str) -> impl Iterator<Item = String
     })
 }
 
-/// What the file that has this name in a table may be called without its extension.
-fn stems(name: &str) -> Vec<&str> {
+/// The file stems that a name in a table may refer to.
+fn candidate_stems(name: &str) -> Vec<&str> {
     let stem = match name.rsplit_once('.') {
         Some((stem, extension)) if extension == "0" || is_image(Path::new(name)) => stem,
         Some(_) | None => name,
     };
     let uploaded = stem.split_once('-').filter(|(prefix, _)| {
-        prefix.len() == UPLOAD_PREFIX && prefix.bytes().all(|byte| byte.is_ascii_hexdigit())
+        prefix.len() == UPLOAD_PREFIX_LEN && prefix.bytes().all(|byte| byte.is_ascii_hexdigit())
     });
-    let uploaded = uploaded.map(|(_, own)| own);
+    let uploaded = uploaded.map(|(_, original)| original);
     [stem, name].into_iter().chain(uploaded).collect()
 }
 
-/// Finds files below one folder, which is listed only if a name is not there as it stands.
-pub(crate) struct Lookup {
+/// Finds files under one folder. The folder is only listed if a name has no exact match.
+pub(crate) struct FileLookup {
     pub(crate) folder: PathBuf,
     index: Option<NameIndex>,
     has_exact_names: bool,
-    /// Of `a.jpg` and `a.png`, as specs without a layout do.
+    /// Picks `a.png` over `a.jpg` when both match, as specs without a layout do.
     pub(crate) prefers_last: bool,
 }
 
-impl Lookup {
+impl FileLookup {
     pub(crate) fn new(folder: &Path) -> Self {
         Self {
             folder: folder.to_path_buf(),
@@ -169,71 +180,76 @@ impl Lookup {
         }
     }
 
-    /// The file's path from the folder.
-    pub(crate) fn find(&mut self, written: &str) -> Result<PathBuf, String> {
-        self.try_find(written)?.ok_or_else(|| self.missing(written))
+    /// Returns the file's path relative to the folder.
+    pub(crate) fn find(&mut self, raw_name: &str) -> Result<PathBuf, String> {
+        self.try_find(raw_name)?
+            .ok_or_else(|| self.missing_message(raw_name))
     }
 
-    pub(crate) fn missing(&self, written: &str) -> String {
+    pub(crate) fn missing_message(&self, raw_name: &str) -> String {
         format!(
             "there is no file {} in {:?}; correct its name or the folder of the images (data.train_images), or leave such samples out with `convoy new --skip-broken` or data.labels.skip_missing = true",
-            cut(written),
+            quote_truncated(raw_name),
             self.folder
         )
     }
 
     /// None if there is no such file.
-    pub(crate) fn try_find(&mut self, written: &str) -> Result<Option<PathBuf>, String> {
-        let slashed = PathBuf::from(written.replace('\\', "/"));
-        for name in [Path::new(written), &slashed] {
+    pub(crate) fn try_find(&mut self, raw_name: &str) -> Result<Option<PathBuf>, String> {
+        let unix_path = PathBuf::from(raw_name.replace('\\', "/"));
+        for name in [Path::new(raw_name), &unix_path] {
             if files::is_file(&self.folder.join(name)) {
                 self.has_exact_names = true;
                 return Ok(Some(name.to_path_buf()));
             }
         }
-        self.search(written, &slashed)
+        self.search(raw_name, &unix_path)
     }
 
-    /// The same of a file that must lie below the folder, by the plainest form of its path.
-    pub(crate) fn try_find_within(&mut self, written: &str) -> Result<Option<PathBuf>, String> {
-        let Some(found) = self.try_find(written)? else {
+    /// Like [`Self::try_find`], but the file must be inside the folder. The result is normalised.
+    pub(crate) fn try_find_within(&mut self, raw_name: &str) -> Result<Option<PathBuf>, String> {
+        let Some(found) = self.try_find(raw_name)? else {
             return Ok(None);
         };
-        let within = found
+        let relative = found
             .strip_prefix(&self.folder)
             .ok()
             .filter(|_| found.is_absolute());
-        let within = Some(within.unwrap_or(&found)).filter(|within| within.is_relative());
-        match within.and_then(files::archive::normalised) {
-            Some(plain) => Ok(Some(plain)),
-            None => self.search(written, Path::new("")),
+        let relative = Some(relative.unwrap_or(&found)).filter(|relative| relative.is_relative());
+        match relative.and_then(files::archive::normalised) {
+            Some(normalised) => Ok(Some(normalised)),
+            None => self.search(raw_name, Path::new("")),
         }
     }
 
-    fn search(&mut self, written: &str, slashed: &Path) -> Result<Option<PathBuf>, String> {
+    fn search(&mut self, raw_name: &str, unix_path: &Path) -> Result<Option<PathBuf>, String> {
         let folder = &self.folder;
         if self.index.is_none() {
             let images = images_within(folder).map_err(|error| error.to_string())?;
             self.index = Some(NameIndex::new(images));
         }
         let index = self.index.as_ref().expect("it was just made");
-        let mut matches = index.matches(written);
-        let is_on_top = |one: &Match<'_>| one.base() == Path::new("");
-        if matches.iter().any(is_on_top) {
-            matches.retain(is_on_top);
+        let mut matches = index.matches(raw_name);
+        let starts_at_root = |candidate: &NameMatch<'_>| candidate.base() == Path::new("");
+        if matches.iter().any(starts_at_root) {
+            matches.retain(starts_at_root);
         }
-        let mut found = Vec::from_iter(matches.iter().map(|one| one.file));
-        // A file that is missing from its folder is not the one of that name in another.
-        let named = parent(slashed);
-        if named != Path::new("") && named.is_relative() && files::is_dir(&folder.join(named)) {
-            let named = files::archive::normalised(named);
-            found.retain(|file| Some(parent(file)) == named.as_deref());
+        let mut found = Vec::from_iter(matches.iter().map(|candidate| candidate.file));
+        // If the named folder exists, do not substitute a file of the same name from another
+        // folder.
+        let named_folder = parent(unix_path);
+        if named_folder != Path::new("")
+            && named_folder.is_relative()
+            && files::is_dir(&folder.join(named_folder))
+        {
+            let named_folder = files::archive::normalised(named_folder);
+            found.retain(|file| Some(parent(file)) == named_folder.as_deref());
         }
         match found[..] {
             [] => Ok(None),
             [first, ..] if found.iter().all(|file| parent(file) == parent(first)) => {
-                if self.has_exact_names && parent(first) != named {
-                    let example = || format!("{} as {first:?}", cut(written));
+                if self.has_exact_names && parent(first) != named_folder {
+                    let example = || format!("{} as {first:?}", quote_truncated(raw_name));
                     audit::count("image", "found in another folder than named", example);
                 }
                 let file = found.last().filter(|_| self.prefers_last).unwrap_or(&first);
@@ -241,7 +257,7 @@ impl Lookup {
             }
             [first, .., last] => Err(format!(
                 "{} may be {first:?} or {last:?} in {folder:?}; name the folder of the images in data.train_images or data.test_images",
-                cut(written)
+                quote_truncated(raw_name)
             )),
             [_] => unreachable!("one file lies in one folder"),
         }

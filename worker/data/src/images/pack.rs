@@ -1,4 +1,5 @@
-//! Writes images as WebDataset's shards, which other loaders read too, with the `_info.json` that timm looks for.
+//! Packs images into WebDataset shards for `convoy data pack`. Other loaders can read them too;
+//! `_info.json` is written for timm.
 
 use std::fs;
 use std::io::{self, Write};
@@ -16,124 +17,126 @@ use tar::Builder;
 use super::error::{Defect, ImagesError};
 use super::layouts::webdataset;
 use super::listing::Listing;
-use super::located::Located;
-use super::{classified, contents, decode, folders, view};
+use super::resolved::ResolvedSpec;
+use super::{decode, folders, pixel_stats, read_classified, view};
 use crate::batch::Split;
 use crate::files::Files;
 
-/// As FFCV and others advise for training: smaller files, no difference to be seen.
+/// Recommended for training by FFCV and others: smaller files with no visible difference.
 const JPEG_QUALITY: u8 = 90;
-/// Images that are in memory at a time, for each thread.
-const AT_A_TIME: usize = 16;
+/// Images held in memory at once, per thread.
+const IMAGES_PER_THREAD: usize = 16;
 
-/// How images are packed.
 #[derive(Clone, Copy, Debug)]
-pub struct Packing {
-    /// A shard is closed once it has so many.
+pub struct PackOptions {
+    /// A shard is closed once it reaches this size.
     pub shard_bytes: u64,
-    /// Longer images are scaled down to it, and written as JPEG files.
+    /// Larger images are scaled down to this size and re-encoded as JPEG.
     pub longest_side: Option<u32>,
 }
 
-/// What became of a split.
+/// The result of packing one split.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackedSplit {
-    /// `train`, `test` or `validation`, with which the names of its shards begin.
+    /// `train`, `test` or `validation`; the prefix of the shard names.
     pub name: &'static str,
-    /// Images of each shard.
+    /// The number of images in each shard.
     pub shards: Vec<u64>,
-    /// Images that were not scaled down, because JPEG would lose their levels, bands or transparency.
+    /// The number of images not scaled down because JPEG would lose their bit depth, bands or
+    /// transparency.
     pub unscaled: u64,
 }
 
 impl PackedSplit {
-    /// Of all shards.
+    /// The total number of images.
     #[must_use]
     pub fn images(&self) -> u64 {
         self.shards.iter().sum()
     }
 
-    fn file(&self, shard: usize) -> String {
+    fn shard_name(&self, shard: usize) -> String {
         format!("{}-{shard:06}.tar", self.name)
     }
 }
 
-/// Packs the splits that have paths in `spec` into shards below `into`. Each is in a random order, as loaders
-/// want it that read one after the other. `packed` is told of every image.
+/// Packs each split that has a path in `spec` into shards in `output_dir`. Images are shuffled for
+/// the benefit of sequential loaders. Calls `on_image` after each image.
 ///
 /// # Errors
-/// If an image or a label can't be read, or a shard can't be written: then no shard is left.
+/// If an image or label can't be read, or a shard can't be written. All shards are then removed.
 pub fn pack(
     spec: &ImagesSpec,
-    into: &Path,
-    packing: Packing,
-    packed: &dyn Fn(),
+    output_dir: &Path,
+    options: PackOptions,
+    on_image: &dyn Fn(),
 ) -> Result<Vec<PackedSplit>, ImagesError> {
-    let located = Located::new(spec)?;
-    let (files, classes) = classified(&located, Split::Train, None)?;
-    convoy_files::ensure_folder(into)?;
-    if !folders::entries(into)?.packed.is_empty() {
+    let resolved = ResolvedSpec::new(spec)?;
+    let (files, classes) = read_classified(&resolved, Split::Train, None)?;
+    convoy_files::ensure_folder(output_dir)?;
+    if !folders::entries(output_dir)?.packed.is_empty() {
         return Err(ImagesError::Unusable {
-            path: into.to_path_buf(),
+            path: output_dir.to_path_buf(),
             reason: "there are shards in it already: name another folder, or delete them"
                 .to_owned(),
         });
     }
-    let mut found = vec![("train", files)];
+    let mut listings = vec![("train", files)];
     for (name, split, path) in [
         ("test", Split::Test, &spec.test),
         ("validation", Split::Validation, &spec.validation),
     ] {
         if path.is_some() {
-            found.push((name, classified(&located, split, Some(&classes))?.0));
+            listings.push((name, read_classified(&resolved, split, Some(&classes))?.0));
         }
     }
     let pack = |name, files| {
-        located
+        resolved
             .files
-            .scope(|| pack_split(name, files, into, packing, packed))
+            .scope(|| pack_split(name, files, output_dir, options, on_image))
     };
-    let splits = found.iter().map(|(name, files)| pack(name, files));
+    let splits = listings.iter().map(|(name, files)| pack(name, files));
     let splits: Vec<PackedSplit> = match splits.collect() {
         Ok(splits) => splits,
         Err(error) => {
-            // A part of the images must not look like all of them.
-            for shard in folders::entries(into)?.packed {
-                let _ = fs::remove_file(into.join(shard));
+            // Partial output must not be mistaken for the complete dataset.
+            for shard in folders::entries(output_dir)?.packed {
+                let _ = fs::remove_file(output_dir.join(shard));
             }
             return Err(error);
         }
     };
     let write = |name: &str, text: String| {
-        convoy_files::replace(&into.join(name), |writer| writer.write_all(text.as_bytes()))
+        convoy_files::replace(&output_dir.join(name), |writer| {
+            writer.write_all(text.as_bytes())
+        })
     };
-    write(webdataset::CLASSES, classes.join("\n") + "\n")?;
-    write("_info.json", format!("{:#}\n", info(&splits)))?;
+    write(webdataset::CLASSES_FILE, classes.join("\n") + "\n")?;
+    write("_info.json", format!("{:#}\n", info_json(&splits)))?;
     Ok(splits)
 }
 
-fn info(splits: &[PackedSplit]) -> Value {
-    let about = |split: &PackedSplit| {
+fn info_json(splits: &[PackedSplit]) -> Value {
+    let split_info = |split: &PackedSplit| {
         let files: Vec<String> = (0..split.shards.len())
-            .map(|shard| split.file(shard))
+            .map(|shard| split.shard_name(shard))
             .collect();
-        let about = json!({
+        let split_info = json!({
             "name": split.name,
             "num_samples": split.images(),
             "filenames": files,
             "shard_lengths": split.shards,
         });
-        (split.name.to_owned(), about)
+        (split.name.to_owned(), split_info)
     };
-    json!({ "splits": splits.iter().map(about).collect::<Map<_, _>>() })
+    json!({ "splits": splits.iter().map(split_info).collect::<Map<_, _>>() })
 }
 
 fn pack_split(
     name: &'static str,
     files: &Listing,
-    into: &Path,
-    packing: Packing,
-    packed: &dyn Fn(),
+    output_dir: &Path,
+    options: PackOptions,
+    on_image: &dyn Fn(),
 ) -> Result<PackedSplit, ImagesError> {
     let count = files.len() as u64;
     let order = SampleOrder::new(0, EpochIndex(0), count);
@@ -144,32 +147,33 @@ fn pack_split(
     };
     let mut next = 0;
     while next < count {
-        let path = into.join(split.file(split.shards.len()));
+        let path = output_dir.join(split.shard_name(split.shards.len()));
         let (first, mut failure) = (next, None);
         let written = convoy_files::replace(&path, |writer| {
-            let mut shard = Shard::new(writer);
-            while next < count && shard.bytes < packing.shard_bytes {
+            let mut shard = ShardWriter::new(writer);
+            while next < count && shard.bytes < options.shard_bytes {
                 let threads = thread::available_parallelism().map_or(1, usize::from);
-                let end = count.min(next + (AT_A_TIME * threads) as u64);
+                let end = count.min(next + (IMAGES_PER_THREAD * threads) as u64);
                 let samples: Vec<usize> = (next..end)
-                    // Below the length of a list.
+                    // A list index always fits in `usize`.
                     .map(|position| order.sample_at(position) as usize)
                     .collect();
                 for (sample, image) in samples
                     .iter()
-                    .zip(images(files, &samples, threads, packing))
+                    .zip(prepare_images(files, &samples, threads, options))
                 {
                     let image = image.map_err(|error| {
                         failure = Some(error);
                         io::Error::other("an image can't be packed")
                     })?;
-                    if shard.bytes >= packing.shard_bytes {
-                        // The rest comes again for the next shard: where it ends must not depend on the number of processors.
+                    if shard.bytes >= options.shard_bytes {
+                        // The remaining images are prepared again for the next shard, so that shard
+                        // boundaries do not depend on the number of CPUs.
                         break;
                     }
                     shard.add(next, &image, files.label(*sample))?;
                     split.unscaled += u64::from(image.is_unscaled);
-                    packed();
+                    on_image();
                     next += 1;
                 }
             }
@@ -184,13 +188,12 @@ fn pack_split(
     Ok(split)
 }
 
-/// One archive.
-struct Shard<'a> {
+struct ShardWriter<'a> {
     archive: Builder<&'a mut dyn Write>,
     bytes: u64,
 }
 
-impl<'a> Shard<'a> {
+impl<'a> ShardWriter<'a> {
     fn new(writer: &'a mut dyn Write) -> Self {
         Self {
             archive: Builder::new(writer),
@@ -198,13 +201,13 @@ impl<'a> Shard<'a> {
         }
     }
 
-    fn add(&mut self, number: u64, image: &Prepared, label: u32) -> io::Result<()> {
+    fn add(&mut self, number: u64, image: &EncodedImage, label: u32) -> io::Result<()> {
         let label = label.to_string();
-        for (ending, bytes) in [
-            (&*image.ending, &image.bytes[..]),
+        for (extension, bytes) in [
+            (&*image.extension, &image.bytes[..]),
             ("cls", label.as_bytes()),
         ] {
-            let name = format!("{number:08}.{ending}");
+            let name = format!("{number:08}.{extension}");
             webdataset::append(&mut self.archive, &name, bytes)?;
         }
         self.bytes += image.bytes.len() as u64;
@@ -212,28 +215,30 @@ impl<'a> Shard<'a> {
     }
 }
 
-struct Prepared {
-    ending: String,
+struct EncodedImage {
+    extension: String,
     bytes: Vec<u8>,
     /// See [`PackedSplit::unscaled`].
     is_unscaled: bool,
 }
 
-fn images(
+fn prepare_images(
     files: &Listing,
     samples: &[usize],
     threads: usize,
-    packing: Packing,
-) -> Vec<Result<Prepared, ImagesError>> {
+    options: PackOptions,
+) -> Vec<Result<EncodedImage, ImagesError>> {
     let source = &Files::current();
     let read = |samples: &[usize]| -> Vec<_> {
-        let packed = samples.iter().map(|sample| image(files, *sample, packing));
-        source.scope(|| packed.collect())
+        let prepared = samples
+            .iter()
+            .map(|sample| prepare_image(files, *sample, options));
+        source.scope(|| prepared.collect())
     };
     thread::scope(|scope| {
-        let portion = samples.len().div_ceil(threads).max(1);
+        let chunk_size = samples.len().div_ceil(threads).max(1);
         let start = |samples| scope.spawn(move || read(samples));
-        let threads: Vec<_> = samples.chunks(portion).map(start).collect();
+        let threads: Vec<_> = samples.chunks(chunk_size).map(start).collect();
         let joined = threads.into_iter().flat_map(|thread| match thread.join() {
             Ok(images) => images,
             Err(panic) => std::panic::resume_unwind(panic),
@@ -242,56 +247,60 @@ fn images(
     })
 }
 
-fn image(files: &Listing, sample: usize, packing: Packing) -> Result<Prepared, ImagesError> {
+fn prepare_image(
+    files: &Listing,
+    sample: usize,
+    options: PackOptions,
+) -> Result<EncodedImage, ImagesError> {
     let path = files.path(sample);
     let bytes = files.read(sample).map_err(|source| ImagesError::Io {
         path: path.clone(),
         source,
     })?;
-    let ending = path.extension().unwrap_or_default().to_string_lossy();
-    // Decoded in any case: what is broken is told now, not to whoever trains on it.
+    let extension = path.extension().unwrap_or_default().to_string_lossy();
+    // Always decode, so that a broken image is reported now rather than during training.
     let decoded = decode::decode(&bytes);
     let mut is_unscaled = false;
-    let reduced = decoded.and_then(|image| {
+    let downscaled = decoded.and_then(|image| {
         let is_exceeded = |side: &u32| image.width().max(image.height()) > *side;
-        let Some(side) = packing.longest_side.filter(is_exceeded) else {
+        let Some(side) = options.longest_side.filter(is_exceeded) else {
             return Ok(None);
         };
-        is_unscaled = !contents::fits_jpeg(&bytes);
-        (!is_unscaled).then(|| reduced(&image, side)).transpose()
+        is_unscaled = !pixel_stats::fits_jpeg(&bytes);
+        (!is_unscaled).then(|| downscale(&image, side)).transpose()
     });
-    match reduced {
-        Ok(Some(bytes)) => Ok(Prepared {
-            ending: "jpg".to_owned(),
+    match downscaled {
+        Ok(Some(bytes)) => Ok(EncodedImage {
+            extension: "jpg".to_owned(),
             bytes,
             is_unscaled,
         }),
-        Ok(None) => Ok(Prepared {
-            ending: ending.to_lowercase(),
+        Ok(None) => Ok(EncodedImage {
+            extension: extension.to_lowercase(),
             bytes,
             is_unscaled,
         }),
-        Err(reason) => Err(Defect::Image(reason).at(&path)),
+        Err(reason) => Err(Defect::Image(reason).into_error(&path)),
     }
 }
 
-/// A smaller image of the same form.
-fn reduced(image: &RgbImage, longest: u32) -> Result<Vec<u8>, String> {
+/// Scales the image down, keeping its aspect ratio, and encodes it as JPEG.
+fn downscale(image: &RgbImage, longest: u32) -> Result<Vec<u8>, String> {
     let (width, height) = image.dimensions();
     let side = width.max(height);
     let scaled = |length: u32| {
         let scaled = f64::from(length) * f64::from(longest) / f64::from(side);
-        // Shorter than before.
+        // Smaller than `length`, so the cast is safe.
         (scaled.round() as u32).max(1)
     };
     let (width, height) = (scaled(width), scaled(height));
-    let pixels = view::resized(image, (width, height), Interpolation::Bicubic)?;
-    jpeg(&pixels, (width, height))
+    let pixels = view::resize_image(image, (width, height), Interpolation::Bicubic)?;
+    encode_jpeg(&pixels, (width, height))
 }
 
-/// With 4:2:0 subsampling, as photographs have. Without restart markers: they would let a crop skip
-/// the rows above it, but libjpeg-turbo decodes all others more slowly with them.
-fn jpeg(pixels: &[u8], (width, height): (u32, u32)) -> Result<Vec<u8>, String> {
+/// Uses 4:2:0 subsampling, as is usual for photographs. Restart markers are omitted: they would let
+/// a crop skip the rows above it, but libjpeg-turbo decodes the remaining rows more slowly.
+fn encode_jpeg(pixels: &[u8], (width, height): (u32, u32)) -> Result<Vec<u8>, String> {
     let side = |side: u32| u16::try_from(side).map_err(|_| "it is too long".to_owned());
     let (width, height) = (side(width)?, side(height)?);
     let mut bytes = Vec::new();
@@ -302,9 +311,9 @@ fn jpeg(pixels: &[u8], (width, height): (u32, u32)) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// The lines of a job spec for these shards.
+/// The job spec key and shard pattern for each split.
 #[must_use]
-pub fn spec_lines(into: &Path, splits: &[PackedSplit]) -> Vec<(&'static str, PathBuf)> {
-    let line = |split: &PackedSplit| (split.name, into.join(format!("{}-*.tar", split.name)));
+pub fn spec_lines(output_dir: &Path, splits: &[PackedSplit]) -> Vec<(&'static str, PathBuf)> {
+    let line = |split: &PackedSplit| (split.name, output_dir.join(format!("{}-*.tar", split.name)));
     splits.iter().map(line).collect()
 }

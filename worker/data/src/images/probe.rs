@@ -1,4 +1,5 @@
-//! What this machine makes of a fixed image.
+//! Hashes the result of decoding and resampling a fixed image, to detect machines that would
+//! produce different pixels.
 
 use std::io::Cursor;
 
@@ -9,13 +10,14 @@ use convoy_common::trained::ImageInput;
 use image::{ImageFormat, RgbImage};
 
 use super::decode;
-use super::view::{Decoded, Purpose, View};
+use super::view::{DecodePurpose, DecodedImage, View};
 
-/// Means nothing.
+/// An arbitrary value.
 const SEED: u64 = 0x9216_d5d9_8979_fb1b;
-const SIDES: (u32, u32) = (83, 61);
+const IMAGE_SIZE: (u32, u32) = (83, 61);
 
-/// The digest of the pixels that decoder and resampler give: the same on every machine that trains to the same bits.
+/// A digest of the decoder's and resampler's output. It must match for two machines to train
+/// bit-identically.
 #[must_use]
 pub fn decoding_digest() -> [u8; 16] {
     let mut hasher = hash_of_intact_files();
@@ -27,8 +29,8 @@ pub fn decoding_digest() -> [u8; 16] {
 
 fn fixed_image() -> RgbImage {
     let mut noise = SplitMix64::new(SEED);
-    let (width, height) = SIDES;
-    // Soft shapes with some noise, as photographs have them.
+    let (width, height) = IMAGE_SIZE;
+    // Smooth shapes with some noise, like a photograph.
     RgbImage::from_fn(width, height, |x, y| {
         let [noise, ..] = noise.draw().to_le_bytes();
         let shape = |x: u32, y: u32| (x * x / 40 + 2 * y + u32::from(noise) / 8) as u8;
@@ -36,14 +38,14 @@ fn fixed_image() -> RgbImage {
     })
 }
 
-/// The same on every machine.
+/// This part of the digest is the same on every machine.
 pub(super) fn hash_of_intact_files() -> blake3::Hasher {
     let (image, mut hasher) = (fixed_image(), blake3::Hasher::new());
     for format in [ImageFormat::Jpeg, ImageFormat::WebP] {
         let mut bytes = Cursor::new(Vec::new());
         let encoded = image.write_to(&mut bytes, format);
         let encoded = encoded.map_err(|error| error.to_string());
-        // The smaller sizes have a JPEG image reduced by 2, 4 and 8.
+        // The smaller sizes exercise JPEG decoding at 1/2, 1/4 and 1/8 scale.
         for (size, interpolation) in [
             (32, Bilinear),
             (32, Bicubic),
@@ -51,7 +53,7 @@ pub(super) fn hash_of_intact_files() -> blake3::Hasher {
             (6, Bilinear),
             (2, Bilinear),
         ] {
-            let view = View::plain(&ImageInput {
+            let view = View::for_inference(&ImageInput {
                 size,
                 resize: size + 1,
                 letterbox: false,
@@ -63,19 +65,19 @@ pub(super) fn hash_of_intact_files() -> blake3::Hasher {
             });
             let decoded = encoded
                 .clone()
-                .and_then(|()| view.decode(bytes.get_ref(), Purpose::Evaluation));
-            let decoded = decoded.map(Decoded::into_rgb);
+                .and_then(|()| view.decode(bytes.get_ref(), DecodePurpose::Evaluation));
+            let decoded = decoded.map(DecodedImage::into_rgb);
             hasher.update(decoded.as_ref().map_or(&[], |image| image.as_raw()));
-            let seen = decoded.and_then(|image| view.of_image(&image, None));
-            // A machine that can't is one of its own kind.
-            hasher.update(&seen.unwrap_or_default());
+            let resampled = decoded.and_then(|image| view.render_rgb(&image, None));
+            // A machine on which decoding fails simply gets a different digest.
+            hasher.update(&resampled.unwrap_or_default());
         }
     }
     hasher
 }
 
-/// The pixels of a damaged JPEG file whose coefficients overflow: libjpeg's SIMD code clamps them,
-/// and its plain C, which a build without nasm has, wraps around.
+/// Decodes a damaged JPEG whose coefficients overflow. libjpeg's SIMD code clamps them, while the
+/// plain C code used in builds without nasm wraps around.
 fn pixels_of_damaged_jpeg(image: &RgbImage) -> Option<Vec<u8>> {
     const QUANTISATION_TABLE: [u8; 2] = [0xff, 0xdb];
     const TABLE_HEADER_BYTES: usize = 5;

@@ -1,4 +1,5 @@
-//! An image with all its bands and levels, and what `[data.pixels]` makes of it.
+//! Images with all their bands and full bit depth, and their conversion to network channels
+//! according to `[data.pixels]`.
 
 use convoy_common::spec::{Colour, PixelsSpec};
 use image::{DynamicImage, RgbImage};
@@ -6,27 +7,28 @@ use image::{DynamicImage, RgbImage};
 use super::limits;
 
 /// Floats beyond this mark missing data, as NaN does.
-const MAX_MEASURED: f32 = 1e30;
-/// Values are kept up to so many times the range, so that a wrong range can't overflow a network.
+const NO_DATA_THRESHOLD: f32 = 1e30;
+/// Scaled values are clamped to this magnitude, so that a wrong value range can't overflow a
+/// network.
 const MAX_LEVEL: f64 = 1_000.0;
-/// ITU-R 601-2, as for 8 bits.
+/// ITU-R 601-2 luma weights, also used for 8-bit images.
 const LUMA: [f32; 3] = [0.299, 0.587, 0.114];
 
-/// The values of a file as they are stored.
+/// An image's pixel values as stored in its file.
 pub(super) struct Raster {
     /// Width and height.
     pub(super) size: (u32, u32),
-    /// Alpha counts.
+    /// The number of bands, including alpha.
     pub(super) bands: usize,
-    /// Row by row, pixel by pixel, band by band.
+    /// Row-major, with interleaved bands (HWC).
     pub(super) values: Vec<f32>,
     pub(super) depth: Depth,
     pub(super) alpha: Alpha,
-    /// Unless it is empty, the values are indexes into it.
+    /// If not empty, `values` are indexes into this palette.
     pub(super) palette: Vec<[u8; 3]>,
 }
 
-/// The type of a file's values, with its bits.
+/// The numeric type and bit width of a file's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Depth {
     Unsigned(u32),
@@ -34,7 +36,7 @@ pub(super) enum Depth {
     Float(u32),
 }
 
-/// What the last band is.
+/// Whether the last band is alpha, and of which kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Alpha {
     None,
@@ -42,11 +44,11 @@ pub(super) enum Alpha {
     Premultiplied,
 }
 
-/// An image in the channels of a network.
+/// An image converted to a network's input channels.
 pub(super) struct Planes {
     /// Width and height.
     pub(super) size: (u32, u32),
-    /// Channel by channel, row by row; 0 is black and 1 white.
+    /// Planar (CHW); 0 is black and 1 is white.
     pub(super) values: Vec<f32>,
 }
 
@@ -56,7 +58,7 @@ impl Depth {
         bits
     }
 
-    /// Black and white, where nobody says otherwise.
+    /// The default values of black and white.
     pub(super) fn range(self) -> [f64; 2] {
         let levels = (1_u128 << self.bits()) as f64;
         match self {
@@ -67,9 +69,9 @@ impl Depth {
     }
 }
 
-/// Whether a value is not a mark of missing data.
-pub(super) fn is_measured(value: f32) -> bool {
-    value.abs() < MAX_MEASURED
+/// Whether `value` is real data rather than a no-data marker.
+pub(super) fn has_data(value: f32) -> bool {
+    value.abs() < NO_DATA_THRESHOLD
 }
 
 impl Raster {
@@ -112,8 +114,8 @@ impl Raster {
         })
     }
 
-    /// With colours in place of indexes.
-    pub(super) fn without_palette(self) -> Result<Self, String> {
+    /// Replaces palette indexes with RGB colours.
+    pub(super) fn expand_palette(self) -> Result<Self, String> {
         if self.palette.is_empty() {
             return Ok(self);
         }
@@ -133,8 +135,8 @@ impl Raster {
         })
     }
 
-    /// Turned and mirrored as an Exif orientation says.
-    pub(super) fn upright(self, orientation: u64) -> Self {
+    /// Rotates and mirrors the image according to an EXIF orientation.
+    pub(super) fn apply_orientation(self, orientation: u64) -> Self {
         if !(2..=8).contains(&orientation) {
             return self;
         }
@@ -168,23 +170,24 @@ impl Raster {
         }
     }
 
-    /// The bands that are not alpha.
+    /// The number of bands, excluding alpha.
     pub(super) fn colour_bands(&self) -> usize {
         self.bands - usize::from(self.alpha != Alpha::None)
     }
 
-    /// From 0 for a transparent pixel to 1.
+    /// From 0 (transparent) to 1 (opaque).
     pub(super) fn opacity(&self, pixel: &[f32]) -> f32 {
         match (self.alpha, pixel.last()) {
-            (Alpha::Straight | Alpha::Premultiplied, Some(alpha)) if is_measured(*alpha) => {
+            (Alpha::Straight | Alpha::Premultiplied, Some(alpha)) if has_data(*alpha) => {
                 (alpha / self.depth.range()[1] as f32).clamp(0.0, 1.0)
             }
             _ => 1.0,
         }
     }
 
-    /// Without `spec.bands`, one channel is grey and three are red, green and blue.
-    pub(super) fn planes(&self, spec: &PixelsSpec, channels: usize) -> Result<Planes, String> {
+    /// Converts to `channels` planes. Without `spec.bands`, one channel means grey and three mean
+    /// RGB.
+    pub(super) fn to_planes(&self, spec: &PixelsSpec, channels: usize) -> Result<Planes, String> {
         let mut bands = Vec::from_iter(spec.bands.iter().map(|band| usize::from(*band)));
         if let Some(band) = bands.iter().find(|band| !(1..=self.bands).contains(*band)) {
             return Err(format!(
@@ -205,13 +208,13 @@ impl Raster {
             self.push_plane(&mut values, band - 1, channel, spec);
         }
         if bands.len() > channels {
-            let plane = values.len() / 3;
-            let grey = |at: usize| {
+            let plane_len = values.len() / 3;
+            let grey = |offset: usize| {
                 (0..3)
-                    .map(|part| LUMA[part] * values[part * plane + at])
+                    .map(|component| LUMA[component] * values[component * plane_len + offset])
                     .sum()
             };
-            values = (0..plane).map(grey).collect();
+            values = (0..plane_len).map(grey).collect();
         }
         let size = self.size;
         Ok(Planes { size, values })
@@ -223,7 +226,7 @@ impl Raster {
             .value_range
             .filter(|_| is_colour && self.depth.bits() > 8);
         let [black, white] = range.unwrap_or(self.depth.range());
-        let level = |value: f32| match is_measured(value) {
+        let level = |value: f32| match has_data(value) {
             true => {
                 ((f64::from(value) - black) / (white - black)).clamp(-MAX_LEVEL, MAX_LEVEL) as f32
             }
@@ -231,14 +234,14 @@ impl Raster {
         };
         let background = spec.background.as_ref().and_then(Colour::rgb);
         let background = background.filter(|_| is_colour && self.alpha != Alpha::None);
-        let part = if self.colour_bands() < 3 {
+        let component = if self.colour_bands() < 3 {
             channel
         } else {
             band
         };
-        let behind = background.map(|colour| f32::from(colour[part % 3]) / 255.0);
+        let background_level = background.map(|colour| f32::from(colour[component % 3]) / 255.0);
         values.extend(self.values.chunks_exact(self.bands).map(|pixel| {
-            let Some(behind) = behind else {
+            let Some(background_level) = background_level else {
                 return level(pixel[band]);
             };
             let opacity = self.opacity(pixel);
@@ -247,24 +250,25 @@ impl Raster {
             } else {
                 opacity
             };
-            weight * level(pixel[band]) + (1.0 - opacity) * behind
+            weight * level(pixel[band]) + (1.0 - opacity) * background_level
         }));
     }
 }
 
 impl Planes {
-    /// The first three channels, or the first as grey, in 8 bits.
+    /// Converts the first three channels to 8-bit RGB. With fewer channels, the first is used as
+    /// grey.
     pub(super) fn to_rgb(&self) -> RgbImage {
         let (width, height) = self.size;
-        let plane = width as usize * height as usize;
-        let step = if self.values.len() < 3 * plane {
+        let plane_len = width as usize * height as usize;
+        let step = if self.values.len() < 3 * plane_len {
             0
         } else {
-            plane
+            plane_len
         };
         RgbImage::from_fn(width, height, |x, y| {
-            let at = y as usize * width as usize + x as usize;
-            let byte = |colour: usize| (255.0 * self.values[colour * step + at]).round() as u8;
+            let offset = y as usize * width as usize + x as usize;
+            let byte = |colour: usize| (255.0 * self.values[colour * step + offset]).round() as u8;
             [0, 1, 2].map(byte).into()
         })
     }

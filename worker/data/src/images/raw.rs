@@ -1,4 +1,4 @@
-//! IDX and CIFAR images on their way through the augmentation pipeline.
+//! Runs datasets of raw pixels (IDX and CIFAR) through the augmentation pipeline.
 
 use std::sync::Arc;
 
@@ -6,25 +6,25 @@ use convoy_common::spec::AugmentSpec;
 
 use super::view::View;
 use crate::dataset::{Dataset, ImageShape, Sample};
-use crate::draws::Draws;
 use crate::error::DataError;
+use crate::sample_rng::SampleRng;
 
-struct Augmented {
+struct AugmentedDataset {
     raw: Arc<dyn Dataset>,
     view: View,
 }
 
-/// A training split of raw pixels with `augment` applied. With crop and flip alone it is `raw`
-/// itself, whose bytes go straight from the mapped file to [`Transform`](crate::Transform).
-pub(crate) fn augmented(raw: Arc<dyn Dataset>, augment: &AugmentSpec) -> Arc<dyn Dataset> {
+/// Wraps a training split so that `augment` is applied. If that only crops and flips, returns `raw`
+/// unchanged: its bytes go straight from the mapped file to [`Transform`](crate::Transform).
+pub(crate) fn with_augmentation(raw: Arc<dyn Dataset>, augment: &AugmentSpec) -> Arc<dyn Dataset> {
     if !augment.needs_pipeline() {
         return raw;
     }
     let view = View::raw(raw.shape(), augment.clone());
-    Arc::new(Augmented { raw, view })
+    Arc::new(AugmentedDataset { raw, view })
 }
 
-impl Dataset for Augmented {
+impl Dataset for AugmentedDataset {
     fn len(&self) -> usize {
         self.raw.len()
     }
@@ -37,12 +37,12 @@ impl Dataset for Augmented {
         self.raw.classes()
     }
 
-    fn get(&self, index: usize, draws: Option<Draws>) -> Result<Sample<'_>, DataError> {
+    fn get(&self, index: usize, rng: Option<SampleRng>) -> Result<Sample<'_>, DataError> {
         let mut sample = self.raw.get(index, None)?;
-        if let Some(draws) = draws {
+        if let Some(rng) = rng {
             sample.pixels = self
                 .view
-                .of_planes(&sample.pixels.to_bytes(), &draws)
+                .render_planes(&sample.pixels.to_bytes(), &rng)
                 .into();
         }
         Ok(sample)

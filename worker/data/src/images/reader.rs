@@ -1,4 +1,4 @@
-//! Image files for a model that was trained.
+//! Finds and preprocesses image files as input for a trained model.
 
 use std::path::{Path, PathBuf};
 
@@ -6,9 +6,9 @@ use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec, Interpolation, MasksS
 use convoy_common::trained::ImageInput;
 
 use super::error::ImagesError;
-use super::located::Located;
+use super::resolved::ResolvedSpec;
 use super::view::View;
-use super::{classified, decode, folders};
+use super::{decode, folders, read_classified};
 use crate::batch::Split;
 use crate::dataset::ImageShape;
 use crate::error::DataError;
@@ -16,7 +16,8 @@ use crate::files::Files;
 use crate::normalisation;
 use crate::transform::Transform;
 
-/// What a model that is trained on these images takes; none for images that are no squares.
+/// The preprocessing that a model trained on this data expects. Returns `None` for IDX or CIFAR
+/// images that are not square.
 #[must_use]
 pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
     let (size, resize, interpolation) = match &spec.files {
@@ -46,21 +47,21 @@ pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
     })
 }
 
-/// Reads image files as a model takes them.
+/// Reads image files and preprocesses them for a model.
 pub struct ImageReader {
     view: View,
     transform: Transform,
-    /// An image in an archive is named as if that were a folder.
+    /// Treats archives as folders, so a path can point into an archive.
     files: Files,
 }
 
 impl ImageReader {
-    /// For a model that takes this.
+    /// Creates a reader for a model that expects `input`.
     ///
     /// # Errors
-    /// If it has no usable mean and deviation for each channel.
+    /// If `input` lacks a valid mean and standard deviation for each channel.
     pub fn new(input: &ImageInput) -> Result<Self, DataError> {
-        let view = View::plain(input);
+        let view = View::for_inference(input);
         let transform = Transform::evaluation(view.shape(), &input.mean, &input.std)?;
         Ok(Self {
             view,
@@ -69,28 +70,28 @@ impl ImageReader {
         })
     }
 
-    /// Of what [`ImageReader::read`] gives.
+    /// The shape of the images that [`ImageReader::read`] returns.
     #[must_use]
     pub fn shape(&self) -> ImageShape {
         self.view.shape()
     }
 
-    /// The values of an image, plane by plane.
+    /// Returns the normalised values of an image in CHW order.
     ///
     /// # Errors
-    /// Why the file can't be read, or is no image.
+    /// If the file can't be read or is not an image.
     pub fn read(&self, path: &Path) -> Result<Vec<f32>, String> {
         let bytes = self.files.scope(|| decode::read(path));
         let bytes = bytes.map_err(|error| error.to_string())?;
-        let pixels = self.view.of_file(&bytes, None)?;
+        let pixels = self.view.render_file(&bytes, None)?;
         Ok(self.transform.normalised(&pixels))
     }
 }
 
-/// All image files that `path` names: itself, or those in a folder and below it, by name.
+/// Returns `path` if it is a file, or else all images under that folder, sorted by name.
 ///
 /// # Errors
-/// If there is nothing, or a folder can't be read.
+/// If `path` does not exist or a folder can't be read.
 pub fn image_files(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     if path.is_dir() {
         let images = folders::images_within(path)?;
@@ -108,15 +109,15 @@ pub fn image_files(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
 /// The images of a split of `spec`, with the indexes of their classes.
 ///
 /// # Errors
-/// If they can't be found, or are of other classes.
+/// If the images can't be found, or one has a class that is not in `classes`.
 pub fn labelled_images(
     spec: &ImagesSpec,
     split: Split,
     classes: &[String],
 ) -> Result<Vec<(PathBuf, u32)>, ImagesError> {
-    let located = Located::new(spec)?;
-    let (files, _) = classified(&located, split, Some(classes))?;
-    let (files, _) = files.split(located.foreign_shares(split));
+    let resolved = ResolvedSpec::new(spec)?;
+    let (files, _) = read_classified(&resolved, split, Some(classes))?;
+    let (files, _) = files.split(resolved.held_out_shares(split));
     let images = (0..files.len()).map(|index| (files.path(index), files.label(index)));
     Ok(images.collect())
 }

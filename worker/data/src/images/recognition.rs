@@ -1,17 +1,19 @@
-//! Finds out how a dataset is laid out, and writes that down as the keys of a spec.
+//! Detects the layout of a dataset and produces the spec keys needed to read it.
 //!
-//! Every layout looks at the same [`Survey`] and reports the [`Part`]s that it finds. Parts are
-//! joined into readings by the splits that their names say. One reading must be the most plausible.
+//! Each layout inspects the same file listing ([`Survey`]) and reports the sets of labelled images
+//! that it finds ([`DatasetPart`]). Parts are combined into interpretations of the whole dataset,
+//! using the split names in their paths. Recognition succeeds if one interpretation is clearly
+//! best.
 //!
-//! **Invariant:** only commands guess. Workers read what the keys say.
+//! **Invariant:** only CLI commands guess. Workers follow the spec.
 
 mod choice;
 mod class_names;
 mod conversion;
+mod interpretations;
 mod lists;
 pub(crate) mod names;
 mod part;
-mod readings;
 mod survey;
 mod task;
 
@@ -20,83 +22,82 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::{DataLayout, ImagesSpec, LabelsSpec, SplitFolders, is_remote};
 use convoy_common::task::Task;
 
-use self::choice::{Refusal, choose};
-use self::names::{Role, written};
-use self::readings::Reading;
+use self::choice::{ChoiceError, choose};
+use self::interpretations::Interpretation;
+use self::names::{SplitRole, path_or_dot};
 use super::error::ImagesError;
 use super::folders::has_extension;
 use super::layouts::{
     self, class_folders, coco, cvat, label_studio, paired, parquet, table, webdataset,
 };
-use super::located::{check_archive, local};
 use super::lookup::parent;
+use super::resolved::{check_archive, ensure_local};
 use super::sources::{self, Source};
 use crate::files::{self, Files};
 
 pub use part::LabelKind;
-pub(crate) use part::{Content, Fit, Part, Spread, spread};
+pub(crate) use part::{AnnotationContent, DatasetPart, StreamSampler, TaskFit, sample_evenly};
 pub(crate) use survey::Survey;
-pub use task::TaskData;
+pub use task::TaskStats;
 
-/// Beside fewer loose images, archives are the data.
+/// With fewer loose images than this, the archives in the folder are searched too.
 const MAX_STRAY_IMAGES: usize = 10;
-/// Annotations lie so far below their dataset: `ImageSets/Main/train.txt`.
+/// Maximum depth of an annotation file in its dataset, as in `ImageSets/Main/train.txt`.
 const MAX_LEVELS_UP: usize = 3;
 
-/// What the user has decided among several readings.
+/// The user's flags for choosing among several interpretations of a dataset.
 #[derive(Clone, Debug, Default)]
-pub struct Choices {
-    /// The layout.
+pub struct LayoutChoices {
     pub layout: Option<DataLayout>,
     /// The file or folder with the training labels.
     pub labels: Option<PathBuf>,
     /// The columns of the main target.
     pub columns: Vec<String>,
-    /// A named split stands alone, even the training split.
+    /// Use only the split that the user named, even if it is the training split.
     pub is_exact: bool,
 }
 
-/// How a dataset is read.
+/// The result of layout recognition.
 #[derive(Clone, Debug)]
-pub struct Recognised {
-    /// Its keys; a test split only if the data have one.
+pub struct RecognisedDataset {
+    /// The spec for reading the dataset. It has a test split only if the dataset does.
     pub images: ImagesSpec,
-    /// What shows that it is so, as a sentence.
+    /// A sentence that explains why this layout was chosen.
     pub evidence: String,
     /// Guesses that the user should check.
     pub notes: Vec<String>,
-    /// Whether `train` is called a training split, within what the user named.
+    /// Whether `images.train` was found inside the user's path and is named like a training split.
     pub is_training_split: bool,
-    /// Of its mask files, if the task did not say how many classes there are.
-    mask_count: Option<conversion::MaskCount>,
+    /// The classes counted in the mask files, if the task did not give their number.
+    mask_count: Option<conversion::MaskClassCount>,
 }
 
 impl Files {
-    /// Finds the layout of the data at `path`: a folder, an archive, an annotation file, a pattern
-    /// or an address.
+    /// Detects the layout of the data at `path`: a folder, archive, annotation file, pattern or
+    /// URL.
     ///
     /// # Errors
-    /// If no reading gives what the network takes, or several do.
+    /// If no interpretation provides the task's inputs and targets, or several do.
     pub fn recognise(
         &self,
         path: &Path,
         task: &Task,
-        choices: &Choices,
-    ) -> Result<Recognised, ImagesError> {
+        choices: &LayoutChoices,
+    ) -> Result<RecognisedDataset, ImagesError> {
         let files = self.clone().with_archives(true).strict(true);
-        let local = local(path, &files)?;
+        let local = ensure_local(path, &files)?;
         files.scope(|| recognise(path, &local, task, choices))
     }
 }
 
-/// `local` is where the files of `path` lie.
+/// `local` is the local copy of `path`, or `path` itself if nothing was downloaded.
 fn recognise(
     path: &Path,
     local: &Path,
     task: &Task,
-    choices: &Choices,
-) -> Result<Recognised, ImagesError> {
-    let alone = |layout, evidence: &str| Recognised {
+    choices: &LayoutChoices,
+) -> Result<RecognisedDataset, ImagesError> {
+    let single_split = |layout, evidence: &str| RecognisedDataset {
         images: ImagesSpec {
             layout: Some(layout),
             ..ImagesSpec::new(path.to_path_buf(), None)
@@ -107,113 +108,117 @@ fn recognise(
         mask_count: None,
     };
     if let Some(layout) =
-        packed(local)?.filter(|layout| choices.layout.is_none_or(|own| own == *layout))
+        packed_layout(local)?.filter(|layout| choices.layout.is_none_or(|chosen| chosen == *layout))
     {
         if layout == DataLayout::Parquet
             && let Source::Tables(tables) = sources::find("the data", local)?
-            && parquet::hold_images(&tables)
+            && parquet::have_embedded_images(&tables)
         {
-            return of_parquet(path, local, &tables, task, choices);
+            return recognise_parquet(path, local, &tables, task, choices);
         }
-        return Ok(alone(layout, "it holds images with their labels"));
+        return Ok(single_split(layout, "it holds images with their labels"));
     }
     check_archive(local)?;
-    let mut refusal = None;
-    for root in roots(local, is_remote(path)) {
-        let named = local
+    let mut error = None;
+    for root in candidate_roots(local, is_remote(path)) {
+        let named_path = local
             .strip_prefix(&root)
             .ok()
-            .filter(|named| *named != Path::new(""));
-        let mut survey = Survey::new(&root, named.map(Path::to_path_buf), task, choices)?;
-        let parts = parts(&mut survey)?;
+            .filter(|named_path| *named_path != Path::new(""));
+        let mut survey = Survey::new(&root, named_path.map(Path::to_path_buf), task, choices)?;
+        let parts = find_parts(&mut survey)?;
         let reason = match choose(&survey, parts) {
-            Ok(reading) => return described(&survey, reading, path, local),
-            Err(Refusal::Nothing(reason)) => reason,
-            Err(refusal) => return Err(refusal.into_error(path)),
+            Ok(interpretation) => return build_result(&survey, interpretation, path, local),
+            Err(ChoiceError::NotFound(reason)) => reason,
+            Err(error) => return Err(error.into_error(path)),
         };
-        refusal.get_or_insert(reason);
-        let may_be_more = match files::is_file(local) {
+        error.get_or_insert(reason);
+        let try_parent = match files::is_file(local) {
             true => survey.images.is_empty(),
-            false => root.ancestors().take(2).any(paired::is_of_images),
+            false => root.ancestors().take(2).any(paired::is_image_folder),
         };
-        if !may_be_more {
+        if !try_parent {
             break;
         }
     }
-    // A list of images or a single one, whose labels lie where they usually do.
+    // Fall back to a list of images whose labels are in their conventional location.
     if files::is_file(local) && !task.is_classifier && has_extension(local, &["txt"]) {
-        let (layout, _) = layouts::implied("the data", local, task)?;
-        return Ok(alone(layout, "it lists images"));
+        let (layout, _) = layouts::implied_layout("the data", local, task)?;
+        return Ok(single_split(layout, "it lists images"));
     }
-    Err(Refusal::Nothing(refusal.unwrap_or_default()).into_error(path))
+    Err(ChoiceError::NotFound(error.unwrap_or_default()).into_error(path))
 }
 
-/// Of one Parquet file with images, or a pattern of them.
-fn of_parquet(
+/// Recognises a Parquet file with embedded images, or a pattern that matches several.
+fn recognise_parquet(
     path: &Path,
     local: &Path,
     tables: &[PathBuf],
     task: &Task,
-    choices: &Choices,
-) -> Result<Recognised, ImagesError> {
+    choices: &LayoutChoices,
+) -> Result<RecognisedDataset, ImagesError> {
     let name = Path::new(local.file_name().unwrap_or_default());
-    let survey = Survey::unlisted(parent(local), Some(name.into()), task, choices);
+    let survey = Survey::without_listing(parent(local), Some(name.into()), task, choices);
     let shards = Vec::from_iter(tables.iter().map(|table| survey.relative(table)));
-    let whole = Part {
+    let template = DatasetPart {
         role: None,
-        ..Part::new(DataLayout::Parquet, name, Fit::Named)
+        ..DatasetPart::new(DataLayout::Parquet, name, TaskFit::Named)
     };
-    let reading = choose(&survey, table::embedded_parts(&survey, &whole, &shards));
-    described(
+    let interpretation = choose(&survey, table::embedded_parts(&survey, &template, &shards));
+    build_result(
         &survey,
-        reading.map_err(|refusal| refusal.into_error(path))?,
+        interpretation.map_err(|error| error.into_error(path))?,
         path,
         local,
     )
 }
 
-/// The layout of a pattern, or of one file that holds images with their labels.
-fn packed(path: &Path) -> Result<Option<DataLayout>, ImagesError> {
-    let plain = Files::current().with_archives(false);
-    if plain.scope(|| files::is_dir(path)) {
+/// The layout, if `path` is a shard pattern or a single file that holds both images and labels.
+fn packed_layout(path: &Path) -> Result<Option<DataLayout>, ImagesError> {
+    let plain_files = Files::current().with_archives(false);
+    if plain_files.scope(|| files::is_dir(path)) {
         return Ok(None);
     }
-    Ok(match plain.scope(|| sources::find("the data", path))? {
-        Source::Shards(archives)
-            if !path.is_file()
-                || !has_extension(path, &["tar"])
-                || webdataset::are_shards(&archives) =>
-        {
-            Some(DataLayout::Webdataset)
-        }
-        Source::Tables(tables) if !path.is_file() || parquet::hold_images(&tables) => {
-            Some(DataLayout::Parquet)
-        }
-        Source::Shards(_) | Source::Tables(_) | Source::Folders(_) | Source::Manifest(_) => None,
-    })
+    Ok(
+        match plain_files.scope(|| sources::find("the data", path))? {
+            Source::Shards(archives)
+                if !path.is_file()
+                    || !has_extension(path, &["tar"])
+                    || webdataset::are_shards(&archives) =>
+            {
+                Some(DataLayout::Webdataset)
+            }
+            Source::Tables(tables) if !path.is_file() || parquet::have_embedded_images(&tables) => {
+                Some(DataLayout::Parquet)
+            }
+            Source::Shards(_) | Source::Tables(_) | Source::Folders(_) | Source::Manifest(_) => {
+                None
+            }
+        },
+    )
 }
 
 /// The folders that may hold the whole dataset, the nearest first.
-fn roots(path: &Path, is_download: bool) -> Vec<PathBuf> {
+fn candidate_roots(path: &Path, is_download: bool) -> Vec<PathBuf> {
     let first = if files::is_dir(path) {
         path
     } else {
         parent(path)
     };
     let levels = if is_download { 1 } else { MAX_LEVELS_UP };
-    let is_top = |above: &&Path| above.has_root() && above.parent().is_none();
+    let is_filesystem_root = |ancestor: &&Path| ancestor.has_root() && ancestor.parent().is_none();
     first
         .ancestors()
         .take(levels)
-        .filter(|above| !is_top(above) || *above == first)
+        .filter(|ancestor| !is_filesystem_root(ancestor) || *ancestor == first)
         .map(Path::to_path_buf)
         .collect()
 }
 
-fn parts(survey: &mut Survey<'_>) -> Result<Vec<Part>, ImagesError> {
+fn find_parts(survey: &mut Survey<'_>) -> Result<Vec<DatasetPart>, ImagesError> {
     let mut parts = [webdataset::recognise(survey), parquet::recognise(survey)].concat();
     if parts.is_empty() && survey.images.len() < MAX_STRAY_IMAGES {
-        survey.enter_archives()?;
+        survey.expand_archives()?;
     }
     let layouts = [
         table::recognise,
@@ -228,60 +233,64 @@ fn parts(survey: &mut Survey<'_>) -> Result<Vec<Part>, ImagesError> {
     Ok(parts)
 }
 
-/// The keys of a reading. `path` is what the user named, and `local` where that lies.
-fn described(
+/// Turns the chosen interpretation into a spec. `path` is the user's path and `local` its local
+/// copy.
+fn build_result(
     survey: &Survey<'_>,
-    reading: Reading,
+    interpretation: Interpretation,
     path: &Path,
     local: &Path,
-) -> Result<Recognised, ImagesError> {
-    let (mut images, train) = (paths_and_keys(&reading), reading.train);
+) -> Result<RecognisedDataset, ImagesError> {
+    let (mut images, train) = (to_images_spec(&interpretation), interpretation.train);
     images.root = Some(match local == survey.root {
         true => path.to_path_buf(),
-        false => written(&survey.root),
+        false => path_or_dot(&survey.root),
     });
     let mut notes = [train.notes.clone(), survey.notes.take()].concat();
     let classes = class_names::find(survey, &train, &mut notes);
     images.labels.class_names = classes.as_ref().map(|(path, _)| path.clone());
-    let located = |files: &[PathBuf]| files.iter().map(|file| survey.root.join(file)).collect();
-    let examples = conversion::Examples {
-        images: located(&train.examples),
-        masks: located(&train.masks),
+    let join_root = |files: &[PathBuf]| files.iter().map(|file| survey.root.join(file)).collect();
+    let example_files = conversion::ExampleFiles {
+        images: join_root(&train.examples),
+        masks: join_root(&train.masks),
         classes: classes.as_ref().map(|(_, list)| list),
     };
-    let mask_count = conversion::suggest(&examples, survey.task, &mut images, &mut notes);
-    let is_training_split = survey.named.is_none() && train.role.is_some_and(Role::is_training);
+    let mask_class_count =
+        conversion::suggest(&example_files, survey.task, &mut images, &mut notes);
+    let is_training_split =
+        survey.named_path.is_none() && train.role.is_some_and(SplitRole::is_training);
     let is_parquet_file = train.layout == DataLayout::Parquet && !files::is_dir(local);
-    if (is_remote(path) || is_parquet_file) && survey.named.is_some() {
-        // Nothing beside the table and its images belongs to the data.
+    if (is_remote(path) || is_parquet_file) && survey.named_path.is_some() {
+        // Only the table and its images belong to the dataset, not the rest of the folder.
         images.test = images.test.map(|_| path.into());
         (images.root, images.train, images.folders) = (None, path.into(), Box::default());
         images.validation = images.validation.map(|_| path.into());
     }
-    Ok(Recognised {
+    Ok(RecognisedDataset {
         images,
         evidence: train.evidence,
         notes,
         is_training_split,
-        mask_count,
+        mask_count: mask_class_count,
     })
 }
 
-/// Without a test split, the validation split takes its place.
-fn paths_and_keys(reading: &Reading) -> ImagesSpec {
-    let mut parts = Vec::from_iter(reading.parts());
-    parts[1..].sort_by_key(|part| part.role != Some(Role::Test));
-    let path = |index: usize| parts.get(index).map(|part| written(&part.path));
+/// If there is no test split, the validation split is used as the test split.
+fn to_images_spec(interpretation: &Interpretation) -> ImagesSpec {
+    let mut parts = Vec::from_iter(interpretation.parts());
+    parts[1..].sort_by_key(|part| part.role != Some(SplitRole::Test));
+    let path = |index: usize| parts.get(index).map(|part| path_or_dot(&part.path));
     let subset = |index: usize| parts.get(index).and_then(|part| part.subset.clone());
     let folders = |index: usize| SplitFolders {
         images: parts
             .get(index)
-            .and_then(|part| part.images.as_deref().map(written)),
+            .and_then(|part| part.images.as_deref().map(path_or_dot)),
         labels: parts
             .get(index)
-            .and_then(|part| part.labels.as_deref().map(written)),
+            .and_then(|part| part.labels.as_deref().map(path_or_dot)),
     };
-    // With class folders, the keys are those of the table of another split.
+    // If training uses class folders and another split uses a table, keep that table's label
+    // options.
     let other = parts.iter().find(|part| part.layout != parts[0].layout);
     ImagesSpec {
         layout: Some(parts[0].layout),
@@ -291,8 +300,8 @@ fn paths_and_keys(reading: &Reading) -> ImagesSpec {
             train_subset: subset(0),
             test_subset: subset(1),
             validation_subset: subset(2),
-            ..other.unwrap_or(&parts[0]).keys.clone()
+            ..other.unwrap_or(&parts[0]).labels_spec.clone()
         }),
-        ..ImagesSpec::new(written(&parts[0].path), path(1))
+        ..ImagesSpec::new(path_or_dot(&parts[0].path), path(1))
     }
 }

@@ -1,4 +1,5 @@
-//! Images in buckets and on web servers: which files an address means.
+//! Resolves the address of a dataset in a bucket or on a web server to the list of files to
+//! download.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -8,38 +9,38 @@ use std::path::{Path, PathBuf};
 use convoy_stores::{Environment, Remote, RemoteFile, StoreError, file_name, relative_name};
 
 use super::error::ImagesError;
-use super::folders::{has_extension, is_image, is_left_behind};
+use super::folders::{has_extension, is_image, is_junk_name};
 use super::layouts::{parquet, webdataset};
-use super::sheet::{self, FILES, Sheet};
+use super::sheet::{self, FILE_COLUMNS, Sheet};
 use super::sources;
-use super::unused::LABEL_FILES;
+use super::unused::LABEL_EXTENSIONS;
 use crate::files::archive::Format;
 
 /// A Parquet file ends with the length of its footer and four magic bytes.
 const PARQUET_TAIL_BYTES: u64 = 8;
 
-/// The files that an address in `data.train`, `data.test` or `data.validation` means.
+/// The files that an address in `data.train`, `data.test` or `data.validation` refers to.
 #[derive(Debug)]
 pub struct RemoteFiles {
-    /// The folder that holds them.
+    /// The remote folder that contains the files.
     pub remote: Remote,
-    /// Sorted by name. Those that a manifest lists have no size and version unless their bucket
-    /// can be listed, and may turn out to be missing.
+    /// Sorted by name. Files from a manifest have no size or version unless their bucket can be
+    /// listed, and may turn out to be missing.
     pub files: Vec<RemoteFile>,
     /// The file name or pattern to open in a copy of the folder; empty for the folder itself.
     pub entry: String,
 }
 
-/// Finds the files of an address. Nothing is downloaded but a manifest, or the footer of a Parquet
-/// file, which shows whether it is one.
+/// Lists the files at `address`. Downloads only a manifest (a table of file names), or a Parquet
+/// footer to check whether the file is a manifest.
 ///
 /// # Errors
-/// If the address can't be read, names no file, or names a manifest that is wrong.
+/// If the address can't be read, matches no file, or points to an invalid manifest.
 pub fn remote_files(address: &str) -> Result<RemoteFiles, ImagesError> {
     remote_files_with(address, &Environment::from_process())
 }
 
-/// [`remote_files`] with other variables than those of this process.
+/// Like [`remote_files`], with explicit environment variables.
 ///
 /// # Errors
 /// As [`remote_files`].
@@ -48,21 +49,25 @@ pub fn remote_files_with(
     environment: &Environment,
 ) -> Result<RemoteFiles, ImagesError> {
     let name = file_name(address)?;
-    let numbered = sources::numbered(&name);
+    let range_names = sources::expand_range(&name);
     let is_zip = Format::from_path(Path::new(&name)) == Some(Format::Zip);
     let is_file = sources::is_manifest(&name) || sources::is_packed(&name) || is_zip;
-    let (remote, entry) = match numbered.is_some() || name.contains('*') || is_file {
+    let (remote, entry) = match range_names.is_some() || name.contains('*') || is_file {
         true => (
             Remote::open_parent_with(address, environment)?,
             relative_name(&name)?,
         ),
         false => (Remote::open_with(address, environment)?, String::new()),
     };
-    let mut files = match (numbered, entry.split_once('*')) {
-        (Some(names), _) => with_classes(&remote, remote.stat_all(&names.collect::<Vec<_>>())?)?,
-        (None, Some((start, _))) => with_classes(&remote, listed(&remote, start, &entry)?)?,
-        (None, None) if is_file => one_file(&remote, remote.stat(&entry)?)?,
-        (None, None) => listed(&remote, "", &entry)?,
+    let mut files = match (range_names, entry.split_once('*')) {
+        (Some(names), _) => {
+            add_classes_file(&remote, remote.stat_all(&names.collect::<Vec<_>>())?)?
+        }
+        (None, Some((prefix, _))) => {
+            add_classes_file(&remote, list_matching(&remote, prefix, &entry)?)?
+        }
+        (None, None) if is_file => expand_file(&remote, remote.stat(&entry)?)?,
+        (None, None) => list_matching(&remote, "", &entry)?,
     };
     files.sort_by(|a, b| a.name.cmp(&b.name));
     files.dedup_by(|a, b| a.name == b.name);
@@ -73,12 +78,16 @@ pub fn remote_files_with(
     })
 }
 
-/// The files of a folder or a pattern, whose names all begin with `start`.
-fn listed(remote: &Remote, start: &str, entry: &str) -> Result<Vec<RemoteFile>, StoreError> {
-    let mut files = remote.list_starting_with(start)?;
-    // Beside loose images, a zip archive is what they were unpacked from.
+/// Lists the files of a folder or pattern. All their names start with `prefix`.
+fn list_matching(
+    remote: &Remote,
+    prefix: &str,
+    entry: &str,
+) -> Result<Vec<RemoteFile>, StoreError> {
+    let mut files = remote.list_starting_with(prefix)?;
+    // A zip archive next to loose images is assumed to be their source, and is skipped.
     let has_images = files.iter().any(|file| is_image(Path::new(&file.name)));
-    files.retain(|file| is_meant(entry, &file.name, has_images));
+    files.retain(|file| is_included(entry, &file.name, has_images));
     if files.is_empty() {
         let address = format!("{}/{entry}", remote.address());
         return Err(StoreError::Missing { address });
@@ -86,25 +95,25 @@ fn listed(remote: &Remote, start: &str, entry: &str) -> Result<Vec<RemoteFile>, 
     Ok(files)
 }
 
-/// Whether a file of a listing belongs to a pattern, or to the folder if `entry` is empty.
-fn is_meant(entry: &str, file: &str, has_images: bool) -> bool {
+/// Whether `file` matches the pattern `entry` or, if `entry` is empty, is a data file.
+fn is_included(entry: &str, file: &str, has_images: bool) -> bool {
     if !entry.is_empty() {
-        return !file.contains('/') && sources::fits(entry, file);
+        return !file.contains('/') && sources::matches_pattern(entry, file);
     }
     let name = file.rsplit('/').next().unwrap_or(file);
     let is_data = is_image(Path::new(file))
         || sources::is_packed(name)
-        || has_extension(Path::new(name), &LABEL_FILES)
+        || has_extension(Path::new(name), &LABEL_EXTENSIONS)
         || (!has_images && has_extension(Path::new(name), &["zip"]));
-    is_data && !file.split('/').any(is_left_behind)
+    is_data && !file.split('/').any(is_junk_name)
 }
 
-/// Adds the names of classes beside shards, which not all have.
-fn with_classes(
+/// Adds the optional class list that is stored next to shards.
+fn add_classes_file(
     remote: &Remote,
     mut files: Vec<RemoteFile>,
 ) -> Result<Vec<RemoteFile>, StoreError> {
-    match remote.stat(webdataset::CLASSES) {
+    match remote.stat(webdataset::CLASSES_FILE) {
         Ok(classes) => files.push(classes),
         // S3 reports a missing file as forbidden to a client that may not list its bucket.
         Err(StoreError::Missing { .. } | StoreError::Forbidden { .. }) => {}
@@ -113,70 +122,73 @@ fn with_classes(
     Ok(files)
 }
 
-/// An archive or a table of images, or a manifest with the files that it lists.
-fn one_file(remote: &Remote, file: RemoteFile) -> Result<Vec<RemoteFile>, ImagesError> {
-    let is_table = has_extension(Path::new(&file.name), &["parquet"]);
-    if !is_table && !sources::is_manifest(&file.name) {
-        return Ok(with_classes(remote, vec![file])?);
+/// Returns a manifest plus the files that it lists, or a shard plus its class list.
+fn expand_file(remote: &Remote, file: RemoteFile) -> Result<Vec<RemoteFile>, ImagesError> {
+    let is_parquet = has_extension(Path::new(&file.name), &["parquet"]);
+    if !is_parquet && !sources::is_manifest(&file.name) {
+        return Ok(add_classes_file(remote, vec![file])?);
     }
     let address = PathBuf::from(format!("{}/{}", remote.address(), file.name));
     let names =
-        manifest_names(remote, &file, is_table).map_err(|error| located(error, &address))?;
+        manifest_names(remote, &file, is_parquet).map_err(|error| with_address(error, &address))?;
     let Some(names) = names else {
-        return Ok(with_classes(remote, vec![file])?);
+        return Ok(add_classes_file(remote, vec![file])?);
     };
     let mut files = vec![file];
     files.extend(remote.describe(&names)?);
     Ok(files)
 }
 
-/// The files that a manifest lists; none if it is a Parquet file with the images in it.
+/// The file names in a manifest. Returns `None` for a Parquet file with embedded images.
 fn manifest_names(
     remote: &Remote,
     file: &RemoteFile,
-    is_table: bool,
+    is_parquet: bool,
 ) -> Result<Option<Vec<String>>, ImagesError> {
-    let ending = file.name.rsplit('.').next().unwrap_or_default();
+    let extension = file.name.rsplit('.').next().unwrap_or_default();
     let copy = tempfile::Builder::new()
-        .suffix(&format!(".{ending}"))
+        .suffix(&format!(".{extension}"))
         .tempfile();
     let copy = copy.map_err(temporary_file_error)?;
-    if let Some(bytes) = file.bytes.filter(|_| is_table) {
+    if let Some(bytes) = file.bytes.filter(|_| is_parquet) {
         copy_footer(remote, file, bytes, copy.as_file())?;
         if !parquet::is_manifest(copy.path())? {
             return Ok(None);
         }
     }
     match copy_from(remote, file, 0, copy.as_file()) {
-        // Its server names no size, and only images make a table so large.
+        // The server reported no size, but a table this large must contain images.
         Err(ImagesError::Store(StoreError::Sink { source, .. }))
-            if is_table && file.bytes.is_none() && source.kind() == io::ErrorKind::FileTooLarge =>
+            if is_parquet
+                && file.bytes.is_none()
+                && source.kind() == io::ErrorKind::FileTooLarge =>
         {
             return Ok(None);
         }
         copied => copied?,
     }
-    if is_table && !parquet::is_manifest(copy.path())? {
+    if is_parquet && !parquet::is_manifest(copy.path())? {
         return Ok(None);
     }
     let (sheet, mut names) = (Sheet::open(copy.path(), true)?, Vec::new());
-    let column = sheet.find_column(&FILES).ok_or_else(|| {
+    let column = sheet.find_column(&FILE_COLUMNS).ok_or_else(|| {
         let reason = format!(
             "there is no column {:?}; the columns are {}; for other columns, name the folder in its bucket, or an archive",
-            FILES[0],
-            super::error::listed(&sheet.header)
+            FILE_COLUMNS[0],
+            super::error::format_names(&sheet.header)
         );
-        super::error::wrong(copy.path(), 1, reason)
+        super::error::line_error(copy.path(), 1, reason)
     })?;
-    sheet.each_row(&mut |_, row| {
-        // Manifests from Windows have other slashes.
+    sheet.for_each_row(&mut |_, row| {
+        // Manifests written on Windows use backslashes.
         names.extend(sheet::scalar(&row[&column]).map(|name| name.replace('\\', "/")));
         Ok(())
     })?;
     Ok(Some(names))
 }
 
-/// Writes the footer of a Parquet file of so many `bytes` to the same offset of a sparse `copy`.
+/// Copies the footer of a Parquet file of length `bytes` to the same offset in the sparse file
+/// `copy`.
 fn copy_footer(
     remote: &Remote,
     file: &RemoteFile,
@@ -192,7 +204,7 @@ fn copy_footer(
         .map_err(temporary_file_error)?;
     match tail.checked_sub(u32::from_le_bytes(length).into()) {
         Some(footer) => copy_from(remote, file, footer, copy),
-        // The reader says what is wrong with it.
+        // The Parquet reader will report the invalid footer.
         None => Ok(()),
     }
 }
@@ -205,20 +217,20 @@ fn copy_from(
 ) -> Result<(), ImagesError> {
     copy.seek(SeekFrom::Start(offset))
         .map_err(temporary_file_error)?;
-    let mut sink = Limited {
+    let mut sink = LimitedWriter {
         file: copy,
         bytes_left: sheet::MAX_BYTES,
     };
     Ok(remote.read(file, offset, &mut sink)?)
 }
 
-/// Takes no more than a manifest may have.
-struct Limited<'a> {
+/// Fails once the maximum size of a manifest is exceeded.
+struct LimitedWriter<'a> {
     file: &'a File,
     bytes_left: u64,
 }
 
-impl Write for Limited<'_> {
+impl Write for LimitedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.len() as u64 > self.bytes_left {
             let reason = format!("a manifest has at most {} bytes", sheet::MAX_BYTES);
@@ -238,8 +250,8 @@ fn temporary_file_error(source: io::Error) -> ImagesError {
     convoy_files::FileError::new("write a file in", &std::env::temp_dir(), source).into()
 }
 
-/// Names the address in an error about its temporary copy.
-fn located(mut error: ImagesError, address: &Path) -> ImagesError {
+/// Replaces the path of the temporary copy in `error` with the remote address.
+fn with_address(mut error: ImagesError, address: &Path) -> ImagesError {
     if let ImagesError::Manifest { path, .. } | ImagesError::Unusable { path, .. } = &mut error {
         address.clone_into(path);
     }

@@ -1,4 +1,5 @@
-//! The plain list that every layout yields: an image and a cell for each field of the task.
+//! The sample list that every layout reader produces. Each sample has an image and one [`Cell`] per
+//! field (input or target) of the task.
 
 pub(crate) mod annotation;
 pub(crate) mod box_format;
@@ -19,82 +20,85 @@ use self::annotation::Annotation;
 use self::cells::Cell;
 use super::error::{ImagesError, unusable};
 use super::listing::Listing;
-use super::lookup::composed;
+use super::lookup::to_nfc;
 
 /// The samples of one split. Cells hold indexes into `labels` until [`classes::assign`] runs.
 pub(crate) struct SampleList {
-    /// For messages.
+    /// The split's path, for error messages.
     pub(crate) path: PathBuf,
-    /// Where the files lie that cells name.
+    /// The base folder of the files that cells refer to.
     pub(crate) folder: PathBuf,
     pub(crate) files: Listing,
-    /// Sample by sample, one for each field.
+    /// One cell per field for each sample, in sample order.
     pub(crate) cells: Vec<Cell>,
-    pub(crate) labels: Labels,
-    /// The classes in their order, if the data list them.
+    pub(crate) labels: LabelInterner,
+    /// The class names in index order, if the dataset lists them.
     pub(crate) class_names: Vec<String>,
-    /// Whether labels are names even where they are numbers.
-    pub(crate) are_names: bool,
+    /// Whether numeric labels are class names rather than indexes.
+    pub(crate) labels_are_names: bool,
 }
 
-/// The different labels of a split, as they are written.
-pub(crate) struct Labels {
-    /// Each with the first file that has it.
-    pub(crate) written: Vec<(String, PathBuf)>,
+/// Assigns an index to each distinct label string of a split.
+pub(crate) struct LabelInterner {
+    /// Each label, and the first file in which it occurred.
+    pub(crate) entries: Vec<(String, PathBuf)>,
     indexes: HashMap<String, u32>,
-    /// From the indexes of the shard that is being read to those of the split.
-    renumbered: HashMap<String, String>,
+    /// Maps the current shard's class indexes to the split's.
+    shard_index_map: HashMap<String, String>,
     /// The file that is being read.
     pub(crate) file: PathBuf,
-    /// Whether the spec names a layout. Only then are labels in different Unicode forms one.
-    is_declared: bool,
+    /// Whether the spec names a layout. Only then are labels Unicode-normalised.
+    has_explicit_layout: bool,
 }
 
-impl Labels {
+impl LabelInterner {
     pub(crate) fn add(&mut self, label: &str) -> u32 {
-        let label = self.renumbered.get(label).map_or(label, String::as_str);
-        let label = match self.is_declared {
-            true => composed(label),
+        let label = self
+            .shard_index_map
+            .get(label)
+            .map_or(label, String::as_str);
+        let label = match self.has_explicit_layout {
+            true => to_nfc(label),
             false => label.into(),
         };
         if let Some(index) = self.indexes.get(&*label) {
             return *index;
         }
-        let index = self.written.len() as u32;
+        let index = self.entries.len() as u32;
         self.indexes.insert(label.to_string(), index);
-        self.written.push((label.into_owned(), self.file.clone()));
+        self.entries.push((label.into_owned(), self.file.clone()));
         index
     }
 
     pub(crate) fn texts(&self) -> impl Iterator<Item = &str> + Clone {
-        self.written.iter().map(|(text, _)| text.as_str())
+        self.entries.iter().map(|(text, _)| text.as_str())
     }
 }
 
 impl SampleList {
-    /// For images below `folder`. `is_declared` says whether the spec names a layout.
-    pub(crate) fn new(path: &Path, folder: &Path, is_declared: bool) -> Self {
+    /// Creates an empty list for images under `folder`.
+    pub(crate) fn new(path: &Path, folder: &Path, has_explicit_layout: bool) -> Self {
         Self {
             path: path.to_path_buf(),
             folder: folder.to_path_buf(),
-            files: Listing::of(folder),
+            files: Listing::new(folder),
             cells: Vec::new(),
-            labels: Labels {
-                written: Vec::new(),
+            labels: LabelInterner {
+                entries: Vec::new(),
                 indexes: HashMap::new(),
-                renumbered: HashMap::new(),
+                shard_index_map: HashMap::new(),
                 file: path.to_path_buf(),
-                is_declared,
+                has_explicit_layout,
             },
             class_names: Vec::new(),
-            are_names: false,
+            labels_are_names: false,
         }
     }
 
-    /// The labels that follow are indexes into `names`. Shards that were written at different
-    /// times may list other classes, so they are matched by name.
-    pub(crate) fn begin_shard(&mut self, path: &Path, names: &[String]) {
-        self.labels.renumbered.clear();
+    /// Starts a shard whose labels are indexes into `names`. Shards written at different times may
+    /// list different classes, so classes are matched by name.
+    pub(crate) fn start_shard(&mut self, path: &Path, names: &[String]) {
+        self.labels.shard_index_map.clear();
         if self.class_names.is_empty() || self.class_names == names {
             return names.clone_into(&mut self.class_names);
         }
@@ -103,19 +107,19 @@ impl SampleList {
             false => "with another list of classes than those before, matched by name",
         };
         crate::files::audit::count("shard", reason, || format!("{path:?}"));
-        let mut known: HashMap<_, _> = self.class_names.iter().cloned().zip(0..).collect();
-        for (own, name) in names.iter().enumerate() {
-            let index = known.entry(name.clone()).or_insert_with(|| {
+        let mut index_by_name: HashMap<_, _> = self.class_names.iter().cloned().zip(0..).collect();
+        for (shard_index, name) in names.iter().enumerate() {
+            let index = index_by_name.entry(name.clone()).or_insert_with(|| {
                 self.class_names.push(name.clone());
                 self.class_names.len() - 1
             });
             self.labels
-                .renumbered
-                .insert(own.to_string(), index.to_string());
+                .shard_index_map
+                .insert(shard_index.to_string(), index.to_string());
         }
     }
 
-    /// The cells of the next sample, which has nothing but a class.
+    /// Appends the cells of a sample whose only target is a class.
     pub(crate) fn push_class(&mut self, label: &str, task: &Task) {
         let label = self.labels.add(label);
         let cells = task
@@ -127,8 +131,7 @@ impl SampleList {
         self.cells.extend(cells);
     }
 
-    /// Adds an image with what a labelling tool says of it. A classifier's image without a class
-    /// is left out.
+    /// Adds an image with its annotation. For a classifier, an image without a class is skipped.
     pub(crate) fn push_annotated(
         &mut self,
         image: &Path,
@@ -136,7 +139,7 @@ impl SampleList {
         task: &Task,
     ) -> Result<(), ImagesError> {
         let cells = task.fields().map(|field| {
-            let cell = annotation.cell(&field.kind, image);
+            let cell = annotation.to_cell(&field.kind, image);
             cell.map_err(|reason| format!("{image:?}: {}: {reason}", field.name))
         });
         let cells: Result<Vec<Cell>, _> = cells.collect();
@@ -155,10 +158,10 @@ impl SampleList {
         self.cells.extend(cells);
     }
 
-    pub(crate) fn retain(&mut self, kept: &[bool]) {
-        let fields = self.cells.len() / kept.len().max(1);
-        let mut marks = kept.iter().flat_map(|mark| vec![*mark; fields]);
-        self.cells.retain(|_| marks.next() == Some(true));
-        self.files = self.files.partition(|index| kept[index]).1;
+    pub(crate) fn retain(&mut self, keep: &[bool]) {
+        let fields = self.cells.len() / keep.len().max(1);
+        let mut flags = keep.iter().flat_map(|flag| vec![*flag; fields]);
+        self.cells.retain(|_| flags.next() == Some(true));
+        self.files = self.files.partition(|index| keep[index]).1;
     }
 }

@@ -1,20 +1,20 @@
-//! Whether the shards of a split are one complete series, by their names.
+//! Checks from their file names that a split's shards form one complete series.
 //!
-//! A gap is only a warning, because people download a part of a large dataset on purpose.
+//! A gap is only a warning, because users may download part of a large dataset on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::error::{ImagesError, listed, unusable};
+use super::error::{ImagesError, format_names, unusable};
 use super::lookup::{file_name, stem};
 use super::sheet;
 use crate::files::audit;
 
 /// A larger number in a name is a date or an id.
 const MAX_INDEX: u32 = 100_000;
-/// Tools that pad an index to this width count from 0.
+/// Tools that pad the index to this width number shards from 0.
 const ZERO_BASED_DIGITS: usize = 5;
 
 /// The parts of `train-00001-of-00003`, `train-000001` or `part-00001-c0.snappy`.
@@ -28,40 +28,40 @@ struct ShardName {
 
 impl ShardName {
     fn parse(path: &Path) -> Option<Self> {
-        let (stem, is_digit) = (stem(path), |symbol: char| symbol.is_ascii_digit());
-        let number = |text: &str| {
+        let (stem, is_digit) = (stem(path), |ch: char| ch.is_ascii_digit());
+        let leading_number = |text: &str| {
             let digits = text.len() - text.trim_start_matches(is_digit).len();
-            let number: u32 = text[..digits].parse().ok()?;
-            (number <= MAX_INDEX).then_some((number, digits))
+            let leading_number: u32 = text[..digits].parse().ok()?;
+            (leading_number <= MAX_INDEX).then_some((leading_number, digits))
         };
-        let counted = stem.rsplit_once("-of-").or(stem.rsplit_once("_of_"));
-        let counted = counted.and_then(|(head, tail)| Some((head, number(tail)?.0)));
-        let head = counted.map_or(&*stem, |(head, _)| head);
+        let with_total = stem.rsplit_once("-of-").or(stem.rsplit_once("_of_"));
+        let with_total = with_total.and_then(|(head, tail)| Some((head, leading_number(tail)?.0)));
+        let head = with_total.map_or(&*stem, |(head, _)| head);
         let start = match head.ends_with(is_digit) {
             true => head.trim_end_matches(is_digit).len(),
             false => head.find(is_digit)?,
         };
-        let (index, digits) = number(&head[start..])?;
+        let (index, digits) = leading_number(&head[start..])?;
         Some(Self {
             file: file_name(path).into_owned(),
             prefix: head[..start].to_owned(),
             index,
             digits,
-            total: counted.map(|(_, total)| total),
+            total: with_total.map(|(_, total)| total),
         })
     }
 }
 
-/// Checks the `files` that `pattern` names. A range in braces is taken as it is.
+/// Checks the `files` that match `pattern`. An explicit range in braces is not checked.
 pub(super) fn check(pattern: &Path, files: &[PathBuf]) -> Result<(), ImagesError> {
     if !audit::is_active() || file_name(pattern).contains('{') {
         return Ok(());
     }
     let (mut series, mut repeats) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, u32>::new());
-    let mut firsts = Vec::new();
+    let mut first_names = Vec::new();
     for file in files {
         let Some(shard) = ShardName::parse(file) else {
-            firsts.push(file_name(file).into_owned());
+            first_names.push(file_name(file).into_owned());
             continue;
         };
         // An index that occurs again, with another hash or padding, belongs to another series.
@@ -70,25 +70,25 @@ pub(super) fn check(pattern: &Path, files: &[PathBuf]) -> Result<(), ImagesError
         *repeat += 1;
         series.entry((key, *repeat)).or_default().push(shard);
     }
-    let starts = Vec::from_iter(series.values().map(|shards| &shards[0]));
-    firsts.extend(starts.iter().map(|shard| shard.file.clone()));
-    let several = format!(
+    let first_shards = Vec::from_iter(series.values().map(|shards| &shards[0]));
+    first_names.extend(first_shards.iter().map(|shard| shard.file.clone()));
+    let message = format!(
         "{} series of shards are read as one split, beginning with {}; move outdated ones away, or name one series with a pattern",
-        firsts.len(),
-        listed(&firsts)
+        first_names.len(),
+        format_names(&first_names)
     );
-    if starts
+    if first_shards
         .array_windows()
         .any(|[a, b]| a.prefix == b.prefix && a.total.is_some())
     {
-        audit::refuse_new_job(unusable(pattern, several))?;
-    } else if firsts.len() > 1 && starts.iter().any(|shard| shard.index <= 1) {
-        audit::note(several);
+        audit::reject_if_new_job(unusable(pattern, message))?;
+    } else if first_names.len() > 1 && first_shards.iter().any(|shard| shard.index <= 1) {
+        audit::warn(message);
     }
     let gaps = || {
         series
             .values()
-            .flat_map(|shards| gaps(shards))
+            .flat_map(|shards| missing_names(shards))
             .take(MAX_INDEX as usize)
             .collect()
     };
@@ -96,14 +96,14 @@ pub(super) fn check(pattern: &Path, files: &[PathBuf]) -> Result<(), ImagesError
         "of the series {:?} missing (fetch all for the whole split)",
         file_name(pattern)
     );
-    for name in missing_by_info(files).unwrap_or_else(gaps) {
+    for name in missing_from_info(files).unwrap_or_else(gaps) {
         audit::count("shard", &reason, || format!("{name:?}"));
     }
     Ok(())
 }
 
-/// The names that one series lacks, without hash and extension.
-fn gaps(shards: &[ShardName]) -> Vec<String> {
+/// The names of the shards missing from one series, without hash or extension.
+fn missing_names(shards: &[ShardName]) -> Vec<String> {
     let ShardName {
         prefix,
         digits,
@@ -127,9 +127,10 @@ fn gaps(shards: &[ShardName]) -> Vec<String> {
         .collect()
 }
 
-/// The `_info.json` of timm and `convoy data pack` also reveals that the last shard is missing.
-fn missing_by_info(files: &[PathBuf]) -> Option<Vec<String>> {
-    let text = sheet::text(&files.first()?.with_file_name("_info.json")).ok()?;
+/// Finds missing shards using the `_info.json` of timm or `convoy data pack`. Unlike file names,
+/// this also reveals a missing last shard.
+fn missing_from_info(files: &[PathBuf]) -> Option<Vec<String>> {
+    let text = sheet::read_text(&files.first()?.with_file_name("_info.json")).ok()?;
     let info: Value = serde_json::from_str(&text).ok()?;
     let present = BTreeSet::from_iter(files.iter().map(|file| file_name(file)));
     info["splits"].as_object()?.values().find_map(|split| {

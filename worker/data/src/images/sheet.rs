@@ -1,4 +1,5 @@
-//! Tables as rows of named cells: CSV and its relatives, JSON lines, a JSON list of objects, Parquet.
+//! Reads a table file (a *sheet*) as rows of named cells. Supports CSV and similar formats, JSON
+//! Lines, a JSON list of objects, and Parquet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -7,13 +8,13 @@ use convoy_common::document::decode_text;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
-use super::error::{ImagesError, cut, listed, unusable, wrong};
+use super::error::{ImagesError, format_names, line_error, quote_truncated, unusable};
 use super::folders::{has_extension, is_image};
 use super::layouts::parquet::{self, ColumnTypes};
 use crate::files::{self, audit};
 
-/// What people call the column with the files. The first is Hugging Face's name.
-pub(crate) const FILES: [&str; 6] = [
+/// Common names of the image file column. The first is Hugging Face's.
+pub(crate) const FILE_COLUMNS: [&str; 6] = [
     "file_name",
     "filename",
     "file",
@@ -21,8 +22,8 @@ pub(crate) const FILES: [&str; 6] = [
     "image",
     "image_path",
 ];
-/// The same of the classes.
-pub(crate) const LABELS: [&str; 6] = [
+/// Common names of the class column.
+pub(crate) const LABEL_COLUMNS: [&str; 6] = [
     "label",
     "class",
     "category",
@@ -30,18 +31,18 @@ pub(crate) const LABELS: [&str; 6] = [
     "label_name",
     "class_name",
 ];
-/// Of a file that is read whole: some million lines.
+/// Limit for a file that is read into memory; enough for several million lines.
 pub(crate) const MAX_BYTES: u64 = 1 << 30;
 /// The run lengths of a large mask take a few megabytes.
 const MAX_LINE_BYTES: usize = 16 << 20;
-/// One for each class of the largest network.
+/// Allows one column per class of the largest network.
 const MAX_COLUMNS: usize = 100_100;
 
 pub(crate) struct Sheet {
     pub(crate) path: PathBuf,
-    /// As they are written; rows have them as [`column_name`].
+    /// Column names as spelled in the file. Rows are keyed by their [`column_name`].
     pub(crate) header: Vec<String>,
-    /// Whether a row with more cells than columns is only counted.
+    /// Whether a row with more cells than columns causes a note instead of an error.
     pub(crate) tolerates_extra_cells: bool,
     pub(crate) types: ColumnTypes,
     columns: BTreeSet<String>,
@@ -53,20 +54,20 @@ enum Body {
         text: String,
         separator: u8,
         has_header: bool,
-        /// Lines of the file that `text` lacks.
-        lines_before: u64,
+        /// The number of leading lines that were removed from `text`.
+        skipped_lines: u64,
     },
     JsonLines(String),
     Rows(Vec<Value>),
 }
 
-/// Takes the number of a line, and its cells as an object, with null for an empty one.
-type Take<'a> = &'a mut dyn FnMut(u64, &Value) -> Result<(), String>;
-type Wrong = (u64, String);
+/// Receives a line number and the row as a JSON object. Empty cells are null.
+type RowVisitor<'a> = &'a mut dyn FnMut(u64, &Value) -> Result<(), String>;
+type LineError = (u64, String);
 
-/// However people spell it.
-pub(crate) fn column_name(written: &str) -> String {
-    written.replace([' ', '-'], "_").to_lowercase()
+/// Normalises a column name to lowercase with underscores.
+pub(crate) fn column_name(raw_name: &str) -> String {
+    raw_name.replace([' ', '-'], "_").to_lowercase()
 }
 
 /// The text or number in a cell.
@@ -78,8 +79,8 @@ pub(crate) fn scalar(cell: &Value) -> Option<String> {
     }
 }
 
-/// Of a file of labels, in whatever encoding it was saved.
-pub(crate) fn text(path: &Path) -> Result<String, ImagesError> {
+/// Reads a table or label file, detecting its text encoding.
+pub(crate) fn read_text(path: &Path) -> Result<String, ImagesError> {
     let bytes = files::read(path, MAX_BYTES + 1).map_err(ImagesError::io(path))?;
     if bytes.len() as u64 > MAX_BYTES {
         let reason = format!("a table or label file has at most {MAX_BYTES} bytes");
@@ -96,18 +97,18 @@ impl Sheet {
             types = declared;
             Ok((header, Body::Rows(rows)))
         } else {
-            let text = text(path)?;
+            let text = read_text(path)?;
             match has_extension(path, &["json"]) && text.trim_start().starts_with('[') {
-                true => json_list(&text),
+                true => parse_json_list(&text),
                 false => check_lines(&text).and_then(|()| {
                     match has_extension(path, &["jsonl", "ndjson", "json"]) {
-                        true => json_lines(text),
-                        false => delimited(text, has_header, has_extension(path, &["txt"])),
+                        true => parse_json_lines(text),
+                        false => parse_delimited(text, has_header, has_extension(path, &["txt"])),
                     }
                 }),
             }
         }
-        .map_err(|(line, reason)| wrong(path, line, reason))?;
+        .map_err(|(line, reason)| line_error(path, line, reason))?;
         Ok(Self {
             path: path.to_path_buf(),
             columns: header.iter().map(|name| column_name(name)).collect(),
@@ -118,7 +119,8 @@ impl Sheet {
         })
     }
 
-    /// Only then may a comma in a number group thousands: others use it before fractions.
+    /// Only in comma-separated files can a comma in a number be a thousands separator. Other files
+    /// use it as the decimal mark.
     pub(crate) fn is_comma_separated(&self) -> bool {
         matches!(
             self.body,
@@ -129,14 +131,14 @@ impl Sheet {
         )
     }
 
-    /// The first of these that it has.
+    /// Returns the first of `names` that is a column, in normalised form.
     pub(crate) fn find_column<S: AsRef<str>>(&self, names: &[S]) -> Option<String> {
         let mut names = names.iter().map(|name| column_name(name.as_ref()));
         names.find(|name| self.columns.contains(name))
     }
 
-    /// As [`Sheet::find_column`]; `key` is where the spec can name another.
-    pub(crate) fn column<S: AsRef<str>>(
+    /// Like [`Sheet::find_column`], but fails with a hint to set `key` in `[data.labels]`.
+    pub(crate) fn require_column<S: AsRef<str>>(
         &self,
         names: &[S],
         key: &str,
@@ -144,46 +146,46 @@ impl Sheet {
         self.find_column(names).ok_or_else(|| {
             let reason = format!(
                 "there is no column {}; the columns are {}; name one in data.labels.{key}",
-                cut(names.first().map_or("", AsRef::as_ref)),
-                listed(&self.header)
+                quote_truncated(names.first().map_or("", AsRef::as_ref)),
+                format_names(&self.header)
             );
-            wrong(&self.path, 1, reason)
+            line_error(&self.path, 1, reason)
         })
     }
 
-    pub(crate) fn each_row(&self, take: Take<'_>) -> Result<(), ImagesError> {
-        let take = &mut |line, row: &Value| {
-            files::advance().map_err(|error| error.to_string())?;
-            take(line, row)
+    pub(crate) fn for_each_row(&self, visit: RowVisitor<'_>) -> Result<(), ImagesError> {
+        let visit = &mut |line, row: &Value| {
+            files::report_progress().map_err(|error| error.to_string())?;
+            visit(line, row)
         };
         match &self.body {
             Body::Delimited {
                 text,
                 separator,
                 has_header,
-                lines_before,
+                skipped_lines,
             } => {
-                let rows = Delimited {
+                let rows = DelimitedReader {
                     columns: self.header.iter().map(|name| column_name(name)).collect(),
                     separator: *separator,
-                    lines_before: *lines_before,
+                    skipped_lines: *skipped_lines,
                     tolerates_extra_cells: self.tolerates_extra_cells,
                 };
-                rows.each(text, usize::from(*has_header), take)
+                rows.for_each_row(text, usize::from(*has_header), visit)
             }
-            Body::JsonLines(text) => filled_lines(text).try_for_each(|(line, text)| {
+            Body::JsonLines(text) => non_empty_lines(text).try_for_each(|(line, text)| {
                 let row = serde_json::from_str(text).map_err(|error| (line, error.to_string()))?;
-                take(line, &renamed(row)).map_err(|reason| (line, reason))
+                visit(line, &normalise_keys(row)).map_err(|reason| (line, reason))
             }),
             Body::Rows(rows) => (1..)
                 .zip(rows)
-                .try_for_each(|(line, row)| take(line, row).map_err(|reason| (line, reason))),
+                .try_for_each(|(line, row)| visit(line, row).map_err(|reason| (line, reason))),
         }
-        .map_err(|(line, reason)| wrong(&self.path, line, reason))
+        .map_err(|(line, reason)| line_error(&self.path, line, reason))
     }
 }
 
-pub(crate) fn filled_lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
+pub(crate) fn non_empty_lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
     let separator = if text.contains('\n') { '\n' } else { '\r' };
     let lines = (1..).zip(text.split(separator).map(str::trim));
     lines.filter(|(_, line)| !line.is_empty())
@@ -193,8 +195,8 @@ pub(crate) fn first_word(line: &str) -> &str {
     line.split([' ', '\t', ',']).next().unwrap_or(line)
 }
 
-fn check_lines(text: &str) -> Result<(), Wrong> {
-    match filled_lines(text).find(|(_, line)| line.len() > MAX_LINE_BYTES) {
+fn check_lines(text: &str) -> Result<(), LineError> {
+    match non_empty_lines(text).find(|(_, line)| line.len() > MAX_LINE_BYTES) {
         Some((number, line)) => Err((
             number,
             format!(
@@ -206,24 +208,24 @@ fn check_lines(text: &str) -> Result<(), Wrong> {
     }
 }
 
-fn renamed(row: Map<String, Value>) -> Value {
+fn normalise_keys(row: Map<String, Value>) -> Value {
     let cells = row.into_iter();
     cells
         .map(|(name, cell)| (column_name(&name), cell))
         .collect()
 }
 
-fn json_list(text: &str) -> Result<(Vec<String>, Body), Wrong> {
+fn parse_json_list(text: &str) -> Result<(Vec<String>, Body), LineError> {
     let rows: Vec<Map<String, Value>> =
         serde_json::from_str(text).map_err(|error| (error.line() as u64, error.to_string()))?;
     let header: BTreeSet<String> = rows.iter().flat_map(Map::keys).cloned().collect();
-    let rows = rows.into_iter().map(renamed).collect();
+    let rows = rows.into_iter().map(normalise_keys).collect();
     Ok((header.into_iter().collect(), Body::Rows(rows)))
 }
 
-fn json_lines(text: String) -> Result<(Vec<String>, Body), Wrong> {
+fn parse_json_lines(text: String) -> Result<(Vec<String>, Body), LineError> {
     let mut header = BTreeSet::new();
-    for (line, text) in filled_lines(&text) {
+    for (line, text) in non_empty_lines(&text) {
         let row: BTreeMap<String, IgnoredAny> =
             serde_json::from_str(text).map_err(|error| (line, error.to_string()))?;
         header.extend(row.into_keys());
@@ -231,27 +233,27 @@ fn json_lines(text: String) -> Result<(Vec<String>, Body), Wrong> {
     Ok((header.into_iter().collect(), Body::JsonLines(text)))
 }
 
-fn delimited(
+fn parse_delimited(
     mut text: String,
     has_header: bool,
-    may_have_spaces: bool,
-) -> Result<(Vec<String>, Body), Wrong> {
-    // Excel's own line says which separator follows, as the next does too.
-    let first_end = text.find('\n').filter(|_| text.starts_with("sep="));
-    text.drain(..first_end.map_or(0, |end| end + 1));
-    // Comments before a list of images.
-    let is_comment = |line: &&str| may_have_spaces && line.starts_with('#');
+    is_plain_text: bool,
+) -> Result<(Vec<String>, Body), LineError> {
+    // Skip Excel's `sep=` line; the separator is detected from the next line anyway.
+    let sep_line_end = text.find('\n').filter(|_| text.starts_with("sep="));
+    text.drain(..sep_line_end.map_or(0, |end| end + 1));
+    // Skip the comments at the top of an image list.
+    let is_comment = |line: &&str| is_plain_text && line.starts_with('#');
     let comments = Vec::from_iter(
         text.split_inclusive('\n')
             .take_while(is_comment)
             .map(str::len),
     );
     text.drain(..comments.iter().sum::<usize>());
-    let first = filled_lines(&text).next().map_or("", |(_, line)| line);
+    let first = non_empty_lines(&text).next().map_or("", |(_, line)| line);
     let count = |separator: &u8| first.bytes().filter(|byte| byte == separator).count();
-    // Spreadsheets write semicolons where numbers have commas.
+    // Spreadsheets use semicolons in locales with a decimal comma.
     let separator = [b'\t', b';', b','].into_iter().max_by_key(count);
-    let separator = separator.filter(|separator| count(separator) > 0 || !may_have_spaces);
+    let separator = separator.filter(|separator| count(separator) > 0 || !is_plain_text);
     let separator = separator.unwrap_or(b' ');
     if count(&separator) >= MAX_COLUMNS {
         let columns = count(&separator) + 1;
@@ -266,7 +268,7 @@ fn delimited(
     };
     let header = (1..).zip(record.iter().flatten()).map(name).collect();
     let body = Body::Delimited {
-        lines_before: first_end.map_or(0, |_| 1) + comments.len() as u64,
+        skipped_lines: sep_line_end.map_or(0, |_| 1) + comments.len() as u64,
         text,
         separator,
         has_header,
@@ -284,17 +286,22 @@ fn records(text: &str, separator: u8) -> csv::StringRecordsIntoIter<&[u8]> {
         .into_records()
 }
 
-struct Delimited {
+struct DelimitedReader {
     columns: Vec<String>,
     separator: u8,
-    lines_before: u64,
+    skipped_lines: u64,
     tolerates_extra_cells: bool,
 }
 
-impl Delimited {
-    fn each(&self, text: &str, header_rows: usize, take: Take<'_>) -> Result<(), Wrong> {
+impl DelimitedReader {
+    fn for_each_row(
+        &self,
+        text: &str,
+        header_rows: usize,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), LineError> {
         let line = |position: Option<&csv::Position>| {
-            self.lines_before + position.map_or(1, csv::Position::line)
+            self.skipped_lines + position.map_or(1, csv::Position::line)
         };
         let mut last = None;
         for record in records(text, self.separator).skip(header_rows) {
@@ -308,19 +315,20 @@ impl Delimited {
                 let cell = record.get(index).filter(|cell| !cell.is_empty());
                 (name.clone(), cell)
             };
-            // Of two columns with one name the first counts.
+            // If two columns have the same name, the first wins.
             let row = self.columns.iter().enumerate().rev().map(cell).collect();
-            let taken = self.check(&record).and_then(|()| take(line, &row));
-            taken.map_err(|reason| (line, reason))?;
+            let result = self.check(&record).and_then(|()| visit(line, &row));
+            result.map_err(|reason| (line, reason))?;
             last = Some((line, record));
         }
         let Some((line, record)) = last else {
             return Ok(());
         };
         let rest = &text[record.position().map_or(0, |start| start.byte() as usize)..];
-        let is_open = rest.matches('"').count() % 2 == 1;
-        match is_open && record.iter().any(|cell| cell.contains(['\n', '\r'])) {
-            true => audit::refuse(OPEN_QUOTE.to_owned()).map_err(|reason| (line, reason)),
+        let has_unclosed_quote = rest.matches('"').count() % 2 == 1;
+        match has_unclosed_quote && record.iter().any(|cell| cell.contains(['\n', '\r'])) {
+            true => audit::reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())
+                .map_err(|reason| (line, reason)),
             false => Ok(()),
         }
     }
@@ -332,13 +340,15 @@ impl Delimited {
             cells.clone().count() >= columns && cells.any(|cell| is_image(Path::new(cell.trim())))
         };
         if record.iter().any(|cell| cell.lines().skip(1).any(is_row)) {
-            audit::refuse(OPEN_QUOTE.to_owned())?;
+            audit::reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())?;
         }
         let has_extra_cells = record.iter().skip(columns).any(|cell| !cell.is_empty());
         if has_extra_cells && self.tolerates_extra_cells {
-            audit::count("row", "with more cells than columns", || cut(&record[0]));
+            audit::count("row", "with more cells than columns", || {
+                quote_truncated(&record[0])
+            });
         } else if has_extra_cells {
-            audit::refuse(format!(
+            audit::reject_if_strict(format!(
                 "it has {} cells, and the table {columns} columns; put a cell that holds {separator:?} into double quotes",
                 record.len()
             ))?;
@@ -347,4 +357,4 @@ impl Delimited {
     }
 }
 
-const OPEN_QUOTE: &str = "a double quote opens a cell and is not closed, so the cell takes the lines below; close or remove it";
+const UNCLOSED_QUOTE_MESSAGE: &str = "a double quote opens a cell and is not closed, so the cell takes the lines below; close or remove it";

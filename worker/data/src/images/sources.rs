@@ -1,45 +1,46 @@
-//! Which files `data.train` and `data.test` name, and how images lie in them.
+//! Resolves a split's path or pattern, such as `data.train`, to its source: class folders, a
+//! manifest, tar shards or Parquet files.
 
 use std::path::{Path, PathBuf};
 
-use super::error::{ImagesError, listed, unusable};
+use super::error::{ImagesError, format_names, unusable};
 use super::folders::{self, Entries};
 use super::unsupported::describe;
 use crate::files;
 
-/// Names of a manifest beside its images.
-pub(crate) const MANIFESTS: [&str; 4] = [
+/// File names of a manifest stored next to its images.
+pub(crate) const MANIFEST_NAMES: [&str; 4] = [
     "metadata.csv",
     "metadata.tsv",
     "metadata.jsonl",
     "metadata.parquet",
 ];
-/// Folders around files, as downloads have them.
-const MOST_LEVELS: usize = 4;
-/// The most files of a pattern in braces.
-const MOST_FILES: u64 = 1_000_000;
+/// How many wrapper folders to descend through; downloads often add some.
+const MAX_WRAPPER_DEPTH: usize = 4;
+/// Limits the expansion of a range in braces.
+const MAX_RANGE_FILES: u64 = 1_000_000;
 
-/// Images with their labels.
+/// How a split's images and labels are stored.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// A folder for each class.
     Folders(PathBuf),
-    /// A table of files.
+    /// A table that lists image files.
     Manifest(PathBuf),
     /// Tar archives.
     Shards(Vec<PathBuf>),
-    /// Parquet files, which may be a table of files too.
+    /// Parquet files, which either embed images or list image files.
     Tables(Vec<PathBuf>),
 }
 
-/// What of `path` there is.
+/// Determines the source at `path`. `key` is the spec key to name in errors.
 pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError> {
     if files::is_dir(path) {
-        return inside(key, path, 0);
+        return find_in_folder(key, path, 0);
     }
     let files = match files::exists(path) {
         true => vec![path.to_path_buf()],
-        false => matching(path)?,
+        false => expand_pattern(path)?,
     };
     let unsupported = || describe(&[path.to_path_buf()]).map(|reason| unusable(path, reason));
     let Some(first) = files.first() else {
@@ -51,9 +52,9 @@ pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
             .filter(|_| !is_packed(&path.to_string_lossy()))
             .unwrap_or(missing));
     };
-    match Container::of(first) {
+    match Container::from_path(first) {
         Some(container) => Ok(container.source(files)),
-        None if is_other_archive(first) => Err(ImagesError::Archive {
+        None if is_unsupported_archive(first) => Err(ImagesError::Archive {
             key,
             path: first.clone(),
         }),
@@ -61,21 +62,21 @@ pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
     }
 }
 
-fn is_other_archive(file: &Path) -> bool {
-    let ending = file.extension().unwrap_or_default();
+fn is_unsupported_archive(file: &Path) -> bool {
+    let extension = file.extension().unwrap_or_default();
     ["7z", "rar", "xz", "bz2"]
         .iter()
-        .any(|known| ending.eq_ignore_ascii_case(known))
+        .any(|known| extension.eq_ignore_ascii_case(known))
 }
 
 pub(crate) fn manifest_inside(folder: &Path) -> Option<PathBuf> {
-    let mut paths = MANIFESTS.iter().map(|name| folder.join(name));
+    let mut paths = MANIFEST_NAMES.iter().map(|name| folder.join(name));
     paths.find(|path| files::is_file(path))
 }
 
-fn inside(key: &'static str, folder: &Path, level: usize) -> Result<Source, ImagesError> {
+fn find_in_folder(key: &'static str, folder: &Path, level: usize) -> Result<Source, ImagesError> {
     if let Some(manifest) = manifest_inside(folder) {
-        return Ok(match Container::of(&manifest) {
+        return Ok(match Container::from_path(&manifest) {
             Some(container) => container.source(vec![manifest]),
             None => Source::Manifest(manifest),
         });
@@ -87,21 +88,21 @@ fn inside(key: &'static str, folder: &Path, level: usize) -> Result<Source, Imag
     } = folders::entries(folder)?;
     match (&folders[..], &packed[..]) {
         ([], [first, ..]) if images.is_empty() => {
-            let splits = splits(&packed);
+            let splits = split_patterns(&packed);
             if let [_, _, ..] = &splits[..] {
                 return Err(ImagesError::Splits {
                     key,
                     path: folder.to_path_buf(),
-                    splits: listed(&splits),
+                    splits: format_names(&splits),
                 });
             }
             let files = packed.iter().map(|name| folder.join(name)).collect();
-            let container = Container::of(first).unwrap_or(Container::Tar);
+            let container = Container::from_path(first).unwrap_or(Container::Tar);
             Ok(container.source(files))
         }
-        // An archive, or a download, may have put one around them.
-        ([only], []) if images.is_empty() && level < MOST_LEVELS => {
-            match inside(key, &folder.join(only), level + 1)? {
+        // Unpacking or downloading may have added a wrapper folder.
+        ([only], []) if images.is_empty() && level < MAX_WRAPPER_DEPTH => {
+            match find_in_folder(key, &folder.join(only), level + 1)? {
                 Source::Folders(_) => Ok(Source::Folders(folder.to_path_buf())),
                 found @ (Source::Manifest(_) | Source::Shards(_) | Source::Tables(_)) => Ok(found),
             }
@@ -110,7 +111,7 @@ fn inside(key: &'static str, folder: &Path, level: usize) -> Result<Source, Imag
     }
 }
 
-/// What holds many images in one file.
+/// A file format that holds many images.
 #[derive(Clone, Copy)]
 enum Container {
     Tar,
@@ -118,14 +119,15 @@ enum Container {
 }
 
 impl Container {
-    fn of(file: &Path) -> Option<Self> {
+    fn from_path(file: &Path) -> Option<Self> {
         let name = file.file_name()?.to_string_lossy().to_lowercase();
-        let ends = |endings: &[&str]| endings.iter().any(|ending| name.ends_with(ending));
-        // Compressed ones can't be read, which is told when they are opened.
-        if ends(&[".tar", ".tar.gz", ".tgz"]) {
+        let ends_with_any =
+            |extensions: &[&str]| extensions.iter().any(|extension| name.ends_with(extension));
+        // Compressed archives can't be read; that is reported when they are opened.
+        if ends_with_any(&[".tar", ".tar.gz", ".tgz"]) {
             return Some(Self::Tar);
         }
-        ends(&[".parquet"]).then_some(Self::Parquet)
+        ends_with_any(&[".parquet"]).then_some(Self::Parquet)
     }
 
     fn source(self, files: Vec<PathBuf>) -> Source {
@@ -138,19 +140,20 @@ impl Container {
 
 /// Whether a file holds many images.
 pub(crate) fn is_packed(name: &str) -> bool {
-    // The second was unpacked from the first.
-    Container::of(Path::new(name)).is_some() && !name.to_lowercase().ends_with(".parquet.tar")
+    // `x.parquet.tar` only holds the images unpacked from `x.parquet`.
+    Container::from_path(Path::new(name)).is_some()
+        && !name.to_lowercase().ends_with(".parquet.tar")
 }
 
-/// Patterns for the files of each split, if their names say which they are of: `train*.tar`.
-fn splits(packed: &[PathBuf]) -> Vec<String> {
+/// Returns a pattern such as `train*.tar` for each split that the file names mention.
+fn split_patterns(packed: &[PathBuf]) -> Vec<String> {
     let mut splits = Vec::new();
     for name in packed {
         let name = name.to_string_lossy();
-        let letters = name.find(|symbol: char| !symbol.is_ascii_alphabetic());
-        let split = &name[..letters.unwrap_or_default()];
-        let ending = name.rsplit('.').next().unwrap_or_default();
-        let pattern = format!("{split}*.{ending}");
+        let prefix_len = name.find(|ch: char| !ch.is_ascii_alphabetic());
+        let split = &name[..prefix_len.unwrap_or_default()];
+        let extension = name.rsplit('.').next().unwrap_or_default();
+        let pattern = format!("{split}*.{extension}");
         if folders::is_split(Path::new(split)) && !splits.contains(&pattern) {
             splits.push(pattern);
         }
@@ -158,31 +161,31 @@ fn splits(packed: &[PathBuf]) -> Vec<String> {
     splits
 }
 
-/// Whether this is a table of files by its ending, if it is a file at all.
+/// Whether `name` has the extension of a manifest.
 pub(crate) fn is_manifest(name: &str) -> bool {
-    let ending = Path::new(name).extension().unwrap_or_default();
-    let ending = ending.to_string_lossy().to_lowercase();
-    ["csv", "tsv", "jsonl", "ndjson"].contains(&&*ending)
+    let extension = Path::new(name).extension().unwrap_or_default();
+    let extension = extension.to_string_lossy().to_lowercase();
+    ["csv", "tsv", "jsonl", "ndjson"].contains(&&*extension)
 }
 
-/// What the `*` of a pattern stands for in a name that fits it.
-pub(crate) fn wildcard<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
-    let Some((before, after)) = pattern.split_once('*') else {
+/// The text that `*` matches in `name`, or `None` if `name` does not match the pattern.
+pub(crate) fn wildcard_match<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
+    let Some((prefix, suffix)) = pattern.split_once('*') else {
         return (pattern == name).then_some("");
     };
-    name.strip_prefix(before)?.strip_suffix(after)
+    name.strip_prefix(prefix)?.strip_suffix(suffix)
 }
 
-/// Whether the name of a file fits a pattern with one `*`.
-pub(crate) fn fits(pattern: &str, name: &str) -> bool {
-    wildcard(pattern, name).is_some()
+/// Whether a file name matches a pattern with one `*`.
+pub(crate) fn matches_pattern(pattern: &str, name: &str) -> bool {
+    wildcard_match(pattern, name).is_some()
 }
 
-/// The files of a pattern: `train-{0000..0127}.tar`, `train-*.tar`.
-fn matching(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+/// The files that match a pattern such as `train-{0000..0127}.tar` or `train-*.tar`.
+fn expand_pattern(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let folder = path.parent().unwrap_or(Path::new(""));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    if let Some(names) = numbered(&name) {
+    if let Some(names) = expand_range(&name) {
         let files: Vec<PathBuf> = names.map(|name| folder.join(name)).collect();
         return match files.iter().find(|file| !files::is_file(file)) {
             Some(missing) => Err(ImagesError::MissingShard {
@@ -194,22 +197,22 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     if !name.contains('*') {
         return Ok(Vec::new());
     }
-    let fits = |file: &&PathBuf| fits(&name, &file.to_string_lossy());
+    let is_match = |file: &&PathBuf| matches_pattern(&name, &file.to_string_lossy());
     let packed = folders::entries(folder)?.packed;
     Ok(packed
         .iter()
-        .filter(fits)
+        .filter(is_match)
         .map(|file| folder.join(file))
         .collect())
 }
 
-/// `a{08..11}b` is `a08b`, `a09b`, `a10b` and `a11b`.
-pub(crate) fn numbered(name: &str) -> Option<impl Iterator<Item = String>> {
-    let (before, rest) = name.split_once('{')?;
-    let (range, after) = rest.split_once('}')?;
+/// Expands `a{08..11}b` to `a08b`, `a09b`, `a10b` and `a11b`.
+pub(crate) fn expand_range(name: &str) -> Option<impl Iterator<Item = String>> {
+    let (prefix, rest) = name.split_once('{')?;
+    let (range, suffix) = rest.split_once('}')?;
     let (first, last) = range.split_once("..")?;
     let (digits, first, last) = (first.len(), first.parse().ok()?, last.parse::<u64>().ok()?);
-    let last = last.min(MOST_FILES.saturating_add(first));
-    let (before, after) = (before.to_owned(), after.to_owned());
-    Some((first..=last).map(move |number| format!("{before}{number:0digits$}{after}")))
+    let last = last.min(MAX_RANGE_FILES.saturating_add(first));
+    let (prefix, suffix) = (prefix.to_owned(), suffix.to_owned());
+    Some((first..=last).map(move |number| format!("{prefix}{number:0digits$}{suffix}")))
 }

@@ -1,4 +1,4 @@
-//! Tells masks from photos by their pixels, and warns of masks that are read as images.
+//! Distinguishes masks from photos by their pixels, and warns when masks are read as input images.
 
 use std::collections::HashMap;
 use std::io;
@@ -8,30 +8,34 @@ use super::decode;
 use super::folders::has_extension;
 use super::listing::Listing;
 use super::recognition::names::has_label_word;
-use super::recognition::spread;
+use super::recognition::sample_evenly;
 use crate::files::audit;
 
-const MASKS_TRIED: usize = 3;
-/// So many colours cover nearly all of a mask, also of one that was saved as JPEG.
+const MAX_FILES_SAMPLED: usize = 3;
+/// This many colours cover nearly all pixels of a mask, even one saved as JPEG.
 const MASK_COLOURS: usize = 24;
 
-/// Of two images with one name, that whose extension comes later here is likelier the mask.
+/// When two images have the same stem, the one with the higher rank is likelier to be the mask.
 pub(super) fn format_rank(file: &Path) -> Option<usize> {
     ["webp", "tiff", "tif", "bmp", "gif", "png"]
         .iter()
-        .position(|own| has_extension(file, &[own]))
+        .position(|extension| has_extension(file, &[extension]))
 }
 
-/// Suspects are named as masks, or have the name of an image in another format.
+/// Warns about likely masks in `images`. Suspects are files that are named like masks, or share
+/// their stem with an image in another format.
 pub(super) fn check(images: &Listing) {
-    let mut lowest = HashMap::new();
+    let mut min_rank_by_stem = HashMap::new();
     for name in (0..images.len()).map(|index| images.name(index)) {
-        let rank = lowest.entry(name.file_stem()).or_insert(format_rank(name));
+        let rank = min_rank_by_stem
+            .entry(name.file_stem())
+            .or_insert(format_rank(name));
         *rank = format_rank(name).min(*rank);
     }
     let (suspects, others): (Vec<_>, Vec<_>) = (0..images.len()).partition(|index| {
         let name = images.name(*index);
-        format_rank(name) > lowest[&name.file_stem()] || has_label_word(&name.to_string_lossy())
+        format_rank(name) > min_rank_by_stem[&name.file_stem()]
+            || has_label_word(&name.to_string_lossy())
     });
     let read = |index: &usize| images.read(*index);
     if others.is_empty() || !are_masks(&suspects, read) || are_masks(&others, read) {
@@ -43,14 +47,14 @@ pub(super) fn check(images: &Listing) {
     }
 }
 
-/// Decodes only a few of the files.
+/// Guesses whether `files` are masks by decoding a few of them.
 pub(super) fn are_masks<T>(files: &[T], read: impl Fn(&T) -> io::Result<Vec<u8>>) -> bool {
-    let is_mask = |file| read(file).is_ok_and(|bytes| is_flat(&bytes));
-    let tried = Vec::from_iter(spread(files, MASKS_TRIED).map(is_mask));
-    2 * tried.iter().filter(|is_mask| **is_mask).count() > tried.len()
+    let is_mask = |file| read(file).is_ok_and(|bytes| has_few_colours(&bytes));
+    let results = Vec::from_iter(sample_evenly(files, MAX_FILES_SAMPLED).map(is_mask));
+    2 * results.iter().filter(|is_mask| **is_mask).count() > results.len()
 }
 
-fn is_flat(bytes: &[u8]) -> bool {
+fn has_few_colours(bytes: &[u8]) -> bool {
     let Ok(image) = decode::decode(bytes) else {
         return false;
     };

@@ -1,4 +1,5 @@
-//! Samples with the named inputs and targets that a network declares ([`Task`]).
+//! Opens datasets whose samples have the named inputs and targets that a network declares in its
+//! [`Task`].
 
 mod dataset;
 pub(super) mod masks;
@@ -16,10 +17,10 @@ use convoy_common::spec::{
 use convoy_common::task::{FieldKind, Task};
 use convoy_common::trained::TrainedModel;
 
-use super::error::{ImagesError, listed, unusable};
-use super::located::Located;
+use super::error::{ImagesError, format_names, unusable};
+use super::resolved::ResolvedSpec;
 use super::view::View;
-use super::{all_names, class_list, contents, split};
+use super::{build_splits, class_list, pad_class_names, pixel_stats};
 use crate::batch::Split;
 use crate::error::DataError;
 use crate::files::audit;
@@ -34,27 +35,27 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     let DataFiles::Images(spec) = &data.files else {
         return Err(ImagesError::TaskNeedsImages.into());
     };
-    let located = Located::new(spec)?;
-    let known = Some(task.class_names.as_slice()).filter(|names| !names.is_empty());
-    let (train, names) = Samples::read(&located, Split::Train, task, known)?;
-    check_channels(&located.spec.train, &spec.pixels, task)?;
-    located.files.scope(|| {
+    let resolved = ResolvedSpec::new(spec)?;
+    let known_classes = Some(task.class_names.as_slice()).filter(|names| !names.is_empty());
+    let (train, names) = Samples::read(&resolved, Split::Train, task, known_classes)?;
+    check_channels(&resolved.spec.train, &spec.pixels, task)?;
+    resolved.files.scope(|| {
         if !task.without_image {
-            contents::note_losses(&train.files, &spec.pixels);
+            pixel_stats::warn_about_lost_data(&train.files, &spec.pixels);
         }
         if train.lacks_all_targets(task) {
             let reason = "no sample has a target, so nothing can be learned: fill in the labels, or name their column in data.labels.columns";
-            audit::refuse(unusable(&located.spec.train, reason.to_owned()))?;
+            audit::reject_if_strict(unusable(&resolved.spec.train, reason.to_owned()))?;
         }
         masks::check(&train, task, &spec.masks)
     })?;
-    let read = |split| Ok(Samples::read(&located, split, task, Some(&names))?.0);
-    let splits = split(&located, train, read, Samples::split, |samples| {
+    let read = |split| Ok(Samples::read(&resolved, split, task, Some(&names))?.0);
+    let splits = build_splits(&resolved, train, read, Samples::split, |samples| {
         samples.files.len()
     })?;
-    let names = all_names(names, task.classes);
+    let names = pad_class_names(names, task.classes);
     let view = || {
-        View::whole(
+        View::uncropped(
             task.images,
             spec.interpolation,
             data.augment.clone(),
@@ -66,10 +67,10 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     Ok(splits.into_datasets(|samples| TaskDataset {
         task: task.clone(),
         samples,
-        source: located.files.clone().unaudited(),
-        names: Arc::clone(&names),
+        source: resolved.files.clone().unaudited(),
+        class_names: Arc::clone(&names),
         view: view(),
-        cache: ImageCache::new(&located.files),
+        cache: ImageCache::new(&resolved.files),
         normalisation: normalisation.clone(),
         masks: (*spec.masks).clone(),
         on_broken: spec.on_broken,
@@ -94,36 +95,36 @@ fn check_channels(path: &Path, pixels: &PixelsSpec, task: &Task) -> Result<(), I
 }
 
 impl TaskDataset {
-    /// A split of `spec` as a trained model takes it. Images are converted as the model says,
-    /// and masks too, unless `spec` has keys for them.
+    /// Opens a split of `spec` for a trained model. Images are converted with the model's settings.
+    /// So are masks, unless `spec` has its own mask settings.
     ///
     /// # Errors
-    /// If it has no samples, or they lack an input or target.
+    /// If the split has no samples, or they lack an input or target.
     pub fn for_model(
         spec: &ImagesSpec,
         split: Split,
         task: Task,
         model: &TrainedModel,
     ) -> Result<Self, DataError> {
-        let (input, located) = (&model.images, Located::new(spec)?);
-        check_channels(&located.spec.train, &input.pixels, &task)?;
-        let masks = located
+        let (input, resolved) = (&model.images, ResolvedSpec::new(spec)?);
+        check_channels(&resolved.spec.train, &input.pixels, &task)?;
+        let masks = resolved
             .files
-            .scope(|| masks_for(&located.spec, &task, model))?;
-        let view = View::whole(
+            .scope(|| masks_spec_for_model(&resolved.spec, &task, model))?;
+        let view = View::uncropped(
             task.images,
             input.interpolation,
             AugmentSpec::default(),
             input.pixels.clone(),
         )
         .with_letterbox(input.letterbox);
-        let (samples, _) = Samples::read(&located, split, &task, Some(&model.classes))?;
+        let (samples, _) = Samples::read(&resolved, split, &task, Some(&model.classes))?;
         Ok(Self {
-            samples: samples.split(located.foreign_shares(split)).0,
-            cache: ImageCache::new(&located.files),
-            source: located.files,
+            samples: samples.split(resolved.held_out_shares(split)).0,
+            cache: ImageCache::new(&resolved.files),
+            source: resolved.files,
             task,
-            names: model.classes.as_slice().into(),
+            class_names: model.classes.as_slice().into(),
             normalisation: Transform::evaluation(view.shape(), &input.mean, &input.std)?,
             view,
             masks,
@@ -132,8 +133,9 @@ impl TaskDataset {
     }
 }
 
-/// The keys of the spec, or else those of the model; a palette in the order of the model's classes.
-fn masks_for(
+/// Returns the spec's mask settings, or else the model's. A palette is reordered to match the
+/// model's classes.
+fn masks_spec_for_model(
     spec: &ImagesSpec,
     task: &Task,
     model: &TrainedModel,
@@ -170,7 +172,7 @@ fn masks_for(
     let reason = || {
         format!(
             "its classes are not in the order of the model's ({}), so the numbers in the masks mean others",
-            listed(&model.classes)
+            format_names(&model.classes)
         )
     };
     masks.palette = palette.ok_or_else(|| unusable(file, reason()))?;

@@ -1,14 +1,14 @@
-//! Folders and files as people have them.
+//! Tests of class folders and image decoding, and the helpers shared by all image dataset tests.
 
 mod augmentation;
-mod found;
+mod jpeg_decoding;
 mod layouts;
 mod manifests;
 mod masks;
 mod packed;
-mod photographs;
 mod pixels;
 mod placement;
+mod public_api;
 mod remote;
 
 use std::fs;
@@ -22,16 +22,16 @@ use tempfile::TempDir;
 
 use super::decode::decode;
 use super::*;
-use crate::{Choices, Draws, ImageShape, Splits, open};
+use crate::{ImageShape, LayoutChoices, SampleRng, Splits, open};
 
 const RED: Rgb<u8> = Rgb([200, 40, 20]);
 const BLUE: Rgb<u8> = Rgb([10, 30, 220]);
 
-fn plain(colour: Rgb<u8>) -> DynamicImage {
+fn solid_image(colour: Rgb<u8>) -> DynamicImage {
     image::RgbImage::from_pixel(20, 16, colour).into()
 }
 
-fn encoded(image: &DynamicImage, format: ImageFormat) -> Vec<u8> {
+fn encode_image(image: &DynamicImage, format: ImageFormat) -> Vec<u8> {
     let mut bytes = Cursor::new(Vec::new());
     image.write_to(&mut bytes, format).unwrap();
     bytes.into_inner()
@@ -43,11 +43,11 @@ fn write(folder: &Path, name: &str, bytes: &[u8]) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Ten red and ten blue images.
-fn two_classes(folder: &Path) {
+/// Writes ten red and ten blue images in class folders.
+fn write_two_classes(folder: &Path) {
     for number in 0..10 {
         for (class, colour) in [("red", RED), ("blue", BLUE)] {
-            let png = encoded(&plain(colour), ImageFormat::Png);
+            let png = encode_image(&solid_image(colour), ImageFormat::Png);
             write(folder, &format!("{class}/{number}.png"), &png);
         }
     }
@@ -66,31 +66,31 @@ fn spec(train: PathBuf, test: Option<PathBuf>) -> DataSpec {
     }
 }
 
-fn images(spec: &mut DataSpec) -> &mut ImagesSpec {
+fn images_mut(spec: &mut DataSpec) -> &mut ImagesSpec {
     let DataFiles::Images(images) = &mut spec.files else {
         unreachable!("`spec` makes no other");
     };
     images
 }
 
-fn recognised(path: &Path) -> ImagesSpec {
+fn recognised_spec(path: &Path) -> ImagesSpec {
     let task = Task::classifier([3, 8, 8], 0);
-    let found = Files::default().recognise(path, &task, &Choices::default());
+    let found = Files::default().recognise(path, &task, &LayoutChoices::default());
     found.unwrap().images
 }
 
 #[track_caller]
-fn refused(spec: &DataSpec) -> String {
+fn open_error(spec: &DataSpec) -> String {
     open(spec, None).err().unwrap().to_string()
 }
 
 /// Names of the classes, and how many training samples each has.
-fn counts(splits: &Splits) -> Vec<(String, usize)> {
+fn class_counts(splits: &Splits) -> Vec<(String, usize)> {
     let train = &splits.train;
     let labels: Vec<_> = (0..train.len())
         .map(|index| train.get(index, None).unwrap().label.unwrap())
         .collect();
-    let count = |label| labels.iter().filter(|known| **known == label).count();
+    let count = |label| labels.iter().filter(|other| **other == label).count();
     (0..)
         .zip(train.class_names())
         .map(|(label, name)| (name.clone(), count(label)))
@@ -98,11 +98,11 @@ fn counts(splits: &Splits) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn folders_are_classes_whatever_else_lies_there() {
+fn class_folders_ignore_hidden_and_non_image_files() {
     let folder = TempDir::new().unwrap();
     let root = folder.path().join("archive/photos");
-    two_classes(&root);
-    let jpeg = encoded(&plain(RED), ImageFormat::Jpeg);
+    write_two_classes(&root);
+    let jpeg = encode_image(&solid_image(RED), ImageFormat::Jpeg);
     for name in ["red/10.JPG", "red/more/11.jpeg"] {
         write(&root, name, &jpeg);
     }
@@ -119,19 +119,19 @@ fn folders_are_classes_whatever_else_lies_there() {
     }
     fs::create_dir(root.join("empty")).unwrap();
     let test = folder.path().join("test");
-    two_classes(&test);
+    write_two_classes(&test);
     let splits = open(&spec(folder.path().join("archive"), Some(test)), None).unwrap();
     let named = |name: &str, count| (name.to_owned(), count);
-    assert_eq!(counts(&splits), [named("blue", 10), named("red", 12)]);
+    assert_eq!(class_counts(&splits), [named("blue", 10), named("red", 12)]);
     assert_eq!((splits.train.classes(), splits.test.len()), (2, 20));
 }
 
 #[test]
-fn share_of_the_files_is_the_test_split_and_stays_so_when_others_come() {
+fn test_share_is_stable_when_files_are_added() {
     let folder = TempDir::new().unwrap();
-    two_classes(folder.path());
+    write_two_classes(folder.path());
     let mut spec = spec(folder.path().to_path_buf(), None);
-    images(&mut spec).test_share = Some(0.5);
+    images_mut(&mut spec).test_share = Some(0.5);
     let files = || {
         let Splits { train, test, .. } = open(&spec, None).unwrap();
         let paths = |set: &dyn Dataset| Vec::from_iter((0..set.len()).map(|index| set.path(index)));
@@ -140,22 +140,22 @@ fn share_of_the_files_is_the_test_split_and_stays_so_when_others_come() {
     let (train, test) = files();
     assert_eq!(train.len() + test.len(), 20);
     assert!((5..=15).contains(&test.len()), "{}", test.len());
-    let png = encoded(&plain(RED), ImageFormat::Png);
+    let png = encode_image(&solid_image(RED), ImageFormat::Png);
     write(folder.path(), "red/another.png", &png);
-    let (more_train, more_test) = files();
-    assert!(train.iter().all(|path| more_train.contains(path)));
-    assert!(test.iter().all(|path| more_test.contains(path)));
+    let (new_train, new_test) = files();
+    assert!(train.iter().all(|path| new_train.contains(path)));
+    assert!(test.iter().all(|path| new_test.contains(path)));
 }
 
 #[test]
-fn every_format_and_kind_of_pixel_is_the_same_image() {
-    let image = plain(RED);
-    let near = |bytes: &[u8], tolerance: u8| {
+fn all_formats_and_pixel_types_decode_to_the_same_image() {
+    let image = solid_image(RED);
+    let assert_decodes_to_red = |bytes: &[u8], tolerance: u8| {
         let decoded = decode(bytes).unwrap();
         assert_eq!(decoded.dimensions(), (20, 16));
-        for (found, expected) in decoded.get_pixel(9, 9).0.iter().zip(RED.0) {
+        for (actual, expected) in decoded.get_pixel(9, 9).0.iter().zip(RED.0) {
             assert!(
-                found.abs_diff(expected) <= tolerance,
+                actual.abs_diff(expected) <= tolerance,
                 "{:?}",
                 decoded.get_pixel(9, 9)
             );
@@ -167,25 +167,25 @@ fn every_format_and_kind_of_pixel_is_the_same_image() {
         ImageFormat::Tiff,
         ImageFormat::WebP,
     ] {
-        near(&encoded(&image, format), 0);
+        assert_decodes_to_red(&encode_image(&image, format), 0);
     }
-    near(&encoded(&image, ImageFormat::Gif), 8);
-    near(&encoded(&image, ImageFormat::Jpeg), 3);
+    assert_decodes_to_red(&encode_image(&image, ImageFormat::Gif), 8);
+    assert_decodes_to_red(&encode_image(&image, ImageFormat::Jpeg), 3);
     for kind in [
         DynamicImage::from(image.to_rgba8()),
         image.to_rgb16().into(),
         image.to_rgba16().into(),
     ] {
-        near(&encoded(&kind, ImageFormat::Png), 0);
+        assert_decodes_to_red(&encode_image(&kind, ImageFormat::Png), 0);
     }
-    let grey = decode(&encoded(&image.to_luma16().into(), ImageFormat::Png)).unwrap();
+    let grey = decode(&encode_image(&image.to_luma16().into(), ImageFormat::Png)).unwrap();
     let [red, green, blue] = grey.get_pixel(0, 0).0;
     assert!(red == green && green == blue);
 }
 
-/// A JPEG file as a camera writes it that was held in this way (EXIF, tag 0x0112).
-fn held(image: &DynamicImage, orientation: u8) -> Vec<u8> {
-    let plain = encoded(image, ImageFormat::Jpeg);
+/// Encodes a JPEG with the given EXIF orientation (tag 0x0112).
+fn jpeg_with_orientation(image: &DynamicImage, orientation: u8) -> Vec<u8> {
+    let plain = encode_image(image, ImageFormat::Jpeg);
     let mut exif = b"Exif\0\0MM\0\x2a\0\0\0\x08\0\x01\x01\x12\0\x03\0\0\0\x01\0".to_vec();
     exif.extend([orientation, 0, 0, 0, 0, 0, 0]);
     let length = u16::try_from(exif.len() + 2).unwrap().to_be_bytes();
@@ -193,38 +193,38 @@ fn held(image: &DynamicImage, orientation: u8) -> Vec<u8> {
 }
 
 #[test]
-fn photograph_is_turned_as_the_camera_was_held() {
+fn exif_orientation_is_applied() {
     let mut image = image::RgbImage::from_pixel(32, 16, BLUE);
     for x in 0..16 {
         (0..16).for_each(|y| image.put_pixel(x, y, RED));
     }
-    let upright = decode(&held(&image.into(), 6)).unwrap();
+    let upright = decode(&jpeg_with_orientation(&image.into(), 6)).unwrap();
     assert_eq!(upright.dimensions(), (16, 32));
     assert!(upright.get_pixel(8, 4).0[0] > 150, "left is up now");
     assert!(upright.get_pixel(8, 28).0[2] > 150);
 }
 
 #[test]
-fn test_images_are_their_middle_and_images_of_the_right_size_stay_as_they_are() {
+fn test_images_are_centre_cropped_unless_already_the_right_size() {
     let folder = TempDir::new().unwrap();
-    two_classes(folder.path());
-    // The left half is white, and so is a frame that a centre crop of 14 of 16 leaves out.
+    write_two_classes(folder.path());
+    // The left half is white, as is a border that the 14-pixel centre crop removes.
     let mut image = image::RgbImage::from_pixel(16, 16, BLUE);
     for (x, y, pixel) in image.enumerate_pixels_mut() {
         if x < 8 || y == 0 || y == 15 || x == 15 {
             *pixel = Rgb([255; 3]);
         }
     }
-    let png = encoded(&image.clone().into(), ImageFormat::Png);
+    let png = encode_image(&image.clone().into(), ImageFormat::Png);
     write(folder.path(), "test/red/a.png", &png);
     let train = folder.path().to_path_buf();
     let test = Some(folder.path().join("test"));
     let mut spec = spec(train, test);
-    let middle = open(&spec, None);
-    // Its folder is a class of the training images now.
-    assert!(middle.is_ok());
-    images(&mut spec).image_size = Some(14);
-    images(&mut spec).resize = Some(16);
+    let result = open(&spec, None);
+    // `test` is inside the training folder, so it also counts as a class.
+    assert!(result.is_ok());
+    images_mut(&mut spec).image_size = Some(14);
+    images_mut(&mut spec).resize = Some(16);
     let pixels = |spec: &DataSpec| {
         let splits = open(spec, None).unwrap();
         splits
@@ -239,9 +239,11 @@ fn test_images_are_their_middle_and_images_of_the_right_size_stay_as_they_are() 
     let expected = |x: usize| if x < 7 { 255 } else { 10 };
     assert_eq!(
         red_plane,
-        (0..14 * 14).map(|at| expected(at % 14)).collect::<Vec<_>>()
+        (0..14 * 14)
+            .map(|offset| expected(offset % 14))
+            .collect::<Vec<_>>()
     );
-    images(&mut spec).image_size = Some(16);
+    images_mut(&mut spec).image_size = Some(16);
     let whole = pixels(&spec);
     for channel in 0..3 {
         let plane: Vec<u8> = image.pixels().map(|pixel| pixel.0[channel]).collect();
@@ -250,42 +252,44 @@ fn test_images_are_their_middle_and_images_of_the_right_size_stay_as_they_are() 
 }
 
 #[test]
-fn folders_that_hold_no_classes_are_refused_with_what_to_do() {
+fn invalid_class_folders_are_rejected_with_a_hint() {
     let folder = TempDir::new().unwrap();
-    let at = |name: &str| spec(folder.path().join(name), None);
-    let png = encoded(&plain(RED), ImageFormat::Png);
+    let spec_at = |name: &str| spec(folder.path().join(name), None);
+    let png = encode_image(&solid_image(RED), ImageFormat::Png);
     write(folder.path(), "flat/1.png", &png);
-    assert!(refused(&at("flat")).contains("a folder named after it, or write a metadata.csv"));
-    two_classes(&folder.path().join("both/train"));
-    two_classes(&folder.path().join("both/val"));
-    let told = refused(&at("both"));
     assert!(
-        told.contains("it holds the splits \"train\", \"val\""),
-        "{told}"
+        open_error(&spec_at("flat")).contains("a folder named after it, or write a metadata.csv")
+    );
+    write_two_classes(&folder.path().join("both/train"));
+    write_two_classes(&folder.path().join("both/val"));
+    let error = open_error(&spec_at("both"));
+    assert!(
+        error.contains("it holds the splits \"train\", \"val\""),
+        "{error}"
     );
     write(folder.path(), "none/a/readme.txt", b"");
-    assert!(refused(&at("none")).contains("there are no images in it"));
+    assert!(open_error(&spec_at("none")).contains("there are no images in it"));
     write(folder.path(), "one/a/1.png", &png);
-    assert!(refused(&at("one")).contains("all images are of the class \"a\""));
-    assert!(refused(&at("nowhere")).contains("there is no such file or folder"));
+    assert!(open_error(&spec_at("one")).contains("all images are of the class \"a\""));
+    assert!(open_error(&spec_at("nowhere")).contains("there is no such file or folder"));
     let train = folder.path().join("both/train");
-    two_classes(&folder.path().join("other"));
+    write_two_classes(&folder.path().join("other"));
     write(folder.path(), "other/green/1.png", &png);
-    let told = refused(&spec(train.clone(), Some(folder.path().join("other"))));
+    let error = open_error(&spec(train.clone(), Some(folder.path().join("other"))));
     let expected = "no training image is of the class \"green\"; the classes are \"blue\", \"red\"";
-    assert!(told.contains(expected), "{told}");
-    let third = spec(folder.path().join("other"), None);
-    let told = open(&third, Some(2)).err().unwrap().to_string();
+    assert!(error.contains(expected), "{error}");
+    let three_classes = spec(folder.path().join("other"), None);
+    let error = open(&three_classes, Some(2)).err().unwrap().to_string();
     assert!(
-        told.contains("has 3 classes, but model.classes = 2"),
-        "{told}"
+        error.contains("has 3 classes, but model.classes = 2"),
+        "{error}"
     );
 }
 
 #[test]
-fn file_that_is_no_image_is_named_with_what_it_is() {
-    let jpeg = encoded(&plain(RED), ImageFormat::Jpeg);
-    let cut = &jpeg[..jpeg.len() - 20];
+fn decode_error_describes_what_the_file_contains() {
+    let jpeg = encode_image(&solid_image(RED), ImageFormat::Jpeg);
+    let truncated = &jpeg[..jpeg.len() - 20];
     let cases: [(&[u8], &str); 5] = [
         (b"", "the file is empty"),
         (b"<html><title>Sign in</title></html>", "Sign in"),
@@ -293,20 +297,20 @@ fn file_that_is_no_image_is_named_with_what_it_is() {
             b"version https://git-lfs.github.com/spec/v1\nsize 7\n",
             "LFS",
         ),
-        (cut, "the file is cut off"),
+        (truncated, "the file is cut off"),
         (&[7; 100], "it is no image of a known format"),
     ];
     for (bytes, expected) in cases {
-        let told = decode(bytes).unwrap_err();
-        assert!(told.contains(expected), "{told}");
+        let error = decode(bytes).unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
-    assert!(decode(&held(&plain(RED), 1)).is_ok());
+    assert!(decode(&jpeg_with_orientation(&solid_image(RED), 1)).is_ok());
 }
 
 #[test]
 fn broken_image_fails_the_job_or_is_a_sample_without_a_label() {
     let folder = TempDir::new().unwrap();
-    two_classes(folder.path());
+    write_two_classes(folder.path());
     let test = Some(folder.path().to_path_buf());
     let mut spec = spec(folder.path().to_path_buf(), test);
     write(
@@ -314,7 +318,7 @@ fn broken_image_fails_the_job_or_is_a_sample_without_a_label() {
         "blue/0.png",
         b"\x89PNG\r\n\x1a\n and nothing else",
     );
-    let first = |spec: &DataSpec| {
+    let first_sample = |spec: &DataSpec| {
         let splits = open(spec, None).unwrap();
         let sample = splits.train.get(0, None);
         sample.map(|sample| {
@@ -324,11 +328,11 @@ fn broken_image_fails_the_job_or_is_a_sample_without_a_label() {
             )
         })
     };
-    let told = first(&spec).unwrap_err().to_string();
+    let error = first_sample(&spec).unwrap_err().to_string();
     assert!(
-        told.contains("blue/0.png") && told.contains("data.on_broken"),
-        "{told}"
+        error.contains("blue/0.png") && error.contains("data.on_broken"),
+        "{error}"
     );
-    images(&mut spec).on_broken = OnBroken::Skip;
-    assert_eq!(first(&spec).unwrap(), (None, true));
+    images_mut(&mut spec).on_broken = OnBroken::Skip;
+    assert_eq!(first_sample(&spec).unwrap(), (None, true));
 }

@@ -1,8 +1,8 @@
-//! Formats of datasets that are not read, and how to convert them.
+//! Detects unsupported dataset formats, so that errors can explain how to convert them.
 
 use std::path::{Path, PathBuf};
 
-use super::error::{ImagesError, listed, unusable};
+use super::error::{ImagesError, format_names, unusable};
 use super::folders::all_files;
 use super::lookup::file_name;
 use crate::files::archive::Format;
@@ -36,20 +36,22 @@ const FORMATS: [(&[&str], &str, &str); 5] = [
     ),
 ];
 
-/// What one of these files is, and what to do with it.
+/// If one of `files` is in a known unsupported format, returns a message with a conversion hint.
 pub(super) fn describe(files: &[PathBuf]) -> Option<String> {
     FORMATS.iter().find_map(|(extensions, format, hint)| {
         let file = files.iter().find(|file| {
             // As in `train.tfrecord-00000-of-00004`.
             let name = file_name(file).to_lowercase().replace("-of-", "");
-            let name = name.trim_end_matches(|one: char| one.is_ascii_digit() || one == '*');
+            let name = name.trim_end_matches(|ch: char| ch.is_ascii_digit() || ch == '*');
             let names = [
                 name.trim_end_matches('-').to_owned(),
                 file_name(file).to_lowercase(),
             ];
-            extensions
-                .iter()
-                .any(|own| names.iter().any(|name| name.ends_with(&format!(".{own}"))))
+            extensions.iter().any(|extension| {
+                names
+                    .iter()
+                    .any(|name| name.ends_with(&format!(".{extension}")))
+            })
         })?;
         Some(format!(
             "{:?} is {format}, which is not read; {hint}",
@@ -58,7 +60,8 @@ pub(super) fn describe(files: &[PathBuf]) -> Option<String> {
     })
 }
 
-/// For archives whose images have neither labels nor folders.
+/// The message for a dataset that seems to have one archive per class. Used when the archived
+/// images have neither labels nor folders.
 pub(super) fn archive_per_class(files: &[PathBuf]) -> Option<String> {
     let archives = files
         .iter()
@@ -66,11 +69,12 @@ pub(super) fn archive_per_class(files: &[PathBuf]) -> Option<String> {
     let names = Vec::from_iter(archives.map(|file| file_name(file).into_owned()));
     (names.len() > 1).then(|| format!(
         "its images lie in the archives {}, and an archive for each class is not read; unpack each into a folder named after its class, as with `tar -xf NAME.tar --one-top-level` or `unzip NAME.zip -d NAME`",
-        listed(&names)
+        format_names(&names)
     ))
 }
 
-/// Replaces the `error` that no images were found at `path`, if its files show why.
+/// Replaces a "no images found" `error` with a more specific one, if the files at `path` show the
+/// cause.
 pub(super) fn explain(path: &Path, error: ImagesError) -> ImagesError {
     let files = all_files(path).unwrap_or_else(|_| vec![path.to_path_buf()]);
     let reason = describe(&files).or_else(|| archive_per_class(&files));

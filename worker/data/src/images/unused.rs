@@ -1,31 +1,31 @@
-//! Counts the files of a dataset that no split uses, with the reason.
+//! Reports the files in a dataset's folders that no split uses, grouped by reason.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::error::ImagesError;
 use super::folders::{all_files, has_extension, is_image};
-use super::located::Located;
 use super::lookup::{file_name, stem};
-use super::recognition::names::{shown, words};
+use super::recognition::names::{quote_path, split_words};
+use super::resolved::ResolvedSpec;
 use crate::files::archive::Format;
 use crate::files::{self, audit};
 
 /// The extensions of files that may hold labels.
-pub(super) const LABEL_FILES: [&str; 14] = [
+pub(super) const LABEL_EXTENSIONS: [&str; 14] = [
     "csv", "tsv", "json", "jsonl", "ndjson", "xml", "txt", "yaml", "yml", "parquet", "xlsx", "mat",
     "cls", "names",
 ];
-/// What follows a dot and is longer is part of the name.
+/// A longer suffix is considered part of the name.
 const MAX_EXTENSION_BYTES: usize = 8;
-/// Files with these words in their names are for people.
-const FOR_PEOPLE: [&str; 6] = [
+/// Files with these words in their names are documentation.
+const DOCUMENTATION_WORDS: [&str; 6] = [
     "readme", "license", "licence", "copying", "citation", "notice",
 ];
 
-/// Call it when all splits are read, with an active [`audit`].
-pub(super) fn count(located: &Located) {
-    let mut spec = located.spec.clone();
+/// Must be called after all splits have been read, with an active [`audit`].
+pub(super) fn count(resolved: &ResolvedSpec) {
+    let mut spec = resolved.spec.clone();
     let folders = spec
         .locations_mut()
         .into_iter()
@@ -35,15 +35,15 @@ pub(super) fn count(located: &Located) {
         if !folder
             .ancestors()
             .skip(1)
-            .any(|above| folders.contains(above))
+            .any(|ancestor| folders.contains(ancestor))
         {
-            let name = located
+            let name = resolved
                 .spec
                 .root
                 .as_ref()
                 .map_or(file_name(folder), |_| "".into());
             if let Err(error) = count_below(folder, &name, Path::new("")) {
-                audit::note(format!(
+                audit::warn(format!(
                     "the files that are not used can't be counted: {error}"
                 ));
             }
@@ -51,38 +51,38 @@ pub(super) fn count(located: &Located) {
     }
 }
 
-/// Examples are shown below `shown_root`.
-fn count_below(root: &Path, shown_root: &str, folder: &Path) -> Result<(), ImagesError> {
+/// Example paths in the notes are prefixed with `display_root`.
+fn count_below(root: &Path, display_root: &str, folder: &Path) -> Result<(), ImagesError> {
     for file in all_files(&root.join(folder))? {
         let file = folder.join(file);
         let path = root.join(&file);
         if !audit::is_used(&path) {
-            count_file(root, shown_root, &file);
+            count_file(root, display_root, &file);
         } else if Format::from_path(&file).is_some()
             && !file_name(&file).ends_with(".parquet.tar")
             && files::is_dir(&path)
         {
-            count_below(root, shown_root, &file)?;
+            count_below(root, display_root, &file)?;
         }
     }
     Ok(())
 }
 
-fn count_file(root: &Path, shown_root: &str, file: &Path) {
+fn count_file(root: &Path, display_root: &str, file: &Path) {
     let name = file_name(file);
-    let is_ours = has_extension(file, &["toml", "graph"])
+    let is_convoy_file = has_extension(file, &["toml", "graph"])
         || name == "_info.json"
         || name.ends_with(".parquet.tar");
-    if is_ours || ["Thumbs.db", "desktop.ini"].contains(&&*name) {
+    if is_convoy_file || ["Thumbs.db", "desktop.ini"].contains(&&*name) {
         return;
     }
-    let example = || shown(&Path::new(shown_root).join(file));
+    let example = || quote_path(&Path::new(display_root).join(file));
 
     let extension = file
         .extension()
-        .filter(|own| own.len() <= MAX_EXTENSION_BYTES);
-    let extension = extension.map_or("no extension".to_owned(), |own| {
-        format!(".{}", own.to_string_lossy().to_lowercase())
+        .filter(|ext| ext.len() <= MAX_EXTENSION_BYTES);
+    let extension = extension.map_or("no extension".to_owned(), |ext| {
+        format!(".{}", ext.to_string_lossy().to_lowercase())
     });
     if !files::exists(&root.join(file)) {
         audit::count(
@@ -91,20 +91,20 @@ fn count_file(root: &Path, shown_root: &str, file: &Path) {
             example,
         );
     } else if is_image(file) {
-        // The outermost folder of which nothing is used.
+        // The outermost folder that is entirely unused.
         let unused = file
             .ancestors()
             .skip(1)
-            .take_while(|above| !audit::is_used(&root.join(above)));
+            .take_while(|ancestor| !audit::is_used(&root.join(ancestor)));
         let folder = unused.last().or(file.parent()).unwrap_or(file);
         audit::count(
             "image",
-            &format!("of {} in no split, left out", shown(folder)),
+            &format!("of {} in no split, left out", quote_path(folder)),
             example,
         );
-    } else if is_for_people(file) {
+    } else if is_documentation(file) {
         audit::count(audit::DOCUMENT, "not read", example);
-    } else if has_extension(file, &LABEL_FILES) {
+    } else if has_extension(file, &LABEL_EXTENSIONS) {
         let reason = format!("({extension}) not used, so no labels come from there");
         audit::count("table or label file", &reason, example);
     } else {
@@ -113,8 +113,8 @@ fn count_file(root: &Path, shown_root: &str, file: &Path) {
     }
 }
 
-pub(super) fn is_for_people(file: &Path) -> bool {
-    words(&stem(file))
+pub(super) fn is_documentation(file: &Path) -> bool {
+    split_words(&stem(file))
         .iter()
-        .any(|word| FOR_PEOPLE.contains(&&**word))
+        .any(|word| DOCUMENTATION_WORDS.contains(&&**word))
 }

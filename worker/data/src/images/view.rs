@@ -1,10 +1,12 @@
-//! What a network gets to see of an image: a part of it, scaled to the size of all, and for training changed at random.
+//! Turns an image into a network input: crops it, scales it to the input size and, for training,
+//! augments it using the sample's RNG.
 //!
-//! Parts and draws are torchvision's. All of it is computed with operations that give the same bits on every machine.
+//! Crops and their distributions follow torchvision. The results are bit-identical on every
+//! machine.
 
+mod crop;
 mod decoded;
 mod interleaving;
-mod part;
 mod placement;
 mod resample;
 mod tile;
@@ -19,41 +21,42 @@ use image::RgbImage;
 
 use crate::augment::{self, Canvas};
 use crate::dataset::{ImageShape, Pixels};
-use crate::draws::Draws;
+use crate::sample_rng::SampleRng;
 
+use crop::CropRect;
 use decoded::Bitmap;
-pub(super) use decoded::{Decoded, Purpose};
-use interleaving::deinterleaved;
-use part::Part;
+pub(super) use decoded::{DecodePurpose, DecodedImage};
+use interleaving::deinterleave;
 pub(super) use placement::Placement;
-pub use tile::Frame;
+pub use tile::InverseTransform;
 use tile::{Tile, paste};
 
-/// How images are seen.
+/// The settings for cropping, scaling and augmenting images.
 pub(super) struct View {
     channels: usize,
-    /// Width and height.
+    /// Output width and height.
     size: (u32, u32),
-    /// Without it the whole image is seen.
+    /// The length of the shorter side before the centre crop. If `None`, there is no centre crop.
     resize: Option<u32>,
-    /// Whether a whole image is padded, instead of stretched.
+    /// Whether an uncropped image is padded instead of stretched.
     letterbox: bool,
     interpolation: Interpolation,
     augment: AugmentSpec,
     pixels: PixelsSpec,
 }
 
-/// A part of an image at the input size.
-struct Rendered {
-    /// With `floats` it is blank, and only records the geometric changes that they are to follow.
+/// One or more image crops, scaled to the input size.
+struct RenderedTiles {
+    /// If `floats` is set, the canvas is blank and only records the geometric transforms to apply
+    /// to them.
     canvas: Canvas,
     floats: Option<Vec<f32>>,
 }
 
 impl View {
-    pub(super) fn of(spec: &ImagesSpec, data: &DataSpec) -> Self {
+    pub(super) fn from_spec(spec: &ImagesSpec, data: &DataSpec) -> Self {
         Self {
-            channels: channels(&spec.pixels, data.mean.len().max(data.std.len())),
+            channels: channel_count(&spec.pixels, data.mean.len().max(data.std.len())),
             size: (spec.image_size(), spec.image_size()),
             resize: Some(spec.resize()),
             letterbox: false,
@@ -63,10 +66,10 @@ impl View {
         }
     }
 
-    /// As a trained model takes them.
-    pub(super) fn plain(input: &ImageInput) -> Self {
+    /// The preprocessing that a trained model expects, without augmentation.
+    pub(super) fn for_inference(input: &ImageInput) -> Self {
         Self {
-            channels: channels(&input.pixels, input.mean.len()),
+            channels: channel_count(&input.pixels, input.mean.len()),
             size: (input.size, input.size),
             resize: Some(input.resize),
             letterbox: false,
@@ -76,8 +79,8 @@ impl View {
         }
     }
 
-    /// For samples with targets, of which an evaluation must cut nothing off.
-    pub(super) fn whole(
+    /// For tasks with targets such as masks or boxes, where evaluation must not crop the image.
+    pub(super) fn uncropped(
         [channels, height, width]: [usize; 3],
         interpolation: Interpolation,
         augment: AugmentSpec,
@@ -85,7 +88,7 @@ impl View {
     ) -> Self {
         Self {
             channels,
-            // Both at most some thousand.
+            // Both are at most a few thousand.
             size: (width as u32, height as u32),
             resize: None,
             letterbox: false,
@@ -103,7 +106,7 @@ impl View {
     pub(super) fn raw(shape: ImageShape, augment: AugmentSpec) -> Self {
         let channels = if shape.channels == 3 { 3 } else { 1 };
         let sides = [channels, shape.height, shape.width];
-        Self::whole(
+        Self::uncropped(
             sides,
             Interpolation::default(),
             augment,
@@ -123,41 +126,40 @@ impl View {
         self.pixels.has_floats()
     }
 
-    /// Of the bytes of a file, of which no more is decoded than is seen.
-    pub(super) fn of_file(
+    /// Renders an encoded image, decoding only what the crop needs.
+    pub(super) fn render_file(
         &self,
         bytes: &[u8],
-        draws: Option<Draws>,
+        rng: Option<SampleRng>,
     ) -> Result<Pixels<'static>, String> {
-        self.of_decoded(&self.decode_seen(bytes, draws.as_ref())?, draws)
+        self.render_decoded(&self.decode_crop(bytes, rng.as_ref())?, rng)
     }
 
-    /// The same of an image that is decoded already.
-    pub(super) fn of_decoded(
+    pub(super) fn render_decoded(
         &self,
-        image: &Decoded,
-        mut draws: Option<Draws>,
+        image: &DecodedImage,
+        mut rng: Option<SampleRng>,
     ) -> Result<Pixels<'static>, String> {
-        let tile = Tile::filling(self.part(image.size(), draws.as_mut()), self.size);
-        let Rendered { canvas, floats } = self.render_tiles(&[(image, tile)], draws.as_mut())?;
+        let tile = Tile::filling(self.choose_crop(image.size(), rng.as_mut()), self.size);
+        let RenderedTiles { canvas, floats } = self.render_tiles(&[(image, tile)], rng.as_mut())?;
         Ok(self.finish(&canvas, floats))
     }
 
-    /// The same of 8-bit pixels.
-    pub(super) fn of_image(
+    /// Renders an 8-bit RGB image to planes.
+    pub(super) fn render_rgb(
         &self,
         image: &RgbImage,
-        mut draws: Option<Draws>,
+        mut rng: Option<SampleRng>,
     ) -> Result<Vec<u8>, String> {
-        let part = self.part(image.dimensions(), draws.as_mut());
-        let (region, part) = part.within(image.dimensions(), self.size);
-        let pixels = scaled(image, region, part, self.size, self.interpolation)?;
-        Ok(self.planes(&self.augmented(pixels, draws.as_mut())))
+        let crop = self.choose_crop(image.dimensions(), rng.as_mut());
+        let (region, crop) = crop.source_region(image.dimensions(), self.size);
+        let pixels = crop_and_resize(image, region, crop, self.size, self.interpolation)?;
+        Ok(self.to_planes(&self.to_augmented_canvas(pixels, rng.as_mut())))
     }
 
-    /// The same of the planes of a [`View::raw`] image. Unless they are RGB, each is augmented as a
-    /// grey image, all with the same draws.
-    pub(super) fn of_planes(&self, planes: &[u8], draws: &Draws) -> Vec<u8> {
+    /// Renders the planar pixels of a [`View::raw`] image. Unless the image is RGB, each plane is
+    /// augmented as a grey image, with the same random numbers.
+    pub(super) fn render_planes(&self, planes: &[u8], rng: &SampleRng) -> Vec<u8> {
         let (width, height) = self.size;
         let augmented = |planes: &[u8]| {
             let plane = planes.len() / self.channels;
@@ -167,34 +169,33 @@ impl View {
                     .map(|start| planes[start + (y * width + x) as usize])
                     .into()
             };
-            self.of_image(
-                &RgbImage::from_fn(width, height, pixel),
-                Some(draws.clone()),
-            )
-            .expect("a crop lies inside its image")
+            self.render_rgb(&RgbImage::from_fn(width, height, pixel), Some(rng.clone()))
+                .expect("a crop lies inside its image")
         };
         let images = planes.chunks(self.shape().values());
         images.flat_map(augmented).collect()
     }
 
-    /// Which part is seen of an image of this size.
-    fn part(&self, source: (u32, u32), draws: Option<&mut Draws>) -> Part {
+    /// Chooses the crop for an image of size `source`.
+    fn choose_crop(&self, source: (u32, u32), rng: Option<&mut SampleRng>) -> CropRect {
         let (width, height) = (f64::from(source.0), f64::from(source.1));
-        let (across, down) = (f64::from(self.size.0), f64::from(self.size.1));
-        match (draws.zip(self.augment.random_resized_crop), self.resize) {
-            (Some((draws, shares)), _) => Part::random(width, height, across / down, shares, draws),
-            (None, Some(resize)) => Part::middle(width, height, across, f64::from(resize)),
-            (None, None) => Part::whole(source),
+        let (out_width, out_height) = (f64::from(self.size.0), f64::from(self.size.1));
+        match (rng.zip(self.augment.random_resized_crop), self.resize) {
+            (Some((rng, scale_range)), _) => {
+                CropRect::random(width, height, out_width / out_height, scale_range, rng)
+            }
+            (None, Some(resize)) => CropRect::centre(width, height, out_width, f64::from(resize)),
+            (None, None) => CropRect::whole(source),
         }
     }
 
-    /// Scales the parts of images to their windows, on black, and given `draws` augments the whole.
-    /// The job spec allows floats only geometric changes.
+    /// Scales each tile's crop into its window on a black canvas, then augments the result if `rng`
+    /// is given. For float images, the job spec allows only geometric augmentations.
     fn render_tiles(
         &self,
-        tiles: &[(&Decoded, Tile)],
-        draws: Option<&mut Draws>,
-    ) -> Result<Rendered, String> {
+        tiles: &[(&DecodedImage, Tile)],
+        rng: Option<&mut SampleRng>,
+    ) -> Result<RenderedTiles, String> {
         let ImageShape { height, width, .. } = self.shape();
         let (mut pixels, mut floats) = (Vec::new(), None);
         for (image, tile) in tiles {
@@ -203,112 +204,119 @@ impl View {
                 tile.window.width as usize * tile.window.height as usize,
             );
             match image {
-                Decoded::Bytes(image) if window == Region::whole(self.size) => {
-                    pixels = self.scaled_part(image, *tile)?
+                DecodedImage::Bytes(image) if window == Region::whole(self.size) => {
+                    pixels = self.scale_crop(image, *tile)?
                 }
-                Decoded::Bytes(image) => {
+                DecodedImage::Bytes(image) => {
                     pixels.resize(3 * height * width, 0);
-                    let part = self.scaled_part(image, *tile)?;
+                    let crop = self.scale_crop(image, *tile)?;
                     paste(
-                        part.as_chunks::<3>().0,
+                        crop.as_chunks::<3>().0,
                         window,
                         pixels.as_chunks_mut().0,
                         width,
                     );
                 }
-                Decoded::Floats(planes) => {
-                    let part =
-                        resample::scaled(planes, tile.part, window.size(), self.interpolation);
-                    let all = floats.get_or_insert_with(|| vec![0.0; self.shape().values()]);
-                    for (plane, own) in all
+                DecodedImage::Floats(planes) => {
+                    let crop = resample::crop_and_resize(
+                        planes,
+                        tile.crop,
+                        window.size(),
+                        self.interpolation,
+                    );
+                    let output = floats.get_or_insert_with(|| vec![0.0; self.shape().values()]);
+                    for (plane, tile_plane) in output
                         .chunks_exact_mut(height * width)
-                        .zip(part.chunks_exact(area))
+                        .zip(crop.chunks_exact(area))
                     {
-                        paste(own, window, plane, width);
+                        paste(tile_plane, window, plane, width);
                     }
                 }
             }
         }
         pixels.resize(3 * height * width, 0);
-        let canvas = self.augmented(pixels, draws);
-        Ok(Rendered { canvas, floats })
+        let canvas = self.to_augmented_canvas(pixels, rng);
+        Ok(RenderedTiles { canvas, floats })
     }
 
-    /// The resizer gets the same region however much of the image was decoded, and so rounds alike.
-    fn scaled_part(
+    /// The resizer gets the same region however much of the image was decoded, so its rounding is
+    /// the same too.
+    fn scale_crop(
         &self,
         image: &Bitmap,
-        Tile { part, window, .. }: Tile,
+        Tile { crop, window, .. }: Tile,
     ) -> Result<Vec<u8>, String> {
-        let (mut region, part) = image.sizes.locate(part, window.size());
+        let (mut region, crop) = image.geometry.locate(crop, window.size());
         region.left -= image.origin.0;
         region.top -= image.origin.1;
-        scaled(
+        crop_and_resize(
             &image.pixels,
             region,
-            part,
+            crop,
             window.size(),
             self.interpolation,
         )
     }
 
-    /// Images of all formats come through here.
-    fn augmented(&self, pixels: Vec<u8>, draws: Option<&mut Draws>) -> Canvas {
+    /// Applies the augmentations. All dataset formats pass through here.
+    fn to_augmented_canvas(&self, pixels: Vec<u8>, rng: Option<&mut SampleRng>) -> Canvas {
         let mut canvas = Canvas::new(pixels, self.size.0 as usize);
-        if let Some(draws) = draws {
-            augment::apply(&mut canvas, &self.augment, draws);
+        if let Some(rng) = rng {
+            augment::apply(&mut canvas, &self.augment, rng);
         }
         canvas
     }
 
-    /// Floats make the moves of `canvas`; bytes have made them.
+    /// Returns planar pixels. The canvas's geometric transforms are replayed on `floats`; 8-bit
+    /// pixels already have them.
     fn finish(&self, canvas: &Canvas, floats: Option<Vec<f32>>) -> Pixels<'static> {
         let Some(mut floats) = floats else {
-            return self.planes(canvas).into();
+            return self.to_planes(canvas).into();
         };
         for plane in floats.chunks_exact_mut(canvas.width * canvas.height) {
-            canvas.repeat(plane, 0.0);
+            canvas.transform_mask(plane, 0.0);
         }
         Pixels::Floats(floats)
     }
 
-    fn planes(&self, Canvas { pixels, .. }: &Canvas) -> Vec<u8> {
+    fn to_planes(&self, Canvas { pixels, .. }: &Canvas) -> Vec<u8> {
         if self.channels == 1 {
             return pixels.as_chunks().0.iter().map(augment::grey).collect();
         }
-        deinterleaved(pixels)
+        deinterleave(pixels)
     }
 }
 
-/// A whole image at another size, pixel by pixel.
-pub(super) fn resized(
+/// Resizes a whole image and returns interleaved RGB pixels.
+pub(super) fn resize_image(
     image: &RgbImage,
     size: (u32, u32),
     interpolation: Interpolation,
 ) -> Result<Vec<u8>, String> {
     let source = image.dimensions();
-    scaled(
+    crop_and_resize(
         image,
         Region::whole(source),
-        Part::whole(source),
+        CropRect::whole(source),
         size,
         interpolation,
     )
 }
 
-/// `part` of `region` of an image, at `size`.
-fn scaled(
+/// Scales `crop`, which is relative to `region` of the image, to `size`.
+fn crop_and_resize(
     image: &RgbImage,
     region: Region,
-    part: Part,
+    crop: CropRect,
     size: (u32, u32),
     interpolation: Interpolation,
 ) -> Result<Vec<u8>, String> {
     let options = ResizeOptions::new()
         .resize_alg(ResizeAlg::Convolution(filter(interpolation)))
-        .crop(part.left, part.top, part.width, part.height);
+        .crop(crop.left, crop.top, crop.width, crop.height);
     let (width, height) = image.dimensions();
-    // Of one type of pixels: for any, the resizer would be compiled a dozen times, which takes a minute.
+    // Use a fixed pixel type: the dynamic API compiles the resizer a dozen times, which takes a
+    // minute.
     let source = TypedImageRef::<U8x3>::from_buffer(width, height, image.as_raw());
     let source = source.map_err(|error| error.to_string())?;
     let source =
@@ -322,9 +330,9 @@ fn scaled(
     Ok(pixels)
 }
 
-/// Without bands, one value of `mean` or `std` makes images grey.
-fn channels(pixels: &PixelsSpec, normalised: usize) -> usize {
-    match (pixels.bands.len(), normalised) {
+/// Without `bands`, images are grey if `mean` or `std` has a single value (`stats_len` is 1).
+fn channel_count(pixels: &PixelsSpec, stats_len: usize) -> usize {
+    match (pixels.bands.len(), stats_len) {
         (0, 1) => 1,
         (0, _) => 3,
         (bands, _) => bands,
@@ -334,7 +342,7 @@ fn channels(pixels: &PixelsSpec, normalised: usize) -> usize {
 fn filter(interpolation: Interpolation) -> FilterType {
     match interpolation {
         Interpolation::Bilinear => FilterType::Bilinear,
-        // Pillow's: the cubic of Catmull and Rom.
+        // Pillow's bicubic filter is Catmull-Rom.
         Interpolation::Bicubic => FilterType::CatmullRom,
     }
 }

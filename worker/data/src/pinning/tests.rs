@@ -12,16 +12,17 @@ use crate::{Splits, open_for};
 
 const SPEC: &str = include_str!("../../../../deploy/examples/fashion-mnist.toml");
 
-struct Folder(TempDir);
+/// A temporary folder that stands in for one machine's data and input store.
+struct Machine(TempDir);
 
-impl Folder {
-    /// With an image of its own in each of these files, unless they are text.
+impl Machine {
+    /// Writes each `(name, text)`. If the text is empty, the file gets a distinct image instead.
     fn new(files: &[(&str, &str)]) -> Self {
-        let folder = Self(TempDir::new().unwrap());
+        let machine = Self(TempDir::new().unwrap());
         for (value, (name, text)) in (0..).zip(files) {
-            folder.write(name, text, value);
+            machine.write(name, text, value);
         }
-        folder
+        machine
     }
 
     fn write(&self, name: &str, text: &str, value: u8) {
@@ -50,7 +51,7 @@ impl Folder {
         files.open(&spec.data, None, task).unwrap()
     }
 
-    fn as_it_is(&self, spec: &JobSpec, task: Option<&Task>) -> Splits {
+    fn open_unpinned(&self, spec: &JobSpec, task: Option<&Task>) -> Splits {
         let mut spec = spec.clone();
         spec.resolve_paths(self.0.path());
         open_for(&spec.data, None, task).unwrap()
@@ -75,7 +76,7 @@ fn task(target: serde_json::Value) -> Task {
     }
 }
 
-fn everything(splits: &Splits) -> String {
+fn dump(splits: &Splits) -> String {
     let samples = (0..splits.train.len()).map(|index| splits.train.get(index, None).unwrap());
     let names = splits.train.class_names();
     format!(
@@ -87,31 +88,31 @@ fn everything(splits: &Splits) -> String {
 
 /// Uploads the data, deletes them, and reads them from the store of another machine.
 #[track_caller]
-fn assert_travels(here: Folder, spec: &JobSpec, task: Option<&Task>, files: u64) {
-    let expected = everything(&here.as_it_is(spec, task));
-    let upload = PinnedFiles::at_origin(here.list(spec, task, Delivery::Upload), here.store());
-    let (there, list, progress) = (Folder::new(&[]), upload.list(), Progress::default());
-    assert_eq!(list.totals().0, files, "{list:?}");
-    let claim = there.store().claim(list.id()).unwrap();
-    let wanted = claim
+fn assert_upload_round_trip(sender: Machine, spec: &JobSpec, task: Option<&Task>, file_count: u64) {
+    let expected = dump(&sender.open_unpinned(spec, task));
+    let upload = PinnedFiles::at_origin(sender.list(spec, task, Delivery::Upload), sender.store());
+    let (receiver, list, progress) = (Machine::new(&[]), upload.list(), Progress::default());
+    assert_eq!(list.totals().0, file_count, "{list:?}");
+    let claim = receiver.store().claim(list.id()).unwrap();
+    let missing = claim
         .reserve(list, &list.stored_indexes(), &progress)
         .unwrap();
     let mut batches = Vec::new();
-    upload.send(&wanted, |batch| {
+    upload.send(&missing, |batch| {
         batches.push(batch);
         true
     });
     ObjectWriter::new(&claim)
         .unwrap()
-        .receive(list, wanted, batches, &progress)
+        .receive(list, missing, batches, &progress)
         .unwrap();
-    drop(here);
-    let list = there.store().list(&list.id()).unwrap().unwrap();
-    assert_eq!(everything(&there.open(list, spec, task)), expected);
+    drop(sender);
+    let list = receiver.store().list(&list.id()).unwrap().unwrap();
+    assert_eq!(dump(&receiver.open(list, spec, task)), expected);
 }
 
 #[test]
-fn class_folders_and_manifests_travel_with_just_the_files_that_are_read() {
+fn upload_of_class_folders_and_manifests_includes_only_used_files() {
     let files = [
         ("set/wrap/a/1.png", ""),
         ("set/wrap/b/deep/2.png", ""),
@@ -123,12 +124,12 @@ fn class_folders_and_manifests_travel_with_just_the_files_that_are_read() {
         ("lists/own.png", ""),
         ("lists/unlisted.png", ""),
     ];
-    assert_travels(Folder::new(&files), &spec("set"), None, 2);
-    assert_travels(Folder::new(&files), &spec("lists/train.csv"), None, 3);
+    assert_upload_round_trip(Machine::new(&files), &spec("set"), None, 2);
+    assert_upload_round_trip(Machine::new(&files), &spec("lists/train.csv"), None, 3);
 }
 
 #[test]
-fn masks_boxes_and_class_names_beside_the_images_travel_too() {
+fn upload_includes_masks_boxes_and_class_names() {
     let coco = r#"{"images": [{"id": 7, "file_name": "a.png"}], "categories": [{"id": 1, "name": "cell"}],
         "annotations": [{"image_id": 7, "category_id": 1, "bbox": [2, 1, 9, 6]}]}"#;
     let files = [
@@ -146,12 +147,12 @@ fn masks_boxes_and_class_names_beside_the_images_travel_too() {
         ("set/images/train", &boxes, 3),
         ("set/annotations/instances_train.json", &boxes, 2),
     ] {
-        assert_travels(Folder::new(&files), &spec(path), Some(task), count);
+        assert_upload_round_trip(Machine::new(&files), &spec(path), Some(task), count);
     }
 }
 
 #[test]
-fn recognised_data_travel_as_a_folder_and_as_an_archive() {
+fn recognised_dataset_can_be_uploaded_as_a_folder_or_an_archive() {
     let files = [
         ("set/photos/one/a.png", ""),
         ("set/photos/two/b.png", ""),
@@ -162,39 +163,43 @@ fn recognised_data_travel_as_a_folder_and_as_an_archive() {
     ];
     let boxes = task(json!({"name": "objects", "kind": "boxes", "length": 1, "nms_iou": 0.5}));
     for (root, count) in [("set", 3), ("set.tar", 1)] {
-        let here = Folder::new(&files);
+        let sender = Machine::new(&files);
         let mut archive = tar::Builder::new(Vec::new());
         archive
-            .append_dir_all(".", here.0.path().join("set"))
+            .append_dir_all(".", sender.0.path().join("set"))
             .unwrap();
-        fs::write(here.0.path().join("set.tar"), archive.into_inner().unwrap()).unwrap();
-        let found =
-            Files::default().recognise(&here.0.path().join(root), &boxes, &Default::default());
-        let (mut images, mut spec) = (found.unwrap().images, spec(""));
+        fs::write(
+            sender.0.path().join("set.tar"),
+            archive.into_inner().unwrap(),
+        )
+        .unwrap();
+        let recognised =
+            Files::default().recognise(&sender.0.path().join(root), &boxes, &Default::default());
+        let (mut images, mut spec) = (recognised.unwrap().images, spec(""));
         (images.root, images.test) = (Some(root.into()), Some(images.train.clone()));
         spec.data.files = DataFiles::Images(images);
-        assert_travels(here, &spec, Some(&boxes), count);
+        assert_upload_round_trip(sender, &spec, Some(&boxes), count);
     }
 }
 
 #[test]
-fn archives_and_compressed_files_travel_and_are_unpacked_in_the_store() {
-    let here = Folder::new(&[("set/a/1.png", ""), ("set/b/2.png", "")]);
-    let packing = crate::Packing {
+fn archives_and_compressed_files_are_uploaded_and_unpacked_in_the_store() {
+    let sender = Machine::new(&[("set/a/1.png", ""), ("set/b/2.png", "")]);
+    let options = crate::PackOptions {
         shard_bytes: 1,
         longest_side: None,
     };
-    let path = |name| here.0.path().join(name);
+    let path = |name| sender.0.path().join(name);
     crate::pack(
         &ImagesSpec::new(path("set"), None),
         &path("packed"),
-        packing,
+        options,
         &|| (),
     )
     .unwrap();
-    assert_travels(here, &spec("packed/train-*.tar"), None, 3);
+    assert_upload_round_trip(sender, &spec("packed/train-*.tar"), None, 3);
 
-    let here = Folder::new(&[]);
+    let sender = Machine::new(&[]);
     let idx = SyntheticDataset {
         train_samples: 4,
         test_samples: 4,
@@ -204,50 +209,53 @@ fn archives_and_compressed_files_travel_and_are_unpacked_in_the_store() {
         compression: FileCompression::Gzip,
     };
     let mut spec = spec("");
-    spec.data = idx.write(here.0.path()).unwrap().data_spec();
-    assert_travels(here, &spec, None, 4);
+    spec.data = idx.write(sender.0.path()).unwrap().data_spec();
+    assert_upload_round_trip(sender, &spec, None, 4);
 
-    let here = Folder::new(&[]);
+    let sender = Machine::new(&[]);
     let table = include_str!("../../testdata/images.hex")
         .split_whitespace()
         .collect::<String>();
     let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
     let table: Vec<u8> = table.as_bytes().chunks(2).map(byte).collect();
-    fs::write(here.0.path().join("train.parquet"), table).unwrap();
-    assert_travels(here, &self::spec("train.parquet"), None, 1);
+    fs::write(sender.0.path().join("train.parquet"), table).unwrap();
+    assert_upload_round_trip(sender, &self::spec("train.parquet"), None, 1);
 }
 
 #[test]
-fn pinned_data_ignore_added_files_and_refuse_changed_ones_also_after_a_move() {
+fn moved_pinned_data_ignore_added_files_and_reject_changed_ones() {
     let files = [("set/a/1.png", ""), ("set/b/2.png", "")];
-    let (first, spec) = (Folder::new(&files), spec("set"));
-    let expected = everything(&first.as_it_is(&spec, None));
+    let (first, spec) = (Machine::new(&files), spec("set"));
+    let expected = dump(&first.open_unpinned(&spec, None));
     let list = first.list(&spec, None, Delivery::InPlace);
     drop(first);
-    let moved = Folder::new(&files);
+    let moved = Machine::new(&files);
     moved.write("set/a/0.png", "", 5);
     moved.write("set/new class/3.png", "", 6);
     let splits = moved.open(list, &spec, None);
-    assert_eq!(everything(&splits), expected);
+    assert_eq!(dump(&splits), expected);
     moved.write("set/b/2.png", "", 7);
     let error = splits.train.get(1, None).unwrap_err().to_string();
     assert!(error.contains("b/2.png\": it has changed since"), "{error}");
 }
 
 #[test]
-fn absolute_paths_have_one_list_whatever_folder_a_node_works_in() {
-    let origin = |train, base| {
+fn origin_of_absolute_paths_does_not_depend_on_the_working_folder() {
+    let inverse_affine = |train, base| {
         DataSource::new(&spec(train), Path::new(base))
             .origin()
             .clone()
     };
-    assert_eq!(origin("/shared/set", "/a"), origin("/shared/set", "/b"));
-    assert_eq!(origin("set", "/a").base, Path::new("/a"));
+    assert_eq!(
+        inverse_affine("/shared/set", "/a"),
+        inverse_affine("/shared/set", "/b")
+    );
+    assert_eq!(inverse_affine("set", "/a").base, Path::new("/a"));
 }
 
 #[test]
-fn folder_in_which_a_node_works_and_empty_folders_are_not_its_data() {
-    let node = Folder::new(&[("work/set/a/1.png", ""), ("work/other/b/2.png", "")]);
+fn working_folder_and_empty_folders_count_as_missing_data() {
+    let node = Machine::new(&[("work/set/a/1.png", ""), ("work/other/b/2.png", "")]);
     let work = node.0.path().join("work");
     fs::create_dir(work.join("empty")).unwrap();
     let is_missing = |train| {
@@ -259,11 +267,11 @@ fn folder_in_which_a_node_works_and_empty_folders_are_not_its_data() {
     assert!(!is_missing("set"));
 }
 
-/// Allows what leads into one folder.
+/// Allows only paths that resolve to inside one folder.
 #[derive(Debug)]
-struct Within(PathBuf);
+struct FolderPolicy(PathBuf);
 
-impl PathPolicy for Within {
+impl PathPolicy for FolderPolicy {
     fn check(&self, path: &Path) -> Result<(), String> {
         match path
             .canonicalize()
@@ -276,10 +284,10 @@ impl PathPolicy for Within {
 }
 
 #[test]
-fn policy_is_asked_about_what_tables_links_and_members_of_a_root_name() {
+fn policy_applies_to_table_entries_symlinks_and_root_relative_paths() {
     let table = |second: &str| format!("file_name,label\nset/a/1.png,x\n{second},y\n");
     let (inside, outside) = (table("set/b/2.png"), table("../closed/b/2.png"));
-    let folder = Folder::new(&[
+    let machine = Machine::new(&[
         ("open/set/a/1.png", ""),
         ("open/set/b/2.png", ""),
         ("open/inside.csv", &inside),
@@ -290,7 +298,7 @@ fn policy_is_asked_about_what_tables_links_and_members_of_a_root_name() {
         ("closed/b/2.png", ""),
         ("closed/table.csv", "secret,columns\n1,2\n"),
     ]);
-    let base = folder.0.path().canonicalize().unwrap();
+    let base = machine.0.path().canonicalize().unwrap();
     for (link, target) in [("file/b/2.png", "closed/b/2.png"), ("folder/b", "closed/b")] {
         std::os::unix::fs::symlink(base.join(target), base.join("open").join(link)).unwrap();
     }
@@ -300,8 +308,8 @@ fn policy_is_asked_about_what_tables_links_and_members_of_a_root_name() {
             images.root = Some("open".into());
         }
         let mut source = DataSource::new(&spec, &base);
-        source.restrict(Arc::new(Within(base.join("open"))));
-        let (store, stamps) = (folder.store(), Stamps::default());
+        source.restrict(Arc::new(FolderPolicy(base.join("open"))));
+        let (store, stamps) = (machine.store(), Stamps::default());
         source.list(None, Delivery::InPlace, &store, &stamps, &Arc::default())
     };
     list("set").unwrap();

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::dataset::{ImageShape, Sample};
-use crate::draws::Draws;
-use crate::requests::{Evaluation, evaluation_requests, job_requests, training_requests};
+use crate::requests::{EvaluationSizes, evaluation_requests, job_requests, training_requests};
+use crate::sample_rng::SampleRng;
 use crate::transform::Layout;
 
 const SHAPE: ImageShape = ImageShape {
@@ -21,15 +21,16 @@ const SHAPE: ImageShape = ImageShape {
 const SAMPLES: u64 = 103;
 const SEED: u64 = 11;
 
-/// Sample `i` has all pixels and the label `i`, except for the one that fails and the one that panics.
+/// Sample `i` has label `i`, and all its pixels are `i`. One sample can be set to fail, and one to
+/// panic.
 #[derive(Default)]
-struct Counting {
+struct IndexDataset {
     fails_at: Option<usize>,
     panics_at: Option<usize>,
     pixels: Vec<[u8; 16]>,
 }
 
-impl Counting {
+impl IndexDataset {
     fn new() -> Self {
         let pixels = (0..SAMPLES).map(|index| [index as u8; 16]).collect();
         Self {
@@ -39,7 +40,7 @@ impl Counting {
     }
 }
 
-impl Dataset for Counting {
+impl Dataset for IndexDataset {
     fn len(&self) -> usize {
         self.pixels.len()
     }
@@ -52,7 +53,7 @@ impl Dataset for Counting {
         SAMPLES as u32
     }
 
-    fn get(&self, index: usize, _draws: Option<Draws>) -> Result<Sample<'_>, DataError> {
+    fn get(&self, index: usize, _rng: Option<SampleRng>) -> Result<Sample<'_>, DataError> {
         assert!(self.panics_at != Some(index), "sample {index} panics");
         if self.fails_at == Some(index) {
             return Err(DataError::NoSuchSample {
@@ -64,7 +65,7 @@ impl Dataset for Counting {
             pixels: self.pixels[index].as_slice().into(),
             label: Some(index as u32),
             fields: Vec::new(),
-            flaws: crate::Flaws::default(),
+            issues: crate::SampleIssues::default(),
         })
     }
 
@@ -73,11 +74,11 @@ impl Dataset for Counting {
     }
 }
 
-fn plain() -> Transform {
+fn plain_transform() -> Transform {
     Transform::evaluation(SHAPE, &[0.0], &[1.0]).unwrap()
 }
 
-fn augmented() -> Transform {
+fn augmenting_transform() -> Transform {
     let augment = AugmentSpec {
         crop_padding: 2,
         flip: true,
@@ -86,7 +87,7 @@ fn augmented() -> Transform {
     Transform::training(SHAPE, &[0.5], &[0.5], &augment, SEED).unwrap()
 }
 
-fn training() -> impl Iterator<Item = BatchRequest> + Send + 'static {
+fn two_epoch_requests() -> impl Iterator<Item = BatchRequest> + Send + 'static {
     let plan = EpochPlan::new(SAMPLES, 20, 3).unwrap();
     let shards = [0, 1, 2].map(ShardIndex);
     training_requests(&plan, EpochIndex(0)..EpochIndex(2), &shards, StepIndex(0))
@@ -95,10 +96,10 @@ fn training() -> impl Iterator<Item = BatchRequest> + Send + 'static {
 fn start_training(threads: usize, depth: usize) -> Pipeline {
     let ordering = SampleOrdering::Shuffled { seed: SEED };
     Pipeline::start(
-        Arc::new(Counting::new()),
-        augmented(),
+        Arc::new(IndexDataset::new()),
+        augmenting_transform(),
         ordering,
-        training(),
+        two_epoch_requests(),
         threads,
         depth,
     )
@@ -106,11 +107,11 @@ fn start_training(threads: usize, depth: usize) -> Pipeline {
 }
 
 /// One sample per batch, in the order of the dataset.
-fn start_one_by_one(dataset: Counting, threads: usize, depth: usize) -> Pipeline {
+fn start_one_by_one(dataset: IndexDataset, threads: usize, depth: usize) -> Pipeline {
     let requests = evaluation_requests(SAMPLES, 1, &[ShardIndex(0)], 1);
     Pipeline::start(
         Arc::new(dataset),
-        plain(),
+        plain_transform(),
         SampleOrdering::Sequential,
         requests,
         threads,
@@ -126,11 +127,11 @@ fn drain(pipeline: &Pipeline) -> Vec<Batch> {
 }
 
 fn bits(batches: &[Batch]) -> Vec<(BatchRequest, Vec<u32>, Vec<i64>, u64)> {
-    let bits_of = |batch: &Batch| batch.images.iter().map(|value| value.to_bits()).collect();
+    let image_bits = |batch: &Batch| batch.images.iter().map(|value| value.to_bits()).collect();
     let parts = |batch: &Batch| {
         (
             batch.request.clone(),
-            bits_of(batch),
+            image_bits(batch),
             batch.labels.clone(),
             batch.sample_hash_sum,
         )
@@ -142,15 +143,15 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn threads_and_depth_change_no_bit_and_no_order(threads in 1usize..9, depth in 1usize..9) {
+    fn batches_and_their_order_do_not_depend_on_threads_or_depth(threads in 1usize..9, depth in 1usize..9) {
         let expected = drain(&start_training(1, 1));
-        let found = drain(&start_training(threads, depth));
-        prop_assert_eq!(bits(&found), bits(&expected));
-        prop_assert_eq!(found.iter().map(|batch| batch.request.clone()).collect::<Vec<_>>(), training().collect::<Vec<_>>());
+        let actual = drain(&start_training(threads, depth));
+        prop_assert_eq!(bits(&actual), bits(&expected));
+        prop_assert_eq!(actual.iter().map(|batch| batch.request.clone()).collect::<Vec<_>>(), two_epoch_requests().collect::<Vec<_>>());
     }
 
     #[test]
-    fn pipeline_that_is_dropped_early_ends(threads in 1usize..5, depth in 1usize..5, taken in 0usize..30) {
+    fn dropping_the_pipeline_early_stops_its_threads(threads in 1usize..5, depth in 1usize..5, taken in 0usize..30) {
         let pipeline = start_training(threads, depth);
         for _ in 0..taken {
             pipeline.next().unwrap().unwrap();
@@ -205,7 +206,7 @@ fn epochs_come_in_different_orders_with_the_same_hash_sum() {
 
 #[test]
 fn sequential_pipeline_gives_the_samples_as_stored() {
-    let batches = drain(&start_one_by_one(Counting::new(), 3, 4));
+    let batches = drain(&start_one_by_one(IndexDataset::new(), 3, 4));
     let labels: Vec<i64> = batches
         .iter()
         .flat_map(|batch| batch.labels.clone())
@@ -219,19 +220,26 @@ fn sequential_pipeline_gives_the_samples_as_stored() {
 }
 
 #[test]
-fn never_more_than_depth_batches_are_ahead() {
-    let asked = Arc::new(AtomicU64::new(0));
-    let counter = Arc::clone(&asked);
+fn at_most_depth_batches_are_prefetched() {
+    let requested = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&requested);
     let requests = evaluation_requests(SAMPLES, 1, &[ShardIndex(0)], 1).inspect(move |_| {
         counter.fetch_add(1, Ordering::SeqCst);
     });
-    let dataset = Arc::new(Counting::new());
-    let pipeline =
-        Pipeline::start(dataset, plain(), SampleOrdering::Sequential, requests, 4, 3).unwrap();
+    let dataset = Arc::new(IndexDataset::new());
+    let pipeline = Pipeline::start(
+        dataset,
+        plain_transform(),
+        SampleOrdering::Sequential,
+        requests,
+        4,
+        3,
+    )
+    .unwrap();
     let mut taken = 0;
     while let Some(batch) = pipeline.next() {
         batch.unwrap();
-        let ahead = asked.load(Ordering::SeqCst) - taken;
+        let ahead = requested.load(Ordering::SeqCst) - taken;
         assert!(
             ahead <= 3 + 1,
             "{ahead} batches ahead, the one just taken included"
@@ -252,8 +260,8 @@ fn recycled_memory_is_used_again() {
         StepIndex(0),
     );
     let pipeline = Pipeline::start(
-        Arc::new(Counting::new()),
-        augmented(),
+        Arc::new(IndexDataset::new()),
+        augmenting_transform(),
         ordering,
         requests,
         2,
@@ -278,12 +286,12 @@ fn recycled_memory_is_used_again() {
 }
 
 #[test]
-fn error_comes_in_its_place_and_ends_the_pipeline() {
+fn error_is_delivered_in_order_and_closes_the_pipeline() {
     for (threads, depth) in [(1, 1), (4, 2), (4, 8)] {
         let pipeline = start_one_by_one(
-            Counting {
+            IndexDataset {
                 fails_at: Some(7),
-                ..Counting::new()
+                ..IndexDataset::new()
             },
             threads,
             depth,
@@ -303,9 +311,9 @@ fn error_comes_in_its_place_and_ends_the_pipeline() {
 #[test]
 fn panic_of_a_thread_becomes_an_error() {
     let pipeline = start_one_by_one(
-        Counting {
+        IndexDataset {
             panics_at: Some(5),
-            ..Counting::new()
+            ..IndexDataset::new()
         },
         3,
         4,
@@ -322,7 +330,7 @@ fn panic_of_a_thread_becomes_an_error() {
 }
 
 #[test]
-fn panic_while_asking_for_requests_becomes_an_error() {
+fn panic_in_the_request_iterator_becomes_an_error() {
     let requests = evaluation_requests(SAMPLES, 1, &[ShardIndex(0)], 1).inspect(|request| {
         assert!(
             request.positions.start != 3,
@@ -330,9 +338,16 @@ fn panic_while_asking_for_requests_becomes_an_error() {
             request.positions.start
         )
     });
-    let dataset = Arc::new(Counting::new());
-    let pipeline =
-        Pipeline::start(dataset, plain(), SampleOrdering::Sequential, requests, 2, 2).unwrap();
+    let dataset = Arc::new(IndexDataset::new());
+    let pipeline = Pipeline::start(
+        dataset,
+        plain_transform(),
+        SampleOrdering::Sequential,
+        requests,
+        2,
+        2,
+    )
+    .unwrap();
     for _ in 0..3 {
         pipeline.next().unwrap().unwrap();
     }
@@ -354,10 +369,17 @@ fn positions_beyond_the_dataset_are_an_error() {
             shard: ShardIndex(0),
             positions,
         };
-        let dataset = Arc::new(Counting::new());
+        let dataset = Arc::new(IndexDataset::new());
         let requests = std::iter::once(request);
-        let pipeline =
-            Pipeline::start(dataset, plain(), SampleOrdering::Sequential, requests, 1, 1).unwrap();
+        let pipeline = Pipeline::start(
+            dataset,
+            plain_transform(),
+            SampleOrdering::Sequential,
+            requests,
+            1,
+            1,
+        )
+        .unwrap();
         assert!(matches!(
             pipeline.next(),
             Some(Err(DataError::NoSuchPositions {
@@ -369,37 +391,37 @@ fn positions_beyond_the_dataset_are_an_error() {
 }
 
 #[test]
-fn stopped_maker_gives_up_between_samples() {
+fn stop_flag_aborts_a_batch_between_samples() {
     let maker = BatchMaker::new(
-        Arc::new(Counting::new()),
-        plain(),
+        Arc::new(IndexDataset::new()),
+        plain_transform(),
         SampleOrdering::Sequential,
     )
     .unwrap();
-    let request = training().next().unwrap();
+    let request = two_epoch_requests().next().unwrap();
     let result = maker.make(request, Buffers::default(), &AtomicBool::new(true));
     assert!(matches!(result, Err(DataError::Stopped)));
 }
 
 #[test]
-fn transform_of_another_shape_is_refused() {
+fn transform_with_a_different_shape_is_rejected() {
     let shape = ImageShape {
         channels: 1,
         height: 4,
         width: 5,
     };
     let transform = Transform::evaluation(shape, &[0.0], &[1.0]).unwrap();
-    let dataset = Arc::new(Counting::new());
-    let started = Pipeline::start(
+    let dataset = Arc::new(IndexDataset::new());
+    let result = Pipeline::start(
         dataset,
         transform,
         SampleOrdering::Sequential,
-        training(),
+        two_epoch_requests(),
         1,
         1,
     );
     assert!(matches!(
-        started,
+        result,
         Err(DataError::TransformShapeDiffers { .. })
     ));
 }
@@ -407,8 +429,8 @@ fn transform_of_another_shape_is_refused() {
 #[test]
 fn pipeline_without_requests_ends_at_once() {
     let pipeline = Pipeline::start(
-        Arc::new(Counting::new()),
-        plain(),
+        Arc::new(IndexDataset::new()),
+        plain_transform(),
         SampleOrdering::Sequential,
         std::iter::empty(),
         0,
@@ -421,7 +443,7 @@ fn pipeline_without_requests_ends_at_once() {
 /// A pipeline for two epochs of training, each followed by an evaluation of 5 test samples.
 fn start_job(start: u64, threads: usize) -> Pipeline {
     let plan = EpochPlan::new(SAMPLES, 20, 3).unwrap();
-    let evaluation = Evaluation {
+    let evaluation = EvaluationSizes {
         samples: 5,
         validation_samples: 0,
         micro_batch: 3,
@@ -437,22 +459,35 @@ fn start_job(start: u64, threads: usize) -> Pipeline {
         evaluation,
     );
     let shuffled = SampleOrdering::Shuffled { seed: SEED };
-    let train = BatchMaker::new(Arc::new(Counting::new()), augmented(), shuffled).unwrap();
-    let test = Counting {
+    let train = BatchMaker::new(
+        Arc::new(IndexDataset::new()),
+        augmenting_transform(),
+        shuffled,
+    )
+    .unwrap();
+    let test = IndexDataset {
         pixels: vec![[255; 16]; 5],
-        ..Counting::default()
+        ..IndexDataset::default()
     };
-    let test = BatchMaker::new(Arc::new(test), plain(), SampleOrdering::Sequential).unwrap();
+    let test = BatchMaker::new(
+        Arc::new(test),
+        plain_transform(),
+        SampleOrdering::Sequential,
+    )
+    .unwrap();
     Pipeline::start_job(train, test, None, requests, threads, 4).unwrap()
 }
 
 #[test]
 fn one_pipeline_serves_epochs_and_evaluations_in_turn() {
-    let whole = drain(&start_job(0, 3));
-    let splits: Vec<Split> = whole.iter().map(|batch| batch.request.split).collect();
+    let all_batches = drain(&start_job(0, 3));
+    let splits: Vec<Split> = all_batches
+        .iter()
+        .map(|batch| batch.request.split)
+        .collect();
     let epoch = [[Split::Train; 18].as_slice(), &[Split::Test; 3]].concat();
     assert_eq!(splits, epoch.repeat(2));
-    let (training, evaluation): (Vec<Batch>, Vec<Batch>) = whole
+    let (training, evaluation): (Vec<Batch>, Vec<Batch>) = all_batches
         .into_iter()
         .partition(|batch| batch.request.split == Split::Train);
     assert_eq!(bits(&training), bits(&drain(&start_training(1, 1))));
@@ -467,19 +502,20 @@ fn one_pipeline_serves_epochs_and_evaluations_in_turn() {
 
 #[test]
 fn pipeline_of_a_job_can_start_anywhere() {
-    let whole = drain(&start_job(0, 1));
+    let all_batches = drain(&start_job(0, 1));
     let rest = drain(&start_job(7, 2));
     let skipped = 18 + 3 + 3;
-    assert_eq!(bits(&rest), bits(&whole[skipped..]));
+    assert_eq!(bits(&rest), bits(&all_batches[skipped..]));
 }
 
 #[test]
-fn batch_says_how_its_values_lie() {
+fn batch_reports_its_memory_layout() {
     for layout in [Layout::Nchw, Layout::Nhwc] {
-        let dataset = Arc::new(Counting::new());
-        let transform = plain().in_layout(layout);
+        let dataset = Arc::new(IndexDataset::new());
+        let transform = plain_transform().with_layout(layout);
         let ordering = SampleOrdering::Sequential;
-        let pipeline = Pipeline::start(dataset, transform, ordering, training(), 1, 1).unwrap();
+        let pipeline =
+            Pipeline::start(dataset, transform, ordering, two_epoch_requests(), 1, 1).unwrap();
         assert_eq!(pipeline.next().unwrap().unwrap().layout, layout);
     }
 }

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// How often each position of each epoch is asked for.
-fn positions_of(requests: impl Iterator<Item = BatchRequest>) -> BTreeMap<(u32, u64), u32> {
+/// How often each `(epoch, position)` is requested.
+fn position_counts(requests: impl Iterator<Item = BatchRequest>) -> BTreeMap<(u32, u64), u32> {
     let mut counts = BTreeMap::new();
     for request in requests {
         for position in request.positions {
@@ -17,7 +17,7 @@ fn positions_of(requests: impl Iterator<Item = BatchRequest>) -> BTreeMap<(u32, 
     counts
 }
 
-fn every_worker<R: Iterator<Item = BatchRequest>>(
+fn all_workers_requests<R: Iterator<Item = BatchRequest>>(
     data_shards: u32,
     world: u32,
     requests: impl Fn(&[ShardIndex]) -> R,
@@ -43,17 +43,17 @@ proptest! {
         let samples = batch * steps + extra;
         let plan = EpochPlan::new(samples, batch, data_shards).unwrap();
         let epochs = EpochIndex(1)..EpochIndex(3);
-        let all = every_worker(data_shards, world, |owned| {
+        let all = all_workers_requests(data_shards, world, |owned| {
             training_requests(&plan, epochs.clone(), owned, StepIndex(0))
         });
-        prop_assert_eq!(positions_of(all.iter().cloned()), each_once(1..3, samples));
+        prop_assert_eq!(position_counts(all.iter().cloned()), each_once(1..3, samples));
         for request in &all {
             prop_assert_eq!(request.step.0 / plan.steps(), u64::from(request.epoch.0));
         }
     }
 
     #[test]
-    fn resumed_training_asks_for_the_rest(start in 0u64..40, world in 1u32..4) {
+    fn resumed_training_requests_only_the_remaining_steps(start in 0u64..40, world in 1u32..4) {
         let plan = EpochPlan::new(100, 10, 3).unwrap();
         let epochs = EpochIndex(0)..EpochIndex(3);
         for rank in 0..world.min(3) {
@@ -70,67 +70,68 @@ proptest! {
         samples in 0u64..500, data_shards in 1u32..20, world in 1u32..20, micro_batch in 1u64..60,
     ) {
         let world = world.min(data_shards);
-        let all = every_worker(data_shards, world, |owned| {
+        let all = all_workers_requests(data_shards, world, |owned| {
             evaluation_requests(samples, data_shards, owned, micro_batch)
         });
         prop_assert!(all.iter().all(|request| (1..=micro_batch).contains(&(request.positions.end - request.positions.start))));
-        prop_assert_eq!(positions_of(all.into_iter()), each_once(0..1, samples));
+        prop_assert_eq!(position_counts(all.into_iter()), each_once(0..1, samples));
     }
 
     #[test]
     fn evaluation_batches_do_not_depend_on_the_number_of_workers(
         samples in 0u64..500, data_shards in 1u32..20, world in 1u32..20, micro_batch in 1u64..60,
     ) {
-        let cut = |world| every_worker(data_shards, world, |owned| {
+        let batches = |world| all_workers_requests(data_shards, world, |owned| {
             evaluation_requests(samples, data_shards, owned, micro_batch)
         });
-        prop_assert_eq!(cut(world.min(data_shards)), cut(1));
+        prop_assert_eq!(batches(world.min(data_shards)), batches(1));
     }
 }
 
 proptest! {
-    /// From any position: what is left of the training, and after each epoch that ends the evaluation of it.
+    /// From any starting point, a job requests the remaining training steps and one evaluation per
+    /// epoch.
     #[test]
-    fn a_job_asks_for_its_training_and_for_an_evaluation_after_each_epoch(
+    fn job_requests_training_and_an_evaluation_after_each_epoch(
         start in 0u64..40, ends_epoch in any::<bool>(), rank in 0u32..2, test_samples in 0u64..30,
     ) {
         let plan = EpochPlan::new(100, 10, 3).unwrap();
         let epochs = EpochIndex(0)..EpochIndex(3);
         let owned = owned_shards(3, 2, Rank(rank));
         let validation_samples = 7;
-        let evaluation = Evaluation { samples: test_samples, validation_samples, micro_batch: 4 };
+        let evaluation = EvaluationSizes { samples: test_samples, validation_samples, micro_batch: 4 };
         let (start, phase) = if ends_epoch {
             (StepIndex(start.next_multiple_of(plan.steps()).max(plan.steps())), Phase::Evaluate)
         } else {
             (StepIndex(start), Phase::Train)
         };
         let job: Vec<_> = job_requests(&plan, epochs.clone(), &owned, start, phase, evaluation).collect();
-        let of = |split| job.iter().filter(move |request| request.split == split).cloned();
+        let in_split = |split| job.iter().filter(move |request| request.split == split).cloned();
         let training: Vec<_> = training_requests(&plan, epochs, &owned, start).collect();
-        prop_assert_eq!(of(Split::Train).collect::<Vec<_>>(), training);
-        let cut: Vec<_> = evaluation_requests(test_samples, 3, &owned, 4).map(|request| request.positions).collect();
-        prop_assert_eq!(evaluation.batches(&plan, &owned, Split::Test), cut.len());
+        prop_assert_eq!(in_split(Split::Train).collect::<Vec<_>>(), training);
+        let batches: Vec<_> = evaluation_requests(test_samples, 3, &owned, 4).map(|request| request.positions).collect();
+        prop_assert_eq!(evaluation.batches(&plan, &owned, Split::Test), batches.len());
         let validation = evaluation.batches(&plan, &owned, Split::Validation);
         let epochs_left = (0..3u32).filter(|epoch| {
             let end = StepIndex(u64::from(epoch + 1) * plan.steps());
             start < end || (start == end && phase == Phase::Evaluate)
         });
-        prop_assert_eq!(of(Split::Validation).count(), validation * epochs_left.count());
+        prop_assert_eq!(in_split(Split::Validation).count(), validation * epochs_left.count());
         for epoch in 0..3u32 {
             let end = StepIndex(u64::from(epoch + 1) * plan.steps());
-            let evaluated: Vec<_> = of(Split::Test).filter(|request| request.epoch == EpochIndex(epoch)).collect();
+            let evaluated: Vec<_> = in_split(Split::Test).filter(|request| request.epoch == EpochIndex(epoch)).collect();
             let positions: Vec<_> = evaluated.iter().map(|request| request.positions.clone()).collect();
             prop_assert!(evaluated.iter().all(|request| request.step == end));
-            let is_left = start < end || (start == end && phase == Phase::Evaluate);
-            prop_assert_eq!(positions, if is_left { cut.clone() } else { Vec::new() });
+            let is_pending = start < end || (start == end && phase == Phase::Evaluate);
+            prop_assert_eq!(positions, if is_pending { batches.clone() } else { Vec::new() });
         }
-        // Nothing of a later epoch comes before an evaluation, nothing of an earlier one after it.
+        // Each evaluation comes after all of its epoch and before the next epoch.
         prop_assert!(job.is_sorted_by_key(|request| (request.step, request.split == Split::Train)));
     }
 }
 
 #[test]
-fn shards_of_a_step_come_in_ascending_order_whatever_the_order_of_owners() {
+fn shards_of_a_step_are_sorted_and_deduplicated() {
     let plan = EpochPlan::new(24, 12, 3).unwrap();
     let owned = [ShardIndex(2), ShardIndex(0), ShardIndex(2)];
     let order: Vec<_> =
@@ -164,13 +165,13 @@ fn steps_before_the_epochs_are_left_out() {
 #[test]
 fn a_job_that_only_has_to_finish_computes_nothing() {
     let plan = EpochPlan::new(24, 12, 1).unwrap();
-    let evaluation = Evaluation {
+    let evaluation = EvaluationSizes {
         samples: 10,
         validation_samples: 0,
         micro_batch: 4,
     };
     let epochs = EpochIndex(0)..EpochIndex(2);
     let (owned, end) = ([ShardIndex(0)], StepIndex(4));
-    let mut left = job_requests(&plan, epochs, &owned, end, Phase::Finish, evaluation);
-    assert_eq!(left.next(), None);
+    let mut remaining = job_requests(&plan, epochs, &owned, end, Phase::Finish, evaluation);
+    assert_eq!(remaining.next(), None);
 }

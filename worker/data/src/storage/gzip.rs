@@ -1,4 +1,5 @@
-//! A `.gz` is decompressed once, to the same name without `.gz`, by whichever process comes first.
+//! Decompresses a gzipped IDX file once, to the same name without `.gz`. The first process writes
+//! the copy; later ones verify and reuse it.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -14,20 +15,20 @@ use crate::error::DataError;
 use crate::idx::{Content, Header, checked_header};
 use crate::problem::FileProblem;
 
-/// Most bytes a `.gz` may become on disk. DEFLATE shrinks up to 1,032 times, so that a file of a few megabytes can fill any
-/// disk; the largest sets that people keep as one array (ImageNet at 64 x 64) have 16 GB.
+/// Maximum decompressed size on disk. DEFLATE compresses up to 1,032:1, so a small file could fill
+/// a disk. The largest datasets stored as one array (ImageNet at 64 x 64) take 16 GB.
 pub const MAX_DECOMPRESSED_BYTES: u64 = 32 << 30;
 
-/// Most bytes a `.gz` may become in memory, where every worker of a machine holds a copy of its own.
+/// Maximum decompressed size in memory, where each worker on a machine holds its own copy.
 pub const MAX_IN_MEMORY_BYTES: u64 = 2 << 30;
 
 /// Bytes at the end of a gzip member: CRC-32 and length modulo 2^32 (RFC 1952, section 2.3.1).
 const TRAILER_BYTES: u64 = 8;
 
-/// Large enough that calls cost nothing beside the decompression itself.
+/// Large enough that per-call overhead is negligible.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The content of a `.gz` file, which is kept in `plain`.
+/// Returns the decompressed content of `gz`, cached in the file `plain`.
 pub(super) fn open_gz(
     gz: &NamedFile<'_>,
     plain: &Path,
@@ -39,58 +40,62 @@ pub(super) fn open_gz(
     };
     match check_regular(plain.path) {
         Err(FileProblem::Missing) => {
-            let beside = decompress_beside(gz.path, plain.path, content);
-            match beside.map_err(|problem| problem.of(gz))? {
-                Beside::Written => return map(plain.path).map_err(|problem| problem.of(&plain)),
-                Beside::AlreadyThere => {}
-                Beside::NotWritable(error) => return in_memory(gz, content, &error),
+            let copy = decompress_to_disk(gz.path, plain.path, content);
+            match copy.map_err(|problem| problem.in_file(gz))? {
+                DiskCopy::Written => {
+                    return map(plain.path).map_err(|problem| problem.in_file(&plain));
+                }
+                DiskCopy::AlreadyExists => {}
+                DiskCopy::NotWritable(error) => return decompress_to_memory(gz, content, &error),
             }
         }
-        // Some unpackers make a folder of the name, and put the file into it.
-        Err(FileProblem::NotAFile) => return in_memory(gz, content, &"its name is taken"),
+        // Some tools unpack into a folder that has the file's name.
+        Err(FileProblem::NotAFile) => {
+            return decompress_to_memory(gz, content, &"its name is taken");
+        }
         Ok(()) | Err(_) => {}
     }
-    check_regular(plain.path).map_err(|problem| problem.of(&plain))?;
-    let bytes = map(plain.path).map_err(|problem| problem.of(&plain))?;
+    check_regular(plain.path).map_err(|problem| problem.in_file(&plain))?;
+    let bytes = map(plain.path).map_err(|problem| problem.in_file(&plain))?;
     check_fresh(gz.path, &bytes, content).map_err(|problem| {
         let at_fault = if matches!(problem, FileProblem::Stale { .. }) {
             &plain
         } else {
             gz
         };
-        problem.of(at_fault)
+        problem.in_file(at_fault)
     })?;
     Ok(bytes)
 }
 
-enum Beside {
+enum DiskCopy {
     Written,
-    AlreadyThere,
+    AlreadyExists,
     NotWritable(FileError),
 }
 
-fn decompress_beside(gz: &Path, plain: &Path, content: Content) -> Result<Beside, FileProblem> {
-    // What was wrong inside the closure travels around the I/O error that `create_new` wants.
+fn decompress_to_disk(gz: &Path, plain: &Path, content: Content) -> Result<DiskCopy, FileProblem> {
+    // `create_new` only passes on I/O errors, so a problem with the source is stashed here.
     let mut problem = None;
-    let created = convoy_files::create_new(plain, |file| {
-        decompress(gz, content, MAX_DECOMPRESSED_BYTES, "on disk", file).map_err(|failure| {
-            match failure {
-                Failure::Write(error) => error,
-                Failure::Source(found) => {
-                    problem = Some(found);
+    let create_outcome = convoy_files::create_new(plain, |file| {
+        decompress(gz, content, MAX_DECOMPRESSED_BYTES, "on disk", file).map_err(
+            |decompress_error| match decompress_error {
+                DecompressError::Write(error) => error,
+                DecompressError::Source(source_problem) => {
+                    problem = Some(source_problem);
                     io::Error::other("see the problem of the source")
                 }
-            }
-        })
+            },
+        )
     });
-    match (created, problem) {
+    match (create_outcome, problem) {
         (_, Some(problem)) => Err(problem),
         (Ok(CreateOutcome::New), None) => {
             tracing::info!(from = %gz.display(), to = %plain.display(), "decompressed");
-            Ok(Beside::Written)
+            Ok(DiskCopy::Written)
         }
-        (Ok(CreateOutcome::AlreadyExists), None) => Ok(Beside::AlreadyThere),
-        (Err(error), None) if is_not_writable(&error) => Ok(Beside::NotWritable(error)),
+        (Ok(CreateOutcome::AlreadyExists), None) => Ok(DiskCopy::AlreadyExists),
+        (Err(error), None) if is_not_writable(&error) => Ok(DiskCopy::NotWritable(error)),
         (Err(error), None) => Err(FileProblem::Decompressed(error)),
     }
 }
@@ -102,10 +107,10 @@ pub(super) fn is_not_writable(error: &FileError) -> bool {
     )
 }
 
-pub(super) fn in_memory(
+pub(super) fn decompress_to_memory(
     gz: &NamedFile<'_>,
     content: Content,
-    why: &dyn Display,
+    cause: &dyn Display,
 ) -> Result<FileBytes, DataError> {
     let mut bytes = Vec::new();
     match decompress(
@@ -116,60 +121,60 @@ pub(super) fn in_memory(
         &mut bytes,
     ) {
         Ok(()) => {}
-        Err(Failure::Source(problem)) => return Err(problem.of(gz)),
-        Err(Failure::Write(source)) => {
+        Err(DecompressError::Source(problem)) => return Err(problem.in_file(gz)),
+        Err(DecompressError::Write(source)) => {
             return Err(FileProblem::Io {
                 operation: "decompress into memory",
                 source,
             }
-            .of(gz));
+            .in_file(gz));
         }
     }
-    tracing::info!(file = %gz.path.display(), bytes = bytes.len(), reason = %why, "decompressed into memory");
+    tracing::info!(file = %gz.path.display(), bytes = bytes.len(), reason = %cause, "decompressed into memory");
     Ok(FileBytes::InMemory(bytes))
 }
 
 /// Which end of the copy failed.
-enum Failure {
+enum DecompressError {
     Source(FileProblem),
     Write(io::Error),
 }
 
-impl From<FileProblem> for Failure {
+impl From<FileProblem> for DecompressError {
     fn from(problem: FileProblem) -> Self {
-        Failure::Source(problem)
+        DecompressError::Source(problem)
     }
 }
 
-/// Decompresses exactly what the header announces: a bomb is stopped before its first byte too many is written.
+/// Decompresses only the size that the IDX header declares, which stops decompression bombs.
 fn decompress(
     gz: &Path,
     content: Content,
     limit: u64,
-    place: &'static str,
+    destination: &'static str,
     target: &mut dyn Write,
-) -> Result<(), Failure> {
+) -> Result<(), DecompressError> {
     let mut decoder = open_decoder(gz)?;
-    let mut start = Vec::new();
+    let mut prefix = Vec::new();
     decoder
         .by_ref()
         .take(Header::MAX_BYTES)
-        .read_to_end(&mut start)
+        .read_to_end(&mut prefix)
         .map_err(FileProblem::Gzip)?;
-    let header = Header::parse(&start, content)?;
+    let header = Header::parse(&prefix, content)?;
     let bytes = header.file_bytes();
     if bytes > limit {
         return Err(FileProblem::TooLarge {
             bytes,
             limit,
-            place,
+            destination,
         }
         .into());
     }
-    target.write_all(&start).map_err(Failure::Write)?;
-    // One byte more than announced is asked for, to notice that there is more.
-    let mut rest = decoder.take((bytes + 1).saturating_sub(start.len() as u64));
-    let mut actual = start.len() as u64;
+    target.write_all(&prefix).map_err(DecompressError::Write)?;
+    // Read one byte more than declared, to detect trailing data.
+    let mut rest = decoder.take((bytes + 1).saturating_sub(prefix.len() as u64));
+    let mut actual = prefix.len() as u64;
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let read = read_chunk(&mut rest, &mut chunk)?;
@@ -177,24 +182,24 @@ fn decompress(
         if read.is_empty() || actual > bytes {
             return Ok(header.check_length(actual)?);
         }
-        target.write_all(read).map_err(Failure::Write)?;
+        target.write_all(read).map_err(DecompressError::Write)?;
     }
 }
 
-fn open_decoder(gz: &Path) -> Result<Members, FileProblem> {
+fn open_decoder(gz: &Path) -> Result<MultiMemberDecoder, FileProblem> {
     let file = File::open(gz).map_err(|source| FileProblem::Io {
         operation: "open",
         source,
     })?;
     let file = BufReader::with_capacity(CHUNK_BYTES, file);
-    Ok(Members(Some(GzDecoder::new(file))))
+    Ok(MultiMemberDecoder(Some(GzDecoder::new(file))))
 }
 
-/// The content of all members of a gzip file. Zeros after the last are padding, as tapes and some
-/// uploads add it.
-struct Members(Option<GzDecoder<BufReader<File>>>);
+/// Reads all members of a gzip file as one stream. Skips zero padding, which tapes and some uploads
+/// add.
+struct MultiMemberDecoder(Option<GzDecoder<BufReader<File>>>);
 
-impl Read for Members {
+impl Read for MultiMemberDecoder {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while let Some(member) = &mut self.0 {
             let read = member.read(buffer)?;
@@ -202,14 +207,14 @@ impl Read for Members {
                 return Ok(read);
             }
             let has_more = skip_zeros(member.get_mut())?;
-            let ended = self.0.take().filter(|_| has_more);
-            self.0 = ended.map(|member| GzDecoder::new(member.into_inner()));
+            let finished = self.0.take().filter(|_| has_more);
+            self.0 = finished.map(|member| GzDecoder::new(member.into_inner()));
         }
         Ok(0)
     }
 }
 
-/// Returns whether anything follows them.
+/// Returns whether any data follows the zeros.
 fn skip_zeros(file: &mut impl BufRead) -> io::Result<bool> {
     loop {
         let buffered = file.fill_buf()?;
@@ -223,7 +228,7 @@ fn skip_zeros(file: &mut impl BufRead) -> io::Result<bool> {
 
 fn read_chunk<'a>(source: &mut impl Read, chunk: &'a mut [u8]) -> Result<&'a [u8], FileProblem> {
     loop {
-        match crate::files::advance().and_then(|()| source.read(chunk)) {
+        match crate::files::report_progress().and_then(|()| source.read(chunk)) {
             Ok(read) => return Ok(&chunk[..read]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(FileProblem::Gzip(error)),
@@ -231,7 +236,8 @@ fn read_chunk<'a>(source: &mut impl Read, chunk: &'a mut [u8]) -> Result<&'a [u8
     }
 }
 
-/// Checks that `plain` is what `gz` holds: another file of the same dimensions would train happily on the wrong images.
+/// Checks that `plain` matches the content of `gz`. Otherwise a stale file with the same dimensions
+/// would silently train on the wrong images.
 fn check_fresh(gz: &Path, plain: &FileBytes, content: Content) -> Result<(), FileProblem> {
     if let Err(problem) = checked_header(plain, content) {
         return Err(stale(gz, problem.to_string()));
@@ -239,19 +245,19 @@ fn check_fresh(gz: &Path, plain: &FileBytes, content: Content) -> Result<(), Fil
     let bytes = plain.slice(0, plain.len())?;
     let mut crc = Crc::new();
     crc.update(bytes);
-    let found = Checksum {
+    let actual = Checksum {
         crc: crc.sum(),
         bytes: plain.len(),
     };
-    if read_trailer(gz)? == (found.crc, found.bytes as u32) {
+    if read_trailer(gz)? == (actual.crc, actual.bytes as u32) {
         return Ok(());
     }
-    // The trailer speaks for the last member only; a file of several members is decompressed once more to be sure.
-    let expected = decompressed_checksum(gz, found.bytes)?;
-    if expected == found {
+    // The trailer covers only the last member, so decompress again in case there are several.
+    let expected = decompressed_checksum(gz, actual.bytes)?;
+    if expected == actual {
         return Ok(());
     }
-    let difference = format!("it has {found}, inside the .gz are {expected}");
+    let difference = format!("it has {actual}, inside the .gz are {expected}");
     Err(stale(gz, difference))
 }
 
@@ -289,9 +295,10 @@ fn read_trailer(gz: &Path) -> Result<(u32, u32), FileProblem> {
     ))
 }
 
-/// The checksum of what `gz` holds, given up one byte beyond `most_bytes`: then it differs in any case.
-fn decompressed_checksum(gz: &Path, most_bytes: u64) -> Result<Checksum, FileProblem> {
-    let mut source = open_decoder(gz)?.take(most_bytes + 1);
+/// The checksum of the decompressed content. Stops one byte past `max_bytes`, where it can no
+/// longer match.
+fn decompressed_checksum(gz: &Path, max_bytes: u64) -> Result<Checksum, FileProblem> {
+    let mut source = open_decoder(gz)?.take(max_bytes + 1);
     let mut crc = Crc::new();
     let mut bytes = 0;
     let mut chunk = vec![0; CHUNK_BYTES];

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Labels of `values.len()` samples as an IDX file.
-fn labels(values: &[u8]) -> Vec<u8> {
+/// An IDX label file with these values.
+fn idx_labels(values: &[u8]) -> Vec<u8> {
     [
         &[0, 0, 8, 1],
         &(values.len() as u32).to_be_bytes()[..],
@@ -26,13 +26,13 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-struct Case {
+struct Fixture {
     folder: TempDir,
     gz: PathBuf,
     plain: PathBuf,
 }
 
-impl Case {
+impl Fixture {
     fn new(compressed: &[u8]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (gz, plain) = (
@@ -60,7 +60,7 @@ impl Case {
         }
     }
 
-    fn files(&self) -> usize {
+    fn file_count(&self) -> usize {
         std::fs::read_dir(self.folder.path()).unwrap().count()
     }
 }
@@ -70,88 +70,94 @@ fn content(bytes: &FileBytes) -> Vec<u8> {
 }
 
 #[test]
-fn gz_padded_with_zeros_is_read_and_one_with_other_bytes_behind_is_not() {
-    let whole = labels(&[1, 2, 3]);
-    let padded = [gzip(&whole), vec![0; 100_000]].concat();
-    let case = Case::new(&padded);
-    // The second time it is compared with what was decompressed.
+fn trailing_zeros_are_accepted_and_other_trailing_bytes_rejected() {
+    let idx = idx_labels(&[1, 2, 3]);
+    let padded = [gzip(&idx), vec![0; 100_000]].concat();
+    let fixture = Fixture::new(&padded);
+    // The second open verifies the existing decompressed copy.
     for _ in 0..2 {
-        assert_eq!(content(&case.open().unwrap()), whole);
+        assert_eq!(content(&fixture.open().unwrap()), idx);
     }
     assert!(
-        Case::new(&[&padded[..], b"something else"].concat())
+        Fixture::new(&[&padded[..], b"something else"].concat())
             .open()
             .is_err()
     );
 }
 
 #[test]
-fn gz_is_decompressed_once_beside_itself() {
-    let whole = labels(&[1, 2, 3]);
-    let case = Case::new(&gzip(&whole));
-    assert_eq!(content(&case.open().unwrap()), whole);
-    assert_eq!(std::fs::read(&case.plain).unwrap(), whole);
-    let written = std::fs::metadata(&case.plain).unwrap().modified().unwrap();
-    assert!(matches!(case.open().unwrap(), FileBytes::Mapped(_)));
+fn gz_is_decompressed_once_next_to_the_original() {
+    let idx = idx_labels(&[1, 2, 3]);
+    let fixture = Fixture::new(&gzip(&idx));
+    assert_eq!(content(&fixture.open().unwrap()), idx);
+    assert_eq!(std::fs::read(&fixture.plain).unwrap(), idx);
+    let written = std::fs::metadata(&fixture.plain)
+        .unwrap()
+        .modified()
+        .unwrap();
+    assert!(matches!(fixture.open().unwrap(), FileBytes::Mapped(_)));
     assert_eq!(
-        std::fs::metadata(&case.plain).unwrap().modified().unwrap(),
+        std::fs::metadata(&fixture.plain)
+            .unwrap()
+            .modified()
+            .unwrap(),
         written
     );
-    assert_eq!(case.files(), 2);
+    assert_eq!(fixture.file_count(), 2);
 }
 
 #[test]
-fn gz_that_a_browser_unpacked_is_read_as_it_is() {
-    let whole = labels(&[1, 2, 3]);
-    let case = Case::new(&whole);
-    assert_eq!(content(&case.open().unwrap()), whole);
-    assert_eq!(case.files(), 1);
+fn uncompressed_file_named_gz_is_read_directly() {
+    let idx = idx_labels(&[1, 2, 3]);
+    let fixture = Fixture::new(&idx);
+    assert_eq!(content(&fixture.open().unwrap()), idx);
+    assert_eq!(fixture.file_count(), 1);
 }
 
 #[test]
-fn gz_beside_a_folder_of_its_name_is_read() {
-    let whole = labels(&[1, 2, 3]);
-    let case = Case::new(&gzip(&whole));
-    std::fs::create_dir(&case.plain).unwrap();
-    assert_eq!(content(&case.open().unwrap()), whole);
-    assert_eq!(case.files(), 2);
+fn gz_is_read_when_a_folder_has_the_decompressed_name() {
+    let idx = idx_labels(&[1, 2, 3]);
+    let fixture = Fixture::new(&gzip(&idx));
+    std::fs::create_dir(&fixture.plain).unwrap();
+    assert_eq!(content(&fixture.open().unwrap()), idx);
+    assert_eq!(fixture.file_count(), 2);
 }
 
 #[test]
-fn many_that_decompress_at_once_all_get_the_same_bytes() {
-    let whole = labels(
+fn concurrent_opens_all_get_the_same_bytes() {
+    let idx = idx_labels(
         &(0..200_000u32)
             .map(|index| (index % 251) as u8)
             .collect::<Vec<_>>(),
     );
-    let case = Case::new(&gzip(&whole));
+    let fixture = Fixture::new(&gzip(&idx));
     let barrier = Barrier::new(8);
     std::thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
                 barrier.wait();
-                assert_eq!(content(&case.open().unwrap()), whole);
+                assert_eq!(content(&fixture.open().unwrap()), idx);
             });
         }
     });
-    assert_eq!(case.files(), 2);
+    assert_eq!(fixture.file_count(), 2);
 }
 
 #[test]
 fn several_gzip_members_are_one_file() {
-    let whole = labels(&[1, 2, 3, 4, 5]);
-    let (front, back) = whole.split_at(6);
-    let case = Case::new(&[gzip(front), gzip(back)].concat());
-    assert_eq!(content(&case.open().unwrap()), whole);
-    // The second time the trailer of the last member doesn't speak for all of them.
-    assert_eq!(content(&case.open().unwrap()), whole);
+    let idx = idx_labels(&[1, 2, 3, 4, 5]);
+    let (front, back) = idx.split_at(6);
+    let fixture = Fixture::new(&[gzip(front), gzip(back)].concat());
+    assert_eq!(content(&fixture.open().unwrap()), idx);
+    // The second open must verify the copy, although the trailer covers only the last member.
+    assert_eq!(content(&fixture.open().unwrap()), idx);
 }
 
 #[test]
-fn stale_file_of_the_same_length_is_an_error_that_says_to_delete_it() {
-    let case = Case::new(&gzip(&labels(&[1, 2, 3])));
-    std::fs::write(&case.plain, labels(&[1, 2, 4])).unwrap();
-    let error = case.error();
+fn stale_copy_of_the_same_length_fails_with_a_hint_to_delete_it() {
+    let fixture = Fixture::new(&gzip(&idx_labels(&[1, 2, 3])));
+    std::fs::write(&fixture.plain, idx_labels(&[1, 2, 4])).unwrap();
+    let error = fixture.error();
     for part in [
         "data.train_labels",
         "labels\"",
@@ -164,20 +170,20 @@ fn stale_file_of_the_same_length_is_an_error_that_says_to_delete_it() {
 }
 
 #[test]
-fn cut_and_longer_files_beside_the_gz_are_stale() {
-    let whole = labels(&[1, 2, 3]);
+fn truncated_or_longer_copy_is_stale() {
+    let idx = idx_labels(&[1, 2, 3]);
     for other in [
         Vec::new(),
-        whole[..10].to_vec(),
-        labels(&[1, 2, 3, 4]),
+        idx[..10].to_vec(),
+        idx_labels(&[1, 2, 3, 4]),
         b"something else".to_vec(),
     ] {
-        let case = Case::new(&gzip(&whole));
-        std::fs::write(&case.plain, &other).unwrap();
-        let error = case.error();
+        let fixture = Fixture::new(&gzip(&idx));
+        std::fs::write(&fixture.plain, &other).unwrap();
+        let error = fixture.error();
         assert!(error.contains("delete it"), "{error}");
         assert_eq!(
-            std::fs::read(&case.plain).unwrap(),
+            std::fs::read(&fixture.plain).unwrap(),
             other,
             "what is not ours is never changed"
         );
@@ -186,7 +192,7 @@ fn cut_and_longer_files_beside_the_gz_are_stale() {
 
 #[test]
 fn damaged_gz_leaves_nothing_behind() {
-    let good = gzip(&labels(&[7; 1_000]));
+    let good = gzip(&idx_labels(&[7; 1_000]));
     let mut wrong_checksum = good.clone();
     let crc = good.len() - 8;
     wrong_checksum[crc] ^= 1;
@@ -195,27 +201,27 @@ fn damaged_gz_leaves_nothing_behind() {
         good[..good.len() - 9].to_vec(),
         wrong_checksum,
     ] {
-        let case = Case::new(&damaged);
-        let error = case.error();
+        let fixture = Fixture::new(&damaged);
+        let error = fixture.error();
         assert!(
             error.contains("cannot decompress") && error.contains("labels.gz"),
             "{error}"
         );
-        assert_eq!(case.files(), 1);
+        assert_eq!(fixture.file_count(), 1);
     }
 }
 
 #[test]
 fn bomb_is_stopped_at_the_announced_length() {
-    let bomb = [labels(&[1, 2, 3]), vec![0; 10_000_000]].concat();
-    let case = Case::new(&gzip(&bomb));
-    let error = case.error();
+    let bomb = [idx_labels(&[1, 2, 3]), vec![0; 10_000_000]].concat();
+    let fixture = Fixture::new(&gzip(&bomb));
+    let error = fixture.error();
     assert!(error.contains("announces 11 bytes, but"), "{error}");
-    assert_eq!(case.files(), 1);
+    assert_eq!(fixture.file_count(), 1);
 }
 
 #[test]
-fn more_than_the_limit_is_refused_by_the_header_alone() {
+fn oversized_file_is_rejected_from_its_header() {
     let images = [
         [0, 0, 8, 3],
         [0xff; 4],
@@ -223,11 +229,11 @@ fn more_than_the_limit_is_refused_by_the_header_alone() {
         4_096u32.to_be_bytes(),
     ]
     .concat();
-    let case = Case::new(&gzip(&images));
+    let fixture = Fixture::new(&gzip(&images));
     let error = match open_bytes(
         &NamedFile {
             key: "data.train_images",
-            path: &case.gz,
+            path: &fixture.gz,
         },
         Content::Images,
     ) {
@@ -238,20 +244,20 @@ fn more_than_the_limit_is_refused_by_the_header_alone() {
         error.contains(&MAX_DECOMPRESSED_BYTES.to_string()) && error.contains("on disk"),
         "{error}"
     );
-    assert_eq!(case.files(), 1);
+    assert_eq!(fixture.file_count(), 1);
 }
 
 #[test]
-fn folder_that_can_not_be_written_means_memory() {
-    let whole = labels(&[1, 2, 3]);
-    let case = Case::new(&gzip(&whole));
-    let folder = case.folder.path();
+fn read_only_folder_falls_back_to_memory() {
+    let idx = idx_labels(&[1, 2, 3]);
+    let fixture = Fixture::new(&gzip(&idx));
+    let folder = fixture.folder.path();
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o555)).unwrap();
     let root_ignores_permissions = std::fs::write(folder.join("probe"), "").is_ok();
-    let opened = case.open();
+    let opened = fixture.open();
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o755)).unwrap();
     let opened = opened.unwrap();
-    assert_eq!(content(&opened), whole);
+    assert_eq!(content(&opened), idx);
     assert_eq!(
         matches!(opened, FileBytes::Mapped(_)),
         root_ignores_permissions
@@ -259,7 +265,7 @@ fn folder_that_can_not_be_written_means_memory() {
 }
 
 #[test]
-fn read_only_file_system_means_memory_and_a_full_disk_does_not() {
+fn read_only_file_system_falls_back_to_memory_but_a_full_disk_does_not() {
     use rustix::io::Errno;
     let writable = |errno: Errno| {
         let error = convoy_files::FileError::new("create", Path::new("/nowhere/labels"), errno);
@@ -271,33 +277,33 @@ fn read_only_file_system_means_memory_and_a_full_disk_does_not() {
 
 #[test]
 fn decompression_into_memory_gives_the_same_bytes() {
-    let whole = labels(&[1, 2, 3]);
-    let case = Case::new(&gzip(&whole));
-    let why = convoy_files::FileError::new("create", &case.plain, rustix::io::Errno::ROFS);
+    let idx = idx_labels(&[1, 2, 3]);
+    let fixture = Fixture::new(&gzip(&idx));
+    let reason = convoy_files::FileError::new("create", &fixture.plain, rustix::io::Errno::ROFS);
     let file = NamedFile {
         key: "data.train_labels",
-        path: &case.gz,
+        path: &fixture.gz,
     };
-    let bytes = gzip::in_memory(&file, Content::Labels, &why).unwrap();
-    assert_eq!(content(&bytes), whole);
+    let bytes = gzip::decompress_to_memory(&file, Content::Labels, &reason).unwrap();
+    assert_eq!(content(&bytes), idx);
     assert!(bytes.slice(10, 2).is_err() && bytes.slice(u64::MAX, 2).is_err());
-    assert_eq!(case.files(), 1);
+    assert_eq!(fixture.file_count(), 1);
 }
 
 proptest! {
     #[test]
-    fn damaged_gz_never_panics(place: prop::sample::Index, value: u8, cut: prop::sample::Index, beside: bool) {
-        let mut compressed = gzip(&labels(&[5; 300]));
-        let place = place.index(compressed.len());
-        compressed[place] = value;
-        compressed.truncate(cut.index(compressed.len() + 1));
-        let case = Case::new(&compressed);
-        if beside {
-            std::fs::write(&case.plain, labels(&[5; 300])).unwrap();
+    fn damaged_gz_never_panics(offset: prop::sample::Index, value: u8, length: prop::sample::Index, has_copy: bool) {
+        let mut compressed = gzip(&idx_labels(&[5; 300]));
+        let offset = offset.index(compressed.len());
+        compressed[offset] = value;
+        compressed.truncate(length.index(compressed.len() + 1));
+        let fixture = Fixture::new(&compressed);
+        if has_copy {
+            std::fs::write(&fixture.plain, idx_labels(&[5; 300])).unwrap();
         }
-        if let Ok(bytes) = case.open() {
+        if let Ok(bytes) = fixture.open() {
             let is_compressed = compressed.starts_with(&[0x1f, 0x8b]);
-            let expected = if is_compressed { labels(&[5; 300]) } else { compressed };
+            let expected = if is_compressed { idx_labels(&[5; 300]) } else { compressed };
             prop_assert_eq!(content(&bytes), expected);
         }
     }

@@ -1,4 +1,4 @@
-//! The same pictures as CIFAR's binary files, in three planes.
+//! Writes the synthetic test dataset in CIFAR's binary format, with three colour planes.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -15,9 +15,9 @@ use crate::cifar::CifarVersion;
 /// Fine labels of CIFAR-100 that share a coarse one.
 const FINE_PER_COARSE: u32 = 5;
 
-/// Writes the six files of CIFAR-10 into `folder`, which is created, and over what was there; gives the `[data]` section
-/// that names it, without augmentation. Sample `i` of a split has class `i mod classes`; training samples are spread over
-/// the five files as evenly as can be.
+/// Creates `folder` and writes the six CIFAR-10 files, overwriting existing ones. Returns a
+/// `[data]` section for them, without augmentation. Sample `i` of a split has class
+/// `i mod classes`. Training samples are spread evenly over five files.
 ///
 /// # Errors
 /// If a file can't be written.
@@ -41,7 +41,7 @@ pub fn write_cifar10_dataset(
     )
 }
 
-/// Writes the two files of CIFAR-100, otherwise as [`write_cifar10_dataset`].
+/// Like [`write_cifar10_dataset`], for the two files of CIFAR-100.
 ///
 /// # Errors
 /// If a file can't be written.
@@ -103,7 +103,7 @@ fn write_file(
     classes: u32,
     seed: u64,
 ) -> io::Result<()> {
-    let plane = SyntheticDataset {
+    let generator = SyntheticDataset {
         train_samples: 0,
         test_samples: 0,
         side_px: 32,
@@ -113,7 +113,7 @@ fn write_file(
     };
     let mut file = BufWriter::new(File::create(path)?);
     for sample in samples {
-        // Below the number of classes, at most 100.
+        // There are at most 100 classes.
         let class = (sample % u64::from(classes)) as u32;
         let labels: &[u32] = match version {
             CifarVersion::Cifar10 => &[class],
@@ -124,7 +124,7 @@ fn write_file(
         }
         for channel in 0..3 {
             let seed = mix(seed.wrapping_add(3 * sample + channel));
-            file.write_all(&plane.image(class, seed))?;
+            file.write_all(&generator.image(class, seed))?;
         }
     }
     file.flush()

@@ -1,4 +1,4 @@
-//! Coloured rectangles on noise, with their boxes, masks and labels.
+//! Generates a test dataset of coloured rectangles on noise, with boxes, masks or labels.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -8,17 +8,17 @@ use convoy_common::order::SplitMix64;
 use convoy_common::spec::TaskName;
 use image::{GrayImage, Luma, Rgb, RgbImage};
 
-/// Width and height of three in four images; the others are upright.
+/// Image width and height. They are swapped for every fourth image.
 const SIZE: (u32, u32) = (64, 48);
 const CLASSES: [(&str, [u8; 3]); 2] = [("green", [30, 220, 30]), ("red", [220, 30, 30])];
 
-/// Writes `train` and `test`, with so many images and the labels of one task. An image has a green
-/// rectangle in its left half, a red one in its right half, or both.
+/// Writes `train` and `test` folders with the given numbers of images, labelled for `task`. Each
+/// image has a green rectangle in its left half, a red one in its right half, or both.
 ///
 /// # Errors
-/// If the disk does not take them.
+/// If a file can't be written.
 pub fn write_shapes(folder: &Path, task: TaskName, [train, test]: [u32; 2]) -> io::Result<()> {
-    let mut draws = SplitMix64::new(7);
+    let mut rng = SplitMix64::new(7);
     for (split, count) in [("train", train), ("test", test)] {
         let path = |name: String| {
             let path = folder.join(split).join(name);
@@ -26,12 +26,12 @@ pub fn write_shapes(folder: &Path, task: TaskName, [train, test]: [u32; 2]) -> i
         };
         let mut table = "file_name,labels\n".to_owned();
         for index in 0..count {
-            let Scene {
+            let Example {
                 image,
                 mask,
                 boxes,
                 names,
-            } = Scene::draw(index, &mut draws);
+            } = Example::generate(index, &mut rng);
             image
                 .save(path(format!("images/{index}.png"))?)
                 .map_err(io::Error::other)?;
@@ -54,47 +54,44 @@ pub fn write_shapes(folder: &Path, task: TaskName, [train, test]: [u32; 2]) -> i
     }
 }
 
-struct Scene {
+struct Example {
     image: RgbImage,
     /// 0 is the background.
     mask: GrayImage,
-    /// As YOLO writes them.
+    /// The content of a YOLO label file.
     boxes: String,
     names: Vec<&'static str>,
 }
 
-impl Scene {
-    fn draw(index: u32, draws: &mut SplitMix64) -> Self {
+impl Example {
+    fn generate(index: u32, rng: &mut SplitMix64) -> Self {
         let (width, height) = if index % 4 == 3 {
             (SIZE.1, SIZE.0)
         } else {
             SIZE
         };
-        let mut below = |bound: u32| (draws.draw() % u64::from(bound)) as u32;
-        let mut scene = Self {
+        let mut below = |bound: u32| (rng.draw() % u64::from(bound)) as u32;
+        let mut example = Self {
             image: RgbImage::from_fn(width, height, |_, _| Rgb([100 + below(40) as u8; 3])),
             mask: GrayImage::new(width, height),
             boxes: String::new(),
             names: Vec::new(),
         };
         for (class, (name, colour)) in (0..).zip(CLASSES).filter(|(class, _)| index % 3 != *class) {
-            let (across, down) = (12 + below(10), 12 + below(20));
-            let left = class * width / 2 + below(width / 2 - across);
-            let top = below(height - down);
-            for (x, y) in (left..left + across).flat_map(|x| (top..top + down).map(move |y| (x, y)))
-            {
-                scene.image[(x, y)] = Rgb(colour);
-                scene.mask[(x, y)] = Luma([class as u8 + 1]);
+            let (w, h) = (12 + below(10), 12 + below(20));
+            let left = class * width / 2 + below(width / 2 - w);
+            let top = below(height - h);
+            for (x, y) in (left..left + w).flat_map(|x| (top..top + h).map(move |y| (x, y))) {
+                example.image[(x, y)] = Rgb(colour);
+                example.mask[(x, y)] = Luma([class as u8 + 1]);
             }
-            let share = |halves: u32, side: u32| f64::from(halves) / f64::from(2 * side);
-            let (x, y) = (
-                share(2 * left + across, width),
-                share(2 * top + down, height),
-            );
-            let (across, down) = (share(2 * across, width), share(2 * down, height));
-            let _ = writeln!(scene.boxes, "{class} {x} {y} {across} {down}");
-            scene.names.push(name);
+            let fraction =
+                |half_pixels: u32, side: u32| f64::from(half_pixels) / f64::from(2 * side);
+            let (x, y) = (fraction(2 * left + w, width), fraction(2 * top + h, height));
+            let (w, h) = (fraction(2 * w, width), fraction(2 * h, height));
+            let _ = writeln!(example.boxes, "{class} {x} {y} {w} {h}");
+            example.names.push(name);
         }
-        scene
+        example
     }
 }

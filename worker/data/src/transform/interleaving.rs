@@ -1,50 +1,53 @@
-//! Writes one channel of an image, in either layout.
+//! Writes one channel of a normalised image into a planar (NCHW) or interleaved (NHWC) buffer.
 
-/// Where one channel lies among values of whole pixels.
+/// The position of one channel in the output buffer.
 #[derive(Clone, Copy)]
 pub(super) struct Interleaving {
     pub(super) channel: usize,
-    /// Values of a pixel.
-    pub(super) of: usize,
+    /// Values per pixel, which is the channel's stride.
+    pub(super) channels: usize,
 }
 
 impl Interleaving {
-    /// A plane of its own.
-    pub(super) const PLANAR: Self = Self { channel: 0, of: 1 };
+    /// For a buffer that holds a single plane.
+    pub(super) const PLANAR: Self = Self {
+        channel: 0,
+        channels: 1,
+    };
 
-    fn values(self, to: &mut [f32]) -> impl DoubleEndedIterator<Item = &mut f32> {
-        to.chunks_exact_mut(self.of)
+    fn values(self, dst: &mut [f32]) -> impl DoubleEndedIterator<Item = &mut f32> {
+        dst.chunks_exact_mut(self.channels)
             .map(move |pixel| &mut pixel[self.channel])
     }
 
-    pub(super) fn fill(self, value: f32, to: &mut [f32]) {
-        match self.of {
-            1 => to.fill(value),
-            _ => self.values(to).for_each(|to| *to = value),
+    pub(super) fn fill(self, value: f32, dst: &mut [f32]) {
+        match self.channels {
+            1 => dst.fill(value),
+            _ => self.values(dst).for_each(|dst| *dst = value),
         }
     }
 
-    pub(super) fn look_up(self, table: &[f32; 256], from: &[u8], to: &mut [f32]) {
-        match self.of {
-            1 => look_up(table, from, to.iter_mut()),
-            _ => look_up(table, from, self.values(to)),
+    pub(super) fn look_up(self, table: &[f32; 256], src: &[u8], dst: &mut [f32]) {
+        match self.channels {
+            1 => look_up(table, src, dst.iter_mut()),
+            _ => look_up(table, src, self.values(dst)),
         }
     }
 
-    pub(super) fn look_up_reversed(self, table: &[f32; 256], from: &[u8], to: &mut [f32]) {
-        match self.of {
+    pub(super) fn look_up_reversed(self, table: &[f32; 256], src: &[u8], dst: &mut [f32]) {
+        match self.channels {
             // Faster than one pass backwards.
             1 => {
-                look_up(table, from, to.iter_mut());
-                to.reverse();
+                look_up(table, src, dst.iter_mut());
+                dst.reverse();
             }
-            _ => look_up(table, from, self.values(to).rev()),
+            _ => look_up(table, src, self.values(dst).rev()),
         }
     }
 }
 
-fn look_up<'a>(table: &[f32; 256], from: &[u8], to: impl Iterator<Item = &'a mut f32>) {
-    for (value, byte) in to.zip(from) {
+fn look_up<'a>(table: &[f32; 256], src: &[u8], dst: impl Iterator<Item = &'a mut f32>) {
+    for (value, byte) in dst.zip(src) {
         *value = table[usize::from(*byte)];
     }
 }

@@ -87,7 +87,7 @@ proptest! {
     }
 }
 
-/// What channels_last memory holds, moved back plane by plane.
+/// Converts a channels_last image to planar order.
 fn planar(image: &[f32], shape: ImageShape) -> Vec<f32> {
     let plane = shape.height * shape.width;
     let channel = |channel| image.iter().copied().skip(channel).step_by(shape.channels);
@@ -106,7 +106,7 @@ proptest! {
         let mean: Vec<f32> = (0..channels).map(|channel| channel as f32 / 4.0).collect();
         let augment = AugmentSpec { crop_padding: padding, flip, ..AugmentSpec::default() };
         let nchw = Transform::training(shape, &mean, &vec![0.25; channels], &augment, seed).unwrap();
-        let nhwc = nchw.clone().in_layout(Layout::Nhwc);
+        let nhwc = nchw.clone().with_layout(Layout::Nhwc);
         let pixels = noise(shape, seed);
         let expected = apply(&nchw, &pixels, step, position);
         prop_assert_eq!(planar(&apply(&nhwc, &pixels, step, position), shape), expected);
@@ -114,7 +114,7 @@ proptest! {
 }
 
 #[test]
-fn pixels_of_the_nhwc_layout_have_their_channels_side_by_side() {
+fn nhwc_layout_interleaves_the_channels() {
     let shape = ImageShape {
         channels: 3,
         height: 1,
@@ -126,7 +126,7 @@ fn pixels_of_the_nhwc_layout_have_their_channels_side_by_side() {
         apply(&transform, &pixels, 0, 0),
         [0.0, 1.0, 0.2, 0.0, 1.0, 0.2]
     );
-    let transform = transform.in_layout(Layout::Nhwc);
+    let transform = transform.with_layout(Layout::Nhwc);
     assert_eq!(
         apply(&transform, &pixels, 0, 0),
         [0.0, 0.2, 1.0, 1.0, 0.0, 0.2]
@@ -147,7 +147,7 @@ fn every_shift_and_both_directions_equal_a_slow_reference() {
         let mut image = vec![f32::NAN; SHAPE.values()];
         for channel in 0..SHAPE.channels {
             let range = channel * plane..(channel + 1) * plane;
-            transform.place(
+            transform.write_plane(
                 &pixels[range.clone()],
                 placement,
                 &transform.tables[channel],
@@ -176,8 +176,8 @@ fn all_placements(padding: isize) -> impl Iterator<Item = (isize, isize, bool)> 
 fn every_placement_is_drawn_about_equally_often() {
     let transform = training(2, true, 7);
     let mut counts = std::collections::BTreeMap::new();
-    let draws = 100_000;
-    for position in 0..draws {
+    let trials = 100_000;
+    for position in 0..trials {
         let Placement {
             down,
             right,
@@ -194,7 +194,7 @@ fn every_placement_is_drawn_about_equally_often() {
 }
 
 #[test]
-fn draws_depend_on_seed_step_and_position() {
+fn placements_depend_on_seed_step_and_position() {
     let placements = |seed, step| -> Vec<Placement> {
         let transform = training(4, true, seed);
         (0..64)
@@ -215,9 +215,10 @@ fn flip_does_not_change_the_crops() {
     }
 }
 
-/// The values must be the same on every machine and in every later version, or resumed jobs would differ.
+/// The values must be the same on every machine and in every later version, or resumed jobs would
+/// differ.
 #[test]
-fn draws_stay_the_same_for_ever() {
+fn placements_match_golden_values() {
     let transform = training(4, true, 42);
     let drawn: Vec<_> = (0..4)
         .map(|position| transform.placement(StepIndex(9), position))
@@ -264,7 +265,7 @@ fn normalisation_must_fit_the_channels() {
 }
 
 #[test]
-fn crop_that_could_miss_the_image_is_refused() {
+fn crop_that_could_miss_the_image_is_rejected() {
     let augment = AugmentSpec {
         crop_padding: 5,
         ..AugmentSpec::default()

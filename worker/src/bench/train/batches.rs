@@ -122,7 +122,7 @@ impl Batches {
         let plan = EpochPlan::new(train.len() as u64, self.config.batch, shards)?;
         let (mean, std, augment) = (&spec.mean, &spec.std, &spec.augment);
         let transform = Transform::training(train.shape(), mean, std, augment, SEED)?
-            .in_layout(convoy_training::layout(FORMAT));
+            .with_layout(convoy_training::layout(FORMAT));
         let epochs = EpochIndex(0)..EpochIndex(EPOCHS);
         let requests = training_requests(&plan, epochs, &own, StepIndex(0));
         let ordering = SampleOrdering::Shuffled { seed: SEED };

@@ -134,8 +134,8 @@ mod tests {
     fn check(augment: &AugmentSpec, format: MemoryFormat) {
         let (mean, std) = ([0.1, 0.5, 0.9], [0.2, 1.0, 0.05]);
         let transform = Transform::training(SHAPE, &mean, &std, augment, 7).unwrap();
-        let transform = transform.in_layout(crate::layout(format));
-        let mut stored = transform.stored();
+        let transform = transform.with_layout(crate::layout(format));
+        let mut stored = transform.new_stored_images();
         let mut expected = Vec::new();
         for position in 0..40u64 {
             let pixels: Vec<u8> = (0..SHAPE.values() as u64)

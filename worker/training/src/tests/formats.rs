@@ -32,7 +32,7 @@ fn trained(memory_format: MemoryFormat, precision: Precision) -> (Snapshot, Snap
 fn evaluate(trainer: &mut Trainer, spec: &DataSpec, splits: &Splits, layout: Layout) {
     let transform = Transform::evaluation(splits.test.shape(), &spec.mean, &spec.std)
         .unwrap()
-        .in_layout(layout);
+        .with_layout(layout);
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     let requests: Vec<_> =
         evaluation_requests(u64::from(TEST_SAMPLES), DATA_SHARDS, &owned, 20).collect();

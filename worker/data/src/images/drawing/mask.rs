@@ -1,4 +1,4 @@
-//! Predicted masks: as files of class indexes, and with the names of their classes in a drawing.
+//! Saves predicted masks as PNG files, and labels their regions in a drawing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,11 +9,11 @@ use png::{BitDepth, ColorType, Encoder};
 use super::Drawing;
 use crate::images::error::ImagesError;
 
-/// Writes a PNG file whose pixels are the numbers in `mask`: indexes into a palette with the colours
-/// of drawings, or grey values of 16 bits if a number is above 255.
+/// Writes `mask` as an indexed PNG with the drawing palette, or as 16-bit greyscale if a value
+/// exceeds 255.
 ///
 /// # Errors
-/// If a number is above 65,535, or the disk does not take the file.
+/// If a value exceeds 65,535, or the write fails.
 pub fn save_mask(
     mask: &[f32],
     (width, height): (u32, u32),
@@ -46,13 +46,14 @@ pub fn save_mask(
 }
 
 impl Drawing {
-    /// Writes the name of each class but the first on its longest row of pixels. `mask` has the
+    /// Writes the name of each class except 0 at its longest horizontal run. `mask` must have the
     /// drawing's size.
     pub fn label_regions(&mut self, mask: &[f32], name: impl Fn(usize) -> String) {
+        // Maps each class to the `(length, (x, y))` of its longest run.
         let mut longest = BTreeMap::<usize, (usize, (usize, usize))>::new();
         for (y, row) in mask.chunks_exact(self.0.width() as usize).enumerate() {
             let mut x = 0;
-            for run in row.chunk_by(|one, next| one == next) {
+            for run in row.chunk_by(|previous, next| previous == next) {
                 let best = longest.entry(run[0] as usize).or_default();
                 if run.len() > best.0 {
                     *best = (run.len(), (x, y));
@@ -60,10 +61,10 @@ impl Drawing {
                 x += run.len();
             }
         }
-        let lowest = self.0.height().saturating_sub(Self::CHARACTER_PX.1);
+        let max_top = self.0.height().saturating_sub(Self::CHARACTER_PX.1);
         for (class, (_, (x, y))) in longest.range(1..) {
-            let corner = (*x as u32, lowest.min(*y as u32));
-            self.tag(&name(*class), corner, Self::colour(*class));
+            let corner = (*x as u32, max_top.min(*y as u32));
+            self.draw_tag(&name(*class), corner, Self::colour(*class));
         }
     }
 }

@@ -13,7 +13,7 @@ use image::{Rgb, RgbImage};
 
 use super::Drawing;
 
-/// One typeface, by alphabet.
+/// The same typeface in several character sets.
 const FONTS: [&MonoFont<'static>; 5] = [
     &iso_8859_1::FONT_7X14,
     &iso_8859_2::FONT_7X14,
@@ -26,14 +26,14 @@ impl Drawing {
     /// Width and height of a character.
     pub const CHARACTER_PX: (u32, u32) = (7, 14);
 
-    /// Whether the font has all characters of `text`. It shows the others as `?`.
+    /// Whether the font has all characters of `text`. Missing ones are drawn as `?`.
     #[must_use]
     pub fn can_write(text: &str) -> bool {
         let text = ComposingNormalizerBorrowed::new_nfc().normalize(text);
         text.chars().all(|letter| font_with(letter).is_some())
     }
 
-    /// Writes one line from this top left corner on, as far as the drawing reaches.
+    /// Writes one line of text from the given top left corner, clipped at the drawing's edge.
     pub fn write(&mut self, text: &str, (left, top): (u32, u32), [red, green, blue]: [u8; 3]) {
         let text = ComposingNormalizerBorrowed::new_nfc().normalize(text);
         let lefts = (left..self.0.width()).step_by(Self::CHARACTER_PX.0 as usize);
@@ -49,10 +49,10 @@ impl Drawing {
 }
 
 fn font_with(letter: char) -> Option<&'static MonoFont<'static>> {
-    let has = |font: &&MonoFont<'_>| {
+    let has_glyph = |font: &&MonoFont<'_>| {
         letter == '?' || font.glyph_mapping.index(letter) != font.glyph_mapping.index('?')
     };
-    FONTS.into_iter().find(has)
+    FONTS.into_iter().find(has_glyph)
 }
 
 struct Target<'a>(&'a mut RgbImage);

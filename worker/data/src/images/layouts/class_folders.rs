@@ -1,4 +1,5 @@
-//! A folder of images for each class, as torchvision's `ImageFolder` has them.
+//! Recognises and reads datasets with one folder of images per class, like torchvision's
+//! `ImageFolder`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
@@ -8,20 +9,20 @@ use std::thread;
 use convoy_common::spec::DataLayout;
 use convoy_common::task::FieldKind;
 
-use super::{Request, paired, takes_only_classes};
+use super::{SplitRequest, paired, takes_only_classes};
 use crate::files::{self, Files, audit};
-use crate::images::error::{ImagesError, listed, unusable};
+use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::folders::{Entries, entries, images_within, is_split};
-use crate::images::lookup::{composed, file_name};
-use crate::images::recognition::names::{are_splits, has_label_word, shown};
-use crate::images::recognition::{Fit, Part, Survey};
+use crate::images::lookup::{file_name, to_nfc};
+use crate::images::recognition::names::{are_splits, has_label_word, quote_path};
+use crate::images::recognition::{DatasetPart, Survey, TaskFit};
 use crate::images::samples::{SampleList, classes};
 use crate::images::unsupported::explain;
 
-/// Folders that are read at a time: a file server takes its time for each.
+/// Folders are listed in parallel to hide a file server's latency.
 const THREADS: usize = 8;
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let has_class = survey
         .task
         .fields()
@@ -29,38 +30,40 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
     if !has_class || !takes_only_classes(survey.task) {
         return Vec::new();
     }
-    let top = unwrapped(survey, Path::new(""));
+    let top = skip_wrapper_folders(survey, Path::new(""));
     let parts = match survey.split_folders(top) {
         Some(splits) if !has_splits_in_each(survey, top) => {
-            let of_split = |split| part(survey, unwrapped(survey, split));
-            splits.into_iter().filter_map(of_split).collect()
+            let split_part = |split| try_part(survey, skip_wrapper_folders(survey, split));
+            splits.into_iter().filter_map(split_part).collect()
         }
         Some(_) | None => without_split_folders(survey, top),
     };
     let is_forced = survey.choices.layout == Some(DataLayout::ClassFolders);
     match parts.is_empty() && is_forced {
-        true => vec![described(survey, Path::new(""))],
+        true => vec![build_part(survey, Path::new(""))],
         false => parts,
     }
 }
 
-/// An archive or a download may have put folders around the classes.
-fn unwrapped<'s>(survey: &'s Survey<'_>, mut folder: &'s Path) -> &'s Path {
+/// Descends through the extra folders that an archive or download may have wrapped around the
+/// classes.
+fn skip_wrapper_folders<'s>(survey: &'s Survey<'_>, mut folder: &'s Path) -> &'s Path {
     loop {
         let children = survey.children(folder);
         let is_wrapper = |child: &&PathBuf| {
-            let holds_most =
+            let holds_majority =
                 2 * survey.images_below(child).len() > survey.images_below(folder).len();
             // Kaggle's archives may hold a copy of the dataset beside its classes.
-            let is_beside = |inner: &PathBuf| {
+            let has_sibling = |inner: &PathBuf| {
                 children
                     .binary_search(&folder.join(&*file_name(inner)))
                     .is_ok()
             };
             let inner = survey.children(child);
-            let is_copy =
-                inner.len() > 1 && inner.len() + 1 == children.len() && inner.iter().all(is_beside);
-            children.len() == 1 || is_copy || (holds_most && paired::is_of_images(child))
+            let is_copy = inner.len() > 1
+                && inner.len() + 1 == children.len()
+                && inner.iter().all(has_sibling);
+            children.len() == 1 || is_copy || (holds_majority && paired::is_image_folder(child))
         };
         let inner = children.iter().find(is_wrapper);
         match inner.filter(|inner| !survey.children(inner).is_empty()) {
@@ -70,18 +73,21 @@ fn unwrapped<'s>(survey: &'s Survey<'_>, mut folder: &'s Path) -> &'s Path {
     }
 }
 
-/// As in `cats/train` and `cats/test`.
+/// Whether each class folder contains the splits, as in `cats/train` and `cats/test`.
 fn has_splits_in_each(survey: &Survey<'_>, folder: &Path) -> bool {
     let classes = survey.children(folder);
     let has_splits = |class: &PathBuf| {
         let splits = survey.children(class);
-        are_splits(splits) && splits.iter().all(|one| survey.children(one).is_empty())
+        are_splits(splits)
+            && splits
+                .iter()
+                .all(|subfolder| survey.children(subfolder).is_empty())
     };
     classes.len() > 1 && !are_splits(classes) && classes.iter().all(has_splits)
 }
 
-fn without_split_folders(survey: &Survey<'_>, top: &Path) -> Vec<Part> {
-    let Some(whole) = part(survey, top) else {
+fn without_split_folders(survey: &Survey<'_>, top: &Path) -> Vec<DatasetPart> {
+    let Some(whole) = try_part(survey, top) else {
         return Vec::new();
     };
     let children = survey.children(top);
@@ -93,47 +99,58 @@ fn without_split_folders(survey: &Survey<'_>, top: &Path) -> Vec<Part> {
             .filter_map(|name| whole.subset_below(name))
             .collect();
     }
-    // The classes may be one level deeper: in nearly the only folder, or in each of several.
-    let are_alike = children.iter().all(|one| names(one) == names(&children[0]));
-    let is_rival = |child: &&PathBuf| {
-        let holds_most = 10 * survey.images_below(child).len() >= 9 * whole.samples;
-        survey.children(child).len() > 1 && (are_alike || holds_most)
+    // The classes may be one level deeper: in a folder that has nearly all images, or in each of
+    // several folders.
+    let have_same_subfolders = children
+        .iter()
+        .all(|subfolder| names(subfolder) == names(&children[0]));
+    let is_alternative = |child: &&PathBuf| {
+        let holds_majority = 10 * survey.images_below(child).len() >= 9 * whole.samples;
+        survey.children(child).len() > 1 && (have_same_subfolders || holds_majority)
     };
-    let rivals = children.iter().filter(is_rival).take(3);
-    let rivals = rivals.filter_map(|child| part(survey, child));
+    let alternatives = children.iter().filter(is_alternative).take(3);
+    let alternatives = alternatives.filter_map(|child| try_part(survey, child));
     let samples = whole.samples;
-    let rivals = rivals.map(|rival| Part { samples, ..rival });
-    [whole.clone()].into_iter().chain(rivals).collect()
+    let alternatives = alternatives.map(|alternative| DatasetPart {
+        samples,
+        ..alternative
+    });
+    [whole.clone()].into_iter().chain(alternatives).collect()
 }
 
-fn part(survey: &Survey<'_>, folder: &Path) -> Option<Part> {
+fn try_part(survey: &Survey<'_>, folder: &Path) -> Option<DatasetPart> {
     let classes = survey.children(folder);
-    (!classes.is_empty() && why_not_classes(classes).is_none()).then(|| described(survey, folder))
+    (!classes.is_empty() && non_class_content(classes).is_none())
+        .then(|| build_part(survey, folder))
 }
 
-fn described(survey: &Survey<'_>, folder: &Path) -> Part {
+fn build_part(survey: &Survey<'_>, folder: &Path) -> DatasetPart {
     let classes = survey.children(folder).iter();
-    Part {
+    DatasetPart {
         classes: classes
-            .map(|one| composed(&file_name(one)).into())
+            .map(|subfolder| to_nfc(&file_name(subfolder)).into())
             .collect(),
-        evidence: format!("{} has a folder for each class", shown(folder)),
-        ..survey.part_of_folder(DataLayout::ClassFolders, folder, Fit::Guessed)
+        evidence: format!("{} has a folder for each class", quote_path(folder)),
+        ..survey.folder_part(DataLayout::ClassFolders, folder, TaskFit::Guessed)
     }
 }
 
-/// What folders of these names hold, if their names say that it is no class.
-fn why_not_classes(folders: &[PathBuf]) -> Option<&'static str> {
-    let has_images = folders.iter().any(|one| paired::is_of_images(one));
-    let has_labels = folders.iter().any(|one| has_label_word(&file_name(one)));
+/// If the names suggest that the folders are not classes, describes what they hold instead.
+fn non_class_content(folders: &[PathBuf]) -> Option<&'static str> {
+    let has_images = folders
+        .iter()
+        .any(|subfolder| paired::is_image_folder(subfolder));
+    let has_labels = folders
+        .iter()
+        .any(|subfolder| has_label_word(&file_name(subfolder)));
     if are_splits(folders) {
         return Some("splits");
     }
     (has_images && (has_labels || folders.len() == 1)).then_some("images and their labels")
 }
 
-/// All images below the folder, or those that a list names. Classes are sorted by name.
-pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
+/// Reads all images under the folder, or those named in a list file. Classes are sorted by name.
+pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     request.check_only_classes()?;
     let (root, mut images) = match files::is_dir(request.path) {
         true => all_images(request)?,
@@ -143,7 +160,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
             (root, images)
         }
     };
-    let mut list = request.list(&root);
+    let mut list = request.empty_list(&root);
     if let Some(pattern) = &request.spec.labels.label_name {
         paired::remove_masks(pattern, &mut images);
     }
@@ -154,75 +171,79 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         list.push_class(&class.to_string_lossy(), request.task);
         list.files.push(&image, 0);
     }
-    list.class_names = classes::sorted(list.labels.texts());
-    list.are_names = true;
+    list.class_names = classes::sorted_names(list.labels.texts());
+    list.labels_are_names = true;
     Ok(list)
 }
 
-fn all_images(request: &Request<'_>) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
+fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
     let (key, path) = (request.key, request.path.to_path_buf());
     let (root, classes) = find_classes(key, &path)?;
-    let images = images_of(&root, &classes)?;
-    // A folder without images is no class.
-    let filled = classes
+    let images = list_images_by_class(&root, &classes)?;
+    // A folder without images is not a class.
+    let non_empty = classes
         .into_iter()
         .zip(images)
         .filter(|(_, images)| !images.is_empty());
-    let (classes, images): (Vec<PathBuf>, Vec<_>) = filled.unzip();
+    let (classes, images): (Vec<PathBuf>, Vec<_>) = non_empty.unzip();
     if images.is_empty() {
         return Err(explain(request.path, ImagesError::NoImages { key, path }));
     }
-    if let Some(content) = why_not_classes(&classes).filter(|_| !request.is_declared()) {
+    if let Some(content) = non_class_content(&classes).filter(|_| !request.has_explicit_layout()) {
         let names = Vec::from_iter(classes.iter().map(|name| name.display().to_string()));
         let reason = format!(
             "its folders {} look like {content}, not like classes; `convoy new` finds the layout, and data.layout = \"class_folders\" takes them as classes",
-            listed(&names)
+            format_names(&names)
         );
-        audit::refuse(unusable(&path, reason))?;
+        audit::reject_if_strict(unusable(&path, reason))?;
     }
     let names = classes.iter().map(|name| name.to_string_lossy());
     let by_name: BTreeMap<_, _> = names.zip(&classes).zip(images).collect();
     Ok((root.clone(), by_name.into_values().flatten().collect()))
 }
 
-/// Of each class, by their paths from `root`.
-fn images_of(root: &Path, classes: &[PathBuf]) -> Result<Vec<Vec<PathBuf>>, ImagesError> {
-    let at_a_time = classes.len().div_ceil(THREADS).max(1);
+/// The paths are relative to `root`.
+fn list_images_by_class(
+    root: &Path,
+    classes: &[PathBuf],
+) -> Result<Vec<Vec<PathBuf>>, ImagesError> {
+    let chunk_size = classes.len().div_ceil(THREADS).max(1);
     let source = &Files::current();
-    let of_class = |class: &PathBuf| {
+    let list_class = |class: &PathBuf| {
         let images = images_within(&root.join(class))?;
         Ok(Vec::from_iter(images.iter().map(|image| class.join(image))))
     };
-    let of_part = |part: &[PathBuf]| -> Result<Vec<_>, ImagesError> {
-        source.scope(|| part.iter().map(of_class).collect())
+    let list_chunk = |chunk: &[PathBuf]| -> Result<Vec<_>, ImagesError> {
+        source.scope(|| chunk.iter().map(list_class).collect())
     };
     thread::scope(|scope| {
-        let parts = classes.chunks(at_a_time);
-        let threads = Vec::from_iter(parts.map(|part| scope.spawn(move || of_part(part))));
-        let mut all = Vec::with_capacity(classes.len());
+        let chunks = classes.chunks(chunk_size);
+        let threads = Vec::from_iter(chunks.map(|chunk| scope.spawn(move || list_chunk(chunk))));
+        let mut by_class = Vec::with_capacity(classes.len());
         for thread in threads {
             let images = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
-            all.append(&mut images?);
+            by_class.append(&mut images?);
         }
-        Ok(all)
+        Ok(by_class)
     })
 }
 
-/// The folder that holds the folders of the classes, and their names: an archive may have put one around them.
+/// Returns the parent of the class folders, skipping wrapper folders from archives, and the class
+/// folders' names.
 fn find_classes(key: &'static str, folder: &Path) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
     let mut root = folder.to_path_buf();
-    let mut found = entries(&root)?;
-    while let ([only], true) = (&found.folders[..], found.images.is_empty()) {
+    let mut listing = entries(&root)?;
+    while let ([only], true) = (&listing.folders[..], listing.images.is_empty()) {
         let inner = root.join(only);
-        let within = entries(&inner)?;
-        if within.folders.is_empty() {
+        let inner_listing = entries(&inner)?;
+        if inner_listing.folders.is_empty() {
             break;
         }
-        (root, found) = (inner, within);
+        (root, listing) = (inner, inner_listing);
     }
     let Entries {
         images, folders, ..
-    } = found;
+    } = listing;
     let path = folder.to_path_buf();
     if folders.is_empty() {
         return Err(match images.is_empty() {
@@ -232,7 +253,7 @@ fn find_classes(key: &'static str, folder: &Path) -> Result<(PathBuf, Vec<PathBu
     }
     if folders.len() > 1 && folders.iter().all(|name| is_split(name)) {
         let names = folders.iter().map(|name| name.display().to_string());
-        let splits = listed(&names.collect::<Vec<_>>());
+        let splits = format_names(&names.collect::<Vec<_>>());
         return Err(ImagesError::Splits { key, path, splits });
     }
     Ok((root, folders))

@@ -1,4 +1,5 @@
-//! "CVAT for images": one XML file with the boxes, polygons, masks and tags of all images.
+//! Recognises and reads "CVAT for images" exports: one XML file with the boxes, polygons, masks and
+//! tags of all images.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,16 +8,16 @@ use convoy_common::spec::DataLayout;
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
-use super::{Request, coco};
+use super::{SplitRequest, coco};
 use crate::files::audit;
-use crate::images::error::{ImagesError, cut, unusable, wrong};
-use crate::images::recognition::names::{Role, shown};
-use crate::images::recognition::{Content, Part, Survey, spread};
-use crate::images::samples::annotation::{Annotated, Annotation};
-use crate::images::samples::boxes::Unit;
+use crate::images::error::{ImagesError, line_error, quote_truncated, unusable};
+use crate::images::recognition::names::{SplitRole, quote_path};
+use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, sample_evenly};
+use crate::images::samples::annotation::{AnnotatedObject, Annotation};
+use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::regions::{Runs, Shape};
-use crate::images::samples::{Labels, SampleList};
+use crate::images::samples::{LabelInterner, SampleList};
 use crate::images::sheet;
 
 /// An element with its attributes.
@@ -49,18 +50,18 @@ impl Element {
     }
 
     fn list<T: std::str::FromStr>(&self, key: &str) -> Result<Vec<T>, String> {
-        let words = self
+        let items = self
             .text(key)
             .split([',', ';'])
-            .map(|word| word.trim().parse().ok());
+            .map(|item| item.trim().parse().ok());
         let reason = || {
             format!(
                 "{key} of a {} is {}, not numbers",
                 self.name,
-                cut(self.text(key))
+                quote_truncated(self.text(key))
             )
         };
-        words.collect::<Option<_>>().ok_or_else(reason)
+        items.collect::<Option<_>>().ok_or_else(reason)
     }
 
     fn numbers<const N: usize>(&self, keys: [&str; N]) -> Result<[f64; N], String> {
@@ -71,38 +72,37 @@ impl Element {
         Ok(numbers)
     }
 
-    /// 0 where it is missing.
-    fn optional(&self, key: &str) -> f64 {
+    fn number_or_zero(&self, key: &str) -> f64 {
         self.text(key).parse().unwrap_or_default()
     }
 }
 
-/// Goes through the images, and returns the names of the labels in their order.
-fn each_image(
+/// Calls `visit` for each image, and returns the declared label names in file order.
+fn for_each_image(
     path: &Path,
-    take: &mut dyn FnMut(Image) -> Result<(), ImagesError>,
+    visit: &mut dyn FnMut(Image) -> Result<(), ImagesError>,
 ) -> Result<Vec<String>, ImagesError> {
-    let text = sheet::text(path)?;
+    let text = sheet::read_text(path)?;
     let mut reader = Reader::from_str(&text);
     reader.config_mut().expand_empty_elements = true;
-    let (mut open, mut names, mut image) = (Vec::<String>::new(), Vec::new(), None);
+    let (mut open_tags, mut names, mut image) = (Vec::<String>::new(), Vec::new(), None);
     loop {
         let event = reader.read_event();
-        let at = |reason: String| {
+        let error_here = |reason: String| {
             let before = text.bytes().take(reader.buffer_position() as usize);
-            wrong(
+            line_error(
                 path,
                 1 + before.filter(|byte| *byte == b'\n').count() as u64,
                 reason,
             )
         };
-        match event.map_err(|error| at(error.to_string()))? {
+        match event.map_err(|error| error_here(error.to_string()))? {
             Event::Start(start) => {
-                let element = Element::new(&start).map_err(at)?;
-                open.push(element.name.clone());
-                match (element.name.as_str(), open.len(), &mut image) {
+                let element = Element::new(&start).map_err(error_here)?;
+                open_tags.push(element.name.clone());
+                match (element.name.as_str(), open_tags.len(), &mut image) {
                     ("track", 2, _) => {
-                        return Err(at(
+                        return Err(error_here(
                             "it has tracks of a video; export the task as \"CVAT for images\""
                                 .to_owned(),
                         ));
@@ -114,22 +114,26 @@ fn each_image(
                         })
                     }
                     (_, 3, Some(Image { children, .. })) => children.push(element),
-                    ("name", _, None) if open.ends_with(&["label".into(), "name".into()]) => {
+                    ("name", _, None) if open_tags.ends_with(&["label".into(), "name".into()]) => {
                         let name = inner_text(&mut reader, &start);
                         names.push(name.map_err(|reason| unusable(path, reason))?);
-                        open.pop();
+                        open_tags.pop();
                     }
                     _ => {}
                 }
             }
             Event::End(_) => {
-                open.pop();
+                open_tags.pop();
                 image
-                    .take_if(|_| open.len() == 1)
-                    .map_or(Ok(()), &mut *take)?;
+                    .take_if(|_| open_tags.len() == 1)
+                    .map_or(Ok(()), &mut *visit)?;
             }
-            Event::Eof if open.is_empty() => return Ok(names),
-            Event::Eof => return Err(at("the file is cut off; export it again".to_owned())),
+            Event::Eof if open_tags.is_empty() => return Ok(names),
+            Event::Eof => {
+                return Err(error_here(
+                    "the file is cut off; export it again".to_owned(),
+                ));
+            }
             Event::Empty(_)
             | Event::Text(_)
             | Event::CData(_)
@@ -146,21 +150,24 @@ fn inner_text(
     reader: &mut Reader<&[u8]>,
     start: &BytesStart<'_>,
 ) -> Result<String, quick_xml::Error> {
-    let written = reader.read_text(start.name())?;
-    Ok(quick_xml::escape::unescape(&written.decode()?)?
+    let raw = reader.read_text(start.name())?;
+    Ok(quick_xml::escape::unescape(&raw.decode()?)?
         .trim()
         .to_owned())
 }
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
-    let is_cvat = |path: &&Path| coco::head(&survey.root.join(path)).contains("<annotations");
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
+    let is_cvat = |path: &&Path| coco::read_head(&survey.root.join(path)).contains("<annotations");
     let documents = survey.documents(&["xml"]).into_iter().filter(is_cvat);
     documents.flat_map(|path| parts(survey, path)).collect()
 }
 
-fn parts(survey: &Survey<'_>, path: &Path) -> Vec<Part> {
-    let (mut subsets, mut content) = (BTreeMap::<String, Vec<String>>::new(), Content::default());
-    let read = each_image(&survey.root.join(path), &mut |image| {
+fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
+    let (mut subsets, mut content) = (
+        BTreeMap::<String, Vec<String>>::new(),
+        AnnotationContent::default(),
+    );
+    let result = for_each_image(&survey.root.join(path), &mut |image| {
         let has = |names: &[&str]| {
             image
                 .children
@@ -176,62 +183,73 @@ fn parts(survey: &Survey<'_>, path: &Path) -> Vec<Part> {
         names.push(image.element.text("name").to_owned());
         Ok(())
     });
-    if survey.readable(path, read).is_none() {
+    if survey.ok_or_record(path, result).is_none() {
         return Vec::new();
     }
-    if subsets.len() < 2 || !subsets.keys().any(|name| Role::from_name(name).is_some()) {
+    if subsets.len() < 2
+        || !subsets
+            .keys()
+            .any(|name| SplitRole::from_name(name).is_some())
+    {
         subsets = BTreeMap::from([(String::new(), subsets.into_values().flatten().collect())]);
     }
     let part = |(subset, names): (String, Vec<String>)| {
-        let part = Part {
-            role: Role::from_name(&subset).or(Role::from_path(path)),
+        let part = DatasetPart {
+            role: SplitRole::from_name(&subset).or(SplitRole::from_path(path)),
             subset: Some(subset).filter(|subset| !subset.is_empty()),
             samples: names.len(),
-            evidence: format!("{} is an export of CVAT", shown(path)),
-            ..Part::new(DataLayout::Cvat, path, content.fit(survey.task, true))
+            evidence: format!("{} is an export of CVAT", quote_path(path)),
+            ..DatasetPart::new(DataLayout::Cvat, path, content.fit(survey.task, true))
         };
-        part.with_images(survey, &Vec::from_iter(spread(&names, 2_000).cloned()))
+        part.locate_images(
+            survey,
+            &Vec::from_iter(sample_evenly(&names, 2_000).cloned()),
+        )
     };
     subsets.into_iter().filter_map(part).collect()
 }
 
-/// Samples have the order of the file, and classes that of its labels.
-pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
+/// Samples are in file order, and classes in the order of the declared labels.
+pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let mut images = request.lookup();
-    let mut list = request.list(&images.folder);
-    let names = each_image(request.path, &mut |mut image| {
+    let mut list = request.empty_list(&images.folder);
+    let names = for_each_image(request.path, &mut |mut image| {
         let name = image.element.text("name").to_owned();
-        let is_in = |subset| {
+        let is_in_subset = |subset| {
             image.element.text("subset") == subset || name.split('/').any(|folder| folder == subset)
         };
-        if !request.subset.is_none_or(is_in) {
+        if !request.subset.is_none_or(is_in_subset) {
             return Ok(());
         }
-        let wrong =
-            |reason: String| unusable(request.path, format!("the image {}: {reason}", cut(&name)));
+        let invalid = |reason: String| {
+            unusable(
+                request.path,
+                format!("the image {}: {reason}", quote_truncated(&name)),
+            )
+        };
         image
             .children
-            .sort_by_key(|child| child.optional("z_order") as i64);
-        let annotation = annotation(&image, &mut list.labels).map_err(wrong)?;
-        match request.find(&mut images, &name).map_err(wrong)? {
+            .sort_by_key(|child| child.number_or_zero("z_order") as i64);
+        let annotation = annotation(&image, &mut list.labels).map_err(invalid)?;
+        match request.find_image(&mut images, &name).map_err(invalid)? {
             Some(file) => list.push_annotated(&file, &annotation, request.task),
             None => Ok(()),
         }
     })?;
-    // The list has the labels of tags and objects alike, of which a classifier learns only some.
+    // The declared labels cover both tags and objects, but a classifier uses only the tags.
     let has_tags = list.cells.iter().any(|cell| matches!(cell, Cell::Class(_)));
     list.class_names = if has_tags { Vec::new() } else { names };
-    list.are_names = true;
+    list.labels_are_names = true;
     Ok(list)
 }
 
-fn annotation(image: &Image, labels: &mut Labels) -> Result<Annotation, String> {
-    let sides = ["width", "height"].map(|key| image.element.optional(key));
-    let mut annotation = Annotation::new(Unit::Pixels(sides), Vec::new());
+fn annotation(image: &Image, label_interner: &mut LabelInterner) -> Result<Annotation, String> {
+    let sides = ["width", "height"].map(|key| image.element.number_or_zero(key));
+    let mut annotation = Annotation::new(CoordinateUnit::Pixels(sides), Vec::new());
     for child in &image.children {
         let (mut label, degrees) = (
-            || labels.add(child.text("label").trim()),
-            child.optional("rotation"),
+            || label_interner.add(child.text("label").trim()),
+            child.number_or_zero("rotation"),
         );
         let shape = match child.name.as_str() {
             "tag" => {
@@ -242,7 +260,9 @@ fn annotation(image: &Image, labels: &mut Labels) -> Result<Annotation, String> 
                 let edges @ [left, top, right, bottom] =
                     child.numbers(["xtl", "ytl", "xbr", "ybr"])?;
                 if degrees == 0.0 {
-                    annotation.objects.push(Annotated::from_box(label(), edges));
+                    annotation
+                        .objects
+                        .push(AnnotatedObject::from_box(label(), edges));
                     continue;
                 }
                 Shape::rectangle(edges)
@@ -255,17 +275,23 @@ fn annotation(image: &Image, labels: &mut Labels) -> Result<Annotation, String> 
             }
             "mask" => {
                 let window = child.numbers(["left", "top", "width", "height"])?;
-                Runs::alternating(child.list("rle")?, window.map(|side| side as u32), true)?
+                Runs::from_alternating(child.list("rle")?, window.map(|side| side as u32), true)?
             }
             _ => {
-                let example = || format!("a {} in {}", child.name, cut(image.element.text("name")));
+                let example = || {
+                    format!(
+                        "a {} in {}",
+                        child.name,
+                        quote_truncated(image.element.text("name"))
+                    )
+                };
                 audit::count("shape", "of a kind that is not read, left out", example);
                 continue;
             }
         };
         annotation
             .objects
-            .push(Annotated::from_shape(label(), shape));
+            .push(AnnotatedObject::from_shape(label(), shape));
     }
     Ok(annotation)
 }

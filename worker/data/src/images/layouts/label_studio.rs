@@ -1,5 +1,5 @@
-//! Label Studio's JSON: a list of tasks, each with an image and the results of its annotators.
-//! Its CSV and JSON-MIN are tables, whose cells hold the same regions.
+//! Recognises and reads Label Studio's JSON export: a list of tasks, each with an image and its
+//! annotations. The CSV and JSON-MIN exports are read as tables, whose cells hold the same regions.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,15 +8,15 @@ use convoy_common::spec::DataLayout;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Request, coco};
+use super::{SplitRequest, coco};
 use crate::files::audit;
-use crate::images::error::{ImagesError, cut, unusable};
-use crate::images::recognition::names::shown;
-use crate::images::recognition::{Content, Part, Survey, spread};
-use crate::images::samples::annotation::{Annotated, Annotation};
-use crate::images::samples::boxes::Unit;
+use crate::images::error::{ImagesError, quote_truncated, unusable};
+use crate::images::recognition::names::quote_path;
+use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, sample_evenly};
+use crate::images::samples::annotation::{AnnotatedObject, Annotation};
+use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::regions::{Runs, Shape};
-use crate::images::samples::{Labels, SampleList};
+use crate::images::samples::{LabelInterner, SampleList};
 
 /// Values of a brush mask for each pixel: red, green, blue and opacity.
 const BRUSH_CHANNELS: u64 = 4;
@@ -25,11 +25,12 @@ const BRUSH_CHANNELS: u64 = 4;
 struct Task {
     data: BTreeMap<String, Value>,
     #[serde(default, alias = "completions")]
-    annotations: Vec<Answer>,
+    annotations: Vec<Completion>,
 }
 
+/// One annotation of a task, which Label Studio also calls a completion.
 #[derive(Deserialize)]
-struct Answer {
+struct Completion {
     #[serde(default)]
     was_cancelled: bool,
     #[serde(default)]
@@ -40,22 +41,22 @@ struct Answer {
 
 impl Task {
     fn image(&self) -> &str {
-        let named = ["image", "img", "image_url", "url"]
+        let known_keys = ["image", "img", "image_url", "url"]
             .iter()
             .filter_map(|key| self.data.get(*key));
-        let mut values = named.chain(self.data.values());
+        let mut values = known_keys.chain(self.data.values());
         values.find_map(Value::as_str).unwrap_or_default()
     }
 
-    fn answers(&self) -> impl Iterator<Item = &Answer> {
+    fn completions(&self) -> impl Iterator<Item = &Completion> {
         self.annotations
             .iter()
-            .filter(|answer| !answer.was_cancelled)
+            .filter(|completion| !completion.was_cancelled)
     }
 }
 
 pub(crate) fn is_export(path: &Path) -> bool {
-    let head = coco::head(path);
+    let head = coco::read_head(path);
     let has_results = ["\"annotations\"", "\"completions\""]
         .iter()
         .any(|key| head.contains(key));
@@ -64,24 +65,24 @@ pub(crate) fn is_export(path: &Path) -> bool {
         && (head.contains("\"result\"") || head.contains("\"data\""))
 }
 
-fn tasks(path: &Path) -> Result<Vec<Task>, ImagesError> {
+fn read_tasks(path: &Path) -> Result<Vec<Task>, ImagesError> {
     coco::parse_json(path, "Label Studio's")
 }
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let part = |path: &Path| {
         let file = survey.root.join(path);
-        let tasks = survey.readable(path, is_export(&file).then(|| tasks(&file))?)?;
+        let tasks = survey.ok_or_record(path, is_export(&file).then(|| read_tasks(&file))?)?;
         let results = || {
             tasks
                 .iter()
-                .flat_map(Task::answers)
-                .flat_map(|answer| &answer.result)
+                .flat_map(Task::completions)
+                .flat_map(|completion| &completion.result)
         };
         let has = |keys: &[&str]| {
             results().any(|result| keys.iter().any(|key| !result["value"][*key].is_null()))
         };
-        let content = Content {
+        let content = AnnotationContent {
             has_boxes: has(&[
                 "rectanglelabels",
                 "labels",
@@ -92,18 +93,18 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
             has_masks: has(&["points", "rle", "radiusX"]),
             has_tags: has(&["choices"]),
         };
-        let part = Part {
+        let part = DatasetPart {
             samples: tasks.len(),
-            evidence: format!("{} is an export of Label Studio", shown(path)),
-            ..Part::new(
+            evidence: format!("{} is an export of Label Studio", quote_path(path)),
+            ..DatasetPart::new(
                 DataLayout::LabelStudio,
                 path,
                 content.fit(survey.task, true),
             )
         };
-        part.with_images(
+        part.locate_images(
             survey,
-            &Vec::from_iter(spread(&tasks, 2_000).map(|task| task.image().to_owned())),
+            &Vec::from_iter(sample_evenly(&tasks, 2_000).map(|task| task.image().to_owned())),
         )
     };
     survey
@@ -113,31 +114,40 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
         .collect()
 }
 
-/// Of several annotations of a task, the ground truth counts, or else the last.
-pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
+/// If a task has several annotations, uses the one marked as ground truth, or else the last.
+pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let mut images = request.lookup();
-    let mut list = request.list(&images.folder);
-    for task in tasks(request.path)? {
+    let mut list = request.empty_list(&images.folder);
+    for task in read_tasks(request.path)? {
         let name = task.image();
-        let wrong =
-            |reason: String| unusable(request.path, format!("the task of {}: {reason}", cut(name)));
-        let Some(answer) = task.answers().max_by_key(|answer| answer.ground_truth) else {
-            audit::count("task", "without an annotation, left out", || cut(name));
+        let invalid = |reason: String| {
+            unusable(
+                request.path,
+                format!("the task of {}: {reason}", quote_truncated(name)),
+            )
+        };
+        let Some(completion) = task
+            .completions()
+            .max_by_key(|completion| completion.ground_truth)
+        else {
+            audit::count("task", "without an annotation, left out", || {
+                quote_truncated(name)
+            });
             continue;
         };
-        if task.answers().count() > 1 {
+        if task.completions().count() > 1 {
             audit::count(
                 "task",
                 "with several annotations, of which one is taken",
-                || cut(name),
+                || quote_truncated(name),
             );
         }
-        let annotation = regions(&answer.result, &mut list.labels).map_err(wrong)?;
-        if let Some(file) = request.find(&mut images, name).map_err(wrong)? {
+        let annotation = parse_regions(&completion.result, &mut list.labels).map_err(invalid)?;
+        if let Some(file) = request.find_image(&mut images, name).map_err(invalid)? {
             list.push_annotated(&file, &annotation, request.task)?;
         }
     }
-    list.are_names = true;
+    list.labels_are_names = true;
     Ok(list)
 }
 
@@ -146,13 +156,20 @@ pub(crate) fn is_region(value: &Value) -> bool {
     keys.any(|key| key == "original_width" || key == "value")
 }
 
-/// Of results, or of their values with the size of the image among them, as tables have them.
-pub(crate) fn regions(results: &[Value], labels: &mut Labels) -> Result<Annotation, String> {
+/// Accepts full result objects, or their bare values with the image size inline, as in table
+/// exports.
+pub(crate) fn parse_regions(
+    results: &[Value],
+    label_interner: &mut LabelInterner,
+) -> Result<Annotation, String> {
     let sides = results.iter().find_map(|result| {
         let [width, height] = ["original_width", "original_height"].map(|key| result[key].as_f64());
         Some([width?, height?])
     });
-    let mut annotation = Annotation::new(sides.map_or(Unit::Shares, Unit::Pixels), Vec::new());
+    let mut annotation = Annotation::new(
+        sides.map_or(CoordinateUnit::Normalized, CoordinateUnit::Pixels),
+        Vec::new(),
+    );
     for result in results {
         let value = result.get("value").unwrap_or(result);
         let texts = |key: &str| {
@@ -162,11 +179,11 @@ pub(crate) fn regions(results: &[Value], labels: &mut Labels) -> Result<Annotati
                 .flatten()
                 .filter_map(Value::as_str)
         };
-        // Choices of a region are its attributes.
+        // Choices attached to a region are attributes of that region, not image tags.
         if value.get("x").or(value.get("points")).is_none() {
             annotation
                 .tags
-                .extend(texts("choices").map(|choice| labels.add(choice)));
+                .extend(texts("choices").map(|choice| label_interner.add(choice)));
         }
         let mut keys = value.as_object().into_iter().flat_map(|value| value.keys());
         let Some(label) = keys
@@ -175,25 +192,26 @@ pub(crate) fn regions(results: &[Value], labels: &mut Labels) -> Result<Annotati
         else {
             continue;
         };
-        match object(value, sides.unwrap_or([1.0; 2]))? {
-            Some((edges, shapes)) => annotation.objects.push(Annotated {
-                label: labels.add(label),
+        match parse_object(value, sides.unwrap_or([1.0; 2]))? {
+            Some((edges, shapes)) => annotation.objects.push(AnnotatedObject {
+                label: label_interner.add(label),
                 edges,
                 shapes: Vec::from_iter(shapes),
                 is_crowd: false,
             }),
             None => audit::count("shape", "of a kind that is not read, left out", || {
-                cut(label)
+                quote_truncated(label)
             }),
         }
     }
     Ok(annotation)
 }
 
-/// A box or a shape. Its numbers are per cent of the image's sides.
+/// Either a box or a shape.
 type Object = (Option<[f64; 4]>, Option<Shape>);
 
-fn object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Object>, String> {
+/// Coordinates in `value` are percentages of the image's width and height.
+fn parse_object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Object>, String> {
     let scaled =
         |x: &Value, y: &Value| Some([x.as_f64()? * width / 100.0, y.as_f64()? * height / 100.0]);
     let pair = |x: &str, y: &str| scaled(&value[x], &value[y]);
@@ -201,7 +219,7 @@ fn object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Object>, St
     let shape = if let Some(points) = value["points"].as_array() {
         let points = points
             .iter()
-            .map(|point| Some(scaled(&point[0], &point[1])?.map(|one| one as f32)));
+            .map(|point| Some(scaled(&point[0], &point[1])?.map(|coordinate| coordinate as f32)));
         Shape::polygon(
             points
                 .collect::<Option<_>>()
@@ -213,13 +231,15 @@ fn object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Object>, St
             .map(|byte| byte.as_u64()?.try_into().ok())
             .collect();
         let lengths = bytes
-            .and_then(|bytes| brush(&bytes))
+            .and_then(|bytes| decode_brush(&bytes))
             .ok_or("its brush mask is damaged")?;
-        Runs::alternating(lengths, [0, 0, width as u32, height as u32], true)?
+        Runs::from_alternating(lengths, [0, 0, width as u32, height as u32], true)?
     } else if let Some((centre, radii)) = pair("x", "y").zip(pair("radiusX", "radiusY")) {
         Shape::ellipse(centre, radii).rotated(degrees, centre)
-    } else if let Some(([x, y], [across, down])) = pair("x", "y").zip(pair("width", "height")) {
-        let edges = [x, y, x + across, y + down];
+    } else if let Some(([x, y], [box_width, box_height])) =
+        pair("x", "y").zip(pair("width", "height"))
+    {
+        let edges = [x, y, x + box_width, y + box_height];
         if degrees == 0.0 {
             return Ok(Some((Some(edges), None)));
         }
@@ -230,12 +250,12 @@ fn object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Object>, St
     Ok(Some((None, Some(shape))))
 }
 
-/// The lengths of the runs of pixels outside and inside a brush mask, in turns.
+/// Decodes a brush mask into alternating run lengths of pixels outside and inside the mask.
 ///
-/// Its bits are a count of values (32), the bits of a value (5) and four sizes of lengths (4 each),
-/// all but the first less one. Then come runs: whether one value repeats (1), which size (2), the
-/// length less one, and the value or values.
-fn brush(bytes: &[u8]) -> Option<Vec<u32>> {
+/// The header has the value count (32 bits), the bits per value minus one (5), and four
+/// length-field widths minus one (4 each). Each run has a repeat flag (1), a width selector (2),
+/// the length minus one, and then one repeated value or all values.
+fn decode_brush(bytes: &[u8]) -> Option<Vec<u32>> {
     let mut position = 0_usize;
     let mut bits = |count: u64| {
         (0..count).try_fold(0_u64, |number, _| {
@@ -246,16 +266,16 @@ fn brush(bytes: &[u8]) -> Option<Vec<u32>> {
     };
     let (values, value_bits) = (bits(32)?, bits(5)? + 1);
     let sizes = [bits(4)? + 1, bits(4)? + 1, bits(4)? + 1, bits(4)? + 1];
-    let (mut lengths, mut done) = (vec![0_u32], 0_u64);
-    while done < values {
+    let (mut lengths, mut decoded) = (vec![0_u32], 0_u64);
+    while decoded < values {
         let (repeats, size) = (bits(1)? == 1, bits(2)?);
         let length = bits(sizes[size as usize])? + 1;
         let (pieces, piece) = if repeats { (1, length) } else { (length, 1) };
         for _ in 0..pieces {
             let is_inside = bits(value_bits)? >= 128;
-            // The last value of a pixel decides.
-            let pixels = (done + piece) / BRUSH_CHANNELS - done / BRUSH_CHANNELS;
-            done += piece;
+            // A pixel's last channel (opacity) decides whether it is inside.
+            let pixels = (decoded + piece) / BRUSH_CHANNELS - decoded / BRUSH_CHANNELS;
+            decoded += piece;
             if pixels > 0 && is_inside == (lengths.len() % 2 == 1) {
                 lengths.push(0);
             }

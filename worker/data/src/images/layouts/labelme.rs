@@ -1,33 +1,33 @@
-//! LabelMe: a JSON file of shapes and flags for each image.
+//! Parses LabelMe annotations: one JSON file of shapes and flags per image.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
 use crate::files::audit;
-use crate::images::recognition::Content;
-use crate::images::samples::annotation::{Annotated, Annotation};
-use crate::images::samples::boxes::{Unit, around};
+use crate::images::recognition::AnnotationContent;
+use crate::images::samples::annotation::{AnnotatedObject, Annotation};
+use crate::images::samples::boxes::{CoordinateUnit, enclosing_box};
 use crate::images::samples::regions::Shape;
-use crate::images::samples::{Labels, rotation};
+use crate::images::samples::{LabelInterner, rotation};
 
-/// Marks what is not labelled.
+/// The label of shapes and flags that should be skipped.
 const IGNORE: &str = "__ignore__";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct File {
-    shapes: Vec<Drawn>,
+    shapes: Vec<RawShape>,
     flags: Option<BTreeMap<String, bool>>,
     image_width: Option<f64>,
     image_height: Option<f64>,
 }
 
 #[derive(Deserialize)]
-struct Drawn {
+struct RawShape {
     label: String,
     points: Vec<[f64; 2]>,
-    /// The first releases had only polygons, and did not say so.
+    /// Absent in files of early releases, which had only polygons.
     shape_type: Option<String>,
     /// Shapes of one group and label are one object.
     group_id: Option<i64>,
@@ -35,8 +35,8 @@ struct Drawn {
     other_keys: serde_json::Value,
 }
 
-/// What label files with these texts hold, if they are LabelMe's.
-pub(crate) fn content(texts: &[String]) -> Option<Content> {
+/// Detects which kinds of labels the files contain. `None` if they are not LabelMe files.
+pub(crate) fn content(texts: &[String]) -> Option<AnnotationContent> {
     let files = texts
         .iter()
         .filter_map(|text| serde_json::from_str(text).ok());
@@ -46,20 +46,20 @@ pub(crate) fn content(texts: &[String]) -> Option<Content> {
     texts
         .iter()
         .any(|text| text.contains("\"shapes\""))
-        .then(|| Content {
+        .then(|| AnnotationContent {
             has_boxes: has_shapes || files.is_empty(),
             has_masks: has_shapes || files.is_empty(),
             has_tags: flags.any(|(_, is_set)| *is_set),
         })
 }
 
-pub(crate) fn parse(text: &str, labels: &mut Labels) -> Result<Annotation, String> {
+pub(crate) fn parse(text: &str, label_interner: &mut LabelInterner) -> Result<Annotation, String> {
     let file: File =
         serde_json::from_str(text).map_err(|error| format!("it is no file of LabelMe: {error}"))?;
-    let (mut objects, mut groups) = (Vec::<Annotated>::new(), BTreeMap::new());
-    for drawn in &file.shapes {
-        let Some(shape) = shape(drawn)?.filter(|_| drawn.label != IGNORE) else {
-            let example = || format!("in {:?}", labels.file);
+    let (mut objects, mut groups) = (Vec::<AnnotatedObject>::new(), BTreeMap::new());
+    for raw in &file.shapes {
+        let Some(shape) = convert_shape(raw)?.filter(|_| raw.label != IGNORE) else {
+            let example = || format!("in {:?}", label_interner.file);
             audit::count(
                 "shape",
                 "of a kind that is not read (points, lines, bitmaps), left out",
@@ -67,16 +67,16 @@ pub(crate) fn parse(text: &str, labels: &mut Labels) -> Result<Annotation, Strin
             );
             continue;
         };
-        if drawn.shape_type.as_deref() == Some("rectangle") && drawn.points.len() == 2 {
-            rotation::check(&drawn.other_keys, &labels.file);
+        if raw.shape_type.as_deref() == Some("rectangle") && raw.points.len() == 2 {
+            rotation::check(&raw.other_keys, &label_interner.file);
         }
-        let label = labels.add(drawn.label.trim());
-        let group = drawn
+        let label = label_interner.add(raw.label.trim());
+        let group = raw
             .group_id
             .map(|group| *groups.entry((group, label)).or_insert(objects.len()));
         match group.and_then(|index| objects.get_mut(index)) {
             Some(object) => object.shapes.push(shape),
-            None => objects.push(Annotated::from_shape(label, shape)),
+            None => objects.push(AnnotatedObject::from_shape(label, shape)),
         }
     }
     let flags = file
@@ -85,18 +85,20 @@ pub(crate) fn parse(text: &str, labels: &mut Labels) -> Result<Annotation, Strin
         .flatten()
         .filter(|(name, is_set)| **is_set && *name != IGNORE);
     Ok(Annotation {
-        unit: Unit::Pixels([file.image_width, file.image_height].map(Option::unwrap_or_default)),
+        unit: CoordinateUnit::Pixels(
+            [file.image_width, file.image_height].map(Option::unwrap_or_default),
+        ),
         objects,
-        tags: flags.map(|(name, _)| labels.add(name)).collect(),
+        tags: flags.map(|(name, _)| label_interner.add(name)).collect(),
     })
 }
 
-fn shape(drawn: &Drawn) -> Result<Option<Shape>, String> {
-    let points = drawn.points.iter();
+fn convert_shape(raw: &RawShape) -> Result<Option<Shape>, String> {
+    let points = raw.points.iter();
     Ok(
         match (
-            drawn.shape_type.as_deref().unwrap_or("polygon"),
-            &drawn.points[..],
+            raw.shape_type.as_deref().unwrap_or("polygon"),
+            &raw.points[..],
         ) {
             ("polygon" | "rotation" | "oriented_rectangle", _) => Some(Shape::polygon(
                 points
@@ -105,7 +107,7 @@ fn shape(drawn: &Drawn) -> Result<Option<Shape>, String> {
             )?),
             ("rectangle", _) => points
                 .map(|[x, y]| [*x, *y, *x, *y])
-                .reduce(around)
+                .reduce(enclosing_box)
                 .map(Shape::rectangle),
             ("circle", [centre, [x, y]]) => Some(Shape::ellipse(
                 *centre,

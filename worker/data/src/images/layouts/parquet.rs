@@ -1,6 +1,8 @@
-//! Parquet files: tables of files and labels, or of labels and the images themselves, as Hugging Face has them.
+//! Reads Parquet datasets: tables of labels with either file names or embedded images, as on
+//! Hugging Face.
 //!
-//! Images in them are compressed together, so that none can be read alone. They are unpacked once into a tar archive beside the file.
+//! Embedded images are compressed together, which prevents random access. They are unpacked once
+//! into a tar archive next to the file.
 
 mod card;
 mod rows;
@@ -19,56 +21,59 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use serde_json::Value;
 use tar::Builder;
 
-use super::{Request, table, webdataset};
+use super::{SplitRequest, table, webdataset};
 use crate::files;
 use crate::images::error::ImagesError;
 use crate::images::listing::Listing;
 use crate::images::lookup::{file_name, parent};
-use crate::images::recognition::{Part, Survey};
+use crate::images::recognition::{DatasetPart, Survey};
 use crate::images::samples::SampleList;
 use crate::images::shards;
 use crate::images::sources::{self, Source};
 
 pub(crate) use schema::ColumnTypes;
 
-/// Images that are in memory at a time.
-const IMAGES_AT_A_TIME: usize = 16;
+/// Number of images read into memory at once.
+const IMAGE_BATCH_SIZE: usize = 16;
 
 struct Table {
     path: PathBuf,
     reader: SerializedFileReader<File>,
     /// The indexes of the columns with images, in the order in which they are unpacked.
-    images: Vec<usize>,
+    image_columns: Vec<usize>,
 }
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
-    let series = survey.packed_parts(DataLayout::Parquet, &["parquet"], hold_images);
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
+    let series = survey.packed_parts(DataLayout::Parquet, &["parquet"], have_embedded_images);
     series
         .iter()
         .flat_map(|(whole, files)| table::embedded_parts(survey, whole, files))
         .collect()
 }
 
-pub(crate) fn hold_images(tables: &[PathBuf]) -> bool {
+pub(crate) fn have_embedded_images(tables: &[PathBuf]) -> bool {
     let first = tables.first();
     first.is_some_and(|first| is_manifest(first).is_ok_and(|lists_images| !lists_images))
 }
 
-/// All images of the files, or those that they list.
-pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
+/// Reads the images that the files embed or refer to.
+pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let Source::Tables(tables) = sources::find(request.key, request.path)? else {
-        return Err(wrong(request.path, "it names no Parquet files".to_owned()));
+        return Err(file_error(
+            request.path,
+            "it names no Parquet files".to_owned(),
+        ));
     };
     shards::check(request.path, &tables)?;
     let path = tables.first().cloned().unwrap_or_default();
     card::check(&path);
     if is_manifest(&path)? {
         let path = &path;
-        return table::read_all(&Request { path, ..*request }, &tables);
+        return table::read_all(&SplitRequest { path, ..*request }, &tables);
     }
     let (images, labels) = (Some(parent(&path)), Some(parent(&path)));
     let mut list = table::read_all(
-        &Request {
+        &SplitRequest {
             images,
             labels,
             ..*request
@@ -78,7 +83,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     if list.labels.texts().any(|label| label == rows::NO_CLASS) {
         let note =
             "the label -1 is taken as a class; if it marks rows without a label, write null for it";
-        files::audit::note(note.to_owned());
+        files::audit::warn(note.to_owned());
     }
     if !request.task.without_image {
         list.files = with_offsets(&list.files, &tables)?;
@@ -86,40 +91,46 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     Ok(list)
 }
 
-/// The reader of Parquet files is others' code, and files may be anything.
-fn guarded<T>(
+/// Turns a panic into an error, since third-party code parses untrusted files here.
+fn catch_reader_panic<T>(
     path: &Path,
     read: impl FnOnce() -> Result<T, ImagesError>,
 ) -> Result<T, ImagesError> {
-    let ended = catch_unwind(AssertUnwindSafe(read));
-    ended.unwrap_or_else(|_| {
+    let result = catch_unwind(AssertUnwindSafe(read));
+    result.unwrap_or_else(|_| {
         let reason = "its reader panicked; the file is damaged";
-        Err(wrong(path, reason.to_owned()))
+        Err(file_error(path, reason.to_owned()))
     })
 }
 
-/// The images that rows name, by their offsets, so that workers keep no index of the archives.
-fn with_offsets(named: &Listing, tables: &[PathBuf]) -> Result<Listing, ImagesError> {
+/// Resolves image names to offsets in the archives, so that workers need no archive index.
+fn with_offsets(by_name: &Listing, tables: &[PathBuf]) -> Result<Listing, ImagesError> {
     let archives = Vec::from_iter(tables.iter().map(|table| table.with_added_extension("tar")));
-    let mut listing = Listing::of_archives(&archives).map_err(ImagesError::io(named.folder()))?;
-    let mut names = (0..named.len()).map(|index| named.name(index)).peekable();
-    for (number, archive) in (0..).zip(&archives) {
-        let mut members = Vec::new();
-        webdataset::scan(archive, number, &mut members)?;
-        let places: HashMap<_, _> = members.iter().map(|one| (&*one.name, one.place)).collect();
+    let mut listing =
+        Listing::from_archives(&archives).map_err(ImagesError::io(by_name.folder()))?;
+    let mut names = (0..by_name.len())
+        .map(|index| by_name.name(index))
+        .peekable();
+    for (archive_index, archive) in (0..).zip(&archives) {
+        let mut entries = Vec::new();
+        webdataset::scan(archive, archive_index, &mut entries)?;
+        let locations: HashMap<_, _> = entries
+            .iter()
+            .map(|entry| (&*entry.name, entry.location))
+            .collect();
         while let Some(name) = names.next_if(|name| name.starts_with(&*file_name(archive))) {
             let name = Path::new(name.file_name().unwrap_or_default());
-            let lacks = || {
-                wrong(
+            let missing_error = || {
+                file_error(
                     archive,
                     format!("{name:?} was not unpacked into it: delete it"),
                 )
             };
-            listing.push_packed(name, 0, *places.get(name).ok_or_else(lacks)?);
+            listing.push_packed(name, 0, *locations.get(name).ok_or_else(missing_error)?);
         }
     }
     match names.next() {
-        Some(name) => Err(wrong(
+        Some(name) => Err(file_error(
             name,
             "other shards hold their images, and this one is only named".to_owned(),
         )),
@@ -127,32 +138,34 @@ fn with_offsets(named: &Listing, tables: &[PathBuf]) -> Result<Listing, ImagesEr
     }
 }
 
-/// Makes the files readable that the cells of the first `columns` of [`ColumnTypes::images`] name.
+/// Unpacks the first `columns` of [`ColumnTypes::images`], so that the paths in their cells can be
+/// read.
 pub(crate) fn unpack(path: &Path, columns: usize) -> Result<(), ImagesError> {
-    guarded(path, || {
+    catch_reader_panic(path, || {
         let mut table = Table::open(path)?;
-        table.images.truncate(columns);
-        table.unpacked().map(drop)
+        table.image_columns.truncate(columns);
+        table.ensure_unpacked().map(drop)
     })
 }
 
-/// Of the image of a row in the archive. Whatever its format: decoders go by the bytes.
-fn member_name(row: usize, rank: usize) -> String {
-    match rank {
+/// The name of a row's image in the archive. The extension is arbitrary: decoders detect the format
+/// from the content.
+fn archive_entry_name(row: usize, image_column: usize) -> String {
+    match image_column {
         0 => format!("{row:08}.jpg"),
-        _ => format!("{row:08}-{rank}.png"),
+        _ => format!("{row:08}-{image_column}.png"),
     }
 }
 
-/// Whether the file lists images, and holds none.
+/// Whether the file only refers to images instead of embedding them.
 pub(crate) fn is_manifest(path: &Path) -> Result<bool, ImagesError> {
-    guarded(path, || Ok(Table::open(path)?.images.is_empty()))
+    catch_reader_panic(path, || Ok(Table::open(path)?.image_columns.is_empty()))
 }
 
-/// The header and the rows. The cell of an image has its path from the folder of the file, once
-/// [`unpack`] has run.
+/// Returns the header, rows and column types. An image cell holds a path relative to the file's
+/// folder, valid after [`unpack`].
 pub(crate) fn rows(path: &Path) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
-    guarded(path, || Table::open(path)?.rows())
+    catch_reader_panic(path, || Table::open(path)?.rows())
 }
 
 impl Table {
@@ -163,69 +176,69 @@ impl Table {
             source,
         })?;
         let reader =
-            SerializedFileReader::new(file).map_err(|error| wrong(path, error.to_string()))?;
+            SerializedFileReader::new(file).map_err(|error| file_error(path, error.to_string()))?;
         Ok(Self {
             path: path.to_path_buf(),
-            images: schema::image_columns(&reader),
+            image_columns: schema::image_columns(&reader),
             reader,
         })
     }
 
-    fn wrong(&self, reason: impl ToString) -> ImagesError {
+    fn error(&self, reason: impl ToString) -> ImagesError {
         let mut reason = reason.to_string();
         if reason.contains("Disabled feature") {
             reason += "; write it again with compression=\"snappy\" or \"gzip\"";
         }
-        wrong(&self.path, reason)
+        file_error(&self.path, reason)
     }
 
-    /// Whether an archive has all columns that are wanted now. Each has the first.
+    /// Whether the archive has all requested image columns. Every archive has the first.
     fn is_complete(&self, archive: &Path) -> bool {
-        let (mut members, rank) = (Vec::new(), self.images.len().saturating_sub(1));
-        let wanted = PathBuf::from(member_name(0, rank));
-        rank == 0
-            || (webdataset::scan(archive, 0, &mut members).is_ok()
-                && members.iter().any(|member| member.name == wanted))
+        let (mut entries, image_column) = (Vec::new(), self.image_columns.len().saturating_sub(1));
+        let expected = PathBuf::from(archive_entry_name(0, image_column));
+        image_column == 0
+            || (webdataset::scan(archive, 0, &mut entries).is_ok()
+                && entries.iter().any(|entry| entry.name == expected))
     }
 
-    /// The archive with the images, made anew where the file has changed since.
-    fn unpacked(&self) -> Result<PathBuf, ImagesError> {
+    /// Returns the path of the image archive, rebuilding it if the Parquet file has changed.
+    fn ensure_unpacked(&self) -> Result<PathBuf, ImagesError> {
         let mut name = self.path.clone().into_os_string();
         name.push(".tar");
         let name = PathBuf::from(name);
-        let archive = files::unpacked(&self.path, &name);
+        let archive = files::register_unpacked(&self.path, &name);
         let io = |source| ImagesError::Io {
             path: self.path.clone(),
             source,
         };
         let file = files::locate(&self.path).and_then(File::open).map_err(io)?;
-        // Several workers may start at once. Where files can't be locked, each unpacks it.
+        // Several workers may start at once. If locking is unsupported, each unpacks the file.
         let _ = file.lock();
         let modified = file
             .metadata()
-            .and_then(|known| known.modified())
+            .and_then(|metadata| metadata.modified())
             .map_err(io)?;
-        let unpacked = archive.metadata().and_then(|known| known.modified());
-        // Files that are copied may be older than what they replace.
+        let unpacked = archive.metadata().and_then(|metadata| metadata.modified());
+        // Require equal mtimes: a copied file may be older than the one it replaces.
         if !unpacked.is_ok_and(|unpacked| unpacked == modified && self.is_complete(&name)) {
             tracing::info!(archive = %archive.display(), "images are unpacked");
             convoy_files::replace(&archive, |writer| {
                 self.unpack(writer).map_err(io::Error::other)
             })?;
             let unpacked = File::options().write(true).open(&archive);
-            let dated = unpacked.and_then(|file| file.set_modified(modified));
-            dated.map_err(io)?;
+            let result = unpacked.and_then(|file| file.set_modified(modified));
+            result.map_err(io)?;
         }
         Ok(name)
     }
 
     fn unpack(&self, writer: &mut dyn Write) -> Result<(), ParquetError> {
         let mut archive = Builder::new(writer);
-        for (rank, column) in self.images.iter().enumerate() {
-            self.each_image(*column, &mut |row, image| {
+        for (image_column, column) in self.image_columns.iter().enumerate() {
+            self.for_each_image(*column, &mut |row, image| {
                 webdataset::append(
                     &mut archive,
-                    &member_name(row, rank),
+                    &archive_entry_name(row, image_column),
                     image.unwrap_or_default(),
                 )
             })?;
@@ -233,13 +246,13 @@ impl Table {
         Ok(archive.finish()?)
     }
 
-    /// Visits the index of each row, with its image unless that is null.
-    fn each_image(
+    /// Calls `visit` with each row's index and image, or `None` if the image is null.
+    fn for_each_image(
         &self,
         column: usize,
         visit: &mut impl FnMut(usize, Option<&[u8]>) -> io::Result<()>,
     ) -> Result<(), ParquetError> {
-        let (filled, mut row) = (self.schema().column(column).max_def_level(), 0);
+        let (non_null_level, mut row) = (self.schema().column(column).max_def_level(), 0);
         for group in 0..self.reader.num_row_groups() {
             let group = self.reader.get_row_group(group)?;
             let ColumnReader::ByteArrayColumnReader(mut reader) =
@@ -250,8 +263,8 @@ impl Table {
             loop {
                 let (mut levels, mut images) = (Vec::new(), Vec::new());
                 let read =
-                    reader.read_records(IMAGES_AT_A_TIME, Some(&mut levels), None, &mut images)?;
-                files::advance()?;
+                    reader.read_records(IMAGE_BATCH_SIZE, Some(&mut levels), None, &mut images)?;
+                files::report_progress()?;
                 if read.0 == 0 {
                     break;
                 }
@@ -260,10 +273,13 @@ impl Table {
                         "it has more images than rows".to_owned(),
                     ));
                 }
-                levels.resize(read.0, filled);
+                levels.resize(read.0, non_null_level);
                 let mut images = images.iter().map(|image| image.data());
                 for level in levels {
-                    visit(row, (level == filled).then(|| images.next()).flatten())?;
+                    visit(
+                        row,
+                        (level == non_null_level).then(|| images.next()).flatten(),
+                    )?;
                     row += 1;
                 }
             }
@@ -272,7 +288,7 @@ impl Table {
     }
 }
 
-fn wrong(path: &Path, reason: String) -> ImagesError {
+fn file_error(path: &Path, reason: String) -> ImagesError {
     ImagesError::Unusable {
         path: path.to_path_buf(),
         reason,

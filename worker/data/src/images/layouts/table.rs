@@ -1,5 +1,5 @@
-//! A table that names images and has their targets in columns: Kaggle's, Roboflow's, Label
-//! Studio's, and the `metadata.csv` of Hugging Face.
+//! The table layout: each row names an image and has its targets in other columns. Covers the
+//! tables of Kaggle, Roboflow and Label Studio, and Hugging Face's `metadata.csv`.
 
 pub(super) mod columns;
 mod embedded;
@@ -17,41 +17,41 @@ use std::path::{Path, PathBuf};
 use convoy_common::task::FieldKind;
 use serde_json::Value;
 
-use self::columns::Column;
-use self::splits::{UnusedColumns, selects};
-use super::Request;
+use self::columns::FieldColumns;
+use self::splits::{UnusedColumns, subset_matches};
+use super::SplitRequest;
 use crate::files::audit;
-use crate::images::error::{ImagesError, cut, unusable};
-use crate::images::lookup::{Lookup, file_name, parent};
+use crate::images::error::{ImagesError, quote_truncated, unusable};
+use crate::images::lookup::{FileLookup, file_name, parent};
 use crate::images::samples::SampleList;
 use crate::images::samples::cells::Cell;
-use crate::images::samples::values::{ValueReader, number, text};
-use crate::images::sheet::{FILES, Sheet, column_name, scalar};
+use crate::images::samples::values::{ValueReader, cell_text, parse_number};
+use crate::images::sheet::{FILE_COLUMNS, Sheet, column_name, scalar};
 
 pub(crate) use embedded::parts as embedded_parts;
 pub(crate) use guess::recognise;
 
-/// Samples have the order of their rows.
-pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
+/// Reads one table. Samples are in row order.
+pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     read_all(request, &[request.path.to_path_buf()])
 }
 
-/// Of several tables with the same columns, one after the other.
+/// Reads and concatenates several tables that have the same columns.
 pub(crate) fn read_all(
-    request: &Request<'_>,
+    request: &SplitRequest<'_>,
     tables: &[PathBuf],
 ) -> Result<SampleList, ImagesError> {
     let images = request.lookup();
-    let mut reader = Reader {
+    let mut reader = TableReader {
         request,
-        list: request.list(&images.folder),
+        list: request.empty_list(&images.folder),
         images,
-        files: Lookup::new(request.labels.unwrap_or(parent(request.path))),
-        samples: HashMap::new(),
+        label_files: FileLookup::new(request.labels.unwrap_or(parent(request.path))),
+        first_cell_by_image: HashMap::new(),
         unused: UnusedColumns::default(),
         unlabelled_rows: 0,
     };
-    reader.list.folder.clone_from(&reader.files.folder);
+    reader.list.folder.clone_from(&reader.label_files.folder);
     for table in tables {
         reader.add_table(table)?;
     }
@@ -66,50 +66,52 @@ pub(crate) fn read_all(
     Ok(reader.list)
 }
 
-/// Goes through the rows of the split.
-pub(crate) fn each_selected(
-    request: &Request<'_>,
+/// Calls `visit` with the line number and cells of each row in the requested split.
+pub(crate) fn for_each_split_row(
+    request: &SplitRequest<'_>,
     sheet: &Sheet,
-    take: &mut dyn FnMut(u64, &Value) -> Result<(), String>,
+    visit: &mut dyn FnMut(u64, &Value) -> Result<(), String>,
 ) -> Result<(), ImagesError> {
-    let keys = &request.spec.labels;
-    let Some((column, subset)) = keys.split_column.as_ref().zip(request.subset) else {
-        return sheet.each_row(take);
+    let labels_spec = &request.spec.labels;
+    let Some((column, subset)) = labels_spec.split_column.as_ref().zip(request.subset) else {
+        return sheet.for_each_row(visit);
     };
-    let column = sheet.column(&[column], "split_column")?;
+    let column = sheet.require_column(&[column], "split_column")?;
     let subsets = [
-        &keys.train_subset,
-        &keys.test_subset,
-        &keys.validation_subset,
+        &labels_spec.train_subset,
+        &labels_spec.test_subset,
+        &labels_spec.validation_subset,
     ];
-    sheet.each_row(&mut |line, row| {
-        let value = text(&row[&column]).unwrap_or_default();
-        let is_in = |subset: &str| selects(subset, &value);
+    sheet.for_each_row(&mut |line, row| {
+        let value = cell_text(&row[&column]).unwrap_or_default();
+        let is_in = |subset: &str| subset_matches(subset, &value);
         if is_in(subset) {
-            return take(line, row);
+            return visit(line, row);
         }
         let is_in_other = subsets.iter().copied().flatten().any(|other| is_in(other));
-        if !is_in_other && keys.train_subset.as_deref() == Some(subset) {
+        if !is_in_other && labels_spec.train_subset.as_deref() == Some(subset) {
             let reason = format!("of {:?} in no split, left out", file_name(&sheet.path));
-            audit::count("row", &reason, || format!("line {line} ({})", cut(&value)));
+            audit::count("row", &reason, || {
+                format!("line {line} ({})", quote_truncated(&value))
+            });
         }
         Ok(())
     })
 }
 
-struct Reader<'a> {
-    request: &'a Request<'a>,
+struct TableReader<'a> {
+    request: &'a SplitRequest<'a>,
     list: SampleList,
-    images: Lookup,
-    /// Those that cells name.
-    files: Lookup,
-    /// The first cell of each image, where an image has several rows.
-    samples: HashMap<PathBuf, usize>,
+    images: FileLookup,
+    /// Finds the files that cells refer to, such as masks.
+    label_files: FileLookup,
+    /// Index into `list.cells`, used to merge several rows for the same image.
+    first_cell_by_image: HashMap<PathBuf, usize>,
     unused: UnusedColumns,
     unlabelled_rows: usize,
 }
 
-impl Reader<'_> {
+impl TableReader<'_> {
     fn add_table(&mut self, path: &Path) -> Result<(), ImagesError> {
         let (request, task) = (self.request, self.request.task);
         let mut sheet = Sheet::open(path, !request.spec.labels.no_header)?;
@@ -119,18 +121,18 @@ impl Reader<'_> {
         };
         let columns = task
             .fields()
-            .map(|field| Column::new(field, request, &sheet));
-        let columns: Vec<Column> = columns.collect::<Result<_, _>>()?;
-        if let Some(names) = columns.iter().find_map(Column::class_names) {
-            (self.list.class_names, self.list.are_names) = (names.to_vec(), true);
+            .map(|field| FieldColumns::new(field, request, &sheet));
+        let columns: Vec<FieldColumns> = columns.collect::<Result<_, _>>()?;
+        if let Some(names) = columns.iter().find_map(FieldColumns::class_names) {
+            (self.list.class_names, self.list.labels_are_names) = (names.to_vec(), true);
         }
-        // Released builds dropped them, and rightly so after a last column that nobody reads.
+        // Released builds ignored extra cells, which is harmless if the last column is unused.
         let last = sheet.header.last().map(|name| column_name(name));
-        let is_last_read =
-            image_column == last || columns.iter().any(|one| one.name() == last.as_ref());
-        sheet.tolerates_extra_cells = !request.is_declared() && !is_last_read;
+        let reads_last_column =
+            image_column == last || columns.iter().any(|column| column.name() == last.as_ref());
+        sheet.tolerates_extra_cells = !request.has_explicit_layout() && !reads_last_column;
         if sheet.types.has_images() {
-            embedded::prepare(
+            embedded::prepare_shard(
                 &sheet,
                 image_column.as_ref(),
                 &columns,
@@ -145,35 +147,35 @@ impl Reader<'_> {
         &mut self,
         sheet: &Sheet,
         image_column: Option<&String>,
-        columns: &[Column],
+        columns: &[FieldColumns],
     ) -> Result<(), ImagesError> {
         let (request, task, path) = (self.request, self.request.task, &sheet.path);
-        let is_checked =
+        let checks_unused =
             audit::is_active() && request.subset.is_none() && request.key == "data.train";
         let used = columns
             .iter()
-            .flat_map(Column::names)
+            .flat_map(FieldColumns::names)
             .chain(image_column.cloned());
         let used = Vec::from_iter(used);
         let unused = sheet
             .header
             .iter()
             .map(|name| column_name(name))
-            .take(profile::COLUMNS_TRIED);
-        let unused = Vec::from_iter(unused.filter(|name| is_checked && !used.contains(name)));
+            .take(profile::MAX_COLUMNS_INSPECTED);
+        let unused = Vec::from_iter(unused.filter(|name| checks_unused && !used.contains(name)));
         let are_tags = |kind: &FieldKind| matches!(kind, FieldKind::Classes | FieldKind::View);
-        let merges = columns.iter().any(Column::has_row_for_each_object)
-            || (request.is_declared() && task.fields().all(|field| are_tags(&field.kind)));
+        let merges_rows = columns.iter().any(FieldColumns::has_row_for_each_object)
+            || (request.has_explicit_layout() && task.fields().all(|field| are_tags(&field.kind)));
         self.list.labels.file = path.to_path_buf();
         let presence = request.spec.labels.presence_column.as_ref();
         let presence = presence
-            .map(|name| sheet.column(&[name], "presence_column"))
+            .map(|name| sheet.require_column(&[name], "presence_column"))
             .transpose()?;
-        each_selected(request, sheet, &mut |line, row| {
+        for_each_split_row(request, sheet, &mut |line, row| {
             self.unused.add(row, &unused);
             if presence
                 .as_ref()
-                .is_some_and(|name| number(&row[name], None) == Ok(0.0))
+                .is_some_and(|name| parse_number(&row[name], None) == Ok(0.0))
             {
                 audit::count("row", "of a class that is absent, left out", || {
                     format!("line {line}")
@@ -181,46 +183,50 @@ impl Reader<'_> {
                 return Ok(());
             }
             let image = match image_column {
-                Some(column) if sheet.types.has_images() => Some(embedded::image(&row[column])?),
-                Some(column) => self.image(row, column)?,
+                Some(column) if sheet.types.has_images() => {
+                    Some(embedded::image_path(&row[column])?)
+                }
+                Some(column) => self.find_image(row, column)?,
                 None => Some(format!("{}:{line}", file_name(path)).into()),
             };
             let Some(image) = image else {
                 return Ok(());
             };
-            let cells = self.cells(row, columns)?;
+            let cells = self.parse_cells(row, columns)?;
             if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
                 self.unlabelled_rows += 1;
                 let reason = format!("of {:?} without a label, left out", file_name(path));
                 audit::count("row", &reason, || format!("line {line}"));
                 audit::mark_used(&self.images.folder.join(image));
             } else {
-                self.add(image, cells, merges);
+                self.add_sample(image, cells, merges_rows);
             }
             Ok(())
         })
     }
 
-    fn image(&mut self, row: &Value, column: &str) -> Result<Option<PathBuf>, String> {
-        let others = FILES.into_iter().filter(|_| !self.request.is_declared());
+    fn find_image(&mut self, row: &Value, column: &str) -> Result<Option<PathBuf>, String> {
+        let fallback_columns = FILE_COLUMNS
+            .into_iter()
+            .filter(|_| !self.request.has_explicit_layout());
         let name = [column]
             .into_iter()
-            .chain(others)
+            .chain(fallback_columns)
             .find_map(|name| scalar(&row[name]));
         let name = name.ok_or("there is no file name")?;
-        self.request.find(&mut self.images, &name)
+        self.request.find_image(&mut self.images, &name)
     }
 
-    fn cells(&mut self, row: &Value, columns: &[Column]) -> Result<Vec<Cell>, String> {
+    fn parse_cells(&mut self, row: &Value, columns: &[FieldColumns]) -> Result<Vec<Cell>, String> {
         let task = self.request.task;
         let mut reader = ValueReader {
             spec: &self.request.spec.labels,
             labels: &mut self.list.labels,
-            files: &mut self.files,
+            files: &mut self.label_files,
         };
         let fields = task.fields().zip(columns).enumerate();
         let cells = fields.map(|(index, (field, column))| {
-            let cell = column.cell(row, &field.kind, index < task.inputs.len(), &mut reader);
+            let cell = column.parse_cell(row, &field.kind, index < task.inputs.len(), &mut reader);
             cell.map_err(|reason| match task.is_classifier {
                 true => reason,
                 false => format!("{}: {reason}", field.name),
@@ -229,14 +235,16 @@ impl Reader<'_> {
         cells.collect()
     }
 
-    fn add(&mut self, image: PathBuf, cells: Vec<Cell>, merges: bool) {
-        if merges {
-            match self.samples.entry(image.clone()) {
-                Entry::Occupied(first) => {
-                    let own = self.list.cells[*first.get()..].iter_mut();
-                    return own.zip(cells).for_each(|(own, more)| own.merge(more));
+    fn add_sample(&mut self, image: PathBuf, cells: Vec<Cell>, merges_rows: bool) {
+        if merges_rows {
+            match self.first_cell_by_image.entry(image.clone()) {
+                Entry::Occupied(entry) => {
+                    let existing = self.list.cells[*entry.get()..].iter_mut();
+                    return existing
+                        .zip(cells)
+                        .for_each(|(existing, added)| existing.merge(added));
                 }
-                Entry::Vacant(first) => first.insert(self.list.cells.len()),
+                Entry::Vacant(entry) => entry.insert(self.list.cells.len()),
             };
         }
         self.list.push(&image, cells, self.request.task);

@@ -1,16 +1,16 @@
-//! Pascal VOC: an XML file of boxes for each image.
+//! The Pascal VOC layout: one XML file of bounding boxes per image.
 
 use convoy_common::spec::BoxFormat;
 use serde::Deserialize;
 
-use super::Request;
+use super::SplitRequest;
 use crate::files::audit;
-use crate::images::error::{ImagesError, cut, unusable};
+use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::folders::has_extension;
-use crate::images::recognition::Content;
-use crate::images::samples::annotation::{Annotated, Annotation};
-use crate::images::samples::boxes::Unit;
-use crate::images::samples::{Labels, SampleList, rotation};
+use crate::images::recognition::AnnotationContent;
+use crate::images::samples::annotation::{AnnotatedObject, Annotation};
+use crate::images::samples::boxes::CoordinateUnit;
+use crate::images::samples::{LabelInterner, SampleList, rotation};
 
 #[derive(Deserialize)]
 struct Voc {
@@ -36,7 +36,7 @@ struct Object {
     attributes: Vec<Attributes>,
 }
 
-/// Of roLabelImg, with the angle in radians.
+/// A roLabelImg box. The angle is in radians.
 #[derive(Deserialize)]
 struct RotatedBox {
     cx: f64,
@@ -46,7 +46,7 @@ struct RotatedBox {
     angle: f64,
 }
 
-/// Of CVAT, whose `rotation` is in degrees.
+/// CVAT's attributes. Their `rotation` is in degrees.
 #[derive(Deserialize)]
 struct Attributes {
     #[serde(default)]
@@ -71,14 +71,14 @@ impl Object {
         }) = self.robndbox
         {
             let upright = BoxFormat::Cxcywh.edges([cx, cy, w, h]);
-            return Some(rotation::enclosing(upright, angle.to_degrees()));
+            return Some(rotation::upright_bounds(upright, angle.to_degrees()));
         }
-        let mut attributes = self.attributes.iter().flat_map(|all| &all.attribute);
-        let degrees = attributes.find(|one| one.name == "rotation");
-        let degrees = degrees.and_then(|one| one.value.trim().parse().ok());
-        let own = self.bndbox.as_ref()?;
-        let edges = [own.xmin, own.ymin, own.xmax, own.ymax];
-        Some(rotation::enclosing(edges, degrees.unwrap_or(0.0)))
+        let mut attributes = self.attributes.iter().flat_map(|group| &group.attribute);
+        let degrees = attributes.find(|attribute| attribute.name == "rotation");
+        let degrees = degrees.and_then(|attribute| attribute.value.trim().parse().ok());
+        let bounds = self.bndbox.as_ref()?;
+        let edges = [bounds.xmin, bounds.ymin, bounds.xmax, bounds.ymax];
+        Some(rotation::upright_bounds(edges, degrees.unwrap_or(0.0)))
     }
 }
 
@@ -90,37 +90,46 @@ struct Edges {
     ymax: f64,
 }
 
-/// What label files with these texts hold, if they are VOC's.
-pub(crate) fn content(texts: &[String]) -> Option<Content> {
+/// Returns the kinds of annotation in `texts`, or `None` if they are not VOC files.
+pub(crate) fn detect_content(texts: &[String]) -> Option<AnnotationContent> {
     let is_voc = texts.iter().any(|text| text.contains("<annotation"));
-    is_voc.then_some(Content::BOXES)
+    is_voc.then_some(AnnotationContent::BOXES)
 }
 
-pub(crate) fn parse(text: &str, labels: &mut Labels) -> Result<Annotation, String> {
+pub(crate) fn parse(text: &str, label_interner: &mut LabelInterner) -> Result<Annotation, String> {
     let Voc { object, size } = quick_xml::de::from_str(text)
         .map_err(|error| format!("it is no annotation of Pascal VOC: {error}"))?;
-    if audit::is_active() && object.iter().all(|one| one.robndbox.is_none()) {
-        // Other tools put an angle anywhere.
+    if audit::is_active() && object.iter().all(|item| item.robndbox.is_none()) {
+        // Other tools may store an angle in any tag.
         for (tag, content) in text.split('<').filter_map(|piece| piece.split_once('>')) {
-            rotation::check(&serde_json::json!({ tag: content.trim() }), &labels.file);
+            rotation::check(
+                &serde_json::json!({ tag: content.trim() }),
+                &label_interner.file,
+            );
         }
     }
-    let annotated = |object: Object| {
+    let convert = |object: Object| {
         let edges = object
             .edges()
             .ok_or("it is no annotation of Pascal VOC: an object has no bndbox")?;
-        Ok(Annotated::from_box(labels.add(object.name.trim()), edges))
+        Ok(AnnotatedObject::from_box(
+            label_interner.add(object.name.trim()),
+            edges,
+        ))
     };
     let sides = [size.width, size.height].map(|side| side.trim().parse().unwrap_or_default());
     let objects = object
         .into_iter()
-        .map(annotated)
+        .map(convert)
         .collect::<Result<_, String>>()?;
-    Ok(Annotation::new(Unit::Pixels(sides), objects))
+    Ok(Annotation::new(CoordinateUnit::Pixels(sides), objects))
 }
 
-/// Without `data.layout`, names that are numbers are indexes into the list of classes.
-pub(crate) fn check_digits(list: &SampleList, request: &Request<'_>) -> Result<(), ImagesError> {
+/// Rejects numeric class names that, without `data.layout`, would be misread as class indexes.
+pub(crate) fn check_numeric_names(
+    list: &SampleList,
+    request: &SplitRequest<'_>,
+) -> Result<(), ImagesError> {
     let names = &list.class_names;
     let is_misread = |label: &String| {
         let index = label
@@ -131,14 +140,14 @@ pub(crate) fn check_digits(list: &SampleList, request: &Request<'_>) -> Result<(
             .and_then(|index| names.get(index))
             .is_some_and(|name| name != label)
     };
-    let mut labels = list.labels.written.iter();
+    let mut labels = list.labels.entries.iter();
     let misread = labels.find(|(label, file)| has_extension(file, &["xml"]) && is_misread(label));
-    match misread.filter(|_| !request.is_declared()) {
-        Some((label, file)) => audit::refuse(unusable(
+    match misread.filter(|_| !request.has_explicit_layout()) {
+        Some((label, file)) => audit::reject_if_strict(unusable(
             file,
             format!(
                 "the name {} would be taken as an index into the list of classes; set data.layout = \"voc\"",
-                cut(label)
+                quote_truncated(label)
             ),
         )),
         None => Ok(()),

@@ -1,4 +1,5 @@
-//! Images in tar archives, read where they lie: WebDataset's shards, where `1.jpg` and `1.cls` are one sample, and folders that were packed.
+//! Reads images from tar archives without unpacking them. Supports WebDataset shards, where `1.jpg`
+//! and `1.cls` form one sample, and archives of class folders.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -11,35 +12,35 @@ use convoy_common::spec::DataLayout;
 use serde_json::Value;
 use tar::{Builder, Header};
 
-use super::{Request, takes_only_classes};
-use crate::files::archive::each_tar_file;
+use super::{SplitRequest, takes_only_classes};
+use crate::files::archive::for_each_tar_file;
 use crate::files::{self, audit};
-use crate::images::error::{ImagesError, listed, unusable};
-use crate::images::folders::{is_image, is_left_behind, is_split};
-use crate::images::listing::{Listing, Place};
-use crate::images::recognition::{Part, Survey};
+use crate::images::error::{ImagesError, format_names, unusable};
+use crate::images::folders::{is_image, is_junk_name, is_split};
+use crate::images::listing::{ArchiveLocation, Listing};
+use crate::images::recognition::{DatasetPart, Survey};
 use crate::images::samples::SampleList;
 use crate::images::shards;
-use crate::images::sheet::{LABELS, MAX_BYTES, filled_lines, scalar};
+use crate::images::sheet::{LABEL_COLUMNS, MAX_BYTES, non_empty_lines, scalar};
 use crate::images::sources::{self, Source};
 use crate::images::unsupported::archive_per_class;
 
-/// Names of the classes, one in a line, beside shards whose labels are numbers.
-pub(crate) const CLASSES: &str = "classes.txt";
-const GZIP: [u8; 2] = [0x1f, 0x8b];
-/// A label is a number or a name, or an entry of some JSON.
-const MOST_LABEL_BYTES: u64 = 1 << 20;
+/// Lists class names, one per line. Stored next to shards whose labels are indexes.
+pub(crate) const CLASSES_FILE: &str = "classes.txt";
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// A label file holds only an index, a name or a small JSON object.
+const MAX_LABEL_BYTES: u64 = 1 << 20;
 
 /// An image in an archive.
-pub(crate) struct Member {
+pub(crate) struct ArchivedImage {
     pub(crate) name: PathBuf,
-    pub(crate) place: Place,
+    pub(crate) location: ArchiveLocation,
     label: Option<String>,
-    /// Whether that is of a file with more dots in its name than WebDataset allows.
-    has_dots: bool,
+    /// Whether the label file's name has more dots than WebDataset allows.
+    has_extra_dots: bool,
 }
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     if !takes_only_classes(survey.task) {
         return Vec::new();
     }
@@ -47,8 +48,8 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
     series.into_iter().map(|(part, _)| part).collect()
 }
 
-/// Whether archives have a label beside each image, or are several with class folders. Any other
-/// is read as a folder.
+/// Whether the archives are shards: their images have label files, or there are several archives
+/// with class folders. Any other archive is read as a folder.
 pub(crate) fn are_shards(archives: &[PathBuf]) -> bool {
     let mut images = Vec::new();
     let first = archives
@@ -59,18 +60,19 @@ pub(crate) fn are_shards(archives: &[PathBuf]) -> bool {
     has_labels || (archives.len() > 1 && first.is_some_and(has_folders))
 }
 
-/// All images of the archives, in their order.
-pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
+/// Lists all images in archive order.
+pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     request.check_only_classes()?;
     let key = request.key;
     let Source::Shards(archives) = &sources::find(key, request.path)? else {
         return Err(unusable(request.path, "it names no tar archives"));
     };
     shards::check(request.path, archives)?;
-    let (mut images, mut inner_lists) = (Vec::new(), Vec::new());
-    for (number, archive) in (0..).zip(archives) {
-        inner_lists.extend(scan(archive, number, &mut images)?.map(|names| (archive, names)));
-        inner_lists.dedup_by(|a, b| a.1 == b.1);
+    let (mut images, mut embedded_class_lists) = (Vec::new(), Vec::new());
+    for (archive_index, archive) in (0..).zip(archives) {
+        embedded_class_lists
+            .extend(scan(archive, archive_index, &mut images)?.map(|names| (archive, names)));
+        embedded_class_lists.dedup_by(|a, b| a.1 == b.1);
     }
     let first = || archives.first().cloned().unwrap_or_default();
     if images.is_empty() {
@@ -78,13 +80,13 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     }
     for image in images
         .iter_mut()
-        .filter(|image| image.has_dots && !request.is_declared())
+        .filter(|image| image.has_extra_dots && !request.has_explicit_layout())
     {
         let reason = format!(
             "the label of {:?} is passed over, because of the dots in its name; set data.layout = \"webdataset\"",
             image.name
         );
-        audit::refuse(unusable(&first(), reason))?;
+        audit::reject_if_strict(unusable(&first(), reason))?;
         image.label = None;
     }
     if images.iter().all(|image| image.label.is_none()) {
@@ -94,15 +96,18 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
             reason.map_or(error, |reason| unusable(request.path, reason))
         })?;
     }
-    let mut list = request.list(request.path);
-    list.class_names = names_beside(&first())?;
-    check_inner_lists(&inner_lists, &list.class_names)?;
-    list.files = Listing::of_archives(archives).map_err(ImagesError::io(&first()))?;
-    for Member {
-        name, place, label, ..
+    let mut list = request.empty_list(request.path);
+    list.class_names = read_classes_file(&first())?;
+    check_embedded_class_lists(&embedded_class_lists, &list.class_names)?;
+    list.files = Listing::from_archives(archives).map_err(ImagesError::io(&first()))?;
+    for ArchivedImage {
+        name,
+        location,
+        label,
+        ..
     } in images
     {
-        let archive = &archives[place.archive as usize];
+        let archive = &archives[location.archive as usize];
         let Some(label) = label else {
             return Err(ImagesError::Unusable {
                 path: archive.clone(),
@@ -113,35 +118,35 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         };
         list.labels.file.clone_from(archive);
         list.push_class(&label, request.task);
-        list.files.push_packed(&name, 0, place);
+        list.files.push_packed(&name, 0, location);
     }
     Ok(list)
 }
 
-/// `lists` has each archive whose own list of classes differs from that of the one before.
-fn check_inner_lists(
+/// `lists` has an entry for each archive whose class list differs from the previous archive's.
+fn check_embedded_class_lists(
     lists: &[(&PathBuf, Vec<String>)],
     used: &[String],
 ) -> Result<(), ImagesError> {
-    if let [(first, names), (second, others), ..] = lists {
+    if let [(first, names), (second, other_names), ..] = lists {
         let reason = format!(
-            "its {CLASSES} has {}, and that in {first:?} {}; write all shards with one list of classes",
-            listed(others),
-            listed(names)
+            "its {CLASSES_FILE} has {}, and that in {first:?} {}; write all shards with one list of classes",
+            format_names(other_names),
+            format_names(names)
         );
-        return audit::refuse_new_job(unusable(second, reason));
+        return audit::reject_if_new_job(unusable(second, reason));
     }
     if let Some((archive, names)) = lists.first().filter(|(_, names)| names != used) {
-        audit::note(format!(
-            "the {CLASSES} within {archive:?} ({}) is not used; put it beside the shards",
-            listed(names)
+        audit::warn(format!(
+            "the {CLASSES_FILE} within {archive:?} ({}) is not used; put it beside the shards",
+            format_names(names)
         ));
     }
     Ok(())
 }
 
-fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
-    let file = archive.with_file_name(CLASSES);
+fn read_classes_file(archive: &Path) -> Result<Vec<String>, ImagesError> {
+    let file = archive.with_file_name(CLASSES_FILE);
     if !files::is_file(&file) {
         return Ok(Vec::new());
     }
@@ -150,7 +155,7 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
         source,
     })?;
     let text = decode_text(&bytes, &file.display().to_string())?;
-    // Some web servers answer with a page for every file that they don't have.
+    // Some web servers return an HTML page for any missing file.
     let first = text
         .trim_start()
         .lines()
@@ -168,63 +173,62 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
 /// Only headers and labels are read.
 pub(crate) fn scan(
     path: &Path,
-    number: u32,
-    images: &mut Vec<Member>,
+    archive_index: u32,
+    images: &mut Vec<ArchivedImage>,
 ) -> Result<Option<Vec<String>>, ImagesError> {
     let mut samples: HashMap<PathBuf, usize> = HashMap::new();
     let (mut labels, mut classes) = (Vec::new(), None);
-    let scanned = each_tar_file(&open(path)?, path, &mut |entry| {
+    let scanned = for_each_tar_file(&open(path)?, path, &mut |entry| {
         let name = entry.path()?.into_owned();
         let mut parts = name.iter().map(OsStr::to_string_lossy);
-        if parts.any(|part| is_left_behind(&part)) {
+        if parts.any(|part| is_junk_name(&part)) {
             return Ok(());
         }
         let (offset, bytes) = (entry.raw_file_position(), entry.size());
-        let (sample, ending) = sample(&name);
+        let (sample, extension) = split_sample_key(&name);
         if is_image(&name) {
             samples.entry(sample).or_insert(images.len());
             samples
                 .entry(name.with_extension(""))
                 .or_insert(images.len());
-            let place = Place {
-                archive: number,
+            let location = ArchiveLocation {
+                archive: archive_index,
                 offset,
                 bytes,
             };
-            images.push(Member {
+            images.push(ArchivedImage {
                 name,
-                place,
+                location,
                 label: None,
-                has_dots: false,
+                has_extra_dots: false,
             });
-        } else if name.ends_with(CLASSES) {
-            let text = io::read_to_string(entry.take(MOST_LABEL_BYTES)).unwrap_or_default();
+        } else if name.ends_with(CLASSES_FILE) {
+            let text = io::read_to_string(entry.take(MAX_LABEL_BYTES)).unwrap_or_default();
             classes = Some(
-                filled_lines(&text)
+                non_empty_lines(&text)
                     .map(|(_, line)| line.to_owned())
                     .collect(),
             );
-        } else if let Some((sample, read)) = label_file(&name, sample, &ending) {
+        } else if let Some((sample, parse)) = label_file(&name, sample, &extension) {
             let mut text = String::new();
-            let read_all = entry
+            let result = entry
                 .by_ref()
-                .take(MOST_LABEL_BYTES)
+                .take(MAX_LABEL_BYTES)
                 .read_to_string(&mut text);
-            read_all
-                .map_err(|error| io::Error::other(format!("{name:?} can't be read: {error}")))?;
-            labels.push((sample, read(&text), ending.contains('.')));
+            result.map_err(|error| io::Error::other(format!("{name:?} can't be read: {error}")))?;
+            labels.push((sample, parse(&text), extension.contains('.')));
         }
         Ok(())
     });
     scanned.map_err(|error| unusable(path, error))?;
-    for (sample, label, has_dots) in labels {
+    for (sample, label, has_extra_dots) in labels {
         let image = samples
             .get(&sample)
             .and_then(|index| images.get_mut(*index));
         if let Some(image) =
-            image.filter(|image| label.is_some() && !(has_dots && image.label.is_some()))
+            image.filter(|image| label.is_some() && !(has_extra_dots && image.label.is_some()))
         {
-            (image.label, image.has_dots) = (label, has_dots);
+            (image.label, image.has_extra_dots) = (label, has_extra_dots);
         }
     }
     Ok(classes)
@@ -243,14 +247,14 @@ pub(crate) fn append(
 }
 
 fn open(path: &Path) -> Result<File, ImagesError> {
-    let opened = || {
+    let try_open = || {
         let mut file = File::open(files::locate(path)?)?;
-        let mut beginning = [0; GZIP.len()];
-        let read = file.read(&mut beginning)?;
+        let mut magic = [0; GZIP_MAGIC.len()];
+        let read = file.read(&mut magic)?;
         file.seek(SeekFrom::Start(0))?;
-        Ok((file, beginning[..read] == GZIP))
+        Ok((file, magic[..read] == GZIP_MAGIC))
     };
-    let (file, is_compressed) = opened().map_err(|source| ImagesError::Io {
+    let (file, is_compressed) = try_open().map_err(|source| ImagesError::Io {
         path: path.to_path_buf(),
         source,
     })?;
@@ -264,41 +268,42 @@ fn open(path: &Path) -> Result<File, ImagesError> {
     Ok(file)
 }
 
-/// The name up to its first dot, which all files of a sample share, and what follows.
-fn sample(name: &Path) -> (PathBuf, String) {
+/// Splits a file name at its first dot into the sample key and the extension.
+fn split_sample_key(name: &Path) -> (PathBuf, String) {
     let file = name.file_name().unwrap_or_default().to_string_lossy();
-    let (sample, ending) = file.split_once('.').unwrap_or((&file, ""));
-    (name.with_file_name(sample), ending.to_lowercase())
+    let (sample, extension) = file.split_once('.').unwrap_or((&file, ""));
+    (name.with_file_name(sample), extension.to_lowercase())
 }
 
-/// The sample that a file labels. A name with more dots than WebDataset allows counts up to its last.
-fn label_file(name: &Path, sample: PathBuf, ending: &str) -> Option<(PathBuf, ReadLabel)> {
-    if let Some(read) = label_of(ending) {
-        return Some((sample, read));
+/// Returns the sample key and parser for a label file. A name with more dots than WebDataset allows
+/// is split at its last dot.
+fn label_file(name: &Path, sample: PathBuf, extension: &str) -> Option<(PathBuf, LabelParser)> {
+    if let Some(parse) = label_parser(extension) {
+        return Some((sample, parse));
     }
-    let read = label_of(ending.rsplit('.').next()?)?;
-    Some((name.with_extension(""), read))
+    let parse = label_parser(extension.rsplit('.').next()?)?;
+    Some((name.with_extension(""), parse))
 }
 
-type ReadLabel = fn(&str) -> Option<String>;
+type LabelParser = fn(&str) -> Option<String>;
 
-/// How the label is read from a file with this ending, if it has one.
-fn label_of(ending: &str) -> Option<ReadLabel> {
-    match ending {
+/// Returns `None` if files with this extension hold no label.
+fn label_parser(extension: &str) -> Option<LabelParser> {
+    match extension {
         "cls" => Some(|text| Some(text.trim().to_owned()).filter(|label| !label.is_empty())),
         "json" => Some(|text| {
             let values: Value = serde_json::from_str(text).ok()?;
-            LABELS.iter().find_map(|name| scalar(&values[*name]))
+            LABEL_COLUMNS.iter().find_map(|name| scalar(&values[*name]))
         }),
         _ => None,
     }
 }
 
-/// Images that somebody packed with the folders of their classes.
+/// Labels each image with the name of its class folder inside the archive.
 fn label_by_folder(
     key: &'static str,
     path: &Path,
-    images: &mut [Member],
+    images: &mut [ArchivedImage],
 ) -> Result<(), ImagesError> {
     let folders: Vec<Vec<String>> = images
         .iter()
@@ -309,14 +314,14 @@ fn label_by_folder(
         })
         .collect();
     let level = |level: usize| folders.iter().map(move |names| names.get(level));
-    // One folder may lie around all others.
-    let is_around = |depth: &usize| {
+    // Skip folders that merely wrap all the others.
+    let is_wrapper = |depth: &usize| {
         let first = level(*depth).next().flatten();
         first.is_some()
             && level(*depth).all(|name| name == first)
             && level(depth + 1).all(|name| name.is_some())
     };
-    let depth = (0..).take_while(is_around).count();
+    let depth = (0..).take_while(is_wrapper).count();
     if level(depth).any(|name| name.is_none()) {
         let path = path.to_path_buf();
         return Err(ImagesError::NoClasses { key, path });

@@ -1,38 +1,40 @@
-//! The one reading of a dataset that is taken, or why none is.
+//! The last step of layout recognition: picks one interpretation of a dataset, or explains why none
+//! can be picked.
 
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
 
-use super::names::{is_conventional, shown};
-use super::part::{Fit, LabelKind, Part, spread};
-use super::readings::{self, Reading};
+use super::interpretations::{self, Interpretation};
+use super::names::{is_label_file_name, quote_path};
+use super::part::{DatasetPart, LabelKind, TaskFit, sample_evenly};
 use super::survey::Survey;
 use crate::files;
-use crate::images::error::{ImagesError, listed};
+use crate::images::error::{ImagesError, format_names};
 use crate::images::folders::has_extension;
 use crate::images::layouts;
-use crate::images::lookup::{file_name, folded, parent};
-use crate::images::unused::{LABEL_FILES, is_for_people};
+use crate::images::lookup::{file_name, fold_name, parent};
+use crate::images::unused::{LABEL_EXTENSIONS, is_documentation};
 use crate::images::{sheet, unsupported};
 
-/// Begins the last clause of an error, which stays as a note when the other task is taken.
-pub(super) const FOLDERS_INSTEAD: &str = "to take the folders as classes instead";
+/// Starts the last clause of an "other task" error. That clause is kept as a note if recognition
+/// switches to the other task.
+pub(super) const CLASS_FOLDERS_HINT: &str = "to take the folders as classes instead";
 
-pub(super) enum Refusal {
-    /// A folder above may have more.
-    Nothing(String),
-    Final(String),
+pub(super) enum ChoiceError {
+    /// No labels were found. The caller may retry in the parent folder.
+    NotFound(String),
+    Fatal(String),
     /// The labels are for another task.
     OtherTask(String, LabelKind),
     Unreadable(ImagesError),
 }
 
-impl Refusal {
-    /// `path` is what the user named.
+impl ChoiceError {
+    /// `path` is the path that the user gave.
     pub(super) fn into_error(self, path: &Path) -> ImagesError {
         let (reason, other) = match self {
-            Self::Nothing(reason) | Self::Final(reason) => (reason, None),
+            Self::NotFound(reason) | Self::Fatal(reason) => (reason, None),
             Self::OtherTask(reason, labels) => (reason, Some(labels)),
             Self::Unreadable(error) => return error,
         };
@@ -45,248 +47,304 @@ impl Refusal {
     }
 }
 
-pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, Refusal> {
-    let unusable = why_unusable(survey, &parts);
-    let all = Vec::from_iter(
-        readings::readings(survey, parts)
+pub(super) fn choose(
+    survey: &Survey<'_>,
+    parts: Vec<DatasetPart>,
+) -> Result<Interpretation, ChoiceError> {
+    let unusable = unusable_reason(survey, &parts);
+    let candidates = Vec::from_iter(
+        interpretations::from_parts(survey, parts)
             .into_iter()
-            .filter_map(|one| as_named(survey, one)),
+            .filter_map(|candidate| restrict_to_named_path(survey, candidate)),
     );
-    let chosen = Vec::from_iter(all.iter().filter(|reading| is_chosen(survey, reading)));
-    let best = readings::best(&chosen);
+    let chosen = Vec::from_iter(
+        candidates
+            .iter()
+            .filter(|interpretation| matches_choices(survey, interpretation)),
+    );
+    let best = interpretations::best(&chosen);
     let choices = survey.choices;
-    let is_decided = choices.layout.is_some() || choices.labels.is_some();
-    if let Some(error) = vital_error(survey, is_decided, best.is_empty()) {
-        return Err(Refusal::Unreadable(error));
+    let has_user_choice = choices.layout.is_some() || choices.labels.is_some();
+    if let Some(error) = label_file_error(survey, has_user_choice, best.is_empty()) {
+        return Err(ChoiceError::Unreadable(error));
     }
     let other = chosen
         .iter()
-        .filter(|one| matches!(one.train.fit, Fit::OtherTask(_)))
-        .max_by_key(|one| one.samples());
+        .filter(|candidate| matches!(candidate.train.fit, TaskFit::OtherTask(_)))
+        .max_by_key(|candidate| candidate.samples());
     match (&best[..], other) {
-        ([one], Some(other))
-            if one.train.layout == DataLayout::ClassFolders && labels_most(other, one) =>
+        ([candidate], Some(other))
+            if candidate.train.layout == DataLayout::ClassFolders
+                && labels_majority(other, candidate) =>
         {
-            let classes = listed(&Vec::from_iter(one.train.classes.iter().cloned()));
-            let folders = format!("; {FOLDERS_INSTEAD} ({classes}), add --layout class_folders");
-            let are_several = one.train.classes.len() > 1;
-            Err(other_task(
+            let classes = format_names(&Vec::from_iter(candidate.train.classes.iter().cloned()));
+            let folders = format!("; {CLASS_FOLDERS_HINT} ({classes}), add --layout class_folders");
+            let are_several = candidate.train.classes.len() > 1;
+            Err(other_task_error(
                 survey,
                 other,
                 if are_several { &folders } else { "" },
             ))
         }
-        ([one], _) => {
-            if one.train.layout == DataLayout::ClassFolders && !is_decided && !choices.is_exact {
-                check_label_files(survey, one, &all)?;
+        ([candidate], _) => {
+            if candidate.train.layout == DataLayout::ClassFolders
+                && !has_user_choice
+                && !choices.is_exact
+            {
+                check_label_files(survey, candidate, &candidates)?;
             }
-            Ok(without_masks((*one).clone(), &all))
+            Ok(exclude_masks((*candidate).clone(), &candidates))
         }
         ([first, ..], _) if choices.is_exact && !survey.task.is_classifier => {
-            let paired = best.iter().find(|one| one.train.labels.is_some());
-            let mut reading = (*paired.unwrap_or(first)).clone();
+            let paired = best
+                .iter()
+                .find(|candidate| candidate.train.labels.is_some());
+            let mut interpretation = (*paired.unwrap_or(first)).clone();
             let note = format!(
                 "of several readings this one is taken: {}; a job spec in --data says which",
-                reading.train.evidence
+                interpretation.train.evidence
             );
-            reading.train.notes.push(note);
-            Ok(reading)
+            interpretation.train.notes.push(note);
+            Ok(interpretation)
         }
-        ([], Some(other)) => Err(other_task(survey, other, "")),
-        ([], None) if is_decided && !all.is_empty() => Err(not_as_chosen(&all)),
-        ([], None) => Err(Refusal::Nothing(
-            unusable.unwrap_or_else(|| nothing(survey)),
+        ([], Some(other)) => Err(other_task_error(survey, other, "")),
+        ([], None) if has_user_choice && !candidates.is_empty() => {
+            Err(flags_mismatch_error(&candidates))
+        }
+        ([], None) => Err(ChoiceError::NotFound(
+            unusable.unwrap_or_else(|| not_found_message(survey)),
         )),
-        (several, _) => Err(Refusal::Final(format!(
+        (several, _) => Err(ChoiceError::Fatal(format!(
             "it can be read in {} ways; choose one with `convoy new`:{}",
             several.len(),
-            readings::offers(survey, several)
+            interpretations::format_options(survey, several)
         ))),
     }
 }
 
-fn not_as_chosen(all: &[Reading]) -> Refusal {
-    let found = |one: &Reading| format!("{} ({})", one.train.layout.name(), one.train.evidence);
-    Refusal::Final(format!(
+fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {
+    let describe = |candidate: &Interpretation| {
+        format!(
+            "{} ({})",
+            candidate.train.layout.name(),
+            candidate.train.evidence
+        )
+    };
+    ChoiceError::Fatal(format!(
         "no labels that the network takes were found as the flags say; found: {}",
-        Vec::from_iter(all.iter().take(4).map(found)).join("; ")
+        Vec::from_iter(candidates.iter().take(4).map(describe)).join("; ")
     ))
 }
 
-/// Folders may be days or cameras, if most images have a label file that says something else.
+/// Rejects class folders if at least half of the images have label files and those do not match the
+/// folder names. The folders may then be dates or cameras.
 fn check_label_files(
     survey: &Survey<'_>,
-    folders: &Reading,
-    all: &[Reading],
-) -> Result<(), Refusal> {
-    /// That are compared with their folder.
-    const FILES_TRIED: usize = 16;
-    let is_of_image = |file: &&PathBuf| {
-        has_extension(file, &LABEL_FILES)
+    folders: &Interpretation,
+    candidates: &[Interpretation],
+) -> Result<(), ChoiceError> {
+    /// Label files whose content is compared with their folder's name.
+    const MAX_FILES_SAMPLED: usize = 16;
+    let belongs_to_image = |file: &&PathBuf| {
+        has_extension(file, &LABEL_EXTENSIONS)
             && !survey
                 .index()
                 .matches(&file.with_extension("").to_string_lossy())
                 .is_empty()
     };
-    let labels = Vec::from_iter(survey.others.iter().filter(is_of_image));
+    let labels = Vec::from_iter(survey.other_files.iter().filter(belongs_to_image));
     let names_its_folder = |file: &&PathBuf| {
-        let text = sheet::text(&survey.root.join(file));
-        text.is_ok_and(|text| folded(text.trim()) == folded(&file_name(parent(file))))
+        let text = sheet::read_text(&survey.root.join(file));
+        text.is_ok_and(|text| fold_name(text.trim()) == fold_name(&file_name(parent(file))))
     };
-    if 2 * labels.len() < folders.samples() || spread(&labels, FILES_TRIED).all(names_its_folder) {
+    if 2 * labels.len() < folders.samples()
+        || sample_evenly(&labels, MAX_FILES_SAMPLED).all(names_its_folder)
+    {
         return Ok(());
     }
-    let hint = match all.iter().any(|one| one.train.fit == Fit::LastResort) {
+    let hint = match candidates
+        .iter()
+        .any(|candidate| candidate.train.fit == TaskFit::LastResort)
+    {
         true => "add --layout paired_files",
         false => "list them in a metadata.csv with the columns file_name and label",
     };
-    Err(Refusal::Final(format!(
+    Err(ChoiceError::Fatal(format!(
         "{} files such as {} are named after its images and may hold their labels; to use those, {hint}; to take the folders as classes ({}), add --layout class_folders",
         labels.len(),
-        shown(labels[0]),
-        listed(&Vec::from_iter(folders.train.classes.iter().cloned()))
+        quote_path(labels[0]),
+        format_names(&Vec::from_iter(folders.train.classes.iter().cloned()))
     )))
 }
 
-/// Class folders count masks as images too.
-fn labels_most(other: &Reading, folders: &Reading) -> bool {
+/// Whether `other` labels at least half of the images in `folders`, whose count includes mask
+/// files.
+fn labels_majority(other: &Interpretation, folders: &Interpretation) -> bool {
     2 * other.samples() * (1 + usize::from(!other.train.masks.is_empty())) >= folders.samples()
 }
 
-/// Of a file that can't be read and probably has the labels.
-fn vital_error(survey: &Survey<'_>, is_decided: bool, has_no_reading: bool) -> Option<ImagesError> {
-    let is_meant =
-        |file: &Path| has_no_reading || is_conventional(file) || layouts::yolo::is_config(file);
-    let is_vital = |(file, _): &(PathBuf, ImagesError)| match &survey.named {
-        Some(named) => named == file,
-        None => !is_decided && !has_extension(file, &["txt"]) && is_meant(file),
+/// The error of an unreadable file that probably holds the labels.
+fn label_file_error(
+    survey: &Survey<'_>,
+    has_user_choice: bool,
+    has_no_candidate: bool,
+) -> Option<ImagesError> {
+    let is_likely_labels = |file: &Path| {
+        has_no_candidate || is_label_file_name(file) || layouts::yolo::is_config(file)
+    };
+    let is_fatal = |(file, _): &(PathBuf, ImagesError)| match &survey.named_path {
+        Some(named_path) => named_path == file,
+        None => !has_user_choice && !has_extension(file, &["txt"]) && is_likely_labels(file),
     };
     let mut errors = survey.errors.take().into_iter();
-    errors.find(is_vital).map(|(_, error)| error)
+    errors.find(is_fatal).map(|(_, error)| error)
 }
 
-/// Keeps the masks that lie in class folders from being taken for images.
-fn without_masks(mut reading: Reading, all: &[Reading]) -> Reading {
-    let masks = all
+/// Prevents masks stored in class folders from being read as images.
+fn exclude_masks(
+    mut interpretation: Interpretation,
+    candidates: &[Interpretation],
+) -> Interpretation {
+    let masks = candidates
         .iter()
-        .map(|one| &one.train)
+        .map(|candidate| &candidate.train)
         .find(|part| !part.masks.is_empty() && part.layout == DataLayout::PairedFiles);
-    let Some(masks) = masks.filter(|_| reading.train.layout == DataLayout::ClassFolders) else {
-        return reading;
+    let Some(masks) = masks.filter(|_| interpretation.train.layout == DataLayout::ClassFolders)
+    else {
+        return interpretation;
     };
     let folder = file_name(&masks.path).into_owned();
     let is_in_classes = masks.labels.as_ref() != Some(&masks.path)
-        && masks.path.iter().count() > reading.train.path.iter().count() + 1;
-    for part in [&mut reading.train]
+        && masks.path.iter().count() > interpretation.train.path.iter().count() + 1;
+    for part in [&mut interpretation.train]
         .into_iter()
-        .chain(&mut reading.held_out)
+        .chain(&mut interpretation.held_out)
     {
-        part.keys.label_name.clone_from(&masks.keys.label_name);
+        part.labels_spec
+            .label_name
+            .clone_from(&masks.labels_spec.label_name);
         part.subset = part.subset.take().or(is_in_classes.then(|| folder.clone()));
     }
-    reading
+    interpretation
 }
 
-/// Of the table or annotation file that was most likely meant.
-fn why_unusable(survey: &Survey<'_>, parts: &[Part]) -> Option<String> {
+/// Why the likeliest table or annotation file is unusable.
+fn unusable_reason(survey: &Survey<'_>, parts: &[DatasetPart]) -> Option<String> {
     let unusable = parts.iter().filter_map(|part| {
-        let Fit::Unusable(reason) = &part.fit else {
+        let TaskFit::Unusable(reason) = &part.fit else {
             return None;
         };
-        let is_named = survey.named.as_ref() == Some(&part.path);
-        Some((is_named, is_conventional(&part.path), part.samples, reason))
+        let is_named = survey.named_path.as_ref() == Some(&part.path);
+        Some((
+            is_named,
+            is_label_file_name(&part.path),
+            part.samples,
+            reason,
+        ))
     });
     unusable.max().map(|(.., reason)| reason.clone())
 }
 
-/// None if the user named a file or folder that is no part of the reading.
-fn as_named(survey: &Survey<'_>, reading: Reading) -> Option<Reading> {
-    let Some(named) = &survey.named else {
-        return Some(reading);
+/// Narrows the interpretation to the path that the user gave. Returns `None` if it does not use
+/// that path.
+fn restrict_to_named_path(
+    survey: &Survey<'_>,
+    interpretation: Interpretation,
+) -> Option<Interpretation> {
+    let Some(named_path) = &survey.named_path else {
+        return Some(interpretation);
     };
-    let is_named = |part: &&Part| {
-        part.path == *named || (part.images.is_none() && part.path.starts_with(named))
+    let is_named = |part: &&DatasetPart| {
+        part.path == *named_path || (part.images.is_none() && part.path.starts_with(named_path))
     };
-    let own = Vec::from_iter(reading.parts().filter(is_named));
-    let is_whole = own.len() > 1 || (is_named(&&reading.train) && !survey.choices.is_exact);
-    let train = (*own.first()?).clone();
-    Some(if is_whole {
-        reading
+    let named_parts = Vec::from_iter(interpretation.parts().filter(is_named));
+    let keeps_all_splits =
+        named_parts.len() > 1 || (is_named(&&interpretation.train) && !survey.choices.is_exact);
+    let train = (*named_parts.first()?).clone();
+    Some(if keeps_all_splits {
+        interpretation
     } else {
-        Reading {
+        Interpretation {
             train,
             held_out: Vec::new(),
         }
     })
 }
 
-fn is_chosen(survey: &Survey<'_>, reading: &Reading) -> bool {
-    let (choices, source) = (survey.choices, reading.train.source());
-    let plain = |path: &Path| files::archive::normalised(path);
+fn matches_choices(survey: &Survey<'_>, interpretation: &Interpretation) -> bool {
+    let (choices, source) = (survey.choices, interpretation.train.label_source());
+    let normalise = |path: &Path| files::archive::normalised(path);
     let is_source = |labels: &PathBuf| {
-        let owns = [&source].into_iter().chain(&reading.train.labels);
-        owns.flat_map(|own| [own.clone(), survey.root.join(own)])
-            .any(|own| plain(&own) == plain(labels))
+        let sources = [&source].into_iter().chain(&interpretation.train.labels);
+        sources
+            .flat_map(|source_path| [source_path.clone(), survey.root.join(source_path)])
+            .any(|source_path| normalise(&source_path) == normalise(labels))
     };
     choices
         .layout
-        .is_none_or(|layout| layout == reading.train.layout)
+        .is_none_or(|layout| layout == interpretation.train.layout)
         && choices.labels.as_ref().is_none_or(is_source)
         && (choices.columns.is_empty()
             || matches!(
-                reading.train.layout,
+                interpretation.train.layout,
                 DataLayout::Table | DataLayout::Parquet
             ))
 }
 
-/// `alternative` ends the sentence.
-fn other_task(survey: &Survey<'_>, reading: &Reading, alternative: &str) -> Refusal {
-    let Fit::OtherTask(labels) = reading.train.fit else {
+/// `alternative` is appended to the message.
+fn other_task_error(
+    survey: &Survey<'_>,
+    interpretation: &Interpretation,
+    alternative: &str,
+) -> ChoiceError {
+    let TaskFit::OtherTask(labels) = interpretation.train.fit else {
         unreachable!("only such readings are of another task");
     };
-    let misfit = match survey.task.is_classifier {
+    let mismatch = match survey.task.is_classifier {
         true => "and the network learns one class for each image".to_owned(),
         false => {
             let fields = Vec::from_iter(survey.task.fields().map(|field| field.name.clone()));
             format!(
                 "which don't give what the network takes ({})",
-                listed(&fields)
+                format_names(&fields)
             )
         }
     };
     let reason = format!(
-        "it has {} ({}), {misfit}; `convoy new` takes a network for them as --network, or a built-in one with --task {}{alternative}",
+        "it has {} ({}), {mismatch}; `convoy new` takes a network for them as --network, or a built-in one with --task {}{alternative}",
         labels.describe(),
-        reading.train.evidence,
+        interpretation.train.evidence,
         labels.task()
     );
-    Refusal::OtherTask(reason, labels)
+    ChoiceError::OtherTask(reason, labels)
 }
 
-fn nothing(survey: &Survey<'_>) -> String {
+fn not_found_message(survey: &Survey<'_>) -> String {
     let Some(first) = survey.images.first() else {
-        let plain = "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)";
-        return unsupported::describe(&survey.others).unwrap_or(plain.to_owned());
+        let default_message = "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)";
+        return unsupported::describe(&survey.other_files).unwrap_or(default_message.to_owned());
     };
-    let cure = match layouts::takes_only_classes(survey.task) {
+    let hint = match layouts::takes_only_classes(survey.task) {
         true => {
             "put those of each class into a folder named after it, or write a metadata.csv with the columns file_name and label"
         }
         false => "docs/data.md shows the layouts that are read",
     };
     let may_be_labels = |file: &&PathBuf| {
-        !is_for_people(file) && (has_extension(file, &LABEL_FILES) || file.extension().is_none())
+        !is_documentation(file)
+            && (has_extension(file, &LABEL_EXTENSIONS) || file.extension().is_none())
     };
-    let others = survey
-        .others
+    let unknown_file = survey
+        .other_files
         .iter()
         .filter(may_be_labels)
-        .min_by_key(|file| !is_conventional(file));
-    let others = others.map(|file| format!(", and {} has no known format", shown(file)));
+        .min_by_key(|file| !is_label_file_name(file));
+    let unknown_file =
+        unknown_file.map(|file| format!(", and {} has no known format", quote_path(file)));
     format!(
-        "no labels were found for its {} images, such as {}{}; {cure}",
+        "no labels were found for its {} images, such as {}{}; {hint}",
         survey.images.len(),
-        shown(first),
-        others.unwrap_or_default()
+        quote_path(first),
+        unknown_file.unwrap_or_default()
     )
 }

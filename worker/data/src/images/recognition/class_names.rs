@@ -1,19 +1,19 @@
-//! Which file of a survey names the classes of a reading.
+//! Finds the file that lists a dataset's class names, as part of layout recognition.
 
 use std::path::PathBuf;
 
 use convoy_common::spec::DataLayout;
 
-use super::names::Role;
-use super::part::Part;
+use super::names::SplitRole;
+use super::part::DatasetPart;
 use super::survey::Survey;
 use crate::images::class_list::{self, ClassList};
-use crate::images::error::listed;
+use crate::images::error::format_names;
 use crate::images::layouts::yolo;
 use crate::images::lookup::{parent, stem};
 
-/// What such files are called, without extension and `_`.
-const NAMES: [&str; 11] = [
+/// Common names of class list files, without extension, `_` and `-`.
+const CLASS_LIST_STEMS: [&str; 11] = [
     "id2label",
     "classes",
     "classnames",
@@ -27,10 +27,10 @@ const NAMES: [&str; 11] = [
     "obj",
 ];
 
-/// The file and its list. Other files that disagree with it are added to `notes`.
+/// Returns the best class list and its path. Adds a note for each other list that disagrees.
 pub(super) fn find(
     survey: &Survey<'_>,
-    part: &Part,
+    part: &DatasetPart,
     notes: &mut Vec<String>,
 ) -> Option<(PathBuf, ClassList)> {
     let has_masks = !part.masks.is_empty();
@@ -41,8 +41,8 @@ pub(super) fn find(
         .collect();
     let indexes =
         indexes.filter(|indexes| part.layout == DataLayout::Table && indexes.contains(&0));
-    let is_of_boxes = matches!(part.layout, DataLayout::Yolo | DataLayout::Voc);
-    if !has_masks && !is_of_boxes && indexes.is_none() {
+    let is_box_layout = matches!(part.layout, DataLayout::Yolo | DataLayout::Voc);
+    if !has_masks && !is_box_layout && indexes.is_none() {
         return None;
     }
     let extensions = ["txt", "names", "labels", "csv", "json", "yaml", "yml"];
@@ -51,18 +51,21 @@ pub(super) fn find(
         .into_iter()
         .filter_map(|path| {
             let name = stem(path).to_lowercase().replace(['_', '-'], "");
-            let is_named =
-                NAMES.contains(&&*name) || (name.starts_with("label") && name.ends_with("map"));
-            let is_config = yolo::is_config(path) && is_of_boxes;
-            let is_list =
-                is_config || is_named || path.extension().is_some_and(|own| own == "names");
+            let is_named = CLASS_LIST_STEMS.contains(&&*name)
+                || (name.starts_with("label") && name.ends_with("map"));
+            let is_config = yolo::is_config(path) && is_box_layout;
+            let is_list = is_config
+                || is_named
+                || path
+                    .extension()
+                    .is_some_and(|extension| extension == "names");
             let list = is_list.then(|| class_list::read(&survey.root.join(path)).ok())??;
-            let has_all = indexes
+            let covers_indexes = indexes
                 .iter()
                 .flatten()
                 .all(|index| *index < list.names.len());
-            // A label map with colours begins with the background of masks.
-            let fits = has_all && (has_masks || list.colours.is_empty());
+            // A label map with colours is meant for masks: it starts with the background.
+            let fits = covers_indexes && (has_masks || list.colours.is_empty());
             let is_table = list
                 .names
                 .iter()
@@ -75,7 +78,7 @@ pub(super) fn find(
 
 fn choose(
     mut lists: Vec<(PathBuf, ClassList)>,
-    part: &Part,
+    part: &DatasetPart,
     notes: &mut Vec<String>,
 ) -> Option<(PathBuf, ClassList)> {
     let rank = |(path, list): &(PathBuf, ClassList)| {
@@ -83,24 +86,28 @@ fn choose(
             *path != part.path,
             !yolo::is_config(path),
             list.colours.is_empty(),
-            !part.source().starts_with(parent(path)),
+            !part.label_source().starts_with(parent(path)),
         )
     };
     lists.sort_by_key(rank);
     let mut lists = lists.into_iter();
     let (path, list) = lists.next()?;
-    for (other, theirs) in lists.filter(|(_, other)| other.names != list.names) {
-        let roles = Role::from_path(&path).zip(Role::from_path(&other));
+    for (other, other_list) in lists.filter(|(_, other)| other.names != list.names) {
+        let roles = SplitRole::from_path(&path).zip(SplitRole::from_path(&other));
         if part.layout == DataLayout::Yolo
-            && roles.is_some_and(|(own, other)| own != other)
-            && list.names.iter().zip(&theirs.names).any(|(a, b)| a != b)
+            && roles.is_some_and(|(role, other)| role != other)
+            && list
+                .names
+                .iter()
+                .zip(&other_list.names)
+                .any(|(a, b)| a != b)
         {
-            // Without the key, each split is read with its own list.
+            // Leave `class_names` unset, so that each split is read with its own list.
             return None;
         }
         notes.push(format!(
             "{path:?} and {other:?} name different classes; those of the first are taken ({}), and data.labels.class_names can name the other",
-            listed(&list.names)
+            format_names(&list.names)
         ));
     }
     Some((path, list))

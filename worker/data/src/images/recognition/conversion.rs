@@ -1,4 +1,4 @@
-//! The keys of `[data.pixels]` and `[data.masks]` that the files of a dataset need.
+//! Samples a dataset's images and masks to suggest values for `[data.pixels]` and `[data.masks]`.
 
 use std::path::PathBuf;
 
@@ -6,42 +6,41 @@ use convoy_common::spec::{ImagesSpec, PixelsSpec};
 use convoy_common::task::{FieldKind, Task};
 
 use crate::images::class_list::ClassList;
-use crate::images::contents::{Contents, spread};
 use crate::images::decode;
-use crate::images::tasks::masks::{MaskFile, Tally};
+use crate::images::pixel_stats::{PixelStats, spread_indexes};
+use crate::images::tasks::masks::{MaskFile, MaskHistogram};
 
-const IMAGES_READ: usize = 32;
-/// More, because a class may be rare.
-const MASKS_READ: usize = 200;
+const MAX_IMAGES_SAMPLED: usize = 32;
+/// Higher than for images, because a class may be rare.
+const MAX_MASKS_SAMPLED: usize = 200;
 
-/// Files from all over the training split; [`crate::files::read`] reads them.
-pub(super) struct Examples<'a> {
+/// Files sampled from across the training split, to be read with [`crate::files::read`].
+pub(super) struct ExampleFiles<'a> {
     pub(super) images: Vec<PathBuf>,
     pub(super) masks: Vec<PathBuf>,
     pub(super) classes: Option<&'a ClassList>,
 }
 
-/// What mask files hold.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MaskCount {
+pub(super) struct MaskClassCount {
     pub(super) classes: usize,
     /// With two classes, whether the second is known to be 1, and not 255.
     pub(super) has_ones: bool,
 }
 
-/// Sets the keys, with a note for each guess. Returns how many classes the mask files have, if
-/// the task has 0.
+/// Sets `spec.pixels` and `spec.masks`, adding a note for each guess. If `task.classes` is 0
+/// (unknown), returns the number of classes in the mask files.
 pub(super) fn suggest(
-    examples: &Examples<'_>,
+    example_files: &ExampleFiles<'_>,
     task: &Task,
     spec: &mut ImagesSpec,
     notes: &mut Vec<String>,
-) -> Option<MaskCount> {
+) -> Option<MaskClassCount> {
     if !task.without_image {
-        let contents = Contents::new(read_some(&examples.images, IMAGES_READ));
+        let pixel_stats = PixelStats::new(read_sample(&example_files.images, MAX_IMAGES_SAMPLED));
         // The built-in networks' weights are for RGB.
         let channels = Some(task.images[0]).filter(|channels| *channels > 0);
-        *spec.pixels = pixels(&contents, channels.unwrap_or(3), notes);
+        *spec.pixels = suggest_pixels(&pixel_stats, channels.unwrap_or(3), notes);
     }
     let ignore = task.fields().find_map(|field| {
         let FieldKind::Mask { ignore } = field.kind else {
@@ -49,25 +48,25 @@ pub(super) fn suggest(
         };
         Some(ignore)
     })?;
-    let files = read_some(&examples.masks, MASKS_READ);
-    let tally = Tally::new(files.filter_map(|bytes| MaskFile::decode(&bytes).ok()));
-    let named = examples.classes.map_or(&[][..], |list| &list.colours);
-    let is_unknown = task.classes == 0 && !examples.masks.is_empty();
-    let counted = is_unknown.then(|| tally.classes(examples.classes, ignore));
+    let files = read_sample(&example_files.masks, MAX_MASKS_SAMPLED);
+    let histogram = MaskHistogram::new(files.filter_map(|bytes| MaskFile::decode(&bytes).ok()));
+    let listed_colours = example_files.classes.map_or(&[][..], |list| &list.colours);
+    let is_unknown = task.classes == 0 && !example_files.masks.is_empty();
+    let counted = is_unknown.then(|| histogram.count_classes(example_files.classes, ignore));
     let classes = counted.unwrap_or(task.classes as usize);
-    if let Some((masks, sentence)) = tally.guess(classes, ignore, named) {
+    if let Some((masks, note)) = histogram.guess(classes, ignore, listed_colours) {
         *spec.masks = masks;
-        notes.push(sentence);
+        notes.push(note);
     }
-    counted.map(|classes| MaskCount {
+    counted.map(|classes| MaskClassCount {
         classes,
-        has_ones: tally.has(1),
+        has_ones: histogram.contains(1),
     })
 }
 
-fn read_some(files: &[PathBuf], count: usize) -> impl Iterator<Item = Vec<u8>> {
-    // Each beginning of this order is spread too, for readers that stop early.
-    let mut indexes = Vec::from_iter(spread(files.len(), count).enumerate());
+fn read_sample(files: &[PathBuf], count: usize) -> impl Iterator<Item = Vec<u8>> {
+    // In bit-reversed order every prefix is evenly spread too, for callers that stop early.
+    let mut indexes = Vec::from_iter(spread_indexes(files.len(), count).enumerate());
     indexes.sort_by_key(|(rank, _)| rank.reverse_bits());
     indexes
         .into_iter()
@@ -75,28 +74,32 @@ fn read_some(files: &[PathBuf], count: usize) -> impl Iterator<Item = Vec<u8>> {
         .filter_map(|index| decode::read(&files[index]).ok())
 }
 
-fn pixels(contents: &Contents, channels: usize, notes: &mut Vec<String>) -> PixelsSpec {
+fn suggest_pixels(
+    pixel_stats: &PixelStats,
+    channels: usize,
+    notes: &mut Vec<String>,
+) -> PixelsSpec {
     let mut spec = PixelsSpec {
-        value_range: contents.value_range(),
+        value_range: pixel_stats.value_range(),
         ..PixelsSpec::default()
     };
     if let Some([black, white]) = spec.value_range {
         notes.push(format!(
             "{}: {black} is taken to be black and {white} white (data.pixels.value_range)",
-            contents.levels()
+            pixel_stats.describe_levels()
         ));
     }
-    let has_more = contents.has_further_bands() && contents.bands > channels;
-    if has_more || ![1, 3].contains(&channels) {
+    let has_unused_bands = pixel_stats.has_extra_bands() && pixel_stats.bands > channels;
+    if has_unused_bands || ![1, 3].contains(&channels) {
         spec.bands = (1..).take(channels).collect();
-        notes.push(match has_more {
-            true => contents.unused_bands(channels),
+        notes.push(match has_unused_bands {
+            true => pixel_stats.unused_bands_warning(channels),
             false => format!("the network gets the bands 1 to {channels} (data.pixels.bands)"),
         });
     }
     // A network may take alpha as a channel.
-    if spec.bands.len() < contents.all_bands {
-        spec.background = contents.background();
+    if spec.bands.len() < pixel_stats.all_bands {
+        spec.background = pixel_stats.background();
     }
     if let Some(colour) = &spec.background {
         notes.push(format!(

@@ -1,127 +1,142 @@
-//! Files that list the images of a split and have no labels: `ImageSets/Main/train.txt`.
+//! Recognises split lists: files such as `ImageSets/Main/train.txt` that name the images of a split
+//! but hold no labels.
 
 use std::path::Path;
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
 
-use super::names::{Role, likeness, shown};
-use super::part::{Fit, Part, spread};
-use super::readings::{Reading, roles_beside};
+use super::interpretations::{Interpretation, held_out_roles};
+use super::names::{SplitRole, path_similarity, quote_path};
+use super::part::{DatasetPart, TaskFit, sample_evenly};
 use super::survey::{MAX_EXAMPLES, Survey};
 use crate::images::folders::has_extension;
 use crate::images::layouts::{is_mask, main_target, yolo};
 use crate::images::lookup::{parent, stem};
-use crate::images::sheet::{self, filled_lines, first_word};
+use crate::images::sheet::{self, first_word, non_empty_lines};
 
-/// Text files with the name of an image on each line, which are named as splits.
-pub(super) fn in_text_files(survey: &Survey<'_>) -> Vec<Part> {
+/// Finds text files that are named after a split and list one image per line.
+pub(super) fn find_text_lists(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let list = |path: &Path| {
-        let role = Role::from_name(&stem(path))?;
-        let text = sheet::text(&survey.root.join(path)).ok()?;
+        let role = SplitRole::from_name(&stem(path))?;
+        let text = sheet::read_text(&survey.root.join(path)).ok()?;
         let name = |(_, line): (u64, &'_ str)| match survey.index().matches(line).is_empty() {
             true => first_word(line).to_owned(),
             false => line.to_owned(),
         };
-        let names = Vec::from_iter(filled_lines(&text).filter(|(_, line)| !line.starts_with('#')));
-        let tried = Vec::from_iter(spread(&names, MAX_EXAMPLES).copied().map(name));
-        let part = Part {
+        let names =
+            Vec::from_iter(non_empty_lines(&text).filter(|(_, line)| !line.starts_with('#')));
+        let sampled_names = Vec::from_iter(sample_evenly(&names, MAX_EXAMPLES).copied().map(name));
+        let part = DatasetPart {
             role: Some(role),
             samples: names.len(),
-            ..Part::new(DataLayout::Table, path, Fit::Guessed)
+            ..DatasetPart::new(DataLayout::Table, path, TaskFit::Guessed)
         };
-        part.with_images(survey, &tried)
+        part.locate_images(survey, &sampled_names)
     };
     let documents = survey.documents(&["txt"]).into_iter();
     documents.filter_map(list).collect()
 }
 
-/// Divides the training images by lists, if these have splits that the folders lack.
-pub(super) fn divided(survey: &Survey<'_>, reading: Reading, lists: &[Part]) -> Reading {
-    let whole = &reading.train;
-    if whole.subset.is_some() || yolo::is_config(&whole.path) {
-        return reading;
+/// Splits the training images by `lists`, if those define splits that the interpretation lacks.
+pub(super) fn split_by_lists(
+    survey: &Survey<'_>,
+    interpretation: Interpretation,
+    lists: &[DatasetPart],
+) -> Interpretation {
+    let full_part = &interpretation.train;
+    if full_part.subset.is_some() || yolo::is_config(&full_part.path) {
+        return interpretation;
     }
-    let is_inside = |list: &&Part| {
+    let is_inside = |list: &&DatasetPart| {
         let mut files = list.examples.iter();
         files.len() > 0
-            && files.all(|file| file.starts_with(whole.image_folder()))
-            && list.path != whole.path
-            && (whole.images.is_none() || has_extension(&list.path, &["txt"]))
+            && files.all(|file| file.starts_with(full_part.image_folder()))
+            && list.path != full_part.path
+            && (full_part.images.is_none() || has_extension(&list.path, &["txt"]))
     };
     let lists = lists.iter().filter(is_inside);
-    let trains = lists
+    let training_lists = lists
         .clone()
-        .filter(|list| list.role.is_some_and(Role::is_training));
-    let Some(train) = trains.max_by_key(|list| rank(survey, list)) else {
-        return reading;
+        .filter(|list| list.role.is_some_and(SplitRole::is_training));
+    let Some(train) = training_lists.max_by_key(|list| rank(survey, list)) else {
+        return interpretation;
     };
-    let lacks = |role: &&Role| reading.parts().all(|part| part.role != Some(**role));
-    let of_role = |role: &Role| {
-        let is_sibling =
-            |list: &&Part| list.role == Some(*role) && likeness(&list.path, &train.path) == 0;
+    let lacks = |role: &&SplitRole| interpretation.parts().all(|part| part.role != Some(**role));
+    let find_for_role = |role: &SplitRole| {
+        let is_sibling = |list: &&DatasetPart| {
+            list.role == Some(*role) && path_similarity(&list.path, &train.path) == 0
+        };
         lists
             .clone()
             .find(is_sibling)
-            .map(|list| listed(whole, list))
+            .map(|list| restrict_to_list(full_part, list))
     };
-    let more = Vec::from_iter(roles_beside(train).iter().filter(lacks).filter_map(of_role));
-    if more.is_empty() {
-        return reading;
+    let new_splits = Vec::from_iter(
+        held_out_roles(train)
+            .iter()
+            .filter(lacks)
+            .filter_map(find_for_role),
+    );
+    if new_splits.is_empty() {
+        return interpretation;
     }
-    Reading {
-        train: listed(whole, train),
-        held_out: [more, reading.held_out.clone()].concat(),
+    Interpretation {
+        train: restrict_to_list(full_part, train),
+        held_out: [new_splits, interpretation.held_out.clone()].concat(),
     }
 }
 
-/// Pascal VOC has lists for each task, and for each class.
-fn rank(survey: &Survey<'_>, list: &Part) -> impl Ord + use<> {
+/// Ranks a training list; higher is better. Pascal VOC has separate lists per task and per class.
+fn rank(survey: &Survey<'_>, list: &DatasetPart) -> impl Ord + use<> {
     let has_masks = main_target(survey.task).is_some_and(|main| is_mask(&main.kind));
     let (path, folder) = (
         list.path.to_string_lossy().to_lowercase(),
         parent(&list.path),
     );
     (
-        survey.named.as_deref().map(parent) == Some(folder),
+        survey.named_path.as_deref().map(parent) == Some(folder),
         path.contains("segmentation") == has_masks,
         folder.ends_with("Main"),
-        list.role == Some(Role::Train),
-        likeness(&list.path, folder),
+        list.role == Some(SplitRole::Train),
+        path_similarity(&list.path, folder),
     )
 }
 
-/// The images of `whole` that are on the list.
-fn listed(whole: &Part, list: &Part) -> Part {
+/// The part with only those images of `full_part` that are in `list`.
+fn restrict_to_list(full_part: &DatasetPart, list: &DatasetPart) -> DatasetPart {
     let evidence = format!(
         "{}, and {} lists a split",
-        whole.evidence,
-        shown(&list.path)
+        full_part.evidence,
+        quote_path(&list.path)
     );
-    let listed = Part {
+    let restricted = DatasetPart {
         role: list.role,
         samples: list.samples,
         examples: list.examples.clone(),
         evidence,
-        ..whole.clone()
+        ..full_part.clone()
     };
-    // A file that names its images stays the path of the split.
-    if whole.images.is_some() {
+    // An annotation file remains the split's path, and the list becomes its subset.
+    if full_part.images.is_some() {
         let subset = Some(list.path.to_string_lossy().into_owned());
-        return Part { subset, ..listed };
+        return DatasetPart {
+            subset,
+            ..restricted
+        };
     }
-    let keys = match has_extension(&list.path, &["txt"]) {
-        true => whole.keys.clone(),
+    let labels_spec = match has_extension(&list.path, &["txt"]) {
+        true => full_part.labels_spec.clone(),
         false => LabelsSpec {
-            image_name: whole.keys.image_name.clone(),
-            label_name: whole.keys.label_name.clone(),
-            ..list.keys.clone()
+            image_name: full_part.labels_spec.image_name.clone(),
+            label_name: full_part.labels_spec.label_name.clone(),
+            ..list.labels_spec.clone()
         },
     };
-    Part {
+    DatasetPart {
         path: list.path.clone(),
-        images: Some(whole.path.clone()),
+        images: Some(full_part.path.clone()),
         subset: list.subset.clone(),
-        keys,
-        ..listed
+        labels_spec,
+        ..restricted
     }
 }

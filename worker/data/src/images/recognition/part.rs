@@ -1,4 +1,5 @@
-//! A set of labelled images that one layout has found: a split, or a whole dataset without splits.
+//! A *part* is a set of labelled images found during layout recognition: one split, or a whole
+//! dataset without splits. This file also rates how well a part fits the task.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,53 +7,52 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::{DataLayout, LabelsSpec, TaskName};
 use convoy_common::task::{FieldKind, Task};
 
-use super::names::Role;
+use super::names::SplitRole;
 use super::survey::{MAX_EXAMPLES, Survey};
 use crate::images::layouts::{is_mask, main_target};
 use crate::images::lookup::parent;
 
-/// Its paths are from the root of the survey, and become the keys of one split.
+/// A candidate for one split of the spec. Paths are relative to the survey's root.
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
+pub(crate) struct DatasetPart {
     pub(crate) layout: DataLayout,
     pub(crate) path: PathBuf,
     pub(crate) images: Option<PathBuf>,
     pub(crate) labels: Option<PathBuf>,
     pub(crate) subset: Option<String>,
-    pub(crate) keys: LabelsSpec,
-    pub(crate) role: Option<Role>,
-    pub(crate) fit: Fit,
-    /// About how many images it has.
+    pub(crate) labels_spec: LabelsSpec,
+    pub(crate) role: Option<SplitRole>,
+    pub(crate) fit: TaskFit,
+    /// The approximate number of images.
     pub(crate) samples: usize,
-    /// Some of them, and of their masks.
+    /// A sample of the images; `masks` is a sample of their masks.
     pub(crate) examples: Vec<PathBuf>,
     pub(crate) masks: Vec<PathBuf>,
-    /// Those that were seen, where each image has one.
+    /// The classes seen, if each image has a single class.
     pub(crate) classes: BTreeSet<String>,
-    /// A sentence.
+    /// A sentence that explains to the user how the part was recognised.
     pub(crate) evidence: String,
     /// Guesses that the user should check.
     pub(crate) notes: Vec<String>,
 }
 
-/// How well a part suits the network, the best first.
+/// How well a part's labels fit the task, ordered best first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fit {
-    /// Its format or its names say that it holds the targets.
+pub(crate) enum TaskFit {
+    /// The format or the names show that the part holds the targets.
     Named,
-    /// It could hold them.
+    /// The part could hold the targets.
     Guessed,
-    /// Only reading it will tell.
+    /// Unknown until the part is read.
     LastResort,
-    /// It holds these labels, which the network does not take.
+    /// The part has a kind of label that the task does not use.
     OtherTask(LabelKind),
-    /// It names images, and has no targets for this reason. It may be the list of a split.
+    /// The part names images but has no targets, for the given reason. It may be a split list.
     Unusable(String),
 }
 
 /// What the images of a dataset are labelled with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "the names say it")]
 pub enum LabelKind {
     Boxes,
     BoxesAndMasks,
@@ -72,7 +72,7 @@ impl LabelKind {
         }
     }
 
-    /// The built-in task that learns them.
+    /// The built-in task for this kind of label.
     pub(super) fn task(self) -> TaskName {
         match self {
             Self::Boxes | Self::BoxesAndMasks => TaskName::Detection,
@@ -85,13 +85,13 @@ impl LabelKind {
 
 /// What an annotation format holds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Content {
+pub(crate) struct AnnotationContent {
     pub(crate) has_boxes: bool,
     pub(crate) has_masks: bool,
     pub(crate) has_tags: bool,
 }
 
-impl Content {
+impl AnnotationContent {
     pub(crate) const BOXES: Self = Self {
         has_boxes: true,
         has_masks: false,
@@ -103,9 +103,10 @@ impl Content {
         has_tags: false,
     };
 
-    /// If `is_all`, no other file can give the fields beside the main target.
-    pub(crate) fn fit(self, task: &Task, is_all: bool) -> Fit {
-        let gives = |kind: &FieldKind| match kind {
+    /// Rates the content for `task`. With `is_only_source` it must provide every field, not just
+    /// the main target.
+    pub(crate) fn fit(self, task: &Task, is_only_source: bool) -> TaskFit {
+        let provides = |kind: &FieldKind| match kind {
             _ if is_mask(kind) => self.has_masks,
             FieldKind::Boxes { .. } => self.has_boxes,
             FieldKind::Class => self.has_tags,
@@ -118,11 +119,11 @@ impl Content {
             | FieldKind::Image => false,
         };
         let main =
-            main_target(task).filter(|main| main.kind != FieldKind::View && gives(&main.kind));
-        match main.filter(|_| !is_all || task.fields().all(|field| gives(&field.kind))) {
-            Some(main) if main.kind == FieldKind::Classes && !self.has_tags => Fit::Guessed,
-            Some(_) => Fit::Named,
-            None => Fit::OtherTask(match (self.has_boxes, self.has_masks) {
+            main_target(task).filter(|main| main.kind != FieldKind::View && provides(&main.kind));
+        match main.filter(|_| !is_only_source || task.fields().all(|field| provides(&field.kind))) {
+            Some(main) if main.kind == FieldKind::Classes && !self.has_tags => TaskFit::Guessed,
+            Some(_) => TaskFit::Named,
+            None => TaskFit::OtherTask(match (self.has_boxes, self.has_masks) {
                 (true, true) => LabelKind::BoxesAndMasks,
                 (true, false) => LabelKind::Boxes,
                 (false, true) => LabelKind::Masks,
@@ -132,16 +133,16 @@ impl Content {
     }
 }
 
-impl Part {
-    pub(crate) fn new(layout: DataLayout, path: &Path, fit: Fit) -> Self {
+impl DatasetPart {
+    pub(crate) fn new(layout: DataLayout, path: &Path, fit: TaskFit) -> Self {
         Self {
             layout,
             path: path.to_path_buf(),
             images: None,
             labels: None,
             subset: None,
-            keys: LabelsSpec::default(),
-            role: Role::from_path(path),
+            labels_spec: LabelsSpec::default(),
+            role: SplitRole::from_path(path),
             fit,
             samples: 0,
             examples: Vec::new(),
@@ -152,52 +153,53 @@ impl Part {
         }
     }
 
-    /// Finds the images that its file names, by some of those names.
-    pub(crate) fn with_images(mut self, survey: &Survey<'_>, names: &[String]) -> Option<Self> {
-        let Some(found) = survey.locate(names, parent(&self.path), self.role) else {
+    /// Locates the part's images, given a sample of the names in its annotation file.
+    pub(crate) fn locate_images(mut self, survey: &Survey<'_>, names: &[String]) -> Option<Self> {
+        let Some(location) = survey.locate(names, parent(&self.path), self.role) else {
             let reason = format!(
                 "{:?} names images such as {:?}, which are not in or below its folder",
                 self.path,
                 names.first()?
             );
             return Some(Self {
-                fit: Fit::Unusable(reason),
+                fit: TaskFit::Unusable(reason),
                 ..self
             });
         };
-        let different = BTreeSet::from_iter(&found.files).len();
-        self.samples = self.samples * different / names.len().max(1);
-        self.role = self.role.or(Role::from_path(&found.folder));
-        (self.images, self.examples) = (Some(found.folder), found.files);
+        let distinct_count = BTreeSet::from_iter(&location.files).len();
+        self.samples = self.samples * distinct_count / names.len().max(1);
+        self.role = self.role.or(SplitRole::from_path(&location.folder));
+        (self.images, self.examples) = (Some(location.folder), location.files);
         Some(self)
     }
 
-    /// The folder in or below which its images lie.
+    /// The root folder of the part's images.
     pub(crate) fn image_folder(&self) -> &Path {
         self.images.as_deref().unwrap_or(&self.path)
     }
 
-    /// The file or folder with its labels, as `--labels` names it.
-    pub(crate) fn source(&self) -> PathBuf {
+    /// The file or folder with the labels, as it would be passed to `--labels`.
+    pub(crate) fn label_source(&self) -> PathBuf {
         let is_paired = self.layout != DataLayout::Table;
         let folder = self
             .labels
             .as_ref()
             .filter(|_| is_paired)
             .unwrap_or(&self.path);
-        let pattern = self.keys.label_name.as_ref();
+        let pattern = self.labels_spec.label_name.as_ref();
         pattern.map_or_else(|| folder.clone(), |pattern| folder.join(pattern))
     }
 
-    /// Those of its images that lie below a folder of this name, if that is the name of a split.
+    /// Narrows the part to the images under a folder called `name`. Returns `None` unless that is a
+    /// split name.
     pub(crate) fn subset_below(&self, name: &str) -> Option<Self> {
         let is_below = |file: &&PathBuf| {
-            let within = file.strip_prefix(self.image_folder()).unwrap_or(file);
-            parent(within).iter().any(|folder| folder == name)
+            let relative = file.strip_prefix(self.image_folder()).unwrap_or(file);
+            parent(relative).iter().any(|folder| folder == name)
         };
         let examples = Vec::from_iter(self.examples.iter().filter(is_below).cloned());
         Some(Self {
-            role: Some(Role::from_name(name)?),
+            role: Some(SplitRole::from_name(name)?),
             subset: Some(name.to_owned()),
             samples: self.samples * examples.len() / self.examples.len().max(1),
             examples,
@@ -206,20 +208,20 @@ impl Part {
     }
 }
 
-/// At most so many items, from all over the list.
-pub(crate) fn spread<T>(items: &[T], count: usize) -> impl Iterator<Item = &T> {
+/// Returns at most `count` evenly spaced items.
+pub(crate) fn sample_evenly<T>(items: &[T], count: usize) -> impl Iterator<Item = &T> {
     items.iter().step_by(items.len().div_ceil(count).max(1))
 }
 
-/// The same of a stream. It keeps runs of neighbours, since rows of one image follow each other,
-/// and splits or classes may take turns.
-pub(crate) struct Spread<T> {
+/// Samples a stream evenly. It keeps runs of consecutive items, because rows for one image are
+/// adjacent and splits or classes may alternate.
+pub(crate) struct StreamSampler<T> {
     pub(crate) items: Vec<T>,
     pub(crate) offered: usize,
     stride: usize,
 }
 
-impl<T> Default for Spread<T> {
+impl<T> Default for StreamSampler<T> {
     fn default() -> Self {
         Self {
             items: Vec::new(),
@@ -229,8 +231,8 @@ impl<T> Default for Spread<T> {
     }
 }
 
-impl<T> Spread<T> {
-    const RUN: usize = 25;
+impl<T> StreamSampler<T> {
+    const RUN_LENGTH: usize = 25;
 
     pub(crate) fn offer(&mut self, item: impl FnOnce() -> T) {
         if self.items.len() == 2 * MAX_EXAMPLES {
@@ -238,11 +240,11 @@ impl<T> Spread<T> {
             self.items.retain(|_| {
                 index
                     .next()
-                    .is_some_and(|index: usize| (index / Self::RUN).is_multiple_of(2))
+                    .is_some_and(|index: usize| (index / Self::RUN_LENGTH).is_multiple_of(2))
             });
             self.stride *= 2;
         }
-        if (self.offered / Self::RUN).is_multiple_of(self.stride) {
+        if (self.offered / Self::RUN_LENGTH).is_multiple_of(self.stride) {
             self.items.push(item());
         }
         self.offered += 1;

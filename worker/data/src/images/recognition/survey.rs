@@ -1,4 +1,5 @@
-//! All files below the root of a dataset, listed once for all layouts to look at.
+//! A survey is a listing of all files under a dataset's root. It is built once and shared by the
+//! recognisers of all layouts.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -7,25 +8,25 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::DataLayout;
 use convoy_common::task::Task;
 
-use super::Choices;
+use super::LayoutChoices;
 use super::names::{
-    Role, are_splits, common_folder, generalised, has_label_word, is_conventional, likeness, shown,
-    words,
+    SplitRole, are_splits, common_folder, has_label_word, infer_pattern, is_label_file_name,
+    path_similarity, quote_path, split_words,
 };
-use super::part::{Fit, Part, spread};
+use super::part::{DatasetPart, TaskFit, sample_evenly};
 use crate::files;
 use crate::files::archive::{Format, normalised};
 use crate::images::error::ImagesError;
 use crate::images::folders::{all_files, has_extension, is_image};
-use crate::images::located::check_archive;
 use crate::images::lookup::{NameIndex, file_name, parent, stem};
+use crate::images::resolved::check_archive;
 
-/// Tables and annotation files of one type that are looked into, the shallowest first.
+/// Maximum tables or annotation files of one type to inspect, shallowest first.
 const MAX_DOCUMENTS: usize = 64;
-/// Images that stand for a part.
+/// Maximum images sampled from a part.
 pub(super) const MAX_EXAMPLES: usize = 2_000;
-/// Files with these words in their names hold what a model said.
-const OUTPUTS: [&str; 6] = [
+/// Files with these words in their names hold model output, not labels.
+const PREDICTION_WORDS: [&str; 6] = [
     "submission",
     "submissions",
     "pred",
@@ -37,54 +38,54 @@ const OUTPUTS: [&str; 6] = [
 pub(crate) struct Survey<'a> {
     pub(crate) root: PathBuf,
     pub(crate) task: &'a Task,
-    pub(crate) choices: &'a Choices,
-    /// What the user named within the root, if not the root itself.
-    pub(crate) named: Option<PathBuf>,
-    /// Sorted, by their paths from the root, as are all paths here.
+    pub(crate) choices: &'a LayoutChoices,
+    /// The path that the user gave, unless it is the root itself.
+    pub(crate) named_path: Option<PathBuf>,
+    /// Sorted. Like all paths here, they are relative to `root`.
     pub(crate) images: Vec<PathBuf>,
-    pub(crate) others: Vec<PathBuf>,
-    /// The folders in each that have images in or below them.
+    pub(crate) other_files: Vec<PathBuf>,
+    /// For each folder, its subfolders that contain images at any depth.
     children: BTreeMap<PathBuf, Vec<PathBuf>>,
     index: OnceCell<NameIndex>,
     /// Files that look like labels and can't be read.
     pub(super) errors: RefCell<Vec<(PathBuf, ImagesError)>>,
-    /// For the user, whichever reading is taken.
+    /// Notes for the user that apply whichever interpretation is chosen.
     pub(crate) notes: RefCell<Vec<String>>,
 }
 
-/// Where the files lie that a document names.
-pub(crate) struct Location {
+/// The files that a table or annotation file refers to, and their base folder.
+pub(crate) struct LocatedFiles {
     pub(crate) folder: PathBuf,
-    /// Those that were found.
+    /// Omits the files that were not found.
     pub(crate) files: Vec<PathBuf>,
 }
 
 impl<'a> Survey<'a> {
     pub(super) fn new(
         root: &Path,
-        named: Option<PathBuf>,
+        named_path: Option<PathBuf>,
         task: &'a Task,
-        choices: &'a Choices,
+        choices: &'a LayoutChoices,
     ) -> Result<Self, ImagesError> {
-        let mut survey = Self::unlisted(root, named, task, choices);
-        survey.add(Path::new(""))?;
+        let mut survey = Self::without_listing(root, named_path, task, choices);
+        survey.add_folder(Path::new(""))?;
         Ok(survey)
     }
 
-    /// For files that need nothing beside them.
-    pub(super) fn unlisted(
+    /// Creates an empty survey, for self-contained files.
+    pub(super) fn without_listing(
         root: &Path,
-        named: Option<PathBuf>,
+        named_path: Option<PathBuf>,
         task: &'a Task,
-        choices: &'a Choices,
+        choices: &'a LayoutChoices,
     ) -> Self {
         Self {
             root: root.to_path_buf(),
             task,
             choices,
-            named,
+            named_path,
             images: Vec::new(),
-            others: Vec::new(),
+            other_files: Vec::new(),
             children: BTreeMap::new(),
             index: OnceCell::new(),
             errors: RefCell::default(),
@@ -92,42 +93,42 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Takes the archives in it as folders.
-    pub(super) fn enter_archives(&mut self) -> Result<(), ImagesError> {
+    /// Lists the contents of each archive as if it were a folder.
+    pub(super) fn expand_archives(&mut self) -> Result<(), ImagesError> {
         let is_archive = |file: &mut PathBuf| {
             Format::from_path(file).is_some()
                 && !has_extension(Path::new(&*stem(file)), &["parquet"])
         };
-        for archive in Vec::from_iter(self.others.extract_if(.., is_archive)) {
+        for archive in Vec::from_iter(self.other_files.extract_if(.., is_archive)) {
             check_archive(&self.root.join(&archive))?;
-            self.add(&archive)?;
+            self.add_folder(&archive)?;
         }
         self.index = OnceCell::new();
         Ok(())
     }
 
-    fn add(&mut self, folder: &Path) -> Result<(), ImagesError> {
+    fn add_folder(&mut self, folder: &Path) -> Result<(), ImagesError> {
         for file in all_files(&self.root.join(folder))? {
             let file = folder.join(file);
             if !is_image(&file) {
-                self.others.push(file);
+                self.other_files.push(file);
                 continue;
             }
-            for above in file
+            for ancestor in file
                 .ancestors()
                 .skip(1)
-                .filter(|above| above.parent().is_some())
+                .filter(|ancestor| ancestor.parent().is_some())
             {
-                let siblings = self.children.entry(parent(above).into()).or_default();
-                if siblings.last().is_some_and(|last| last == above) {
+                let siblings = self.children.entry(parent(ancestor).into()).or_default();
+                if siblings.last().is_some_and(|last| last == ancestor) {
                     break;
                 }
-                siblings.push(above.into());
+                siblings.push(ancestor.into());
             }
             self.images.push(file);
         }
         self.images.sort_unstable();
-        self.others.sort_unstable();
+        self.other_files.sort_unstable();
         Ok(())
     }
 
@@ -145,28 +146,28 @@ impl<'a> Survey<'a> {
     }
 
     pub(crate) fn images_below(&self, folder: &Path) -> &[PathBuf] {
-        below(&self.images, folder)
+        paths_under(&self.images, folder)
     }
 
-    /// Whether files that are no images lie in or below a folder, given with the root.
-    pub(crate) fn has_others_in(&self, folder: &Path) -> bool {
-        !below(&self.others, &self.relative(folder)).is_empty()
+    /// Whether there are non-image files under `folder`, a path that includes the root.
+    pub(crate) fn has_other_files_in(&self, folder: &Path) -> bool {
+        !paths_under(&self.other_files, &self.relative(folder)).is_empty()
     }
 
-    /// The splits in the shallowest folder that has some, in or below `folder`.
+    /// Finds the shallowest set of split folders under `folder`.
     pub(crate) fn split_folders(&self, folder: &Path) -> Option<Vec<&Path>> {
-        let all = self.images_below(folder).len();
-        let holds_most = |above: &&PathBuf| {
-            above.starts_with(folder) && 2 * self.images_below(above).len() > all
+        let image_count = self.images_below(folder).len();
+        let holds_majority = |ancestor: &&PathBuf| {
+            ancestor.starts_with(folder) && 2 * self.images_below(ancestor).len() > image_count
         };
         let candidates = self
             .children
             .iter()
-            .filter(|(above, children)| are_splits(children) && holds_most(above));
-        let (_, splits) = candidates.min_by_key(|(above, _)| above.iter().count())?;
+            .filter(|(ancestor, children)| are_splits(children) && holds_majority(ancestor));
+        let (_, splits) = candidates.min_by_key(|(ancestor, _)| ancestor.iter().count())?;
         let splits = splits
             .iter()
-            .filter(|one| Role::from_name(&file_name(one)).is_some());
+            .filter(|candidate| SplitRole::from_name(&file_name(candidate)).is_some());
         Some(splits.map(PathBuf::as_path).collect())
     }
 
@@ -176,77 +177,90 @@ impl<'a> Survey<'a> {
             if !has_extension(file, extensions) {
                 return false;
             }
-            let is_output = words(&stem(file))
+            let is_output = split_words(&stem(file))
                 .iter()
-                .any(|word| OUTPUTS.contains(&&**word));
-            let is_named = self.named.as_ref() == Some(file)
+                .any(|word| PREDICTION_WORDS.contains(&&**word));
+            let is_named = self.named_path.as_ref() == Some(file)
                 || self
                     .choices
                     .labels
                     .as_ref()
-                    .is_some_and(|own| own.ends_with(file));
-            let is_usual = is_conventional(file) && !stem(file).contains(char::is_numeric);
-            let is_of_one_image = || !is_usual && !self.index().matches(&stem(file)).is_empty();
-            is_named || !(is_output || is_of_one_image())
+                    .is_some_and(|labels| labels.ends_with(file));
+            let is_usual = is_label_file_name(file) && !stem(file).contains(char::is_numeric);
+            let is_per_image_file = || !is_usual && !self.index().matches(&stem(file)).is_empty();
+            is_named || !(is_output || is_per_image_file())
         };
-        let mut found = Vec::from_iter(
-            self.others
+        let mut candidates = Vec::from_iter(
+            self.other_files
                 .iter()
                 .filter(is_candidate)
                 .map(PathBuf::as_path),
         );
-        found.sort_by_key(|file| {
+        candidates.sort_by_key(|file| {
             (
-                self.named.as_deref() != Some(file),
+                self.named_path.as_deref() != Some(file),
                 file.iter().count(),
-                Role::from_name(&stem(file)).is_none(),
+                SplitRole::from_name(&stem(file)).is_none(),
             )
         });
-        found.truncate(MAX_DOCUMENTS);
-        found
+        candidates.truncate(MAX_DOCUMENTS);
+        candidates
     }
 
-    /// Keeps the error of a document for when no other has the labels.
-    pub(crate) fn readable<T>(&self, document: &Path, read: Result<T, ImagesError>) -> Option<T> {
-        let keep = |error| self.errors.borrow_mut().push((document.into(), error));
-        read.map_err(keep).ok()
+    /// Records a document's read error, to be reported if no other document has the labels.
+    pub(crate) fn ok_or_record<T>(
+        &self,
+        document: &Path,
+        result: Result<T, ImagesError>,
+    ) -> Option<T> {
+        let record = |error| self.errors.borrow_mut().push((document.into(), error));
+        result.map_err(record).ok()
     }
 
-    /// The images of these names, in a document that lies in `near`.
+    /// Finds the images for `names`, which come from a document in `document_dir`.
     pub(crate) fn locate(
         &self,
         names: &[String],
-        near: &Path,
-        role: Option<Role>,
-    ) -> Option<Location> {
-        self.locate_as(names, near, role, false)
+        document_dir: &Path,
+        role: Option<SplitRole>,
+    ) -> Option<LocatedFiles> {
+        self.locate_as(names, document_dir, role, false)
     }
 
-    /// The same of masks.
-    pub(crate) fn locate_labels(&self, names: &[String], near: &Path) -> Option<Location> {
-        self.locate_as(names, near, Role::from_path(near), true)
+    /// Like [`Self::locate`], for masks.
+    pub(crate) fn locate_labels(
+        &self,
+        names: &[String],
+        document_dir: &Path,
+    ) -> Option<LocatedFiles> {
+        self.locate_as(
+            names,
+            document_dir,
+            SplitRole::from_path(document_dir),
+            true,
+        )
     }
 
     fn locate_as(
         &self,
         names: &[String],
-        near: &Path,
-        role: Option<Role>,
+        document_dir: &Path,
+        role: Option<SplitRole>,
         are_labels: bool,
-    ) -> Option<Location> {
-        let beside = |name: &String| {
-            let file = near.join(name.replace('\\', "/"));
-            let is_there = is_image(&file) && files::is_file(&self.root.join(&file));
-            is_there.then(|| {
+    ) -> Option<LocatedFiles> {
+        let find_exact = |name: &String| {
+            let file = document_dir.join(name.replace('\\', "/"));
+            let exists = is_image(&file) && files::is_file(&self.root.join(&file));
+            exists.then(|| {
                 normalised(&file)
                     .filter(|_| file.is_relative())
                     .unwrap_or(file)
             })
         };
-        let files = Vec::from_iter(names.iter().filter_map(beside));
+        let files = Vec::from_iter(names.iter().filter_map(find_exact));
         if 2 * files.len() > names.len() {
-            return Some(Location {
-                folder: near.into(),
+            return Some(LocatedFiles {
+                folder: document_dir.into(),
                 files,
             });
         }
@@ -255,85 +269,95 @@ impl<'a> Survey<'a> {
         matches
             .iter()
             .flatten()
-            .for_each(|one| *votes.entry(one.base()).or_default() += 1);
-        let most = votes.values().copied().max()?;
+            .for_each(|candidate| *votes.entry(candidate.base()).or_default() += 1);
+        let max_votes = votes.values().copied().max()?;
         let rank = |(base, votes): (&&'_ Path, &usize)| {
-            let is_of_role = match (Role::from_path(base), role) {
-                (Some(own), Some(role)) => {
-                    Some(own == role || (own.is_training() && role.is_training()))
+            let matches_role = match (SplitRole::from_path(base), role) {
+                (Some(folder_role), Some(role)) => {
+                    Some(folder_role == role || (folder_role.is_training() && role.is_training()))
                 }
-                (own, None) => own.map(Role::is_training),
+                (folder_role, None) => folder_role.map(SplitRole::is_training),
                 (None, Some(_)) => None,
             };
             let is_right_kind = has_label_word(&file_name(base)) == are_labels;
             (
-                2 * votes > most,
-                is_of_role != Some(false),
+                2 * votes > max_votes,
+                matches_role != Some(false),
                 is_right_kind,
-                is_of_role.is_some(),
+                matches_role.is_some(),
                 *votes,
-                likeness(base, near),
+                path_similarity(base, document_dir),
                 std::cmp::Reverse(base.to_path_buf()),
             )
         };
         let ranks: HashMap<&Path, _> = votes.iter().map(|vote| (*vote.0, rank(vote))).collect();
-        let best = matches
-            .iter()
-            .filter_map(|all| all.iter().max_by_key(|one| &ranks[one.base()]));
+        let best = matches.iter().filter_map(|candidates| {
+            candidates
+                .iter()
+                .max_by_key(|candidate| &ranks[candidate.base()])
+        });
         let best = Vec::from_iter(best);
-        (10 * best.len() >= names.len()).then(|| Location {
-            folder: common_folder(best.iter().map(|one| one.base())),
-            files: best.iter().map(|one| one.file.to_path_buf()).collect(),
+        (10 * best.len() >= names.len()).then(|| LocatedFiles {
+            folder: common_folder(best.iter().map(|candidate| candidate.base())),
+            files: best
+                .iter()
+                .map(|candidate| candidate.file.to_path_buf())
+                .collect(),
         })
     }
 
     /// A part that has all images below a folder.
-    pub(crate) fn part_of_folder(&self, layout: DataLayout, folder: &Path, fit: Fit) -> Part {
+    pub(crate) fn folder_part(
+        &self,
+        layout: DataLayout,
+        folder: &Path,
+        fit: TaskFit,
+    ) -> DatasetPart {
         let images = self.images_below(folder);
-        Part {
+        DatasetPart {
             samples: images.len(),
-            examples: spread(images, MAX_EXAMPLES).cloned().collect(),
-            ..Part::new(layout, folder, fit)
+            examples: sample_evenly(images, MAX_EXAMPLES).cloned().collect(),
+            ..DatasetPart::new(layout, folder, fit)
         }
     }
 
-    /// The files with many images each, by folder and split.
+    /// Groups shard files by folder and split, and returns a part and the files for each group.
     pub(crate) fn packed_parts(
         &self,
         layout: DataLayout,
         extensions: &[&str],
-        are_such: fn(&[PathBuf]) -> bool,
-    ) -> Vec<(Part, Vec<PathBuf>)> {
+        has_layout: fn(&[PathBuf]) -> bool,
+    ) -> Vec<(DatasetPart, Vec<PathBuf>)> {
         let is_unpacked = |file: &Path| has_extension(Path::new(&*stem(file)), &["parquet"]);
         let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
         for file in self
-            .others
+            .other_files
             .iter()
             .filter(|file| has_extension(file, extensions) && !is_unpacked(file))
         {
             groups
-                .entry((parent(file), Role::from_path(file)))
+                .entry((parent(file), SplitRole::from_path(file)))
                 .or_default()
                 .push(file);
         }
         let part = |((_, role), files): ((_, _), Vec<&Path>)| {
-            let path =
-                generalised(&files).map_or_else(|| files[0].to_path_buf(), |(pattern, _)| pattern);
-            let located = Vec::from_iter(files.iter().map(|file| self.root.join(file)));
-            let part = Part {
+            let path = infer_pattern(&files)
+                .map_or_else(|| files[0].to_path_buf(), |(pattern, _)| pattern);
+            let full_paths = Vec::from_iter(files.iter().map(|file| self.root.join(file)));
+            let part = DatasetPart {
                 role,
                 // Enough to outweigh some loose images beside them.
                 samples: files.len() * MAX_EXAMPLES,
-                evidence: format!("{} holds images with their labels", shown(&path)),
-                ..Part::new(layout, &path, Fit::Named)
+                evidence: format!("{} holds images with their labels", quote_path(&path)),
+                ..DatasetPart::new(layout, &path, TaskFit::Named)
             };
-            are_such(&located).then(|| (part, files.into_iter().map(PathBuf::from).collect()))
+            has_layout(&full_paths).then(|| (part, files.into_iter().map(PathBuf::from).collect()))
         };
         groups.into_iter().filter_map(part).collect()
     }
 }
 
-fn below<'f>(sorted: &'f [PathBuf], folder: &Path) -> &'f [PathBuf] {
-    let from = &sorted[sorted.partition_point(|file| file.as_path() < folder)..];
-    &from[..from.partition_point(|file| file.starts_with(folder))]
+fn paths_under<'f>(sorted: &'f [PathBuf], folder: &Path) -> &'f [PathBuf] {
+    let tail = &sorted[sorted.partition_point(|file| file.as_path() < folder)..];
+    &tail[..tail.partition_point(|file| file.starts_with(folder))]
 }

@@ -1,4 +1,5 @@
-//! Which built-in task a dataset is for, and what its network must be sized for.
+//! Detects which built-in task a dataset is for, and gathers the statistics needed to size the
+//! network.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,37 +7,36 @@ use std::path::Path;
 use convoy_common::spec::{DataLayout, MasksSpec, ModelName, ModelSpec, TaskName};
 use convoy_common::task::Task;
 
-use super::choice::FOLDERS_INSTEAD;
-use super::{Choices, LabelKind, Recognised};
+use super::choice::CLASS_FOLDERS_HINT;
+use super::{LabelKind, LayoutChoices, RecognisedDataset};
 use crate::batch::Split;
 use crate::files::Files;
-use crate::images::contents::spread;
 use crate::images::decode;
 use crate::images::error::ImagesError;
-use crate::images::located::Located;
+use crate::images::pixel_stats::spread_indexes;
+use crate::images::resolved::ResolvedSpec;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::{SampleList, classes};
 
-/// Whose sizes stand for all.
-const IMAGES_MEASURED: usize = 32;
-/// A table of single labels may list a few images twice, with different ones.
+/// Images sampled for the size statistics.
+const MAX_IMAGES_MEASURED: usize = 32;
+/// Below this share, images with several labels may be duplicate rows in a single-label table.
 const MIN_SHARE_WITH_SEVERAL_LABELS: f64 = 0.05;
-const MAY_BE_LISTS: &str = "each label is taken as the name of one class; if some are lists of classes, add --task multi_label";
+const AMBIGUOUS_LABELS_NOTE: &str = "each label is taken as the name of one class; if some are lists of classes, add --task multi_label";
 
-/// What the labels are that a classifier can read.
+/// Whether labels are single class names or lists of classes.
 enum LabelForm {
     Names,
     Lists,
-    /// A name is part of a longer one, as "red" of "red;green" and "terrier" of "fox terrier".
+    /// One label is part of a longer one, like "red" in "red;green" or "terrier" in "fox terrier".
     Ambiguous,
 }
 
-/// What a dataset has for a built-in task other than classification.
+/// Dataset statistics for a built-in task other than classification.
 #[derive(Clone, Debug)]
-pub struct TaskData {
-    /// What is learnt from it.
+pub struct TaskStats {
     pub task: TaskName,
-    /// Of masks, with the background.
+    /// The number of classes. For masks this includes the background.
     pub classes: u32,
     /// For `model.ignore_index`.
     pub ignore_index: Option<u16>,
@@ -44,15 +44,16 @@ pub struct TaskData {
     pub has_mask_files: bool,
     /// Width and height of some training images.
     pub sizes: Vec<(u32, u32)>,
-    /// Of the boxes in those images: the root of each area, as a share of the image's longer side.
+    /// For each box in those images, the square root of its area divided by the image's longer
+    /// side.
     pub box_sizes: Vec<f64>,
-    /// In one image of any split.
+    /// The largest number of boxes in one image, over all splits.
     pub max_boxes: usize,
 }
 
 impl Files {
-    /// As [`Files::recognise`], for a built-in network: of `task`, or else of the task that the
-    /// labels suit. `ignore_index` marks unlabelled pixels. Classification has no [`TaskData`].
+    /// Like [`Files::recognise`], for a built-in network. If `task` is `None`, it is inferred from
+    /// the labels. `ignore_index` marks unlabelled pixels. Classification returns no [`TaskStats`].
     ///
     /// # Errors
     /// If the data have no labels for the task, or can be read in several ways.
@@ -61,142 +62,162 @@ impl Files {
         path: &Path,
         task: Option<TaskName>,
         ignore_index: Option<u16>,
-        choices: &Choices,
-    ) -> Result<(Recognised, Option<TaskData>), ImagesError> {
+        choices: &LayoutChoices,
+    ) -> Result<(RecognisedDataset, Option<TaskStats>), ImagesError> {
         let read_for = |name| {
             let task = with_unknown_classes(name, ignore_index);
-            let mut found = self.recognise(path, &task, choices)?;
-            let data = (!task.is_classifier).then(|| self.scope(|| measure(&found, name, &task)));
-            let mut data = data.transpose()?;
-            if let Some(data) = &mut data {
-                data.leave_out(ignore_index, &mut found);
+            let mut dataset = self.recognise(path, &task, choices)?;
+            let stats =
+                (!task.is_classifier).then(|| self.scope(|| measure(&dataset, name, &task)));
+            let mut stats = stats.transpose()?;
+            if let Some(stats) = &mut stats {
+                stats.set_ignore_index(ignore_index, &mut dataset);
             }
-            Ok((found, data))
+            Ok((dataset, stats))
         };
         if let Some(name) = task {
             return read_for(name);
         }
-        let with_boxes = || {
+        let try_detection = || {
             let read = read_for(TaskName::Detection).ok();
-            read.filter(|(_, data)| data.as_ref().is_some_and(|data| data.max_boxes > 0))
+            read.filter(|(_, stats)| stats.as_ref().is_some_and(|stats| stats.max_boxes > 0))
         };
         match read_for(TaskName::Classification) {
-            Ok((mut found, _)) => {
-                // A cell with the objects of an image can be read as the name of its class.
-                let is_table = found.images.layout == Some(DataLayout::Table);
-                let objects = is_table.then(with_boxes).flatten();
-                if let Some(objects) = objects.filter(|(own, _)| have_same_columns(own, &found)) {
+            Ok((mut dataset, _)) => {
+                // A cell that lists an image's objects also parses as a class name, so try
+                // detection too.
+                let is_table = dataset.images.layout == Some(DataLayout::Table);
+                let objects = is_table.then(try_detection).flatten();
+                if let Some(objects) =
+                    objects.filter(|(detection, _)| have_same_columns(detection, &dataset))
+                {
                     return Ok(objects);
                 }
-                match self.label_form(path, &found, choices) {
+                match self.label_form(path, &dataset, choices) {
                     LabelForm::Lists => return read_for(TaskName::MultiLabel),
-                    LabelForm::Ambiguous => found.notes.push(MAY_BE_LISTS.to_owned()),
+                    LabelForm::Ambiguous => dataset.notes.push(AMBIGUOUS_LABELS_NOTE.to_owned()),
                     LabelForm::Names => {}
                 }
-                Ok((found, None))
+                Ok((dataset, None))
             }
             Err(ImagesError::Unrecognised {
                 other: Some(labels),
                 reason,
                 ..
             }) => {
-                let (mut found, data) = read_for(labels.task())?;
-                let folders = reason
-                    .find(FOLDERS_INSTEAD)
+                let (mut dataset, stats) = read_for(labels.task())?;
+                let folders_hint = reason
+                    .find(CLASS_FOLDERS_HINT)
                     .map(|start| reason[start..].to_owned());
-                found.notes.extend(folders);
+                dataset.notes.extend(folders_hint);
                 if labels == LabelKind::BoxesAndMasks {
                     let note = "objects are taken as boxes; to learn their outlines, add --task segmentation";
-                    found.notes.push(note.to_owned());
+                    dataset.notes.push(note.to_owned());
                 }
-                Ok((found, data))
+                Ok((dataset, stats))
             }
-            Err(error @ ImagesError::Unrecognised { .. }) => with_boxes().ok_or(error),
+            Err(error @ ImagesError::Unrecognised { .. }) => try_detection().ok_or(error),
             Err(error) => Err(error),
         }
     }
 
-    fn label_form(&self, path: &Path, found: &Recognised, choices: &Choices) -> LabelForm {
-        let read = |found: &Recognised, name| {
+    fn label_form(
+        &self,
+        path: &Path,
+        dataset: &RecognisedDataset,
+        choices: &LayoutChoices,
+    ) -> LabelForm {
+        let read = |dataset: &RecognisedDataset, name| {
             let task = with_unknown_classes(name, None);
-            self.scope(|| Located::new(&found.images)?.read(Split::Train, &task))
+            self.scope(|| ResolvedSpec::new(&dataset.images)?.read(Split::Train, &task))
         };
-        let is_table = match found.images.layout {
+        let is_table = match dataset.images.layout {
             Some(DataLayout::Table) => true,
             Some(
                 DataLayout::Coco | DataLayout::Cvat | DataLayout::LabelStudio | DataLayout::Labelme,
             ) => false,
             Some(_) | None => return LabelForm::Names,
         };
-        // A table's list of classes can be read as one long name; other layouts refuse it.
-        let is_refused = read(found, TaskName::Classification).is_err();
-        if !is_table && !is_refused {
+        // In a table, a list of classes parses as one long name. Other layouts reject it.
+        let classifier_failed = read(dataset, TaskName::Classification).is_err();
+        if !is_table && !classifier_failed {
             return LabelForm::Names;
         }
         let task = with_unknown_classes(TaskName::MultiLabel, None);
         let list = self
             .recognise(path, &task, choices)
-            .and_then(|found| read(&found, TaskName::MultiLabel));
-        list.map_or(LabelForm::Names, |list| form_of_lists(&list, is_refused))
+            .and_then(|dataset| read(&dataset, TaskName::MultiLabel));
+        list.map_or(LabelForm::Names, |list| {
+            classify_label_lists(&list, classifier_failed)
+        })
     }
 }
 
-impl TaskData {
-    /// Sets which value of mask files is no class: the one that the user named, or 255.
-    fn leave_out(&mut self, named: Option<u16>, found: &mut Recognised) {
-        let masks = &mut found.images.masks;
-        let has_ones = found.mask_count.is_some_and(|count| count.has_ones);
+impl TaskStats {
+    /// Sets the mask value to ignore: `requested`, or else 255 for two-class masks that use 0
+    /// and 1.
+    fn set_ignore_index(&mut self, requested: Option<u16>, dataset: &mut RecognisedDataset) {
+        let masks = &mut dataset.images.masks;
+        let has_ones = dataset.mask_count.is_some_and(|count| count.has_ones);
         // By default, 255 is the second of two classes.
         let has_two_indexes = self.classes == 2 && has_ones && **masks == MasksSpec::default();
-        self.ignore_index = named.or(has_two_indexes.then_some(u8::MAX.into()));
-        if let Some(class) = masks.levels.iter().position(|level| Some(*level) == named) {
+        self.ignore_index = requested.or(has_two_indexes.then_some(u8::MAX.into()));
+        if let Some(class) = masks
+            .levels
+            .iter()
+            .position(|level| Some(*level) == requested)
+        {
             masks.levels.remove(class);
             self.classes -= 1;
-            let note = format!("of these, {} is ignored instead", named.unwrap_or_default());
-            found.notes.push(note);
+            let note = format!(
+                "of these, {} is ignored instead",
+                requested.unwrap_or_default()
+            );
+            dataset.notes.push(note);
         }
     }
 }
 
-fn have_same_columns(one: &Recognised, other: &Recognised) -> bool {
-    let [one, other] = [one, other].map(|found| &found.images);
-    one.train == other.train
-        && one
+fn have_same_columns(first: &RecognisedDataset, second: &RecognisedDataset) -> bool {
+    let [first, second] = [first, second].map(|dataset| &dataset.images);
+    first.train == second.train
+        && first
             .labels
             .columns
             .values()
-            .eq(other.labels.columns.values())
+            .eq(second.labels.columns.values())
 }
 
-/// Names of several words, such as "red apple", are no lists: their words outnumber them, or
-/// all have as many.
-fn form_of_lists(list: &SampleList, is_refused: bool) -> LabelForm {
+/// Distinguishes class lists from multi-word names such as "red apple". With names, there are more
+/// distinct words than distinct labels, or all labels have the same number of words.
+fn classify_label_lists(list: &SampleList, classifier_failed: bool) -> LabelForm {
     let present = |cell: &Cell| {
         let Cell::Classes(labels) = cell else {
             return None;
         };
-        let labels = labels.iter().filter(|(_, mark)| *mark > 0.0);
+        let labels = labels.iter().filter(|(_, flag)| *flag > 0.0);
         Some(BTreeSet::from_iter(labels.map(|(label, _)| *label)))
     };
     let samples = Vec::from_iter(list.cells.iter().filter_map(present));
-    let several = samples.iter().filter(|labels| labels.len() > 1).count();
+    let multi_label_count = samples.iter().filter(|labels| labels.len() > 1).count();
     let lengths = BTreeSet::from_iter(samples.iter().map(BTreeSet::len));
-    let are_combinations = several as f64 >= MIN_SHARE_WITH_SEVERAL_LABELS * samples.len() as f64
+    let are_combinations = multi_label_count as f64
+        >= MIN_SHARE_WITH_SEVERAL_LABELS * samples.len() as f64
         && lengths.len() > 1
-        && BTreeSet::from_iter(&samples).len() > list.labels.written.len();
-    if are_combinations || (is_refused && several > 0) {
+        && BTreeSet::from_iter(&samples).len() > list.labels.entries.len();
+    if are_combinations || (classifier_failed && multi_label_count > 0) {
         return LabelForm::Lists;
     }
-    let (alone, listed): (Vec<_>, Vec<_>) = samples.iter().partition(|labels| labels.len() == 1);
-    let [alone, listed] =
-        [alone, listed].map(|sets| BTreeSet::from_iter(sets.into_iter().flatten()));
-    match alone.is_disjoint(&listed) {
+    let (single, combined): (Vec<_>, Vec<_>) = samples.iter().partition(|labels| labels.len() == 1);
+    let [single, combined] =
+        [single, combined].map(|sets| BTreeSet::from_iter(sets.into_iter().flatten()));
+    match single.is_disjoint(&combined) {
         true => LabelForm::Names,
         false => LabelForm::Ambiguous,
     }
 }
 
-/// With 0 classes, readers take as many as they find.
+/// A task with 0 classes, which makes readers accept any number of classes.
 fn with_unknown_classes(task: TaskName, ignore_index: Option<u16>) -> Task {
     let model = ModelSpec {
         task,
@@ -206,38 +227,44 @@ fn with_unknown_classes(task: TaskName, ignore_index: Option<u16>) -> Task {
     Task::built_in(&model).unwrap_or_else(|| Task::classifier([3, 0, 0], 0))
 }
 
-fn measure(found: &Recognised, name: TaskName, task: &Task) -> Result<TaskData, ImagesError> {
-    let located = Located::new(&found.images)?;
-    let mut train = located.read(Split::Train, task)?;
+fn measure(
+    dataset: &RecognisedDataset,
+    name: TaskName,
+    task: &Task,
+) -> Result<TaskStats, ImagesError> {
+    let resolved = ResolvedSpec::new(&dataset.images)?;
+    let mut train = resolved.read(Split::Train, task)?;
     let names = classes::assign(&mut train, task, None)?;
-    let mut data = TaskData {
+    let mut stats = TaskStats {
         task: name,
-        classes: found.mask_count.map_or(names.len(), |count| count.classes) as u32,
+        classes: dataset
+            .mask_count
+            .map_or(names.len(), |count| count.classes) as u32,
         ignore_index: None,
-        has_mask_files: found.mask_count.is_some(),
+        has_mask_files: dataset.mask_count.is_some(),
         sizes: Vec::new(),
         box_sizes: Vec::new(),
         max_boxes: max_boxes(&train),
     };
-    for index in spread(train.files.len(), IMAGES_MEASURED) {
-        let bytes = located.files.scope(|| train.files.read(index));
-        // Broken files are named when the spec is checked.
+    for index in spread_indexes(train.files.len(), MAX_IMAGES_MEASURED) {
+        let bytes = resolved.files.scope(|| train.files.read(index));
+        // Broken files are reported later, when the spec is checked.
         if let Some(image) = bytes.ok().and_then(|bytes| decode::decode(&bytes).ok()) {
             let size = image.dimensions();
-            data.sizes.push(size);
-            data.box_sizes.extend(box_sizes(&train.cells[index], size));
+            stats.sizes.push(size);
+            stats.box_sizes.extend(box_sizes(&train.cells[index], size));
         }
     }
-    let spec = &found.images;
+    let spec = &dataset.images;
     for (split, path) in [
         (Split::Test, &spec.test),
         (Split::Validation, &spec.validation),
     ] {
         if name == TaskName::Detection && path.is_some() {
-            data.max_boxes = data.max_boxes.max(max_boxes(&located.read(split, task)?));
+            stats.max_boxes = stats.max_boxes.max(max_boxes(&resolved.read(split, task)?));
         }
     }
-    Ok(data)
+    Ok(stats)
 }
 
 fn max_boxes(list: &SampleList) -> usize {
@@ -250,9 +277,9 @@ fn max_boxes(list: &SampleList) -> usize {
 
 fn box_sizes(cell: &Cell, (width, height): (u32, u32)) -> impl Iterator<Item = f64> {
     cell.boxes().iter().filter_map(move |object| {
-        let [across, down] = object.unit.scales([width, height].map(f64::from)).ok()?;
+        let [scale_x, scale_y] = object.unit.scales([width, height].map(f64::from)).ok()?;
         let [left, top, right, bottom] = object.edges;
-        let area = (right - left) * across * (bottom - top) * down;
+        let area = (right - left) * scale_x * (bottom - top) * scale_y;
         Some(area.sqrt() / f64::from(width.max(height)))
     })
 }

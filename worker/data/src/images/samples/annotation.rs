@@ -1,33 +1,34 @@
-//! What a labelling tool says of one image, and the targets that follow from it.
+//! One image's annotation, independent of the labelling tool's format, and its conversion to
+//! targets.
 
 use std::path::Path;
 
 use convoy_common::task::FieldKind;
 
-use super::boxes::{self, Object, Unit};
+use super::boxes::{self, BoundingBox, CoordinateUnit};
 use super::cells::Cell;
 use super::regions::{Region, Regions, Shape};
 use crate::files::audit;
 
 #[derive(Debug)]
 pub(crate) struct Annotation {
-    pub(crate) unit: Unit,
-    /// Later ones cover earlier ones in a mask.
-    pub(crate) objects: Vec<Annotated>,
+    pub(crate) unit: CoordinateUnit,
+    /// In a mask, later objects are drawn over earlier ones.
+    pub(crate) objects: Vec<AnnotatedObject>,
     /// Labels of the whole image.
     pub(crate) tags: Vec<u32>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Annotated {
+pub(crate) struct AnnotatedObject {
     pub(crate) label: u32,
-    /// Left, top, right, bottom; without them, those of its shapes.
+    /// Left, top, right, bottom. If `None`, the bounds of `shapes` are used.
     pub(crate) edges: Option<[f64; 4]>,
     pub(crate) shapes: Vec<Shape>,
     pub(crate) is_crowd: bool,
 }
 
-impl Annotated {
+impl AnnotatedObject {
     pub(crate) fn from_box(label: u32, edges: [f64; 4]) -> Self {
         Self {
             label,
@@ -48,12 +49,12 @@ impl Annotated {
 
     fn bounds(&self) -> Option<[f64; 4]> {
         let shapes = || self.shapes.iter().filter_map(Shape::bounds);
-        self.edges.or_else(|| shapes().reduce(boxes::around))
+        self.edges.or_else(|| shapes().reduce(boxes::enclosing_box))
     }
 }
 
 impl Annotation {
-    pub(crate) fn new(unit: Unit, objects: Vec<Annotated>) -> Self {
+    pub(crate) fn new(unit: CoordinateUnit, objects: Vec<AnnotatedObject>) -> Self {
         Self {
             unit,
             objects,
@@ -61,8 +62,8 @@ impl Annotation {
         }
     }
 
-    /// `image` is named in notes.
-    pub(crate) fn cell(&self, kind: &FieldKind, image: &Path) -> Result<Cell, String> {
+    /// Converts to a target of this `kind`. `image` is only used in notes for the user.
+    pub(crate) fn to_cell(&self, kind: &FieldKind, image: &Path) -> Result<Cell, String> {
         Ok(match kind {
             FieldKind::View => Cell::Missing,
             FieldKind::Class => match self.tags[..] {
@@ -80,7 +81,7 @@ impl Annotation {
                 let labels = self.tags.iter().chain(objects);
                 Cell::Classes(labels.map(|label| (*label, 1.0)).collect())
             }
-            FieldKind::Boxes { .. } => Cell::Boxes(boxes::checked(self.boxes(image))?),
+            FieldKind::Boxes { .. } => Cell::Boxes(boxes::validate(self.boxes(image))?),
             FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
                 Cell::Regions(self.regions(image).into())
             }
@@ -91,39 +92,40 @@ impl Annotation {
         })
     }
 
-    fn boxes(&self, image: &Path) -> Vec<Object> {
-        let object = |annotated: &Annotated| {
+    fn boxes(&self, image: &Path) -> Vec<BoundingBox> {
+        let bounding_box = |annotated: &AnnotatedObject| {
             let edges = annotated.bounds();
             if edges.is_none() {
                 audit::count("object", "without a box, left out", || example(image));
             }
-            Some(Object {
+            Some(BoundingBox {
                 class: annotated.label,
                 edges: edges?,
                 unit: self.unit,
                 is_crowd: annotated.is_crowd,
             })
         };
-        self.objects.iter().filter_map(object).collect()
+        self.objects.iter().filter_map(bounding_box).collect()
     }
 
     fn regions(&self, image: &Path) -> Regions {
-        let region = |object: &Annotated| match object.edges.filter(|_| object.shapes.is_empty()) {
-            Some(edges) => {
-                let reason = "with a box and no outline, whose pixels are ignored";
-                audit::count("object", reason, || example(image));
-                Region {
-                    class: None,
-                    shapes: [Shape::rectangle(edges)].into(),
-                    is_crowd: false,
+        let region =
+            |object: &AnnotatedObject| match object.edges.filter(|_| object.shapes.is_empty()) {
+                Some(edges) => {
+                    let reason = "with a box and no outline, whose pixels are ignored";
+                    audit::count("object", reason, || example(image));
+                    Region {
+                        class: None,
+                        shapes: [Shape::rectangle(edges)].into(),
+                        is_crowd: false,
+                    }
                 }
-            }
-            None => Region {
-                class: Some(object.label),
-                shapes: object.shapes.as_slice().into(),
-                is_crowd: object.is_crowd,
-            },
-        };
+                None => Region {
+                    class: Some(object.label),
+                    shapes: object.shapes.as_slice().into(),
+                    is_crowd: object.is_crowd,
+                },
+            };
         Regions {
             unit: self.unit,
             regions: self.objects.iter().map(region).collect(),

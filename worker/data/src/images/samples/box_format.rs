@@ -1,71 +1,78 @@
-//! Which convention the four numbers of boxes follow, where no file says it.
+//! Guesses the coordinate format of boxes (xyxy, xywh or cxcywh) when the dataset does not specify
+//! it.
 
 use convoy_common::spec::BoxFormat;
 
 use super::SampleList;
-use super::boxes::Unit;
+use super::boxes::CoordinateUnit;
 use crate::files::audit;
-use crate::images::contents::spread;
 use crate::images::decode;
+use crate::images::pixel_stats::spread_indexes;
 
-/// That are decoded for their sizes.
-pub(crate) const IMAGES_MEASURED: usize = 32;
-/// Of a side or an area: annotators draw so far beyond the image, and tools round.
+/// Images decoded to get their sizes.
+pub(crate) const MAX_IMAGES_MEASURED: usize = 32;
+/// Relative tolerance for sides and areas: annotators draw slightly outside the image, and tools
+/// round.
 const TOLERANCE: f64 = 0.02;
-/// Of the boxes: so many more must fit another format than the usual one, since some are wrong.
+/// Another format must beat the default by this fraction of the boxes, since some boxes are wrong.
 const MARGIN: f64 = 0.1;
 
-pub(crate) struct WrittenBox {
+pub(crate) struct RawBox {
     pub(crate) numbers: [f64; 4],
     pub(crate) area: Option<f64>,
     pub(crate) image_size: (u32, u32),
 }
 
-pub(crate) struct Guess {
+pub(crate) struct BoxFormatGuess {
     pub(crate) format: BoxFormat,
-    pub(crate) are_shares: bool,
+    pub(crate) is_normalized: bool,
     /// Other formats that fit at least as well.
     pub(crate) alternatives: Vec<BoxFormat>,
 }
 
-/// The format in which most boxes lie within their image and have their stated area.
-pub(crate) fn guess(boxes: &[WrittenBox]) -> Guess {
-    let are_shares = !boxes.is_empty()
+/// Picks the format in which the most boxes are inside their image and match their stated area.
+pub(crate) fn guess(boxes: &[RawBox]) -> BoxFormatGuess {
+    let is_normalized = !boxes.is_empty()
         && boxes
             .iter()
-            .flat_map(|one| one.numbers)
+            .flat_map(|item| item.numbers)
             .all(|value| value < 1.1);
-    let usual = if are_shares {
+    let default_format = if is_normalized {
         BoxFormat::Cxcywh
     } else {
         BoxFormat::Xywh
     };
     let score = |format: &BoxFormat| -> usize {
-        let of_box = |one: &WrittenBox| {
-            let (width, height) = if are_shares { (1, 1) } else { one.image_size };
-            let [left, top, right, bottom] = format.edges(one.numbers);
+        let score_box = |item: &RawBox| {
+            let (width, height) = if is_normalized {
+                (1, 1)
+            } else {
+                item.image_size
+            };
+            let [left, top, right, bottom] = format.edges(item.numbers);
             let is_inside = |from: f64, to: f64, side: f64| {
                 from < to && from >= -TOLERANCE * side && to <= (1.0 + TOLERANCE) * side
             };
-            let is_own =
+            let matches_area =
                 |area: f64| ((right - left) * (bottom - top) - area).abs() <= TOLERANCE * area;
             usize::from(
                 is_inside(left, right, width.into()) && is_inside(top, bottom, height.into()),
-            ) + usize::from(one.area.is_some_and(is_own))
+            ) + usize::from(item.area.is_some_and(matches_area))
         };
-        boxes.iter().map(of_box).sum()
+        boxes.iter().map(score_box).sum()
     };
-    let margin = |format| usize::from(format == usual) * (MARGIN * boxes.len() as f64) as usize;
-    // Of equal ones the last wins.
+    let margin =
+        |format| usize::from(format == default_format) * (MARGIN * boxes.len() as f64) as usize;
+    // On a tie, the last candidate wins.
     let formats = [BoxFormat::Cxcywh, BoxFormat::Xyxy, BoxFormat::Xywh];
-    let candidates = formats.into_iter().chain([usual]);
+    let candidates = formats.into_iter().chain([default_format]);
     let format = candidates
-        .max_by_key(|one| score(one) + margin(*one))
-        .unwrap_or(usual);
+        .max_by_key(|item| score(item) + margin(*item))
+        .unwrap_or(default_format);
     let fits_too = |other: &BoxFormat| *other != format && score(other) >= score(&format);
-    Guess {
+    BoxFormatGuess {
         format,
-        are_shares,
+        is_normalized,
         alternatives: formats.into_iter().filter(fits_too).collect(),
     }
 }
@@ -73,19 +80,19 @@ pub(crate) fn guess(boxes: &[WrittenBox]) -> Guess {
 /// Warns if boxes that were read in the default format fit their images better in another.
 pub(crate) fn check_default(list: &SampleList) {
     let (fields, mut boxes) = (list.cells.len() / list.files.len(), Vec::new());
-    for index in spread(list.files.len(), IMAGES_MEASURED) {
+    for index in spread_indexes(list.files.len(), MAX_IMAGES_MEASURED) {
         let objects = list.cells[index * fields..][..fields]
             .iter()
             .flat_map(|cell| cell.boxes());
         let mut objects = objects
-            .filter(|one| matches!(one.unit, Unit::Pixels([0.0, 0.0])))
+            .filter(|object| matches!(object.unit, CoordinateUnit::Pixels([0.0, 0.0])))
             .peekable();
         let bytes = objects.peek().and_then(|_| list.files.read(index).ok());
         if let Some(image) = bytes.and_then(|bytes| decode::decode(&bytes).ok()) {
             boxes.extend(
                 objects
-                    .map(|one| one.edges)
-                    .map(|[left, top, right, bottom]| WrittenBox {
+                    .map(|object| object.edges)
+                    .map(|[left, top, right, bottom]| RawBox {
                         numbers: [left, top, right - left, bottom - top],
                         area: None,
                         image_size: image.dimensions(),
@@ -95,7 +102,7 @@ pub(crate) fn check_default(list: &SampleList) {
     }
     let format = guess(&boxes).format;
     if format != BoxFormat::Xywh {
-        audit::note(format!(
+        audit::warn(format!(
             "boxes are read as left, top, width and height, and fit their images better with data.labels.box_format = {}; check that with `convoy data show`",
             serde_json::json!(format)
         ));

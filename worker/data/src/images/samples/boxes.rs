@@ -1,4 +1,5 @@
-//! Boxes, and the rows that a network gets of them.
+//! Bounding boxes: validation, scaling, and conversion to the fixed-size rows that a network
+//! receives.
 
 use convoy_common::task::{BOX_VALUES, MISSING};
 
@@ -6,50 +7,53 @@ use crate::images::view::Placement;
 
 /// A row without a box.
 pub(crate) const PADDING: [f32; BOX_VALUES] = [0.0, 0.0, 0.0, 0.0, MISSING, 0.0];
-/// Tools round boxes so far beyond their image.
+/// Rounding by labelling tools can put a box this far outside its image.
 const TOLERANCE_PX: f64 = 1.5;
 
-/// Something in an image.
 #[derive(Debug)]
-pub(crate) struct Object {
+pub(crate) struct BoundingBox {
     pub(crate) class: u32,
     /// Left, top, right, bottom.
     pub(crate) edges: [f64; 4],
-    pub(crate) unit: Unit,
-    /// Many of a class in one box: finding them is neither right nor wrong.
+    pub(crate) unit: CoordinateUnit,
+    /// The box covers many objects of its class. Detections there count as neither right nor wrong.
     pub(crate) is_crowd: bool,
 }
 
-/// What the edges of a box are measured in.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Unit {
-    /// Shares of the image's sides.
-    Shares,
-    /// Pixels of the image when it was annotated, at this width and height; 0 where the annotation does not say.
+pub(crate) enum CoordinateUnit {
+    /// Fractions of the image's width and height.
+    Normalized,
+    /// Pixels, with the image's width and height at annotation time (0 if unknown).
     Pixels([f64; 2]),
 }
 
-impl Unit {
-    /// To pixels of an image with these sides.
+impl CoordinateUnit {
+    /// The x and y factors that convert coordinates to pixels in an image of this size.
     pub(crate) fn scales(self, [width, height]: [f64; 2]) -> Result<[f64; 2], String> {
         match self {
-            Self::Shares => Ok([width, height]),
-            Self::Pixels([across, down]) if across <= 0.0 || down <= 0.0 => Ok([1.0; 2]),
-            // Up to the rounding of both sides.
-            Self::Pixels([across, down])
-                if (width * down - height * across).abs() <= across + down =>
+            Self::Normalized => Ok([width, height]),
+            Self::Pixels([annotated_width, annotated_height])
+                if annotated_width <= 0.0 || annotated_height <= 0.0 =>
             {
-                Ok([width / across, height / down])
+                Ok([1.0; 2])
             }
-            Self::Pixels([across, down]) => Err(format!(
-                "it has {width}x{height} pixels as it is shown, and its boxes are for {across}x{down}: it was cropped or turned, perhaps by its EXIF tag"
+            // The aspect ratios match, allowing for rounding of both sides.
+            Self::Pixels([annotated_width, annotated_height])
+                if (width * annotated_height - height * annotated_width).abs()
+                    <= annotated_width + annotated_height =>
+            {
+                Ok([width / annotated_width, height / annotated_height])
+            }
+            Self::Pixels([annotated_width, annotated_height]) => Err(format!(
+                "it has {width}x{height} pixels as it is shown, and its boxes are for {annotated_width}x{annotated_height}: it was cropped or turned, perhaps by its EXIF tag"
             )),
         }
     }
 }
 
-impl Object {
-    pub(crate) fn row(&self, [left, top, right, bottom]: [f64; 4]) -> [f64; BOX_VALUES] {
+impl BoundingBox {
+    pub(crate) fn to_row(&self, [left, top, right, bottom]: [f64; 4]) -> [f64; BOX_VALUES] {
         [
             left,
             top,
@@ -61,43 +65,46 @@ impl Object {
     }
 }
 
-/// So many values of [`Kind::Boxes`](convoy_common::task::Kind::Boxes). A box that is cropped away leaves its row empty, so that the others keep theirs.
-pub(crate) fn values(
-    objects: &[Object],
+/// Builds a [`Kind::Boxes`](convoy_common::task::Kind::Boxes) target of `count` values. A box that
+/// is cropped away becomes padding, so that the other boxes keep their rows.
+pub(crate) fn target_values(
+    objects: &[BoundingBox],
     placement: &Placement,
     count: usize,
 ) -> Result<Vec<f32>, String> {
     let sides = [placement.source.0, placement.source.1].map(f64::from);
-    let row = |object: &Object| {
-        let scales = object.unit.scales(sides)?;
-        let seen = placement.edges(std::array::from_fn(|edge| {
-            object.edges[edge] * scales[edge % 2]
+    let to_row = |bounding_box: &BoundingBox| {
+        let scales = bounding_box.unit.scales(sides)?;
+        let visible_edges = placement.transform_box(std::array::from_fn(|edge| {
+            bounding_box.edges[edge] * scales[edge % 2]
         }));
-        Ok(seen.map_or(PADDING, |edges| object.row(edges).map(|value| value as f32)))
+        Ok(visible_edges.map_or(PADDING, |edges| {
+            bounding_box.to_row(edges).map(|value| value as f32)
+        }))
     };
     let mut rows = objects
         .iter()
-        .map(row)
+        .map(to_row)
         .collect::<Result<Vec<_>, String>>()?;
     rows.resize(count / BOX_VALUES, PADDING);
     Ok(rows.into_flattened())
 }
 
-/// How many reach beyond an image of this size, and are clipped to it.
-pub(crate) fn count_clipped(objects: &[Object], (width, height): (u32, u32)) -> u32 {
+/// Counts the boxes that extend beyond an image of this size and get clipped.
+pub(crate) fn count_clipped(objects: &[BoundingBox], (width, height): (u32, u32)) -> u32 {
     let sides = [width, height].map(f64::from);
-    let is_clipped = |object: &&Object| {
-        let scales = object.unit.scales(sides).unwrap_or([1.0; 2]);
+    let is_clipped = |bounding_box: &&BoundingBox| {
+        let scales = bounding_box.unit.scales(sides).unwrap_or([1.0; 2]);
         (0..4).any(|edge| {
             let inside = -TOLERANCE_PX..=sides[edge % 2] + TOLERANCE_PX;
-            !inside.contains(&(object.edges[edge] * scales[edge % 2]))
+            !inside.contains(&(bounding_box.edges[edge] * scales[edge % 2]))
         })
     };
     objects.iter().filter(is_clipped).count() as u32
 }
 
-/// The smallest box around both.
-pub(crate) fn around(a: [f64; 4], b: [f64; 4]) -> [f64; 4] {
+/// The smallest box that contains `a` and `b`.
+pub(crate) fn enclosing_box(a: [f64; 4], b: [f64; 4]) -> [f64; 4] {
     [
         a[0].min(b[0]),
         a[1].min(b[1]),
@@ -106,8 +113,8 @@ pub(crate) fn around(a: [f64; 4], b: [f64; 4]) -> [f64; 4] {
     ]
 }
 
-pub(crate) fn checked(objects: Vec<Object>) -> Result<Vec<Object>, String> {
-    for (number, Object { edges, .. }) in (1..).zip(&objects) {
+pub(crate) fn validate(objects: Vec<BoundingBox>) -> Result<Vec<BoundingBox>, String> {
+    for (number, BoundingBox { edges, .. }) in (1..).zip(&objects) {
         if !edges.iter().all(|edge| edge.is_finite()) || edges[2] < edges[0] || edges[3] < edges[1]
         {
             return Err(format!(
@@ -115,12 +122,12 @@ pub(crate) fn checked(objects: Vec<Object>) -> Result<Vec<Object>, String> {
             ));
         }
     }
-    let is_share = |object: &Object| {
-        matches!(object.unit, Unit::Pixels(_))
-            && object.edges.iter().all(|edge| *edge < 2.0)
-            && object.edges[2].fract() > 0.0
+    let seems_normalized = |bounding_box: &BoundingBox| {
+        matches!(bounding_box.unit, CoordinateUnit::Pixels(_))
+            && bounding_box.edges.iter().all(|edge| *edge < 2.0)
+            && bounding_box.edges[2].fract() > 0.0
     };
-    if !objects.is_empty() && objects.iter().all(is_share) {
+    if !objects.is_empty() && objects.iter().all(seems_normalized) {
         return Err("its boxes lie within the first pixels: give them in pixels, not as shares of the image, or for a table set data.labels.normalized_boxes = true".to_owned());
     }
     Ok(objects)

@@ -1,32 +1,32 @@
-//! One input or target of one sample.
+//! A cell is the value of one input or target of one sample, as parsed from the dataset's labels.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use convoy_common::task::MISSING;
 
-use super::boxes::Object;
+use super::boxes::BoundingBox;
 use super::regions::Regions;
 
 #[derive(Debug)]
 pub(crate) enum Cell {
     Missing,
     Class(u32),
-    /// Each with 1, 0 or [`MISSING`]; all others have 0.
+    /// Classes with a value of 1, 0 or [`MISSING`]. Unlisted classes are 0.
     Classes(Vec<(u32, f32)>),
-    /// A mask or an image, from the folder of the list.
+    /// The path of a mask or image, relative to the sample list's folder.
     File(PathBuf),
-    Boxes(Vec<Object>),
+    Boxes(Vec<BoundingBox>),
     Regions(Box<Regions>),
-    /// Characters or numbers, and what fills them up to their length.
+    /// Encoded characters or numbers, and the value that pads them to the field's length.
     Values {
         values: Vec<f32>,
         padding: f32,
     },
 }
 
-/// pandas writes whole numbers as `3.0` in a column with empty cells.
-pub(crate) fn whole(label: &str) -> &str {
+/// Turns `3.0` into `3`: pandas writes integers that way in a column with empty cells.
+pub(crate) fn strip_zero_fraction(label: &str) -> &str {
     let digits = label.strip_suffix(".0");
     let digits = digits.filter(|digits| digits.parse::<u32>().is_ok());
     digits.unwrap_or(label)
@@ -40,42 +40,46 @@ impl Cell {
         None
     }
 
-    /// None of other kinds.
-    pub(crate) fn boxes(&self) -> &[Object] {
+    /// Empty for other kinds of cell.
+    pub(crate) fn boxes(&self) -> &[BoundingBox] {
         if let Self::Boxes(objects) = self {
             return objects;
         }
         &[]
     }
 
-    /// Adds what another row says of the same image. Of single values the first counts.
+    /// Merges in another row's cell for the same image. For single values, the first wins.
     pub(crate) fn merge(&mut self, other: Self) {
         match (self, other) {
-            (Self::Classes(own), Self::Classes(more)) => own.extend(more),
-            (Self::Boxes(own), Self::Boxes(more)) => own.extend(more),
-            (Self::Regions(own), Self::Regions(more)) => own.regions.extend(more.regions),
-            (own @ Self::Missing, other) => *own = other,
+            (Self::Classes(existing), Self::Classes(added)) => existing.extend(added),
+            (Self::Boxes(existing), Self::Boxes(added)) => existing.extend(added),
+            (Self::Regions(existing), Self::Regions(added)) => {
+                existing.regions.extend(added.regions)
+            }
+            (existing @ Self::Missing, other) => *existing = other,
             _ => {}
         }
     }
 
-    pub(crate) fn has_gaps(&self) -> bool {
+    pub(crate) fn has_missing_values(&self) -> bool {
         match self {
             Self::Missing => true,
-            Self::Classes(labels) => labels.iter().any(|(_, mark)| *mark == MISSING),
+            Self::Classes(labels) => labels.iter().any(|(_, flag)| *flag == MISSING),
             Self::Values { values, .. } => values.iter().any(|value| value.is_nan()),
             Self::Class(_) | Self::File(_) | Self::Boxes(_) | Self::Regions(_) => false,
         }
     }
 
-    pub(crate) fn each_label(&mut self, visit: &mut dyn FnMut(&mut u32)) {
+    pub(crate) fn for_each_label(&mut self, visit: &mut dyn FnMut(&mut u32)) {
         match self {
             Self::Class(label) => visit(label),
             Self::Classes(labels) => labels.iter_mut().for_each(|(label, _)| visit(label)),
-            Self::Boxes(objects) => objects.iter_mut().for_each(|one| visit(&mut one.class)),
-            Self::Regions(all) => {
-                let labels = all.regions.iter_mut();
-                labels.filter_map(|one| one.class.as_mut()).for_each(visit);
+            Self::Boxes(objects) => objects.iter_mut().for_each(|item| visit(&mut item.class)),
+            Self::Regions(regions) => {
+                let labels = regions.regions.iter_mut();
+                labels
+                    .filter_map(|item| item.class.as_mut())
+                    .for_each(visit);
             }
             Self::Missing | Self::File(_) | Self::Values { .. } => {}
         }
@@ -97,7 +101,7 @@ impl Cell {
                 .collect(),
             Self::Boxes(objects) => objects
                 .iter()
-                .flat_map(|object| object.row(object.edges))
+                .flat_map(|bounding_box| bounding_box.to_row(bounding_box.edges))
                 .collect(),
             Self::Regions(regions) => return regions.hash(hasher),
             Self::Values { values, .. } => values.iter().map(|value| (*value).into()).collect(),

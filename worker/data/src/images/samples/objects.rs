@@ -1,11 +1,11 @@
-//! All boxes of an image in one cell, as Hugging Face's datasets list them.
+//! Parses a table cell that holds all boxes of an image, as in Hugging Face datasets.
 
 use serde_json::{Value, json};
 
-/// The class of objects in a table that names none.
-pub(crate) const OBJECT: &str = "object";
+/// The class name used when a table gives none.
+pub(crate) const DEFAULT_CLASS: &str = "object";
 const BOX_KEYS: [&str; 5] = ["bbox", "bboxes", "boxes", "box", "bounding_box"];
-/// Of the classes of the boxes, the likeliest first.
+/// Keys that may hold the classes of the boxes, likeliest first.
 pub(crate) const CLASS_KEYS: [&str; 13] = [
     "category",
     "categories",
@@ -22,37 +22,38 @@ pub(crate) const CLASS_KEYS: [&str; 13] = [
     "name",
 ];
 
-/// A list for each key, or a list of objects with these keys.
-pub(crate) struct Objects(pub(crate) Value);
+/// JSON that is either an object of parallel lists or a list of objects.
+pub(crate) struct ObjectList(pub(crate) Value);
 
-impl Objects {
-    /// None if `cell` holds something else. A bare list of boxes has its classes in another cell.
+impl ObjectList {
+    /// Returns `None` if `cell` holds no boxes. A bare list of boxes takes its classes from
+    /// `classes`.
     pub(crate) fn new(cell: &Value, classes: &Value) -> Option<Self> {
-        let parsed = |cell: &Value| {
-            let written = cell.as_str().filter(|text| text.starts_with(['[', '{']));
-            written
+        let parse = |cell: &Value| {
+            let json_text = cell.as_str().filter(|text| text.starts_with(['[', '{']));
+            json_text
                 .and_then(|text| serde_json::from_str(text).ok())
                 .unwrap_or_else(|| cell.clone())
         };
-        let cell = parsed(cell);
-        let objects = Self(match cell[0].is_array() {
-            true => json!({ "bbox": cell, "category": parsed(classes) }),
+        let cell = parse(cell);
+        let object_list = Self(match cell[0].is_array() {
+            true => json!({ "bbox": cell, "category": parse(classes) }),
             false => cell,
         });
-        objects.boxes().is_some().then_some(objects)
+        object_list.boxes().is_some().then_some(object_list)
     }
 
     pub(crate) fn boxes(&self) -> Option<Vec<&Value>> {
         self.list(&BOX_KEYS)
     }
 
-    /// What the objects have for the first of these keys that occurs.
+    /// Each object's value for the first of `keys` that is present.
     pub(crate) fn list(&self, keys: &[&str]) -> Option<Vec<&Value>> {
         keys.iter().find_map(|key| match self.0.as_array() {
-            Some(all) => all
+            Some(objects) => objects
                 .first()?
                 .get(key)
-                .map(|_| all.iter().map(|one| &one[key]).collect()),
+                .map(|_| objects.iter().map(|object| &object[key]).collect()),
             None => Some(self.0[key].as_array()?.iter().collect()),
         })
     }

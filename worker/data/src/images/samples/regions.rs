@@ -1,4 +1,4 @@
-//! Masks that are written as polygons or run lengths, and drawn when their sample is read.
+//! Masks stored as polygons or run lengths. They are rasterised when their sample is read.
 //!
 //! A pixel belongs to a polygon if its centre does.
 
@@ -6,24 +6,24 @@ use std::ops::Range;
 
 use convoy_common::task::{FieldKind, MISSING};
 
-use super::boxes::{Unit, around};
+use super::boxes::{CoordinateUnit, enclosing_box};
 
-/// Of what run lengths count through; each of its rows or columns may be a piece.
+/// Limits the window of a run-length mask, since each of its rows or columns can add a span.
 const MAX_SIDE_PX: u32 = 65_535;
-/// Of one polygon; each row of the mask looks at all of them.
+/// Limits one polygon, since all its points are visited for every mask row.
 const MAX_POINTS: usize = 1 << 16;
-/// That stand for an ellipse.
+/// Vertices of the polygon that approximates an ellipse.
 const ELLIPSE_POINTS: u32 = 64;
 
 #[derive(Debug)]
 pub(crate) struct Regions {
-    pub(crate) unit: Unit,
+    pub(crate) unit: CoordinateUnit,
     pub(crate) regions: Vec<Region>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Region {
-    /// Without one, its pixels are ignored unless another region covers them.
+    /// If `None`, the region's pixels are ignored unless another region covers them.
     pub(crate) class: Option<u32>,
     pub(crate) shapes: Box<[Shape]>,
     pub(crate) is_crowd: bool,
@@ -37,19 +37,19 @@ pub(crate) enum Shape {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Runs {
-    /// First pixel, from 0, and length.
+    /// The 0-based start and the length of each run.
     pub(crate) runs: Vec<[u32; 2]>,
-    /// Left, top, width and height of what they count through; by default the image.
+    /// Left, top, width and height of the area that the runs index. Defaults to the whole image.
     pub(crate) window: Option<[u32; 4]>,
-    pub(crate) is_by_rows: bool,
+    pub(crate) is_row_major: bool,
 }
 
 impl Runs {
-    /// From lengths that take turns, beginning with pixels outside.
-    pub(crate) fn alternating(
+    /// Builds a shape from alternating background and foreground lengths, starting with background.
+    pub(crate) fn from_alternating(
         lengths: impl IntoIterator<Item = u32>,
         window: [u32; 4],
-        is_by_rows: bool,
+        is_row_major: bool,
     ) -> Result<Shape, String> {
         let [.., width, height] = window;
         let (pixels, mut start) = (u64::from(width) * u64::from(height), 0_u64);
@@ -69,24 +69,25 @@ impl Runs {
         Ok(Shape::Runs(Box::new(Self {
             runs,
             window: Some(window),
-            is_by_rows,
+            is_row_major,
         })))
     }
 
-    /// Visits left, top, right and bottom of each piece of a row or column.
-    fn each_piece(&self, window: [u32; 4], visit: &mut dyn FnMut([u64; 4])) {
+    /// Splits the runs into spans within one row or column, and visits each as left, top, right,
+    /// bottom.
+    fn for_each_span(&self, window: [u32; 4], visit: &mut dyn FnMut([u64; 4])) {
         let [left, top, width, height] = window.map(u64::from);
-        let side = if self.is_by_rows { width } else { height };
+        let side = if self.is_row_major { width } else { height };
         for [start, length] in self.runs.iter().map(|run| run.map(u64::from)) {
-            let (mut at, end) = (start, (start + length).min(width * height));
-            while at < end {
-                let (line, from) = (at / side, at % side);
-                let to = side.min(from + end - at);
-                visit(match self.is_by_rows {
+            let (mut position, end) = (start, (start + length).min(width * height));
+            while position < end {
+                let (line, from) = (position / side, position % side);
+                let to = side.min(from + end - position);
+                visit(match self.is_row_major {
                     true => [left + from, top + line, left + to, top + line + 1],
                     false => [left + line, top + from, left + line + 1, top + to],
                 });
-                at += to - from;
+                position += to - from;
             }
         }
     }
@@ -106,7 +107,7 @@ impl Shape {
         }
     }
 
-    /// From x and y in turns.
+    /// Builds a polygon from interleaved x and y coordinates.
     pub(crate) fn flat_polygon(values: &[f32]) -> Result<Self, String> {
         match values.as_chunks() {
             (points, []) => Self::polygon(points.to_vec()),
@@ -122,10 +123,14 @@ impl Shape {
         Self::Polygon([[left, top], [right, top], [right, bottom], [left, bottom]].into())
     }
 
-    pub(crate) fn ellipse([x, y]: [f64; 2], [across, down]: [f64; 2]) -> Self {
+    pub(crate) fn ellipse([x, y]: [f64; 2], [radius_x, radius_y]: [f64; 2]) -> Self {
         let point = |index| {
             let angle = std::f64::consts::TAU * f64::from(index) / f64::from(ELLIPSE_POINTS);
-            [x + across * libm::cos(angle), y + down * libm::sin(angle)].map(|value| value as f32)
+            [
+                x + radius_x * libm::cos(angle),
+                y + radius_y * libm::sin(angle),
+            ]
+            .map(|value| value as f32)
         };
         Self::Polygon((0..ELLIPSE_POINTS).map(point).collect())
     }
@@ -136,24 +141,26 @@ impl Shape {
             let (sin, cos) = libm::sincos(degrees.to_radians());
             for point in points {
                 let (dx, dy) = (f64::from(point[0]) - x, f64::from(point[1]) - y);
-                *point = [x + dx * cos - dy * sin, y + dx * sin + dy * cos].map(|one| one as f32);
+                *point =
+                    [x + dx * cos - dy * sin, y + dx * sin + dy * cos].map(|value| value as f32);
             }
         }
         self
     }
 
-    /// Left, top, right and bottom; none if it is empty, or counts through an unknown size.
+    /// Left, top, right and bottom. Returns `None` for an empty shape, or for runs without a
+    /// window.
     pub(crate) fn bounds(&self) -> Option<[f64; 4]> {
         match self {
             Self::Polygon(points) => {
                 let edges = points.iter().map(|[x, y]| [*x, *y, *x, *y].map(f64::from));
-                edges.reduce(around)
+                edges.reduce(enclosing_box)
             }
             Self::Runs(runs) => {
                 let mut bounds = None;
-                runs.each_piece(runs.window?, &mut |piece| {
-                    let piece = piece.map(|edge| edge as f64);
-                    bounds = Some(around(bounds.unwrap_or(piece), piece));
+                runs.for_each_span(runs.window?, &mut |span| {
+                    let span = span.map(|edge| edge as f64);
+                    bounds = Some(enclosing_box(bounds.unwrap_or(span), span));
                 });
                 bounds
             }
@@ -165,7 +172,7 @@ struct Canvas {
     values: Vec<f32>,
     width: usize,
     height: usize,
-    /// From the unit of the annotation to pixels.
+    /// The x and y factors from annotation coordinates to pixels.
     scales: [f64; 2],
 }
 
@@ -177,12 +184,12 @@ impl Canvas {
         }
     }
 
-    fn polygon(&mut self, points: &[[f32; 2]], value: f32) {
+    fn fill_polygon(&mut self, points: &[[f32; 2]], value: f32) {
         let scales = self.scales;
         let scaled = |[x, y]: &[f32; 2]| [f64::from(*x) * scales[0], f64::from(*y) * scales[1]];
         let points: Vec<[f64; 2]> = points.iter().map(scaled).collect();
         // The first pixel whose centre is not before this coordinate.
-        let pixel = |at: f64| (at - 0.5).ceil() as usize;
+        let pixel = |position: f64| (position - 0.5).ceil() as usize;
         let rows = points.iter().map(|point| pixel(point[1]));
         let (top, bottom) = (rows.clone().min().unwrap_or(0), rows.max().unwrap_or(0));
         let mut crossings = Vec::new();
@@ -201,20 +208,19 @@ impl Canvas {
         }
     }
 
-    fn runs(&mut self, runs: &Runs, value: f32) -> Result<(), String> {
+    fn fill_runs(&mut self, runs: &Runs, value: f32) -> Result<(), String> {
         let (width, height) = (self.width as u32, self.height as u32);
-        let is_beyond = |[start, length]: &[u32; 2]| {
+        let is_out_of_bounds = |[start, length]: &[u32; 2]| {
             u64::from(*start) + u64::from(*length) > self.values.len() as u64
         };
-        if runs.window.is_none() && runs.runs.iter().any(is_beyond) {
+        if runs.window.is_none() && runs.runs.iter().any(is_out_of_bounds) {
             return Err(format!(
                 "its run lengths go beyond its {width}x{height} pixels"
             ));
         }
         let window = runs.window.unwrap_or([0, 0, width, height]);
-        runs.each_piece(window, &mut |piece| {
-            let scaled =
-                |edge: usize| (piece[edge] as f64 * self.scales[edge % 2]).round() as usize;
+        runs.for_each_span(window, &mut |span| {
+            let scaled = |edge: usize| (span[edge] as f64 * self.scales[edge % 2]).round() as usize;
             let [left, top, right, bottom] = [0, 1, 2, 3].map(scaled);
             (top..bottom.min(self.height)).for_each(|row| self.fill(row, left..right, value));
         });
@@ -223,7 +229,7 @@ impl Canvas {
 }
 
 impl Regions {
-    /// The class or instance of each pixel of an image of this size; 0 is the background.
+    /// Rasterises the regions to a class or instance number per pixel; 0 is the background.
     pub(crate) fn draw(
         &self,
         (width, height): (u32, u32),
@@ -241,16 +247,16 @@ impl Regions {
         let is_ignored =
             |region: &&Region| region.class.is_none() || (are_instances && region.is_crowd);
         let ignored = self.regions.iter().filter(is_ignored);
-        let others = (1_u32..).zip(self.regions.iter().filter(|region| !is_ignored(region)));
-        let others = others.map(|(number, region)| {
+        let labelled = (1_u32..).zip(self.regions.iter().filter(|region| !is_ignored(region)));
+        let labelled = labelled.map(|(number, region)| {
             let class = region.class.filter(|_| !are_instances);
             (region, class.unwrap_or(number) as f32)
         });
-        for (region, value) in ignored.map(|region| (region, MISSING)).chain(others) {
+        for (region, value) in ignored.map(|region| (region, MISSING)).chain(labelled) {
             for shape in &region.shapes {
                 match shape {
-                    Shape::Polygon(points) => canvas.polygon(points, value),
-                    Shape::Runs(runs) => canvas.runs(runs, value)?,
+                    Shape::Polygon(points) => canvas.fill_polygon(points, value),
+                    Shape::Runs(runs) => canvas.fill_runs(runs, value)?,
                 }
             }
         }

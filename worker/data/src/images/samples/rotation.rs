@@ -1,16 +1,17 @@
-//! Rotated boxes. An angle is applied where its format defines unit and pivot, and else reported.
+//! Rotated boxes. An angle is applied if the format defines its unit and pivot; otherwise the user
+//! is warned that it is ignored.
 
 use std::path::Path;
 
 use serde_json::Value;
 
 use super::regions::Shape;
-use super::values::number;
+use super::values::parse_number;
 use crate::files::audit;
-use crate::images::error::cut;
-use crate::images::recognition::names::words;
+use crate::images::error::quote_truncated;
+use crate::images::recognition::names::split_words;
 
-/// In the name of a key or column with an angle.
+/// Words that mark a key or column as holding an angle.
 const ANGLE_WORDS: [&str; 7] = [
     "rotation",
     "rotations",
@@ -21,8 +22,8 @@ const ANGLE_WORDS: [&str; 7] = [
     "direction",
 ];
 
-/// The box around one that is rotated about its centre.
-pub(crate) fn enclosing(edges: [f64; 4], degrees: f64) -> [f64; 4] {
+/// The axis-aligned bounds of a box after rotating it about its centre.
+pub(crate) fn upright_bounds(edges: [f64; 4], degrees: f64) -> [f64; 4] {
     let [left, top, right, bottom] = edges;
     if degrees == 0.0 {
         return edges;
@@ -39,19 +40,21 @@ pub(crate) fn angle_key(value: &Value) -> Option<&str> {
     if let Value::Array(items) = value {
         return items.iter().find_map(angle_key);
     }
-    let is_set = |angle: &Value| number(angle, None).is_ok_and(|angle| angle.abs() > 0.0);
+    let is_nonzero = |angle: &Value| parse_number(angle, None).is_ok_and(|angle| angle.abs() > 0.0);
     value.as_object()?.iter().find_map(|(key, inner)| {
-        let is_angle = words(key).iter().any(|word| ANGLE_WORDS.contains(&&**word))
+        let is_angle = split_words(key)
+            .iter()
+            .any(|word| ANGLE_WORDS.contains(&&**word))
             && inner
                 .as_array()
-                .map_or(is_set(inner), |all| all.iter().any(is_set));
+                .map_or(is_nonzero(inner), |angles| angles.iter().any(is_nonzero));
         is_angle
             .then_some(key.as_str())
             .or_else(|| angle_key(inner))
     })
 }
 
-/// Warns if `annotation`, whose boxes are taken as upright, has an angle.
+/// Warns if `annotation` has an angle, because its boxes are read as axis-aligned.
 pub(crate) fn check(annotation: &Value, file: &Path) {
     if let Some(key) = audit::is_active().then(|| angle_key(annotation)).flatten() {
         report(key, file);
@@ -61,7 +64,7 @@ pub(crate) fn check(annotation: &Value, file: &Path) {
 pub(crate) fn report(key: &str, file: &Path) {
     let reason = format!(
         "with a rotation in {} that is not applied, since its unit and pivot are unknown (write the upright box around each rotated one, without the angle)",
-        cut(key)
+        quote_truncated(key)
     );
     audit::count("annotation", &reason, || format!("one in {file:?}"));
 }

@@ -1,4 +1,5 @@
-//! A split of samples with the fields of a task. Images and masks are decoded whenever a sample is wanted.
+//! A dataset whose samples have all the fields (inputs and targets) of a task. Images and masks are
+//! decoded on demand.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,57 +10,58 @@ use image::RgbImage;
 
 use super::masks;
 use super::samples::Samples;
-use crate::dataset::{Dataset, Flaws, ImageShape, Pixels, Sample};
-use crate::draws::Draws;
+use crate::dataset::{Dataset, ImageShape, Pixels, Sample, SampleIssues};
 use crate::error::DataError;
 use crate::files::Files;
 use crate::images::cache::ImageCache;
-use crate::images::dataset::decoded;
+use crate::images::dataset::decode_file;
 use crate::images::decode;
 use crate::images::error::{Defect, ImagesError};
 use crate::images::jpeg;
 use crate::images::samples::boxes;
 use crate::images::samples::cells::Cell;
-use crate::images::view::{Decoded, Frame, Placement, Purpose, View};
+use crate::images::view::{DecodePurpose, DecodedImage, InverseTransform, Placement, View};
+use crate::sample_rng::SampleRng;
 use crate::transform::Transform;
 
-/// One split.
+/// One split of a dataset for a task.
 pub struct TaskDataset {
     pub(super) task: Task,
     pub(super) samples: Samples,
     pub(super) source: Files,
-    pub(super) names: Arc<[String]>,
+    pub(super) class_names: Arc<[String]>,
     pub(super) view: View,
     pub(super) cache: ImageCache,
-    /// For images beside the first.
+    /// Normalises the image fields other than the main image.
     pub(super) normalisation: Transform,
     pub(super) masks: MasksSpec,
     pub(super) on_broken: OnBroken,
 }
 
 impl TaskDataset {
-    /// The file of a sample's image; without images, its table and line.
+    /// The path of a sample's image. For tasks without images, its table and line number.
     #[must_use]
     pub fn file(&self, index: usize) -> PathBuf {
         self.samples.files.path(index)
     }
 
-    /// Pixels of a sample as the network takes them.
+    /// Normalises a sample's pixels for the network.
     #[must_use]
     pub fn normalised(&self, pixels: &Pixels<'_>) -> Vec<f32> {
         self.normalisation.normalised(pixels)
     }
 
-    /// Takes predictions back to an image of this width and height.
+    /// The mapping of predictions back to an original image of this width and height.
     #[must_use]
-    pub fn frame(&self, size: (u32, u32)) -> Frame {
-        self.view.frame(size)
+    pub fn frame(&self, size: (u32, u32)) -> InverseTransform {
+        self.view.inverse_transform(size)
     }
 
-    /// The boxes or the mask of a sample's target, in pixels of its image file, which has this size.
+    /// A sample's target boxes or mask, in the coordinates of its original image of the given
+    /// `size`.
     ///
     /// # Errors
-    /// If they can't be read.
+    /// If the target can't be read.
     pub fn original_target(
         &self,
         index: usize,
@@ -67,28 +69,29 @@ impl TaskDataset {
         size: (u32, u32),
     ) -> Result<Vec<f32>, ImagesError> {
         let cell = &self.samples.cells(index)[self.task.inputs.len() + target];
-        let (kind, placement) = (&self.task.targets[target].kind, Placement::unchanged(size));
+        let (kind, placement) = (&self.task.targets[target].kind, Placement::identity(size));
         self.source
-            .scope(|| self.values(index, kind, cell, &placement))
+            .scope(|| self.field_values(index, kind, cell, &placement))
     }
 
     pub(crate) fn image(&self, index: usize) -> Result<RgbImage, ImagesError> {
-        self.decode(index, Purpose::Original).map(Decoded::into_rgb)
+        self.decode(index, DecodePurpose::Original)
+            .map(DecodedImage::into_rgb)
     }
 
-    pub(super) fn decoded(
+    pub(super) fn decode_cached(
         &self,
         index: usize,
-        purpose: Purpose,
-    ) -> Result<Arc<Decoded>, ImagesError> {
+        purpose: DecodePurpose,
+    ) -> Result<Arc<DecodedImage>, ImagesError> {
         self.cache
             .get(index, purpose, |_| self.decode(index, purpose))
     }
 
-    fn decode(&self, index: usize, purpose: Purpose) -> Result<Decoded, ImagesError> {
+    fn decode(&self, index: usize, purpose: DecodePurpose) -> Result<DecodedImage, ImagesError> {
         match self.task.without_image {
             true => Ok(RgbImage::new(1, 1).into()),
-            false => decoded(
+            false => decode_file(
                 &self.file(index),
                 self.source.scope(|| self.samples.files.read(index)),
                 |bytes| self.view.decode(bytes, purpose),
@@ -96,29 +99,29 @@ impl TaskDataset {
         }
     }
 
-    fn sample(&self, index: usize, mut draws: Option<Draws>) -> Result<Sample<'_>, ImagesError> {
-        let image = self.decoded(index, Purpose::new(draws.as_ref()))?;
-        if let Some(draws) = &mut draws
-            && self.view.wants_mosaic(draws)
-            && let Some(sample) = self.mosaic(index, &image, draws)?
+    fn sample(&self, index: usize, mut rng: Option<SampleRng>) -> Result<Sample<'_>, ImagesError> {
+        let image = self.decode_cached(index, DecodePurpose::new(rng.as_ref()))?;
+        if let Some(rng) = &mut rng
+            && self.view.wants_mosaic(rng)
+            && let Some(sample) = self.mosaic(index, &image, rng)?
         {
             return Ok(sample);
         }
-        let mut see = || {
-            let seen = self.view.placed(&image, draws.as_mut());
-            seen.map_err(|reason| Defect::Image(reason).at(&self.file(index)))
+        let mut render = || {
+            let rendered = self.view.render_placed(&image, rng.as_mut());
+            rendered.map_err(|reason| Defect::Image(reason).into_error(&self.file(index)))
         };
-        let (pixels, placement) = see()?;
+        let (pixels, placement) = render()?;
         let cells = self.task.fields().zip(self.samples.cells(index));
         let fields = cells.map(|(field, cell)| match field.kind == FieldKind::View {
-            true => Ok(self.normalised(&see()?.0)),
-            false => self.values(index, &field.kind, cell, &placement),
+            true => Ok(self.normalised(&render()?.0)),
+            false => self.field_values(index, &field.kind, cell, &placement),
         });
         Ok(Sample {
             pixels,
             label: self.class(index),
             fields: fields.collect::<Result<_, _>>()?,
-            flaws: Flaws {
+            issues: SampleIssues {
                 is_skipped: false,
                 clipped_boxes: self.clipped_boxes(index, placement.source),
             },
@@ -126,11 +129,11 @@ impl TaskDataset {
     }
 
     fn clipped_boxes(&self, index: usize, size: (u32, u32)) -> u32 {
-        let of_cell = |cell: &Cell| boxes::count_clipped(cell.boxes(), size);
-        self.samples.cells(index).iter().map(of_cell).sum()
+        let count_in_cell = |cell: &Cell| boxes::count_clipped(cell.boxes(), size);
+        self.samples.cells(index).iter().map(count_in_cell).sum()
     }
 
-    pub(super) fn values(
+    pub(super) fn field_values(
         &self,
         index: usize,
         kind: &FieldKind,
@@ -154,52 +157,61 @@ impl TaskDataset {
                 .chain(std::iter::repeat(*padding))
                 .take(count)
                 .collect(),
-            Cell::Boxes(objects) => boxes::values(objects, placement, count)
-                .map_err(|reason| Defect::Size(reason).at(&self.file(index)))?,
+            Cell::Boxes(objects) => boxes::target_values(objects, placement, count)
+                .map_err(|reason| Defect::Size(reason).into_error(&self.file(index)))?,
             Cell::Regions(regions) => {
-                let drawn = regions.draw(placement.source, kind);
-                placement.mask(&drawn.map_err(|reason| Defect::Size(reason).at(&self.file(index)))?)
+                let mask = regions.draw(placement.source, kind);
+                placement.transform_mask(
+                    &mask.map_err(|reason| Defect::Size(reason).into_error(&self.file(index)))?,
+                )
             }
             Cell::File(name) => {
                 let path = self.samples.folder.join(name);
                 let bytes = decode::read(&path);
                 if *kind == FieldKind::Image {
-                    let see = |bytes: &[u8]| {
-                        self.view
-                            .beside(&self.view.decode(bytes, Purpose::Original)?, placement)
+                    let render = |bytes: &[u8]| {
+                        self.view.render_paired(
+                            &self.view.decode(bytes, DecodePurpose::Original)?,
+                            placement,
+                        )
                     };
-                    self.normalised(&decoded(&path, bytes, see)?)
+                    self.normalised(&decode_file(&path, bytes, render)?)
                 } else {
                     let (size, task) = (placement.source, &self.task);
-                    let read = |bytes: &[u8]| masks::values(bytes, size, kind, task, &self.masks);
-                    placement.mask(&decoded(&path, bytes, read)?)
+                    let read =
+                        |bytes: &[u8]| masks::decode_values(bytes, size, kind, task, &self.masks);
+                    placement.transform_mask(&decode_file(&path, bytes, read)?)
                 }
             }
         })
     }
 
-    /// The first class among its targets: what balanced sampling goes by.
+    /// The sample's first class target, used for balanced sampling.
     fn class(&self, index: usize) -> Option<u32> {
         let mut targets = self.samples.cells(index)[self.task.inputs.len()..].iter();
         targets.find_map(Cell::class)
     }
 
-    /// Black, with inputs of zeros and without any target.
-    fn left_out(&self) -> Sample<'_> {
-        let all = |kind, value| vec![value; self.task.value_count(kind)];
-        let inputs = self.task.inputs.iter().map(|field| all(&field.kind, 0.0));
+    /// The placeholder for a broken sample: a black image, zero inputs and missing targets.
+    fn skipped_sample(&self) -> Sample<'_> {
+        let filled = |kind, value| vec![value; self.task.value_count(kind)];
+        let inputs = self
+            .task
+            .inputs
+            .iter()
+            .map(|field| filled(&field.kind, 0.0));
         let targets = self
             .task
             .targets
             .iter()
-            .map(|field| all(&field.kind, field.kind.missing_value()));
+            .map(|field| filled(&field.kind, field.kind.missing_value()));
         Sample {
             pixels: vec![0; self.shape().values()].into(),
             label: None,
             fields: inputs.chain(targets).collect(),
-            flaws: Flaws {
+            issues: SampleIssues {
                 is_skipped: true,
-                ..Flaws::default()
+                ..SampleIssues::default()
             },
         }
     }
@@ -228,24 +240,24 @@ impl Dataset for TaskDataset {
     }
 
     fn class_names(&self) -> &[String] {
-        &self.names
+        &self.class_names
     }
 
     fn notes(&self) -> Vec<String> {
         self.samples.notes(&self.task)
     }
 
-    fn get(&self, index: usize, draws: Option<Draws>) -> Result<Sample<'_>, DataError> {
+    fn get(&self, index: usize, rng: Option<SampleRng>) -> Result<Sample<'_>, DataError> {
         if index >= self.len() {
             return Err(DataError::NoSuchSample {
                 index,
                 samples: self.len(),
             });
         }
-        match self.source.scope(|| self.sample(index, draws)) {
+        match self.source.scope(|| self.sample(index, rng)) {
             Err(error @ ImagesError::Broken { .. }) if self.on_broken == OnBroken::Skip => {
                 tracing::warn!(%error, "left out");
-                Ok(self.left_out())
+                Ok(self.skipped_sample())
             }
             sample => Ok(sample?),
         }
@@ -259,10 +271,10 @@ impl Dataset for TaskDataset {
         (index < self.len()).then(|| self.file(index))
     }
 
-    fn each_file(&self, visit: &mut dyn FnMut(&Path)) {
+    fn for_each_file(&self, visit: &mut dyn FnMut(&Path)) {
         let visit = &mut self.source.outside_archives(visit);
         if !self.task.without_image {
-            self.samples.files.each_file(visit);
+            self.samples.files.for_each_file(visit);
         }
         for cell in (0..self.len()).flat_map(|index| self.samples.cells(index)) {
             if let Cell::File(name) = cell {
@@ -271,7 +283,7 @@ impl Dataset for TaskDataset {
         }
     }
 
-    /// Over names and all cells: images and masks are not read for it.
+    /// Hashes the file names and cells, without reading images or masks.
     fn index_hash(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 samples with fields v1");
         self.samples.files.hash(&mut hasher);

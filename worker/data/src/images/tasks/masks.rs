@@ -1,5 +1,5 @@
-//! From the pixels of a mask file to classes, as `[data.masks]` says. Without keys each pixel is
-//! the number of its class, as a grey value or as an index into the file's palette.
+//! Converts the pixels of a mask file to classes according to `[data.masks]`. By default, a pixel's
+//! grey value or palette index is its class index.
 
 mod count;
 mod file;
@@ -18,37 +18,37 @@ use crate::images::error::{Defect, ImagesError, unusable};
 use crate::images::samples::cells::Cell;
 
 pub(in crate::images) use file::MaskFile;
-pub(in crate::images) use guess::Tally;
+pub(in crate::images) use guess::MaskHistogram;
 
-/// Masks that are looked at when a dataset is opened.
-const MASKS_TRIED: usize = 32;
-/// Values or colours that a message lists.
+/// Masks inspected when a dataset is opened.
+const MAX_MASKS_SAMPLED: usize = 32;
+/// Maximum values or colours listed in a message.
 const MAX_LISTED: usize = 8;
 
 /// The foreground of a black and white mask.
 pub(super) const WHITE: u16 = 255;
 
-/// The class or instance of each pixel of an image of this size. Instances are always numbers.
-pub(super) fn values(
+/// Decodes a mask to a class or instance number per pixel. `spec` does not apply to instance masks.
+pub(super) fn decode_values(
     bytes: &[u8],
-    image: (u32, u32),
+    image_size: (u32, u32),
     kind: &FieldKind,
     task: &Task,
     spec: &MasksSpec,
 ) -> Result<Vec<f32>, Defect> {
     let file = MaskFile::decode(bytes).map_err(Defect::Mask)?;
-    let plain = MasksSpec::default();
+    let default_spec = MasksSpec::default();
     let (ignore, classes, spec) = if let FieldKind::Mask { ignore } = kind {
         (*ignore, task.classes, spec)
     } else if let FieldKind::Instances { ignore } = kind {
-        (*ignore, u32::MAX, &plain)
+        (*ignore, u32::MAX, &default_spec)
     } else {
         unreachable!("only masks and instances are read as masks")
     };
-    if file.size != image {
+    if file.size != image_size {
         return Err(Defect::Size(format!(
             "it has {}x{} pixels, its image {}x{}",
-            file.size.0, file.size.1, image.0, image.1
+            file.size.0, file.size.1, image_size.0, image_size.1
         )));
     }
     if let Some(threshold) = spec.threshold {
@@ -59,7 +59,7 @@ pub(super) fn values(
         return Ok(file.pixels().map(|pixel| is_set(pixel).into()).collect());
     }
     if !spec.palette.is_empty() {
-        return by_colour(&file, spec);
+        return map_colours(&file, spec);
     }
     if file.is_lossy && spec.levels.is_empty() && !spec.alpha {
         return Err(unknown_class(
@@ -68,10 +68,10 @@ pub(super) fn values(
             "save masks as PNG, or set data.masks.threshold, data.masks.levels or data.masks.palette",
         ));
     }
-    let numbers = numbers(&file, spec.alpha)?;
+    let numbers = pixel_numbers(&file, spec.alpha)?;
     match spec.levels.is_empty() {
-        true => by_index(&numbers, ignore, classes, task),
-        false => by_level(
+        true => map_indexes(&numbers, ignore, classes, task),
+        false => map_levels(
             &numbers,
             ignore,
             &spec.levels,
@@ -80,8 +80,8 @@ pub(super) fn values(
     }
 }
 
-fn numbers(file: &MaskFile, is_alpha: bool) -> Result<Vec<u16>, Defect> {
-    let number = |pixel| match is_alpha {
+fn pixel_numbers(file: &MaskFile, use_alpha: bool) -> Result<Vec<u16>, Defect> {
+    let number = |pixel| match use_alpha {
         true => Some(file.rgba(pixel)[3].into()),
         false => file.number(pixel),
     };
@@ -92,14 +92,14 @@ fn numbers(file: &MaskFile, is_alpha: bool) -> Result<Vec<u16>, Defect> {
             0,
             format!(
                 "its pixels are colours: {}",
-                listed(colours.into_iter().map(Colour::from))
+                format_list(colours.into_iter().map(Colour::from))
             ),
             "list the colour of each class in data.masks.palette, as `convoy new` does",
         )
     })
 }
 
-fn by_index(
+fn map_indexes(
     numbers: &[u16],
     ignore: Option<u16>,
     classes: u32,
@@ -119,56 +119,58 @@ fn by_index(
     let Some(value) = unknown else {
         return Ok(values);
     };
-    let found: BTreeSet<u16> = numbers.iter().copied().collect();
-    let key = match classes == 2 && found.len() > MAX_LISTED {
+    let distinct: BTreeSet<u16> = numbers.iter().copied().collect();
+    let spec_hint = match classes == 2 && distinct.len() > MAX_LISTED {
         true => "if the masks are black and white with soft edges, set data.masks.threshold = 128",
         false => "if each class has a grey value of its own, list them in data.masks.levels",
     };
     let reason = format!(
         "it has pixels of {value}, and the network has the classes 0 to {}; its values are {}",
         classes - 1,
-        listed(found.iter())
+        format_list(distinct.iter())
     );
-    let ignoring = match task.is_built_in {
+    let ignore_hint = match task.is_built_in {
         true => format!("set model.ignore_index = {value}"),
         false => format!("declare the mask with \"ignore\": {value}"),
     };
-    let more = task.how_to_set_classes(usize::from(value) + 1);
-    let cure = format!("{more}, or, if {value} marks unlabelled pixels, {ignoring}; {key}");
-    Err(unknown_class(value, reason, &cure))
+    let classes_hint = task.how_to_set_classes(usize::from(value) + 1);
+    let hint = format!(
+        "{classes_hint}, or, if {value} marks unlabelled pixels, {ignore_hint}; {spec_hint}"
+    );
+    Err(unknown_class(value, reason, &hint))
 }
 
-/// A level that is listed is a class, even if the network ignores that value.
-fn by_level(
+/// A grey value in `levels` maps to its class, even if it equals `ignore`.
+fn map_levels(
     numbers: &[u16],
     ignore: Option<u16>,
     levels: &[u16],
-    is_nearest: bool,
+    use_nearest: bool,
 ) -> Result<Vec<f32>, Defect> {
     let classes = levels.iter().copied().zip((0..=u16::MAX).map(f32::from));
     let entries = Vec::from_iter(classes.chain(ignore.map(|value| (value, MISSING))));
-    let distance = |one: u16, other| one.abs_diff(other).into();
-    look_up(numbers.iter().copied(), &entries, distance, is_nearest).map_err(|unknown| {
+    let distance = |a: u16, b| a.abs_diff(b).into();
+    map_pixels(numbers.iter().copied(), &entries, distance, use_nearest).map_err(|unknown| {
         unknown_class(
             unknown.last().copied().unwrap_or_default(),
             format!(
                 "it has values that data.masks.levels lacks: {}",
-                listed(unknown.iter())
+                format_list(unknown.iter())
             ),
             "add them there, or set data.masks.nearest = true if they are blurred edges",
         )
     })
 }
 
-fn by_colour(file: &MaskFile, spec: &MasksSpec) -> Result<Vec<f32>, Defect> {
+fn map_colours(file: &MaskFile, spec: &MasksSpec) -> Result<Vec<f32>, Defect> {
     let classes = spec.palette.iter().zip((0..=u16::MAX).map(f32::from));
     let entries = classes.chain(spec.ignore.iter().map(|colour| (colour, MISSING)));
     let entries =
         Vec::from_iter(entries.filter_map(|(colour, class)| Some((colour.rgb()?, class))));
     let colours = file.pixels().map(|pixel| file.rgb(pixel));
-    let is_nearest = spec.nearest || file.is_lossy;
-    look_up(colours, &entries, colour_distance, is_nearest).map_err(|unknown| {
-        let unknown = listed(unknown.into_iter().map(Colour::from));
+    let use_nearest = spec.nearest || file.is_lossy;
+    map_pixels(colours, &entries, colour_distance, use_nearest).map_err(|unknown| {
+        let unknown = format_list(unknown.into_iter().map(Colour::from));
         unknown_class(
             0,
             format!("it has colours that data.masks.palette lacks: {unknown}"),
@@ -178,33 +180,31 @@ fn by_colour(file: &MaskFile, spec: &MasksSpec) -> Result<Vec<f32>, Defect> {
 }
 
 /// The square of the Euclidean distance.
-fn colour_distance(one: [u8; 3], other: [u8; 3]) -> u32 {
-    let parts = one.into_iter().zip(other);
-    parts
-        .map(|(one, other)| u32::from(one.abs_diff(other)).pow(2))
-        .sum()
+fn colour_distance(a: [u8; 3], b: [u8; 3]) -> u32 {
+    let parts = a.into_iter().zip(b);
+    parts.map(|(a, b)| u32::from(a.abs_diff(b)).pow(2)).sum()
 }
 
-/// The class of each pixel, or the pixels that have no entry.
-fn look_up<T: Copy + Ord>(
+/// Maps each pixel to its class. The error holds the pixel values that have no entry.
+fn map_pixels<T: Copy + Ord>(
     pixels: impl Iterator<Item = T>,
     entries: &[(T, f32)],
     distance: impl Fn(T, T) -> u32,
-    is_nearest: bool,
+    use_nearest: bool,
 ) -> Result<Vec<f32>, BTreeSet<T>> {
-    let (mut unknown, mut latest) = (BTreeSet::new(), (None, MISSING));
+    let (mut unknown, mut cached) = (BTreeSet::new(), (None, MISSING));
     let class = |pixel: T| {
-        if latest.0 != Some(pixel) {
+        if cached.0 != Some(pixel) {
             let nearest = entries
                 .iter()
                 .min_by_key(|(entry, _)| distance(*entry, pixel));
-            let found = nearest.filter(|(entry, _)| is_nearest || *entry == pixel);
+            let found = nearest.filter(|(entry, _)| use_nearest || *entry == pixel);
             if found.is_none() {
                 unknown.insert(pixel);
             }
-            latest = (Some(pixel), found.map_or(MISSING, |(_, class)| *class));
+            cached = (Some(pixel), found.map_or(MISSING, |(_, class)| *class));
         }
-        latest.1
+        cached.1
     };
     let values = pixels.map(class).collect();
     if unknown.is_empty() {
@@ -214,46 +214,51 @@ fn look_up<T: Copy + Ord>(
     }
 }
 
-fn unknown_class(value: u16, reason: String, cure: &str) -> Defect {
-    let cure = cure.to_owned();
+fn unknown_class(value: u16, reason: String, hint: &str) -> Defect {
+    let hint = hint.to_owned();
     Defect::UnknownClass {
         value,
         reason,
-        cure,
+        hint,
     }
 }
 
-fn listed(items: impl ExactSizeIterator<Item = impl Display>) -> String {
-    let more = items.len().saturating_sub(MAX_LISTED);
+fn format_list(items: impl ExactSizeIterator<Item = impl Display>) -> String {
+    let omitted = items.len().saturating_sub(MAX_LISTED);
     let shown = Vec::from_iter(items.take(MAX_LISTED).map(|item| item.to_string())).join(", ");
-    match more {
+    match omitted {
         0 => shown,
-        more => format!("{shown} and {more} more"),
+        omitted => format!("{shown} and {omitted} more"),
     }
 }
 
-/// Refuses keys that don't fit the network, and looks at some masks that would be misread in silence.
+/// Rejects mask settings that don't fit the network, and samples masks to catch those that would be
+/// silently misread.
 pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<(), ImagesError> {
-    let named = spec.palette.len().max(spec.levels.len());
-    let named = if spec.threshold.is_some() { 2 } else { named };
+    let spec_classes = spec.palette.len().max(spec.levels.len());
+    let spec_classes = if spec.threshold.is_some() {
+        2
+    } else {
+        spec_classes
+    };
     for (index, Field { name, kind }) in task.fields().enumerate() {
         let FieldKind::Mask { ignore } = kind else {
             continue;
         };
-        if named > task.classes as usize {
+        if spec_classes > task.classes as usize {
             let reason = format!(
-                "[data.masks] has {named} classes, the network {}; {}, or move colours to data.masks.ignore",
+                "[data.masks] has {spec_classes} classes, the network {}; {}, or move colours to data.masks.ignore",
                 task.classes,
-                task.how_to_set_classes(named)
+                task.how_to_set_classes(spec_classes)
             );
             return Err(unusable(&samples.folder, reason));
         }
-        if named > 0 {
+        if spec_classes > 0 {
             continue;
         }
         let count = samples.files.len();
-        let tried = (0..count).step_by(count.div_ceil(MASKS_TRIED));
-        let files = tried.filter_map(|sample| {
+        let sampled = (0..count).step_by(count.div_ceil(MAX_MASKS_SAMPLED));
+        let files = sampled.filter_map(|sample| {
             let Cell::File(name) = &samples.cells(sample)[index] else {
                 return None;
             };
@@ -270,14 +275,14 @@ pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<
             return Err(unusable(&samples.folder, reason));
         }
         if audit::is_active() && !spec.alpha {
-            Tally::new(files).warnings().for_each(audit::note);
+            MaskHistogram::new(files).warnings().for_each(audit::warn);
         }
     }
     Ok(())
 }
 
-fn is_black_and_white(files: impl Iterator<Item = MaskFile>, is_alpha: bool) -> bool {
-    let numbers = files.filter_map(|file| numbers(&file, is_alpha).ok());
+fn is_black_and_white(files: impl Iterator<Item = MaskFile>, use_alpha: bool) -> bool {
+    let numbers = files.filter_map(|file| pixel_numbers(&file, use_alpha).ok());
     let mut foreground = numbers.flatten().filter(|number| *number != 0).peekable();
     foreground.peek().is_some() && foreground.all(|number| number == WHITE)
 }

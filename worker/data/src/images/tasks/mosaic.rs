@@ -1,56 +1,57 @@
-//! A training sample that is put together from four, with their boxes and masks.
+//! Mosaic augmentation: combines four training samples into one, including their boxes and masks.
 
 use convoy_common::spec::OnBroken;
 use convoy_common::task::{BOX_VALUES, FieldKind, MISSING};
 
 use super::TaskDataset;
-use crate::dataset::{Dataset, Flaws, Sample};
-use crate::draws::Draws;
+use crate::dataset::{Dataset, Sample, SampleIssues};
 use crate::images::error::{Defect, ImagesError};
 use crate::images::samples::boxes::PADDING;
-use crate::images::view::{Decoded, Purpose};
+use crate::images::view::{DecodePurpose, DecodedImage};
+use crate::sample_rng::SampleRng;
 
 impl TaskDataset {
-    /// Of sample `index`, whose image is decoded, and three random others. None where the sample
-    /// has to stand alone: one of the four is skipped or lacks its boxes, or they have too many.
+    /// Combines sample `index`, already decoded as `image`, with three random samples. Returns
+    /// `None` if one of the four is skipped or has missing boxes, or if there are too many boxes in
+    /// total.
     pub(super) fn mosaic(
         &self,
         index: usize,
-        image: &Decoded,
-        draws: &mut Draws,
+        image: &DecodedImage,
+        rng: &mut SampleRng,
     ) -> Result<Option<Sample<'_>>, ImagesError> {
-        match self.joined(index, image, draws) {
+        match self.compose_mosaic(index, image, rng) {
             Err(ImagesError::Broken { .. }) if self.on_broken == OnBroken::Skip => Ok(None),
             sample => sample,
         }
     }
 
-    fn joined(
+    fn compose_mosaic(
         &self,
         index: usize,
-        image: &Decoded,
-        draws: &mut Draws,
+        image: &DecodedImage,
+        rng: &mut SampleRng,
     ) -> Result<Option<Sample<'_>>, ImagesError> {
-        let mut other = || draws.below(self.len() as u64) as usize;
-        let indexes = [index, other(), other(), other()];
+        let mut random_index = || rng.below(self.len() as u64) as usize;
+        let indexes = [index, random_index(), random_index(), random_index()];
         let [second, third, fourth] =
-            [1, 2, 3].map(|tile| self.decoded(indexes[tile], Purpose::Training));
+            [1, 2, 3].map(|tile| self.decode_cached(indexes[tile], DecodePurpose::Training));
         let composed = self
             .view
-            .mosaic([image, &*second?, &*third?, &*fourth?], draws);
+            .mosaic([image, &*second?, &*third?, &*fourth?], rng);
         let (pixels, placements) =
-            composed.map_err(|reason| Defect::Image(reason).at(&self.file(index)))?;
+            composed.map_err(|reason| Defect::Image(reason).into_error(&self.file(index)))?;
         let mut fields = Vec::new();
         for (column, field) in self.task.fields().enumerate() {
             let tiles = indexes.iter().zip(&placements).map(|(index, placement)| {
                 let cell = &self.samples.cells(*index)[column];
-                self.values(*index, &field.kind, cell, placement)
+                self.field_values(*index, &field.kind, cell, placement)
             });
             let tiles: Vec<_> = tiles.collect::<Result<_, _>>()?;
             fields.push(match field.kind {
-                FieldKind::Boxes { length, .. } => joined_boxes(&tiles, length),
-                FieldKind::Mask { .. } => tiles.into_iter().reduce(joined_masks),
-                // `Task::check_spec` refuses mosaics for these.
+                FieldKind::Boxes { length, .. } => merge_boxes(&tiles, length),
+                FieldKind::Mask { .. } => tiles.into_iter().reduce(merge_masks),
+                // `Task::check_spec` rejects mosaics for these kinds.
                 FieldKind::Class
                 | FieldKind::Classes
                 | FieldKind::Instances { .. }
@@ -65,12 +66,12 @@ impl TaskDataset {
             pixels,
             label: None,
             fields,
-            flaws: Flaws::default(),
+            issues: SampleIssues::default(),
         }))
     }
 }
 
-fn joined_boxes(tiles: &[Vec<f32>], length: usize) -> Option<Vec<f32>> {
+fn merge_boxes(tiles: &[Vec<f32>], length: usize) -> Option<Vec<f32>> {
     let rows = tiles
         .iter()
         .flat_map(|rows| rows.as_chunks::<BOX_VALUES>().0);
@@ -82,8 +83,8 @@ fn joined_boxes(tiles: &[Vec<f32>], length: usize) -> Option<Vec<f32>> {
     Some(rows.into_flattened())
 }
 
-/// Outside its tile each mask is [`MISSING`], which is below all classes.
-fn joined_masks(mut mask: Vec<f32>, other: Vec<f32>) -> Vec<f32> {
+/// Each mask is [`MISSING`] outside its tile, which is less than any class, so `max` merges them.
+fn merge_masks(mut mask: Vec<f32>, other: Vec<f32>) -> Vec<f32> {
     for (value, other) in mask.iter_mut().zip(other) {
         *value = value.max(other);
     }

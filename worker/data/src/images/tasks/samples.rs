@@ -1,4 +1,5 @@
-//! The checked samples of a split: a cell for each field, with the index of each class.
+//! The validated samples of a split: one cell per field of the task, with labels resolved to class
+//! indexes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -8,47 +9,48 @@ use std::sync::Arc;
 use convoy_common::task::{Field, FieldKind, Task};
 
 use crate::batch::Split;
-use crate::images::error::{ImagesError, listed, unusable};
+use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::listing::Listing;
-use crate::images::located::Located;
+use crate::images::resolved::ResolvedSpec;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::classes;
 use crate::images::samples::values::check_length;
 
 pub(crate) struct Samples {
-    /// In the place of a label each has the index of its row.
+    /// The listing's label holds each image's row index in `cells`.
     pub(super) files: Listing,
-    /// Where the files of cells lie.
+    /// The base folder of the files that cells refer to.
     pub(super) folder: PathBuf,
-    /// Row by row, also of the splits that were taken from the same list.
+    /// One row per sample. Shared by all splits that were taken from the same list.
     cells: Arc<Vec<Cell>>,
-    fields: usize,
+    field_count: usize,
 }
 
 impl Samples {
-    /// Those of a split, and the names of their classes if these are not `known`.
+    /// Reads a split. Also returns the class names, which come from the data unless `known_classes`
+    /// is given.
     pub(super) fn read(
-        located: &Located,
+        resolved: &ResolvedSpec,
         split: Split,
         task: &Task,
-        known: Option<&[String]>,
+        known_classes: Option<&[String]>,
     ) -> Result<(Self, Vec<String>), ImagesError> {
-        let mut list = located.read(split, task)?;
-        let names = classes::assign(&mut list, task, known)?;
+        let mut list = resolved.read(split, task)?;
+        let names = classes::assign(&mut list, task, known_classes)?;
         if names.len() > task.classes as usize {
-            let (found, own) = (names.len(), task.classes);
+            let (data_classes, network_classes) = (names.len(), task.classes);
             let reason = format!(
-                "it has {found} classes ({}), the network {own}; {}",
-                listed(&names),
-                task.how_to_set_classes(found)
+                "it has {data_classes} classes ({}), the network {network_classes}; {}",
+                format_names(&names),
+                task.how_to_set_classes(data_classes)
             );
             return Err(unusable(&list.path, reason));
         }
-        let fields = task.fields().count();
+        let field_count = task.fields().count();
         for (index, (field, cell)) in task.fields().cycle().zip(&list.cells).enumerate() {
             if let (FieldKind::Boxes { length, .. }, Cell::Boxes(boxes)) = (&field.kind, cell) {
                 check_length(boxes.len(), *length, "boxes").map_err(|reason| {
-                    let image = list.files.path(index / fields);
+                    let image = list.files.path(index / field_count);
                     let reason = match task.is_built_in {
                         true => format!(
                             "it has {} boxes, and model.max_boxes is {length}; raise that key",
@@ -64,31 +66,31 @@ impl Samples {
             files: list.files.with_labels(0..),
             folder: list.folder,
             cells: list.cells.into(),
-            fields,
+            field_count,
         };
         Ok((samples, names))
     }
 
     pub(super) fn cells(&self, index: usize) -> &[Cell] {
-        &self.cells[self.files.label(index) as usize * self.fields..][..self.fields]
+        &self.cells[self.files.label(index) as usize * self.field_count..][..self.field_count]
     }
 
     /// See [`Listing::split`].
     pub(super) fn split(&self, shares: Range<f64>) -> (Self, Self) {
-        let (others, taken) = self.files.split(shares);
-        [others, taken]
+        let (rest, selected) = self.files.split(shares);
+        [rest, selected]
             .map(|files| Self {
                 files,
                 folder: self.folder.clone(),
                 cells: Arc::clone(&self.cells),
-                fields: self.fields,
+                field_count: self.field_count,
             })
             .into()
     }
 
     /// False for a task without targets.
     pub(super) fn lacks_all_targets(&self, task: &Task) -> bool {
-        let lacks = |index| {
+        let lacks_targets = |index| {
             let mut targets = self.cells(index)[task.inputs.len()..].iter();
             targets.all(|cell| matches!(cell, Cell::Missing))
         };
@@ -96,15 +98,15 @@ impl Samples {
             .targets
             .iter()
             .all(|field| field.kind != FieldKind::View);
-        has_targets && !task.targets.is_empty() && (0..self.files.len()).all(lacks)
+        has_targets && !task.targets.is_empty() && (0..self.files.len()).all(lacks_targets)
     }
 
-    /// What may be meant so, and may be a mistake.
+    /// Notes for the user about data that is valid but may be a mistake.
     pub(super) fn notes(&self, task: &Task) -> Vec<String> {
-        let all = self.files.len();
-        let count = |field: usize, is_so: fn(&Cell) -> bool| {
-            (0..all)
-                .filter(|index| is_so(&self.cells(*index)[field]))
+        let total = self.files.len();
+        let count = |field: usize, predicate: fn(&Cell) -> bool| {
+            (0..total)
+                .filter(|index| predicate(&self.cells(*index)[field]))
                 .count()
         };
         let mut notes = Vec::new();
@@ -119,7 +121,7 @@ impl Samples {
             .filter(|(_, field)| field.kind != FieldKind::View)
         {
             notes.push((
-                count(field, Cell::has_gaps),
+                count(field, Cell::has_missing_values),
                 format!("lack {name:?} or a part of it: metrics leave that out, and {loss}"),
             ));
             notes.push((
@@ -131,9 +133,9 @@ impl Samples {
             ));
         }
         if task.inputs.is_empty() {
-            let files: BTreeSet<PathBuf> = (0..all).map(|index| self.files.path(index)).collect();
+            let files: BTreeSet<PathBuf> = (0..total).map(|index| self.files.path(index)).collect();
             notes.push((
-                all - files.len(),
+                total - files.len(),
                 "repeat the image of another: all labels of an image belong into one row"
                     .to_owned(),
             ));
@@ -141,7 +143,7 @@ impl Samples {
         notes
             .into_iter()
             .filter(|(count, _)| *count > 0)
-            .map(|(count, what)| format!("{count} of {all} samples {what}"))
+            .map(|(count, problem)| format!("{count} of {total} samples {problem}"))
             .collect()
     }
 }

@@ -9,29 +9,29 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::*;
-use crate::{Dataset, Draws, Sample};
+use crate::{Dataset, Sample, SampleRng};
 
-/// Of files, and of what the network gets.
-const SOURCE: (u32, u32) = (80, 40);
-const IMAGES: [usize; 3] = [3, 20, 40];
+/// Width and height of the image files.
+const SOURCE_SIZE: (u32, u32) = (80, 40);
+const INPUT_SHAPE: [usize; 3] = [3, 20, 40];
 
-struct Data(TempDir);
+struct Fixture(TempDir);
 
 fn is_object(x: u32, y: u32) -> bool {
     (20..50).contains(&x) && (10..26).contains(&y)
 }
 
-impl Data {
-    /// With a white rectangle in each of these images.
+impl Fixture {
+    /// Writes the named images, each with the same white rectangle.
     fn new(images: &[&str]) -> Self {
-        let data = Self(TempDir::new().unwrap());
-        let image = RgbImage::from_fn(SOURCE.0, SOURCE.1, |x, y| {
+        let fixture = Self(TempDir::new().unwrap());
+        let image = RgbImage::from_fn(SOURCE_SIZE.0, SOURCE_SIZE.1, |x, y| {
             Rgb([255 * u8::from(is_object(x, y)); 3])
         });
         images
             .iter()
-            .for_each(|name| image.save(data.path(name)).unwrap());
-        data
+            .for_each(|name| image.save(fixture.path(name)).unwrap());
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -40,13 +40,13 @@ impl Data {
         path
     }
 
-    fn text(self, name: &str, text: &str) -> Self {
+    fn with_text(self, name: &str, text: &str) -> Self {
         fs::write(self.path(name), text).unwrap();
         self
     }
 
-    fn mask(self, name: &str, value: u8) -> Self {
-        let mask = GrayImage::from_fn(SOURCE.0, SOURCE.1, |x, y| {
+    fn with_mask(self, name: &str, value: u8) -> Self {
+        let mask = GrayImage::from_fn(SOURCE_SIZE.0, SOURCE_SIZE.1, |x, y| {
             Luma([value * u8::from(is_object(x, y))])
         });
         mask.save(self.path(name)).unwrap();
@@ -60,7 +60,7 @@ impl Data {
         augment: AugmentSpec,
     ) -> Result<Arc<dyn Dataset>, DataError> {
         let task = Task {
-            images: IMAGES,
+            images: INPUT_SHAPE,
             classes: 2,
             ..serde_json::from_value(task).unwrap()
         };
@@ -77,8 +77,8 @@ impl Data {
         .train)
     }
 
-    /// Of each sample, or why not.
-    fn values(&self, train: &str, target: Value) -> Result<Vec<Vec<f32>>, String> {
+    /// Each sample's values for `target`, or the error message.
+    fn target_values(&self, train: &str, target: Value) -> Result<Vec<Vec<f32>>, String> {
         let read = self
             .open(train, json!({"targets": [target]}), AugmentSpec::default())
             .and_then(|set| {
@@ -90,11 +90,11 @@ impl Data {
     }
 }
 
-fn boxes() -> Value {
+fn boxes_target() -> Value {
     json!({"name": "boxes", "kind": "boxes", "length": 1, "nms_iou": 0.5})
 }
 
-fn mask(ignore: Option<u16>) -> Value {
+fn mask_target(ignore: Option<u16>) -> Value {
     json!({"name": "mask", "kind": "mask", "ignore": ignore})
 }
 
@@ -112,33 +112,36 @@ fn voc_coco_yolo_and_manifests_give_the_same_boxes() {
     );
     let layouts = [
         (
-            Data::new(&["JPEGImages/a.png", "JPEGImages/b.png"])
-                .text("Annotations/a.xml", voc)
-                .text(list, "a\r\n"),
+            Fixture::new(&["JPEGImages/a.png", "JPEGImages/b.png"])
+                .with_text("Annotations/a.xml", voc)
+                .with_text(list, "a\r\n"),
             list,
         ),
-        (Data::new(&["set/a.png"]).text("set/a.xml", voc), "set"),
-        (Data::new(&["val2017/a.png"]).text(file, coco), file),
         (
-            Data::new(&["set/a.png"]).text("set/_annotations.coco.json", coco),
+            Fixture::new(&["set/a.png"]).with_text("set/a.xml", voc),
+            "set",
+        ),
+        (Fixture::new(&["val2017/a.png"]).with_text(file, coco), file),
+        (
+            Fixture::new(&["set/a.png"]).with_text("set/_annotations.coco.json", coco),
             "set",
         ),
         (
-            Data::new(&["images/train/a.png"]).text("labels/train/a.txt", YOLO),
+            Fixture::new(&["images/train/a.png"]).with_text("labels/train/a.txt", YOLO),
             "images/train",
         ),
         (
-            Data::new(&["train/images/a.b.png"]).text("train/labels/a.b.txt", YOLO),
+            Fixture::new(&["train/images/a.b.png"]).with_text("train/labels/a.b.txt", YOLO),
             "train",
         ),
         (
-            Data::new(&["set/a.png"]).text("set/metadata.jsonl", line),
+            Fixture::new(&["set/a.png"]).with_text("set/metadata.jsonl", line),
             "set",
         ),
     ];
-    for (data, train) in layouts {
+    for (fixture, train) in layouts {
         assert_eq!(
-            data.values(train, boxes()).unwrap(),
+            fixture.target_values(train, boxes_target()).unwrap(),
             [[10.0, 5.0, 25.0, 13.0, 0.0, 0.0]],
             "{train}"
         );
@@ -146,11 +149,11 @@ fn voc_coco_yolo_and_manifests_give_the_same_boxes() {
 }
 
 #[test]
-fn masks_boxes_and_second_images_follow_every_move_of_their_image() {
-    let data = Data::new(&["set/images/a.png", "set/clean/a.png"])
-        .mask("set/masks/a.png", 1)
-        .text("set/labels/a.txt", YOLO);
-    let task = json!({"targets": [mask(Some(255)), boxes(), {"name": "clean", "kind": "image"}]});
+fn masks_boxes_and_target_images_are_augmented_with_their_image() {
+    let fixture = Fixture::new(&["set/images/a.png", "set/clean/a.png"])
+        .with_mask("set/masks/a.png", 1)
+        .with_text("set/labels/a.txt", YOLO);
+    let task = json!({"targets": [mask_target(Some(255)), boxes_target(), {"name": "clean", "kind": "image"}]});
     let augment = AugmentSpec {
         random_resized_crop: Some([0.6, 1.0]),
         flip: true,
@@ -159,14 +162,14 @@ fn masks_boxes_and_second_images_follow_every_move_of_their_image() {
         crop_padding: 2,
         ..AugmentSpec::default()
     };
-    let set = data.open("set", task, augment).unwrap();
+    let set = fixture.open("set", task, augment).unwrap();
     let mut seen = std::collections::BTreeSet::new();
     for position in 0..50 {
         let Sample { pixels, fields, .. } = set
-            .get(0, Some(Draws::of(1, 1, StepIndex(0), position)))
+            .get(0, Some(SampleRng::new(1, 1, StepIndex(0), position)))
             .unwrap();
-        let mut around = [f32::MAX, f32::MAX, 0.0, 0.0];
-        for (place, (pixel, class)) in pixels.to_bytes().iter().zip(&fields[0]).enumerate() {
+        let mut bounds = [f32::MAX, f32::MAX, 0.0, 0.0];
+        for (offset, (pixel, class)) in pixels.to_bytes().iter().zip(&fields[0]).enumerate() {
             assert!(
                 if *class == 1.0 {
                     *pixel > 50
@@ -175,35 +178,38 @@ fn masks_boxes_and_second_images_follow_every_move_of_their_image() {
                 },
                 "{position}: {pixel} is {class}"
             );
-            assert_eq!((255.0 * fields[2][place]).round(), f32::from(*pixel));
-            let (x, y) = ((place % IMAGES[2]) as f32, (place / IMAGES[2]) as f32);
+            assert_eq!((255.0 * fields[2][offset]).round(), f32::from(*pixel));
+            let (x, y) = (
+                (offset % INPUT_SHAPE[2]) as f32,
+                (offset / INPUT_SHAPE[2]) as f32,
+            );
             if *class == 1.0 {
-                around = [
-                    around[0].min(x),
-                    around[1].min(y),
-                    around[2].max(x + 1.0),
-                    around[3].max(y + 1.0),
+                bounds = [
+                    bounds[0].min(x),
+                    bounds[1].min(y),
+                    bounds[2].max(x + 1.0),
+                    bounds[3].max(y + 1.0),
                 ];
             }
         }
         assert!(
-            around
+            bounds
                 .iter()
                 .zip(&fields[1])
-                .all(|(one, other)| (one - other).abs() <= 1.6),
-            "{around:?}, {:?}",
+                .all(|(from_mask, from_box)| (from_mask - from_box).abs() <= 1.6),
+            "{bounds:?}, {:?}",
             fields[1]
         );
-        seen.insert(around.map(f32::to_bits));
+        seen.insert(bounds.map(f32::to_bits));
     }
     assert!(seen.len() > 30);
 }
 
 #[test]
-fn what_is_missing_is_not_taken_for_nothing() {
+fn missing_targets_are_distinct_from_empty_ones() {
     let table = "File Name;Labels;label;text;age\na.png;\"['cat', 'dog']\";1.0;ab;2,5\na.png;[];0.0;b;NA\na.png;;;;\n";
-    let data = Data::new(&["a.png"]).text("metadata.csv", table);
-    let values = |target| data.values("metadata.csv", target).unwrap();
+    let fixture = Fixture::new(&["a.png"]).with_text("metadata.csv", table);
+    let values = |target| fixture.target_values("metadata.csv", target).unwrap();
     assert_eq!(
         values(json!({"name": "labels", "kind": "classes"})),
         [[1.0; 2], [0.0; 2], [MISSING; 2]]
@@ -219,31 +225,32 @@ fn what_is_missing_is_not_taken_for_nothing() {
     let ages = values(json!({"name": "age", "kind": "numbers", "length": 1})).concat();
     assert!(ages[0] == 2.5 && ages[1].is_nan() && ages[2].is_nan());
 
-    let data = data.text("metadata.csv", "file_name,Cat,Dog\na.png,,1\n");
+    let fixture = fixture.with_text("metadata.csv", "file_name,Cat,Dog\na.png,,1\n");
     let task =
         json!({"class_names": ["Cat", "Dog"], "targets": [{"name": "labels", "kind": "classes"}]});
-    let set = data
+    let set = fixture
         .open("metadata.csv", task, AugmentSpec::default())
         .unwrap();
     assert_eq!(set.get(0, None).unwrap().fields, [[MISSING, 1.0]]);
 }
 
 #[test]
-fn pixels_of_masks_are_classes_or_ignored_or_refused() {
-    let middle = |value, ignore| {
-        let data = Data::new(&["set/images/a.png"]).mask("set/masks/a.png", value);
-        data.values("set", mask(ignore))
-            .map(|masks| masks[0][10 * IMAGES[2] + 20])
+fn mask_pixels_become_classes_or_are_ignored_or_rejected() {
+    let centre_class = |value, ignore| {
+        let fixture = Fixture::new(&["set/images/a.png"]).with_mask("set/masks/a.png", value);
+        fixture
+            .target_values("set", mask_target(ignore))
+            .map(|masks| masks[0][10 * INPUT_SHAPE[2] + 20])
     };
-    assert_eq!(middle(11, Some(11)), Ok(MISSING));
-    assert_eq!(middle(255, None), Ok(1.0));
+    assert_eq!(centre_class(11, Some(11)), Ok(MISSING));
+    assert_eq!(centre_class(255, None), Ok(1.0));
     assert!(
-        middle(11, Some(255))
+        centre_class(11, Some(255))
             .unwrap_err()
             .contains("\"ignore\": 11")
     );
     assert!(
-        middle(255, Some(255))
+        centre_class(255, Some(255))
             .unwrap_err()
             .contains("hold only 0 and 255")
     );
@@ -261,7 +268,7 @@ fn mask_with_a_palette_gives_its_indexes() {
         .unwrap()
         .write_image_data(&[0b1000_0100])
         .unwrap();
-    let values = masks::values(
+    let values = masks::decode_values(
         &bytes,
         (3, 1),
         &FieldKind::Mask { ignore: None },
@@ -275,37 +282,37 @@ fn mask_with_a_palette_gives_its_indexes() {
 }
 
 #[test]
-fn wrong_targets_are_refused_with_their_place_and_the_cure() {
+fn invalid_targets_are_rejected_with_location_and_hint() {
     let text = json!({"name": "text", "kind": "text", "length": 2, "alphabet": "ab"});
     let cases = [
         (
             "labels/a.txt",
             "0 20 10 30 16",
-            boxes(),
+            boxes_target(),
             "a.txt\" can't be used: line 1 is \"0 20 10 30 16\"; YOLO's lines",
         ),
         (
             "labels/a.txt",
             &YOLO.repeat(2),
-            boxes(),
+            boxes_target(),
             "2 boxes, and the network takes 1",
         ),
         (
             "labels/a.xml",
             "<annotation><object>",
-            boxes(),
+            boxes_target(),
             "no annotation of Pascal VOC",
         ),
         (
             "masks/a.jpg",
             "JFIF",
-            mask(None),
+            mask_target(None),
             "this is text that begins",
         ),
         (
             "other/a.txt",
             "",
-            mask(None),
+            mask_target(None),
             "takes \"mask\", and the data have nothing but images",
         ),
         (
@@ -322,22 +329,22 @@ fn wrong_targets_are_refused_with_their_place_and_the_cure() {
         ),
     ];
     for (file, content, target, reason) in cases {
-        let said = Data::new(&["set/images/a.png"])
-            .text(&format!("set/{file}"), content)
-            .values("set", target)
+        let error = Fixture::new(&["set/images/a.png"])
+            .with_text(&format!("set/{file}"), content)
+            .target_values("set", target)
             .unwrap_err();
-        assert!(said.contains(reason), "{said}");
+        assert!(error.contains(reason), "{error}");
     }
 }
 
 #[test]
-fn boxes_of_an_image_that_was_scaled_are_scaled_and_those_of_a_turned_one_refused() {
+fn boxes_are_scaled_for_resized_images_and_rejected_for_rotated_ones() {
     let read = |width: u32, height: u32| {
         let coco = json!({"images": [{"id": 1, "file_name": "a.png", "width": width, "height": height}], "categories": [{"id": 1, "name": "cell"}],
             "annotations": [{"image_id": 1, "category_id": 1, "bbox": [40, 20, 60, 32]}]});
-        Data::new(&["a.png"])
-            .text("a.json", &coco.to_string())
-            .values("a.json", boxes())
+        Fixture::new(&["a.png"])
+            .with_text("a.json", &coco.to_string())
+            .target_values("a.json", boxes_target())
     };
     assert_eq!(read(160, 80).unwrap(), [[10.0, 5.0, 25.0, 13.0, 0.0, 0.0]]);
     assert!(
@@ -348,14 +355,14 @@ fn boxes_of_an_image_that_was_scaled_are_scaled_and_those_of_a_turned_one_refuse
 }
 
 #[test]
-fn classes_go_by_their_names_and_never_become_others() {
+fn classes_are_matched_by_name_and_unknown_names_are_rejected() {
     let class = |yaml: &str, names: &[&str]| {
-        let data = Data::new(&["images/train/a.png"])
-            .text("labels/train/a.txt", "1 0.5 0.5 0.1 0.1")
-            .text("data.yaml", yaml);
-        let set = data.open(
+        let fixture = Fixture::new(&["images/train/a.png"])
+            .with_text("labels/train/a.txt", "1 0.5 0.5 0.1 0.1")
+            .with_text("data.yaml", yaml);
+        let set = fixture.open(
             "images/train",
-            json!({"class_names": names, "targets": [boxes()]}),
+            json!({"class_names": names, "targets": [boxes_target()]}),
             AugmentSpec::default(),
         );
         set.map(|set| set.get(0, None).unwrap().fields[0][4]).ok()
@@ -371,15 +378,18 @@ fn classes_go_by_their_names_and_never_become_others() {
 }
 
 #[test]
-fn gaps_in_numbers_keep_their_places_and_are_told_or_refused() {
-    let data =
-        Data::new(&["a.png"]).text("a.tsv", "file_name\tsize\na.png\t1,,3\na.png\t1,5;2,5\n");
+fn missing_numbers_are_nan_in_targets_and_rejected_in_inputs() {
+    let fixture = Fixture::new(&["a.png"])
+        .with_text("a.tsv", "file_name\tsize\na.png\t1,,3\na.png\t1,5;2,5\n");
     let size = json!({"name": "size", "kind": "numbers", "length": 3});
     assert_eq!(
-        format!("{:?}", data.values("a.tsv", size.clone()).unwrap()),
+        format!(
+            "{:?}",
+            fixture.target_values("a.tsv", size.clone()).unwrap()
+        ),
         "[[1.0, NaN, 3.0], [1.5, 2.5, NaN]]"
     );
-    let notes = data
+    let notes = fixture
         .open("a.tsv", json!({"targets": [size]}), AugmentSpec::default())
         .unwrap()
         .notes();
@@ -389,19 +399,20 @@ fn gaps_in_numbers_keep_their_places_and_are_told_or_refused() {
         "{notes:?}"
     );
     assert!(
-        data.open("a.tsv", json!({"inputs": [size]}), AugmentSpec::default())
+        fixture
+            .open("a.tsv", json!({"inputs": [size]}), AugmentSpec::default())
             .is_err()
     );
 }
 
 #[test]
-fn training_split_for_a_model_lacks_the_shares_that_training_left_out() {
+fn labelled_training_images_exclude_held_out_shares() {
     let names = Vec::from_iter((0..30).map(|number| format!("all/{}/{number}.png", number % 2)));
-    let data = Data::new(&Vec::from_iter(names.iter().map(String::as_str)));
+    let fixture = Fixture::new(&Vec::from_iter(names.iter().map(String::as_str)));
     let images = ImagesSpec {
         test_share: Some(0.3),
         validation_share: Some(0.3),
-        ..ImagesSpec::new(data.path("all"), None)
+        ..ImagesSpec::new(fixture.path("all"), None)
     };
     let classes = ["0", "1"].map(str::to_owned);
     let listed = crate::labelled_images(&images, Split::Train, &classes).unwrap();
@@ -416,10 +427,13 @@ fn training_split_for_a_model_lacks_the_shares_that_training_left_out() {
 }
 
 #[test]
-fn table_whose_targets_are_all_empty_is_refused() {
-    let data = Data::new(&["a.png", "b.png"]).text("a.csv", "file_name,size\na.png,\nb.png,\n");
+fn table_with_only_empty_targets_is_rejected() {
+    let fixture =
+        Fixture::new(&["a.png", "b.png"]).with_text("a.csv", "file_name,size\na.png,\nb.png,\n");
     let size = json!({"name": "size", "kind": "numbers", "length": 1});
     let strict = crate::Files::default().strict(true);
-    let error = strict.scope(|| data.values("a.csv", size)).unwrap_err();
+    let error = strict
+        .scope(|| fixture.target_values("a.csv", size))
+        .unwrap_err();
     assert!(error.contains("no sample has a target"), "{error}");
 }

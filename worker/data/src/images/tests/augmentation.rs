@@ -1,4 +1,4 @@
-//! Every augmentation with every format.
+//! Tests every augmentation on every dataset format.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -12,12 +12,12 @@ use crate::batch::Buffers;
 use crate::synthetic::{write_cifar10_dataset, write_idx_dataset};
 use crate::{BatchMaker, BatchRequest, SampleOrdering, Split, Transform, open_for};
 
-fn draws(position: u64) -> Draws {
-    Draws::of(1, 2, StepIndex(3), position)
+fn sample_rng(position: u64) -> SampleRng {
+    SampleRng::new(1, 2, StepIndex(3), position)
 }
 
-/// Every key that works on single images.
-fn all_keys() -> Value {
+/// Every augmentation that applies to a single image.
+fn all_augmentations() -> Value {
     json!({
         "crop_padding": 2, "flip": true, "random_resized_crop": [0.3, 1.0], "vertical_flip": true,
         "color_jitter": [0.4, 0.4, 0.4, 0.1], "grayscale": 0.5, "rotation": 30.0,
@@ -28,21 +28,21 @@ fn all_keys() -> Value {
 
 /// A small dataset in each format: IDX, CIFAR, class folders, an archive, a table, and a task.
 fn formats(root: &Path) -> [(DataSpec, Option<Task>); 6] {
-    let slope = image::RgbImage::from_fn(60, 40, |x, y| {
+    let gradient = image::RgbImage::from_fn(60, 40, |x, y| {
         Rgb([4 * x as u8, 6 * y as u8, (x + y) as u8])
     });
-    let png = encoded(&slope.into(), ImageFormat::Png);
+    let png = encode_image(&gradient.into(), ImageFormat::Png);
     let mask = image::GrayImage::from_fn(60, 40, |x, y| [u8::from(x > y)].into());
-    let mask = encoded(&mask.into(), ImageFormat::Png);
+    let mask = encode_image(&mask.into(), ImageFormat::Png);
     let classes = ["folders/a/0.png", "folders/b/0.png"];
     for name in [classes, ["task/images/0.png", "task/clean/0.png"]].concat() {
         write(root, name, &png);
     }
     write(root, "task/masks/0.png", &mask);
     write(root, "task/labels/0.txt", b"0 0.4 0.5 0.3 0.4");
-    write(root, "a.parquet", &packed::bytes(packed::TABLE));
+    write(root, "a.parquet", &packed::from_hex(packed::TABLE));
     let archive = classes.map(|name| (name, png.clone()));
-    packed::pack(&root.join("a.tar"), &archive);
+    packed::write_tar(&root.join("a.tar"), &archive);
     let task = json!({"inputs": [{"name": "again", "kind": "view"}], "targets": [
         {"name": "mask", "kind": "mask"},
         {"name": "boxes", "kind": "boxes", "length": 1, "nms_iou": 0.5},
@@ -53,9 +53,9 @@ fn formats(root: &Path) -> [(DataSpec, Option<Task>); 6] {
         classes: 2,
         ..serde_json::from_value(task).unwrap()
     };
-    let at = |name| {
+    let spec_at = |name| {
         let mut spec = spec(root.join(name), Some(root.join(name)));
-        images(&mut spec).image_size = Some(24);
+        images_mut(&mut spec).image_size = Some(24);
         spec
     };
     let idx = write_idx_dataset(&root.join("idx"), 4, 4, 28, 2, 1).unwrap();
@@ -63,17 +63,17 @@ fn formats(root: &Path) -> [(DataSpec, Option<Task>); 6] {
     [
         (idx.data_spec(), None),
         (cifar, None),
-        (at("folders"), None),
-        (at("a.tar"), None),
-        (at("a.parquet"), None),
-        (at("task"), Some(task)),
+        (spec_at("folders"), None),
+        (spec_at("a.tar"), None),
+        (spec_at("a.parquet"), None),
+        (spec_at("task"), Some(task)),
     ]
 }
 
 /// For each of 16 steps, the digest of the images and targets of a training batch of one sample.
-fn digests((spec, task): &(DataSpec, Option<Task>), keys: &Value) -> Vec<[u8; 32]> {
+fn digests((spec, task): &(DataSpec, Option<Task>), augment: &Value) -> Vec<[u8; 32]> {
     let spec = DataSpec {
-        augment: serde_json::from_value(keys.clone()).unwrap(),
+        augment: serde_json::from_value(augment.clone()).unwrap(),
         ..spec.clone()
     };
     let train = open_for(&spec, None, task.as_ref()).unwrap().train;
@@ -100,41 +100,41 @@ fn digests((spec, task): &(DataSpec, Option<Task>), keys: &Value) -> Vec<[u8; 32
     (0..16).map(digest).collect()
 }
 
-/// Other bits need a new `NUMERICS_VERSION`: jobs that are resumed would differ.
+/// If these digests change, bump `NUMERICS_VERSION`: resumed jobs would get different results.
 #[test]
-fn batches_keep_the_bits_of_earlier_releases() {
+fn batches_are_bit_identical_to_earlier_releases() {
     let root = TempDir::new().unwrap();
     let formats = formats(root.path());
-    let short = |formats: &[(DataSpec, Option<Task>)], keys: Value| {
+    let short_hashes = |formats: &[(DataSpec, Option<Task>)], augment: Value| {
         let hashes = formats
             .iter()
-            .map(|format| blake3::hash(digests(format, &keys).as_flattened()));
+            .map(|format| blake3::hash(digests(format, &augment).as_flattened()));
         Vec::from_iter(hashes.map(|hash| hash.to_hex()[..8].to_owned())).join(" ")
     };
-    let found = [
-        short(&formats, json!({})),
-        short(&formats, json!({"crop_padding": 2, "flip": true})),
-        short(&formats[2..], all_keys()),
+    let actual = [
+        short_hashes(&formats, json!({})),
+        short_hashes(&formats, json!({"crop_padding": 2, "flip": true})),
+        short_hashes(&formats[2..], all_augmentations()),
     ];
-    let recorded = [
+    let golden = [
         "ed8f57f9 41067cf1 1aac4f98 1aac4f98 a10fcd33 8d1fdbd6",
         "17e33094 fc19e7ed 340324f4 340324f4 9c545731 c213ea5a",
         "1a00775e 1a00775e 244b305a 57b08aa9",
     ];
-    assert_eq!(found, recorded);
+    assert_eq!(actual, golden);
 }
 
 #[test]
-fn every_key_changes_training_images_of_every_format_by_its_draws() {
+fn every_augmentation_varies_images_deterministically_in_every_format() {
     let root = TempDir::new().unwrap();
-    let [idx, cifar, folders, archive, _of_one_colour, task] = formats(root.path());
+    let [idx, cifar, folders, archive, _solid_parquet, task] = formats(root.path());
     for format in [idx, cifar, folders, archive, task] {
         let plain = digests(&format, &json!({}));
         assert!(plain.iter().all(|digest| *digest == plain[0]));
-        for (key, value) in all_keys().as_object().unwrap() {
-            let keys = json!({key: value});
-            let changed = digests(&format, &keys);
-            assert_eq!(changed, digests(&format, &keys));
+        for (key, value) in all_augmentations().as_object().unwrap() {
+            let augment = json!({key: value});
+            let changed = digests(&format, &augment);
+            assert_eq!(changed, digests(&format, &augment));
             let varies = changed.iter().any(|digest| *digest != changed[0]);
             let is_grey_already = key == "grayscale" && format.0.mean.len() == 1;
             assert_eq!(varies, !is_grey_already, "{key}, {:?}", format.0.files);
@@ -143,24 +143,26 @@ fn every_key_changes_training_images_of_every_format_by_its_draws() {
 }
 
 #[test]
-fn flipped_image_has_its_rows_the_other_way_round() {
+fn vertical_flip_reverses_the_rows() {
     let root = TempDir::new().unwrap();
     for (mut spec, task) in formats(root.path()) {
         spec.augment.vertical_flip = true;
         let train = open_for(&spec, None, task.as_ref()).unwrap().train;
         let ImageShape { height, width, .. } = train.shape();
-        let seen = |draws| train.get(0, draws).unwrap().pixels.to_bytes().into_owned();
-        let plain = seen(None);
+        let pixels = |rng| train.get(0, rng).unwrap().pixels.to_bytes().into_owned();
+        let plain = pixels(None);
         let planes = plain.chunks(height * width);
         let rows: Vec<_> = planes.flat_map(|plane| plane.chunks(width).rev()).collect();
-        let seen: BTreeSet<_> = (0..20).map(|at| seen(Some(draws(at)))).collect();
-        assert!(seen == [rows.concat(), plain].into(), "{:?}", spec.files);
+        let pixels: BTreeSet<_> = (0..20)
+            .map(|position| pixels(Some(sample_rng(position))))
+            .collect();
+        assert!(pixels == [rows.concat(), plain].into(), "{:?}", spec.files);
     }
 }
 
 #[test]
 fn raw_images_of_any_shape_are_augmented_with_their_channels_aligned() {
-    let augment: AugmentSpec = serde_json::from_value(all_keys()).unwrap();
+    let augment: AugmentSpec = serde_json::from_value(all_augmentations()).unwrap();
     for (channels, height, width) in [(1, 1, 1), (2, 1, 9), (3, 9, 2), (4, 5, 7)] {
         let shape = ImageShape {
             channels,
@@ -168,10 +170,10 @@ fn raw_images_of_any_shape_are_augmented_with_their_channels_aligned() {
             width,
         };
         let view = View::raw(shape, augment.clone());
-        let plane: Vec<u8> = (0..height * width).map(|at| 7 * at as u8).collect();
+        let plane: Vec<u8> = (0..height * width).map(|offset| 7 * offset as u8).collect();
         for position in 0..50 {
-            let seen = view.of_planes(&plane.repeat(channels), &draws(position));
-            assert_eq!(seen, seen[..plane.len()].repeat(channels));
+            let pixels = view.render_planes(&plane.repeat(channels), &sample_rng(position));
+            assert_eq!(pixels, pixels[..plane.len()].repeat(channels));
         }
     }
 }

@@ -1,9 +1,10 @@
-//! Datasets are written in every layout, recognised, and read back.
+//! Shared fixture for the layout tests, which write a synthetic dataset in some layout, run layout
+//! recognition on it, and compare the samples read back.
 
+mod ambiguous;
 mod cases;
-mod doubts;
+mod edge_cases;
 mod hugging_face;
-mod notation;
 mod parquet_writer;
 mod property;
 mod shards;
@@ -21,8 +22,8 @@ use image::{GrayImage, ImageFormat, RgbImage};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{encoded, write};
-use crate::{Choices, Dataset, Files, Splits};
+use super::{encode_image, write};
+use crate::{Dataset, Files, LayoutChoices, Splits};
 
 const WIDTH: u32 = 24;
 const HEIGHT: u32 = 16;
@@ -39,14 +40,14 @@ enum Target {
 
 /// An image with one or two rectangles of different classes.
 #[derive(Clone, Debug)]
-struct Scene {
+struct Example {
     id: String,
     is_test: bool,
-    /// Class, left, top, width, height; the first is the larger.
+    /// Class, left, top, width and height of each rectangle. The first is the larger.
     objects: Vec<[u32; 5]>,
 }
 
-impl Scene {
+impl Example {
     fn class(&self) -> usize {
         self.objects[0][0] as usize
     }
@@ -66,143 +67,143 @@ impl Scene {
     }
 }
 
-/// Scenes, and the folder that they are written to.
+/// Synthetic examples, and the folder that they are written to.
 #[derive(Clone)]
-struct Set<'a> {
+struct TestDataset<'a> {
     root: &'a Path,
-    scenes: Vec<Scene>,
-    /// Sorted.
-    names: Vec<String>,
-    /// What `{s}` stands for.
-    splits: [&'static str; 2],
+    examples: Vec<Example>,
+    /// In sorted order.
+    class_names: Vec<String>,
+    /// What `{s}` expands to for training and test examples.
+    split_names: [&'static str; 2],
 }
 
-impl<'a> Set<'a> {
+impl<'a> TestDataset<'a> {
     fn new(root: &'a Path, seed: u64, names: &[&str]) -> Self {
         let (mut random, classes) = (SplitMix64::new(seed), names.len() as u32);
-        let mut below = |bound: u32| (random.draw() % u64::from(bound)) as u32;
-        let scene = |index: u32| {
+        let mut random_below = |bound: u32| (random.draw() % u64::from(bound)) as u32;
+        let example = |index: u32| {
             let first = [
                 index % classes,
-                below(4),
-                below(5),
-                6 + below(3),
-                7 + below(4),
+                random_below(4),
+                random_below(5),
+                6 + random_below(3),
+                7 + random_below(4),
             ];
             let second = [
                 (index + 1) % classes,
-                14 + below(3),
-                below(8),
-                2 + below(4),
-                2 + below(5),
+                14 + random_below(3),
+                random_below(8),
+                2 + random_below(4),
+                2 + random_below(5),
             ];
-            Scene {
+            Example {
                 id: format!("im{index:03}"),
                 is_test: index >= 8 * classes,
-                objects: [first, second][..1 + below(2) as usize].to_vec(),
+                objects: [first, second][..1 + random_below(2) as usize].to_vec(),
             }
         };
         Self {
             root,
-            scenes: (0..11 * classes).map(scene).collect(),
-            names: names.iter().map(ToString::to_string).collect(),
-            splits: ["train", "val"],
+            examples: (0..11 * classes).map(example).collect(),
+            class_names: names.iter().map(ToString::to_string).collect(),
+            split_names: ["train", "val"],
         }
     }
 
-    fn only(&self, is_kept: impl Fn(&Scene) -> bool) -> Self {
-        let mut part = self.clone();
-        part.scenes.retain(is_kept);
-        part
+    fn filter(&self, predicate: impl Fn(&Example) -> bool) -> Self {
+        let mut subset = self.clone();
+        subset.examples.retain(predicate);
+        subset
     }
 
     fn train(&self) -> Self {
-        self.only(|scene| !scene.is_test)
+        self.filter(|example| !example.is_test)
     }
 
     fn test(&self) -> Self {
-        self.only(|scene| scene.is_test)
+        self.filter(|example| example.is_test)
     }
 
-    fn put(&self, name: &str, content: impl AsRef<[u8]>) {
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         write(self.root, name, content.as_ref());
     }
 
     /// Replaces `{s}` by the split, `{c}` by the class, `{n}` by its index and `{i}` by the id.
-    fn fill(&self, pattern: &str, scene: &Scene) -> String {
+    fn expand(&self, pattern: &str, example: &Example) -> String {
         pattern
-            .replace("{s}", self.splits[usize::from(scene.is_test)])
-            .replace("{c}", &self.names[scene.class()])
-            .replace("{n}", &scene.class().to_string())
-            .replace("{i}", &scene.id)
+            .replace("{s}", self.split_names[usize::from(example.is_test)])
+            .replace("{c}", &self.class_names[example.class()])
+            .replace("{n}", &example.class().to_string())
+            .replace("{i}", &example.id)
     }
 
-    fn each<C: AsRef<[u8]>>(&self, pattern: &str, content: impl Fn(&Scene) -> C) {
-        for scene in &self.scenes {
-            self.put(&self.fill(pattern, scene), content(scene));
+    fn write_each<C: AsRef<[u8]>>(&self, pattern: &str, content: impl Fn(&Example) -> C) {
+        for example in &self.examples {
+            self.write(&self.expand(pattern, example), content(example));
         }
     }
 
-    /// Noise, as no mask has it.
-    fn images(&self, pattern: &str) {
+    /// Writes images of random noise, so that they cannot be mistaken for masks.
+    fn write_images(&self, pattern: &str) {
         let mut random = SplitMix64::new(1);
         let noise = RgbImage::from_fn(WIDTH, HEIGHT, |_, _| [random.draw() as u8; 3].into());
-        let png = encoded(&noise.into(), ImageFormat::Png);
-        self.each(pattern, |_| &png);
+        let png = encode_image(&noise.into(), ImageFormat::Png);
+        self.write_each(pattern, |_| &png);
     }
 
-    fn masks(&self, pattern: &str) {
-        self.each(pattern, |scene| {
-            encoded(&scene.mask().into(), ImageFormat::Png)
+    fn write_masks(&self, pattern: &str) {
+        self.write_each(pattern, |example| {
+            encode_image(&example.mask().into(), ImageFormat::Png)
         });
     }
 
-    /// A file for each value of the pattern, made of its scenes.
-    fn grouped(&self, pattern: &str, content: impl Fn(&Self) -> String) {
-        for scene in &self.scenes {
-            let name = self.fill(pattern, scene);
+    /// Writes one file per distinct expansion of `pattern`, built from the examples that share it.
+    fn write_grouped(&self, pattern: &str, content: impl Fn(&Self) -> String) {
+        for example in &self.examples {
+            let name = self.expand(pattern, example);
             if !self.root.join(&name).exists() {
-                self.put(
+                self.write(
                     &name,
-                    content(&self.only(|other| self.fill(pattern, other) == name)),
+                    content(&self.filter(|other| self.expand(pattern, other) == name)),
                 );
             }
         }
     }
 
-    /// The rows are patterns too.
-    fn table_with(&self, pattern: &str, header: &str, row: impl Fn(&Scene) -> String) {
-        self.grouped(pattern, |part| {
-            let rows = part
-                .scenes
+    /// Writes a table with a row per example. Rows are expanded like `pattern`.
+    fn write_table_with(&self, pattern: &str, header: &str, row: impl Fn(&Example) -> String) {
+        self.write_grouped(pattern, |subset| {
+            let rows = subset
+                .examples
                 .iter()
-                .map(|scene| part.fill(&row(scene), scene) + "\n");
+                .map(|example| subset.expand(&row(example), example) + "\n");
             let header = [header, "\n"].into_iter().filter(|_| !header.is_empty());
             header.map(str::to_owned).chain(rows).collect()
         });
     }
 
-    fn table(&self, pattern: &str, header: &str, row: &str) {
-        self.table_with(pattern, header, |_| row.to_owned());
+    fn write_table(&self, pattern: &str, header: &str, row: &str) {
+        self.write_table_with(pattern, header, |_| row.to_owned());
     }
 
-    fn name(&self, object: &[u32; 5]) -> &str {
-        &self.names[object[0] as usize]
+    fn class_name(&self, object: &[u32; 5]) -> &str {
+        &self.class_names[object[0] as usize]
     }
 
     /// A line for each object.
-    fn lines(&self, scene: &Scene, line: impl Fn(&str, [u32; 5]) -> String) -> String {
-        let lines = scene
+    fn object_lines(&self, example: &Example, line: impl Fn(&str, [u32; 5]) -> String) -> String {
+        let lines = example
             .objects
             .iter()
-            .map(|object| line(self.name(object), *object));
+            .map(|object| line(self.class_name(object), *object));
         Vec::from_iter(lines).join("\n")
     }
 
     fn task(&self, target: Target) -> Task {
         let (images, classes) = (
             [3, HEIGHT as usize, WIDTH as usize],
-            self.names.len() as u32,
+            self.class_names.len() as u32,
         );
         let (field, classes) = match target {
             Target::Class => return Task::classifier(images, classes),
@@ -228,60 +229,70 @@ impl<'a> Set<'a> {
         }
     }
 
-    /// The values that a scene must be read as.
-    fn expected(&self, scene: &Scene, target: Target) -> Vec<f32> {
-        let has = |class| scene.objects.iter().any(|object| object[0] == class);
-        let row = |index: usize| match scene.objects.get(index) {
+    /// The target values that reading `example` must produce.
+    fn expected(&self, example: &Example, target: Target) -> Vec<f32> {
+        let has_class = |class| example.objects.iter().any(|object| object[0] == class);
+        let row = |index: usize| match example.objects.get(index) {
             Some([class, x, y, width, height]) => {
                 [*x, *y, x + width, y + height, *class, 0].map(|value| value as f32)
             }
             None => [0.0, 0.0, 0.0, 0.0, MISSING, 0.0],
         };
         match target {
-            Target::Class => vec![scene.class() as f32],
-            Target::Tags => (0..self.names.len() as u32)
-                .map(|class| f32::from(has(class)))
+            Target::Class => vec![example.class() as f32],
+            Target::Tags => (0..self.class_names.len() as u32)
+                .map(|class| f32::from(has_class(class)))
                 .collect(),
             Target::Boxes => [row(0), row(1)].concat(),
-            Target::Mask => scene.mask().iter().map(|value| f32::from(*value)).collect(),
-            Target::Number => vec![scene.number() as f32],
+            Target::Mask => example
+                .mask()
+                .iter()
+                .map(|value| f32::from(*value))
+                .collect(),
+            Target::Number => vec![example.number() as f32],
         }
     }
 
-    /// The splits that `convoy new` would find at `path`, and all its notes.
-    fn read(&self, path: &Path, target: Target, choices: &Choices) -> Result<Read, String> {
-        let found = Files::default().recognise(path, &self.task(target), choices);
-        let found = found.map_err(|error| error.to_string())?;
-        let mut read = self.read_spec(found.images, target)?;
-        read.notes += &found.notes.join("\n");
+    /// Recognises and opens the data at `path` as `convoy new` would, collecting all notes.
+    fn read(
+        &self,
+        path: &Path,
+        target: Target,
+        choices: &LayoutChoices,
+    ) -> Result<ReadResult, String> {
+        let recognised = Files::default().recognise(path, &self.task(target), choices);
+        let recognised = recognised.map_err(|error| error.to_string())?;
+        let mut read = self.read_spec(recognised.images, target)?;
+        read.notes += &recognised.notes.join("\n");
         Ok(read)
     }
 
-    fn read_spec(&self, images: ImagesSpec, target: Target) -> Result<Read, String> {
+    fn read_spec(&self, images: ImagesSpec, target: Target) -> Result<ReadResult, String> {
         let task = Some(self.task(target)).filter(|task| !task.is_classifier);
         let spec = DataSpec::from(ImagesSpec {
             image_size: Some(8),
             test_share: images.test.is_none().then_some(0.4),
             ..images.clone()
         });
-        // As a worker gets it.
+        // Round-trip through JSON, as when a worker receives the spec.
         let spec = serde_json::from_value(serde_json::to_value(spec).unwrap()).unwrap();
         let opened = Files::default().inspect(&spec, None, task.as_ref(), true);
         let (splits, notes) = opened.map_err(|error| error.to_string())?;
-        Ok(Read {
+        Ok(ReadResult {
             images,
             splits,
             notes: notes.join("\n"),
         })
     }
 
-    /// Every scene is there once with its target, and in its own split if the data have splits.
-    fn difference(&self, read: &Read, target: Target, has_splits: bool) -> Option<String> {
-        let mut found = BTreeMap::new();
+    /// Describes the first mismatch, if any. Each example must occur once with its target, and in
+    /// the right split if `has_splits`.
+    fn mismatch(&self, read: &ReadResult, target: Target, has_splits: bool) -> Option<String> {
+        let mut actual = BTreeMap::new();
         for (is_test, split) in [(false, &read.splits.train), (true, &read.splits.test)] {
             for index in 0..split.len() {
-                let (id, values) = sample(&**split, index);
-                if found
+                let (id, values) = read_sample(&**split, index);
+                if actual
                     .insert(id.clone(), (is_test && has_splits, values))
                     .is_some()
                 {
@@ -289,34 +300,37 @@ impl<'a> Set<'a> {
                 }
             }
         }
-        let expected = |scene: &Scene| {
+        let expected = |example: &Example| {
             (
-                scene.id.clone(),
-                (scene.is_test && has_splits, self.expected(scene, target)),
+                example.id.clone(),
+                (
+                    example.is_test && has_splits,
+                    self.expected(example, target),
+                ),
             )
         };
-        let expected = BTreeMap::from_iter(self.scenes.iter().map(expected));
-        let mut ids = expected.keys().chain(found.keys());
-        let wrong = ids.find(|id| expected.get(*id) != found.get(*id));
-        let wrong =
-            wrong.map(|id| format!("{id} is {:?}, not {:?}", found.get(id), expected.get(id)));
+        let expected = BTreeMap::from_iter(self.examples.iter().map(expected));
+        let mut ids = expected.keys().chain(actual.keys());
+        let mismatch = ids.find(|id| expected.get(*id) != actual.get(*id));
+        let mismatch =
+            mismatch.map(|id| format!("{id} is {:?}, not {:?}", actual.get(id), expected.get(id)));
         let names = read.splits.train.class_names();
         let are_named =
-            names.ends_with(&self.names) || names.last().unwrap().parse::<u32>().is_ok();
-        let wrong = wrong.or((!are_named).then(|| format!("the classes are {names:?}")));
+            names.ends_with(&self.class_names) || names.last().unwrap().parse::<u32>().is_ok();
+        let mismatch = mismatch.or((!are_named).then(|| format!("the classes are {names:?}")));
         let has_own_test = read.images.test.is_some();
-        wrong.or((has_own_test != has_splits).then(|| format!("own test split: {has_own_test}")))
+        mismatch.or((has_own_test != has_splits).then(|| format!("own test split: {has_own_test}")))
     }
 }
 
-struct Read {
+struct ReadResult {
     images: ImagesSpec,
     splits: Splits,
     notes: String,
 }
 
-/// Its id, and its values to a hundredth.
-fn sample(split: &dyn Dataset, index: usize) -> (String, Vec<f32>) {
+/// The sample's example id, and its target values rounded to two decimals.
+fn read_sample(split: &dyn Dataset, index: usize) -> (String, Vec<f32>) {
     let (path, mut sample) = (split.path(index).unwrap(), split.get(index, None).unwrap());
     let path = path
         .strip_prefix(std::env::temp_dir())
@@ -324,8 +338,7 @@ fn sample(split: &dyn Dataset, index: usize) -> (String, Vec<f32>) {
         .iter()
         .skip(1);
     let path = PathBuf::from_iter(path).to_string_lossy().to_lowercase();
-    let is_id =
-        |start: &usize| path[start + 2..].starts_with(|symbol: char| symbol.is_ascii_digit());
+    let is_id = |start: &usize| path[start + 2..].starts_with(|ch: char| ch.is_ascii_digit());
     let start = path
         .match_indices("im")
         .map(|(start, _)| start)
@@ -339,10 +352,10 @@ fn sample(split: &dyn Dataset, index: usize) -> (String, Vec<f32>) {
     (path[start..start + 5].to_owned(), rounded.collect())
 }
 
-/// Runs `work` on a new set of three classes.
-fn with_fruit<T>(work: impl FnOnce(&Set<'_>) -> T) -> T {
+/// Runs `test` on a new dataset with three classes.
+fn with_dataset<T>(test: impl FnOnce(&TestDataset<'_>) -> T) -> T {
     let folder = TempDir::new().unwrap();
     let root = folder.path().join("fruit");
     fs::create_dir(&root).unwrap();
-    work(&Set::new(&root, 7, &["apple", "lime", "plum"]))
+    test(&TestDataset::new(&root, 7, &["apple", "lime", "plum"]))
 }

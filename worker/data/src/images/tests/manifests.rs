@@ -1,15 +1,15 @@
-//! Tables that say which image is of which class.
+//! Tests of manifests: tables such as `metadata.csv` that give the class of each image.
 
 use super::*;
 
-/// Three images `a.png` to `c.png`, and a manifest of this name.
-fn folder(name: &str, manifest: &[u8]) -> TempDir {
+/// Writes three images, `a.png` to `sub/c.png`, and a manifest called `name`.
+fn write_dataset(name: &str, manifest: &[u8]) -> TempDir {
     let folder = TempDir::new().unwrap();
     for (file, colour) in [("a.png", RED), ("b.png", BLUE), ("sub/c.png", RED)] {
         write(
             folder.path(),
             file,
-            &encoded(&plain(colour), ImageFormat::Png),
+            &encode_image(&solid_image(colour), ImageFormat::Png),
         );
     }
     write(folder.path(), name, manifest);
@@ -18,16 +18,16 @@ fn folder(name: &str, manifest: &[u8]) -> TempDir {
 
 /// The labels in the order of the manifest, and the names of the classes.
 fn read(name: &str, manifest: &[u8]) -> (Vec<u32>, Vec<String>) {
-    let folder = folder(name, manifest);
-    let both = folder.path().to_path_buf();
-    let splits = open(&spec(both.clone(), Some(both)), None).unwrap();
+    let folder = write_dataset(name, manifest);
+    let root = folder.path().to_path_buf();
+    let splits = open(&spec(root.clone(), Some(root)), None).unwrap();
     let train = splits.train;
     let labels = (0..train.len()).map(|index| train.get(index, None).unwrap().label.unwrap());
     (labels.collect(), train.class_names().to_vec())
 }
 
 #[test]
-fn manifests_of_every_kind_are_read_in_their_order() {
+fn all_manifest_formats_are_read_in_row_order() {
     let names = vec!["blue".to_owned(), "red".to_owned()];
     let expected = (vec![1, 0, 1], names);
     let tables: [(&str, &str); 6] = [
@@ -71,17 +71,17 @@ fn manifests_of_every_kind_are_read_in_their_order() {
 }
 
 #[test]
-fn whole_numbers_are_labels_as_they_stand() {
+fn integer_labels_are_used_as_class_indexes() {
     let table = b"file_name,label\na.png,2\nb.png,0\nsub/c.png,2\n";
     let names = ["0", "1", "2"].map(str::to_owned);
     assert_eq!(read("metadata.csv", table), (vec![2, 0, 2], names.to_vec()));
 }
 
 #[test]
-fn line_that_can_not_be_used_is_told_with_its_number() {
-    let told = |table: &str| {
-        let folder = folder("metadata.csv", table.as_bytes());
-        refused(&spec(folder.path().to_path_buf(), None))
+fn invalid_row_is_reported_with_its_line_number() {
+    let error = |table: &str| {
+        let folder = write_dataset("metadata.csv", table.as_bytes());
+        open_error(&spec(folder.path().to_path_buf(), None))
     };
     let cases = [
         (
@@ -98,29 +98,29 @@ fn line_that_can_not_be_used_is_told_with_its_number() {
         ),
     ];
     for (table, expected) in cases {
-        let told = told(table);
-        assert!(told.contains(expected), "{told}");
+        let error = error(table);
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[test]
-fn whole_numbers_are_indexes_only_from_0_and_as_numbers_are_written() {
+fn integer_labels_are_indexes_only_if_unpadded_and_starting_at_0() {
     let classes = |labels: [&str; 3]| {
         let [a, b, c] = labels;
         let text = format!("file_name,label\na.png,{a}\nb.png,{b}\nsub/c.png,{c}\n");
         read("metadata.csv", text.as_bytes())
     };
-    let named = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let strings = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
     assert_eq!(
         classes(["0", "2", "0"]),
-        (vec![0, 2, 0], named(&["0", "1", "2"]))
+        (vec![0, 2, 0], strings(&["0", "1", "2"]))
     );
     assert_eq!(
         classes(["2019", "2020", "2019"]),
-        (vec![0, 1, 0], named(&["2019", "2020"]))
+        (vec![0, 1, 0], strings(&["2019", "2020"]))
     );
     assert_eq!(
         classes(["00", "01", "00"]),
-        (vec![0, 1, 0], named(&["00", "01"]))
+        (vec![0, 1, 0], strings(&["00", "01"]))
     );
 }

@@ -1,4 +1,5 @@
-//! Masks as people have them, and the keys that read them.
+//! Tests that real-world mask encodings are recognised, and read correctly with the guessed
+//! `[data.masks]` settings.
 
 use convoy_common::spec::{MasksSpec, Stem, TaskName};
 use convoy_common::task::{Field, FieldKind, MISSING};
@@ -12,33 +13,34 @@ const COLOURS: [[u8; 3]; 4] = [[0, 0, 0], [250, 50, 83], [61, 245, 61], [51, 21,
 const WIDTH: u32 = 64;
 const HEIGHT: u32 = 16;
 
-/// Stripes of 16 columns, which begin with the class `shift`.
-fn class(x: u32, shift: u32, classes: u32) -> u8 {
+/// The class at column `x` of a mask with 16-pixel stripes, starting with class `shift`.
+fn stripe_class(x: u32, shift: u32, classes: u32) -> u8 {
     ((x / 16 + shift) % classes) as u8
 }
 
-fn grey(format: ImageFormat, value: impl Fn(u32) -> u8) -> Vec<u8> {
+fn grey_mask(format: ImageFormat, value: impl Fn(u32) -> u8) -> Vec<u8> {
     let image = GrayImage::from_fn(WIDTH, HEIGHT, |x, _| Luma([value(x)]));
-    // GIF's encoder takes only colours.
+    // The GIF encoder does not accept greyscale.
     match format == ImageFormat::Gif {
-        true => encoded(&DynamicImage::from(image).into_rgba8().into(), format),
-        false => encoded(&image.into(), format),
+        true => encode_image(&DynamicImage::from(image).into_rgba8().into(), format),
+        false => encode_image(&image.into(), format),
     }
 }
 
-fn coloured(format: ImageFormat, shift: u32) -> Vec<u8> {
-    let colour = |x, _| COLOURS[usize::from(class(x, shift, 4))].into();
-    encoded(&RgbImage::from_fn(WIDTH, HEIGHT, colour).into(), format)
+fn colour_mask(format: ImageFormat, shift: u32) -> Vec<u8> {
+    let colour = |x, _| COLOURS[usize::from(stripe_class(x, shift, 4))].into();
+    encode_image(&RgbImage::from_fn(WIDTH, HEIGHT, colour).into(), format)
 }
 
 /// The indexes are the same in every file, and the palette is shifted.
-fn own_palette(shift: u32) -> Vec<u8> {
+fn shifted_palette_mask(shift: u32) -> Vec<u8> {
     let (mut bytes, mut palette) = (Vec::new(), COLOURS);
     palette.rotate_left(shift as usize);
     let mut encoder = png::Encoder::new(&mut bytes, WIDTH, HEIGHT);
     encoder.set_color(png::ColorType::Indexed);
     encoder.set_palette(palette.concat());
-    let indexes = Vec::from_iter((0..WIDTH * HEIGHT).map(|at| class(at % WIDTH, 0, 4)));
+    let indexes =
+        Vec::from_iter((0..WIDTH * HEIGHT).map(|offset| stripe_class(offset % WIDTH, 0, 4)));
     encoder
         .write_header()
         .unwrap()
@@ -47,15 +49,15 @@ fn own_palette(shift: u32) -> Vec<u8> {
     bytes
 }
 
-fn in_alpha(shift: u32) -> Vec<u8> {
-    let pixel = |x, _| Rgba([0, 0, 0, 255 * class(x, shift, 2)]);
-    encoded(
+fn alpha_mask(shift: u32) -> Vec<u8> {
+    let pixel = |x, _| Rgba([0, 0, 0, 255 * stripe_class(x, shift, 2)]);
+    encode_image(
         &RgbaImage::from_fn(WIDTH, HEIGHT, pixel).into(),
         ImageFormat::Png,
     )
 }
 
-fn soft(shift: u32) -> Vec<u8> {
+fn soft_edged_mask(shift: u32) -> Vec<u8> {
     let blur = |x: u32| {
         if x % 16 < 8 {
             100 - 12 * (x % 16) as u8
@@ -63,31 +65,31 @@ fn soft(shift: u32) -> Vec<u8> {
             0
         }
     };
-    grey(ImageFormat::Png, |x| {
-        (255 * class(x, shift, 2)).abs_diff(blur(x))
+    grey_mask(ImageFormat::Png, |x| {
+        (255 * stripe_class(x, shift, 2)).abs_diff(blur(x))
     })
 }
 
-fn levels(format: ImageFormat, step: u8, shift: u32) -> Vec<u8> {
-    grey(format, |x| step * class(x, shift, 4))
+fn levels_mask(format: ImageFormat, step: u8, shift: u32) -> Vec<u8> {
+    grey_mask(format, |x| step * stripe_class(x, shift, 4))
 }
 
-struct Case {
+struct Fixture {
     _folder: TempDir,
     task: Task,
     data: DataSpec,
 }
 
-impl Case {
-    /// Two samples, with `convoy new`'s keys.
+impl Fixture {
+    /// Writes two samples and recognises them as `convoy new` would.
     fn new(classes: u32, mask: fn(u32) -> Vec<u8>, label_map: &str) -> Self {
         let folder = TempDir::new().unwrap();
         for shift in 0..2 {
             let (root, bytes) = (folder.path(), mask(shift));
-            let ending = image::guess_format(&bytes).unwrap().extensions_str()[0];
-            let image = grey(ImageFormat::Png, |x| (3 * x) as u8);
+            let extension = image::guess_format(&bytes).unwrap().extensions_str()[0];
+            let image = grey_mask(ImageFormat::Png, |x| (3 * x) as u8);
             write(root, &format!("images/{shift}.png"), &image);
-            write(root, &format!("masks/{shift}.{ending}"), &bytes);
+            write(root, &format!("masks/{shift}.{extension}"), &bytes);
         }
         if !label_map.is_empty() {
             write(folder.path(), "labelmap.txt", label_map.as_bytes());
@@ -99,10 +101,14 @@ impl Case {
             targets: vec![Field { name, kind }],
             ..Task::default()
         };
-        let found = Files::default().recognise(folder.path(), &task, &Choices::default());
-        let mut found = found.unwrap().images;
-        (found.test, found.folders[1]) = (Some(found.train.clone()), found.folders[0].clone());
-        let data = found.into();
+        let recognised =
+            Files::default().recognise(folder.path(), &task, &LayoutChoices::default());
+        let mut recognised = recognised.unwrap().images;
+        (recognised.test, recognised.folders[1]) = (
+            Some(recognised.train.clone()),
+            recognised.folders[0].clone(),
+        );
+        let data = recognised.into();
         Self {
             _folder: folder,
             task,
@@ -111,114 +117,124 @@ impl Case {
     }
 
     /// The first row of each mask.
-    fn rows(&self) -> Result<Vec<Vec<f32>>, String> {
+    fn first_rows(&self) -> Result<Vec<Vec<f32>>, String> {
         let splits = open_for(&self.data, None, Some(&self.task));
-        rows(&*splits.map_err(|error| error.to_string())?.test)
+        first_rows(&*splits.map_err(|error| error.to_string())?.test)
     }
 }
 
-fn rows(dataset: &dyn Dataset) -> Result<Vec<Vec<f32>>, String> {
+fn first_rows(dataset: &dyn Dataset) -> Result<Vec<Vec<f32>>, String> {
     let row = |index| Ok(dataset.get(index, None)?.fields[0][..WIDTH as usize].to_vec());
     let rows: Result<_, DataError> = (0..2).map(row).collect();
     rows.map_err(|error| error.to_string())
 }
 
-fn expected(classes: u32, value: impl Fn(u8) -> f32) -> Result<Vec<Vec<f32>>, String> {
+fn expected_rows(classes: u32, value: impl Fn(u8) -> f32) -> Result<Vec<Vec<f32>>, String> {
     let row = |shift| {
         (0..WIDTH)
-            .map(|x| value(class(x, shift, classes)))
+            .map(|x| value(stripe_class(x, shift, classes)))
             .collect()
     };
     Ok(vec![row(0), row(1)])
 }
 
-/// The classes, the file for each shift, and what a spec without keys is told.
-type Kinds = [(u32, fn(u32) -> Vec<u8>, &'static str); 16];
+/// The number of classes, the mask writer, and the hint expected if `[data.masks]` is empty.
+type Encodings = [(u32, fn(u32) -> Vec<u8>, &'static str); 16];
 
-const KINDS: Kinds = [
-    (4, |shift| levels(ImageFormat::Png, 1, shift), ""),
-    (4, |shift| levels(ImageFormat::Tiff, 1, shift), ""),
-    (4, |shift| levels(ImageFormat::Bmp, 1, shift), ""),
-    (4, |shift| levels(ImageFormat::Gif, 1, shift), ""),
-    (4, |shift| levels(ImageFormat::WebP, 1, shift), ""),
+const ENCODINGS: Encodings = [
+    (4, |shift| levels_mask(ImageFormat::Png, 1, shift), ""),
+    (4, |shift| levels_mask(ImageFormat::Tiff, 1, shift), ""),
+    (4, |shift| levels_mask(ImageFormat::Bmp, 1, shift), ""),
+    (4, |shift| levels_mask(ImageFormat::Gif, 1, shift), ""),
+    (4, |shift| levels_mask(ImageFormat::WebP, 1, shift), ""),
     (4, palette_tiff, ""),
     (
         4,
-        |shift| levels(ImageFormat::Png, 85, shift),
+        |shift| levels_mask(ImageFormat::Png, 85, shift),
         "its values are 0, 85, 170, 255",
     ),
     (
         4,
-        |shift| levels(ImageFormat::Jpeg, 85, shift),
+        |shift| levels_mask(ImageFormat::Jpeg, 85, shift),
         "does not keep values exactly",
     ),
     (
         4,
-        |shift| coloured(ImageFormat::Png, shift),
+        |shift| colour_mask(ImageFormat::Png, shift),
         "colours: \"#000000\", \"#3315ff\"",
     ),
     (
         4,
-        |shift| coloured(ImageFormat::Bmp, shift),
+        |shift| colour_mask(ImageFormat::Bmp, shift),
         "data.masks.palette",
     ),
     (
         4,
-        |shift| coloured(ImageFormat::Jpeg, shift),
+        |shift| colour_mask(ImageFormat::Jpeg, shift),
         "data.masks.palette",
     ),
-    (4, own_palette, "the palettes of the masks disagree"),
-    (2, in_alpha, "data.masks.alpha = true"),
-    (2, soft, "data.masks.threshold = 128"),
+    (
+        4,
+        shifted_palette_mask,
+        "the palettes of the masks disagree",
+    ),
+    (2, alpha_mask, "data.masks.alpha = true"),
+    (2, soft_edged_mask, "data.masks.threshold = 128"),
     (
         2,
-        |shift| grey(ImageFormat::Jpeg, |x| 255 * class(x, shift, 2)),
+        |shift| grey_mask(ImageFormat::Jpeg, |x| 255 * stripe_class(x, shift, 2)),
         "set data.masks.",
     ),
     (
         2,
-        |shift| grey(ImageFormat::Png, |x| 255 * class(x, shift, 2)),
+        |shift| grey_mask(ImageFormat::Png, |x| 255 * stripe_class(x, shift, 2)),
         "data.masks.levels = [0, 255]",
     ),
 ];
 
 fn palette_tiff(shift: u32) -> Vec<u8> {
-    let indexes = Vec::from_iter((0..WIDTH * HEIGHT).map(|at| class(at % WIDTH, shift, 4)));
-    let map = Vec::from_iter((0..768).map(|at| 257 * u16::from(COLOURS[at % 4][at / 256])));
+    let indexes =
+        Vec::from_iter((0..WIDTH * HEIGHT).map(|offset| stripe_class(offset % WIDTH, shift, 4)));
+    let map =
+        Vec::from_iter((0..768).map(|offset| 257 * u16::from(COLOURS[offset % 4][offset / 256])));
     let entries = [(262, &[3][..]), (277, &[1]), (320, &map)];
     synthetic::tiff((WIDTH as u16, HEIGHT as u16), &indexes, &entries)
 }
 
 #[test]
-fn new_finds_the_keys_of_each_kind_of_mask_and_a_spec_without_them_is_given_the_cure() {
-    for (number, (classes, mask, cure)) in KINDS.into_iter().enumerate() {
-        let mut case = Case::new(classes, mask, "");
-        let keys = std::mem::take(&mut *images(&mut case.data).masks);
+fn settings_are_guessed_for_each_encoding_and_omitting_them_gives_a_hint() {
+    for (number, (classes, mask, hint)) in ENCODINGS.into_iter().enumerate() {
+        let mut fixture = Fixture::new(classes, mask, "");
+        let masks_spec = std::mem::take(&mut *images_mut(&mut fixture.data).masks);
         assert_eq!(
-            keys == MasksSpec::default(),
-            cure.is_empty(),
-            "{number}: {keys:?}"
+            masks_spec == MasksSpec::default(),
+            hint.is_empty(),
+            "{number}: {masks_spec:?}"
         );
-        let inspected = Files::default().inspect(&case.data, None, Some(&case.task), true);
+        let inspected = Files::default().inspect(&fixture.data, None, Some(&fixture.task), true);
         let warnings = inspected.map(|(_, warnings)| warnings.concat());
-        let said = warnings.unwrap_or_default() + &case.rows().err().unwrap_or_default();
+        let output = warnings.unwrap_or_default() + &fixture.first_rows().err().unwrap_or_default();
         assert!(
-            said.contains(cure) && said.is_empty() == cure.is_empty(),
-            "{number}: {said}"
+            output.contains(hint) && output.is_empty() == hint.is_empty(),
+            "{number}: {output}"
         );
-        *images(&mut case.data).masks = keys;
-        assert_eq!(case.rows(), expected(classes, f32::from), "{number}");
+        *images_mut(&mut fixture.data).masks = masks_spec;
+        assert_eq!(
+            fixture.first_rows(),
+            expected_rows(classes, f32::from),
+            "{number}"
+        );
     }
 }
 
 #[test]
-fn label_map_orders_the_colours_and_those_that_it_lacks_are_ignored() {
+fn label_map_orders_the_colours_and_unlisted_colours_are_ignored() {
     let map = "background:0,0,0::\nplum:51,21,255::\napple:250,50,83::\n";
-    let mut case = Case::new(3, |shift| coloured(ImageFormat::Png, shift), map);
+    let mut fixture = Fixture::new(3, |shift| colour_mask(ImageFormat::Png, shift), map);
     let classes = |stripe| [0.0, 2.0, MISSING, 1.0][usize::from(stripe)];
-    assert_eq!(case.rows(), expected(4, classes));
-    images(&mut case.data).masks.ignore.clear();
-    let reason = case.rows().unwrap_err();
+    assert_eq!(fixture.first_rows(), expected_rows(4, classes));
+    images_mut(&mut fixture.data).masks.ignore.clear();
+    let reason = fixture.first_rows().unwrap_err();
     assert!(
         reason.contains("data.masks.palette lacks: \"#3df53d\""),
         "{reason}"
@@ -226,73 +242,75 @@ fn label_map_orders_the_colours_and_those_that_it_lacks_are_ignored() {
 }
 
 #[test]
-fn classes_of_each_kind_of_mask_are_counted_without_a_network() {
-    for (number, (classes, mask, _)) in KINDS.into_iter().enumerate() {
-        let mut case = Case::new(classes, mask, "");
-        let (known, choices) = (images(&mut case.data), Choices::default());
-        let found =
-            Files::default().recognise_task(known.root.as_ref().unwrap(), None, None, &choices);
-        let (found, data) = found.unwrap();
+fn classes_are_counted_for_each_encoding_without_a_network() {
+    for (number, (classes, mask, _)) in ENCODINGS.into_iter().enumerate() {
+        let mut fixture = Fixture::new(classes, mask, "");
+        let (reference, choices) = (images_mut(&mut fixture.data), LayoutChoices::default());
+        let recognised =
+            Files::default().recognise_task(reference.root.as_ref().unwrap(), None, None, &choices);
+        let (recognised, stats) = recognised.unwrap();
         assert_eq!(
-            (data.unwrap().classes, &found.images.masks),
-            (classes, &known.masks),
+            (stats.unwrap().classes, &recognised.images.masks),
+            (classes, &reference.masks),
             "{number}"
         );
     }
 }
 
 #[test]
-fn value_that_is_ignored_is_no_class_and_white_is_one_unless_ones_were_seen() {
-    let check = |mask: fn(u32) -> Vec<u8>, named, expected: (u32, Option<u16>, &[u16])| {
-        let (mut case, choices) = (Case::new(4, mask, ""), Choices::default());
-        let root = images(&mut case.data).root.clone().unwrap();
-        let (found, data) = Files::default()
-            .recognise_task(&root, Some(TaskName::Segmentation), named, &choices)
+fn ignored_value_is_not_a_class_and_255_is_ignored_in_masks_of_0_and_1() {
+    let check = |mask: fn(u32) -> Vec<u8>, ignore_index, expected: (u32, Option<u16>, &[u16])| {
+        let (mut fixture, choices) = (Fixture::new(4, mask, ""), LayoutChoices::default());
+        let root = images_mut(&mut fixture.data).root.clone().unwrap();
+        let (recognised, stats) = Files::default()
+            .recognise_task(&root, Some(TaskName::Segmentation), ignore_index, &choices)
             .unwrap();
-        let data = data.unwrap();
+        let stats = stats.unwrap();
         assert_eq!(
             (
-                data.classes,
-                data.ignore_index,
-                &found.images.masks.levels[..]
+                stats.classes,
+                stats.ignore_index,
+                &recognised.images.masks.levels[..]
             ),
             expected
         );
     };
     check(
-        |shift| levels(ImageFormat::Png, 85, shift),
+        |shift| levels_mask(ImageFormat::Png, 85, shift),
         Some(255),
         (3, Some(255), &[0, 85, 170]),
     );
     check(
-        |shift| levels(ImageFormat::Png, 1, shift),
+        |shift| levels_mask(ImageFormat::Png, 1, shift),
         Some(3),
         (3, Some(3), &[]),
     );
     check(
-        |_| grey(ImageFormat::Png, |x| class(x, 0, 2)),
+        |_| grey_mask(ImageFormat::Png, |x| stripe_class(x, 0, 2)),
         None,
         (2, Some(255), &[]),
     );
-    check(|_| grey(ImageFormat::Png, |_| 0), None, (2, None, &[]));
+    check(|_| grey_mask(ImageFormat::Png, |_| 0), None, (2, None, &[]));
 }
 
 #[test]
 fn list_of_classes_may_end_with_the_ignored_value() {
-    let mut case = Case::new(
+    let mut fixture = Fixture::new(
         4,
-        |shift| levels(ImageFormat::Png, 1, shift),
+        |shift| levels_mask(ImageFormat::Png, 1, shift),
         "sky\nroad\ncar\nvoid\n",
     );
-    (case.task.classes, case.task.targets[0].kind) = (3, FieldKind::Mask { ignore: Some(3) });
-    let train = open_for(&case.data, None, Some(&case.task)).unwrap().train;
+    (fixture.task.classes, fixture.task.targets[0].kind) = (3, FieldKind::Mask { ignore: Some(3) });
+    let train = open_for(&fixture.data, None, Some(&fixture.task))
+        .unwrap()
+        .train;
     assert_eq!(train.class_names(), ["sky", "road", "car"]);
 }
 
 #[test]
-fn trained_model_reads_masks_by_the_palette_of_its_training() {
-    let mut case = Case::new(4, |shift| coloured(ImageFormat::Png, shift), "");
-    images(&mut case.data).masks.palette.reverse();
+fn trained_model_reads_masks_with_its_training_palette() {
+    let mut fixture = Fixture::new(4, |shift| colour_mask(ImageFormat::Png, shift), "");
+    images_mut(&mut fixture.data).masks.palette.reverse();
     let shape = ImageShape {
         channels: 3,
         height: 8,
@@ -303,22 +321,26 @@ fn trained_model_reads_masks_by_the_palette_of_its_training() {
         stem: Stem::default(),
         task: None,
         classes: ["0", "1", "2", "3"].map(str::to_owned).to_vec(),
-        images: image_input(&case.data, shape).unwrap(),
+        images: image_input(&fixture.data, shape).unwrap(),
     };
-    let spec = images(&mut case.data);
+    let spec = images_mut(&mut fixture.data);
     *spec.masks = MasksSpec::default();
-    let dataset = TaskDataset::for_model(spec, Split::Test, case.task, &model).unwrap();
-    assert_eq!(rows(&dataset), expected(4, |class| f32::from(3 - class)));
+    let dataset = TaskDataset::for_model(spec, Split::Test, fixture.task, &model).unwrap();
+    assert_eq!(
+        first_rows(&dataset),
+        expected_rows(4, |class| f32::from(3 - class))
+    );
 }
 
 #[test]
-fn masks_with_their_one_object_at_index_0_are_read_by_colour() {
+fn masks_with_different_colours_at_index_0_are_read_by_colour() {
     fn mask(shift: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut encoder = png::Encoder::new(&mut bytes, WIDTH, HEIGHT);
         encoder.set_color(png::ColorType::Indexed);
         encoder.set_palette([COLOURS[1 + shift as usize], COLOURS[0]].concat());
-        let indexes = Vec::from_iter((0..WIDTH * HEIGHT).map(|at| u8::from(at % WIDTH > 7)));
+        let indexes =
+            Vec::from_iter((0..WIDTH * HEIGHT).map(|offset| u8::from(offset % WIDTH > 7)));
         encoder
             .write_header()
             .unwrap()
@@ -326,14 +348,14 @@ fn masks_with_their_one_object_at_index_0_are_read_by_colour() {
             .unwrap();
         bytes
     }
-    let rows = Case::new(3, mask, "").rows().unwrap();
+    let rows = Fixture::new(3, mask, "").first_rows().unwrap();
     assert_eq!([rows[0][0], rows[1][0], rows[0][9]], [1.0, 2.0, 0.0]);
 }
 
 #[test]
-fn trained_model_takes_the_colours_of_a_label_map_by_name() {
+fn trained_model_matches_label_map_colours_by_class_name() {
     let map = "background:0,0,0::\nplum:51,21,255::\nlime:61,245,61::\napple:250,50,83::\n";
-    let mut case = Case::new(4, |shift| coloured(ImageFormat::Png, shift), map);
+    let mut fixture = Fixture::new(4, |shift| colour_mask(ImageFormat::Png, shift), map);
     let shape = ImageShape {
         channels: 3,
         height: 8,
@@ -346,8 +368,13 @@ fn trained_model_takes_the_colours_of_a_label_map_by_name() {
         classes: ["background", "apple", "lime", "plum"]
             .map(str::to_owned)
             .to_vec(),
-        images: image_input(&case.data, shape).unwrap(),
+        images: image_input(&fixture.data, shape).unwrap(),
     };
-    let dataset = TaskDataset::for_model(images(&mut case.data), Split::Test, case.task, &model);
-    assert_eq!(rows(&dataset.unwrap()), expected(4, f32::from));
+    let dataset = TaskDataset::for_model(
+        images_mut(&mut fixture.data),
+        Split::Test,
+        fixture.task,
+        &model,
+    );
+    assert_eq!(first_rows(&dataset.unwrap()), expected_rows(4, f32::from));
 }

@@ -1,4 +1,4 @@
-//! Images in archives and tables.
+//! Tests reading images from tar shards and Parquet files, and packing images into shards.
 
 use std::io::Write as _;
 
@@ -6,7 +6,7 @@ use tar::{Builder, Header};
 
 use super::*;
 
-pub(super) fn pack(path: &Path, files: &[(&str, Vec<u8>)]) {
+pub(super) fn write_tar(path: &Path, files: &[(&str, Vec<u8>)]) {
     let mut archive = Builder::new(fs::File::create(path).unwrap());
     for (name, bytes) in files {
         let mut header = Header::new_gnu();
@@ -17,11 +17,11 @@ pub(super) fn pack(path: &Path, files: &[(&str, Vec<u8>)]) {
 }
 
 fn png(colour: Rgb<u8>) -> Vec<u8> {
-    encoded(&plain(colour), ImageFormat::Png)
+    encode_image(&solid_image(colour), ImageFormat::Png)
 }
 
-/// Two shards with two samples each, labelled by number.
-fn shards(folder: &Path) {
+/// Writes two shards of two samples each, labelled by class index.
+fn write_shards(folder: &Path) {
     for number in 0..2 {
         let label = |class: u32| class.to_string().into_bytes();
         let samples = [
@@ -31,11 +31,11 @@ fn shards(folder: &Path) {
             ("1.json", b"{\"label\": 1}".to_vec()),
             ("1.png", png(BLUE)),
         ];
-        pack(&folder.join(format!("train-000{number}.tar")), &samples);
+        write_tar(&folder.join(format!("train-000{number}.tar")), &samples);
     }
 }
 
-fn opened(train: PathBuf, test: PathBuf) -> Splits {
+fn open_splits(train: PathBuf, test: PathBuf) -> Splits {
     open(&spec(train, Some(test)), None).unwrap()
 }
 
@@ -46,12 +46,12 @@ fn labels(split: &dyn Dataset) -> Vec<Option<u32>> {
 }
 
 #[test]
-fn shards_are_found_by_folder_pattern_and_numbers() {
+fn shards_are_found_by_folder_wildcard_or_range() {
     let folder = tempfile::tempdir().unwrap();
-    shards(folder.path());
+    write_shards(folder.path());
     let path = |name: &str| folder.path().join(name);
     for name in ["", "train-*.tar", "train-{0000..0001}.tar"] {
-        let splits = opened(path(name), path("train-0000.tar"));
+        let splits = open_splits(path(name), path("train-0000.tar"));
         assert_eq!(labels(&*splits.train), [0, 1, 0, 1].map(Some), "{name}");
         assert_eq!(splits.test.len(), 2);
         assert_eq!(splits.train.class_names(), ["0", "1"]);
@@ -63,15 +63,15 @@ fn shards_are_found_by_folder_pattern_and_numbers() {
         );
     }
     fs::write(path("classes.txt"), "\u{feff}red\r\nblue \r\n\r\n").unwrap();
-    let splits = opened(path(""), path("train-0001.tar"));
+    let splits = open_splits(path(""), path("train-0001.tar"));
     assert_eq!(splits.train.class_names(), ["red", "blue"]);
     fs::write(path("classes.txt"), "<!DOCTYPE html>\n<html>\n</html>\n").unwrap();
-    let splits = opened(path(""), path("train-0001.tar"));
+    let splits = open_splits(path(""), path("train-0001.tar"));
     assert_eq!(splits.train.class_names(), ["0", "1"]);
 }
 
 #[test]
-fn packed_folders_of_classes_are_their_labels() {
+fn class_folders_in_an_archive_provide_the_labels() {
     let folder = tempfile::tempdir().unwrap();
     let archive = folder.path().join("photos.tar");
     let files = [
@@ -79,52 +79,52 @@ fn packed_folders_of_classes_are_their_labels() {
         ("photos/blue/deep/b.png", png(BLUE)),
         ("photos/README.txt", b"photos".to_vec()),
     ];
-    pack(&archive, &files);
-    let splits = opened(archive.clone(), archive);
+    write_tar(&archive, &files);
+    let splits = open_splits(archive.clone(), archive);
     assert_eq!(splits.train.class_names(), ["blue", "red"]);
     assert_eq!(labels(&*splits.train), [Some(1), Some(0)]);
 }
 
 #[track_caller]
-fn refused(path: PathBuf, expected: &str) {
+fn assert_rejected(path: PathBuf, expected: &str) {
     let error = open(&spec(path, None), None).err().unwrap().to_string();
     assert!(error.contains(expected), "{error}");
 }
 
 #[test]
-fn archives_that_cannot_be_used_are_told_with_the_cure() {
+fn unusable_archives_are_rejected_with_a_hint() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
-    shards(folder.path());
-    refused(path("train-{0000..0002}.tar"), "there is no");
-    refused(path("valid-*.tar"), "there is no such file or folder");
+    write_shards(folder.path());
+    assert_rejected(path("train-{0000..0002}.tar"), "there is no");
+    assert_rejected(path("valid-*.tar"), "there is no such file or folder");
     fs::write(path("packed.tar"), [0x1f, 0x8b, 8, 0]).unwrap();
-    refused(path("packed.tar"), "gunzip it first");
+    assert_rejected(path("packed.tar"), "gunzip it first");
     fs::write(path("photos.ZIP"), b"PK\x03\x04").unwrap();
-    refused(path("photos.ZIP"), "it is no whole zip archive");
+    assert_rejected(path("photos.ZIP"), "it is no whole zip archive");
     fs::write(path("photos.7z"), b"7z").unwrap();
-    refused(path("photos.7z"), "unpack this archive");
-    let whole = fs::read(path("train-0000.tar")).unwrap();
-    fs::write(path("cut.tar"), &whole[..600]).unwrap();
-    refused(path("cut.tar"), "cut off");
+    assert_rejected(path("photos.7z"), "unpack this archive");
+    let intact = fs::read(path("train-0000.tar")).unwrap();
+    fs::write(path("cut.tar"), &intact[..600]).unwrap();
+    assert_rejected(path("cut.tar"), "cut off");
     fs::write(path("text.tar"), "x".repeat(2_000)).unwrap();
-    refused(path("text.tar"), "it is no tar archive");
-    pack(&path("bare.tar"), &[("a.png", png(RED))]);
-    refused(path("bare.tar"), "beside each other");
+    assert_rejected(path("text.tar"), "it is no tar archive");
+    write_tar(&path("bare.tar"), &[("a.png", png(RED))]);
+    assert_rejected(path("bare.tar"), "beside each other");
     fs::remove_file(path("train-0001.tar")).unwrap();
     fs::rename(path("train-0000.tar"), path("val-0.tar")).unwrap();
     for other in ["packed.tar", "cut.tar", "text.tar"] {
         fs::remove_file(path(other)).unwrap();
     }
     fs::rename(path("bare.tar"), path("train-0.tar")).unwrap();
-    refused(path(""), "\"train*.tar\", \"val*.tar\"");
+    assert_rejected(path(""), "\"train*.tar\", \"val*.tar\"");
 }
 
-/// Both are written by `testdata/tables.py`.
+/// This Parquet file and `MANIFEST` are generated by `testdata/tables.py`.
 pub(super) const TABLE: &str = include_str!("../../../testdata/images.hex");
 pub(super) const MANIFEST: &str = include_str!("../../../testdata/manifest.hex");
 
-pub(super) fn bytes(hexadecimal: &str) -> Vec<u8> {
+pub(super) fn from_hex(hexadecimal: &str) -> Vec<u8> {
     let digits: Vec<u8> = hexadecimal
         .chars()
         .filter_map(|digit| digit.to_digit(16))
@@ -137,56 +137,56 @@ pub(super) fn bytes(hexadecimal: &str) -> Vec<u8> {
 }
 
 #[test]
-fn tables_of_hugging_face_are_unpacked_once() {
+fn hugging_face_parquet_is_unpacked_only_once() {
     let folder = tempfile::tempdir().unwrap();
     let table = folder.path().join("data/train-00000-of-00001.parquet");
     fs::create_dir(table.parent().unwrap()).unwrap();
-    fs::write(&table, bytes(TABLE)).unwrap();
+    fs::write(&table, from_hex(TABLE)).unwrap();
     for _ in 0..2 {
-        let splits = opened(folder.path().to_path_buf(), table.clone());
+        let splits = open_splits(folder.path().to_path_buf(), table.clone());
         assert_eq!(splits.train.class_names(), ["red", "blue"]);
         assert_eq!(labels(&*splits.train), [0, 1, 1].map(Some));
     }
     let unpacked = table.with_file_name("train-00000-of-00001.parquet.tar");
     let before = fs::metadata(&unpacked).unwrap().modified().unwrap();
-    opened(table.clone(), table.clone());
+    open_splits(table.clone(), table.clone());
     assert_eq!(fs::metadata(&unpacked).unwrap().modified().unwrap(), before);
     let mut file = fs::File::create(&table).unwrap();
-    file.write_all(&bytes(TABLE)[..200]).unwrap();
-    refused(table, "can't be used");
+    file.write_all(&from_hex(TABLE)[..200]).unwrap();
+    assert_rejected(table, "can't be used");
 }
 
 #[test]
 fn manifest_may_be_a_parquet_file() {
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("metadata.parquet"), bytes(MANIFEST)).unwrap();
+    fs::write(folder.path().join("metadata.parquet"), from_hex(MANIFEST)).unwrap();
     for (name, colour) in [("a.png", RED), ("b.png", BLUE)] {
         fs::write(folder.path().join(name), png(colour)).unwrap();
     }
-    let here = folder.path().to_path_buf();
-    let splits = opened(here.clone(), here);
+    let root = folder.path().to_path_buf();
+    let splits = open_splits(root.clone(), root);
     assert_eq!(splits.train.class_names(), ["blue", "red"]);
     assert_eq!(labels(&*splits.train), [Some(1), Some(0)]);
 }
 
 #[test]
-fn packed_images_are_the_same_images_and_smaller_where_that_is_wanted() {
+fn packed_shards_can_be_read_back_with_and_without_downscaling() {
     let folder = tempfile::tempdir().unwrap();
     let (photos, out) = (folder.path().join("photos"), folder.path().join("packed"));
-    two_classes(&photos.join("train"));
-    two_classes(&photos.join("val"));
-    let packing = |shard_bytes, longest_side| crate::Packing {
+    write_two_classes(&photos.join("train"));
+    write_two_classes(&photos.join("val"));
+    let options = |shard_bytes, longest_side| crate::PackOptions {
         shard_bytes,
         longest_side,
     };
-    let told = std::cell::Cell::new(0);
-    let pack = |out: &Path, packing| {
-        crate::pack(&recognised(&photos), out, packing, &|| {
-            told.set(told.get() + 1)
+    let progress = std::cell::Cell::new(0);
+    let pack = |out: &Path, options| {
+        crate::pack(&recognised_spec(&photos), out, options, &|| {
+            progress.set(progress.get() + 1)
         })
     };
-    let splits = pack(&out, packing(1, None)).unwrap();
-    assert_eq!(told.get(), 40);
+    let splits = pack(&out, options(1, None)).unwrap();
+    assert_eq!(progress.get(), 40);
     assert_eq!(
         splits
             .iter()
@@ -199,19 +199,19 @@ fn packed_images_are_the_same_images_and_smaller_where_that_is_wanted() {
     assert_eq!(info["splits"]["train"]["num_samples"], 20);
     let first = &info["splits"]["test"]["filenames"][0];
     assert_eq!(first, "test-000000.tar");
-    let packed = open(&recognised(&out).into(), None).unwrap();
+    let packed = open(&recognised_spec(&out).into(), None).unwrap();
     assert_eq!(packed.train.class_names(), ["blue", "red"]);
     for index in 0..20 {
         let sample = packed.train.get(index, None).unwrap();
         let is_red = sample.pixels.to_bytes()[0] > 128;
         assert_eq!(sample.label, Some(u32::from(is_red)));
     }
-    let error = pack(&out, packing(1 << 30, Some(10)))
+    let error = pack(&out, options(1 << 30, Some(10)))
         .unwrap_err()
         .to_string();
     assert!(error.contains("name another folder"), "{error}");
     let out = folder.path().join("smaller");
-    pack(&out, packing(1 << 30, Some(10))).unwrap();
-    let splits = opened(out.join("train-000000.tar"), out.join("test-*.tar"));
+    pack(&out, options(1 << 30, Some(10))).unwrap();
+    let splits = open_splits(out.join("train-000000.tar"), out.join("test-*.tar"));
     assert_eq!(splits.train.len(), 20);
 }

@@ -1,4 +1,5 @@
-//! Levels, bands and transparency, from the file to the network.
+//! Tests that an image's bit depth, bands and transparency reach the network as `[data.pixels]`
+//! specifies.
 
 use convoy_common::spec::{Interpolation, PixelsSpec};
 use image::{GrayImage, ImageBuffer, Luma, RgbImage, Rgba, RgbaImage};
@@ -9,88 +10,92 @@ use crate::synthetic::tiff;
 use crate::{ImageReader, Layout, Pixels, Transform};
 
 const SIZE: (u16, u16) = (8, 8);
+/// TIFF tags and their values: PhotometricInterpretation (262) and SamplesPerPixel (277).
 const GREY: [(u16, &[u16]); 2] = [(262, &[1]), (277, &[1])];
 
 /// A TIFF file with these bytes in each pixel.
-fn flat(pixel: &[u8], entries: &[(u16, &[u16])]) -> Vec<u8> {
+fn solid_tiff(pixel: &[u8], entries: &[(u16, &[u16])]) -> Vec<u8> {
     tiff(SIZE, &pixel.repeat(64), entries)
 }
 
-fn grey(pixel: &[u8], bits: u16, format: u16) -> Vec<u8> {
-    flat(pixel, &[GREY[0], GREY[1], (258, &[bits]), (339, &[format])])
+fn grey_tiff(pixel: &[u8], bits: u16, format: u16) -> Vec<u8> {
+    solid_tiff(pixel, &[GREY[0], GREY[1], (258, &[bits]), (339, &[format])])
 }
 
-fn sixteen(level: u16) -> Vec<u8> {
+fn png16(level: u16) -> Vec<u8> {
     let image = ImageBuffer::from_pixel(8, 8, Luma([level]));
-    encoded(&DynamicImage::ImageLuma16(image), ImageFormat::Png)
+    encode_image(&DynamicImage::ImageLuma16(image), ImageFormat::Png)
 }
 
-fn floats(colour: [f32; 3]) -> Vec<u8> {
-    flat(
+fn float_tiff(colour: [f32; 3]) -> Vec<u8> {
+    solid_tiff(
         &colour.map(f32::to_le_bytes).concat(),
         &[(258, &[32]), (339, &[3])],
     )
 }
 
-fn bands(values: &[u8]) -> Vec<u8> {
+fn multiband_tiff(values: &[u8]) -> Vec<u8> {
     let count = values.len() as u16;
-    flat(
+    solid_tiff(
         values,
         &[(277, &[count]), (338, &vec![0; values.len() - 3])],
     )
 }
 
-/// Its first pixel has this alpha, and its second the opposite.
-fn drawing(level: u8, alpha: u8) -> Vec<u8> {
+/// A PNG whose first column has `alpha`, and whose other columns have its inverse.
+fn alpha_png(level: u8, alpha: u8) -> Vec<u8> {
     let pixel = |x, _| Rgba([level, level, level, if x == 0 { alpha } else { !alpha }]);
-    encoded(&RgbaImage::from_fn(8, 8, pixel).into(), ImageFormat::Png)
+    encode_image(&RgbaImage::from_fn(8, 8, pixel).into(), ImageFormat::Png)
 }
 
-/// A class for each file, with `convoy new`'s keys for a network of so many channels.
-fn guessed(files: &[Vec<u8>], channels: usize) -> (TempDir, DataSpec, String) {
+/// Writes each file as its own class. Returns the spec and notes that `convoy new` would produce
+/// for a network with `channels` channels.
+fn recognise_files(files: &[Vec<u8>], channels: usize) -> (TempDir, DataSpec, String) {
     let folder = TempDir::new().unwrap();
     for (class, bytes) in files.iter().enumerate() {
         write(folder.path(), &format!("c{class}/0.tif"), bytes);
     }
     let task = Task::classifier([channels, 8, 8], 0);
-    let found = Files::default().recognise(folder.path(), &task, &Choices::default());
-    let found = found.unwrap();
+    let recognised = Files::default().recognise(folder.path(), &task, &LayoutChoices::default());
+    let recognised = recognised.unwrap();
     let mut data = spec(folder.path().into(), Some(folder.path().into()));
-    (images(&mut data).pixels, images(&mut data).resize) = (found.images.pixels, Some(8));
+    (images_mut(&mut data).pixels, images_mut(&mut data).resize) =
+        (recognised.images.pixels, Some(8));
     let channels = vec![0.0; channels];
     (data.std, data.mean) = (vec![1.0; channels.len()], channels);
-    (folder, data, found.notes.join("\n"))
+    (folder, data, recognised.notes.join("\n"))
 }
 
 #[track_caller]
-fn assert_close(found: &[f32], expected: &[f32], name: &str) {
-    let is_close = |(found, expected): (&f32, &f32)| (found - expected).abs() < 1e-6;
-    let is_equal = found.len() == expected.len() && found.iter().zip(expected).all(is_close);
-    assert!(is_equal, "{name}: {found:?}, not {expected:?}");
+fn assert_close(actual: &[f32], expected: &[f32], name: &str) {
+    let is_close = |(actual, expected): (&f32, &f32)| (actual - expected).abs() < 1e-6;
+    let is_equal = actual.len() == expected.len() && actual.iter().zip(expected).all(is_close);
+    assert!(is_equal, "{name}: {actual:?}, not {expected:?}");
 }
 
-/// A name, the files, and all channels of the first pixel of each.
+/// A name, the files, and the expected channel values of each file's first pixel.
 type Case = (&'static str, Vec<Vec<u8>>, Vec<f32>);
 
 fn cases() -> [Case; 11] {
-    let of = |white: f32, values: &[f32]| Vec::from_iter(values.iter().map(|one| one / white));
-    let float = |value: f32| grey(&value.to_le_bytes(), 32, 3);
-    let signed = |value: i16| grey(&value.to_le_bytes(), 16, 2);
+    let scaled =
+        |white: f32, values: &[f32]| Vec::from_iter(values.iter().map(|level| level / white));
+    let float = |value: f32| grey_tiff(&value.to_le_bytes(), 32, 3);
+    let signed = |value: i16| grey_tiff(&value.to_le_bytes(), 16, 2);
     let packed = |row: [u8; 3]| tiff(SIZE, &row.repeat(32), &[GREY[0], GREY[1], (258, &[12])]);
     [
         (
             "12 bits in 16",
-            [900, 1000, 1001, 1100].map(sixteen).to_vec(),
-            of(4095.0, &[900.0, 1000.0, 1001.0, 1100.0]),
+            [900, 1000, 1001, 1100].map(png16).to_vec(),
+            scaled(4095.0, &[900.0, 1000.0, 1001.0, 1100.0]),
         ),
         (
             "16 bits",
-            [1000, 1001, 65535].map(sixteen).to_vec(),
-            of(65535.0, &[1000.0, 1001.0, 65535.0]),
+            [1000, 1001, 65535].map(png16).to_vec(),
+            scaled(65535.0, &[1000.0, 1001.0, 65535.0]),
         ),
         (
             "a narrow range",
-            [29_000, 30_500].map(sixteen).to_vec(),
+            [29_000, 30_500].map(png16).to_vec(),
             vec![0.0, 0.75],
         ),
         (
@@ -108,32 +113,36 @@ fn cases() -> [Case; 11] {
         ),
         (
             "colour floats",
-            vec![floats([244.0, 5.0, 6.5]), floats([5.0; 3])],
-            of(255.0, &[244.0, 5.0, 6.5, 5.0, 5.0, 5.0]),
+            vec![float_tiff([244.0, 5.0, 6.5]), float_tiff([5.0; 3])],
+            scaled(255.0, &[244.0, 5.0, 6.5, 5.0, 5.0, 5.0]),
         ),
         (
             "four bands",
-            vec![bands(&[1, 2, 3, 4]), bands(&[1, 2, 3, 9])],
-            of(255.0, &[1.0, 2.0, 3.0, 4.0, 1.0, 2.0, 3.0, 9.0]),
+            vec![multiband_tiff(&[1, 2, 3, 4]), multiband_tiff(&[1, 2, 3, 9])],
+            scaled(255.0, &[1.0, 2.0, 3.0, 4.0, 1.0, 2.0, 3.0, 9.0]),
         ),
-        ("16 bands", vec![bands(&[51; 16]); 2], vec![0.2; 32]),
+        (
+            "16 bands",
+            vec![multiband_tiff(&[51; 16]); 2],
+            vec![0.2; 32],
+        ),
         (
             "black on transparent",
-            vec![drawing(0, 0), drawing(0, 255)],
+            vec![alpha_png(0, 0), alpha_png(0, 255)],
             vec![1.0, 0.0],
         ),
         (
             "white on transparent",
-            vec![drawing(255, 0), drawing(255, 255)],
+            vec![alpha_png(255, 0), alpha_png(255, 255)],
             vec![0.0, 1.0],
         ),
     ]
 }
 
 #[test]
-fn new_finds_the_keys_that_bring_every_level_and_band_to_the_network() {
+fn guessed_settings_preserve_every_level_and_band() {
     for (name, files, expected) in cases() {
-        let (_folder, data, notes) = guessed(&files, expected.len() / files.len());
+        let (_folder, data, notes) = recognise_files(&files, expected.len() / files.len());
         assert!(notes.contains("(data.pixels."), "{name}: {notes}");
         let (splits, warnings) = Files::default().inspect(&data, None, None, true).unwrap();
         assert_eq!(warnings, [""; 0], "{name}");
@@ -148,37 +157,41 @@ fn new_finds_the_keys_that_bring_every_level_and_band_to_the_network() {
             );
             values.into_iter().step_by(64)
         };
-        let found = Vec::from_iter((0..files.len()).flat_map(first_pixel));
-        assert_close(&found, &expected, name);
+        let actual = Vec::from_iter((0..files.len()).flat_map(first_pixel));
+        assert_close(&actual, &expected, name);
     }
 }
 
 #[test]
-fn spec_without_keys_keeps_its_pixels_and_is_warned_of_what_it_loses() {
+fn default_settings_keep_8_bit_rgb_and_warn_about_the_loss() {
     let cases = [
         (
-            sixteen(1000),
+            png16(1000),
             4,
             "16-bit values from 1000 to 1000, and are reduced to 8 bits",
         ),
         (
-            floats([5.0, 6.0, 244.0]),
+            float_tiff([5.0, 6.0, 244.0]),
             255,
             "set data.pixels.value_range = [0.0, 255.0]",
         ),
         (
-            bands(&[7; 6]),
+            multiband_tiff(&[7; 6]),
             7,
             "--channels 6, and set data.pixels.bands = [1, 2, 3, 4, 5, 6]",
         ),
-        (drawing(0, 0), 0, "set data.pixels.background = \"#ffffff\""),
+        (
+            alpha_png(0, 0),
+            0,
+            "set data.pixels.background = \"#ffffff\"",
+        ),
     ];
     for (file, level, warning) in cases {
-        let (_folder, mut data, _) = guessed(&[file.clone(), file], 3);
-        *images(&mut data).pixels = PixelsSpec::default();
+        let (_folder, mut data, _) = recognise_files(&[file.clone(), file], 3);
+        *images_mut(&mut data).pixels = PixelsSpec::default();
         let (splits, warnings) = Files::default().inspect(&data, None, None, true).unwrap();
         assert!(
-            matches!(&warnings[..], [one] if one.contains(warning)),
+            matches!(&warnings[..], [value] if value.contains(warning)),
             "{warnings:?}"
         );
         assert_eq!(
@@ -186,7 +199,7 @@ fn spec_without_keys_keeps_its_pixels_and_is_warned_of_what_it_loses() {
             vec![level; 3 * 64].into()
         );
     }
-    let (_folder, _, notes) = guessed(&vec![bands(&[7; 4]); 2], 3);
+    let (_folder, _, notes) = recognise_files(&vec![multiband_tiff(&[7; 4]); 2], 3);
     assert!(
         notes.contains("export a network with --channels 4"),
         "{notes}"
@@ -194,30 +207,31 @@ fn spec_without_keys_keeps_its_pixels_and_is_warned_of_what_it_loses() {
 }
 
 #[test]
-fn outliers_and_further_pages_are_warned_of() {
-    let mut paged = grey(&[7], 8, 1);
-    let directory = u32::from_le_bytes(paged[4..8].try_into().unwrap()) as usize;
-    let next = directory + 2 + 12 * usize::from(paged[directory]);
-    paged[next] = 8;
-    let levels = [100, 200, 250, 300, 65_535].map(sixteen);
+fn outliers_and_extra_pages_cause_warnings() {
+    let mut multi_page = grey_tiff(&[7], 8, 1);
+    let directory = u32::from_le_bytes(multi_page[4..8].try_into().unwrap()) as usize;
+    let next = directory + 2 + 12 * usize::from(multi_page[directory]);
+    multi_page[next] = 8;
+    let levels = [100, 200, 250, 300, 65_535].map(png16);
     for (files, warning) in [
         (&levels[..], "set it to [200, 300]"),
-        (&[paged.clone(), paged], "several pages"),
+        (&[multi_page.clone(), multi_page], "several pages"),
     ] {
-        let (_folder, data, _) = guessed(files, 3);
+        let (_folder, data, _) = recognise_files(files, 3);
         let warnings = Files::default().inspect(&data, None, None, true).unwrap().1;
         assert!(warnings.concat().contains(warning), "{warnings:?}");
     }
 }
 
 #[test]
-fn tiff_files_of_every_layout_show_the_same_image() {
+fn all_tiff_layouts_decode_to_the_same_image() {
     let colour = |x: u32, y: u32| [(x + 20 * (y % 2)) as u8, y as u8 % 2, 7];
     let expected = RgbImage::from_fn(20, 18, |x, y| colour(x, y).into());
-    let places =
+    let coordinates =
         |width: u32, height: u32| (0..height).flat_map(move |y| (0..width).map(move |x| (x, y)));
     let tile = |n: u32| {
-        places(16, 16).map(move |(x, y)| colour(n % 2 * 16 + x, n / 2 % 2 * 16 + y)[n as usize / 4])
+        coordinates(16, 16)
+            .map(move |(x, y)| colour(n % 2 * 16 + x, n / 2 % 2 * 16 + y)[n as usize / 4])
     };
     let offsets = Vec::from_iter((0..12).map(|n| 8 + 256 * n));
     let tiles: [(u16, &[u16]); 7] = [
@@ -229,27 +243,27 @@ fn tiff_files_of_every_layout_show_the_same_image() {
         (324, &offsets),
         (325, &[256; 12]),
     ];
-    let indexes = Vec::from_iter(places(20, 18).map(|(x, y)| colour(x, y)[0]));
+    let indexes = Vec::from_iter(coordinates(20, 18).map(|(x, y)| colour(x, y)[0]));
     let entry = |n: u32| 257 * u16::from(colour(n % 256 % 20, n % 256 / 20)[n as usize / 256]);
     let map = Vec::from_iter((0..768).map(entry));
-    let turned = Vec::from_iter(places(18, 20).map(|(x, y)| colour(19 - y, x)[0]));
+    let rotated = Vec::from_iter(coordinates(18, 20).map(|(x, y)| colour(19 - y, x)[0]));
     let palette = [(262, &[3][..]), (277, &[1]), (320, &map)];
     let files = [
         tiff((20, 18), &Vec::from_iter((0..12).flat_map(tile)), &tiles),
         tiff((20, 18), &indexes, &palette),
-        tiff((18, 20), &turned, &[&palette[..], &[(274, &[6])]].concat()),
+        tiff((18, 20), &rotated, &[&palette[..], &[(274, &[6])]].concat()),
     ];
     for (number, file) in files.iter().enumerate() {
         assert!(decode(file).unwrap() == expected, "{number}");
     }
     assert_eq!(
-        decode(&grey(&0.2_f32.to_le_bytes(), 32, 3)).unwrap()[(0, 0)].0,
+        decode(&grey_tiff(&0.2_f32.to_le_bytes(), 32, 3)).unwrap()[(0, 0)].0,
         [51; 3]
     );
 }
 
 #[test]
-fn floats_are_scaled_and_moved_as_bytes_are() {
+fn float_images_are_augmented_like_8_bit_images() {
     let colour = |x: u32, y: u32| {
         Rgb([
             (40 + 4 * x) as u8,
@@ -257,7 +271,7 @@ fn floats_are_scaled_and_moved_as_bytes_are() {
             (90 + x * y % 50) as u8,
         ])
     };
-    let file = encoded(&RgbImage::from_fn(40, 30, colour).into(), ImageFormat::Png);
+    let file = encode_image(&RgbImage::from_fn(40, 30, colour).into(), ImageFormat::Png);
     let augment = AugmentSpec {
         random_resized_crop: Some([0.1, 1.0]),
         vertical_flip: true,
@@ -272,54 +286,54 @@ fn floats_are_scaled_and_moved_as_bytes_are() {
     ];
     for (position, (filter, layout)) in (0..20).zip(kinds.into_iter().cycle()) {
         let [bytes, floats] = [vec![], vec![1, 2, 3]].map(|bands| {
-            let keys = PixelsSpec {
+            let pixels_spec = PixelsSpec {
                 bands,
                 ..PixelsSpec::default()
             };
-            let view = View::whole([3, 12, 16], filter, augment.clone(), keys);
-            let draws = || Draws::of(1, 2, StepIndex(3), position);
-            let pixels = view.of_file(&file, Some(draws())).unwrap();
+            let view = View::uncropped([3, 12, 16], filter, augment.clone(), pixels_spec);
+            let rng = || SampleRng::new(1, 2, StepIndex(3), position);
+            let pixels = view.render_file(&file, Some(rng())).unwrap();
             assert_eq!(matches!(pixels, Pixels::Floats(_)), view.has_floats());
             let transform = Transform::training(view.shape(), &[], &[], &augment, 1).unwrap();
             let mut values = vec![0.0; pixels.len()];
-            let transform = transform.in_layout(layout);
-            transform.apply_to(&pixels, StepIndex(3), position, &mut values);
-            // As a task gets it, with a second image.
-            let image = view.decode(&file, view::Purpose::Training).unwrap();
-            let (first, placement) = view.placed(&image, Some(&mut draws())).unwrap();
-            assert_eq!(view.beside(&image, &placement).unwrap(), first);
-            let plain = Transform::evaluation(view.shape(), &[], &[]).unwrap();
-            [values, plain.normalised(&first)].concat()
+            let transform = transform.with_layout(layout);
+            transform.apply_pixels(&pixels, StepIndex(3), position, &mut values);
+            // The path for tasks, where a second image gets the same placement.
+            let image = view.decode(&file, view::DecodePurpose::Training).unwrap();
+            let (first, placement) = view.render_placed(&image, Some(&mut rng())).unwrap();
+            assert_eq!(view.render_paired(&image, &placement).unwrap(), first);
+            let evaluation = Transform::evaluation(view.shape(), &[], &[]).unwrap();
+            [values, evaluation.normalised(&first)].concat()
         });
-        // Bytes are rounded after each of two passes.
+        // The 8-bit path rounds after each of two resampling passes.
         let is_close = |(byte, float): (&f32, &f32)| (byte - float).abs() < 1.5 / 255.0 / 0.224;
         assert!(bytes.iter().zip(&floats).all(is_close), "{position}");
     }
 }
 
 #[test]
-fn jpeg_that_is_cut_before_its_end_mark_is_found_and_still_decoded() {
+fn truncated_jpeg_with_an_end_marker_is_detected_and_still_decoded() {
     let image = RgbImage::from_fn(70, 50, |x, y| {
         Rgb([(x * y) as u8, (7 * x) as u8, (9 * y) as u8])
     });
     let files = [
-        encoded(&image.clone().into(), ImageFormat::Jpeg),
-        encoded(
+        encode_image(&image.clone().into(), ImageFormat::Jpeg),
+        encode_image(
             &DynamicImage::from(image.clone()).grayscale(),
             ImageFormat::Jpeg,
         ),
-        photographs::subsampled(&image, |encoder| encoder.set_restart_interval(5)),
+        jpeg_decoding::subsampled_jpeg(&image, |encoder| encoder.set_restart_interval(5)),
     ];
-    for whole in files {
-        assert!(!jpeg::lacks_blocks(&whole));
-        for lost in [5, 100, whole.len() / 3] {
-            let cut = [&whole[..whole.len() - lost], &[0xff, 0xd9]].concat();
-            let (_folder, data, _) = guessed(&[whole.clone(), cut], 3);
+    for intact in files {
+        assert!(!jpeg::lacks_blocks(&intact));
+        for lost_bytes in [5, 100, intact.len() / 3] {
+            let truncated = [&intact[..intact.len() - lost_bytes], &[0xff, 0xd9]].concat();
+            let (_folder, data, _) = recognise_files(&[intact.clone(), truncated], 3);
             let test = open(&data, None).unwrap().test;
             assert_eq!(
                 [0, 1].map(|index| test.is_truncated(index)),
                 [false, true],
-                "{lost}"
+                "{lost_bytes}"
             );
             assert!(test.get(1, None).is_ok());
         }
@@ -327,19 +341,23 @@ fn jpeg_that_is_cut_before_its_end_mark_is_found_and_still_decoded() {
 }
 
 #[test]
-fn blank_pages_are_read_and_too_many_pixels_are_refused_by_the_header() {
+fn blank_pages_decode_and_oversized_images_are_rejected_from_their_header() {
     let png = |side: u32, rows: usize| {
         let mut bytes = Vec::new();
         let mut encoder = png::Encoder::new(&mut bytes, side, side);
         encoder.set_color(png::ColorType::Indexed);
         encoder.set_depth(png::BitDepth::One);
         encoder.set_palette(vec![255, 255, 255, 0, 0, 0]);
-        let mut writer = encoder.write_header().unwrap();
+        let mut layout_case = encoder.write_header().unwrap();
         match rows {
-            0 => writer.write_chunk(png::chunk::IDAT, &[0x78, 0x9c]).unwrap(),
-            _ => writer.write_image_data(&vec![0; rows * rows / 8]).unwrap(),
+            0 => layout_case
+                .write_chunk(png::chunk::IDAT, &[0x78, 0x9c])
+                .unwrap(),
+            _ => layout_case
+                .write_image_data(&vec![0; rows * rows / 8])
+                .unwrap(),
         }
-        drop(writer);
+        drop(layout_case);
         bytes
     };
     // In Group 4, a row that equals the one above is a single bit; two end-of-line codes follow.
@@ -352,7 +370,7 @@ fn blank_pages_are_read_and_too_many_pixels_are_refused_by_the_header() {
             &[&[0xff; 375][..], &[0, 0x10, 1, 0]].concat(),
             &fax,
         ),
-        encoded(&slide.into(), ImageFormat::WebP),
+        encode_image(&slide.into(), ImageFormat::WebP),
     ];
     for page in pages {
         assert!(page.len() < 8_000, "{}", page.len());
@@ -368,21 +386,26 @@ fn blank_pages_are_read_and_too_many_pixels_are_refused_by_the_header() {
 #[test]
 fn packing_scales_down_only_what_jpeg_can_hold() {
     let opaque = RgbaImage::from_pixel(8, 8, Rgba([9, 9, 9, 255]));
-    let kept = [sixteen(1000), bands(&[7; 4]), drawing(0, 0)];
-    let (folder, mut data, _) = guessed(
-        &[&kept[..], &[encoded(&opaque.into(), ImageFormat::Png)]].concat(),
+    let unscalable = [png16(1000), multiband_tiff(&[7; 4]), alpha_png(0, 0)];
+    let (folder, mut data, _) = recognise_files(
+        &[
+            &unscalable[..],
+            &[encode_image(&opaque.into(), ImageFormat::Png)],
+        ]
+        .concat(),
         3,
     );
-    let packing = Packing {
+    let options = PackOptions {
         shard_bytes: 1 << 20,
         longest_side: Some(4),
     };
-    let into = TempDir::new_in(folder.path().parent().unwrap()).unwrap();
-    let splits = pack(images(&mut data), into.path(), packing, &|| {}).unwrap();
+    let output_dir = TempDir::new_in(folder.path().parent().unwrap()).unwrap();
+    let splits = pack(images_mut(&mut data), output_dir.path(), options, &|| {}).unwrap();
     assert_eq!(splits[0].unscaled, 3);
-    let shard = fs::read(into.path().join("train-000000.tar")).unwrap();
+    let shard = fs::read(output_dir.path().join("train-000000.tar")).unwrap();
     assert!(
-        kept.iter()
+        unscalable
+            .iter()
             .all(|file| shard.windows(file.len()).any(|bytes| bytes == file))
     );
 }
@@ -396,17 +419,17 @@ fn fax_codes_of_group_3_are_decoded() {
         (3, 0, format!("{eol}{row}{eol}{row}")),
         (3, 1, format!("{eol}1{row}{eol}0111")),
     ] {
-        for (order, turn) in [
+        for (order, reorder) in [
             (1, std::convert::identity as fn(u8) -> u8),
             (2, u8::reverse_bits),
         ] {
             let byte = |bits: &[u8]| {
                 (0..)
                     .zip(bits)
-                    .map(|(at, bit)| (bit - b'0') << (7 - at))
+                    .map(|(offset, bit)| (bit - b'0') << (7 - offset))
                     .sum()
             };
-            let code = Vec::from_iter(bits.as_bytes().chunks(8).map(byte).map(turn));
+            let code = Vec::from_iter(bits.as_bytes().chunks(8).map(byte).map(reorder));
             let entries: [(u16, &[u16]); 6] = [
                 (258, &[1]),
                 (259, &[compression]),

@@ -1,4 +1,5 @@
-//! Letterboxing, scale jitter and mosaics, with the masks and boxes that follow.
+//! Tests that masks and boxes stay aligned with the image under letterboxing, scale jitter and
+//! mosaics.
 
 use std::collections::BTreeSet;
 
@@ -12,39 +13,39 @@ use crate::{Sample, TaskDataset, open_for};
 
 const SIDE: usize = 96;
 
-struct Shapes {
+struct ShapesDataset {
     _folder: TempDir,
     data: DataSpec,
     task: Task,
 }
 
-impl Shapes {
+impl ShapesDataset {
     /// Eight images of both orientations, letterboxed to a square.
     fn new(task: TaskName, max_boxes: u32) -> Self {
         let folder = TempDir::new().unwrap();
         write_shapes(folder.path(), task, [8, 4]).unwrap();
-        let choices = Choices::default();
-        let (found, data) = Files::default()
+        let choices = LayoutChoices::default();
+        let (recognised, stats) = Files::default()
             .recognise_task(folder.path(), None, None, &choices)
             .unwrap();
         let model = ModelSpec {
             task,
             input_shape: Some([3, SIDE as u32, SIDE as u32]),
             max_boxes: Some(max_boxes),
-            ..ModelSpec::new(ModelName::Resnet18, data.unwrap().classes)
+            ..ModelSpec::new(ModelName::Resnet18, stats.unwrap().classes)
         };
         Self {
             _folder: folder,
             data: ImagesSpec {
                 letterbox: true,
-                ..found.images
+                ..recognised.images
             }
             .into(),
             task: Task::built_in(&model).unwrap(),
         }
     }
 
-    fn jittered(mut self) -> Self {
+    fn with_jitter(mut self) -> Self {
         self.data.augment = AugmentSpec {
             scale_jitter: Some([0.5, 2.0]),
             mosaic: 0.5,
@@ -54,19 +55,20 @@ impl Shapes {
         self
     }
 
-    /// Of 60 training samples, the class of each pixel by its colour, and the target.
+    /// Draws 60 training samples. For each, returns the pixel classes inferred from colour, and the
+    /// target.
     fn samples(&self) -> Vec<(Vec<f32>, Vec<f32>)> {
         let train = open_for(&self.data, None, Some(&self.task)).unwrap().train;
         let sample = |position| {
-            let draws = Draws::of(1, 1, StepIndex(0), position);
-            let mut sample = train.get(position as usize % 8, Some(draws)).unwrap();
+            let rng = SampleRng::new(1, 1, StepIndex(0), position);
+            let mut sample = train.get(position as usize % 8, Some(rng)).unwrap();
             (classes_by_colour(&sample), sample.fields.remove(0))
         };
         (0..60).map(sample).collect()
     }
 }
 
-/// As in the masks, with [`MISSING`] for black.
+/// Infers each pixel's mask class from its colour. Black padding is [`MISSING`].
 fn classes_by_colour(sample: &Sample<'_>) -> Vec<f32> {
     let bytes = sample.pixels.to_bytes();
     let class = |(red, green): (&u8, &u8)| match i32::from(*red) - i32::from(*green) {
@@ -87,13 +89,13 @@ fn boxes(target: &[f32]) -> impl Iterator<Item = &[f32; BOX_VALUES]> {
 }
 
 #[test]
-fn letterboxed_image_keeps_its_shape_and_predictions_go_back_to_the_file() {
+fn letterbox_keeps_the_aspect_ratio_and_predictions_map_back_to_the_original() {
     for name in [TaskName::Segmentation, TaskName::Detection] {
-        let Shapes {
+        let ShapesDataset {
             _folder,
             data,
             task,
-        } = Shapes::new(name, 2);
+        } = ShapesDataset::new(name, 2);
         let shape = ImageShape {
             channels: 3,
             height: SIDE,
@@ -112,25 +114,29 @@ fn letterboxed_image_keeps_its_shape_and_predictions_go_back_to_the_file() {
         let dataset = TaskDataset::for_model(spec, Split::Train, task, &model).unwrap();
         for (index, size, padding) in [(2, (64, 48), 11 * SIDE + 48), (3, (48, 64), 48 * SIDE + 11)]
         {
-            let (sample, frame) = (dataset.get(index, None).unwrap(), dataset.frame(size));
+            let (sample, inverse_transform) =
+                (dataset.get(index, None).unwrap(), dataset.frame(size));
             let classes = classes_by_colour(&sample);
             assert_eq!(classes[padding], MISSING);
             assert_eq!(
                 classes.iter().filter(|class| **class == MISSING).count(),
                 24 * SIDE
             );
-            let (seen, original) = (
+            let (transformed, original) = (
                 &sample.fields[0],
                 dataset.original_target(index, 0, size).unwrap(),
             );
             if name == TaskName::Segmentation {
-                assert_eq!(frame.mask(seen), original);
+                assert_eq!(inverse_transform.map_mask(transformed), original);
                 continue;
             }
-            assert!(boxes(seen).count() > 0);
-            for (&[seen @ .., _, _], original) in boxes(seen).zip(boxes(&original)) {
-                let mut pairs = frame.edges(seen.map(f64::from)).into_iter().zip(original);
-                assert!(pairs.all(|(one, other)| (one - f64::from(*other)).abs() < 1e-3));
+            assert!(boxes(transformed).count() > 0);
+            for (&[transformed @ .., _, _], original) in boxes(transformed).zip(boxes(&original)) {
+                let mut pairs = inverse_transform
+                    .map_box(transformed.map(f64::from))
+                    .into_iter()
+                    .zip(original);
+                assert!(pairs.all(|(a, b)| (a - f64::from(*b)).abs() < 1e-3));
             }
         }
     }
@@ -139,14 +145,14 @@ fn letterboxed_image_keeps_its_shape_and_predictions_go_back_to_the_file() {
 #[test]
 fn masks_follow_scale_jitter_and_mosaics_of_bytes_and_floats() {
     for bands in [vec![], vec![1, 2, 3]] {
-        let mut shapes = Shapes::new(TaskName::Segmentation, 2).jittered();
-        images(&mut shapes.data).pixels.bands = bands;
+        let mut shapes = ShapesDataset::new(TaskName::Segmentation, 2).with_jitter();
+        images_mut(&mut shapes.data).pixels.bands = bands;
         let mut paddings = BTreeSet::new();
         for (by_colour, mask) in shapes.samples() {
             let pairs = || by_colour.iter().zip(&mask);
-            assert!(pairs().all(|(one, other)| (*one == MISSING) == (*other == MISSING)));
+            assert!(pairs().all(|(a, b)| (*a == MISSING) == (*b == MISSING)));
             // Only corners of rectangles are blurred.
-            assert!(pairs().filter(|(one, other)| one != other).count() < 100);
+            assert!(pairs().filter(|(a, b)| a != b).count() < 100);
             paddings.insert(mask.iter().filter(|class| **class == MISSING).count());
         }
         assert!(paddings.len() > 15 && paddings.contains(&0), "{paddings:?}");
@@ -155,7 +161,9 @@ fn masks_follow_scale_jitter_and_mosaics_of_bytes_and_floats() {
 
 #[test]
 fn boxes_follow_scale_jitter_and_mosaics() {
-    let samples = Shapes::new(TaskName::Detection, 8).jittered().samples();
+    let samples = ShapesDataset::new(TaskName::Detection, 8)
+        .with_jitter()
+        .samples();
     for (by_colour, target) in &samples {
         for &[left, top, right, bottom, class, _] in boxes(target) {
             assert!(left >= 0.0 && top >= 0.0 && right.max(bottom) <= SIDE as f32);
@@ -169,20 +177,23 @@ fn boxes_follow_scale_jitter_and_mosaics() {
 }
 
 #[test]
-fn mosaic_with_more_boxes_than_the_network_takes_is_replaced_by_its_first_image() {
-    let [roomy, tight] = [8, 2].map(|length| {
-        Shapes::new(TaskName::Detection, length)
-            .jittered()
+fn mosaic_with_too_many_boxes_falls_back_to_its_first_image() {
+    let [high_limit, low_limit] = [8, 2].map(|length| {
+        ShapesDataset::new(TaskName::Detection, length)
+            .with_jitter()
             .samples()
     });
-    for (roomy, tight) in roomy.iter().zip(&tight) {
-        assert_eq!(roomy.0 == tight.0, boxes(&roomy.1).count() <= 2);
+    for (high_limit, low_limit) in high_limit.iter().zip(&low_limit) {
+        assert_eq!(
+            high_limit.0 == low_limit.0,
+            boxes(&high_limit.1).count() <= 2
+        );
     }
 }
 
 #[test]
-fn classifier_refuses_the_keys_that_place_whole_images() {
-    let error = open(&Shapes::new(TaskName::Detection, 2).data, None)
+fn classifier_rejects_letterboxing() {
+    let error = open(&ShapesDataset::new(TaskName::Detection, 2).data, None)
         .err()
         .unwrap();
     assert!(matches!(error, DataError::NotForClassifiers), "{error}");

@@ -1,4 +1,5 @@
-//! Which files an address means, against a server that is a bucket too.
+//! Tests resolving dataset addresses to files, against a mock that acts as both a web server and an
+//! S3 bucket.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write as _};
@@ -8,20 +9,20 @@ use std::thread;
 
 use convoy_stores::Environment;
 
-use super::packed::{MANIFEST, TABLE, bytes};
+use super::packed::{MANIFEST, TABLE, from_hex};
 use crate::{ImagesError, RemoteFiles, remote_files_with};
 
 type Files = BTreeMap<&'static str, Vec<u8>>;
 
 /// Serves files below `/bucket/`, and records the target and the range of each request.
-struct Server {
+struct MockServer {
     address: String,
     requests: Arc<Mutex<Vec<(String, String)>>>,
 }
 
 fn listing(files: &Files, prefix: &str) -> String {
     let prefix = prefix.replace("%2F", "/");
-    let listed = files.iter().filter(|(name, _)| name.starts_with(&prefix));
+    let matching = files.iter().filter(|(name, _)| name.starts_with(&prefix));
     let object = |(name, bytes): (_, &Vec<u8>)| {
         format!(
             "<Contents><Key>{name}</Key><Size>{}</Size></Contents>",
@@ -30,11 +31,11 @@ fn listing(files: &Files, prefix: &str) -> String {
     };
     format!(
         "<ListBucketResult>{}</ListBucketResult>",
-        listed.map(object).collect::<String>()
+        matching.map(object).collect::<String>()
     )
 }
 
-fn answer(
+fn handle_request(
     mut stream: TcpStream,
     files: &Files,
     log: &Mutex<Vec<(String, String)>>,
@@ -78,7 +79,7 @@ fn answer(
     stream.write_all(&body)
 }
 
-impl Server {
+impl MockServer {
     fn new() -> Self {
         let names = [
             "folders/cats/1.jpg",
@@ -102,8 +103,8 @@ impl Server {
             ),
             ("listed/outside.csv", b"file,label\n../a.png,x\n".to_vec()),
             ("listed/wrong.csv", b"name\na.png\n".to_vec()),
-            ("listed/list.parquet", bytes(MANIFEST)),
-            ("listed/images.parquet", bytes(TABLE)),
+            ("listed/list.parquet", from_hex(MANIFEST)),
+            ("listed/images.parquet", from_hex(TABLE)),
             ("listed/wrong.parquet", b"no Parquet file".to_vec()),
         ]);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -112,14 +113,14 @@ impl Server {
         let log = Arc::clone(&requests);
         thread::spawn(move || {
             for stream in listener.incoming() {
-                // The client may be gone.
-                let _ = answer(stream.unwrap(), &files, &log);
+                // The client may have disconnected.
+                let _ = handle_request(stream.unwrap(), &files, &log);
             }
         });
         Self { address, requests }
     }
 
-    /// `web:` stands for the bucket's web address.
+    /// Resolves `address`, after replacing a `web:` prefix with the bucket's HTTP URL.
     fn find(&self, address: &str) -> Result<RemoteFiles, ImagesError> {
         let variables = [
             ("AWS_ENDPOINT_URL", &*self.address),
@@ -136,8 +137,8 @@ impl Server {
 }
 
 #[test]
-fn address_means_a_folder_a_pattern_an_archive_or_a_manifest() {
-    let server = Server::new();
+fn address_resolves_to_a_folder_pattern_archive_or_manifest() {
+    let server = MockServer::new();
     let shards = "classes.txt train-0.tar train-1.tar";
     for (address, entry, expected) in [
         ("s3://bucket/folders/", "", "cats/1.jpg labels/1.txt"),
@@ -174,29 +175,29 @@ fn address_means_a_folder_a_pattern_an_archive_or_a_manifest() {
             "images.parquet",
         ),
     ] {
-        let found = server.find(address).unwrap();
-        let unknown = |bytes: Option<u64>| if bytes.is_none() { "?" } else { "" };
-        let names: Vec<_> = found
+        let resolved = server.find(address).unwrap();
+        let unknown_size_mark = |bytes: Option<u64>| if bytes.is_none() { "?" } else { "" };
+        let names: Vec<_> = resolved
             .files
             .iter()
-            .map(|file| file.name.clone() + unknown(file.bytes))
+            .map(|file| file.name.clone() + unknown_size_mark(file.bytes))
             .collect();
         assert_eq!(
-            (&*found.entry, &*names.join(" ")),
+            (&*resolved.entry, &*names.join(" ")),
             (entry, expected),
             "{address}"
         );
-        let mut whole = server.take_requests();
-        whole.retain(|(target, range)| {
+        let mut full_downloads = server.take_requests();
+        full_downloads.retain(|(target, range)| {
             range == "0-" && !target.contains("prefix=") && !target.contains("/list.")
         });
-        assert_eq!(whole, [], "only a manifest is downloaded");
+        assert_eq!(full_downloads, [], "only a manifest is downloaded");
     }
 }
 
 #[test]
 fn errors_name_the_address_without_its_query() {
-    let server = Server::new();
+    let server = MockServer::new();
     for (address, expected) in [
         (
             "s3://bucket/nothing",

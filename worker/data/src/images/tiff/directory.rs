@@ -1,10 +1,11 @@
-//! The entries of the first directory of a TIFF or BigTIFF file. What can't be followed is absent.
+//! Reads and patches the first image file directory (IFD) of a TIFF or BigTIFF file. Malformed or
+//! out-of-bounds entries are treated as absent.
 
 use tiff::tags::Tag;
 
-/// The number of the format with offsets of 64 bits.
-const BIG: u64 = 43;
-/// The types of entries with whole numbers.
+/// The version number of BigTIFF, which has 64-bit offsets.
+const BIG_TIFF_VERSION: u64 = 43;
+/// The unsigned integer field types.
 const BYTE: u64 = 1;
 const SHORT: u64 = 3;
 const LONG: u64 = 4;
@@ -12,34 +13,37 @@ const LONG8: u64 = 16;
 
 pub(super) struct Directory<'b> {
     bytes: &'b [u8],
-    is_little: bool,
-    /// Bytes of an offset, and of an entry's count.
-    word: usize,
+    is_little_endian: bool,
+    /// The size of an offset and of an entry's count: 4, or 8 for BigTIFF.
+    word_bytes: usize,
 }
 
 impl<'b> Directory<'b> {
     pub(super) fn new(bytes: &'b [u8]) -> Self {
         let mut directory = Self {
             bytes,
-            is_little: bytes.starts_with(b"II"),
-            word: 4,
+            is_little_endian: bytes.starts_with(b"II"),
+            word_bytes: 4,
         };
-        if directory.number(2, 2) == Some(BIG) {
-            directory.word = 8;
+        if directory.read_uint(2, 2) == Some(BIG_TIFF_VERSION) {
+            directory.word_bytes = 8;
         }
         directory
     }
 
-    /// The most values that an entry claims.
+    /// The largest value count declared by any entry.
     pub(super) fn max_count(&self) -> u64 {
-        let count = |entry| self.number(entry + 4, self.word);
+        let count = |entry| self.read_uint(entry + 4, self.word_bytes);
         self.entries().filter_map(count).max().unwrap_or(0)
     }
 
     /// Whether another directory follows.
     pub(super) fn has_next(&self) -> bool {
-        let end = self.entries().last().map(|entry| entry + 4 + 2 * self.word);
-        end.and_then(|end| self.number(end, self.word))
+        let end = self
+            .entries()
+            .last()
+            .map(|entry| entry + 4 + 2 * self.word_bytes);
+        end.and_then(|end| self.read_uint(end, self.word_bytes))
             .is_some_and(|next| next != 0)
     }
 
@@ -48,65 +52,74 @@ impl<'b> Directory<'b> {
     }
 
     pub(super) fn values(&self, tag: Tag) -> impl Iterator<Item = u64> {
-        let located = self.entry(tag).and_then(|entry| {
-            let width = match self.number(entry + 2, 2)? {
+        let layout = self.entry(tag).and_then(|entry| {
+            let width = match self.read_uint(entry + 2, 2)? {
                 BYTE => 1,
                 SHORT => 2,
                 LONG => 4,
                 LONG8 => 8,
                 _ => return None,
             };
-            let count = usize::try_from(self.number(entry + 4, self.word)?).ok()?;
-            let inline = entry + 4 + self.word;
-            let start = match count.checked_mul(width)? <= self.word {
+            let count = usize::try_from(self.read_uint(entry + 4, self.word_bytes)?).ok()?;
+            let inline = entry + 4 + self.word_bytes;
+            let start = match count.checked_mul(width)? <= self.word_bytes {
                 true => inline,
-                false => usize::try_from(self.number(inline, self.word)?).ok()?,
+                false => usize::try_from(self.read_uint(inline, self.word_bytes)?).ok()?,
             };
             Some((start, width, count))
         });
-        let (start, width, count) = located.unwrap_or_default();
-        (0..count).map_while(move |index| self.number(start.checked_add(index * width)?, width))
+        let (start, width, count) = layout.unwrap_or_default();
+        (0..count).map_while(move |index| self.read_uint(start.checked_add(index * width)?, width))
     }
 
-    /// In a copy of the file, gives an existing entry this one value.
+    /// Overwrites the entry for `tag`, if present, with a single `value` in `copy`, a copy of the
+    /// file.
     pub(super) fn set(&self, copy: &mut [u8], tag: Tag, value: u64) {
         let Some(entry) = self.entry(tag) else {
             return;
         };
         let value = value.min(u32::MAX.into());
-        for (offset, length, number) in [(2, 2, LONG), (4, self.word, 1), (4 + self.word, 4, value)]
-        {
-            let digits = &mut copy[entry + offset..][..length];
-            digits.copy_from_slice(&number.to_le_bytes()[..length]);
-            if !self.is_little {
-                digits.reverse();
+        for (offset, length, number) in [
+            (2, 2, LONG),
+            (4, self.word_bytes, 1),
+            (4 + self.word_bytes, 4, value),
+        ] {
+            let field = &mut copy[entry + offset..][..length];
+            field.copy_from_slice(&number.to_le_bytes()[..length]);
+            if !self.is_little_endian {
+                field.reverse();
             }
         }
     }
 
-    /// Of several, the last one counts, as for the decoder.
+    /// The offset of the entry for `tag`. The last duplicate wins, as in the decoder.
     fn entry(&self, tag: Tag) -> Option<usize> {
-        let is_it = |entry: &usize| self.number(*entry, 2) == Some(tag.to_u16().into());
-        self.entries().filter(is_it).last()
+        let has_tag = |entry: &usize| self.read_uint(*entry, 2) == Some(tag.to_u16().into());
+        self.entries().filter(has_tag).last()
     }
 
-    /// The offsets of the entries that lie wholly in the file.
+    /// The offsets of the entries that are entirely within the file.
     fn entries(&self) -> impl Iterator<Item = usize> {
-        let (header, entry) = if self.word == 8 { (8, 20) } else { (2, 12) };
-        let start = self.number(self.word, self.word);
+        let (header_bytes, entry_bytes) = if self.word_bytes == 8 {
+            (8, 20)
+        } else {
+            (2, 12)
+        };
+        let start = self.read_uint(self.word_bytes, self.word_bytes);
         let start = start.and_then(|start| usize::try_from(start).ok());
-        let found = start.and_then(|start| Some((start, self.number(start, header)?)));
-        let (start, count) = found.unwrap_or_default();
-        let offsets = (0..count).map(move |index| start + header + entry * index as usize);
-        offsets.take_while(move |offset| offset + entry <= self.bytes.len())
+        let table = start.and_then(|start| Some((start, self.read_uint(start, header_bytes)?)));
+        let (start, count) = table.unwrap_or_default();
+        let offsets =
+            (0..count).map(move |index| start + header_bytes + entry_bytes * index as usize);
+        offsets.take_while(move |offset| offset + entry_bytes <= self.bytes.len())
     }
 
-    fn number(&self, at: usize, length: usize) -> Option<u64> {
-        let digits = self.bytes.get(at..at.checked_add(length)?)?;
-        let add = |number: u64, digit: &u8| number << 8 | u64::from(*digit);
-        Some(match self.is_little {
-            true => digits.iter().rev().fold(0, add),
-            false => digits.iter().fold(0, add),
+    fn read_uint(&self, offset: usize, length: usize) -> Option<u64> {
+        let field = self.bytes.get(offset..offset.checked_add(length)?)?;
+        let add = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
+        Some(match self.is_little_endian {
+            true => field.iter().rev().fold(0, add),
+            false => field.iter().fold(0, add),
         })
     }
 }

@@ -1,62 +1,63 @@
-//! Masks, boxes and second images, cropped, scaled and moved together with their image.
+//! Records how an image was cropped, scaled and moved (its *placement*), and applies the same
+//! transform to its masks, boxes and paired images.
 
 use std::rc::Rc;
 
 use convoy_common::task::MISSING;
 
-use super::tile::{Tile, nearest, paste};
-use super::{Decoded, Part, Rendered, View};
+use super::tile::{Tile, nearest_indexes, paste};
+use super::{CropRect, DecodedImage, RenderedTiles, View};
 use crate::augment::{Canvas, crop_and_flip};
 use crate::dataset::Pixels;
-use crate::draws::Draws;
+use crate::sample_rng::SampleRng;
 
-/// Where the pixels of an image went.
+/// The geometric transform from an original image to the network's input.
 pub(in crate::images) struct Placement {
-    /// Width and height of the image in its file.
+    /// Width and height of the original image.
     pub(in crate::images) source: (u32, u32),
     tile: Tile,
-    /// The images of a mosaic share it.
+    /// Shared by the images of a mosaic.
     canvas: Rc<Canvas>,
 }
 
 impl View {
-    /// What is seen of an image, plane by plane, and where it lies.
-    pub(in crate::images) fn placed(
+    /// Renders an image, and returns its planar pixels and its placement.
+    pub(in crate::images) fn render_placed(
         &self,
-        image: &Decoded,
-        mut draws: Option<&mut Draws>,
+        image: &DecodedImage,
+        mut rng: Option<&mut SampleRng>,
     ) -> Result<(Pixels<'static>, Placement), String> {
-        let tile = self.tile(image.size(), draws.as_deref_mut());
-        let (pixels, [placement]) = self.composed([(image, tile)], draws)?;
+        let tile = self.tile(image.size(), rng.as_deref_mut());
+        let (pixels, [placement]) = self.compose([(image, tile)], rng)?;
         Ok((pixels, placement))
     }
 
-    /// Draws whether a training sample becomes a mosaic.
-    pub(in crate::images) fn wants_mosaic(&self, draws: &mut Draws) -> bool {
-        draws.chance(self.augment.mosaic)
+    /// Randomly decides whether a training sample becomes a mosaic.
+    pub(in crate::images) fn wants_mosaic(&self, rng: &mut SampleRng) -> bool {
+        rng.chance(self.augment.mosaic)
     }
 
-    /// As [`View::placed`], for the four images of a mosaic.
+    /// Like [`View::render_placed`], for the four images of a mosaic.
     pub(in crate::images) fn mosaic(
         &self,
-        images: [&Decoded; 4],
-        draws: &mut Draws,
+        images: [&DecodedImage; 4],
+        rng: &mut SampleRng,
     ) -> Result<(Pixels<'static>, [Placement; 4]), String> {
-        let tiles = self.mosaic_tiles(images.map(Decoded::size), draws);
-        self.composed(
+        let tiles = self.mosaic_tiles(images.map(DecodedImage::size), rng);
+        self.compose(
             [0, 1, 2, 3].map(|index| (images[index], tiles[index])),
-            Some(draws),
+            Some(rng),
         )
     }
 
-    fn composed<const N: usize>(
+    fn compose<const N: usize>(
         &self,
-        tiles: [(&Decoded, Tile); N],
-        mut draws: Option<&mut Draws>,
+        tiles: [(&DecodedImage, Tile); N],
+        mut rng: Option<&mut SampleRng>,
     ) -> Result<(Pixels<'static>, [Placement; N]), String> {
-        let Rendered { mut canvas, floats } = self.render_tiles(&tiles, draws.as_deref_mut())?;
-        if let Some(draws) = draws {
-            crop_and_flip(&mut canvas, &self.augment, draws);
+        let RenderedTiles { mut canvas, floats } = self.render_tiles(&tiles, rng.as_deref_mut())?;
+        if let Some(rng) = rng {
+            crop_and_flip(&mut canvas, &self.augment, rng);
         }
         let (planes, canvas) = (self.finish(&canvas, floats), Rc::new(canvas));
         let placements = tiles.map(|(image, tile)| Placement {
@@ -67,88 +68,97 @@ impl View {
         Ok((planes, placements))
     }
 
-    /// The same part of a second image of any size. Its colours stay.
-    pub(in crate::images) fn beside(
+    /// Renders a second image of any size with the first image's `placement`, without colour
+    /// augmentation.
+    pub(in crate::images) fn render_paired(
         &self,
-        image: &Decoded,
-        first: &Placement,
+        image: &DecodedImage,
+        placement: &Placement,
     ) -> Result<Pixels<'static>, String> {
         let span = |start: f64, length: f64, from: u32, to: u32| {
             let (factor, side) = (f64::from(to) / f64::from(from), f64::from(to));
             let start = (start * factor).floor().min(side - 1.0);
             (start, (length * factor).round().clamp(1.0, side - start))
         };
-        let (mut part, (across, down)) = (first.tile.part, first.source);
-        (part.left, part.width) = span(part.left, part.width, across, image.size().0);
-        (part.top, part.height) = span(part.top, part.height, down, image.size().1);
-        let tile = Tile { part, ..first.tile };
-        let Rendered { mut canvas, floats } = self.render_tiles(&[(image, tile)], None)?;
+        let (mut crop, (src_width, src_height)) = (placement.tile.crop, placement.source);
+        (crop.left, crop.width) = span(crop.left, crop.width, src_width, image.size().0);
+        (crop.top, crop.height) = span(crop.top, crop.height, src_height, image.size().1);
+        let tile = Tile {
+            crop,
+            ..placement.tile
+        };
+        let RenderedTiles { mut canvas, floats } = self.render_tiles(&[(image, tile)], None)?;
         if floats.is_some() {
-            return Ok(self.finish(&first.canvas, floats));
+            return Ok(self.finish(&placement.canvas, floats));
         }
-        first.canvas.repeat(canvas.pixels.as_chunks_mut().0, [0; 3]);
+        placement
+            .canvas
+            .transform_mask(canvas.pixels.as_chunks_mut().0, [0; 3]);
         Ok(self.finish(&canvas, None))
     }
 }
 
 impl Placement {
-    /// Of an image that stays as it is in its file.
-    pub(in crate::images) fn unchanged(source: (u32, u32)) -> Self {
+    pub(in crate::images) fn identity(source: (u32, u32)) -> Self {
         Self {
             source,
-            tile: Tile::filling(Part::whole(source), source),
+            tile: Tile::filling(CropRect::whole(source), source),
             canvas: Rc::new(Canvas::black(source)),
         }
     }
 
-    /// Of a mask of the source's size, by the nearest pixel. What comes in from outside has no class.
-    pub(in crate::images) fn mask(&self, mask: &[f32]) -> Vec<f32> {
-        let Tile { part, window, .. } = self.tile;
-        let (across, down) = (self.source.0 as usize, self.source.1 as usize);
-        let columns = nearest(part.left, part.width, window.width);
-        let columns = Vec::from_iter(columns.map(|x| x.min(across - 1)));
-        let mut seen = Vec::with_capacity(columns.len() * window.height as usize);
-        for y in nearest(part.top, part.height, window.height) {
-            seen.extend(columns.iter().map(|x| mask[y.min(down - 1) * across + x]));
+    /// Transforms a mask of the source's size by nearest-neighbour sampling. Padding has no class.
+    pub(in crate::images) fn transform_mask(&self, mask: &[f32]) -> Vec<f32> {
+        let Tile { crop, window, .. } = self.tile;
+        let (src_width, src_height) = (self.source.0 as usize, self.source.1 as usize);
+        let columns = nearest_indexes(crop.left, crop.width, window.width);
+        let columns = Vec::from_iter(columns.map(|x| x.min(src_width - 1)));
+        let mut visible = Vec::with_capacity(columns.len() * window.height as usize);
+        for y in nearest_indexes(crop.top, crop.height, window.height) {
+            visible.extend(
+                columns
+                    .iter()
+                    .map(|x| mask[y.min(src_height - 1) * src_width + x]),
+            );
         }
         let mut values = vec![MISSING; self.canvas.width * self.canvas.height];
-        paste(&seen, window, &mut values, self.canvas.width);
-        self.canvas.repeat(&mut values, MISSING);
+        paste(&visible, window, &mut values, self.canvas.width);
+        self.canvas.transform_mask(&mut values, MISSING);
         values
     }
 
-    /// Of a box in pixels of the source; none if too little of it is seen.
-    pub(in crate::images) fn edges(&self, edges: [f64; 4]) -> Option<[f64; 4]> {
+    /// Transforms a box given in source pixels. Returns `None` if too little of it stays visible.
+    pub(in crate::images) fn transform_box(&self, edges: [f64; 4]) -> Option<[f64; 4]> {
         let Tile {
-            part,
+            crop,
             window,
             min_visible,
         } = self.tile;
         let axes = [
             (
                 self.source.0,
-                part.left,
-                part.width,
+                crop.left,
+                crop.width,
                 window.left,
                 window.width,
             ),
             (
                 self.source.1,
-                part.top,
-                part.height,
+                crop.top,
+                crop.height,
                 window.top,
                 window.height,
             ),
         ];
-        let both = [0, 1, 2, 3].map(|edge| {
+        let pairs = [0, 1, 2, 3].map(|edge| {
             let (side, start, length, offset, count) = axes[edge % 2];
             let [side, offset, count] = [side, offset, count].map(f64::from);
             let scaled = (edges[edge].clamp(0.0, side) - start) * count / length;
             (offset + scaled, offset + scaled.clamp(0.0, count))
         });
-        let (whole, seen) = (both.map(|edge| edge.0), both.map(|edge| edge.1));
+        let (unclipped, visible) = (pairs.map(|edge| edge.0), pairs.map(|edge| edge.1));
         let area = |[left, top, right, bottom]: [f64; 4]| (right - left) * (bottom - top);
-        let is_visible = area(seen) >= min_visible * area(whole);
-        self.canvas.follow(seen).filter(|_| is_visible)
+        let is_visible = area(visible) >= min_visible * area(unclipped);
+        self.canvas.transform_box(visible).filter(|_| is_visible)
     }
 }

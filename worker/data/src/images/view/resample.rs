@@ -1,32 +1,35 @@
-//! Scales floats with Pillow's filters. fast_image_resize sums floats in an order that depends on
-//! the CPU, so its results differ between machines.
+//! Resizes float images with Pillow's filters. fast_image_resize is not used here because its
+//! summation order depends on the CPU, so results would differ between machines.
 
 use convoy_common::spec::Interpolation;
 
-use super::Part;
+use super::CropRect;
 use crate::images::raster::Planes;
 
-/// The source pixels that make one pixel of the result.
+/// The source pixels that contribute to one output pixel, along one axis.
 struct Taps {
     first: usize,
     weights: Vec<f32>,
 }
 
-/// A part of each plane at this width and height.
-pub(super) fn scaled(
+/// Scales `crop` of each plane to the given width and height.
+pub(super) fn crop_and_resize(
     planes: &Planes,
-    part: Part,
+    crop: CropRect,
     (width, height): (u32, u32),
     interpolation: Interpolation,
 ) -> Vec<f32> {
-    let (across, down) = (planes.size.0 as usize, planes.size.1 as usize);
-    let columns = taps([part.left, part.width], across, width, interpolation);
-    let rows = taps([part.top, part.height], down, height, interpolation);
-    let (mut values, mut line) = (Vec::new(), vec![0.0; across]);
-    for plane in planes.values.chunks_exact(across * down) {
+    let (src_width, src_height) = (planes.size.0 as usize, planes.size.1 as usize);
+    let columns = taps([crop.left, crop.width], src_width, width, interpolation);
+    let rows = taps([crop.top, crop.height], src_height, height, interpolation);
+    let (mut values, mut line) = (Vec::new(), vec![0.0; src_width]);
+    for plane in planes.values.chunks_exact(src_width * src_height) {
         for Taps { first, weights } in &rows {
             line.fill(0.0);
-            for (row, weight) in plane[first * across..].chunks_exact(across).zip(weights) {
+            for (row, weight) in plane[first * src_width..]
+                .chunks_exact(src_width)
+                .zip(weights)
+            {
                 for (sum, value) in line.iter_mut().zip(row) {
                     *sum += weight * value;
                 }
@@ -42,18 +45,18 @@ pub(super) fn scaled(
 
 fn taps([start, length]: [f64; 2], side: usize, count: u32, filter: Interpolation) -> Vec<Taps> {
     let step = length / f64::from(count);
-    let spread = step.max(1.0);
-    let reach = match filter {
-        Interpolation::Bilinear => spread,
-        Interpolation::Bicubic => 2.0 * spread,
+    let filter_scale = step.max(1.0);
+    let radius = match filter {
+        Interpolation::Bilinear => filter_scale,
+        Interpolation::Bicubic => 2.0 * filter_scale,
     };
     let taps = |index: u32| {
         let centre = start + (f64::from(index) + 0.5) * step;
-        let first = ((centre - reach + 0.5) as usize).min(side - 1);
-        let end = ((centre + reach + 0.5) as usize).clamp(first + 1, side);
-        let weight = |at: usize| weight((at as f64 + 0.5 - centre).abs() / spread, filter);
+        let first = ((centre - radius + 0.5) as usize).min(side - 1);
+        let end = ((centre + radius + 0.5) as usize).clamp(first + 1, side);
+        let weight = |x: usize| weight((x as f64 + 0.5 - centre).abs() / filter_scale, filter);
         let sum: f64 = (first..end).map(weight).sum();
-        let weights = (first..end).map(|at| (weight(at) / sum) as f32).collect();
+        let weights = (first..end).map(|x| (weight(x) / sum) as f32).collect();
         Taps { first, weights }
     };
     (0..count).map(taps).collect()

@@ -1,40 +1,40 @@
-//! Where an image lies in what the network gets: stretched, letterboxed, scaled at random, or as a
-//! quarter of a mosaic (Bochkovskiy et al., "YOLOv4", 2020).
+//! Positions an image within the network's input: stretched, letterboxed, randomly scaled, or as
+//! one quadrant of a mosaic (Bochkovskiy et al., "YOLOv4", 2020).
 
 use convoy_jpeg::Region;
 
-use super::{Part, View};
-use crate::draws::Draws;
+use super::{CropRect, View};
+use crate::sample_rng::SampleRng;
 
-/// The four images of a mosaic meet within these shares of each side.
+/// The range of a mosaic's centre, as a fraction of each side.
 const MOSAIC_CENTRE: [f64; 2] = [0.25, 0.75];
-/// Of the area of a box that is cut at random. Less is rarely enough to recognise the object.
+/// The fraction of a box's area that must survive a random crop. Less is rarely enough to recognise
+/// the object.
 const MIN_VISIBLE: f64 = 0.2;
 
-/// A part of an image, and the window that it is scaled to.
+/// A crop of an image, and the window of the network's input that it is scaled to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tile {
-    pub(super) part: Part,
+    pub(super) crop: CropRect,
     pub(super) window: Region,
-    /// A box of which a smaller share is in the part is dropped.
+    /// A box is dropped if less than this fraction of it is inside the crop.
     pub(super) min_visible: f64,
 }
 
-/// Takes predictions from the network's image back to an image file.
+/// Maps predictions from the network's input coordinates back to the original image.
 #[derive(Clone, Copy, Debug)]
-pub struct Frame {
-    /// Width and height of the image in its file.
+pub struct InverseTransform {
+    /// Width and height of the original image.
     pub size: (u32, u32),
     window: Region,
-    /// Of the network's image.
-    width: u32,
+    input_width: u32,
 }
 
 impl Tile {
-    /// `part` fills an image of this size.
-    pub(super) fn filling(part: Part, size: (u32, u32)) -> Self {
+    /// A tile whose `crop` fills an entire input of this `size`.
+    pub(super) fn filling(crop: CropRect, size: (u32, u32)) -> Self {
         Self {
-            part,
+            crop,
             window: Region::whole(size),
             min_visible: 0.0,
         }
@@ -42,18 +42,18 @@ impl Tile {
 }
 
 impl View {
-    /// Of one image of this width and height.
-    pub(super) fn tile(&self, source: (u32, u32), draws: Option<&mut Draws>) -> Tile {
+    /// The tile for a single image of size `source`.
+    pub(super) fn tile(&self, source: (u32, u32), rng: Option<&mut SampleRng>) -> Tile {
         let whole = Region::whole(self.size);
-        match draws {
-            Some(draws) if self.augment.scale_jitter.is_some() => {
-                self.jittered(source, whole, draws)
+        match rng {
+            Some(rng) if self.augment.scale_jitter.is_some() => {
+                self.jittered_tile(source, whole, rng)
             }
-            Some(draws) if self.augment.random_resized_crop.is_some() => {
-                Tile::filling(self.part(source, Some(draws)), self.size)
+            Some(rng) if self.augment.random_resized_crop.is_some() => {
+                Tile::filling(self.choose_crop(source, Some(rng)), self.size)
             }
             Some(_) | None => {
-                let (width, height) = self.fitted(source, 1.0);
+                let (width, height) = self.fitted_size(source, 1.0);
                 let (left, top) = ((whole.width - width) / 2, (whole.height - height) / 2);
                 Tile {
                     window: Region {
@@ -62,25 +62,25 @@ impl View {
                         width,
                         height,
                     },
-                    ..Tile::filling(self.part(source, None), self.size)
+                    ..Tile::filling(self.choose_crop(source, None), self.size)
                 }
             }
         }
     }
 
-    /// Of four images around a random centre. The first is in any of the corners.
-    pub(super) fn mosaic_tiles(&self, sources: [(u32, u32); 4], draws: &mut Draws) -> [Tile; 4] {
+    /// The tiles for four images around a random centre. The first image gets a random quadrant.
+    pub(super) fn mosaic_tiles(&self, sources: [(u32, u32); 4], rng: &mut SampleRng) -> [Tile; 4] {
         let [columns, rows] = [self.size.0, self.size.1].map(|side| {
-            let centre = f64::from(side) * draws.between(MOSAIC_CENTRE[0], MOSAIC_CENTRE[1]);
+            let centre = f64::from(side) * rng.between(MOSAIC_CENTRE[0], MOSAIC_CENTRE[1]);
             let centre = centre as u32;
-            // Only an image of one pixel has no two parts.
+            // Keep the first span non-empty even for a tiny side.
             [(0, centre.max(1)), (centre, side - centre)]
         });
-        let first = draws.below(4) as usize;
+        let first = rng.below(4) as usize;
         std::array::from_fn(|index| {
             let corner = (first + index) % 4;
             let ((left, width), (top, height)) = (columns[corner % 2], rows[corner / 2]);
-            self.jittered(
+            self.jittered_tile(
                 sources[index],
                 Region {
                     left,
@@ -88,67 +88,67 @@ impl View {
                     width,
                     height,
                 },
-                draws,
+                rng,
             )
         })
     }
 
-    /// Where an evaluation puts an image of this width and height.
-    pub(in crate::images) fn frame(&self, size: (u32, u32)) -> Frame {
-        Frame {
+    /// Inverts the placement that evaluation gives an image of this `size`.
+    pub(in crate::images) fn inverse_transform(&self, size: (u32, u32)) -> InverseTransform {
+        InverseTransform {
             size,
             window: self.tile(size, None).window,
-            width: self.size.0,
+            input_width: self.size.0,
         }
     }
 
-    /// At a random scale and position, and cut where it leaves `area`.
-    fn jittered(&self, source: (u32, u32), area: Region, draws: &mut Draws) -> Tile {
+    /// A tile with a random scale and position, cropped to `area`.
+    fn jittered_tile(&self, source: (u32, u32), area: Region, rng: &mut SampleRng) -> Tile {
         let [min, max] = self.augment.scale_jitter.unwrap_or([1.0; 2]);
-        // Evenly among logarithms, so that halving is as frequent as doubling.
-        let scaled = self.fitted(
+        // Log-uniform, so that halving and doubling are equally likely.
+        let scaled = self.fitted_size(
             source,
-            libm::exp(draws.between(libm::log(min), libm::log(max))),
+            libm::exp(rng.between(libm::log(min), libm::log(max))),
         );
-        let mut along = |source: u32, scaled: u32, area: u32| {
-            let offset = draws.below(u64::from(scaled.abs_diff(area)) + 1) as u32;
-            let (cut, padding) = if scaled > area {
+        let mut per_axis = |source: u32, scaled: u32, area: u32| {
+            let offset = rng.below(u64::from(scaled.abs_diff(area)) + 1) as u32;
+            let (cropped, padding) = if scaled > area {
                 (offset, 0)
             } else {
                 (0, offset)
             };
             let in_source = |pixels| f64::from(pixels) * f64::from(source) / f64::from(scaled);
             let length = scaled.min(area);
-            let (start, end) = (in_source(cut), in_source(cut + length));
+            let (start, end) = (in_source(cropped), in_source(cropped + length));
             ((start, end - start), (padding, length))
         };
-        let ((left, width), across) = along(source.0, scaled.0, area.width);
-        let ((top, height), down) = along(source.1, scaled.1, area.height);
+        let ((left, width), x_span) = per_axis(source.0, scaled.0, area.width);
+        let ((top, height), y_span) = per_axis(source.1, scaled.1, area.height);
         Tile {
-            part: Part {
+            crop: CropRect {
                 left,
                 top,
                 width,
                 height,
             },
             window: Region {
-                left: area.left + across.0,
-                top: area.top + down.0,
-                width: across.1,
-                height: down.1,
+                left: area.left + x_span.0,
+                top: area.top + y_span.0,
+                width: x_span.1,
+                height: y_span.1,
             },
             min_visible: MIN_VISIBLE,
         }
     }
 
-    /// The size at which a whole image fits the network's, times `factor`.
-    fn fitted(&self, source: (u32, u32), factor: f64) -> (u32, u32) {
-        let [width, height, across, down] =
+    /// The size at which the whole image fits the network's input, times `factor`.
+    fn fitted_size(&self, source: (u32, u32), factor: f64) -> (u32, u32) {
+        let [width, height, out_width, out_height] =
             [source.0, source.1, self.size.0, self.size.1].map(f64::from);
-        let scale = (across / width).min(down / height);
+        let scale = (out_width / width).min(out_height / height);
         let sides = match self.letterbox {
             true => [width * scale, height * scale],
-            false => [across, down],
+            false => [out_width, out_height],
         };
         sides
             .map(|side| ((side * factor).round() as u32).max(1))
@@ -156,10 +156,10 @@ impl View {
     }
 }
 
-impl Frame {
-    /// Left, top, right and bottom of a box, clipped to the image.
+impl InverseTransform {
+    /// Maps a box (left, top, right, bottom) to the original image, and clips it.
     #[must_use]
-    pub fn edges(&self, edges: [f64; 4]) -> [f64; 4] {
+    pub fn map_box(&self, edges: [f64; 4]) -> [f64; 4] {
         let Region {
             left,
             top,
@@ -173,21 +173,21 @@ impl Frame {
         })
     }
 
-    /// A mask at the image's size, by the nearest pixel.
+    /// Resizes a mask to the original image by nearest-neighbour sampling.
     #[must_use]
-    pub fn mask(&self, values: &[f32]) -> Vec<f32> {
+    pub fn map_mask(&self, values: &[f32]) -> Vec<f32> {
         let Region {
             left,
             top,
             width,
             height,
         } = self.window;
-        let columns = Vec::from_iter(nearest(left.into(), width.into(), self.size.0));
-        let rows = nearest(top.into(), height.into(), self.size.1);
+        let columns = Vec::from_iter(nearest_indexes(left.into(), width.into(), self.size.0));
+        let rows = nearest_indexes(top.into(), height.into(), self.size.1);
         let row = |y: usize| {
             columns
                 .iter()
-                .map(move |x| values[y * self.width as usize + x])
+                .map(move |x| values[y * self.input_width as usize + x])
         };
         rows.flat_map(row).collect()
     }
@@ -201,8 +201,9 @@ pub(super) fn paste<T: Copy>(rows: &[T], window: Region, image: &mut [T], width:
     }
 }
 
-/// For each of `count` pixels that cover a span, the pixel under its middle.
-pub(super) fn nearest(start: f64, length: f64, count: u32) -> impl Iterator<Item = usize> {
-    let middle = move |index| start + (f64::from(index) + 0.5) * length / f64::from(count);
-    (0..count).map(move |index| middle(index) as usize)
+/// For each of `count` output pixels that cover a span, the index of the source pixel under its
+/// centre.
+pub(super) fn nearest_indexes(start: f64, length: f64, count: u32) -> impl Iterator<Item = usize> {
+    let centre = move |index| start + (f64::from(index) + 0.5) * length / f64::from(count);
+    (0..count).map(move |index| centre(index) as usize)
 }

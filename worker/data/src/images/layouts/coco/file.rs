@@ -1,5 +1,5 @@
-//! COCO's JSON as tools write it. Values are converted as they stream by, since a million objects
-//! as JSON trees would take gigabytes.
+//! Serde types for COCO's JSON, tolerant of the variations that labelling tools write. Values are
+//! converted while streaming, since a million objects as JSON trees would take gigabytes.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use serde::de::{DeserializeOwned, Error, IgnoredAny, MapAccess, SeqAccess, Visit
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::images::error::cut;
+use crate::images::error::quote_truncated;
 use crate::images::samples::regions::{Runs, Shape};
 use crate::images::samples::rotation::angle_key;
 
-/// `S` is what is kept of each segmentation.
+/// `S` selects how much of each segmentation is parsed.
 #[derive(Deserialize)]
-#[serde(bound = "S: Outline")]
+#[serde(bound = "S: SegmentationField")]
 pub(super) struct Coco<S> {
     pub(super) images: Vec<Image>,
     pub(super) annotations: Vec<Object<S>>,
@@ -24,7 +24,7 @@ pub(super) struct Coco<S> {
 pub(super) struct Image {
     pub(super) id: Id,
     file_name: Option<String>,
-    /// LVIS has only this.
+    /// LVIS has this instead of `file_name`.
     #[serde(default)]
     coco_url: Value,
     #[serde(default)]
@@ -41,7 +41,7 @@ impl Image {
 }
 
 #[derive(Deserialize)]
-#[serde(bound = "S: Outline")]
+#[serde(bound = "S: SegmentationField")]
 pub(super) struct Object<S> {
     pub(super) image_id: Id,
     pub(super) category_id: Id,
@@ -55,12 +55,12 @@ pub(super) struct Object<S> {
     pub(super) rotation: Rotation,
 }
 
-/// What the other keys of an object say of its angle.
+/// An object's rotation, read from its non-standard keys.
 #[derive(Deserialize)]
 #[serde(from = "Value")]
 pub(super) enum Rotation {
     None,
-    /// CVAT's, about the centre of the box.
+    /// CVAT's `attributes.rotation`, about the centre of the box.
     Degrees(f64),
     UnknownKey(Box<str>),
 }
@@ -82,7 +82,7 @@ pub(super) struct Category {
     pub(super) supercategory: Value,
 }
 
-/// `7` and `"7"` are the same one.
+/// `7` and `"7"` are the same id.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(from = "Value")]
 pub(super) enum Id {
@@ -92,14 +92,14 @@ pub(super) enum Id {
 
 impl From<Value> for Id {
     fn from(value: Value) -> Self {
-        let whole = value
+        let integral = value
             .as_f64()
             .filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
-        let written = value.as_str().and_then(|text| text.parse().ok());
+        let from_text = value.as_str().and_then(|text| text.parse().ok());
         match value
             .as_i64()
-            .or(whole.map(|number| number as i64))
-            .or(written)
+            .or(integral.map(|number| number as i64))
+            .or(from_text)
         {
             Some(number) => Self::Number(number),
             None => Self::Text(
@@ -116,21 +116,21 @@ impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Number(number) => write!(f, "{number}"),
-            Self::Text(text) => f.write_str(&cut(text)),
+            Self::Text(text) => f.write_str(&quote_truncated(text)),
         }
     }
 }
 
-/// Also as text, or as true or false; 0 for anything else.
+/// A leniently parsed number: also accepts strings and booleans. Anything else is 0.
 #[derive(Default, Deserialize)]
 #[serde(from = "Value")]
 pub(super) struct Number(pub(super) f64);
 
 impl From<Value> for Number {
     fn from(value: Value) -> Self {
-        let written = || value.as_str()?.trim().parse().ok();
+        let from_text = || value.as_str()?.trim().parse().ok();
         let number = value.as_f64().or(value.as_bool().map(f64::from));
-        Self(number.or_else(written).unwrap_or_default())
+        Self(number.or_else(from_text).unwrap_or_default())
     }
 }
 
@@ -140,7 +140,7 @@ pub(super) enum Crowd {
     #[default]
     No,
     Yes,
-    /// `"1"` or `1.0`, which a spec without a layout takes for no.
+    /// Written as `"1"` or `1.0`. Counts as a crowd only if the spec sets `data.layout`.
     Loosely,
 }
 
@@ -154,7 +154,7 @@ impl From<Value> for Crowd {
     }
 }
 
-/// None where it is null or empty.
+/// `None` if the JSON value is null or empty.
 #[derive(Default, Deserialize)]
 #[serde(try_from = "Option<Vec<f64>>")]
 pub(super) struct Bbox(pub(super) Option<[f64; 4]>);
@@ -172,14 +172,15 @@ impl TryFrom<Option<Vec<f64>>> for Bbox {
     }
 }
 
-pub(super) trait Outline: DeserializeOwned + Default {
+/// A way to parse the `segmentation` field: skip it, note its presence, or read its shapes.
+pub(super) trait SegmentationField: DeserializeOwned + Default {
     fn shapes(self) -> Vec<Shape> {
         Vec::new()
     }
 }
 
-impl Outline for IgnoredAny {}
-impl Outline for Presence {}
+impl SegmentationField for IgnoredAny {}
+impl SegmentationField for Presence {}
 
 /// Whether there is a segmentation.
 #[derive(Default)]
@@ -224,7 +225,7 @@ impl<'de> Visitor<'de> for Presence {
 #[derive(Default)]
 pub(super) struct Segmentation(Vec<Shape>);
 
-impl Outline for Segmentation {
+impl SegmentationField for Segmentation {
     fn shapes(self) -> Vec<Shape> {
         self.0
     }
@@ -269,18 +270,19 @@ impl<'de> Visitor<'de> for Segmentation {
             counts,
         } = Encoded::deserialize(entries)?;
         let lengths = match counts.as_str() {
-            Some(text) => decompressed(text),
+            Some(text) => decode_rle_string(text),
             None => serde_json::from_value(counts).ok(),
         };
         let lengths = lengths.ok_or_else(|| A::Error::custom("counts are no run lengths"))?;
-        let runs = Runs::alternating(lengths, [0, 0, width, height], false);
+        let runs = Runs::from_alternating(lengths, [0, 0, width, height], false);
         Ok(Self(vec![runs.map_err(A::Error::custom)?]))
     }
 }
 
-/// Each character from `0` has five bits of a signed number, lowest first, and a sixth that says
-/// that more follow. From the fourth on, a number is the difference to the length two before.
-fn decompressed(text: &str) -> Option<Vec<u32>> {
+/// Decodes COCO's compressed RLE. Each character minus `'0'` holds five bits of a signed number,
+/// least significant first, and a continuation bit. From the fourth on, each number is a delta from
+/// the run length two positions earlier.
+fn decode_rle_string(text: &str) -> Option<Vec<u32>> {
     let (mut lengths, mut number, mut shift) = (Vec::<u32>::new(), 0_i64, 0);
     for byte in text.bytes() {
         let digit = byte
@@ -294,12 +296,12 @@ fn decompressed(text: &str) -> Option<Vec<u32>> {
         if digit & 0x10 != 0 {
             number -= 1 << shift;
         }
-        let before = if lengths.len() > 2 {
+        let base = if lengths.len() > 2 {
             lengths[lengths.len() - 2]
         } else {
             0
         };
-        lengths.push(u32::try_from(number + i64::from(before)).ok()?);
+        lengths.push(u32::try_from(number + i64::from(base)).ok()?);
         (number, shift) = (0, 0);
     }
     (shift == 0).then_some(lengths)

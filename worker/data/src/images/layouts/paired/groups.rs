@@ -1,22 +1,23 @@
-//! The files of a survey in groups of one folder, type and form of name, and which group of images
-//! the files of another are named after.
+//! The first step in recognising paired layouts. Groups a dataset's files by folder, type and name
+//! pattern, then matches each group of label files to the images that they are named after.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 
-use super::{is_of_images, label_stem};
+use super::{is_image_folder, label_stem};
 use crate::images::folders::{has_extension, is_image};
-use crate::images::lookup::{file_name, folded, parent, stem};
+use crate::images::lookup::{file_name, fold_name, parent, stem};
 use crate::images::recognition::Survey;
-use crate::images::recognition::names::{Role, has_label_word, own_names};
-use crate::images::sources::wildcard;
+use crate::images::recognition::names::{SplitRole, has_label_word, unique_components};
+use crate::images::sources::wildcard_match;
 use crate::images::stray_masks::format_rank;
 
-/// Of a group, by which its images are looked for.
-const FILES_TRIED: usize = 256;
-/// Groups with an image of one name that are compared: class folders may all count from 0.
-const GROUPS_TRIED: usize = 1_024;
-/// Among more folders of images, only those that are named so are taken for masks.
+/// Files sampled from a label group to find its images.
+const MAX_SAMPLED_FILES: usize = 256;
+/// Limit on the groups compared for one file name. Many can match, since each class folder may
+/// number its images from 0.
+const MAX_COMPARED_GROUPS: usize = 1_024;
+/// With more image groups than this, only those with a label-like name are considered as masks.
 const MAX_UNNAMED_FOLDERS: usize = 16;
 const SEPARATORS: [char; 4] = ['_', '-', '.', ' '];
 
@@ -31,7 +32,7 @@ pub(super) enum FileType {
 struct Group<'s> {
     folder: &'s Path,
     file_type: FileType,
-    /// The form of their names, if that marks them as labels: `*_mask`.
+    /// The name pattern, if it marks the files as labels, such as `*_mask`.
     affix: Option<String>,
     files: Vec<&'s Path>,
 }
@@ -41,24 +42,24 @@ pub(super) struct Pair<'s> {
     pub(super) images: &'s Path,
     pub(super) labels: &'s Path,
     pub(super) file_type: FileType,
-    /// The patterns of the names of images and labels.
-    pub(super) names: [String; 2],
+    /// The file name patterns: `[images, labels]`.
+    pub(super) patterns: [String; 2],
     pub(super) count: usize,
-    /// Some of the label files, spread over all.
+    /// An evenly spaced sample of the label files.
     pub(super) examples: Vec<&'s Path>,
 }
 
 fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
     let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
-    let twins = survey
+    let same_stem = survey
         .images
         .chunk_by(|a, b| stem(a) == stem(b) && parent(a) == parent(b));
     // `a.png` beside `a.jpg` may be its mask.
-    let twins = twins.filter(|files| files.len() > 1);
-    let twins: HashSet<_> = twins
+    let same_stem = same_stem.filter(|files| files.len() > 1);
+    let same_stem: HashSet<_> = same_stem
         .filter_map(|files| files.iter().max_by_key(|file| format_rank(file)))
         .collect();
-    for file in survey.images.iter().chain(&survey.others) {
+    for file in survey.images.iter().chain(&survey.other_files) {
         let file_type = match file {
             _ if is_image(file) => FileType::Image,
             _ if has_extension(file, &["txt"]) => FileType::Text,
@@ -67,7 +68,7 @@ fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
             _ => continue,
         };
         let affix = (file_type == FileType::Image).then(|| label_affix(&stem(file)));
-        let by_extension = || Some(format!("*.{}", twins.get(file)?.extension()?.display()));
+        let by_extension = || Some(format!("*.{}", same_stem.get(file)?.extension()?.display()));
         let affix = affix.flatten().or_else(by_extension);
         let key = (parent(file), file_type, affix);
         groups.entry(key).or_default().push(file);
@@ -84,9 +85,9 @@ fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
 fn label_affix(stem: &str) -> Option<String> {
     let starts = stem.rmatch_indices(SEPARATORS).take(2);
     let suffixes = starts.map(|(start, _)| &stem[start..]);
-    let first_word =
+    let starts_with_label_word =
         |suffix: &&str| has_label_word(suffix[1..].split(SEPARATORS).next().unwrap_or_default());
-    if let Some(suffix) = suffixes.filter(first_word).last() {
+    if let Some(suffix) = suffixes.filter(starts_with_label_word).last() {
         return Some(format!("*{suffix}"));
     }
     let prefix = prefix(stem);
@@ -97,20 +98,21 @@ fn label_affix(stem: &str) -> Option<String> {
     (is_word && has_label_word(prefix)).then(|| format!("{prefix}*"))
 }
 
-/// What stands before the first digit.
+/// The part of `stem` before the first digit.
 fn prefix(stem: &str) -> &str {
     let end = stem.find(|symbol: char| symbol.is_ascii_digit());
     &stem[..end.unwrap_or(stem.len())]
 }
 
 impl Group<'_> {
-    /// The patterns that all its names fit, the plainest first.
+    /// The patterns that match all of the group's file names, simplest first.
     fn patterns(&self) -> Vec<String> {
-        // Any part of one name is common to all: `instances_train2017.json` is not of `2017.jpg`.
+        // A single file matches any pattern derived from it, which would pair
+        // `instances_train2017.json` with `2017.jpg`.
         if self.files.len() == 1 && self.file_type != FileType::Image {
             return vec!["*".to_owned()];
         }
-        if let Some(affix) = self.affix.as_ref().filter(|own| is_image(Path::new(own))) {
+        if let Some(affix) = self.affix.as_ref().filter(|text| is_image(Path::new(text))) {
             return vec![affix.clone()];
         }
         let first = stem(self.files[0]);
@@ -130,26 +132,26 @@ impl Group<'_> {
                 && self
                     .files
                     .iter()
-                    .all(|file| wildcard(pattern, &stem(file)).is_some())
+                    .all(|file| wildcard_match(pattern, &stem(file)).is_some())
         });
         patterns
     }
 
     fn shared_name(pattern: &str, file: &Path) -> String {
-        folded(&label_stem(pattern, file).unwrap_or_default())
+        fold_name(&label_stem(pattern, file).unwrap_or_default())
     }
 }
 
-/// Groups of images by the names that their files may share with labels.
-struct Index<'g, 's> {
+/// Image groups, indexed by the name parts that their files may share with label files.
+struct ImageIndex<'g, 's> {
     groups: Vec<(&'g Group<'s>, Vec<String>)>,
-    /// The group, and its pattern.
+    /// The values are `(group index, pattern index)`.
     by_name: HashMap<String, Vec<(u32, u8)>>,
     /// The groups of each folder.
     by_folder: HashMap<&'s Path, Vec<u32>>,
 }
 
-impl<'g, 's> Index<'g, 's> {
+impl<'g, 's> ImageIndex<'g, 's> {
     fn new(groups: &'g [Group<'s>]) -> Self {
         let images = groups
             .iter()
@@ -157,14 +159,14 @@ impl<'g, 's> Index<'g, 's> {
         let groups = Vec::from_iter(images.map(|group| (group, group.patterns())));
         let (mut by_name, mut by_folder) =
             (HashMap::<_, Vec<_>>::new(), HashMap::<_, Vec<_>>::new());
-        for (number, (group, patterns)) in (0..).zip(&groups) {
-            by_folder.entry(group.folder).or_default().push(number);
-            for (variant, pattern) in (0..).zip(patterns) {
+        for (group_index, (group, patterns)) in (0..).zip(&groups) {
+            by_folder.entry(group.folder).or_default().push(group_index);
+            for (image_pattern, pattern) in (0..).zip(patterns) {
                 for file in &group.files {
                     by_name
                         .entry(Group::shared_name(pattern, file))
                         .or_default()
-                        .push((number, variant));
+                        .push((group_index, image_pattern));
                 }
             }
         }
@@ -175,8 +177,9 @@ impl<'g, 's> Index<'g, 's> {
         }
     }
 
-    /// The group with the image of a label file, that group's pattern, and the file's own.
-    fn image_of(
+    /// Finds the best image group for a label file. Returns the indexes of the group, its pattern,
+    /// and the label's pattern.
+    fn find_image_group(
         &self,
         labels: &Group<'s>,
         patterns: &[String],
@@ -186,51 +189,62 @@ impl<'g, 's> Index<'g, 's> {
         let names = patterns
             .iter()
             .map(|pattern| Group::shared_name(pattern, file));
-        // `a.jpg.json` is of `a.jpg`.
-        let of_whole_name =
-            is_image(Path::new(&*stem(file))).then(|| (0, folded(&stem(Path::new(&*stem(file))))));
-        let found = names
-            .enumerate()
-            .chain(of_whole_name)
-            .flat_map(|(own, name)| {
-                let all = self.by_name.get(&name).map_or(&[][..], Vec::as_slice);
-                let is_near = |(number, _): &&(u32, u8)| {
-                    near.iter().flatten().any(|groups| groups.contains(number))
-                };
-                let many = all.iter().skip(GROUPS_TRIED).filter(is_near);
-                Vec::from_iter(
-                    all.iter()
-                        .take(GROUPS_TRIED)
-                        .chain(many)
-                        .map(|(number, variant)| (*number, *variant, own)),
-                )
-            });
-        let scored = found.filter_map(|(number, variant, own)| {
-            let closeness = closeness(self.groups[number as usize].0, labels)?;
-            Some((closeness, std::cmp::Reverse((own, variant, number))))
+        // `a.jpg.json` belongs to `a.jpg`.
+        let full_name_match = is_image(Path::new(&*stem(file)))
+            .then(|| (0, fold_name(&stem(Path::new(&*stem(file))))));
+        let candidates =
+            names
+                .enumerate()
+                .chain(full_name_match)
+                .flat_map(|(label_pattern, name)| {
+                    let matches = self.by_name.get(&name).map_or(&[][..], Vec::as_slice);
+                    let is_near = |(group_index, _): &&(u32, u8)| {
+                        near.iter()
+                            .flatten()
+                            .any(|groups| groups.contains(group_index))
+                    };
+                    let nearby_rest = matches.iter().skip(MAX_COMPARED_GROUPS).filter(is_near);
+                    Vec::from_iter(
+                        matches
+                            .iter()
+                            .take(MAX_COMPARED_GROUPS)
+                            .chain(nearby_rest)
+                            .map(|(group_index, image_pattern)| {
+                                (*group_index, *image_pattern, label_pattern)
+                            }),
+                    )
+                });
+        let scored = candidates.filter_map(|(group_index, image_pattern, label_pattern)| {
+            let closeness = closeness(self.groups[group_index as usize].0, labels)?;
+            Some((
+                closeness,
+                std::cmp::Reverse((label_pattern, image_pattern, group_index)),
+            ))
         });
-        let (_, std::cmp::Reverse((own, variant, number))) = scored.max()?;
-        Some((number, variant, own))
+        let (_, std::cmp::Reverse((label_pattern, image_pattern, group_index))) = scored.max()?;
+        Some((group_index, image_pattern, label_pattern))
     }
 }
 
-/// The larger, the likelier that `labels` are of `images`; none if they can't be.
+/// A sort key that is larger the more likely `labels` belong to `images`. `None` if they cannot.
 fn closeness(images: &Group<'_>, labels: &Group<'_>) -> Option<(bool, bool, usize, bool)> {
-    let roles = Role::from_path(images.folder).zip(Role::from_path(labels.folder));
-    if std::ptr::eq(images, labels) || roles.is_some_and(|(one, other)| one != other) {
+    let roles = SplitRole::from_path(images.folder).zip(SplitRole::from_path(labels.folder));
+    if std::ptr::eq(images, labels)
+        || roles.is_some_and(|(image_role, label_role)| image_role != label_role)
+    {
         return None;
     }
-    let own = own_names(images.folder, labels.folder);
+    let distinct_names = unique_components(images.folder, labels.folder);
     let is_label = images.affix.is_some()
-        || own
+        || distinct_names
             .iter()
             .any(|name| has_label_word(name) && !name.to_lowercase().contains("im"));
     let is_named =
-        images.folder.ancestors().any(is_of_images) || file_name(images.folder).contains("im");
+        images.folder.ancestors().any(is_image_folder) || file_name(images.folder).contains("im");
     Some((
         !is_label,
         images.folder == labels.folder,
-        usize::MAX - own.len(),
+        usize::MAX - distinct_names.len(),
         is_named,
     ))
 }
@@ -252,37 +266,46 @@ pub(super) fn pairs<'s>(survey: &'s Survey<'_>) -> Vec<Pair<'s>> {
     if labels.is_empty() {
         return Vec::new();
     }
-    let index = Index::new(&groups);
+    let index = ImageIndex::new(&groups);
     // The work grows with the square of the groups.
-    let tried = (FILES_TRIED * MAX_UNNAMED_FOLDERS / labels.len()).clamp(2, FILES_TRIED);
+    let sample_size =
+        (MAX_SAMPLED_FILES * MAX_UNNAMED_FOLDERS / labels.len()).clamp(2, MAX_SAMPLED_FILES);
     labels
         .into_iter()
-        .flat_map(|labels| pairs_of(&index, labels, tried))
+        .flat_map(|labels| pairs_of(&index, labels, sample_size))
         .collect()
 }
 
-fn pairs_of<'s>(index: &Index<'_, 's>, labels: &Group<'s>, tried: usize) -> Vec<Pair<'s>> {
-    let (patterns, step) = (labels.patterns(), labels.files.len().div_ceil(tried));
+fn pairs_of<'s>(
+    index: &ImageIndex<'_, 's>,
+    labels: &Group<'s>,
+    sample_size: usize,
+) -> Vec<Pair<'s>> {
+    let (patterns, step) = (labels.patterns(), labels.files.len().div_ceil(sample_size));
     let mut votes: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
     for file in labels.files.iter().step_by(step) {
-        if let Some(found) = index.image_of(labels, &patterns, file) {
-            votes.entry(found).or_default().push(file);
+        if let Some(matched) = index.find_image_group(labels, &patterns, file) {
+            votes.entry(matched).or_default().push(file);
         }
     }
-    let found: usize = votes.values().map(Vec::len).sum();
-    // Beside a few label files may lie lists of splits and classes.
-    if 2 * found * step + 4 < labels.files.len() {
+    let matched: usize = votes.values().map(Vec::len).sum();
+    // About half of the files must match. The slack allows for split and class lists next to a few
+    // label files.
+    if 2 * matched * step + 4 < labels.files.len() {
         return Vec::new();
     }
-    let pair = |((number, variant, own), examples): ((u32, u8, usize), Vec<&'s Path>)| {
-        let (images, image_patterns) = &index.groups[number as usize];
+    let pair = |((group_index, image_pattern, label_pattern), examples): (
+        (u32, u8, usize),
+        Vec<&'s Path>,
+    )| {
+        let (images, image_patterns) = &index.groups[group_index as usize];
         Pair {
             images: images.folder,
             labels: labels.folder,
             file_type: labels.file_type,
-            names: [
-                image_patterns[usize::from(variant)].clone(),
-                patterns[own].clone(),
+            patterns: [
+                image_patterns[usize::from(image_pattern)].clone(),
+                patterns[label_pattern].clone(),
             ],
             count: (examples.len() * step).min(images.files.len()),
             examples,

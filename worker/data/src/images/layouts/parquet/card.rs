@@ -1,21 +1,22 @@
-//! Compares Parquet files with the splits that a dataset card of Hugging Face declares.
+//! Checks the row counts of Parquet files against the splits declared in a Hugging Face dataset
+//! card (`README.md`).
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{Table, guarded};
+use super::{Table, catch_reader_panic};
 use crate::files::{self, audit};
-use crate::images::error::cut;
+use crate::images::error::quote_truncated;
 use crate::images::folders::{all_files, has_extension};
 use crate::images::layouts::yolo::yaml::{self, Node};
 use crate::images::lookup::{file_name, parent};
-use crate::images::recognition::names::Role;
+use crate::images::recognition::names::SplitRole;
 use crate::images::sheet;
 
-/// A card lies at most so far above a shard: `config/train/0000.parquet`.
+/// How many folders above a shard the card can be, as for `config/train/0000.parquet`.
 const MAX_LEVELS_UP: usize = 3;
 
-/// Warns of each split beside `shard` that has other than its declared number of rows.
+/// Warns about each split near `shard` whose row count differs from the card's.
 pub(super) fn check(shard: &Path) {
     if !audit::is_active() {
         return;
@@ -26,22 +27,22 @@ pub(super) fn check(shard: &Path) {
         && let Some(warnings) = audit::unrecorded(|| differences(&card, shard))
     {
         audit::mark_used(&card);
-        warnings.into_iter().for_each(audit::note);
+        warnings.into_iter().for_each(audit::warn);
     }
 }
 
-/// None if the card says nothing of `shard`.
+/// Returns one warning per mismatched split, or `None` if the card does not cover `shard`.
 fn differences(card: &Path, shard: &Path) -> Option<Vec<String>> {
     let declared = declared_rows(card, shard.strip_prefix(parent(card)).ok()?)?;
     let split_of = |file: &Path| {
         let path = file.to_string_lossy();
-        let named = path
+        let by_name = path
             .split(['/', '-', '.'])
             .find_map(|word| declared.get_key_value(word));
         let has_role = |name: &&String| {
-            Role::from_name(name).is_some_and(|role| Role::from_path(file) == Some(role))
+            SplitRole::from_name(name).is_some_and(|role| SplitRole::from_path(file) == Some(role))
         };
-        named
+        by_name
             .map(|(name, _)| name)
             .or_else(|| declared.keys().find(has_role))
     };
@@ -53,30 +54,37 @@ fn differences(card: &Path, shard: &Path) -> Option<Vec<String>> {
     let mut tables = all_files(folder).ok()?;
     tables.retain(|file| has_extension(file, &["parquet"]));
     let difference = |(split, expected): (&String, &usize)| {
-        let own = tables.iter().filter(|file| split_of(file) == Some(split));
-        let rows =
-            own.flat_map(|file| guarded(file, || Ok(Table::open(&folder.join(file))?.row_count())));
-        let (rows, split) = (rows.fold(0, usize::saturating_add), cut(split));
+        let split_files = tables.iter().filter(|file| split_of(file) == Some(split));
+        let rows = split_files.flat_map(|file| {
+            catch_reader_panic(file, || Ok(Table::open(&folder.join(file))?.row_count()))
+        });
+        let (rows, split) = (rows.fold(0, usize::saturating_add), quote_truncated(split));
         (rows != *expected).then(|| format!("{card:?} declares {expected} rows for the split {split}, and the files have {rows}; fetch the split again, or correct num_examples"))
     };
     Some(declared.iter().filter_map(difference).collect())
 }
 
-/// By split. Of several configurations, that counts in whose folder `shard` lies.
+/// The declared row count of each split. With several configurations, uses the one whose folder
+/// contains `shard`.
 fn declared_rows(card: &Path, shard: &Path) -> Option<BTreeMap<String, usize>> {
-    let card = sheet::text(card).ok()?;
+    let card = sheet::read_text(card).ok()?;
     let (front_matter, _) = card.strip_prefix("---")?.split_once("\n---")?;
-    let (nodes, root) = yaml::document(front_matter, None).ok()?;
+    let (nodes, root) = yaml::parse_document(front_matter, None).ok()?;
     let text = |map: &Node, key| map.get(key, &nodes)?.text.as_deref();
     let configs = root.get("dataset_info", &nodes)?.items(&nodes);
-    let named = |name: &str| {
+    let find_config = |name: &str| {
         configs
             .iter()
             .find(|config| text(config, "config_name") == Some(name))
     };
-    let own = shard.iter().find_map(|folder| named(folder.to_str()?));
+    let shard_config = shard
+        .iter()
+        .find_map(|folder| find_config(folder.to_str()?));
     let only = configs.first().filter(|_| configs.len() == 1);
-    let splits = own.or(named("default")).or(only)?.get("splits", &nodes)?;
+    let splits = shard_config
+        .or(find_config("default"))
+        .or(only)?
+        .get("splits", &nodes)?;
     let rows = |split| {
         let rows = text(split, "num_examples")?.parse().ok()?;
         Some((text(split, "name")?.to_owned(), rows))

@@ -1,4 +1,4 @@
-//! The rows of a Parquet file as JSON objects.
+//! Reads the rows of a Parquet file as JSON objects.
 
 use parquet::basic::Type;
 use parquet::column::reader::ColumnReader;
@@ -7,53 +7,54 @@ use parquet::file::reader::FileReader;
 use parquet::schema::types::Type as Schema;
 use serde_json::Value;
 
-use super::{ColumnTypes, Table, member_name};
+use super::{ColumnTypes, Table, archive_entry_name};
 use crate::files;
 use crate::images::error::ImagesError;
 use crate::images::lookup::file_name;
 use crate::images::sheet::column_name;
 
-/// Labels and names.
-const VALUES_AT_A_TIME: usize = 1 << 10;
-/// Of the rows of a file, and of the values in all lists of a column.
+/// Number of labels or names read at once.
+const VALUE_BATCH_SIZE: usize = 1 << 10;
+/// Limit on the rows of a file, and on the total values in a list column.
 const MAX_VALUES: usize = 50_000_000;
-/// A list with so many floats in each row is an embedding, which is slow to read and no label.
+/// A list with at least this many floats per row is an embedding: slow to read, and not a label.
 const EMBEDDING_LENGTH: usize = 64;
-/// Hugging Face's class of a sample without a label.
+/// The class that Hugging Face uses for unlabelled samples.
 pub(super) const NO_CLASS: &str = "-1";
 
 impl Table {
-    /// Single values are texts, with dots in their names where they lie within other columns.
+    /// Returns the header, rows and column types. Scalars become strings, and nested columns get
+    /// dotted names.
     pub(super) fn rows(&self) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
         let (types, count) = (self.types(), self.row_count());
         self.check_counts()?;
         let (mut header, mut rows) = (Vec::new(), Vec::new());
-        let mut add = |written: String, cells: Vec<Value>| {
+        let mut add = |raw_name: String, cells: Vec<Value>| {
             if cells.len() != count {
-                return Err(self.wrong(format!(
-                    "it has {count} rows, and {} in {written:?}: fetch it again",
+                return Err(self.error(format!(
+                    "it has {count} rows, and {} in {raw_name:?}: fetch it again",
                     cells.len()
                 )));
             }
-            let name = column_name(&written);
+            let name = column_name(&raw_name);
             rows.resize(count, Value::Null);
             for (row, cell) in rows.iter_mut().zip(cells) {
                 let is_unlabelled = cell == NO_CLASS && types.class_names.contains_key(&name);
                 row[&name] = if is_unlabelled { Value::Null } else { cell };
             }
-            header.push(written);
+            header.push(raw_name);
             Ok(())
         };
         let mut nested = Vec::new();
         for (index, column) in self.schema().columns().iter().enumerate() {
             let root = self.schema().get_column_root(index);
-            let is_other =
+            let is_unsupported =
                 [Type::INT96, Type::FIXED_LEN_BYTE_ARRAY].contains(&column.physical_type());
-            let is_image =
-                self.images.contains(&index) || types.images.contains(&column_name(root.name()));
+            let is_image = self.image_columns.contains(&index)
+                || types.images.contains(&column_name(root.name()));
             if column.max_rep_level() > 0 {
                 nested.push(index);
-            } else if !is_other && !is_image {
+            } else if !is_unsupported && !is_image {
                 add(
                     column.path().string(),
                     self.cells(index)?.into_iter().map(Value::from).collect(),
@@ -68,34 +69,36 @@ impl Table {
             let name = self.schema().get_column_root(leaves[0]).name();
             add(
                 name.to_owned(),
-                self.lists(leaves[0]).map_err(|error| self.wrong(error))?,
+                self.read_list_column(leaves[0])
+                    .map_err(|error| self.error(error))?,
             )?;
         }
-        for (rank, name) in types.images.iter().enumerate() {
+        for (image_column, name) in types.images.iter().enumerate() {
             add(
                 name.clone(),
-                self.image_cells(rank).map_err(|error| self.wrong(error))?,
+                self.image_cells(image_column)
+                    .map_err(|error| self.error(error))?,
             )?;
         }
         Ok((header, rows, types))
     }
 
-    /// Memory is taken by what the footer claims.
+    /// Validates the counts in the footer, since memory is allocated based on them.
     fn check_counts(&self) -> Result<(), ImagesError> {
         let rows = self.row_count();
         let (_, bytes) = files::stream(&self.path).map_err(ImagesError::io(&self.path))?;
         if rows > MAX_VALUES {
-            return Err(self.wrong(format!(
+            return Err(self.error(format!(
                 "it has {rows} rows, of at most {MAX_VALUES}: split it"
             )));
         }
         match self
-            .images
+            .image_columns
             .iter()
             .all(|column| self.value_count(*column) == rows && rows as u64 <= bytes)
         {
             true => Ok(()),
-            false => Err(self.wrong(format!(
+            false => Err(self.error(format!(
                 "it has {rows} rows, and not as many images: fetch it again"
             ))),
         }
@@ -108,7 +111,7 @@ impl Table {
             .fold(0, usize::saturating_add)
     }
 
-    /// Whether the column with these lists holds neither images nor embeddings.
+    /// Whether the list column with these leaves holds neither images nor embeddings.
     fn may_be_labels(&self, leaves: &[usize]) -> bool {
         leaves.iter().all(|index| {
             let (column, values) = (self.schema().column(*index), self.value_count(*index));
@@ -119,30 +122,36 @@ impl Table {
         })
     }
 
-    /// The whole column that `leaf` lies in.
-    fn lists(&self, leaf: usize) -> Result<Vec<Value>, ParquetError> {
+    /// Reads the whole top-level column that contains `leaf`.
+    fn read_list_column(&self, leaf: usize) -> Result<Vec<Value>, ParquetError> {
         let field = self.schema().get_column_root_ptr(leaf);
         let projection =
             Schema::group_type_builder(self.schema().name()).with_fields(vec![field.clone()]);
         let rows = self.reader.get_row_iter(Some(projection.build()?))?;
         rows.take(self.row_count())
             .map(|row| {
-                files::advance()?;
+                files::report_progress()?;
                 Ok(row?.to_json_value()[field.name()].take())
             })
             .collect()
     }
 
-    /// The images are read only if the statistics say that some are null.
-    fn image_cells(&self, rank: usize) -> Result<Vec<Value>, ParquetError> {
-        let (column, file) = (self.images[rank], file_name(&self.path));
-        let path = |row| Value::from(format!("{file}.tar/{}", member_name(row, rank)));
+    /// The archive path of each row's image. Reads the images only if the column statistics report
+    /// nulls.
+    fn image_cells(&self, image_column: usize) -> Result<Vec<Value>, ParquetError> {
+        let (column, file) = (self.image_columns[image_column], file_name(&self.path));
+        let path = |row| {
+            Value::from(format!(
+                "{file}.tar/{}",
+                archive_entry_name(row, image_column)
+            ))
+        };
         let mut cells = Vec::from_iter((0..self.row_count()).map(path));
         let groups = self.reader.metadata().row_groups().iter();
         let mut nulls =
             groups.filter_map(|group| group.column(column).statistics()?.null_count_opt());
         if nulls.any(|count| count > 0) {
-            self.each_image(column, &mut |row, image| {
+            self.for_each_image(column, &mut |row, image| {
                 if image.is_none() {
                     cells[row] = Value::Null;
                 }
@@ -152,20 +161,21 @@ impl Table {
         Ok(cells)
     }
 
-    /// The whole column as texts; none where it is null.
+    /// Reads a whole column as strings, with `None` for nulls.
     fn cells(&self, column: usize) -> Result<Vec<Option<String>>, ImagesError> {
         let schema = self.reader.metadata().file_metadata().schema_descr();
-        let (mut all, filled) = (Vec::new(), schema.column(column).max_def_level());
+        let (mut values, non_null_level) = (Vec::new(), schema.column(column).max_def_level());
         for group in 0..self.reader.num_row_groups() {
             let group = self.reader.get_row_group(group);
-            let read = group.and_then(|group| cells(group.get_column_reader(column)?, filled));
-            all.extend(read.map_err(|error| self.wrong(error))?);
+            let read =
+                group.and_then(|group| cells(group.get_column_reader(column)?, non_null_level));
+            values.extend(read.map_err(|error| self.error(error))?);
         }
-        Ok(all)
+        Ok(values)
     }
 }
 
-/// A row has a value where its definition level is `filled`.
+/// Reads one column chunk as strings. A row is non-null if its definition level equals `filled`.
 fn cells(reader: ColumnReader, filled: i16) -> Result<Vec<Option<String>>, ParquetError> {
     macro_rules! texts {
         ($reader:ident, $text:expr) => {{
@@ -173,7 +183,7 @@ fn cells(reader: ColumnReader, filled: i16) -> Result<Vec<Option<String>>, Parqu
             loop {
                 let (mut levels, mut values) = (Vec::new(), Vec::new());
                 let read =
-                    $reader.read_records(VALUES_AT_A_TIME, Some(&mut levels), None, &mut values)?;
+                    $reader.read_records(VALUE_BATCH_SIZE, Some(&mut levels), None, &mut values)?;
                 if read.0 == 0 || texts.len() > MAX_VALUES {
                     break Ok(texts);
                 }

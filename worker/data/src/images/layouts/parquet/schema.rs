@@ -1,4 +1,5 @@
-//! Which columns of a Parquet file hold images, and which Hugging Face declares as classes.
+//! Detects which columns of a Parquet file hold images, and reads class names from Hugging Face's
+//! metadata.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +14,16 @@ use crate::images::recognition::names::has_label_word;
 use crate::images::samples::objects::CLASS_KEYS;
 use crate::images::sheet::{column_name, scalar};
 
-/// What people call a column of images.
-const IMAGES: [&str; 6] = ["image", "img", "bytes", "image_bytes", "data", "content"];
-/// Also called so, among several columns of images.
-const PHOTOS: [&str; 4] = ["pixel_values", "photo", "rgb", "jpg"];
+/// Conventional names of image columns.
+const IMAGE_COLUMN_NAMES: [&str; 6] = ["image", "img", "bytes", "image_bytes", "data", "content"];
+/// Further names that identify the input among several image columns.
+const INPUT_COLUMN_NAMES: [&str; 4] = ["pixel_values", "photo", "rgb", "jpg"];
 
-/// Empty for a table that holds no images. Columns are named as rows have them.
+/// Empty for a table without embedded images. Column names are normalised like the keys of rows.
 #[derive(Debug, Default)]
 pub(crate) struct ColumnTypes {
     pub(crate) images: Vec<String>,
-    /// What the indexes in a column, or in its objects, stand for.
+    /// Per column, the names of the class indexes in its values or objects.
     pub(crate) class_names: BTreeMap<String, Vec<String>>,
 }
 
@@ -32,16 +33,26 @@ impl ColumnTypes {
     }
 
     /// The column of images that is likeliest to be the network's input.
-    pub(crate) fn photos(&self, targets: &[String]) -> Option<&String> {
+    pub(crate) fn input_column(&self, targets: &[String]) -> Option<&String> {
         self.images.iter().min_by_key(|name| {
-            let usual = IMAGES.iter().chain(&PHOTOS).position(|one| one == name);
-            let is_target = targets.iter().any(|one| column_name(one) == **name);
-            (is_target, has_label_word(name), usual.unwrap_or(usize::MAX))
+            let priority = IMAGE_COLUMN_NAMES
+                .iter()
+                .chain(&INPUT_COLUMN_NAMES)
+                .position(|candidate| candidate == name);
+            let is_target = targets
+                .iter()
+                .any(|candidate| column_name(candidate) == **name);
+            (
+                is_target,
+                has_label_word(name),
+                priority.unwrap_or(usize::MAX),
+            )
         })
     }
 }
 
-/// Those whose names say it come first, then other binary columns that begin with an image.
+/// Indexes of the image columns: first those identified by name, then other binary columns whose
+/// first value is an image.
 pub(super) fn image_columns(reader: &impl FileReader) -> Vec<usize> {
     let columns = reader.metadata().file_metadata().schema_descr().columns();
     let binary = (0..columns.len()).filter(|index| {
@@ -52,7 +63,7 @@ pub(super) fn image_columns(reader: &impl FileReader) -> Vec<usize> {
     });
     let (named, mut others): (Vec<_>, Vec<_>) = binary.partition(|index| {
         let name = columns[*index].path().string();
-        name.ends_with(".bytes") || IMAGES.contains(&&*name.to_lowercase())
+        name.ends_with(".bytes") || IMAGE_COLUMN_NAMES.contains(&&*name.to_lowercase())
     });
     others.retain(|index| begins_with_image(reader, *index) == Some(true));
     [named, others].concat()
@@ -70,7 +81,7 @@ fn begins_with_image(reader: &impl FileReader, column: usize) -> Option<bool> {
         .read_records(1, Some(&mut Vec::new()), None, &mut values)
         .ok()?;
     let bytes = values.first()?.data();
-    // Text such as "BMW" begins as an image does.
+    // Also require a zero byte, since text such as "BMW" starts with an image's magic number.
     Some(image::guess_format(bytes).is_ok() && bytes.contains(&0))
 }
 
@@ -91,15 +102,19 @@ impl Table {
             .find(|entry| entry.key == "huggingface");
         let text = entry
             .and_then(|entry| entry.value.as_deref())
-            .filter(|_| !self.images.is_empty());
-        let known: Value = serde_json::from_str(text.unwrap_or_default()).unwrap_or_default();
-        let features = known["info"]["features"].as_object().into_iter().flatten();
+            .filter(|_| !self.image_columns.is_empty());
+        let hub_metadata: Value =
+            serde_json::from_str(text.unwrap_or_default()).unwrap_or_default();
+        let features = hub_metadata["info"]["features"]
+            .as_object()
+            .into_iter()
+            .flatten();
         let name = |index: &usize| {
             let path = self.schema().column(*index).path().string();
             column_name(path.strip_suffix(".bytes").unwrap_or(&path))
         };
         ColumnTypes {
-            images: self.images.iter().map(name).collect(),
+            images: self.image_columns.iter().map(name).collect(),
             class_names: features
                 .filter_map(|(name, feature)| Some((column_name(name), class_names(feature)?)))
                 .collect(),
@@ -107,7 +122,7 @@ impl Table {
     }
 }
 
-/// Of a `ClassLabel`, also within a list or as the class of objects.
+/// The names of a `ClassLabel` feature, which may be nested in a list or be the class of objects.
 fn class_names(feature: &Value) -> Option<Vec<String>> {
     if let Some(names) = feature["names"].as_array() {
         return names.iter().map(scalar).collect();

@@ -1,41 +1,43 @@
-//! Where a table has a field, and what a row says of it.
+//! Maps each field (input or target) of a task to table columns, and parses its value from a row.
 
 use convoy_common::spec::{BoxFormat, LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind};
 use serde_json::Value;
 
 use crate::files::audit;
-use crate::images::error::{ImagesError, cut, wrong};
-use crate::images::layouts::{Request, is_mask, names_of, takes_only_classes};
+use crate::images::error::{ImagesError, line_error, quote_truncated};
+use crate::images::layouts::{SplitRequest, field_aliases, is_mask, takes_only_classes};
 use crate::images::recognition::names::has_label_word;
-use crate::images::samples::annotation::{Annotated, Annotation};
-use crate::images::samples::boxes::Unit;
+use crate::images::samples::annotation::{AnnotatedObject, Annotation};
+use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::cells::Cell;
-use crate::images::samples::objects::{OBJECT, Objects};
+use crate::images::samples::objects::{DEFAULT_CLASS, ObjectList};
 use crate::images::samples::regions::{Runs, Shape};
 use crate::images::samples::rotation;
-use crate::images::samples::values::{ValueReader, has_thousands, items, number, text};
-use crate::images::sheet::{LABELS, Sheet, column_name, scalar};
+use crate::images::samples::values::{
+    ValueReader, cell_text, has_thousands_separators, parse_number, split_items,
+};
+use crate::images::sheet::{LABEL_COLUMNS, Sheet, column_name, scalar};
 
-/// Columns are named as rows have them.
-pub(super) enum Column {
-    /// The field is made of the image.
+/// The columns that hold one field. Names are normalised by [`column_name`] unless noted.
+pub(super) enum FieldColumns {
+    /// The field is derived from the image and needs no column.
     None,
-    One(String),
-    /// The label of a classifier in a spec without a layout: exactly as it is written.
+    Single(String),
+    /// A classifier's label, used exactly as written because the spec names no layout.
     Verbatim(String),
-    /// One number, in a table whose commas may group thousands.
-    Unmarked(String),
-    /// A column for each of these classes, named as the header writes it.
-    EachClass(Vec<String>),
+    /// One number in which a comma could be a thousands separator or a decimal mark.
+    AmbiguousNumber(String),
+    /// One column per class, with names spelled as in the header.
+    PerClass(Vec<String>),
     /// A column for each number.
     Numbers(Vec<String>),
-    /// A row for each box, with its four numbers in one column or in four; or [`Objects`].
+    /// One row per box, with its coordinates in one or four columns; or an [`ObjectList`] per row.
     Box {
         class: Option<String>,
         edges: Vec<String>,
     },
-    /// A row for each region.
+    /// One row per run-length encoded region.
     Runs {
         class: Option<String>,
         runs: String,
@@ -43,34 +45,41 @@ pub(super) enum Column {
     },
 }
 
-impl Column {
+impl FieldColumns {
     pub(super) fn new(
         field: &Field,
-        request: &Request<'_>,
+        request: &SplitRequest<'_>,
         sheet: &Sheet,
     ) -> Result<Self, ImagesError> {
-        let (task, keys) = (request.task, &request.spec.labels);
+        let (task, labels_spec) = (request.task, &request.spec.labels);
         if field.kind == FieldKind::View {
             return Ok(Self::None);
         }
-        // Where a file holds its images, the column of the class may have any key.
-        let any = keys
+        // With embedded images, the class column may be under any key of `data.labels.columns`.
+        let first_entry = labels_spec
             .columns
             .values()
             .next()
             .filter(|_| sheet.types.has_images() && takes_only_classes(task));
-        if let Some(written) = keys.columns.get(&field.name).or(any) {
-            let names = written.iter().map(|name| sheet.column(&[name], "columns"));
-            let column = Self::named(&field.kind, written, names.collect::<Result<_, _>>()?, keys);
+        if let Some(spec_names) = labels_spec.columns.get(&field.name).or(first_entry) {
+            let names = spec_names
+                .iter()
+                .map(|name| sheet.require_column(&[name], "columns"));
+            let column = Self::from_spec_columns(
+                &field.kind,
+                spec_names,
+                names.collect::<Result<_, _>>()?,
+                labels_spec,
+            );
             let reason = || {
-                let (count, name) = (written.len(), &field.name);
+                let (count, name) = (spec_names.len(), &field.name);
                 format!(
                     "data.labels.columns names {count} columns for {name:?}, which can't be made of so many"
                 )
             };
-            return column.ok_or_else(|| wrong(&sheet.path, 1, reason()));
+            return column.ok_or_else(|| line_error(&sheet.path, 1, reason()));
         }
-        let (mut names, classes) = (names_of(field, task), &task.class_names);
+        let (mut names, classes) = (field_aliases(field, task), &task.class_names);
         if is_mask(&field.kind) && sheet.types.has_images() {
             names.retain(|name| {
                 sheet.types.images.contains(name) || *name == column_name(&field.name)
@@ -88,69 +97,78 @@ impl Column {
             let mut classes = classes.iter();
             classes.all(|name| sheet.find_column(&[name]).is_some())
         };
-        let is_unmarked = field.kind == FieldKind::Numbers { length: 1 }
-            && keys.decimal_mark.is_none()
+        let is_ambiguous_number = field.kind == FieldKind::Numbers { length: 1 }
+            && labels_spec.decimal_mark.is_none()
             && sheet.is_comma_separated();
-        match sheet.column(&names, "columns") {
+        match sheet.require_column(&names, "columns") {
             Ok(name)
                 if task.is_classifier
-                    && !request.is_declared()
+                    && !request.has_explicit_layout()
                     && sheet.types.class_names.is_empty() =>
             {
                 Ok(Self::Verbatim(name))
             }
-            Ok(name) if is_unmarked => Ok(Self::Unmarked(name)),
-            Ok(name) => Ok(Self::One(name)),
+            Ok(name) if is_ambiguous_number => Ok(Self::AmbiguousNumber(name)),
+            Ok(name) => Ok(Self::Single(name)),
             Err(_)
                 if field.kind == FieldKind::Classes && !classes.is_empty() && has_each_class() =>
             {
-                Ok(Self::EachClass(classes.clone()))
+                Ok(Self::PerClass(classes.clone()))
             }
             Err(error) => Err(error),
         }
     }
 
-    fn named(
+    fn from_spec_columns(
         kind: &FieldKind,
-        written: &[String],
+        spec_names: &[String],
         mut names: Vec<String>,
-        keys: &LabelsSpec,
+        labels_spec: &LabelsSpec,
     ) -> Option<Self> {
         let count = names.len();
-        if matches!(kind, FieldKind::Boxes { .. }) && (count > 1 || keys.box_format.is_some()) {
+        if matches!(kind, FieldKind::Boxes { .. })
+            && (count > 1 || labels_spec.box_format.is_some())
+        {
             let class = matches!(count, 2 | 5).then(|| names.remove(0));
             return matches!(names.len(), 1 | 4).then_some(Self::Box {
                 class,
                 edges: names,
             });
         }
-        if let Some(order) = keys.run_lengths.filter(|_| is_mask(kind) && count <= 2) {
+        if let Some(order) = labels_spec
+            .run_lengths
+            .filter(|_| is_mask(kind) && count <= 2)
+        {
             let (runs, class) = (names.pop()?, names.pop());
             return Some(Self::Runs { class, runs, order });
         }
         match (count, kind) {
-            (1, _) => names.pop().map(Self::One),
-            (2.., FieldKind::Class | FieldKind::Classes) => Some(Self::EachClass(written.to_vec())),
+            (1, _) => names.pop().map(Self::Single),
+            (2.., FieldKind::Class | FieldKind::Classes) => {
+                Some(Self::PerClass(spec_names.to_vec()))
+            }
             (2.., FieldKind::Numbers { .. }) => Some(Self::Numbers(names)),
             _ => None,
         }
     }
 
-    /// Of a field in one column.
+    /// The column's name, if the field is a plain single column.
     pub(super) fn name(&self) -> Option<&String> {
-        if let Self::One(name) | Self::Verbatim(name) | Self::Unmarked(name) = self {
+        if let Self::Single(name) | Self::Verbatim(name) | Self::AmbiguousNumber(name) = self {
             return Some(name);
         }
         None
     }
 
-    /// All columns that it reads, that of the class first.
+    /// All columns that the field reads, with the class column first.
     pub(super) fn names(&self) -> Vec<String> {
         match self {
             Self::None => Vec::new(),
-            Self::One(name) | Self::Verbatim(name) | Self::Unmarked(name) => vec![name.clone()],
-            Self::EachClass(all) | Self::Numbers(all) => {
-                all.iter().map(|name| column_name(name)).collect()
+            Self::Single(name) | Self::Verbatim(name) | Self::AmbiguousNumber(name) => {
+                vec![name.clone()]
+            }
+            Self::PerClass(names) | Self::Numbers(names) => {
+                names.iter().map(|name| column_name(name)).collect()
             }
             Self::Box { class, edges } => class.iter().chain(edges).cloned().collect(),
             Self::Runs { class, runs, .. } => class.iter().chain([runs]).cloned().collect(),
@@ -158,7 +176,7 @@ impl Column {
     }
 
     pub(super) fn class_names(&self) -> Option<&[String]> {
-        if let Self::EachClass(names) = self {
+        if let Self::PerClass(names) = self {
             return Some(names);
         }
         None
@@ -168,7 +186,7 @@ impl Column {
         matches!(self, Self::Box { .. } | Self::Runs { .. })
     }
 
-    pub(super) fn cell(
+    pub(super) fn parse_cell(
         &self,
         row: &Value,
         kind: &FieldKind,
@@ -177,90 +195,102 @@ impl Column {
     ) -> Result<Cell, String> {
         let cell = match self {
             Self::None => return Ok(Cell::Missing),
-            Self::Verbatim(name) => Cell::Class(reader.labels.add(&verbatim(row, name)?)),
-            Self::One(name)
+            Self::Verbatim(name) => Cell::Class(reader.labels.add(&verbatim_label(row, name)?)),
+            Self::Single(name)
                 if row[name].is_null() && is_input && matches!(kind, FieldKind::Text { .. }) =>
             {
-                reader.cell(&"".into(), kind)?
+                reader.parse_cell(&"".into(), kind)?
             }
-            Self::One(name) => reader.cell(&row[name], kind)?,
-            Self::Unmarked(name) => {
+            Self::Single(name) => reader.parse_cell(&row[name], kind)?,
+            Self::AmbiguousNumber(name) => {
                 check_thousands(&row[name])?;
-                reader.cell(&row[name], kind)?
+                reader.parse_cell(&row[name], kind)?
             }
-            Self::EachClass(names) if *kind == FieldKind::Class => one_hot(row, names, reader)?,
-            Self::EachClass(names) => {
+            Self::PerClass(names) if *kind == FieldKind::Class => {
+                parse_one_hot(row, names, reader)?
+            }
+            Self::PerClass(names) => {
                 let mark = |name: &String| (name.clone(), row[column_name(name)].clone());
-                reader.cell(&names.iter().map(mark).collect(), kind)?
+                reader.parse_cell(&names.iter().map(mark).collect(), kind)?
             }
             Self::Numbers(names) => {
-                reader.cell(&names.iter().map(|name| row[name].clone()).collect(), kind)?
+                reader.parse_cell(&names.iter().map(|name| row[name].clone()).collect(), kind)?
             }
             Self::Box { class, edges } => {
                 let classes = class.as_ref().map_or(&Value::Null, |class| &row[class]);
-                let listed = Objects::new(&row[&edges[0]], classes);
-                // Angles within the objects are reported with them.
-                if listed
+                let object_list = ObjectList::new(&row[&edges[0]], classes);
+                // Angles inside an object list are reported when the list is parsed.
+                if object_list
                     .as_ref()
-                    .is_none_or(|own| rotation::angle_key(&own.0).is_none())
+                    .is_none_or(|list| rotation::angle_key(&list.0).is_none())
                 {
                     rotation::check(row, &reader.labels.file);
                 }
-                if let Some(listed) = listed {
-                    return reader.listed(&listed, kind);
+                if let Some(object_list) = object_list {
+                    return reader.parse_object_list(&object_list, kind);
                 }
                 let edges = box_edges(row, edges, reader.spec)?;
-                let object = edges.map(|edges| move |label| Annotated::from_box(label, edges));
-                objects(row, class.as_deref(), object, kind, reader)?
+                let object =
+                    edges.map(|edges| move |label| AnnotatedObject::from_box(label, edges));
+                object_cell(row, class.as_deref(), object, kind, reader)?
             }
             Self::Runs { class, runs, order } => {
-                let shape = run_lengths(&row[runs], *order)?;
-                let object = shape.map(|shape| |label| Annotated::from_shape(label, shape));
-                objects(row, class.as_deref(), object, kind, reader)?
+                let shape = parse_run_lengths(&row[runs], *order)?;
+                let object = shape.map(|shape| |label| AnnotatedObject::from_shape(label, shape));
+                object_cell(row, class.as_deref(), object, kind, reader)?
             }
         };
-        check_whole(&cell, kind, is_input).map(|()| cell)
+        check_complete(&cell, kind, is_input).map(|()| cell)
     }
 }
 
-pub(crate) fn check_whole(cell: &Cell, kind: &FieldKind, is_input: bool) -> Result<(), String> {
+pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> Result<(), String> {
     let is_needed = *kind != FieldKind::View && (is_input || *kind == FieldKind::Image);
     if is_needed && matches!(cell, Cell::Missing) {
         return Err("it is missing, and inputs and images are needed for every sample".to_owned());
     }
-    match is_needed && cell.has_gaps() {
+    match is_needed && cell.has_missing_values() {
         true => Err("a part of it is missing, and inputs are needed whole".to_owned()),
         false => Ok(()),
     }
 }
 
-fn verbatim(row: &Value, column: &str) -> Result<String, String> {
+fn verbatim_label(row: &Value, column: &str) -> Result<String, String> {
     if let Some(label) = scalar(&row[column]) {
         return Ok(label);
     }
-    let other = LABELS.iter().find_map(|name| scalar(&row[*name]));
+    let fallback = LABEL_COLUMNS.iter().find_map(|name| scalar(&row[*name]));
     let reason = "there is no label; with data.layout = \"table\", such rows are left out";
-    audit::refuse(reason)?;
-    Ok(other.ok_or(reason)?)
+    audit::reject_if_strict(reason)?;
+    Ok(fallback.ok_or(reason)?)
 }
 
 fn check_thousands(value: &Value) -> Result<(), String> {
-    match value.as_str().filter(|text| has_thousands(text)) {
-        Some(text) => audit::refuse(format!(
+    match value.as_str().filter(|text| has_thousands_separators(text)) {
+        Some(text) => audit::reject_if_strict(format!(
             "the comma in {} may group thousands or begin a fraction; set data.labels.decimal_mark to \"point\" or \"comma\"",
-            cut(text)
+            quote_truncated(text)
         )),
         None => Ok(()),
     }
 }
 
-fn one_hot(row: &Value, names: &[String], reader: &mut ValueReader<'_>) -> Result<Cell, String> {
+fn parse_one_hot(
+    row: &Value,
+    names: &[String],
+    reader: &mut ValueReader<'_>,
+) -> Result<Cell, String> {
     let mut marked = Vec::new();
     for name in names {
-        match number(&row[column_name(name)], None)? {
+        match parse_number(&row[column_name(name)], None)? {
             1.0 => marked.push(name),
             mark if mark == 0.0 || mark.is_nan() => {}
-            mark => return Err(format!("the class {} has {mark}; write 1 or 0", cut(name))),
+            mark => {
+                return Err(format!(
+                    "the class {} has {mark}; write 1 or 0",
+                    quote_truncated(name)
+                ));
+            }
         }
     }
     match marked[..] {
@@ -268,17 +298,17 @@ fn one_hot(row: &Value, names: &[String], reader: &mut ValueReader<'_>) -> Resul
         [name] => Ok(Cell::Class(reader.labels.add(name))),
         [first, second, ..] => Err(format!(
             "it marks both {} and {}; for several classes of an image, use a network with a target of the kind \"classes\"",
-            cut(first),
-            cut(second)
+            quote_truncated(first),
+            quote_truncated(second)
         )),
     }
 }
 
-/// The cell of a row with one object, or none.
-fn objects(
+/// Builds the cell for a row that has at most one object.
+fn object_cell(
     row: &Value,
     class: Option<&str>,
-    object: Option<impl FnOnce(u32) -> Annotated>,
+    object: Option<impl FnOnce(u32) -> AnnotatedObject>,
     kind: &FieldKind,
     reader: &mut ValueReader<'_>,
 ) -> Result<Cell, String> {
@@ -286,50 +316,50 @@ fn objects(
     if let Some(object) = object {
         objects.push(object(match class {
             Some(class) if row[class].is_null() => return Err("there is no class".to_owned()),
-            Some(class) => reader.label(&row[class])?,
-            None => reader.labels.add(OBJECT),
+            Some(class) => reader.intern_label(&row[class])?,
+            None => reader.labels.add(DEFAULT_CLASS),
         }));
     }
     let unit = match reader.spec.normalized_boxes && !is_mask(kind) {
-        true => Unit::Shares,
-        false => Unit::Pixels([0.0; 2]),
+        true => CoordinateUnit::Normalized,
+        false => CoordinateUnit::Pixels([0.0; 2]),
     };
-    Annotation::new(unit, objects).cell(kind, &reader.labels.file)
+    Annotation::new(unit, objects).to_cell(kind, &reader.labels.file)
 }
 
-/// The numbers in one column or in four; none if all are missing.
+/// Parses a box's coordinates from one or four columns. Returns `None` if all are missing.
 pub(super) fn box_numbers(row: &Value, columns: &[String]) -> Result<Option<[f64; 4]>, String> {
     let cells = match columns {
-        [one] if row[one].is_null() => Vec::new(),
-        [one] => items(&row[one], &['|', ';', ',', ' '])?,
-        all => all.iter().map(|name| row[name].clone()).collect(),
+        [column] if row[column].is_null() => Vec::new(),
+        [column] => split_items(&row[column], &['|', ';', ',', ' '])?,
+        names => names.iter().map(|name| row[name].clone()).collect(),
     };
-    let numbers = cells.iter().map(|cell| number(cell, None));
+    let numbers = cells.iter().map(|cell| parse_number(cell, None));
     let numbers: Vec<f64> = numbers.collect::<Result<_, _>>()?;
     if numbers.iter().all(|number| number.is_nan()) {
         return Ok(None);
     }
     let present = numbers.iter().filter(|number| !number.is_nan()).count();
-    let whole = numbers.try_into().ok().filter(|_| present == 4);
+    let complete = numbers.try_into().ok().filter(|_| present == 4);
     let reason = || format!("a box has 4 numbers, and this one {present}");
-    whole.map(Some).ok_or_else(reason)
+    complete.map(Some).ok_or_else(reason)
 }
 
 fn box_edges(
     row: &Value,
     columns: &[String],
-    keys: &LabelsSpec,
+    labels_spec: &LabelsSpec,
 ) -> Result<Option<[f64; 4]>, String> {
-    let format: BoxFormat = keys.box_format.unwrap_or_default();
+    let format: BoxFormat = labels_spec.box_format.unwrap_or_default();
     Ok(box_numbers(row, columns)?.map(|numbers| format.edges(numbers)))
 }
 
-/// None for an image without the region.
-pub(super) fn run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>, String> {
+/// Parses pairs of a 1-based start and a length. Returns `None` if the cell has no region.
+pub(super) fn parse_run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>, String> {
     let text = if value.is_null() {
         String::new()
     } else {
-        text(value)?
+        cell_text(value)?
     };
     let text = text.trim_matches(['[', ']', ' ']);
     if ["", "-1", "nan"].contains(&&*text.to_lowercase()) {
@@ -343,12 +373,12 @@ pub(super) fn run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape
         _ => None,
     });
     let reason = || {
-        let form = "run lengths are pairs of a first pixel, counted from 1, and a length";
-        format!("{} is no mask; {form}", cut(text))
+        let hint = "run lengths are pairs of a first pixel, counted from 1, and a length";
+        format!("{} is no mask; {hint}", quote_truncated(text))
     };
     Ok(Some(Shape::Runs(Box::new(Runs {
         runs: runs.ok_or_else(reason)?,
         window: None,
-        is_by_rows: order == RunOrder::Rows,
+        is_row_major: order == RunOrder::Rows,
     }))))
 }

@@ -1,4 +1,5 @@
-//! Which columns of a table hold the fields of a task.
+//! Guesses which columns of a table hold each field (input or target) of a task, as part of layout
+//! recognition.
 
 use std::path::Path;
 
@@ -6,19 +7,19 @@ use convoy_common::spec::LabelsSpec;
 use convoy_common::task::{Field, FieldKind};
 use serde_json::Value;
 
-use super::notation::notation;
-use super::profile::Profile;
-use super::types::{by_type, other_type};
-use crate::images::error::listed;
+use super::notation::guess_notation;
+use super::profile::TableProfile;
+use super::types::{guess_by_type, other_task_by_type};
+use crate::images::error::format_names;
 use crate::images::folders::{has_extension, is_image};
-use crate::images::layouts::{is_mask, main_target, names_of};
-use crate::images::recognition::names::{has_label_word, is_conventional, shown};
-use crate::images::recognition::{Fit, LabelKind, Survey};
-use crate::images::samples::values::{is_mark, number};
-use crate::images::sheet::{LABELS, column_name};
+use crate::images::layouts::{field_aliases, is_mask, main_target};
+use crate::images::recognition::names::{has_label_word, is_label_file_name, quote_path};
+use crate::images::recognition::{LabelKind, Survey, TaskFit};
+use crate::images::samples::values::{is_binary_flag, parse_number};
+use crate::images::sheet::{LABEL_COLUMNS, column_name};
 
-/// Beside [`LABELS`], what the column with the class of an image or an object is called.
-pub(super) const MORE_LABELS: [&str; 9] = [
+/// Common names of the class column, in addition to [`LABEL_COLUMNS`].
+pub(super) const EXTRA_LABEL_COLUMNS: [&str; 9] = [
     "labels",
     "choice",
     "class_id",
@@ -30,120 +31,142 @@ pub(super) const MORE_LABELS: [&str; 9] = [
     "cls",
 ];
 
-/// The columns of a field.
-pub(super) struct Guess {
+/// Columns that may hold a field.
+pub(super) struct ColumnGuess {
     pub(super) columns: Vec<String>,
-    /// Whether their names say that they hold it.
+    /// Whether the columns' names or types clearly identify the field.
     pub(super) is_named: bool,
 }
 
-/// The keys of each way in which the table gives all fields, or why it gives none.
-pub(super) fn readings(
+/// Returns a spec for each way to assign columns to all fields. If there is none, returns one entry
+/// whose fit gives the reason.
+pub(super) fn candidate_specs(
     survey: &Survey<'_>,
-    table: &Profile,
-    keys: &LabelsSpec,
-) -> Vec<(LabelsSpec, Fit)> {
+    table: &TableProfile,
+    labels_spec: &LabelsSpec,
+) -> Vec<(LabelsSpec, TaskFit)> {
     let task = survey.task;
     let is_chosen = !survey.choices.columns.is_empty();
-    let by_names = other_task(survey, table, keys).filter(|_| !is_chosen);
-    if let Some(content) = other_type(survey, table, keys).or(by_names) {
-        return vec![(keys.clone(), Fit::OtherTask(content))];
+    let by_content = other_task_by_content(survey, table, labels_spec).filter(|_| !is_chosen);
+    if let Some(label_kind) = other_task_by_type(survey, table, labels_spec).or(by_content) {
+        return vec![(labels_spec.clone(), TaskFit::OtherTask(label_kind))];
     }
-    let mut readings = vec![(keys.clone(), Fit::Named)];
+    let mut candidates = vec![(labels_spec.clone(), TaskFit::Named)];
     for field in task.fields().filter(|field| field.kind != FieldKind::View) {
-        let extended = |(keys, fit): &(LabelsSpec, Fit)| {
-            let with = |guess: Guess| {
-                let mut keys = keys.clone();
-                notation(table, field, &guess.columns, survey, &mut keys);
-                keys.columns.insert(field.name.clone(), guess.columns);
+        let extend_with_field = |(labels_spec, fit): &(LabelsSpec, TaskFit)| {
+            let apply_guess = |guess: ColumnGuess| {
+                let mut labels_spec = labels_spec.clone();
+                guess_notation(table, field, &guess.columns, survey, &mut labels_spec);
+                labels_spec
+                    .columns
+                    .insert(field.name.clone(), guess.columns);
                 (
-                    keys,
+                    labels_spec,
                     if guess.is_named {
                         fit.clone()
                     } else {
-                        Fit::Guessed
+                        TaskFit::Guessed
                     },
                 )
             };
-            Vec::from_iter(guesses(survey, table, field, keys).into_iter().map(with))
+            Vec::from_iter(
+                guess_columns(survey, table, field, labels_spec)
+                    .into_iter()
+                    .map(apply_guess),
+            )
         };
-        readings = readings.iter().flat_map(extended).take(8).collect();
-        if readings.is_empty() {
+        candidates = candidates
+            .iter()
+            .flat_map(extend_with_field)
+            .take(8)
+            .collect();
+        if candidates.is_empty() {
             let reason = format!(
                 "{} has no column for {:?}; its columns are {}; name one with --column",
-                shown(&table.path),
+                quote_path(&table.path),
                 field.name,
-                listed(&table.header)
+                format_names(&table.header)
             );
-            return vec![(keys.clone(), Fit::Unusable(reason))];
+            return vec![(labels_spec.clone(), TaskFit::Unusable(reason))];
         }
     }
-    // One column is left for the label, in a file that is named for its labels.
-    if let [(_, fit)] = &mut readings[..] {
+    // In a two-column file that is named like a label file, the other column must be the label.
+    if let [(_, fit)] = &mut candidates[..] {
         let has_targets = !task.targets.is_empty();
-        match is_conventional(&table.path) {
-            true if has_targets && table.header.len() == 2 => *fit = Fit::Named,
-            false if !has_targets => *fit = Fit::Guessed,
+        match is_label_file_name(&table.path) {
+            true if has_targets && table.header.len() == 2 => *fit = TaskFit::Named,
+            false if !has_targets => *fit = TaskFit::Guessed,
             true | false => {}
         }
     }
-    readings
+    candidates
 }
 
-/// What the table holds, if a network that takes one class for each image would misread it.
-fn other_task(survey: &Survey<'_>, table: &Profile, keys: &LabelsSpec) -> Option<LabelKind> {
+/// Detects labels that a single-label classifier would misread: boxes, masks or several classes.
+fn other_task_by_content(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    labels_spec: &LabelsSpec,
+) -> Option<LabelKind> {
     main_target(survey.task).filter(|target| target.kind == FieldKind::Class)?;
-    let images = table.distinct(keys.image_column.as_ref()?).len();
-    let repeats = images < table.rows.len();
-    // Without a header the class follows the name, as in Tiny ImageNet.
+    let image_count = table.distinct(labels_spec.image_column.as_ref()?).len();
+    let has_repeated_images = image_count < table.rows.len();
+    // Without a header, the class is in the column after the file name, as in Tiny ImageNet.
     let second = table
         .header
         .get(1)
-        .filter(|one| !table.has_header && !table.is_numeric(one));
+        .filter(|candidate| !table.has_header && !table.is_numeric(candidate));
     let has_label = table
-        .find(&LABELS)
-        .or(table.find(&MORE_LABELS))
+        .find(&LABEL_COLUMNS)
+        .or(table.find(&EXTRA_LABEL_COLUMNS))
         .or(second)
         .is_some();
     let has_masks = |column: &&String| {
         has_label_word(column)
-            && table.all(column, |cell| {
+            && table.all_cells(column, |cell| {
                 cell.as_str().is_some_and(|name| is_image(Path::new(name)))
             })
     };
-    let marks = Vec::from_iter(
+    let flag_columns = Vec::from_iter(
         table
             .header
             .iter()
-            .filter(|column| table.all(column, is_mark)),
+            .filter(|column| table.all_cells(column, is_binary_flag)),
     );
-    if table.box_columns().is_some() && (!has_label || repeats) {
+    if table.box_columns().is_some() && (!has_label || has_repeated_images) {
         return Some(LabelKind::Boxes);
     }
     if table.runs_column().is_some()
-        || (!has_label && table.header.iter().any(|one| has_masks(&one)))
+        || (!has_label && table.header.iter().any(|candidate| has_masks(&candidate)))
     {
         return Some(LabelKind::Masks);
     }
-    let is_wide = marks.len() > 1 && marks.len() + 2 >= table.header.len();
-    (is_wide && !has_label && !is_one_hot(table, &marks)).then_some(LabelKind::SeveralClasses)
+    let is_wide = flag_columns.len() > 1 && flag_columns.len() + 2 >= table.header.len();
+    (is_wide && !has_label && !is_one_hot(table, &flag_columns))
+        .then_some(LabelKind::SeveralClasses)
 }
 
-fn is_one_hot(table: &Profile, columns: &[&String]) -> bool {
+/// Whether no row sets more than one of `columns`, and at least 70% of the rows set one.
+fn is_one_hot(table: &TableProfile, columns: &[&String]) -> bool {
     let names = Vec::from_iter(columns.iter().map(|column| column_name(column)));
-    let marks = |row: &Value| {
+    let count_ones = |row: &Value| {
         names
             .iter()
-            .filter(|name| number(&row[*name], None) == Ok(1.0))
+            .filter(|name| parse_number(&row[*name], None) == Ok(1.0))
             .count()
     };
-    let counts = Vec::from_iter(table.rows.iter().map(marks));
+    let counts = Vec::from_iter(table.rows.iter().map(count_ones));
     counts.iter().all(|count| *count <= 1) && 10 * counts.iter().sum::<usize>() >= 7 * counts.len()
 }
 
-fn guesses(survey: &Survey<'_>, table: &Profile, field: &Field, keys: &LabelsSpec) -> Vec<Guess> {
-    let named = |columns| {
-        vec![Guess {
+fn guess_columns(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    field: &Field,
+    labels_spec: &LabelsSpec,
+) -> Vec<ColumnGuess> {
+    let named_guess = |columns| {
+        vec![ColumnGuess {
             columns,
             is_named: true,
         }]
@@ -155,21 +178,23 @@ fn guesses(survey: &Survey<'_>, table: &Profile, field: &Field, keys: &LabelsSpe
             .columns
             .iter()
             .map(|name| table.find(&[name]).cloned());
-        return chosen.collect::<Option<_>>().map_or(Vec::new(), named);
+        return chosen
+            .collect::<Option<_>>()
+            .map_or(Vec::new(), named_guess);
     }
-    let taken = keys
+    let used_columns = labels_spec
         .columns
         .values()
         .flatten()
-        .chain(&keys.image_column)
-        .chain(&keys.split_column);
-    let free = table.free_columns(&Vec::from_iter(taken.cloned()));
-    if let Some(columns) = of_objects(table, field, &free) {
-        return named(columns);
+        .chain(&labels_spec.image_column)
+        .chain(&labels_spec.split_column);
+    let free = table.free_columns(&Vec::from_iter(used_columns.cloned()));
+    if let Some(columns) = object_columns(table, field, &free) {
+        return named_guess(columns);
     }
-    let own = by_name(survey, table, field, is_main)
-        .filter(|own| keys.image_column.as_ref() != Some(own));
-    let typed = by_type(survey, table, field, keys, own);
+    let name_match = find_by_name(survey, table, field, is_main)
+        .filter(|name_match| labels_spec.image_column.as_ref() != Some(name_match));
+    let typed = guess_by_type(survey, table, field, labels_spec, name_match);
     let needs_type = is_mask(&field.kind) && table.types.has_images();
     if !typed.is_empty() || needs_type {
         return typed;
@@ -178,13 +203,13 @@ fn guesses(survey: &Survey<'_>, table: &Profile, field: &Field, keys: &LabelsSpe
         .first()
         .copied()
         .filter(|_| !table.has_header && free.len() > 1);
-    if let Some(column) = own.or(second.filter(|one| !table.is_numeric(one))) {
-        return named(vec![column.clone()]);
+    if let Some(column) = name_match.or(second.filter(|candidate| !table.is_numeric(candidate))) {
+        return named_guess(vec![column.clone()]);
     }
-    if let Some(columns) = in_several_columns(table, &field.kind, &free) {
-        return named(columns.into_iter().cloned().collect());
+    if let Some(columns) = find_column_group(table, &field.kind, &free) {
+        return named_guess(columns.into_iter().cloned().collect());
     }
-    let guess = |column: &String| Guess {
+    let guess = |column: &String| ColumnGuess {
         columns: vec![column.clone()],
         is_named: is_mask(&field.kind) && has_label_word(column),
     };
@@ -194,27 +219,27 @@ fn guesses(survey: &Survey<'_>, table: &Profile, field: &Field, keys: &LabelsSpe
     possible.map(guess).collect()
 }
 
-fn by_name<'t>(
+fn find_by_name<'t>(
     survey: &Survey<'_>,
-    table: &'t Profile,
+    table: &'t TableProfile,
     field: &Field,
     is_main: bool,
 ) -> Option<&'t String> {
-    let mut names = names_of(field, survey.task);
+    let mut names = field_aliases(field, survey.task);
     if matches!(field.kind, FieldKind::Class | FieldKind::Classes) && is_main {
         names.extend(
-            LABELS
+            LABEL_COLUMNS
                 .iter()
-                .chain(&MORE_LABELS)
+                .chain(&EXTRA_LABEL_COLUMNS)
                 .map(|name| (*name).to_owned()),
         );
     }
     table.find(&names)
 }
 
-/// The columns of a table with a row for each box or region, that of the class first.
-fn of_objects(table: &Profile, field: &Field, free: &[&String]) -> Option<Vec<String>> {
-    let own = match field.kind {
+/// The columns of a table that has one row per box or region, with the class column first.
+fn object_columns(table: &TableProfile, field: &Field, free: &[&String]) -> Option<Vec<String>> {
+    let geometry_columns = match field.kind {
         FieldKind::Boxes { .. } => table.box_columns()?.0,
         FieldKind::Mask { .. } | FieldKind::Instances { .. } => vec![table.runs_column()?.clone()],
         FieldKind::Class
@@ -224,38 +249,50 @@ fn of_objects(table: &Profile, field: &Field, free: &[&String]) -> Option<Vec<St
         | FieldKind::Image
         | FieldKind::View => return None,
     };
-    let texts = free
+    let text_columns = free
         .iter()
         .copied()
-        .filter(|one| !own.contains(one) && !table.is_numeric(one));
-    let texts = Vec::from_iter(
-        texts.filter(|one| column_name(one) != "source" && may_hold(table, one, &FieldKind::Class)),
-    );
+        .filter(|candidate| !geometry_columns.contains(candidate) && !table.is_numeric(candidate));
+    let text_columns = Vec::from_iter(text_columns.filter(|candidate| {
+        column_name(candidate) != "source" && may_hold(table, candidate, &FieldKind::Class)
+    }));
     let class = table
-        .find(&LABELS)
-        .or(table.find(&MORE_LABELS))
+        .find(&LABEL_COLUMNS)
+        .or(table.find(&EXTRA_LABEL_COLUMNS))
         .or(table.find(&["name"]));
     let class = class.filter(|class| free.contains(class));
-    let class = class.or(texts.first().copied().filter(|_| texts.len() == 1));
-    Some(class.cloned().into_iter().chain(own).collect())
+    let class = class.or(text_columns
+        .first()
+        .copied()
+        .filter(|_| text_columns.len() == 1));
+    Some(class.cloned().into_iter().chain(geometry_columns).collect())
 }
 
-fn in_several_columns<'t>(
-    table: &Profile,
+fn find_column_group<'t>(
+    table: &TableProfile,
     kind: &FieldKind,
     free: &[&'t String],
 ) -> Option<Vec<&'t String>> {
-    let those = |is_so: &dyn Fn(&str) -> bool| {
-        Vec::from_iter(free.iter().copied().filter(|one| is_so(one)))
+    let columns_where = |predicate: &dyn Fn(&str) -> bool| {
+        Vec::from_iter(
+            free.iter()
+                .copied()
+                .filter(|candidate| predicate(candidate)),
+        )
     };
-    let is_uncertain = |cell: &Value| is_mark(cell) || number(cell, None) == Ok(-1.0);
+    let is_flag_or_unknown =
+        |cell: &Value| is_binary_flag(cell) || parse_number(cell, None) == Ok(-1.0);
     let columns = match kind {
-        FieldKind::Class => {
-            Some(those(&|one| table.all(one, is_mark))).filter(|all| is_one_hot(table, all))
-        }
-        FieldKind::Classes => Some(those(&|one| table.all(one, is_uncertain))),
+        FieldKind::Class => Some(columns_where(&|candidate| {
+            table.all_cells(candidate, is_binary_flag)
+        }))
+        .filter(|group| is_one_hot(table, group)),
+        FieldKind::Classes => Some(columns_where(&|candidate| {
+            table.all_cells(candidate, is_flag_or_unknown)
+        })),
         FieldKind::Numbers { length } => {
-            Some(those(&|one| table.is_numeric(one))).filter(|all| all.len() == *length)
+            Some(columns_where(&|candidate| table.is_numeric(candidate)))
+                .filter(|group| group.len() == *length)
         }
         FieldKind::Mask { .. }
         | FieldKind::Instances { .. }
@@ -267,7 +304,7 @@ fn in_several_columns<'t>(
     columns.filter(|columns| columns.len() > 1)
 }
 
-pub(super) fn may_hold(table: &Profile, column: &str, kind: &FieldKind) -> bool {
+pub(super) fn may_hold(table: &TableProfile, column: &str, kind: &FieldKind) -> bool {
     let is_file = |extensions: &'static [&str]| {
         move |cell: &Value| {
             let name = Path::new(cell.as_str().unwrap_or_default());
@@ -280,18 +317,22 @@ pub(super) fn may_hold(table: &Profile, column: &str, kind: &FieldKind) -> bool 
                 .as_str()
                 .is_none_or(|text| text.starts_with(['[', '{']))
     };
-    let (different, rows) = (table.distinct(column).len(), table.rows.len());
+    let (distinct_count, rows) = (table.distinct(column).len(), table.rows.len());
     let is_id = ["id", "idx"].contains(&&*column_name(column));
     match kind {
-        FieldKind::Class => (2..=(3 * rows / 4).max(2)).contains(&different) && !is_id,
+        FieldKind::Class => (2..=(3 * rows / 4).max(2)).contains(&distinct_count) && !is_id,
         FieldKind::Classes => {
-            different > 1 && !table.is_numeric(column) && !table.all(column, is_file(&[]))
+            distinct_count > 1
+                && !table.is_numeric(column)
+                && !table.all_cells(column, is_file(&[]))
         }
         FieldKind::Numbers { .. } => table.is_numeric(column) && !is_id,
-        FieldKind::Text { .. } => different > 1 && !is_id && !table.all(column, is_file(&[])),
+        FieldKind::Text { .. } => {
+            distinct_count > 1 && !is_id && !table.all_cells(column, is_file(&[]))
+        }
         FieldKind::Mask { .. } | FieldKind::Instances { .. } | FieldKind::Image => {
-            table.all(column, is_file(&[]))
-                || (*kind != FieldKind::Image && is_regions(table, column))
+            table.all_cells(column, is_file(&[]))
+                || (*kind != FieldKind::Image && has_regions(table, column))
         }
         FieldKind::Boxes { .. } => {
             let is_label_file = |cell: &Value| {
@@ -300,15 +341,15 @@ pub(super) fn may_hold(table: &Profile, column: &str, kind: &FieldKind) -> bool 
                     &["txt", "xml"],
                 )
             };
-            table.all(column, is_label_file)
-                || (table.all(column, is_json) && is_regions(table, column))
+            table.all_cells(column, is_label_file)
+                || (table.all_cells(column, is_json) && has_regions(table, column))
         }
         FieldKind::View => false,
     }
 }
 
-/// Whether it holds the objects of Label Studio or Create ML.
-fn is_regions(table: &Profile, column: &str) -> bool {
+/// Whether the column holds objects in Label Studio's or Create ML's format.
+fn has_regions(table: &TableProfile, column: &str) -> bool {
     table.cells(column).any(|cell| {
         ["original_width", "coordinates"]
             .iter()

@@ -1,4 +1,5 @@
-//! Which tables of a survey label its images, and which splits they have.
+//! Recognises the table layout: finds the tables that label a dataset's images, and returns a
+//! candidate [`DatasetPart`] for each of their splits.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,35 +8,37 @@ use convoy_common::spec::{DataLayout, LabelsSpec};
 use convoy_common::task::FieldKind;
 use serde_json::Value;
 
-use super::fields::readings;
-use super::notation::{listed_boxes, notes};
-use super::profile::Profile;
-use super::splits::selects;
-use super::types::other_labels;
-use crate::images::error::{cut, listed};
+use super::fields::candidate_specs;
+use super::notation::{guess_notes, guess_object_list_format};
+use super::profile::TableProfile;
+use super::splits::subset_matches;
+use super::types::unused_label_columns;
+use crate::images::error::{format_names, quote_truncated};
 use crate::images::folders::{has_extension, is_image};
 use crate::images::layouts::{coco, label_studio, main_target, parquet, takes_only_classes};
-use crate::images::lookup::{composed, file_name, parent};
-use crate::images::recognition::names::{Role, shown};
-use crate::images::recognition::{Fit, LabelKind, Part, Survey};
-use crate::images::samples::cells::whole;
-use crate::images::samples::values::text;
+use crate::images::lookup::{file_name, parent, to_nfc};
+use crate::images::recognition::names::{SplitRole, quote_path};
+use crate::images::recognition::{DatasetPart, LabelKind, Survey, TaskFit};
+use crate::images::samples::cells::strip_zero_fraction;
+use crate::images::samples::values::cell_text;
 use crate::images::sheet::{column_name, scalar};
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let extensions = ["csv", "tsv", "jsonl", "ndjson", "txt", "json", "parquet"];
     let is_table = |path: &&Path| {
         let file = survey.root.join(path);
         match has_extension(path, &["json"]) {
-            true => is_list_of_objects(&coco::head(&file)) && !label_studio::is_export(&file),
-            false => !has_extension(path, &["parquet"]) || !parquet::hold_images(&[file]),
+            true => is_list_of_objects(&coco::read_head(&file)) && !label_studio::is_export(&file),
+            false => !has_extension(path, &["parquet"]) || !parquet::have_embedded_images(&[file]),
         }
     };
     let tables = survey.documents(&extensions).into_iter().filter(is_table);
-    let profiles = tables.filter_map(|path| survey.readable(path, Profile::read(survey, path)));
-    let whole = |table: &Profile| Part::new(DataLayout::Table, &table.path, Fit::Guessed);
+    let profiles =
+        tables.filter_map(|path| survey.ok_or_record(path, TableProfile::read(survey, path)));
+    let template =
+        |table: &TableProfile| DatasetPart::new(DataLayout::Table, &table.path, TaskFit::Guessed);
     profiles
-        .flat_map(|table| parts(survey, &table, &whole(&table)))
+        .flat_map(|table| parts(survey, &table, &template(&table)))
         .collect()
 }
 
@@ -44,14 +47,18 @@ fn is_list_of_objects(json: &str) -> bool {
     items.is_some_and(|items| items.trim_start().starts_with('{'))
 }
 
-/// `whole` has the layout and the role of the table.
-pub(super) fn parts(survey: &Survey<'_>, table: &Profile, whole: &Part) -> Vec<Part> {
+/// Returns one part per split and column assignment. `template` provides the layout and split role.
+pub(super) fn parts(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    template: &DatasetPart,
+) -> Vec<DatasetPart> {
     let image_column = table.image_column(survey);
     if table.rows.is_empty() || (image_column.is_none() && !survey.task.without_image) {
         return Vec::new();
     }
     let split = table.split_column();
-    let keys = LabelsSpec {
+    let labels_spec = LabelsSpec {
         no_header: !table.has_header,
         image_column: image_column.filter(|_| !survey.task.without_image).cloned(),
         split_column: split.as_ref().map(|(column, _)| (*column).clone()),
@@ -62,88 +69,99 @@ pub(super) fn parts(survey: &Survey<'_>, table: &Profile, whole: &Part) -> Vec<P
             .into_iter()
             .map(|(value, role)| (Some(value), Some(role)))
             .collect(),
-        None => vec![(None, whole.role)],
+        None => vec![(None, template.role)],
     };
-    let readings = readings(survey, table, &keys);
-    let of_subset = |(subset, role): (Option<String>, Option<Role>)| {
-        let parts = readings.iter().map(|(keys, fit)| Part {
+    let candidates = candidate_specs(survey, table, &labels_spec);
+    let parts_for_subset = |(subset, role): (Option<String>, Option<SplitRole>)| {
+        let parts = candidates.iter().map(|(labels_spec, fit)| DatasetPart {
             subset: subset.clone(),
             role,
-            keys: keys.clone(),
+            labels_spec: labels_spec.clone(),
             fit: fit.clone(),
-            ..whole.clone()
+            ..template.clone()
         });
-        Vec::from_iter(parts.filter_map(|part| filled(survey, table, part)))
+        Vec::from_iter(parts.filter_map(|part| complete_part(survey, table, part)))
     };
-    subsets.into_iter().flat_map(of_subset).collect()
+    subsets.into_iter().flat_map(parts_for_subset).collect()
 }
 
-/// Adds what the rows of the part say: where their images are, and which classes they have.
-fn filled(survey: &Survey<'_>, table: &Profile, mut part: Part) -> Option<Part> {
-    let cell = |row: &Value, column: &String| text(&row[column_name(column)]).ok();
-    let is_selected = |row: &&Value| match part.keys.split_column.as_ref().zip(part.subset.as_ref())
+/// Fills in the image locations and classes from the part's rows. Returns `None` if the rows have
+/// no useful labels.
+fn complete_part(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    mut part: DatasetPart,
+) -> Option<DatasetPart> {
+    let cell = |row: &Value, column: &String| cell_text(&row[column_name(column)]).ok();
+    let is_selected = |row: &&Value| match part
+        .labels_spec
+        .split_column
+        .as_ref()
+        .zip(part.subset.as_ref())
     {
-        Some((column, subset)) => cell(row, column).is_some_and(|own| selects(subset, &own)),
+        Some((column, subset)) => {
+            cell(row, column).is_some_and(|value| subset_matches(subset, &value))
+        }
         None => true,
     };
     let rows = Vec::from_iter(table.rows.iter().filter(is_selected));
     let values = |column| rows.iter().filter_map(move |row| cell(row, column));
-    part.samples = table.all_rows.max(part.samples) * rows.len() / table.rows.len();
+    part.samples = table.total_rows.max(part.samples) * rows.len() / table.rows.len();
     let target = main_target(survey.task);
     let columns = target
-        .and_then(|target| part.keys.columns.get(&target.name))
+        .and_then(|target| part.labels_spec.columns.get(&target.name))
         .cloned();
     let columns = columns.unwrap_or_default();
     let is_class = target.is_some_and(|target| target.kind == FieldKind::Class);
     if let [column] = &columns[..] {
         part.classes = values(column)
-            .map(|label| composed(whole(&label)).into())
+            .map(|label| to_nfc(strip_zero_fraction(&label)).into())
             .collect();
     }
-    // A competition's test rows have no labels, or all the same.
+    // A competition's test rows have no labels, or all have the same placeholder.
     let is_blank = |row: &&Value| columns.iter().all(|name| is_empty(&row[column_name(name)]));
     let is_held_out = part.role.is_some_and(|role| !role.is_training());
     let is_constant = is_class && columns.len() == 1 && part.classes.len() < 2 && rows.len() > 5;
-    // A table in each class folder has one class.
-    let is_of_one_class = is_constant
+    // If each class folder has its own table, each table has only one class.
+    let is_per_class_table = is_constant
         && parent(&table.path) != Path::new("")
-        && survey.named.is_none()
+        && survey.named_path.is_none()
         && !table.types.has_images();
     if !columns.is_empty()
-        && (is_of_one_class || (is_held_out && (is_constant || rows.iter().all(is_blank))))
+        && (is_per_class_table || (is_held_out && (is_constant || rows.iter().all(is_blank))))
     {
         return None;
     }
-    part = with_files(survey, table, part, &rows, &columns)?;
+    part = locate_files(survey, table, part, &rows, &columns)?;
     if let Some(column) = columns
         .last()
-        .filter(|one| table.label_kind(one) == Some(LabelKind::Boxes))
+        .filter(|candidate| table.label_kind(candidate) == Some(LabelKind::Boxes))
     {
-        listed_boxes(survey, &rows, column, &mut part);
+        guess_object_list_format(survey, &rows, column, &mut part);
     }
-    let is_by_folder = part.fit == Fit::Guessed && agrees_with_folders(&part, &rows, &columns);
+    let is_by_folder = part.fit == TaskFit::Guessed && agrees_with_folders(&part, &rows, &columns);
     if is_by_folder && is_class {
-        part.fit = Fit::Named;
+        part.fit = TaskFit::Named;
     }
-    part.evidence = evidence(&part);
-    part.notes.splice(..0, notes(&part.keys));
+    part.evidence = describe_evidence(&part);
+    part.notes.splice(..0, guess_notes(&part.labels_spec));
     if let Some((edges, _)) = table.box_columns().filter(|_| is_class) {
         part.notes.push(format!(
             "the boxes in {} are not used; `convoy new --task detection` learns them",
-            listed(&edges)
+            format_names(&edges)
         ));
     }
-    let others = other_labels(table, &part.keys);
-    if !others.is_empty() {
+    let other_columns = unused_label_columns(table, &part.labels_spec);
+    if !other_columns.is_empty() {
         part.notes.push(format!(
             "other labels may be in {}; --column chooses them",
-            listed(&others)
+            format_names(&other_columns)
         ));
     }
     Some(part)
 }
 
-/// Null, or without any class or object.
+/// Whether the cell is null or lists no class or object.
 fn is_empty(cell: &Value) -> bool {
     cell.is_null()
         || cell.as_array().is_some_and(Vec::is_empty)
@@ -153,17 +171,17 @@ fn is_empty(cell: &Value) -> bool {
 }
 
 /// Finds the images and masks that the rows name.
-fn with_files(
+fn locate_files(
     survey: &Survey<'_>,
-    table: &Profile,
-    mut part: Part,
+    table: &TableProfile,
+    mut part: DatasetPart,
     rows: &[&Value],
     columns: &[String],
-) -> Option<Part> {
+) -> Option<DatasetPart> {
     let values = |column: &String| {
         Vec::from_iter(
             rows.iter()
-                .filter_map(|row| text(&row[column_name(column)]).ok()),
+                .filter_map(|row| cell_text(&row[column_name(column)]).ok()),
         )
     };
     let mut masks = columns
@@ -172,53 +190,58 @@ fn with_files(
         .map_or(Vec::new(), values);
     masks.retain(|name| is_image(Path::new(name)));
     let (images, folder) = (
-        part.keys.image_column.as_ref().map(values),
+        part.labels_spec.image_column.as_ref().map(values),
         parent(&table.path),
     );
     if !table.types.has_images() {
-        if let Some(found) = survey.locate_labels(&masks, folder) {
-            (part.labels, part.masks) = (Some(found.folder), found.files);
+        if let Some(location) = survey.locate_labels(&masks, folder) {
+            (part.labels, part.masks) = (Some(location.folder), location.files);
         }
         return match images {
-            Some(names) => part.with_images(survey, &names),
+            Some(names) => part.locate_images(survey, &names),
             None => Some(part),
         };
     }
-    // Only masks and boxes need a look at the images.
-    if part.fit < Fit::LastResort && !takes_only_classes(survey.task) {
+    // The images only need to be inspected for masks and boxes.
+    if part.fit < TaskFit::LastResort && !takes_only_classes(survey.task) {
         let unpack = |shard| parquet::unpack(&survey.root.join(shard), table.types.images.len());
-        survey.readable(&table.path, table.shards.iter().try_for_each(unpack))?;
+        survey.ok_or_record(&table.path, table.shards.iter().try_for_each(unpack))?;
         [part.examples, part.masks] = [images.unwrap_or_default(), masks]
             .map(|names| names.iter().map(|name| folder.join(name)).collect());
     }
     Some(part)
 }
 
-fn evidence(part: &Part) -> String {
-    let mut evidence = shown(&part.path);
-    if let Some((column, folder)) = part.keys.image_column.as_ref().zip(part.images.as_ref()) {
+fn describe_evidence(part: &DatasetPart) -> String {
+    let mut evidence = quote_path(&part.path);
+    if let Some((column, folder)) = part
+        .labels_spec
+        .image_column
+        .as_ref()
+        .zip(part.images.as_ref())
+    {
         evidence += &format!(
             " names images of {} in the column {}",
-            shown(folder),
-            cut(column)
+            quote_path(folder),
+            quote_truncated(column)
         );
     }
     if let Some(column) = part
-        .keys
+        .labels_spec
         .image_column
         .as_ref()
         .filter(|_| part.layout == DataLayout::Parquet)
     {
-        evidence += &format!(" holds images in the column {}", cut(column));
+        evidence += &format!(" holds images in the column {}", quote_truncated(column));
     }
-    for (field, columns) in &part.keys.columns {
-        evidence += &format!(", with {field} in {}", listed(columns));
+    for (field, columns) in &part.labels_spec.columns {
+        evidence += &format!(", with {field} in {}", format_names(columns));
     }
     evidence
 }
 
-/// Whether its labels sort the images just as their folders do.
-fn agrees_with_folders(part: &Part, rows: &[&Value], columns: &[String]) -> bool {
+/// Whether the labels group the images exactly as their folders do.
+fn agrees_with_folders(part: &DatasetPart, rows: &[&Value], columns: &[String]) -> bool {
     let [column] = columns else {
         return false;
     };

@@ -1,4 +1,5 @@
-//! How the cells of a field are written.
+//! Guesses how a table's cells are formatted (box format, list separator, decimal mark) and records
+//! that in `[data.labels]`.
 
 use std::collections::BTreeSet;
 
@@ -6,21 +7,23 @@ use convoy_common::spec::{DecimalMark, LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind};
 use serde_json::Value;
 
-use super::profile::Profile;
+use super::profile::TableProfile;
 use crate::images::decode;
-use crate::images::recognition::{Part, Survey, spread};
-use crate::images::samples::box_format::{self, IMAGES_MEASURED, WrittenBox};
-use crate::images::samples::objects::Objects;
-use crate::images::samples::values::{has_thousands, is_mark, items, number};
+use crate::images::recognition::{DatasetPart, Survey, sample_evenly};
+use crate::images::samples::box_format::{self, MAX_IMAGES_MEASURED, RawBox};
+use crate::images::samples::objects::ObjectList;
+use crate::images::samples::values::{
+    has_thousands_separators, is_binary_flag, parse_number, split_items,
+};
 use crate::images::sheet::column_name;
 
-/// Sets the keys that say how the cells of these columns are written.
-pub(super) fn notation(
-    table: &Profile,
+/// Sets the options in `labels_spec` that describe the cell format of `columns`.
+pub(super) fn guess_notation(
+    table: &TableProfile,
     field: &Field,
     columns: &[String],
     survey: &Survey<'_>,
-    keys: &mut LabelsSpec,
+    labels_spec: &mut LabelsSpec,
 ) {
     let Some(last) = columns.last() else {
         return;
@@ -29,41 +32,49 @@ pub(super) fn notation(
         FieldKind::Boxes { .. } => {
             let edges = &columns[usize::from(matches!(columns.len(), 2 | 5))..];
             if let Some(boxes) = table.boxes(edges).filter(|boxes| !boxes.is_empty()) {
-                let named = table.box_columns().filter(|(own, _)| own == edges);
-                keys.box_format = named.map(|(_, format)| format).or(table.box_format(edges));
-                keys.normalized_boxes = boxes.as_flattened().iter().all(|value| *value < 1.1);
+                let named = table
+                    .box_columns()
+                    .filter(|(box_columns, _)| box_columns == edges);
+                labels_spec.box_format =
+                    named.map(|(_, format)| format).or(table.box_format(edges));
+                labels_spec.normalized_boxes =
+                    boxes.as_flattened().iter().all(|value| *value < 1.1);
             }
         }
         FieldKind::Mask { .. } | FieldKind::Instances { .. }
             if table.runs_column() == Some(last) =>
         {
-            keys.run_lengths = Some(RunOrder::Columns);
+            labels_spec.run_lengths = Some(RunOrder::Columns);
         }
         FieldKind::Classes if columns.len() == 1 => {
-            class_lists(table, last, survey.task.classes, keys)
+            guess_class_list_format(table, last, survey.task.classes, labels_spec)
         }
         FieldKind::Classes => {
-            let has = |mark| {
-                columns
-                    .iter()
-                    .any(|one| table.cells(one).any(|cell| number(cell, None) == Ok(mark)))
+            let has_value = |mark| {
+                columns.iter().any(|text| {
+                    table
+                        .cells(text)
+                        .any(|cell| parse_number(cell, None) == Ok(mark))
+                })
             };
-            keys.minus_one_is_absent = has(-1.0) && !has(0.0);
+            labels_spec.minus_one_is_absent = has_value(-1.0) && !has_value(0.0);
         }
         FieldKind::Numbers { length: 1 } => {
             let with_commas = table
                 .cells(last)
                 .filter_map(Value::as_str)
-                .filter(|one| one.contains(','));
+                .filter(|text| text.contains(','));
             let with_commas = Vec::from_iter(with_commas);
-            let are_thousands =
-                table.is_comma_separated && with_commas.iter().all(|one| has_thousands(one));
+            let are_thousands = table.is_comma_separated
+                && with_commas
+                    .iter()
+                    .all(|text| has_thousands_separators(text));
             let mark = if are_thousands {
                 DecimalMark::Point
             } else {
                 DecimalMark::Comma
             };
-            keys.decimal_mark = (!with_commas.is_empty()).then_some(mark);
+            labels_spec.decimal_mark = (!with_commas.is_empty()).then_some(mark);
         }
         FieldKind::Class
         | FieldKind::Mask { .. }
@@ -75,8 +86,14 @@ pub(super) fn notation(
     }
 }
 
-/// Sets the format of the boxes in a column of [`Objects`], by the sizes of their images.
-pub(super) fn listed_boxes(survey: &Survey<'_>, rows: &[&Value], column: &str, part: &mut Part) {
+/// Guesses the box format of an [`ObjectList`] column by comparing the boxes with their image
+/// sizes.
+pub(super) fn guess_object_list_format(
+    survey: &Survey<'_>,
+    rows: &[&Value],
+    column: &str,
+    part: &mut DatasetPart,
+) {
     // With missing images, rows and examples don't line up.
     let pairs = rows
         .iter()
@@ -84,26 +101,26 @@ pub(super) fn listed_boxes(survey: &Survey<'_>, rows: &[&Value], column: &str, p
         .filter(|_| rows.len() == part.examples.len());
     let pairs = pairs.filter_map(|(row, image)| {
         Some((
-            Objects::new(&row[column_name(column)], &Value::Null)?,
+            ObjectList::new(&row[column_name(column)], &Value::Null)?,
             image,
         ))
     });
-    let pairs = Vec::from_iter(pairs.filter(|(own, _)| {
-        own.boxes().is_some_and(|all| !all.is_empty()) && own.0["image_size"].is_null()
+    let pairs = Vec::from_iter(pairs.filter(|(list, _)| {
+        list.boxes().is_some_and(|items| !items.is_empty()) && list.0["image_size"].is_null()
     }));
     let mut boxes = Vec::new();
-    for (objects, image) in spread(&pairs, IMAGES_MEASURED) {
+    for (object_list, image) in sample_evenly(&pairs, MAX_IMAGES_MEASURED) {
         let bytes = decode::read(&survey.root.join(image)).unwrap_or_default();
         let size = decode::decode(&bytes).ok().map(|image| image.dimensions());
-        let areas = objects.list(&["area"]).unwrap_or_default();
+        let areas = object_list.list(&["area"]).unwrap_or_default();
         boxes.extend(
-            objects
+            object_list
                 .boxes()
                 .into_iter()
                 .flatten()
                 .enumerate()
                 .filter_map(|(index, numbers)| {
-                    Some(WrittenBox {
+                    Some(RawBox {
                         numbers: serde_json::from_value(numbers.clone()).ok()?,
                         area: areas.get(index).and_then(|area| area.as_f64()),
                         image_size: size?,
@@ -113,58 +130,70 @@ pub(super) fn listed_boxes(survey: &Survey<'_>, rows: &[&Value], column: &str, p
     }
     if !boxes.is_empty() {
         let guess = box_format::guess(&boxes);
-        (part.keys.box_format, part.keys.normalized_boxes) = (Some(guess.format), guess.are_shares);
+        (
+            part.labels_spec.box_format,
+            part.labels_spec.normalized_boxes,
+        ) = (Some(guess.format), guess.is_normalized);
         for other in guess.alternatives {
             part.notes.push(format!("the boxes are ambiguous: they fit their images just as well with data.labels.box_format = {}", serde_json::json!(other)));
         }
     }
 }
 
-fn class_lists(table: &Profile, column: &str, classes: u32, keys: &mut LabelsSpec) {
+fn guess_class_list_format(
+    table: &TableProfile,
+    column: &str,
+    classes: u32,
+    labels_spec: &mut LabelsSpec,
+) {
     let lists = table
         .cells(column)
-        .map(|cell| items(cell, &['|', ';', ',', ' ']).unwrap_or_default());
+        .map(|cell| split_items(cell, &['|', ';', ',', ' ']).unwrap_or_default());
     let lists = Vec::from_iter(lists);
-    // Where no network says how many classes there are, the first row does.
+    // If the number of classes is not known yet, take it from the first row.
     let length = match classes {
         0 => lists.first().map_or(0, Vec::len).max(2),
-        known => known as usize,
+        count => count as usize,
     };
-    let is_marks = |list: &Vec<Value>| list.len() == length && list.iter().all(is_mark);
-    keys.multi_hot = !lists.is_empty() && lists.iter().all(is_marks);
+    let is_multi_hot = |list: &Vec<Value>| list.len() == length && list.iter().all(is_binary_flag);
+    labels_spec.multi_hot = !lists.is_empty() && lists.iter().all(is_multi_hot);
     let cells = table.distinct(column);
     let words: BTreeSet<&str> = cells.iter().flat_map(|cell| cell.split(' ')).collect();
     let has_separators = cells.iter().any(|cell| cell.contains(['|', ';', ',', '[']));
     let has_spaces = cells.iter().any(|cell| cell.contains(' '));
-    // With one row for each image, only spaces can part its classes. Else they may be within names,
-    // which then have more words than there are names.
-    let images = keys
+    // With one row per image, spaces must be what separates the classes. Otherwise they may be part
+    // of class names, in which case there are more distinct words than distinct cells.
+    let image_count = labels_spec
         .image_column
         .as_ref()
-        .map(|own| table.distinct(own).len());
-    let repeats = images.is_some_and(|images| images < table.rows.len());
-    let are_words = !repeats || words.len() < cells.len();
+        .map(|name| table.distinct(name).len());
+    let has_repeated_images = image_count.is_some_and(|image_count| image_count < table.rows.len());
+    let are_words = !has_repeated_images || words.len() < cells.len();
     let presence = table
         .find(&["confidence", "present"])
-        .filter(|own| repeats && table.all(own, is_mark));
-    keys.presence_column = presence.cloned();
-    if has_spaces && !has_separators && are_words && !keys.multi_hot {
-        keys.separator = Some(' ');
+        .filter(|name| has_repeated_images && table.all_cells(name, is_binary_flag));
+    labels_spec.presence_column = presence.cloned();
+    if has_spaces && !has_separators && are_words && !labels_spec.multi_hot {
+        labels_spec.separator = Some(' ');
     }
 }
 
-/// A sentence for each of these keys that the header does not bear out.
-pub(super) fn notes(keys: &LabelsSpec) -> Vec<String> {
-    let is_unnamed = keys.no_header || keys.columns.values().any(|columns| columns.len() <= 2);
-    let boxes = keys.box_format.filter(|_| is_unnamed).map(|format| {
+/// Returns a note for the user about each guessed option that the header does not confirm.
+pub(super) fn guess_notes(labels_spec: &LabelsSpec) -> Vec<String> {
+    let is_unnamed = labels_spec.no_header
+        || labels_spec
+            .columns
+            .values()
+            .any(|columns| columns.len() <= 2);
+    let boxes = labels_spec.box_format.filter(|_| is_unnamed).map(|format| {
         format!(
             "boxes are taken as {} (data.labels.box_format)",
             serde_json::to_value(format).unwrap_or_default()
         )
     });
-    let runs = keys
+    let runs = labels_spec
         .run_lengths
         .map(|_| "run lengths are taken to count column by column".to_owned());
-    let check = |guess| format!("{guess}; check that with `convoy data show`");
-    boxes.into_iter().chain(runs).map(check).collect()
+    let add_hint = |guess| format!("{guess}; check that with `convoy data show`");
+    boxes.into_iter().chain(runs).map(add_hint).collect()
 }

@@ -1,4 +1,5 @@
-//! What the columns of a table look like, by rows that are spread over all of it.
+//! Samples rows from across a table and infers what its columns hold: image names, splits, boxes or
+//! masks. Used for layout recognition.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,26 +7,26 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::{BoxFormat, RunOrder};
 use serde_json::Value;
 
-use super::columns::{box_numbers, run_lengths};
+use super::columns::{box_numbers, parse_run_lengths};
 use super::splits::SPLIT_WORDS;
 use crate::images::error::ImagesError;
 use crate::images::folders::is_image;
 use crate::images::layouts::parquet::ColumnTypes;
 use crate::images::lookup::parent;
-use crate::images::recognition::names::{Role, has_label_word, words};
-use crate::images::recognition::{LabelKind, Spread, Survey};
-use crate::images::samples::objects::{CLASS_KEYS, Objects};
-use crate::images::samples::values::{is_mark, number, text};
-use crate::images::sheet::{FILES, Sheet, column_name, scalar};
+use crate::images::recognition::names::{SplitRole, has_label_word, split_words};
+use crate::images::recognition::{LabelKind, StreamSampler, Survey};
+use crate::images::samples::objects::{CLASS_KEYS, ObjectList};
+use crate::images::samples::values::{cell_text, is_binary_flag, parse_number};
+use crate::images::sheet::{FILE_COLUMNS, Sheet, column_name, scalar};
 
-/// By which a column is tried as that of the images.
-const NAMES_TRIED: usize = 50;
-/// Columns that are tried; one for each class may follow.
-pub(super) const COLUMNS_TRIED: usize = 64;
-/// A column with more values names no splits.
+/// Cells sampled to test whether a column names images.
+const MAX_NAMES_SAMPLED: usize = 50;
+/// Only the leading columns are inspected, since one column per class may follow.
+pub(super) const MAX_COLUMNS_INSPECTED: usize = 64;
+/// A column with more distinct values is not a split column.
 const MAX_SUBSETS: usize = 8;
 /// A column with one of these words in its name describes the row, not the image.
-const BOOKKEEPING: [&str; 17] = [
+const METADATA_WORDS: [&str; 17] = [
     "unnamed",
     "index",
     "annotator",
@@ -63,21 +64,22 @@ const BOX_COLUMNS: [([&str; 4], BoxFormat); 14] = [
 ];
 
 #[derive(Default)]
-pub(super) struct Profile {
+pub(super) struct TableProfile {
     pub(super) path: PathBuf,
-    /// As they are written.
+    /// Column names as spelled in the file.
     pub(super) header: Vec<String>,
     pub(super) has_header: bool,
     pub(super) is_comma_separated: bool,
+    /// A sample of the rows.
     pub(super) rows: Vec<Value>,
-    pub(super) all_rows: usize,
+    pub(super) total_rows: usize,
     pub(super) types: ColumnTypes,
-    /// The files, if they hold their images.
+    /// The Parquet files, if the images are embedded.
     pub(super) shards: Vec<PathBuf>,
 }
 
-impl Profile {
-    /// `path` is from the root of the survey.
+impl TableProfile {
+    /// `path` is relative to the survey's root.
     pub(super) fn read(survey: &Survey<'_>, path: &Path) -> Result<Self, ImagesError> {
         let file = survey.root.join(path);
         let mut sheet = Sheet::open(&file, true)?;
@@ -89,8 +91,8 @@ impl Profile {
         if !has_header {
             sheet = Sheet::open(&file, false)?;
         }
-        let mut rows = Spread::default();
-        sheet.each_row(&mut |_, row| {
+        let mut rows = StreamSampler::default();
+        sheet.for_each_row(&mut |_, row| {
             rows.offer(|| row.clone());
             Ok(())
         })?;
@@ -99,22 +101,23 @@ impl Profile {
             is_comma_separated: sheet.is_comma_separated(),
             header: sheet.header,
             has_header,
-            all_rows: rows.offered,
+            total_rows: rows.offered,
             rows: rows.items,
             ..Self::default()
         })
     }
 
-    /// Of Parquet files that `path` names together. They may be sorted by class or split.
+    /// Profiles the Parquet shards that `path` matches. All are sampled, because rows may be sorted
+    /// by class or split.
     pub(super) fn read_shards(
         survey: &Survey<'_>,
         path: &Path,
         shards: &[PathBuf],
     ) -> Result<Self, ImagesError> {
-        let (mut table, mut rows) = (Self::default(), Spread::default());
+        let (mut table, mut rows) = (Self::default(), StreamSampler::default());
         for shard in shards {
             let sheet = Sheet::open(&survey.root.join(shard), true)?;
-            sheet.each_row(&mut |_, row| {
+            sheet.for_each_row(&mut |_, row| {
                 rows.offer(|| row.clone());
                 Ok(())
             })?;
@@ -125,28 +128,28 @@ impl Profile {
         Ok(Self {
             path: path.to_path_buf(),
             has_header: true,
-            all_rows: rows.offered,
+            total_rows: rows.offered,
             rows: rows.items,
             shards: shards.to_vec(),
             ..table
         })
     }
 
-    /// What the type of a column says that it holds.
+    /// The kind of label that the column's type implies.
     pub(super) fn label_kind(&self, column: &str) -> Option<LabelKind> {
         let name = column_name(column);
         let has_names = self.types.class_names.contains_key(&name);
-        let is_of_classes = has_names || CLASS_KEYS.contains(&&*name) || name == "tags";
+        let holds_classes = has_names || CLASS_KEYS.contains(&&*name) || name == "tags";
         let has_objects = |cell: &Value| {
             (name.contains("box") || !cell[0].is_array())
-                && Objects::new(cell, &Value::Null).is_some()
+                && ObjectList::new(cell, &Value::Null).is_some()
         };
         if self.types.images.contains(&name) {
             Some(LabelKind::Masks)
         } else if self.cells(column).any(has_objects) {
             Some(LabelKind::Boxes)
-        } else if self.all(column, |cell| cell.is_array() || cell.is_object()) {
-            is_of_classes.then_some(LabelKind::SeveralClasses)
+        } else if self.all_cells(column, |cell| cell.is_array() || cell.is_object()) {
+            holds_classes.then_some(LabelKind::SeveralClasses)
         } else {
             has_names.then_some(LabelKind::Class)
         }
@@ -160,25 +163,27 @@ impl Profile {
     }
 
     pub(super) fn distinct(&self, column: &str) -> BTreeSet<String> {
-        let written = |cell: &Value| text(cell).unwrap_or_else(|_| cell.to_string());
-        self.cells(column).map(written).collect()
+        let to_text = |cell: &Value| cell_text(cell).unwrap_or_else(|_| cell.to_string());
+        self.cells(column).map(to_text).collect()
     }
 
-    /// Whether it has cells, and all of them are so.
-    pub(super) fn all(&self, column: &str, is_so: impl Fn(&Value) -> bool) -> bool {
+    /// Whether the column has non-empty cells and all of them satisfy `predicate`.
+    pub(super) fn all_cells(&self, column: &str, predicate: impl Fn(&Value) -> bool) -> bool {
         let mut cells = self.cells(column).peekable();
-        cells.peek().is_some() && cells.all(is_so)
+        cells.peek().is_some() && cells.all(predicate)
     }
 
     pub(super) fn is_numeric(&self, column: &str) -> bool {
-        self.all(column, |cell| number(cell, None).is_ok())
+        self.all_cells(column, |cell| parse_number(cell, None).is_ok())
     }
 
-    /// The first of these that it has and fills, as it is written.
+    /// Finds the first of `names` that is a non-empty column, and returns its spelling in the
+    /// header.
     pub(super) fn find<S: AsRef<str>>(&self, names: &[S]) -> Option<&String> {
         names.iter().find_map(|name| {
             let mut header = self.header.iter();
-            let column = header.find(|own| column_name(own) == column_name(name.as_ref()));
+            let column =
+                header.find(|candidate| column_name(candidate) == column_name(name.as_ref()));
             column.filter(|column| self.cells(column).next().is_some())
         })
     }
@@ -186,44 +191,46 @@ impl Profile {
     /// The column that names the most images of the survey.
     pub(super) fn image_column(&self, survey: &Survey<'_>) -> Option<&String> {
         if self.types.has_images() {
-            return self.types.photos(&survey.choices.columns);
+            return self.types.input_column(&survey.choices.columns);
         }
         let scored = self
             .header
             .iter()
-            .take(COLUMNS_TRIED)
+            .take(MAX_COLUMNS_INSPECTED)
             .rev()
             .filter_map(|column| {
-                let step = self.rows.len().div_ceil(NAMES_TRIED).max(1);
+                let step = self.rows.len().div_ceil(MAX_NAMES_SAMPLED).max(1);
                 let names = self.cells(column).step_by(step).filter_map(scalar);
                 let names = Vec::from_iter(names);
-                let found = survey.locate(&names, parent(&self.path), None)?.files;
-                let different = BTreeSet::from_iter(&found).len();
-                let is_usual = FILES.contains(&&*column_name(column));
+                let files = survey.locate(&names, parent(&self.path), None)?.files;
+                let distinct_count = BTreeSet::from_iter(&files).len();
+                let is_usual = FILE_COLUMNS.contains(&&*column_name(column));
                 let has_extensions = names.iter().all(|name| is_image(Path::new(name)));
-                let is_sure = (is_usual || has_extensions) && !has_label_word(column);
-                let usual_rank = FILES
+                let is_confident = (is_usual || has_extensions) && !has_label_word(column);
+                let usual_rank = FILE_COLUMNS
                     .iter()
                     .rev()
                     .position(|name| *name == column_name(column));
-                // Row numbers name the images 0.jpg, 1.jpg and so on just as well as their ids do.
-                let has = |wanted: &[&str]| {
-                    words(column)
+                // If images are called 0.jpg, 1.jpg and so on, row numbers match them as well as
+                // the real ids do.
+                let has_prefix = |prefixes: &[&str]| {
+                    split_words(column)
                         .iter()
-                        .any(|word| wanted.iter().any(|one| word.starts_with(one)))
+                        .any(|word| prefixes.iter().any(|text| word.starts_with(text)))
                 };
-                let is_row_number = column.is_empty() || has(&["unnamed", "index", "idx", "row"]);
-                let is_named = has(&["im", "file", "photo", "pic"]);
-                let share = (4 * different).div_ceil(names.len().max(1));
+                let is_row_number =
+                    column.is_empty() || has_prefix(&["unnamed", "index", "idx", "row"]);
+                let is_named = has_prefix(&["im", "file", "photo", "pic"]);
+                let distinct_quartile = (4 * distinct_count).div_ceil(names.len().max(1));
                 Some((
                     (
-                        is_sure,
-                        share,
+                        is_confident,
+                        distinct_quartile,
                         !is_row_number,
                         is_named,
                         usual_rank,
-                        has(&["id"]),
-                        different,
+                        has_prefix(&["id"]),
+                        distinct_count,
                     ),
                     column,
                 ))
@@ -233,93 +240,109 @@ impl Profile {
             .map(|(_, column)| column)
     }
 
-    /// The column that says which split a row is in, and its subset for each role.
-    pub(super) fn split_column(&self) -> Option<(&String, Vec<(String, Role)>)> {
-        self.header.iter().take(COLUMNS_TRIED).find_map(|column| {
-            let values = self.distinct(column);
-            if values.len() > MAX_SUBSETS || values.iter().any(|one| is_image(Path::new(one))) {
-                return None;
-            }
-            let of_marks = Role::from_name(column).filter(|_| self.all(column, is_mark));
-            let of_marks = of_marks.filter(|_| words(column).len() > 1 || self.header.len() <= 3);
-            let names = self.types.class_names.get(&column_name(column));
-            let name_of = |value: &str| names?.get(value.parse::<usize>().ok()?);
-            let role = |value: &String| match of_marks {
-                Some(role) if number(&value.as_str().into(), None) == Ok(1.0) => Some(role),
-                Some(Role::Train) => Some(Role::Test),
-                Some(_) => Some(Role::Train),
-                None => Role::from_name(name_of(value).unwrap_or(value)),
-            };
-            let mut roles =
-                Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
-            let are_most = values.len() <= 2 * roles.len();
-            roles.sort_by_key(|(value, role)| (*role, value.to_lowercase()));
-            roles.dedup_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
-            let joined = |same: &[(String, Role)]| {
-                let spellings = Vec::from_iter(same.iter().map(|(value, _)| value.as_str()));
-                (spellings.join("|"), same[0].1)
-            };
-            let roles = Vec::from_iter(roles.chunk_by(|a, b| a.1 == b.1).map(joined));
-            let trains = roles.iter().filter(|(_, role)| role.is_training()).count();
-            (trains > 0 && trains < roles.len() && are_most).then_some((column, roles))
-        })
+    /// Finds the column that assigns rows to splits, and the values that select each split.
+    pub(super) fn split_column(&self) -> Option<(&String, Vec<(String, SplitRole)>)> {
+        self.header
+            .iter()
+            .take(MAX_COLUMNS_INSPECTED)
+            .find_map(|column| {
+                let values = self.distinct(column);
+                if values.len() > MAX_SUBSETS || values.iter().any(|text| is_image(Path::new(text)))
+                {
+                    return None;
+                }
+                let flag_role =
+                    SplitRole::from_name(column).filter(|_| self.all_cells(column, is_binary_flag));
+                let flag_role =
+                    flag_role.filter(|_| split_words(column).len() > 1 || self.header.len() <= 3);
+                let names = self.types.class_names.get(&column_name(column));
+                let name_of = |value: &str| names?.get(value.parse::<usize>().ok()?);
+                let role = |value: &String| match flag_role {
+                    Some(role) if parse_number(&value.as_str().into(), None) == Ok(1.0) => {
+                        Some(role)
+                    }
+                    Some(SplitRole::Train) => Some(SplitRole::Test),
+                    Some(_) => Some(SplitRole::Train),
+                    None => SplitRole::from_name(name_of(value).unwrap_or(value)),
+                };
+                let mut roles =
+                    Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
+                let are_mostly_splits = values.len() <= 2 * roles.len();
+                roles.sort_by_key(|(value, role)| (*role, value.to_lowercase()));
+                roles.dedup_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
+                let join_spellings = |group: &[(String, SplitRole)]| {
+                    let spellings = Vec::from_iter(group.iter().map(|(value, _)| value.as_str()));
+                    (spellings.join("|"), group[0].1)
+                };
+                let roles = Vec::from_iter(roles.chunk_by(|a, b| a.1 == b.1).map(join_spellings));
+                let training_count = roles.iter().filter(|(_, role)| role.is_training()).count();
+                (training_count > 0 && training_count < roles.len() && are_mostly_splits)
+                    .then_some((column, roles))
+            })
     }
 
-    /// Columns that may hold a target, beside those that are `taken`.
-    pub(super) fn free_columns(&self, taken: &[String]) -> Vec<&String> {
+    /// Columns that may hold a target, excluding `used_columns`.
+    pub(super) fn free_columns(&self, used_columns: &[String]) -> Vec<&String> {
         let is_free = |column: &&String| {
-            let is_bookkeeping = words(column)
+            let is_metadata = split_words(column)
                 .iter()
-                .any(|word| BOOKKEEPING.contains(&&**word));
-            let is_class_name = self.all(column, is_mark) && !column_name(column).contains("fold");
-            (!is_bookkeeping || is_class_name)
+                .any(|word| METADATA_WORDS.contains(&&**word));
+            let is_class_name =
+                self.all_cells(column, is_binary_flag) && !column_name(column).contains("fold");
+            (!is_metadata || is_class_name)
                 && !column.is_empty()
                 && !SPLIT_WORDS.contains(&&*column_name(column))
-                && !taken.contains(column)
+                && !used_columns.contains(column)
         };
         self.header.iter().filter(is_free).collect()
     }
 
-    /// The columns of a box, and what its numbers are.
+    /// Finds the columns with box coordinates, and their format.
     pub(super) fn box_columns(&self) -> Option<(Vec<String>, BoxFormat)> {
-        let plain = |name: &str| {
+        let normalise = |name: &str| {
             let name = column_name(name).replace(['_', '.'], "");
-            let own = ["bbox", "box", "roi"]
+            let candidate = ["bbox", "box", "roi"]
                 .iter()
                 .find_map(|word| name.strip_prefix(word));
-            let name = own
+            let name = candidate
                 .unwrap_or(&name)
                 .replace("width", "w")
                 .replace("height", "h");
-            (name, own.is_some())
+            (name, candidate.is_some())
         };
-        let find = |wanted: &str| {
-            let named = self.header.iter().filter(|own| plain(own).0 == wanted);
-            // `width` may be that of the image, if there is a `w` too.
-            let best = named.max_by_key(|own| (plain(own).1, std::cmp::Reverse(own.len())));
+        let find = |coordinate: &str| {
+            let named = self
+                .header
+                .iter()
+                .filter(|candidate| normalise(candidate).0 == coordinate);
+            // If there is also a `w`, then `width` may be the image's width.
+            let best = named.max_by_key(|candidate| {
+                (normalise(candidate).1, std::cmp::Reverse(candidate.len()))
+            });
             best.filter(|column| self.is_numeric(column)).cloned()
         };
-        let in_four = BOX_COLUMNS.iter().find_map(|(names, format)| {
+        let four_columns = BOX_COLUMNS.iter().find_map(|(names, format)| {
             let columns: Option<Vec<String>> = names.iter().map(|name| find(name)).collect();
             Some((columns?, *format))
         });
-        in_four.or_else(|| {
+        four_columns.or_else(|| {
             let column = self
                 .find(&["bbox", "box", "bounding_box"])
-                .map(|one| vec![one.clone()]);
-            // Without a header, the only four numbers in a row.
+                .map(|text| vec![text.clone()]);
+            // Without a header, use the numeric columns if there are exactly four.
             let numbers = self
                 .header
                 .iter()
-                .filter(|one| !self.has_header && self.is_numeric(one));
-            let numbers = Some(Vec::from_iter(numbers.cloned())).filter(|all| all.len() == 4);
+                .filter(|text| !self.has_header && self.is_numeric(text));
+            let numbers =
+                Some(Vec::from_iter(numbers.cloned())).filter(|numeric| numeric.len() == 4);
             let columns = column.or(numbers)?;
             let format = self.box_format(&columns)?;
             Some((columns, format))
         })
     }
 
-    /// What the numbers of these columns look like; a few boxes may fit both.
+    /// Guesses `Xyxy` or `Xywh` from the values. A small sample of boxes may fit both.
     pub(super) fn box_format(&self, columns: &[String]) -> Option<BoxFormat> {
         let are_corners = self
             .boxes(columns)?
@@ -332,7 +355,7 @@ impl Profile {
         })
     }
 
-    /// None if these columns hold no boxes.
+    /// Returns `None` if the columns cannot be parsed as boxes.
     pub(super) fn boxes(&self, columns: &[String]) -> Option<Vec<[f64; 4]>> {
         let names = Vec::from_iter(columns.iter().map(|column| column_name(column)));
         let boxes = self
@@ -344,16 +367,20 @@ impl Profile {
 
     /// The column with run lengths.
     pub(super) fn runs_column(&self) -> Option<&String> {
-        self.header.iter().take(COLUMNS_TRIED).find(|column| {
-            let is_long = |cell: &Value| {
-                cell.as_str()
-                    .is_some_and(|text| text.split(' ').count() > 4)
-            };
-            let is_named = words(column)
-                .iter()
-                .any(|word| ["rle", "encoded"].contains(&&**word));
-            self.all(column, |cell| run_lengths(cell, RunOrder::Columns).is_ok())
-                && (is_named || self.cells(column).any(is_long))
-        })
+        self.header
+            .iter()
+            .take(MAX_COLUMNS_INSPECTED)
+            .find(|column| {
+                let is_long = |cell: &Value| {
+                    cell.as_str()
+                        .is_some_and(|text| text.split(' ').count() > 4)
+                };
+                let is_named = split_words(column)
+                    .iter()
+                    .any(|word| ["rle", "encoded"].contains(&&**word));
+                self.all_cells(column, |cell| {
+                    parse_run_lengths(cell, RunOrder::Columns).is_ok()
+                }) && (is_named || self.cells(column).any(is_long))
+            })
     }
 }

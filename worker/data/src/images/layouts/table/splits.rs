@@ -1,17 +1,18 @@
-//! Columns that say which split a row belongs to.
+//! Split columns, which assign each table row to a split: matches their values, and warns about
+//! likely split columns that the spec ignores.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use crate::files::audit;
-use crate::images::error::{cut, listed};
-use crate::images::layouts::Request;
-use crate::images::recognition::names::{Role, words};
-use crate::images::samples::cells::whole;
-use crate::images::samples::values::text;
+use crate::images::error::{format_names, quote_truncated};
+use crate::images::layouts::SplitRequest;
+use crate::images::recognition::names::{SplitRole, split_words};
+use crate::images::samples::cells::strip_zero_fraction;
+use crate::images::samples::values::cell_text;
 
-/// In the name of such a column.
+/// Words that occur in the name of a split column.
 pub(super) const SPLIT_WORDS: [&str; 7] = [
     "split",
     "splits",
@@ -21,16 +22,17 @@ pub(super) const SPLIT_WORDS: [&str; 7] = [
     "partition",
     "set",
 ];
-/// A column with more values names neither splits nor folds.
+/// A column with more distinct values holds neither splits nor folds.
 const MAX_VALUES: usize = 20;
 
-/// Whether `subset` selects a row with this value. It may list several: `train|training`.
-pub(super) fn selects(subset: &str, value: &str) -> bool {
+/// Whether `subset` selects a row with this value. A subset may list alternatives:
+/// `train|training`.
+pub(super) fn subset_matches(subset: &str, value: &str) -> bool {
     let mut names = subset.split('|').chain([subset]);
-    names.any(|name| whole(name).eq_ignore_ascii_case(whole(value)))
+    names.any(|name| strip_zero_fraction(name).eq_ignore_ascii_case(strip_zero_fraction(value)))
 }
 
-/// The different values of the columns that a spec does not use.
+/// The distinct values of each column that the spec does not use.
 #[derive(Default)]
 pub(super) struct UnusedColumns(BTreeMap<String, BTreeSet<String>>);
 
@@ -39,28 +41,33 @@ impl UnusedColumns {
         for column in columns {
             let values = self.0.entry(column.clone()).or_default();
             if values.len() <= MAX_VALUES {
-                values.extend(text(&row[column]));
+                values.extend(cell_text(&row[column]));
             }
         }
     }
 
-    /// Warns of each that looks like splits, by its name or by its values.
-    pub(super) fn report(self, request: &Request<'_>) {
+    /// Warns about each column whose name or values suggest a split column.
+    pub(super) fn report(self, request: &SplitRequest<'_>) {
         let has_test_file = request
             .spec
             .test
             .as_ref()
             .is_some_and(|test| *test != request.spec.train);
         for (column, values) in self.0 {
-            let roles = values.iter().filter_map(|value| Role::from_name(value));
-            let is_named = Role::from_name(&column).is_some()
-                || words(&column)
+            let roles = values
+                .iter()
+                .filter_map(|value| SplitRole::from_name(value));
+            let is_named = SplitRole::from_name(&column).is_some()
+                || split_words(&column)
                     .iter()
                     .any(|word| SPLIT_WORDS.contains(&&**word));
             let is_split = BTreeSet::from_iter(roles).len() > 1 || (is_named && !has_test_file);
             if is_split && (2..=MAX_VALUES).contains(&values.len()) {
-                let (column, values) = (cut(&column), listed(&Vec::from_iter(values)));
-                audit::note(format!(
+                let (column, values) = (
+                    quote_truncated(&column),
+                    format_names(&Vec::from_iter(values)),
+                );
+                audit::warn(format!(
                     "the column {column} may name splits ({values}) and is not used; to keep them, set data.labels.split_column = {column}, select values with data.labels.train_subset and test_subset (several as \"0|1\"), and replace data.test_share by data.test and test_images with the values of data.train and train_images"
                 ));
             }

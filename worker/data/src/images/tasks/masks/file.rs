@@ -1,4 +1,5 @@
-//! The pixels of a mask file, as numbers and as colours.
+//! Decodes a mask file. Each pixel can be read as a number (grey value or palette index) or as a
+//! colour.
 
 use std::io::Cursor;
 
@@ -8,26 +9,25 @@ use png::Decoder;
 use crate::images::raster::{Depth, Raster};
 use crate::images::{decode, limits};
 
-/// What a pixel takes on its way to a class, at least.
+/// The minimum memory per pixel while converting a mask to classes.
 const PIXEL_BYTES: u64 = 8;
 
 pub(in crate::images) struct MaskFile {
     /// Width and height.
     pub(super) size: (u32, u32),
-    /// Row by row, pixel by pixel: grey or RGB, then alpha if there is any.
+    /// Row-major with interleaved channels: grey or RGB, then alpha if present.
     values: Vec<u16>,
-    samples: usize,
-    /// The largest value of its type.
-    white: u16,
-    /// Unless it is empty, the values are indexes of these colours with their alpha.
+    channels: usize,
+    /// The largest value at the file's bit depth.
+    max_value: u16,
+    /// If not empty, `values` are indexes into these RGBA colours.
     palette: Vec<[u8; 4]>,
-    /// Whether its format changes values, as JPEG does.
     pub(super) is_lossy: bool,
 }
 
 impl MaskFile {
     pub(in crate::images) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        decode::guarded(bytes, |format| {
+        decode::run_decoder(bytes, |format| {
             if format == ImageFormat::Png {
                 return Self::from_png(bytes);
             }
@@ -37,19 +37,20 @@ impl MaskFile {
         })
     }
 
-    /// The image crate would turn indexes into colours, and scale values of fewer than 8 bits.
+    /// Uses `png` directly, because the `image` crate would expand palette indexes to colours and
+    /// rescale values of fewer than 8 bits.
     fn from_png(bytes: &[u8]) -> Result<Self, String> {
-        let damaged = |error| format!("it is no whole PNG file ({error})");
+        let decode_error = |error| format!("it is no whole PNG file ({error})");
         let mut reader = Decoder::new(Cursor::new(bytes))
             .read_info()
-            .map_err(damaged)?;
+            .map_err(decode_error)?;
         let pixels = limits::check(reader.info().size(), PIXEL_BYTES)?;
         let mut rows = vec![0; reader.output_buffer_size().ok_or("it is too large")?];
-        let frame = reader.next_frame(&mut rows).map_err(damaged)?;
-        let (bits, samples) = (frame.bit_depth as usize, frame.color_type.samples());
-        let mut values = Vec::with_capacity(pixels * samples);
+        let frame = reader.next_frame(&mut rows).map_err(decode_error)?;
+        let (bits, channels) = (frame.bit_depth as usize, frame.color_type.samples());
+        let mut values = Vec::with_capacity(pixels * channels);
         for row in rows[..frame.buffer_size()].chunks_exact(frame.line_size) {
-            let at = |index: usize| match bits {
+            let value_at = |index: usize| match bits {
                 8 => row[index].into(),
                 16 => u16::from_be_bytes([row[2 * index], row[2 * index + 1]]),
                 _ => {
@@ -57,10 +58,10 @@ impl MaskFile {
                         & ((1 << bits) - 1)
                 }
             };
-            values.extend((0..frame.width as usize * samples).map(at));
+            values.extend((0..frame.width as usize * channels).map(value_at));
         }
         let info = reader.info();
-        let colours = info.palette.as_deref().filter(|_| samples == 1);
+        let colours = info.palette.as_deref().filter(|_| channels == 1);
         let alphas = info
             .trns
             .as_deref()
@@ -71,8 +72,8 @@ impl MaskFile {
         Ok(Self {
             size: (frame.width, frame.height),
             values,
-            samples,
-            white: u16::MAX >> (16 - bits),
+            channels,
+            max_value: u16::MAX >> (16 - bits),
             palette: colours
                 .map(|(&[red, green, blue], &alpha)| [red, green, blue, alpha])
                 .collect(),
@@ -97,8 +98,8 @@ impl MaskFile {
         Ok(Self {
             size: raster.size,
             values: raster.values.iter().map(number).collect::<Result<_, _>>()?,
-            samples: raster.bands,
-            white: match raster.depth {
+            channels: raster.bands,
+            max_value: match raster.depth {
                 Depth::Unsigned(bits @ ..=16) => u16::MAX >> (16 - bits),
                 Depth::Unsigned(_) | Depth::Signed(_) | Depth::Float(_) => 255,
             },
@@ -108,17 +109,17 @@ impl MaskFile {
     }
 
     pub(super) fn pixels(&self) -> std::slice::ChunksExact<'_, u16> {
-        self.values.chunks_exact(self.samples)
+        self.values.chunks_exact(self.channels)
     }
 
     pub(super) fn has_palette(&self) -> bool {
         !self.palette.is_empty()
     }
 
-    /// The index or grey value of a pixel; none if it is a colour.
+    /// The palette index or grey value of a pixel, or `None` for a coloured pixel.
     pub(super) fn number(&self, pixel: &[u16]) -> Option<u16> {
         match *pixel {
-            // Lossy formats tint what was grey.
+            // Lossy compression can tint grey pixels.
             [_, green, _, ..] if self.is_lossy => Some(green),
             [red, green, blue, ..] if red != green || red != blue => None,
             _ => pixel.first().copied(),
@@ -127,16 +128,17 @@ impl MaskFile {
 
     /// Red, green, blue and alpha in 8 bits.
     pub(super) fn rgba(&self, pixel: &[u16]) -> [u8; 4] {
-        let white = u32::from(self.white);
-        let byte = |value: u16| ((255 * u32::from(value) + white / 2) / white).min(255) as u8;
+        let max_value = u32::from(self.max_value);
+        let byte =
+            |value: u16| ((255 * u32::from(value) + max_value / 2) / max_value).min(255) as u8;
         match *pixel {
             [index] if self.has_palette() => {
                 let colour = self.palette.get(usize::from(index));
                 colour.copied().unwrap_or([0, 0, 0, 255])
             }
-            [grey] => [grey, grey, grey, self.white].map(byte),
+            [grey] => [grey, grey, grey, self.max_value].map(byte),
             [grey, alpha] => [grey, grey, grey, alpha].map(byte),
-            [red, green, blue] => [red, green, blue, self.white].map(byte),
+            [red, green, blue] => [red, green, blue, self.max_value].map(byte),
             _ => [pixel[0], pixel[1], pixel[2], pixel[3]].map(byte),
         }
     }

@@ -1,84 +1,89 @@
-//! What some masks of a dataset hold, and the keys of `[data.masks]` that read them.
+//! Guesses the `[data.masks]` settings from a histogram of sampled masks. Only pixels in *flat
+//! areas* (runs of equal pixels) are counted, which separates class values from blurred edges.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::spec::{Colour, MasksSpec};
 
-use super::{MAX_LISTED, MaskFile, WHITE, colour_distance, listed};
+use super::{MAX_LISTED, MaskFile, WHITE, colour_distance, format_list};
 
-/// After so many pixels no further mask is looked at.
+/// Sampling stops after this many pixels.
 const MAX_PIXELS: usize = 1 << 26;
-/// Different pixels that are counted; photographs have more than any mask.
+/// Limits the distinct pixel values counted. Photographs have more than any mask.
 const MAX_SHADES: usize = 1 << 16;
-/// With more colours in all, each file has random ones for the same indexes.
+/// More colours than this in total suggests that each file has a random palette for the same
+/// indexes.
 const MAX_SHARED_COLOURS: usize = 32;
-/// Levels closer than this may be indexes, of which some are too large.
+/// Grey values closer together than this may be class indexes, some of them out of range.
 pub(super) const MIN_GAP: u16 = 16;
-/// In blurred masks, colours within this squared distance are one.
-const SAME_COLOUR: u32 = 40 * 40;
+/// In blurred masks, colours within this squared distance count as the same.
+const SAME_COLOUR_DISTANCE: u32 = 40 * 40;
 /// A shorter run of equal pixels may be an edge.
 const MIN_RUN: usize = 6;
-/// The outlines in Pascal VOC's masks.
+/// The colour of the unlabelled object outlines in Pascal VOC masks.
 pub(super) const VOC_VOID: [u8; 3] = [224, 224, 192];
 
-/// A pixel's number, if it has one, and its colour with alpha.
+/// A distinct pixel value: its grey value or palette index, if any, and its RGBA colour.
 type Shade = (Option<u16>, [u8; 4]);
 
 #[derive(Default)]
-pub(in crate::images) struct Tally {
-    /// With the pixels that lie in runs of at least [`MIN_RUN`].
+pub(in crate::images) struct MaskHistogram {
+    /// For each shade, the number of pixels in runs of at least [`MIN_RUN`].
     pub(super) shades: BTreeMap<Shade, usize>,
     pub(super) is_lossy: bool,
-    /// Whether colours and indexes go together differently in different files.
+    /// Whether the files map palette indexes to colours differently.
     palettes_disagree: bool,
 }
 
-/// Keys, and the sentence that explains them.
-type Guess = (MasksSpec, String);
+/// The guessed settings, and a note that explains them to the user.
+type MasksGuess = (MasksSpec, String);
 
-impl Tally {
+impl MaskHistogram {
     pub(in crate::images) fn new(files: impl Iterator<Item = MaskFile>) -> Self {
-        let (mut tally, mut pixels) = (Self::default(), 0);
+        let (mut histogram, mut pixels) = (Self::default(), 0);
         let mut indexes = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
         for file in files {
-            let mut own = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
-            let mut all = file.pixels().peekable();
-            while let Some(pixel) = all.next().filter(|_| tally.shades.len() < MAX_SHADES) {
-                let run = 1 + std::iter::from_fn(|| all.next_if_eq(&pixel)).count();
+            let mut file_indexes = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
+            let mut remaining = file.pixels().peekable();
+            while let Some(pixel) = remaining
+                .next()
+                .filter(|_| histogram.shades.len() < MAX_SHADES)
+            {
+                let run = 1 + std::iter::from_fn(|| remaining.next_if_eq(&pixel)).count();
                 let (number, colour) = (file.number(pixel), file.rgba(pixel));
-                *tally.shades.entry((number, colour)).or_default() +=
+                *histogram.shades.entry((number, colour)).or_default() +=
                     if run < MIN_RUN { 0 } else { run };
                 if file.has_palette() {
-                    own.entry(colour).or_default().insert(number);
+                    file_indexes.entry(colour).or_default().insert(number);
                 }
             }
-            // A file with one colour at several indexes means the indexes.
-            if own.values().all(|numbers| numbers.len() == 1) {
-                for (colour, numbers) in own {
+            // If a file uses one colour for several indexes, its indexes must be the classes.
+            if file_indexes.values().all(|numbers| numbers.len() == 1) {
+                for (colour, numbers) in file_indexes {
                     indexes.entry(colour).or_default().extend(numbers);
                 }
             }
-            tally.is_lossy |= file.is_lossy;
+            histogram.is_lossy |= file.is_lossy;
             pixels += file.pixels().len();
-            // Empty masks say nothing of how classes are written.
-            if pixels > MAX_PIXELS && tally.shades.len() > 1 {
+            // Empty masks do not show how classes are encoded, so keep sampling.
+            if pixels > MAX_PIXELS && histogram.shades.len() > 1 {
                 break;
             }
         }
         let numbers = Vec::from_iter(indexes.values().flatten());
-        let has_two_colours = BTreeSet::from_iter(&numbers).len() < numbers.len();
-        tally.palettes_disagree = indexes.values().any(|numbers| numbers.len() > 1)
-            || (has_two_colours && indexes.len() <= MAX_SHARED_COLOURS);
-        tally
+        let index_has_two_colours = BTreeSet::from_iter(&numbers).len() < numbers.len();
+        histogram.palettes_disagree = indexes.values().any(|numbers| numbers.len() > 1)
+            || (index_has_two_colours && indexes.len() <= MAX_SHARED_COLOURS);
+        histogram
     }
 
-    /// What a spec without keys gets wrong without failing.
+    /// Warnings about masks that the default settings would silently misread.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let palettes = self.palettes_disagree.then(|| {
             format!(
                 "the palettes of the masks disagree: one colour has different indexes, and indexes are the classes; list the colour of each class in data.masks.palette (found: {})",
-                listed(self.colours().into_iter().map(Colour::from))
+                format_list(self.colours().into_iter().map(Colour::from))
             )
         });
         let alpha = self.is_in_alpha().then(|| {
@@ -87,46 +92,46 @@ impl Tally {
         palettes.into_iter().chain(alpha)
     }
 
-    /// None if the pixels are indexes of classes, or nothing fits: reading them then names the cure.
-    /// `named` are the colours of a label map.
+    /// Returns `None` if the pixels are already class indexes, or if nothing fits; reading the
+    /// masks then fails with a hint. `listed_colours` come from the dataset's label map.
     pub(in crate::images) fn guess(
         &self,
         classes: usize,
         ignore: Option<u16>,
-        named: &[[u8; 3]],
-    ) -> Option<Guess> {
+        listed_colours: &[[u8; 3]],
+    ) -> Option<MasksGuess> {
         if let Some(alphas) = self.alphas() {
             let (spec, rest) = self
-                .of_numbers(&alphas, classes, ignore)
+                .guess_from_numbers(&alphas, classes, ignore)
                 .unwrap_or_default();
-            let sentence = "masks are painted in the alpha channel (data.masks.alpha)";
+            let note = "masks are painted in the alpha channel (data.masks.alpha)";
             let separator = if rest.is_empty() { "" } else { "; " };
             return Some((
                 MasksSpec {
                     alpha: true,
                     ..spec
                 },
-                format!("{sentence}{separator}{rest}"),
+                format!("{note}{separator}{rest}"),
             ));
         }
-        match self.numbers(named) {
-            Some(numbers) => self.of_numbers(&numbers, classes, ignore),
-            None if named.is_empty() => Some(self.of_colours(classes)),
-            None => Some(self.of_label_map(named)),
+        match self.numbers(listed_colours) {
+            Some(numbers) => self.guess_from_numbers(&numbers, classes, ignore),
+            None if listed_colours.is_empty() => Some(self.guess_from_colours(classes)),
+            None => Some(self.guess_from_label_map(listed_colours)),
         }
     }
 
-    /// The pixels in flat areas by their alpha, if the masks are painted in that.
+    /// Flat-area pixel counts by alpha value, if the masks are stored in the alpha channel.
     pub(super) fn alphas(&self) -> Option<BTreeMap<u16, usize>> {
         let alphas = self
             .shades
             .iter()
-            .map(|((_, rgba), solid)| (rgba[3].into(), *solid));
-        self.is_in_alpha().then(|| sums(alphas))
+            .map(|((_, rgba), flat_count)| (rgba[3].into(), *flat_count));
+        self.is_in_alpha().then(|| sum_by_value(alphas))
     }
 
-    /// The same by their number, unless the masks are read by colour.
-    pub(super) fn numbers(&self, named: &[[u8; 3]]) -> Option<BTreeMap<u16, usize>> {
+    /// Flat-area pixel counts by grey value or index, unless the masks must be read by colour.
+    pub(super) fn numbers(&self, listed_colours: &[[u8; 3]]) -> Option<BTreeMap<u16, usize>> {
         let colours = self.colours();
         let is_grey = |[red, green, blue]: &[u8; 3]| {
             red.abs_diff(*green).max(red.abs_diff(*blue)) <= if self.is_lossy { 16 } else { 0 }
@@ -134,12 +139,13 @@ impl Tally {
         let numbers = self
             .shades
             .iter()
-            .map(|((number, _), solid)| Some(((*number)?, *solid)));
+            .map(|((number, _), flat_count)| Some(((*number)?, *flat_count)));
         let numbers: Option<Vec<_>> = numbers.collect();
         let numbers = numbers.filter(|_| !self.is_lossy || colours.iter().all(is_grey));
-        let is_named = colours.len() > 1 && colours.iter().all(|colour| named.contains(colour));
-        let numbers = numbers.filter(|_| !self.palettes_disagree && !is_named);
-        numbers.map(|numbers| sums(numbers.into_iter()))
+        let all_listed =
+            colours.len() > 1 && colours.iter().all(|colour| listed_colours.contains(colour));
+        let numbers = numbers.filter(|_| !self.palettes_disagree && !all_listed);
+        numbers.map(|numbers| sum_by_value(numbers.into_iter()))
     }
 
     pub(super) fn colours(&self) -> BTreeSet<[u8; 3]> {
@@ -151,41 +157,46 @@ impl Tally {
         self.shades.len() > 1 && numbers.len() == 1 && self.colours().len() == 1
     }
 
-    fn of_numbers(
+    fn guess_from_numbers(
         &self,
-        found: &BTreeMap<u16, usize>,
+        counts: &BTreeMap<u16, usize>,
         classes: usize,
         ignore: Option<u16>,
-    ) -> Option<Guess> {
-        let all = Vec::from_iter(found.keys().copied());
-        let kept = Vec::from_iter(all.iter().copied().filter(|value| Some(*value) != ignore));
-        let are_indexes = kept.iter().all(|value| usize::from(*value) < classes);
-        let is_black_and_white = classes == 2 && all == [0, WHITE];
+    ) -> Option<MasksGuess> {
+        let values = Vec::from_iter(counts.keys().copied());
+        let labelled = Vec::from_iter(
+            values
+                .iter()
+                .copied()
+                .filter(|value| Some(*value) != ignore),
+        );
+        let are_indexes = labelled.iter().all(|value| usize::from(*value) < classes);
+        let is_black_and_white = classes == 2 && values == [0, WHITE];
         if !self.is_lossy
             && (is_black_and_white && ignore != Some(WHITE) || !is_black_and_white && are_indexes)
         {
             return None;
         }
-        let is_blurred = self.is_lossy || all.len() > classes.max(MAX_LISTED) + 1;
-        if is_blurred && classes == 2 && all.last() > Some(&(WHITE / 2)) {
+        let is_blurred = self.is_lossy || values.len() > classes.max(MAX_LISTED) + 1;
+        if is_blurred && classes == 2 && values.last() > Some(&(WHITE / 2)) {
             let threshold = Some(128);
-            let sentence =
+            let note =
                 "masks are taken to be black and white with soft edges (data.masks.threshold)";
             return Some((
                 MasksSpec {
                     threshold,
                     ..MasksSpec::default()
                 },
-                sentence.to_owned(),
+                note.to_owned(),
             ));
         }
         let levels = match () {
-            () if is_blurred => dominant_levels(found),
-            () if all.len() == classes => all,
-            () => kept,
+            () if is_blurred => dominant_levels(counts),
+            () if values.len() == classes => values,
+            () => labelled,
         };
         let is_spread = levels.windows(2).all(|pair| pair[1] - pair[0] >= MIN_GAP);
-        let is_from_one = levels
+        let starts_at_one = levels
             .iter()
             .map(|level| usize::from(*level))
             .eq(1..=classes);
@@ -193,47 +204,47 @@ impl Tally {
             true => levels.len() == classes,
             false => (2..=classes).contains(&levels.len()),
         };
-        (fits && (is_spread || is_from_one)).then(|| {
-            let sentence = format!(
+        (fits && (is_spread || starts_at_one)).then(|| {
+            let note = format!(
                 "the grey values {} of the masks are taken to be the classes 0 to {} (data.masks.levels)",
-                listed(levels.iter()),
+                format_list(levels.iter()),
                 levels.len() - 1
             );
-            (MasksSpec { levels, nearest: is_blurred, ..MasksSpec::default() }, sentence)
+            (MasksSpec { levels, nearest: is_blurred, ..MasksSpec::default() }, note)
         })
     }
 
-    fn of_label_map(&self, named: &[[u8; 3]]) -> Guess {
-        let mut others = Vec::from_iter(
+    fn guess_from_label_map(&self, listed_colours: &[[u8; 3]]) -> MasksGuess {
+        let mut unlisted = Vec::from_iter(
             self.colours()
                 .into_iter()
-                .filter(|one| !named.contains(one)),
+                .filter(|rgb| !listed_colours.contains(rgb)),
         );
-        let nearest = others.len() > MAX_LISTED;
-        let mut sentence =
+        let nearest = unlisted.len() > MAX_LISTED;
+        let mut note =
             "masks are read by the colours of the label map (data.masks.palette)".to_owned();
         if nearest {
-            let is_far = |one: &[u8; 3]| {
-                named
+            let is_far = |rgb: &[u8; 3]| {
+                listed_colours
                     .iter()
-                    .all(|own| colour_distance(*own, *one) > SAME_COLOUR)
+                    .all(|class_colour| colour_distance(*class_colour, *rgb) > SAME_COLOUR_DISTANCE)
             };
-            others = self
+            unlisted = self
                 .dominant_colours()
                 .into_iter()
                 .filter(is_far)
                 .take(MAX_LISTED)
                 .collect();
-            sentence += "; other colours are taken to be blurred edges (data.masks.nearest)";
+            note += "; other colours are taken to be blurred edges (data.masks.nearest)";
         }
-        let ignore = Vec::from_iter(others.into_iter().map(Colour::from));
+        let ignore = Vec::from_iter(unlisted.into_iter().map(Colour::from));
         if !ignore.is_empty() {
-            sentence += &format!(
+            note += &format!(
                 "; it lacks {}, which get no class (data.masks.ignore)",
-                listed(ignore.iter())
+                format_list(ignore.iter())
             );
         }
-        let palette = named.iter().copied().map(Colour::from).collect();
+        let palette = listed_colours.iter().copied().map(Colour::from).collect();
         (
             MasksSpec {
                 palette,
@@ -241,11 +252,11 @@ impl Tally {
                 nearest,
                 ..MasksSpec::default()
             },
-            sentence,
+            note,
         )
     }
 
-    fn of_colours(&self, classes: usize) -> Guess {
+    fn guess_from_colours(&self, classes: usize) -> MasksGuess {
         let mut colours = Vec::from_iter(self.colours());
         let nearest = self.is_lossy || colours.len() > classes + MAX_LISTED;
         if nearest {
@@ -255,7 +266,7 @@ impl Tally {
         let mut ignore = Vec::new();
         if colours
             .iter()
-            .all(|one| *one == VOC_VOID || voc.contains(one))
+            .all(|rgb| *rgb == VOC_VOID || voc.contains(rgb))
         {
             (colours, ignore) = (voc, vec![VOC_VOID.into()]);
         } else {
@@ -272,9 +283,9 @@ impl Tally {
             true => "the palettes of the masks disagree, so they are read by colour",
             false => "masks are in colour",
         };
-        let sentence = format!(
+        let note = format!(
             "{cause}: {} are taken to be the classes in this order; correct data.masks.palette if they are not",
-            listed(palette.iter())
+            format_list(palette.iter())
         );
         (
             MasksSpec {
@@ -283,7 +294,7 @@ impl Tally {
                 nearest,
                 ..MasksSpec::default()
             },
-            sentence,
+            note,
         )
     }
 
@@ -291,12 +302,12 @@ impl Tally {
         dominant(
             self.shades
                 .iter()
-                .map(|((_, [rgb @ .., _]), solid)| (*rgb, *solid)),
+                .map(|((_, [rgb @ .., _]), flat_count)| (*rgb, *flat_count)),
         )
     }
 }
 
-fn sums(counts: impl Iterator<Item = (u16, usize)>) -> BTreeMap<u16, usize> {
+fn sum_by_value(counts: impl Iterator<Item = (u16, usize)>) -> BTreeMap<u16, usize> {
     let mut sums = BTreeMap::new();
     for (value, count) in counts {
         *sums.entry(value).or_default() += count;
@@ -305,10 +316,10 @@ fn sums(counts: impl Iterator<Item = (u16, usize)>) -> BTreeMap<u16, usize> {
 }
 
 /// The grey values of flat areas, in ascending order.
-pub(super) fn dominant_levels(found: &BTreeMap<u16, usize>) -> Vec<u16> {
-    let greys = found
+pub(super) fn dominant_levels(counts: &BTreeMap<u16, usize>) -> Vec<u16> {
+    let greys = counts
         .iter()
-        .map(|(value, solid)| ([(*value).min(WHITE) as u8; 3], *solid));
+        .map(|(value, flat_count)| ([(*value).min(WHITE) as u8; 3], *flat_count));
     let mut levels = Vec::from_iter(
         dominant(greys)
             .into_iter()
@@ -318,32 +329,36 @@ pub(super) fn dominant_levels(found: &BTreeMap<u16, usize>) -> Vec<u16> {
     levels
 }
 
-/// The colours of flat areas, the most frequent first, without those that lie near an earlier one.
+/// The colours of flat areas, most frequent first, omitting any that is close to a more frequent
+/// one.
 fn dominant(colours: impl Iterator<Item = ([u8; 3], usize)>) -> Vec<[u8; 3]> {
-    let mut colours = Vec::from_iter(colours.filter(|(_, solid)| *solid > 0));
-    colours.sort_by_key(|(_, solid)| Reverse(*solid));
-    // Straight blurred edges make runs too, but few beside the areas that they bound.
-    let least = colours
+    let mut colours = Vec::from_iter(colours.filter(|(_, flat_count)| *flat_count > 0));
+    colours.sort_by_key(|(_, flat_count)| Reverse(*flat_count));
+    // Straight blurred edges also form runs, but far fewer than the areas that they bound.
+    let min_count = colours
         .iter()
         .skip(1)
-        .map(|(_, solid)| solid)
+        .map(|(_, flat_count)| flat_count)
         .sum::<usize>()
         / 50;
-    let mut found: Vec<[u8; 3]> = Vec::new();
-    for (colour, solid) in colours {
-        if solid >= least
-            && found
+    let mut selected: Vec<[u8; 3]> = Vec::new();
+    for (colour, flat_count) in colours {
+        if flat_count >= min_count
+            && selected
                 .iter()
-                .all(|other| colour_distance(*other, colour) > SAME_COLOUR)
+                .all(|other| colour_distance(*other, colour) > SAME_COLOUR_DISTANCE)
         {
-            found.push(colour);
+            selected.push(colour);
         }
     }
-    found
+    selected
 }
 
-/// Pascal VOC deals the bits of an index out to red, green and blue, from their highest bit down.
+/// Pascal VOC's palette: the index's bits go to red, green and blue in turn, filling each from its
+/// highest bit.
 pub(super) fn voc_colour(index: u8) -> [u8; 3] {
-    let bit = |colour: u32, turn: u32| (u32::from(index) >> (3 * turn + colour) & 1) << (7 - turn);
-    [0, 1, 2].map(|colour| (0..3).map(|turn| bit(colour, turn)).sum::<u32>() as u8)
+    let bit = |channel: u32, position: u32| {
+        (u32::from(index) >> (3 * position + channel) & 1) << (7 - position)
+    };
+    [0, 1, 2].map(|channel| (0..3).map(|position| bit(channel, position)).sum::<u32>() as u8)
 }

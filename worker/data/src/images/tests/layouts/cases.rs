@@ -1,4 +1,5 @@
-//! Datasets as people have them, each with the right result.
+//! Table-driven tests of layout recognition: each case writes a dataset in a real-world layout and
+//! states the expected outcome.
 
 mod annotations;
 mod folders;
@@ -8,33 +9,38 @@ mod tables;
 use serde_json::json;
 
 use super::writers::{self, POLYGON};
-use super::{Choices, Scene, Set, Target, fs, with_fruit};
-use Outcome::{Refused, Split, Whole};
+use super::{Example, LayoutChoices, Target, TestDataset, fs, with_dataset};
+use Expected::{NoSplits, Rejected, WithSplits};
 use Target::{Boxes, Class, Mask, Number, Tags};
 
-enum Outcome {
-    /// All scenes in their splits, with notes that have this text; none if it is empty.
-    Split(&'static str),
-    /// The same, of data without splits.
-    Whole(&'static str),
-    Refused(&'static str),
+enum Expected {
+    /// All examples are read into their splits. The notes contain this text, or are empty if it is.
+    WithSplits(&'static str),
+    /// Like `WithSplits`, for a dataset without splits.
+    NoSplits(&'static str),
+    Rejected(&'static str),
 }
 
-type Case = (&'static str, Target, Outcome, fn(&Set<'_>));
+/// Name, target, expected outcome, and the function that writes the dataset.
+type Case = (&'static str, Target, Expected, fn(&TestDataset<'_>));
 
 fn check(cases: &[Case]) {
-    let problem = |(name, target, outcome, writer): &Case| {
-        let problem = with_fruit(|set| {
-            writer(set);
-            match (set.read(set.root, *target, &Choices::default()), outcome) {
-                (Err(error), Refused(text)) if error.contains(text) => None,
+    let problem = |(name, target, expected, writer): &Case| {
+        let problem = with_dataset(|test_dataset| {
+            writer(test_dataset);
+            match (
+                test_dataset.read(test_dataset.root, *target, &LayoutChoices::default()),
+                expected,
+            ) {
+                (Err(error), Rejected(text)) if error.contains(text) => None,
                 (Err(error), _) => Some(error),
-                (Ok(read), Refused(_)) => Some(format!("read as {:?}", read.images)),
-                (Ok(read), Split(note) | Whole(note)) => {
-                    let is_noted =
+                (Ok(read), Rejected(_)) => Some(format!("read as {:?}", read.images)),
+                (Ok(read), WithSplits(note) | NoSplits(note)) => {
+                    let notes_match =
                         read.notes.contains(note) && read.notes.is_empty() == note.is_empty();
-                    let difference = set.difference(&read, *target, matches!(outcome, Split(_)));
-                    difference.or((!is_noted).then(|| format!("notes: {}", read.notes)))
+                    let mismatch =
+                        test_dataset.mismatch(&read, *target, matches!(expected, WithSplits(_)));
+                    mismatch.or((!notes_match).then(|| format!("notes: {}", read.notes)))
                 }
             }
         });
@@ -44,17 +50,22 @@ fn check(cases: &[Case]) {
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
-/// Images that belong to no scene.
-fn strangers(set: &Set<'_>, folder: &str) {
-    set.test().images(&format!("{folder}/other-{{i}}.png"));
+/// Writes images that belong to no example.
+fn write_extra_images(test_dataset: &TestDataset<'_>, folder: &str) {
+    test_dataset
+        .test()
+        .write_images(&format!("{folder}/other-{{i}}.png"));
 }
 
-fn tags(set: &Set<'_>, scene: &Scene, separator: &str) -> String {
-    set.lines(scene, |name, _| name.to_owned())
+fn join_tags(test_dataset: &TestDataset<'_>, example: &Example, separator: &str) -> String {
+    test_dataset
+        .object_lines(example, |name, _| name.to_owned())
         .replace('\n', separator)
 }
 
-fn yolo(set: &Set<'_>, images: &str, labels: &str) {
-    set.images(&format!("{images}/{{i}}.png"));
-    set.each(&format!("{labels}/{{i}}.txt"), |scene| set.yolo(scene));
+fn write_yolo(test_dataset: &TestDataset<'_>, images: &str, labels: &str) {
+    test_dataset.write_images(&format!("{images}/{{i}}.png"));
+    test_dataset.write_each(&format!("{labels}/{{i}}.txt"), |example| {
+        test_dataset.yolo(example)
+    });
 }

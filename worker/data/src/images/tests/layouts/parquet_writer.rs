@@ -1,4 +1,5 @@
-//! Writes JSON rows as a Parquet file of Hugging Face. The fuzz targets share it.
+//! Test helper that writes JSON rows as a Parquet file in Hugging Face's format. The fuzz targets
+//! also use it.
 
 use std::sync::Arc;
 
@@ -10,42 +11,43 @@ use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 use serde_json::{Value, json};
 
-/// The first row gives the types. Columns are sorted by name, and `bytes` is binary.
+/// Infers the schema from the first row. Columns are sorted by name; a field called `bytes` is
+/// binary.
 pub(crate) fn parquet_file(rows: &[Value], features: &Value) -> Result<Vec<u8>, ParquetError> {
-    let schema = parse_message_type(&format!("message schema {{ {} }}", fields(&rows[0])))?;
+    let schema = parse_message_type(&format!("message schema {{ {} }}", group_schema(&rows[0])))?;
     let mut file = SerializedFileWriter::new(Vec::new(), Arc::new(schema), Arc::default())?;
     let info = json!({"info": {"features": features}}).to_string();
     file.append_key_value_metadata(KeyValue::new("huggingface".to_owned(), info));
     let leaves = file.schema_descr().columns().to_vec();
     let mut group = file.next_row_group()?;
     for leaf in leaves {
-        let mut cells = Cells::default();
+        let mut leaf_column = LeafColumn::default();
         for row in rows {
-            cells.add(row, leaf.path().parts(), [-1, 0, 0]);
+            leaf_column.add(row, leaf.path().parts(), [-1, 0, 0]);
         }
         let mut column = group.next_column()?.expect("one for each leaf");
-        cells.write(column.untyped())?;
+        leaf_column.write(column.untyped())?;
         column.close()?;
     }
     group.close()?;
     file.into_inner()
 }
 
-fn fields(object: &Value) -> String {
+fn group_schema(object: &Value) -> String {
     let mut keys = Vec::from_iter(object.as_object().into_iter().flatten());
     keys.sort_by_key(|(name, _)| *name);
     keys.iter()
-        .map(|(name, value)| field(name, value))
+        .map(|(name, value)| field_schema(name, value))
         .collect()
 }
 
-fn field(name: &str, value: &Value) -> String {
+fn field_schema(name: &str, value: &Value) -> String {
     match value {
         _ if name == "bytes" => "optional binary bytes;".to_owned(),
-        Value::Object(_) => format!("optional group {name} {{ {} }}", fields(value)),
+        Value::Object(_) => format!("optional group {name} {{ {} }}", group_schema(value)),
         Value::Array(_) => format!(
             "optional group {name} (LIST) {{ repeated group list {{ {} }} }}",
-            field("element", &value[0])
+            field_schema("element", &value[0])
         ),
         Value::String(_) => format!("optional binary {name} (UTF8);"),
         _ if value.is_f64() => format!("optional double {name};"),
@@ -53,31 +55,32 @@ fn field(name: &str, value: &Value) -> String {
     }
 }
 
+/// The values of one leaf column, with Parquet's definition and repetition levels.
 #[derive(Default)]
-struct Cells {
+struct LeafColumn {
     values: Vec<Value>,
     definitions: Vec<i16>,
     repetitions: Vec<i16>,
 }
 
-impl Cells {
-    fn add(&mut self, value: &Value, path: &[String], [defined, repeated, depth]: [i16; 3]) {
-        let defined = defined + i16::from(!value.is_null());
+impl LeafColumn {
+    fn add(&mut self, value: &Value, path: &[String], [definition, repetition, depth]: [i16; 3]) {
+        let definition = definition + i16::from(!value.is_null());
         match (value, path) {
             (Value::Object(_), [key, rest @ ..]) => {
-                self.add(&value[key], rest, [defined, repeated, depth])
+                self.add(&value[key], rest, [definition, repetition, depth])
             }
             (Value::Array(items), [_, _, rest @ ..]) if !items.is_empty() => {
                 for (index, item) in items.iter().enumerate() {
-                    let repeated = if index == 0 { repeated } else { depth + 1 };
-                    self.add(item, rest, [defined + 1, repeated, depth + 1]);
+                    let repetition = if index == 0 { repetition } else { depth + 1 };
+                    self.add(item, rest, [definition + 1, repetition, depth + 1]);
                 }
             }
             _ => {
                 self.values
                     .extend((path.is_empty() && !value.is_null()).then(|| value.clone()));
-                self.definitions.push(defined);
-                self.repetitions.push(repeated);
+                self.definitions.push(definition);
+                self.repetitions.push(repetition);
             }
         }
     }

@@ -1,29 +1,31 @@
-//! Files that belong together, in specs that people wrote themselves.
+//! Tests the warnings for hand-written specs: incomplete or mixed shard series, damaged archives,
+//! stray masks and unsupported formats. In patterns, `{c}` is the class and `{i}` the image id.
 
 use convoy_common::spec::DataLayout;
 
-use super::hugging_face::label;
+use super::hugging_face::label_row;
 use super::*;
 
 fn shard() -> Vec<u8> {
-    with_fruit(|set| {
-        set.images("{c}/{i}.png");
-        writers::tar(set.root)
+    with_dataset(|test_dataset| {
+        test_dataset.write_images("{c}/{i}.png");
+        writers::tar(test_dataset.root)
     })
 }
 
-/// The notes, or the error.
-fn messages(set: &Set<'_>, path: &str, layout: Option<DataLayout>) -> String {
+/// Opens the data and returns the notes, or the error message.
+fn messages(test_dataset: &TestDataset<'_>, path: &str, layout: Option<DataLayout>) -> String {
     let images = ImagesSpec {
         layout,
-        ..ImagesSpec::new(set.root.join(path), None)
+        ..ImagesSpec::new(test_dataset.root.join(path), None)
     };
-    set.read_spec(images, Target::Class)
+    test_dataset
+        .read_spec(images, Target::Class)
         .map_or_else(|error| error, |read| read.notes)
 }
 
 #[test]
-fn gaps_and_second_series_are_named() {
+fn missing_shards_and_extra_series_are_reported() {
     let shard = shard();
     for (names, expected) in [
         ("a-000000 a-000001 a-000003", "\"a-000002\""),
@@ -37,15 +39,15 @@ fn gaps_and_second_series_are_named() {
         ("a1 a2 a3", ""),
         ("day-20240101 day-20240105", ""),
     ] {
-        with_fruit(|set| {
+        with_dataset(|test_dataset| {
             for name in names.split(' ') {
-                set.put(&format!("tar/{name}.tar"), &shard);
-                set.parquet(name, &json!({}), label);
+                test_dataset.write(&format!("tar/{name}.tar"), &shard);
+                test_dataset.write_parquet(name, &json!({}), label_row);
             }
-            for found in ["tar", "data"].map(|folder| messages(set, folder, None)) {
+            for output in ["tar", "data"].map(|folder| messages(test_dataset, folder, None)) {
                 assert!(
-                    found.contains(expected) && found.is_empty() == expected.is_empty(),
-                    "{names}: {found}"
+                    output.contains(expected) && output.is_empty() == expected.is_empty(),
+                    "{names}: {output}"
                 );
             }
         });
@@ -53,11 +55,11 @@ fn gaps_and_second_series_are_named() {
 }
 
 #[test]
-fn job_that_has_begun_keeps_both_series() {
-    with_fruit(|set| {
-        set.put("a-0-of-1.tar", shard());
-        set.put("a-0-of-2.tar", shard());
-        let mut images = ImagesSpec::new(set.root.into(), Some(set.root.into()));
+fn existing_job_keeps_reading_both_series() {
+    with_dataset(|test_dataset| {
+        test_dataset.write("a-0-of-1.tar", shard());
+        test_dataset.write("a-0-of-2.tar", shard());
+        let mut images = ImagesSpec::new(test_dataset.root.into(), Some(test_dataset.root.into()));
         images.layout = Some(DataLayout::Webdataset);
         let (splits, notes) = Files::default()
             .inspect(&images.into(), None, None, false)
@@ -68,21 +70,21 @@ fn job_that_has_begun_keeps_both_series() {
 }
 
 #[test]
-fn last_shard_is_missed_by_the_list_beside_it() {
-    with_fruit(|set| {
-        set.put("a-0.tar", shard());
-        set.put(
+fn missing_last_shard_is_detected_from_info_json() {
+    with_dataset(|test_dataset| {
+        test_dataset.write("a-0.tar", shard());
+        test_dataset.write(
             "_info.json",
             r#"{"splits": {"a": {"filenames": ["a-0.tar", "a-1.tar"]}}}"#,
         );
-        assert!(messages(set, "", None).contains("a-1.tar"));
+        assert!(messages(test_dataset, "", None).contains("a-1.tar"));
     });
 }
 
 #[test]
-fn tar_archive_that_ends_early_is_named() {
-    let whole = shard();
-    let mut archive = tar::Archive::new(&*whole);
+fn truncated_tar_archive_is_reported() {
+    let intact = shard();
+    let mut archive = tar::Archive::new(&*intact);
     let last = archive
         .entries()
         .unwrap()
@@ -91,46 +93,46 @@ fn tar_archive_that_ends_early_is_named() {
         .unwrap()
         .raw_header_position() as usize;
     for (bytes, expected) in [
-        (whole[..last].to_vec(), "probably cut off"),
-        (whole[..last + 100].to_vec(), "cut off or damaged"),
-        ([&whole[..last], &[0; 20_000]].concat(), "ends early"),
-        (whole.repeat(2), "ends early"),
+        (intact[..last].to_vec(), "probably cut off"),
+        (intact[..last + 100].to_vec(), "cut off or damaged"),
+        ([&intact[..last], &[0; 20_000]].concat(), "ends early"),
+        (intact.repeat(2), "ends early"),
     ] {
-        with_fruit(|set| {
-            set.put("a.tar", bytes);
+        with_dataset(|test_dataset| {
+            test_dataset.write("a.tar", bytes);
             for layout in [None, Some(DataLayout::ClassFolders)] {
-                let found = messages(set, "a.tar", layout);
-                assert!(found.contains(expected), "{found}");
+                let output = messages(test_dataset, "a.tar", layout);
+                assert!(output.contains(expected), "{output}");
             }
         });
     }
 }
 
 #[test]
-fn masks_among_photos_are_named() {
+fn masks_among_images_are_reported() {
     for masks in [
         "{c}/{i}.png",
         "{c}/{i}.bmp",
         "{c}/{i}_mask.png",
         "out/{i}.png",
     ] {
-        with_fruit(|set| {
-            set.images("{c}/{i}.jpg");
-            set.masks(masks);
-            let found = messages(set, "", None);
+        with_dataset(|test_dataset| {
+            test_dataset.write_images("{c}/{i}.jpg");
+            test_dataset.write_masks(masks);
+            let output = messages(test_dataset, "", None);
             assert!(
-                found.contains("33 images with the name and the few colours of a mask"),
-                "{found}"
+                output.contains("33 images with the name and the few colours of a mask"),
+                "{output}"
             );
         });
     }
 }
 
 #[test]
-fn formats_that_are_not_read_are_named_with_their_conversion() {
-    let flat = with_fruit(|set| {
-        set.images("{i}.png");
-        writers::tar(set.root)
+fn unsupported_formats_are_reported_with_a_conversion_hint() {
+    let flat = with_dataset(|test_dataset| {
+        test_dataset.write_images("{i}.png");
+        writers::tar(test_dataset.root)
     });
     for (names, expected) in [
         ("train.tfrecord-00000-of-00001", "is TFRecord"),
@@ -138,28 +140,30 @@ fn formats_that_are_not_read_are_named_with_their_conversion() {
         ("all.h5", "is HDF5"),
         ("apple.tar lime.tar", "archives \"apple.tar\", \"lime.tar\""),
     ] {
-        with_fruit(|set| {
-            names.split(' ').for_each(|name| set.put(name, &flat));
-            let error = set
-                .read(set.root, Target::Class, &Choices::default())
+        with_dataset(|test_dataset| {
+            names
+                .split(' ')
+                .for_each(|name| test_dataset.write(name, &flat));
+            let error = test_dataset
+                .read(test_dataset.root, Target::Class, &LayoutChoices::default())
                 .err()
                 .unwrap();
-            for found in [error, messages(set, "", None)] {
-                assert!(found.contains(expected), "{found}");
+            for output in [error, messages(test_dataset, "", None)] {
+                assert!(output.contains(expected), "{output}");
             }
         });
     }
 }
 
 #[test]
-fn tar_shards_with_different_class_lists_are_refused() {
-    with_fruit(|set| {
-        set.images("loose/{i}.png");
-        set.table("loose/{i}.cls", "", "{n}");
+fn tar_shards_with_different_class_lists_are_rejected() {
+    with_dataset(|test_dataset| {
+        test_dataset.write_images("loose/{i}.png");
+        test_dataset.write_table("loose/{i}.cls", "", "{n}");
         for (name, classes) in [("a-0.tar", "a\nb\nc"), ("a-1.tar", "c\nb\na")] {
-            set.put("loose/classes.txt", classes);
-            set.put(name, writers::tar(&set.root.join("loose")));
+            test_dataset.write("loose/classes.txt", classes);
+            test_dataset.write(name, writers::tar(&test_dataset.root.join("loose")));
         }
-        assert!(messages(set, "a-*.tar", None).contains("with one list of classes"));
+        assert!(messages(test_dataset, "a-*.tar", None).contains("with one list of classes"));
     });
 }

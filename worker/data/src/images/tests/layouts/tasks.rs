@@ -1,29 +1,42 @@
-//! Which built-in task `convoy new` chooses for a table.
+//! Tests which built-in task `convoy new` chooses for a table. In patterns, `{s}` is the split and
+//! `{i}` the image id.
 
 use convoy_common::spec::TaskName;
 
-use super::{Choices, Files, Scene, Set, with_fruit};
+use super::{Example, Files, LayoutChoices, TestDataset, with_dataset};
 
-fn task_of(label: impl Fn(&Set<'_>, &Scene) -> String) -> Option<(TaskName, u32)> {
-    with_fruit(|set| {
-        set.images("{s}/{i}.png");
-        set.table_with("{s}.csv", "image,labels", |scene| {
-            format!("{{i}}.png,\"{}\"", label(set, scene))
+/// The detected task and number of classes, or `None` for plain classification.
+fn detect_task(label: impl Fn(&TestDataset<'_>, &Example) -> String) -> Option<(TaskName, u32)> {
+    with_dataset(|test_dataset| {
+        test_dataset.write_images("{s}/{i}.png");
+        test_dataset.write_table_with("{s}.csv", "image,labels", |example| {
+            format!("{{i}}.png,\"{}\"", label(test_dataset, example))
         });
-        let found = Files::default().recognise_task(set.root, None, None, &Choices::default());
-        found.unwrap().1.map(|data| (data.task, data.classes))
+        let recognised = Files::default().recognise_task(
+            test_dataset.root,
+            None,
+            None,
+            &LayoutChoices::default(),
+        );
+        recognised
+            .unwrap()
+            .1
+            .map(|stats| (stats.task, stats.classes))
     })
 }
 
 #[test]
-fn lists_of_classes_are_several_labels_with_any_separator() {
+fn class_lists_with_any_separator_select_multi_label() {
     for separator in [";", "|", ", ", " "] {
-        let list = |set: &Set<'_>, scene: &Scene| {
-            let names = scene.objects.iter().map(|object| set.name(object));
+        let list = |test_dataset: &TestDataset<'_>, example: &Example| {
+            let names = example
+                .objects
+                .iter()
+                .map(|object| test_dataset.class_name(object));
             Vec::from_iter(names).join(separator)
         };
         assert_eq!(
-            task_of(list),
+            detect_task(list),
             Some((TaskName::MultiLabel, 3)),
             "{separator:?}"
         );
@@ -33,27 +46,32 @@ fn lists_of_classes_are_several_labels_with_any_separator() {
 #[test]
 fn labels_that_may_be_lists_get_a_note() {
     for (last, expected) in [("red;green", true), ("green apple", false)] {
-        with_fruit(|set| {
-            set.images("{s}/{i}.png");
-            set.table_with("{s}.csv", "image,labels", |scene| {
-                format!("{{i}}.png,{}", ["red", "blue", last][scene.class()])
+        with_dataset(|test_dataset| {
+            test_dataset.write_images("{s}/{i}.png");
+            test_dataset.write_table_with("{s}.csv", "image,labels", |example| {
+                format!("{{i}}.png,{}", ["red", "blue", last][example.class()])
             });
-            let found = Files::default().recognise_task(set.root, None, None, &Choices::default());
-            let notes = found.unwrap().0.notes.concat();
+            let recognised = Files::default().recognise_task(
+                test_dataset.root,
+                None,
+                None,
+                &LayoutChoices::default(),
+            );
+            let notes = recognised.unwrap().0.notes.concat();
             assert_eq!(notes.contains("--task multi_label"), expected, "{last}");
         });
     }
 }
 
 #[test]
-fn names_of_several_words_stay_one_class() {
+fn multi_word_names_remain_single_classes() {
     for names in [
         ["tench, Tinca tinca", "goldfish", "hen"],
         ["red apple", "green apple", "red pepper"],
         ["terrier", "fox terrier", "red fox"],
     ] {
         assert_eq!(
-            task_of(|_, scene| names[scene.class()].to_owned()),
+            detect_task(|_, example| names[example.class()].to_owned()),
             None,
             "{names:?}"
         );

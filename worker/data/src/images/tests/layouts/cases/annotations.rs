@@ -1,46 +1,62 @@
-//! Masks and boxes as labelling tools export them.
+//! Layout recognition cases for masks and boxes exported by labelling tools. In patterns, `{s}` is
+//! the split, `{c}` the class, `{n}` its index and `{i}` the image id.
 
-use super::super::{ImageFormat, encoded};
+use super::super::{ImageFormat, encode_image};
 use super::*;
 
 const ANNOTATIONS: &[Case] = &[
-    ("lists in the YAML file", Boxes, Split(""), |set| {
-        yolo(set, "images", "labels");
-        set.table("{s}.txt", "", "./images/{i}.png");
-        set.yaml("dataset.yml", "train: train.txt\nval: val.txt");
-    }),
-    ("YOLO beside runs", Boxes, Split("of \"runs\""), |set| {
-        yolo(set, "{s}/images", "{s}/labels");
-        strangers(set, "runs/detect/train");
-        set.yaml("data.yaml", "train: ../train/images\nval: ../val/images");
-    }),
+    (
+        "lists in the YAML file",
+        Boxes,
+        WithSplits(""),
+        |test_dataset| {
+            write_yolo(test_dataset, "images", "labels");
+            test_dataset.write_table("{s}.txt", "", "./images/{i}.png");
+            test_dataset.write_yaml("dataset.yml", "train: train.txt\nval: val.txt");
+        },
+    ),
+    (
+        "YOLO beside runs",
+        Boxes,
+        WithSplits("of \"runs\""),
+        |test_dataset| {
+            write_yolo(test_dataset, "{s}/images", "{s}/labels");
+            write_extra_images(test_dataset, "runs/detect/train");
+            test_dataset.write_yaml("data.yaml", "train: ../train/images\nval: ../val/images");
+        },
+    ),
     (
         "two lists of names",
         Boxes,
-        Split("name different classes"),
-        |set| {
-            yolo(set, "{s}/images", "{s}/labels");
-            set.yaml("data.yaml", "train: train/images\nval: val/images");
-            set.put("train/labels/classes.txt", "plum\napple\nlime");
+        WithSplits("name different classes"),
+        |test_dataset| {
+            write_yolo(test_dataset, "{s}/images", "{s}/labels");
+            test_dataset.write_yaml("data.yaml", "train: train/images\nval: val/images");
+            test_dataset.write("train/labels/classes.txt", "plum\napple\nlime");
         },
     ),
-    ("YOLO of CVAT", Boxes, Split("train.txt"), |set| {
-        yolo(set, "obj_{s}_data", "obj_{s}_data");
-        set.table("{s}.txt", "", "data/obj_{s}_data/{i}.png");
-        set.put("obj.names", set.names.join("\n"));
-    }),
+    (
+        "YOLO of CVAT",
+        Boxes,
+        WithSplits("train.txt"),
+        |test_dataset| {
+            write_yolo(test_dataset, "obj_{s}_data", "obj_{s}_data");
+            test_dataset.write_table("{s}.txt", "", "data/obj_{s}_data/{i}.png");
+            test_dataset.write("obj.names", test_dataset.class_names.join("\n"));
+        },
+    ),
     (
         "labels beside images in two folders",
         Boxes,
-        Split(""),
-        |set| {
-            yolo(
-                &set.only(|scene| scene.class() == 0),
+        WithSplits(""),
+        |test_dataset| {
+            write_yolo(
+                &test_dataset.filter(|example| example.class() == 0),
                 "{s}/field",
                 "{s}/field",
             );
-            yolo(
-                &set.only(|scene| scene.class() != 0),
+            write_yolo(
+                &test_dataset.filter(|example| example.class() != 0),
                 "{s}/images",
                 "{s}/images",
             );
@@ -49,12 +65,12 @@ const ANNOTATIONS: &[Case] = &[
     (
         "label files in another letter case",
         Boxes,
-        Split(""),
-        |set| {
-            yolo(set, "images/{s}", "labels/{s}");
+        WithSplits(""),
+        |test_dataset| {
+            write_yolo(test_dataset, "images/{s}", "labels/{s}");
             fs::rename(
-                set.root.join("labels/val/im030.txt"),
-                set.root.join("labels/val/IM030.TXT"),
+                test_dataset.root.join("labels/val/im030.txt"),
+                test_dataset.root.join("labels/val/IM030.TXT"),
             )
             .unwrap();
         },
@@ -62,167 +78,210 @@ const ANNOTATIONS: &[Case] = &[
     (
         "label file without an image",
         Boxes,
-        Split("lost.txt"),
-        |set| {
-            yolo(set, "images/{s}", "labels/{s}");
-            set.put("labels/val/lost.txt", "0 0.5 0.5 0.1 0.1");
+        WithSplits("lost.txt"),
+        |test_dataset| {
+            write_yolo(test_dataset, "images/{s}", "labels/{s}");
+            test_dataset.write("labels/val/lost.txt", "0 0.5 0.5 0.1 0.1");
         },
     ),
     (
         "YOLO from 1",
         Boxes,
-        Refused("im005.txt\" can't be used: it has the class \"3\""),
-        |set| {
-            yolo(set, "images", "labels");
-            set.put("labels/im005.txt", "3 0.5 0.5 0.1 0.1");
-            set.put("classes.txt", set.names.join("\n"));
+        Rejected("im005.txt\" can't be used: it has the class \"3\""),
+        |test_dataset| {
+            write_yolo(test_dataset, "images", "labels");
+            test_dataset.write("labels/im005.txt", "3 0.5 0.5 0.1 0.1");
+            test_dataset.write("classes.txt", test_dataset.class_names.join("\n"));
         },
     ),
-    ("VOC with trainval and test", Boxes, Split(""), |set| {
-        let set = Set {
-            splits: ["trainval", "test"],
-            ..set.clone()
-        };
-        set.images("JPEGImages/{i}.png");
-        set.each("Annotations/{i}.xml", |scene| set.voc(scene));
-        set.table("ImageSets/Main/{s}.txt", "", "{i}");
-    }),
-    ("VOC with digits as names", Boxes, Split(""), |set| {
-        let set = Set {
-            names: ["1", "2", "3"].map(String::from).into(),
-            ..set.clone()
-        };
-        set.images("{s}/{i}.png");
-        set.each("{s}/{i}.xml", |scene| set.voc(scene));
-        set.put("classes.txt", "1\n2\n3");
-    }),
+    (
+        "VOC with trainval and test",
+        Boxes,
+        WithSplits(""),
+        |test_dataset| {
+            let test_dataset = TestDataset {
+                split_names: ["trainval", "test"],
+                ..test_dataset.clone()
+            };
+            test_dataset.write_images("JPEGImages/{i}.png");
+            test_dataset.write_each("Annotations/{i}.xml", |example| test_dataset.voc(example));
+            test_dataset.write_table("ImageSets/Main/{s}.txt", "", "{i}");
+        },
+    ),
+    (
+        "VOC with digits as names",
+        Boxes,
+        WithSplits(""),
+        |test_dataset| {
+            let test_dataset = TestDataset {
+                class_names: ["1", "2", "3"].map(String::from).into(),
+                ..test_dataset.clone()
+            };
+            test_dataset.write_images("{s}/{i}.png");
+            test_dataset.write_each("{s}/{i}.xml", |example| test_dataset.voc(example));
+            test_dataset.write("classes.txt", "1\n2\n3");
+        },
+    ),
     (
         "VOC with lists for both tasks",
         Mask,
-        Split("Main/train.txt"),
-        |set| {
-            set.images("JPEGImages/{i}.png");
-            set.masks("SegmentationClass/{i}.png");
-            set.masks("SegmentationObject/{i}.png");
-            set.table("ImageSets/Segmentation/{s}.txt", "", "{i}");
-            Set {
-                splits: ["val", "train"],
-                ..set.clone()
+        WithSplits("Main/train.txt"),
+        |test_dataset| {
+            test_dataset.write_images("JPEGImages/{i}.png");
+            test_dataset.write_masks("SegmentationClass/{i}.png");
+            test_dataset.write_masks("SegmentationObject/{i}.png");
+            test_dataset.write_table("ImageSets/Segmentation/{s}.txt", "", "{i}");
+            TestDataset {
+                split_names: ["val", "train"],
+                ..test_dataset.clone()
             }
-            .table("ImageSets/Main/{s}.txt", "", "{i}");
+            .write_table("ImageSets/Main/{s}.txt", "", "{i}");
         },
     ),
-    ("Roboflow's COCO", Boxes, Split(""), |set| {
-        set.images("{s}/{i}.png");
-        set.grouped("{s}/_annotations.coco.json", |part| {
-            let mut coco = part.coco("{i}.png", POLYGON);
+    ("Roboflow's COCO", Boxes, WithSplits(""), |test_dataset| {
+        test_dataset.write_images("{s}/{i}.png");
+        test_dataset.write_grouped("{s}/_annotations.coco.json", |subset| {
+            let mut coco = subset.coco("{i}.png", POLYGON);
             let parent = json!({"id": 0, "name": "fruit", "supercategory": "none"});
             coco["categories"].as_array_mut().unwrap().push(parent);
             coco.to_string()
         });
     }),
-    ("Label Studio's COCO", Boxes, Whole(""), |set| {
-        set.images("images/{i}.png");
-        set.put(
+    ("Label Studio's COCO", Boxes, NoSplits(""), |test_dataset| {
+        test_dataset.write_images("images/{i}.png");
+        test_dataset.write(
             "result.json",
-            set.coco(r"..\..\label-studio\media\upload\4\{i}.png", POLYGON)
+            test_dataset
+                .coco(r"..\..\label-studio\media\upload\4\{i}.png", POLYGON)
                 .to_string(),
         );
     }),
-    ("CVAT's COCO with texts as ids", Boxes, Whole(""), |set| {
-        set.images("images/default/{i}.png");
-        let mut coco = set.coco("{i}.png", POLYGON);
-        for (list, key) in [("images", "id"), ("annotations", "image_id")] {
-            coco[list]
-                .as_array_mut()
-                .unwrap()
-                .iter_mut()
-                .for_each(|one| one[key] = format!("x{}", one[key]).into());
-        }
-        set.put(
-            "annotations/instances_default.json",
-            format!("\u{feff}{coco}"),
-        );
-    }),
-    ("two exports", Boxes, Refused("--layout coco"), |set| {
-        yolo(set, "images", "labels");
-        set.put("annotations.json", set.coco("{i}.png", POLYGON).to_string());
-    }),
     (
-        "boxes for a classifier",
-        Class,
-        Refused("--network"),
-        |set| {
-            set.images("batch_{n}/{i}.png");
-            set.put(
-                "annotations.json",
-                set.coco("batch_{n}/{i}.png", POLYGON).to_string(),
+        "CVAT's COCO with texts as ids",
+        Boxes,
+        NoSplits(""),
+        |test_dataset| {
+            test_dataset.write_images("images/default/{i}.png");
+            let mut coco = test_dataset.coco("{i}.png", POLYGON);
+            for (list, key) in [("images", "id"), ("annotations", "image_id")] {
+                coco[list]
+                    .as_array_mut()
+                    .unwrap()
+                    .iter_mut()
+                    .for_each(|entry| entry[key] = format!("x{}", entry[key]).into());
+            }
+            test_dataset.write(
+                "annotations/instances_default.json",
+                format!("\u{feff}{coco}"),
             );
         },
     ),
-    ("mask suffix", Mask, Split(""), |set| {
-        set.images("{s}/images/{i}.png");
-        set.masks("{s}/masks/{i}_mask.png");
+    (
+        "two exports",
+        Boxes,
+        Rejected("--layout coco"),
+        |test_dataset| {
+            write_yolo(test_dataset, "images", "labels");
+            test_dataset.write(
+                "annotations.json",
+                test_dataset.coco("{i}.png", POLYGON).to_string(),
+            );
+        },
+    ),
+    (
+        "boxes for a classifier",
+        Class,
+        Rejected("--network"),
+        |test_dataset| {
+            test_dataset.write_images("batch_{n}/{i}.png");
+            test_dataset.write(
+                "annotations.json",
+                test_dataset.coco("batch_{n}/{i}.png", POLYGON).to_string(),
+            );
+        },
+    ),
+    ("mask suffix", Mask, WithSplits(""), |test_dataset| {
+        test_dataset.write_images("{s}/images/{i}.png");
+        test_dataset.write_masks("{s}/masks/{i}_mask.png");
     }),
-    ("mask prefix", Mask, Whole(""), |set| {
-        set.images("x/{i}.png");
-        set.each("y/seg_{i}.png", |scene| {
-            encoded(&scene.mask().into(), ImageFormat::Png)
+    ("mask prefix", Mask, NoSplits(""), |test_dataset| {
+        test_dataset.write_images("x/{i}.png");
+        test_dataset.write_each("y/seg_{i}.png", |example| {
+            encode_image(&example.mask().into(), ImageFormat::Png)
         });
     }),
-    ("folders of MMSegmentation", Mask, Split(""), |set| {
-        set.images("img_dir/{s}/{i}.png");
-        set.masks("ann_dir/{s}/{i}.png");
-    }),
-    ("folders of SegNet", Mask, Split(""), |set| {
-        set.images("{s}/{i}.png");
-        set.masks("{s}annot/{i}.png");
+    (
+        "folders of MMSegmentation",
+        Mask,
+        WithSplits(""),
+        |test_dataset| {
+            test_dataset.write_images("img_dir/{s}/{i}.png");
+            test_dataset.write_masks("ann_dir/{s}/{i}.png");
+        },
+    ),
+    ("folders of SegNet", Mask, WithSplits(""), |test_dataset| {
+        test_dataset.write_images("{s}/{i}.png");
+        test_dataset.write_masks("{s}annot/{i}.png");
     }),
     (
         "names without the background",
         Mask,
-        Split("one name is missing"),
-        |set| {
-            set.images("{s}/images/{i}.png");
-            set.masks("{s}/masks/{i}.png");
-            set.put("classes.txt", set.names.join("\n"));
+        WithSplits("one name is missing"),
+        |test_dataset| {
+            test_dataset.write_images("{s}/images/{i}.png");
+            test_dataset.write_masks("{s}/masks/{i}.png");
+            test_dataset.write("classes.txt", test_dataset.class_names.join("\n"));
         },
     ),
-    ("masks in tar shards", Mask, Split(""), |set| {
-        set.images("loose/{s}-{n}/{i}.png");
-        set.masks("loose/{s}-{n}/{i}.mask.png");
-        set.each("{s}-{n}.tar", |scene| {
-            writers::tar(&set.root.join(set.fill("loose/{s}-{n}", scene)))
+    (
+        "masks in tar shards",
+        Mask,
+        WithSplits(""),
+        |test_dataset| {
+            test_dataset.write_images("loose/{s}-{n}/{i}.png");
+            test_dataset.write_masks("loose/{s}-{n}/{i}.mask.png");
+            test_dataset.write_each("{s}-{n}.tar", |example| {
+                writers::tar(
+                    &test_dataset
+                        .root
+                        .join(test_dataset.expand("loose/{s}-{n}", example)),
+                )
+            });
+            fs::remove_dir_all(test_dataset.root.join("loose")).unwrap();
+        },
+    ),
+    ("keypoints", Boxes, WithSplits(""), |test_dataset| {
+        test_dataset.write_images("images/{s}/{i}.png");
+        test_dataset.write_each("labels/{s}/{i}.txt", |example| {
+            (test_dataset.yolo(example) + "\n").replace('\n', " 0.1 0.2 0.3 0.4\n")
         });
-        fs::remove_dir_all(set.root.join("loose")).unwrap();
-    }),
-    ("keypoints", Boxes, Split(""), |set| {
-        set.images("images/{s}/{i}.png");
-        set.each("labels/{s}/{i}.txt", |scene| {
-            (set.yolo(scene) + "\n").replace('\n', " 0.1 0.2 0.3 0.4\n")
-        });
-        set.yaml(
+        test_dataset.write_yaml(
             "data.yaml",
             "train: images/train\nval: images/val\nkpt_shape: [2, 2]",
         );
     }),
-    ("suffix of each split", Mask, Split(""), |set| {
-        set.images("{s}/images/{i}_{s}.png");
-        set.masks("{s}/1st_manual/{i}_manual1.png");
-    }),
+    (
+        "suffix of each split",
+        Mask,
+        WithSplits(""),
+        |test_dataset| {
+            test_dataset.write_images("{s}/images/{i}_{s}.png");
+            test_dataset.write_masks("{s}/1st_manual/{i}_manual1.png");
+        },
+    ),
     (
         "two folders of masks",
         Mask,
-        Refused("--labels train/1st_manual"),
-        |set| {
-            set.images("{s}/images/{i}.png");
-            set.masks("{s}/1st_manual/{i}.png");
-            set.masks("{s}/mask/{i}.png");
+        Rejected("--labels train/1st_manual"),
+        |test_dataset| {
+            test_dataset.write_images("{s}/images/{i}.png");
+            test_dataset.write_masks("{s}/1st_manual/{i}.png");
+            test_dataset.write_masks("{s}/mask/{i}.png");
         },
     ),
 ];
 
 #[test]
-fn annotations_are_found_where_tools_put_them() {
+fn labelling_tool_exports_are_recognised() {
     check(ANNOTATIONS);
 }

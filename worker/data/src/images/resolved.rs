@@ -1,4 +1,5 @@
-//! The paths of a spec as readers take them: downloaded, below their root, with archives as folders.
+//! Resolves the paths of a spec for the dataset readers: downloads remote data, prepends
+//! `data.root`, and treats archives as folders.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -8,19 +9,19 @@ use convoy_common::task::Task;
 
 use super::download;
 use super::error::ImagesError;
-use super::layouts::{self, Request};
+use super::layouts::{self, SplitRequest};
 use super::samples::SampleList;
 use crate::batch::Split;
 use crate::files::{self, Files};
 
-pub(crate) struct Located {
+pub(crate) struct ResolvedSpec {
     pub(crate) spec: ImagesSpec,
     pub(crate) files: Files,
-    /// For each split.
-    are_addresses: [bool; 3],
+    /// Whether the train, test and validation paths were URLs.
+    is_split_remote: [bool; 3],
 }
 
-impl Located {
+impl ResolvedSpec {
     pub(crate) fn new(spec: &ImagesSpec) -> Result<Self, ImagesError> {
         let reads_tar_itself = matches!(
             spec.layout,
@@ -33,45 +34,46 @@ impl Located {
             spec.test.as_ref(),
             spec.validation.as_ref(),
         ];
-        let are_addresses = paths.map(|path| path.is_some_and(|path| is_remote(path)));
+        let is_split_remote = paths.map(|path| path.is_some_and(|path| is_remote(path)));
         let mut spec = spec.clone();
         for location in spec.locations_mut() {
-            *location = local(location, &files)?;
+            *location = ensure_local(location, &files)?;
         }
         if let Some(root) = spec.root.clone() {
             files.scope(|| check_root(&root))?;
-            for member in spec.non_root_paths_mut() {
-                *member = root.join(member.strip_prefix(".").unwrap_or(member));
-                *member = member.components().collect();
+            for spec_path in spec.non_root_paths_mut() {
+                *spec_path = root.join(spec_path.strip_prefix(".").unwrap_or(spec_path));
+                *spec_path = spec_path.components().collect();
             }
         }
-        for member in spec.non_root_paths_mut() {
-            files.scope(|| check_archive(member))?;
+        for spec_path in spec.non_root_paths_mut() {
+            files.scope(|| check_archive(spec_path))?;
         }
         Ok(Self {
             spec,
             files,
-            are_addresses,
+            is_split_remote,
         })
     }
 
-    /// What other splits take of the samples that [`Self::read`] gives for this one.
-    pub(crate) fn foreign_shares(&self, split: Split) -> Range<f64> {
+    /// The share of the samples returned by [`Self::read`] for `split` that is held out for other
+    /// splits.
+    pub(crate) fn held_out_shares(&self, split: Split) -> Range<f64> {
         let held_out = [Some(self.spec.test_split()), self.spec.validation_split()];
-        let shares = held_out.into_iter().flatten().map(|from| match from {
+        let shares = held_out.into_iter().flatten().map(|origin| match origin {
             HeldOutSplit::Share(share) if split == Split::Train => share,
             HeldOutSplit::Share(_) | HeldOutSplit::Files(_) => 0.0,
         });
         0.0..shares.sum()
     }
 
-    /// The samples at the path of a split. A test split without one is its share of the training
-    /// files; the training split has all of these.
+    /// Reads the samples of a split. A test split without a path is a share of the training files.
+    /// The training split still includes such held-out samples.
     pub(crate) fn read(&self, split: Split, task: &Task) -> Result<SampleList, ImagesError> {
         if let (Split::Test, HeldOutSplit::Share(share)) = (split, self.spec.test_split()) {
             let mut list = self.read(Split::Train, task)?;
-            let kept = list.files.in_shares(0.0..share);
-            list.retain(&kept);
+            let keep = list.files.in_shares(0.0..share);
+            list.retain(&keep);
             return Ok(list);
         }
         let (spec, labels) = (&self.spec, &self.spec.labels);
@@ -85,7 +87,7 @@ impl Located {
                 &labels.validation_subset,
             ),
         };
-        let request = Request {
+        let request = SplitRequest {
             key,
             path: path.expect("only splits with a path are read"),
             images: spec.folders[index].images.as_deref(),
@@ -93,14 +95,14 @@ impl Located {
             subset: subset.as_deref(),
             spec,
             task,
-            is_address: self.are_addresses[index],
+            is_url: self.is_split_remote[index],
         };
         self.files.scope(|| layouts::read(request))
     }
 }
 
-/// Downloads an address, unless a job's pinned list answers for it.
-pub(crate) fn local(path: &Path, files: &Files) -> Result<PathBuf, ImagesError> {
+/// Downloads `path` if it is a URL, unless reads are served from a job's pinned file list.
+pub(crate) fn ensure_local(path: &Path, files: &Files) -> Result<PathBuf, ImagesError> {
     match is_remote(path) && files.is_disk() {
         true => download::for_command(path, files.progress()),
         false => Ok(path.to_path_buf()),
@@ -120,7 +122,7 @@ fn check_root(root: &Path) -> Result<(), ImagesError> {
 
 pub(crate) fn check_archive(path: &Path) -> Result<(), ImagesError> {
     files::check_archive(path).map_err(|source| {
-        let archive = Files::current().archive_around(path);
+        let archive = Files::current().enclosing_archive(path);
         ImagesError::Io {
             path: archive.map_or_else(|| path.to_path_buf(), |(archive, _)| archive),
             source,

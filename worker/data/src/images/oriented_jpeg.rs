@@ -1,5 +1,5 @@
-//! A JPEG file as people see it: turned as the camera was held. Any part of it can be decoded alone,
-//! and at a reduced size.
+//! Decodes JPEG files with their EXIF orientation applied. Any region can be decoded on its own,
+//! optionally at reduced size.
 
 use convoy_jpeg::{Header, JpegError, Reduction, Region};
 use image::metadata::Orientation;
@@ -7,18 +7,18 @@ use image::{DynamicImage, GrayImage, RgbImage};
 
 use super::{jpeg, limits};
 
-pub(super) struct Photo<'b> {
+pub(super) struct OrientedJpeg<'b> {
     bytes: &'b [u8],
     header: Header,
     orientation: Orientation,
 }
 
-impl<'b> Photo<'b> {
+impl<'b> OrientedJpeg<'b> {
     /// Reads the header, and checks the limits.
     pub(super) fn open(bytes: &'b [u8]) -> Result<Self, String> {
-        let header = Header::read(bytes).map_err(reason)?;
+        let header = Header::read(bytes).map_err(error_message)?;
         limits::check((header.width, header.height), header.channels.into())?;
-        // What can't be read of it says nothing about the pixels.
+        // Unreadable EXIF data is ignored: the pixels may still be fine.
         let orientation = jpeg::exif(bytes).and_then(Orientation::from_exif_chunk);
         Ok(Self {
             bytes,
@@ -27,35 +27,35 @@ impl<'b> Photo<'b> {
         })
     }
 
-    /// Width and height, upright.
+    /// Width and height after orientation.
     pub(super) fn size(&self) -> (u32, u32) {
-        self.swapped((self.header.width, self.header.height))
+        self.swap_if_transposed((self.header.width, self.header.height))
     }
 
-    /// Pixels of the original that the reduced image has beyond its left and top edge. Its last
-    /// column and row stand for a whole block, and mirroring makes them the first.
+    /// How far the reduced image extends beyond the left and top edges, in original pixels. Its
+    /// last column and row each cover a whole block, and mirroring moves them to the front.
     pub(super) fn padding(&self, reduction: Reduction) -> (u32, u32) {
         let padding = |side: u32, is_mirrored: bool| {
             u32::from(is_mirrored) * (side.next_multiple_of(reduction as u32) - side)
         };
-        let (across, down) = self.is_mirrored();
+        let (mirrors_x, mirrors_y) = self.is_mirrored();
         let Header { width, height, .. } = self.header;
-        self.swapped((padding(width, across), padding(height, down)))
+        self.swap_if_transposed((padding(width, mirrors_x), padding(height, mirrors_y)))
     }
 
-    /// A region of the upright, reduced image, in grey or RGB.
+    /// Decodes a region of the upright, reduced image as grey or RGB.
     pub(super) fn read(
         &self,
         reduction: Reduction,
         region: Region,
     ) -> Result<DynamicImage, String> {
-        let stored = self.stored(reduction, region);
-        let pixels =
-            convoy_jpeg::decode(self.bytes, self.header, reduction, stored).map_err(reason)?;
+        let stored = self.stored_region(reduction, region);
+        let pixels = convoy_jpeg::decode(self.bytes, self.header, reduction, stored)
+            .map_err(error_message)?;
         let Region { width, height, .. } = stored;
         let image = match self.header.channels {
             1 => GrayImage::from_raw(width, height, pixels).map(DynamicImage::from),
-            4 => RgbImage::from_raw(width, height, without_inks(&pixels)).map(DynamicImage::from),
+            4 => RgbImage::from_raw(width, height, cmyk_to_rgb(&pixels)).map(DynamicImage::from),
             _ => RgbImage::from_raw(width, height, pixels).map(DynamicImage::from),
         };
         let mut image = image.expect("the decoder fills the region");
@@ -63,17 +63,17 @@ impl<'b> Photo<'b> {
         Ok(image)
     }
 
-    /// Where a region of the upright image lies in the file's.
-    fn stored(&self, reduction: Reduction, region: Region) -> Region {
-        let (mut left, mut top) = self.swapped((region.left, region.top));
-        let (width, height) = self.swapped((region.width, region.height));
-        let (across, down) = reduction.apply((self.header.width, self.header.height));
+    /// Maps a region of the upright image to the coordinates of the stored image.
+    fn stored_region(&self, reduction: Reduction, region: Region) -> Region {
+        let (mut left, mut top) = self.swap_if_transposed((region.left, region.top));
+        let (width, height) = self.swap_if_transposed((region.width, region.height));
+        let (full_width, full_height) = reduction.apply((self.header.width, self.header.height));
         let is_mirrored = self.is_mirrored();
         if is_mirrored.0 {
-            left = across - left - width;
+            left = full_width - left - width;
         }
         if is_mirrored.1 {
-            top = down - top - height;
+            top = full_height - top - height;
         }
         Region {
             left,
@@ -83,13 +83,13 @@ impl<'b> Photo<'b> {
         }
     }
 
-    /// Whether the file's columns, and its rows, are seen in reverse order.
+    /// Whether the orientation reverses the stored columns, and whether it reverses the rows.
     fn is_mirrored(&self) -> (bool, bool) {
         let exif = self.orientation.to_exif();
         (matches!(exif, 2 | 3 | 7 | 8), matches!(exif, 3 | 4 | 6 | 7))
     }
 
-    fn swapped(&self, (x, y): (u32, u32)) -> (u32, u32) {
+    fn swap_if_transposed(&self, (x, y): (u32, u32)) -> (u32, u32) {
         match self.orientation.to_exif() {
             5.. => (y, x),
             _ => (x, y),
@@ -97,14 +97,14 @@ impl<'b> Photo<'b> {
     }
 }
 
-/// RGB of inverted CMYK, as Pillow converts it: without a colour profile.
-fn without_inks(pixels: &[u8]) -> Vec<u8> {
+/// Converts inverted CMYK to RGB without a colour profile, as Pillow does.
+fn cmyk_to_rgb(pixels: &[u8]) -> Vec<u8> {
     let rgb = |&[cyan, magenta, yellow, black]: &[u8; 4]| {
         [cyan, magenta, yellow].map(|ink| ((u32::from(ink) * u32::from(black) + 127) / 255) as u8)
     };
     pixels.as_chunks().0.iter().flat_map(rgb).collect()
 }
 
-fn reason(error: JpegError) -> String {
+fn error_message(error: JpegError) -> String {
     format!("it can't be decoded as JPEG: {error}")
 }
