@@ -58,7 +58,7 @@ async fn read_committed(
     } else {
         let places = places(view, committed, job.jobs.list_nodes().await?);
         let slices = download(&job.jobs, &manifest, &places).await?;
-        StoredCheckpoint::fetched(folder, &manifest, slices)?
+        StoredCheckpoint::from_fetched(folder, &manifest, slices)?
     };
     Ok(Checkpoint { manifest, stored })
 }

@@ -11,7 +11,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use convoy_checkpoint::repeated_name;
+use convoy_checkpoint::fallback_root_name;
 use convoy_common::confinement::{MemberSpecError, check_member_spec};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
@@ -103,7 +103,7 @@ impl Confinement {
         let usual = Path::new(job.as_str());
         let own = [
             usual.to_owned(),
-            Path::new(&repeated_name(token)).join(usual),
+            Path::new(&fallback_root_name(token)).join(usual),
         ];
         for (key, root) in outputs {
             if let Some(path) = root.filter(|root| !paths.may_write(root, &own)).cloned() {

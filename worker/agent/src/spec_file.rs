@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use convoy_checkpoint::repeated_token;
+use convoy_checkpoint::parse_fallback_root_name;
 use convoy_cleanup::names::SPEC_FILE;
 use convoy_files::FileError;
 
@@ -24,7 +24,7 @@ pub(crate) fn write(file: &Path, json: &str) -> Result<(), FileError> {
 pub(crate) fn protect_all(work_dir: &Path) {
     for folder in folders_in(work_dir) {
         let name = folder.file_name().and_then(|name| name.to_str());
-        let jobs = match name.and_then(repeated_token) {
+        let jobs = match name.and_then(parse_fallback_root_name) {
             Some(_) => folders_in(&folder),
             None => vec![folder],
         };

@@ -1,7 +1,8 @@
-//! The safetensors format, written so that equal tensors and metadata give equal bytes.
+//! Reads safetensors headers, and writes safetensors files deterministically: equal tensors and
+//! metadata give equal bytes.
 //!
-//! The crate's own writer neither syncs nor streams to a writer of ours, and it writes metadata in the order of a hash
-//! map. Reading and checking headers is left to the crate.
+//! The writer of the `safetensors` crate can't sync or stream to our writers, and emits metadata in
+//! hash-map order. The crate is used only to parse and validate headers.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -15,10 +16,10 @@ use serde::ser::{SerializeMap, Serializer};
 use crate::error::CheckpointError;
 use crate::tensor::{Dtype, TensorView};
 
-/// A ResNet-152 needs 130 kB; a larger header than this is no header.
+/// ResNet-152 needs 130 kB, so a header above this limit is corrupt.
 const MAX_HEADER_BYTES: u64 = 100 << 20;
 
-/// Name, type and shape of a tensor, and where its bytes begin and end after the header.
+/// A tensor's description. `begin..end` is its byte range, relative to the end of the header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) name: String,
@@ -28,16 +29,17 @@ pub(crate) struct Entry {
     pub(crate) end: u64,
 }
 
-/// What stands before the tensors.
+/// A parsed safetensors header.
 pub(crate) struct Header {
-    /// Bytes before the first tensor's.
+    /// The file offset of the first tensor.
     pub(crate) length: u64,
     pub(crate) entries: Vec<Entry>,
-    /// What stands beside the tensors' descriptions.
+    /// The free-form `__metadata__` map.
     pub(crate) metadata: BTreeMap<String, String>,
 }
 
-/// Writes the header for `entries`, which lie one after another from 0 in their order. The tensors' bytes follow.
+/// Writes the header. `entries` must be contiguous from offset 0; the caller then writes their
+/// data.
 pub(crate) fn write_header(
     writer: &mut impl Write,
     metadata: &BTreeMap<String, String>,
@@ -65,7 +67,7 @@ pub(crate) fn write_tensors(
         .try_for_each(|tensor| writer.write_all(tensor.bytes))
 }
 
-/// Entries that lie one after another.
+/// Assigns consecutive byte ranges to tensors, given as (name, dtype, shape, size in bytes).
 pub(crate) fn lay_out<'a>(
     tensors: impl Iterator<Item = (&'a str, Dtype, &'a [usize], u64)>,
 ) -> Vec<Entry> {
@@ -85,19 +87,20 @@ pub(crate) fn lay_out<'a>(
         .collect()
 }
 
-/// Reads and checks the header at the begin of `path`, which has so many bytes and is open as `file`.
+/// Reads and validates the header of `file`, which is `file_bytes` long. `path` is for error
+/// messages.
 pub(crate) fn read_header(
     file: &mut impl Read,
     file_bytes: u64,
     path: &Path,
 ) -> Result<Header, CheckpointError> {
-    let unreadable = |source: io::Error| FileError::new("read", path, source);
+    let read_error = |source: io::Error| FileError::new("read", path, source);
     let invalid = |reason: String| CheckpointError::SliceFormat {
         path: path.to_path_buf(),
         reason,
     };
     let mut length = [0; 8];
-    file.read_exact(&mut length).map_err(unreadable)?;
+    file.read_exact(&mut length).map_err(read_error)?;
     let json_bytes = u64::from_le_bytes(length);
     if json_bytes > MAX_HEADER_BYTES.min(file_bytes) {
         return Err(invalid(format!(
@@ -105,7 +108,7 @@ pub(crate) fn read_header(
         )));
     }
     let mut json = vec![0; usize::try_from(json_bytes).unwrap_or(0)];
-    file.read_exact(&mut json).map_err(unreadable)?;
+    file.read_exact(&mut json).map_err(read_error)?;
     let metadata: Metadata =
         serde_json::from_slice(&json).map_err(|error| invalid(error.to_string()))?;
     let length = 8 + json_bytes;
@@ -118,7 +121,7 @@ pub(crate) fn read_header(
     let entries = metadata
         .offset_keys()
         .into_iter()
-        .map(|name| entry(name, &metadata))
+        .map(|name| parse_entry(name, &metadata))
         .collect::<Result<_, _>>();
     let pairs = metadata.metadata().iter().flatten();
     Ok(Header {
@@ -130,13 +133,13 @@ pub(crate) fn read_header(
     })
 }
 
-fn entry(name: String, metadata: &Metadata) -> Result<Entry, String> {
+fn parse_entry(name: String, metadata: &Metadata) -> Result<Entry, String> {
     let info = metadata
         .info(&name)
         .ok_or_else(|| format!("tensor {name:?} has no description"))?;
-    let spelt = info.dtype.to_string();
-    let dtype = Dtype::from_name(&spelt)
-        .ok_or_else(|| format!("tensor {name:?} has the unsupported type {spelt}"))?;
+    let dtype_name = info.dtype.to_string();
+    let dtype = Dtype::from_name(&dtype_name)
+        .ok_or_else(|| format!("tensor {name:?} has the unsupported type {dtype_name}"))?;
     let (begin, end) = info.data_offsets;
     Ok(Entry {
         name,

@@ -1,7 +1,7 @@
-//! Takes a checkpoint away that is not kept.
+//! Deletes a checkpoint: its manifest, its slices (one tensor file per rank) and its folder.
 //!
-//! **Invariant:** nothing but the manifest, the slices that it names and their empty folder is removed, whatever links and folders stand
-//! in their places; see [`CheckpointFolder`].
+//! **Invariant:** only the manifest, the slices that it lists and their empty folder are removed,
+//! even if they have been replaced by symlinks or folders; see [`CheckpointFolder`].
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -17,23 +17,22 @@ use crate::layout::{MANIFEST_FILE, checkpoint_folder};
 use crate::manifest::Manifest;
 use crate::slice::file_prefix;
 
-/// What is left of a checkpoint that was deleted.
+/// What remains after a checkpoint is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deleted {
-    /// Nothing.
-    Everything,
-    /// Its folder, with files that are not its own: slices of an attempt that came to nothing, or another checkpoint of the same step.
-    ButOthersFiles,
+pub enum DeleteOutcome {
+    FolderRemoved,
+    /// The folder still has other files: slices of a failed attempt, or another checkpoint of the
+    /// same step.
+    OtherFilesRemain,
 }
 
-/// Deletes the checkpoint of `manifest` below `root`: the manifest first, so that what is left if this is interrupted is no
-/// checkpoint; then its slices; then its folder, if that is empty. Done again it goes on, and at last finds nothing to do. A manifest
-/// of another generation or attempt of the same step stays, as do that one's slices.
+/// Deletes the checkpoint of `manifest` under `root`. The manifest goes first, so that an
+/// interrupted deletion leaves no valid checkpoint; then the slices; then the folder, if empty.
+/// Idempotent. Files of another generation or attempt at the same step are kept.
 ///
 /// # Errors
-/// If `manifest` is not consistent, if a folder or a file can't be removed, or if a link or a folder stands where there should be
-/// none.
-pub fn delete(root: &Path, manifest: &Manifest) -> Result<Deleted, CheckpointError> {
+/// If `manifest` is inconsistent, a removal fails, or there is an unexpected symlink or folder.
+pub fn delete(root: &Path, manifest: &Manifest) -> Result<DeleteOutcome, CheckpointError> {
     let path = checkpoint_folder(root, &manifest.job, manifest.step);
     manifest
         .check()
@@ -42,66 +41,70 @@ pub fn delete(root: &Path, manifest: &Manifest) -> Result<Deleted, CheckpointErr
             reason,
         })?;
     let Some(opened) = CheckpointFolder::open(root, &manifest.job, manifest.step)? else {
-        return Ok(Deleted::Everything);
+        return Ok(DeleteOutcome::FolderRemoved);
     };
     let CheckpointFolder { folder, .. } = &opened;
-    if is_of(&opened, manifest) {
+    if manifest_matches(&opened, manifest) {
         remove(folder, MANIFEST_FILE, &path)?;
         sync(folder, &path)?;
     }
     for slice in &manifest.slices {
         remove(folder, &slice.file, &path)?;
     }
-    delete_empty(root, &opened)
+    remove_folder_if_empty(root, &opened)
 }
 
-/// Deletes what an attempt at a generation wrote for a checkpoint that has no manifest here, whoever wrote it: the slices, and their folder
-/// if that is empty then.
+/// Deletes the slices of all ranks that one attempt wrote for a checkpoint without a manifest here,
+/// and then the folder if it is empty.
 ///
 /// # Errors
-/// As of [`delete`].
+/// As [`delete`].
 pub fn delete_slices(
     root: &Path,
     (job, step): (&JobId, StepIndex),
     (generation, attempt): (Generation, Attempt),
-) -> Result<Deleted, CheckpointError> {
+) -> Result<DeleteOutcome, CheckpointError> {
     let Some(opened) = CheckpointFolder::open(root, job, step)? else {
-        return Ok(Deleted::Everything);
+        return Ok(DeleteOutcome::FolderRemoved);
     };
     let CheckpointFolder { path, folder, .. } = &opened;
-    let unreadable = |errno: Errno| FileError::new("read folder", path, errno);
-    let own = file_prefix(generation, attempt);
+    let read_error = |errno: Errno| FileError::new("read folder", path, errno);
+    let prefix = file_prefix(generation, attempt);
     let entries: Vec<DirEntry> = Dir::read_from(folder)
         .and_then(Iterator::collect)
-        .map_err(unreadable)?;
+        .map_err(read_error)?;
     let names = entries
         .iter()
         .filter_map(|entry| entry.file_name().to_str().ok());
-    for name in names.filter(|name| name.starts_with(&own)) {
+    for name in names.filter(|name| name.starts_with(&prefix)) {
         remove(folder, name, path)?;
     }
-    delete_empty(root, &opened)
+    remove_folder_if_empty(root, &opened)
 }
 
-/// Makes what was removed durable, and removes the folder if nothing is left in it.
-fn delete_empty(root: &Path, opened: &CheckpointFolder) -> Result<Deleted, CheckpointError> {
+/// Syncs the removals, and removes the folder if it is empty.
+fn remove_folder_if_empty(
+    root: &Path,
+    opened: &CheckpointFolder,
+) -> Result<DeleteOutcome, CheckpointError> {
     let CheckpointFolder { path, job, folder } = opened;
     sync(folder, path)?;
     let name = path.file_name().unwrap_or_default();
-    let left = match rustix::fs::unlinkat(job, name, AtFlags::REMOVEDIR) {
-        Ok(()) | Err(Errno::NOENT) => Deleted::Everything,
-        Err(Errno::NOTEMPTY | Errno::EXIST) => Deleted::ButOthersFiles,
+    let outcome = match rustix::fs::unlinkat(job, name, AtFlags::REMOVEDIR) {
+        Ok(()) | Err(Errno::NOENT) => DeleteOutcome::FolderRemoved,
+        Err(Errno::NOTEMPTY | Errno::EXIST) => DeleteOutcome::OtherFilesRemain,
         Err(errno) => return Err(FileError::new("remove folder", path, errno).into()),
     };
     sync(job, path.parent().unwrap_or(root))?;
-    Ok(left)
+    Ok(outcome)
 }
 
-/// Whether the manifest that is there, if any, is the one to delete. One that can't be read is no other checkpoint's.
-fn is_of(folder: &CheckpointFolder, manifest: &Manifest) -> bool {
-    let found = folder.manifest();
-    found.is_none_or(|found| {
-        (found.generation, found.attempt) == (manifest.generation, manifest.attempt)
+/// Whether the stored manifest may be deleted: it has the same generation and attempt, or is
+/// missing or unreadable.
+fn manifest_matches(folder: &CheckpointFolder, manifest: &Manifest) -> bool {
+    let stored = folder.manifest();
+    stored.is_none_or(|stored| {
+        (stored.generation, stored.attempt) == (manifest.generation, manifest.attempt)
     })
 }
 

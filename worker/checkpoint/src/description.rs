@@ -1,4 +1,5 @@
-//! How to use a model, in the metadata of every file that holds it.
+//! Stores a trained model's description (network, classes and image preprocessing) in the metadata
+//! of its safetensors files, and reads it back.
 
 use std::collections::BTreeMap;
 
@@ -7,51 +8,56 @@ use convoy_common::spec::{MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX};
 use convoy_common::trained::TrainedModel;
 use serde::{Deserialize, Serialize};
 
-/// Under which it stands, as JSON.
-const KEY: &str = "convoy_model";
+/// The metadata key of the description, which is JSON.
+const MODEL_KEY: &str = "convoy_model";
 
-/// Under which a network of the user's own stands, as `convoy model export` wrote it: the file with its weights is a network file too.
+/// The metadata key of a custom network, as written by `convoy model export`. With it, a weights
+/// file also serves as a network file.
 pub const NETWORK_KEY: &str = "convoy_network";
 
-/// A model that [`TrainedModel::has_newer_keys`], in a form that released readers refuse.
+/// Wraps a model that [`TrainedModel::has_newer_keys`], so that older releases reject it instead of
+/// ignoring those keys.
 #[derive(Serialize, Deserialize)]
 struct Versioned<M> {
     version: u32,
     model: M,
 }
 
-/// Of [`Versioned`]. The bare model is version 1; version 2 has neither tasks nor letterboxing.
+/// The version of [`Versioned`]. An unwrapped model is version 1; version 2 lacks tasks and
+/// letterboxing.
 const VERSION: u32 = 3;
 
-/// The metadata that says how to use `model`.
+/// Encodes `model` as file metadata.
 #[must_use]
 pub fn describe(model: &TrainedModel) -> BTreeMap<String, String> {
-    // Numbers, names and lists of them always become JSON.
+    // Serialisation can't fail: the model has only numbers, strings and lists.
     let version = VERSION;
     let json = match model.has_newer_keys() {
         true => serde_json::to_string(&Versioned { version, model }),
         false => serde_json::to_string(model),
     };
-    json.map(|json| (KEY.to_owned(), json))
+    json.map(|json| (MODEL_KEY.to_owned(), json))
         .into_iter()
         .collect()
 }
 
-/// What of a file's metadata says how to use its model.
-pub(crate) fn of(metadata: &BTreeMap<String, String>) -> impl Iterator<Item = (String, String)> {
-    let found = [KEY, NETWORK_KEY].map(|key| metadata.get_key_value(key));
-    let found = found.into_iter().flatten();
-    found.map(|(key, json)| (key.clone(), json.clone()))
+/// The entries of `metadata` that describe the model and its network.
+pub(crate) fn model_entries(
+    metadata: &BTreeMap<String, String>,
+) -> impl Iterator<Item = (String, String)> {
+    let entries = [MODEL_KEY, NETWORK_KEY].map(|key| metadata.get_key_value(key));
+    let entries = entries.into_iter().flatten();
+    entries.map(|(key, json)| (key.clone(), json.clone()))
 }
 
 pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, String> {
-    if metadata.contains_key(NETWORK_KEY) && !metadata.contains_key(KEY) {
+    if metadata.contains_key(NETWORK_KEY) && !metadata.contains_key(MODEL_KEY) {
         return Err("it is a network that was not trained yet: name a checkpoint of it".to_owned());
     }
-    let json = metadata.get(KEY).ok_or(
+    let json = metadata.get(MODEL_KEY).ok_or(
         "it does not say which classes it knows and which images it takes; checkpoints of this version of Convoy do, if the images are squares",
     )?;
-    let unreadable = |error| format!("its description of the model is not understood: {error}");
+    let parse_error = |error| format!("its description of the model is not understood: {error}");
     let model: TrainedModel = match serde_json::from_str::<Versioned<serde_json::Value>>(json) {
         Ok(Versioned { version: 2..=VERSION, model }) => serde_json::from_value(model),
         Ok(Versioned { version, .. }) => {
@@ -61,7 +67,7 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
         }
         Err(_) => serde_json::from_str(json),
     }
-    .map_err(unreadable)?;
+    .map_err(parse_error)?;
     let (classes, images) = (model.classes.len(), &model.images);
     let is_usable = (1..=MAX_CLASSES as usize).contains(&classes)
         && (1..=MAX_IMAGE_SIZE_PX).contains(&images.size)
@@ -110,38 +116,38 @@ mod tests {
     }
 
     #[test]
-    fn description_is_read_as_it_was_written() {
+    fn description_round_trips() {
         assert_eq!(read(&describe(&model(224))), Ok(model(224)));
     }
 
     #[test]
-    fn model_without_conversion_keys_is_described_as_in_released_files() {
+    fn model_without_newer_keys_keeps_the_released_format() {
         let released = r#"{"network":"resnet18","stem":"imagenet","classes":["ants","bees"],"images":{"size":224,"resize":256,"interpolation":"bicubic","mean":[0.5],"std":[0.25]}}"#;
-        assert_eq!(describe(&model(224))[KEY], released);
+        assert_eq!(describe(&model(224))[MODEL_KEY], released);
     }
 
     #[test]
-    fn conversion_keys_are_kept_in_a_form_that_released_readers_refuse() {
-        let (mut deep, mut coloured) = (model(224), model(224));
-        deep.images.pixels.value_range = Some([0.0, 4095.0]);
+    fn model_with_newer_keys_is_versioned_so_older_readers_reject_it() {
+        let (mut high_bit_depth, mut coloured) = (model(224), model(224));
+        high_bit_depth.images.pixels.value_range = Some([0.0, 4095.0]);
         coloured.images.masks.palette = vec![[0, 0, 0].into(), [255, 0, 0].into()];
         let (mut padded, mut detector) = (model(224), model(224));
         padded.images.letterbox = true;
         detector.task = Some(task([3, 64, 96]));
-        for model in [deep, coloured, padded, detector] {
+        for model in [high_bit_depth, coloured, padded, detector] {
             let mut metadata = describe(&model);
-            assert!(serde_json::from_str::<TrainedModel>(&metadata[KEY]).is_err());
+            assert!(serde_json::from_str::<TrainedModel>(&metadata[MODEL_KEY]).is_err());
             assert_eq!(read(&metadata).as_ref(), Ok(&model));
-            let older = metadata[KEY].replace("\"version\":3", "\"version\":2");
-            assert_eq!(read(&[(KEY.to_owned(), older)].into()), Ok(model));
-            let newer = metadata[KEY].replace("\"version\":3", "\"version\":4");
-            metadata.insert(KEY.to_owned(), newer);
+            let older = metadata[MODEL_KEY].replace("\"version\":3", "\"version\":2");
+            assert_eq!(read(&[(MODEL_KEY.to_owned(), older)].into()), Ok(model));
+            let newer = metadata[MODEL_KEY].replace("\"version\":3", "\"version\":4");
+            metadata.insert(MODEL_KEY.to_owned(), newer);
             assert!(read(&metadata).unwrap_err().contains("upgrade Convoy"));
         }
     }
 
     #[test]
-    fn files_without_a_description_and_with_a_wrong_one_are_refused() {
+    fn missing_or_invalid_description_is_rejected() {
         assert!(
             read(&BTreeMap::new())
                 .unwrap_err()

@@ -1,4 +1,4 @@
-//! 32 bytes that are shown and stored as hexadecimal.
+//! The 32-byte hash of a checkpoint file or of weights, displayed and serialised as hexadecimal.
 
 use std::fmt;
 
@@ -54,7 +54,7 @@ impl TryFrom<String> for Digest {
     }
 }
 
-/// What was given instead of a digest.
+/// Input that is not a valid digest.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a digest is 32 bytes or 64 hexadecimal digits, not {0}")]
 pub struct InvalidDigest(String);

@@ -1,4 +1,5 @@
-//! What can be wrong with a checkpoint.
+//! Errors from writing, reading and verifying checkpoints. A checkpoint consists of slices (one
+//! safetensors file per rank) and a manifest that lists them.
 
 use std::path::PathBuf;
 
@@ -13,167 +14,112 @@ pub enum CheckpointError {
     /// A file can't be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A tensor's bytes don't fit its shape.
+    /// A tensor's data length doesn't match its type and shape.
     #[error(
         "tensor {name:?} of type {dtype:?} and shape {shape:?} takes {expected} bytes and was given {actual}"
     )]
     TensorSize {
-        /// Name of the tensor.
         name: String,
-        /// Its element type.
         dtype: Dtype,
-        /// Its shape.
         shape: Vec<usize>,
-        /// Bytes that type and shape make.
+        /// The size in bytes that the type and shape require.
         expected: usize,
-        /// Bytes it has.
+        /// The actual size in bytes.
         actual: usize,
     },
-    /// Two tensors of a checkpoint have one name.
+    /// Two tensors of a checkpoint have the same name.
     #[error("tensor {name:?} is there twice")]
-    DuplicateTensor {
-        /// The name.
-        name: String,
-    },
-    /// A tensor that was asked for is in no slice.
+    DuplicateTensor { name: String },
+    /// No slice contains the requested tensor.
     #[error("{} has no tensor {name:?}", folder.display())]
-    NoTensor {
-        /// The checkpoint's folder, or the file of weights.
+    TensorNotFound {
+        /// The checkpoint's folder, or the weights file.
         folder: PathBuf,
-        /// The name.
         name: String,
     },
-    /// Another process wrote another slice under this name.
+    /// Another process wrote a different slice under this name.
     #[error(
-        "{} is already there with BLAKE3 {found} and {found_bytes} bytes; this worker would write {own} and {own_bytes} \
+        "{} is already there with BLAKE3 {found} and {found_bytes} bytes; this worker would write {attempted} and {attempted_bytes} \
          bytes: slices are never replaced", path.display()
     )]
-    SliceTaken {
-        /// The slice.
+    SliceConflict {
         path: PathBuf,
-        /// Digest of the file that is there.
+        /// The digest of the existing file.
         found: Digest,
-        /// Its length.
         found_bytes: u64,
-        /// Digest of what was to be written.
-        own: Digest,
-        /// Its length.
-        own_bytes: u64,
+        /// The digest of the data that this worker tried to write.
+        attempted: Digest,
+        attempted_bytes: u64,
     },
-    /// Another manifest has the name.
+    /// A different manifest already exists, from this attempt or a newer one.
     #[error("{} is already there with other content, of this attempt or a newer one: it is not replaced", path.display())]
-    ManifestTaken {
-        /// The manifest.
-        path: PathBuf,
-    },
-    /// The manifest is no manifest.
+    ManifestConflict { path: PathBuf },
+    /// The manifest is malformed.
     #[error("{} is no manifest of a checkpoint: {reason}", path.display())]
-    ManifestFormat {
-        /// The manifest.
-        path: PathBuf,
-        /// What is wrong.
-        reason: String,
-    },
+    ManifestFormat { path: PathBuf, reason: String },
     /// The manifest was written by another version of Convoy.
     #[error("{} has format version {found}; this Convoy reads version {supported}", path.display())]
     ManifestVersion {
-        /// The manifest.
         path: PathBuf,
-        /// Its version.
         found: u32,
-        /// Ours.
         supported: u32,
     },
-    /// A slice that the manifest names is not there.
+    /// A slice listed in the manifest is missing.
     #[error("slice {} is missing; the manifest says it has {bytes} bytes", path.display())]
     SliceMissing {
-        /// Where it should be.
         path: PathBuf,
-        /// Its length.
+        /// The size recorded in the manifest.
         bytes: u64,
     },
-    /// Something else stands in its place.
-    #[error("slice {} is {what}; the manifest says it is a file of {bytes} bytes", path.display())]
-    SliceNoFile {
-        /// Where it should be.
+    /// A slice's path is not a regular file.
+    #[error("slice {} is {file_type}; the manifest says it is a file of {bytes} bytes", path.display())]
+    SliceNotAFile {
         path: PathBuf,
-        /// What is there.
-        what: &'static str,
-        /// Its length.
+        file_type: &'static str,
+        /// The size recorded in the manifest.
         bytes: u64,
     },
-    /// It is a whole slice, but another one.
+    /// The slice is intact, but its metadata identifies a different slice than the manifest does.
     #[error("slice {} is that of {found}; the manifest says it is that of {expected}", path.display())]
     SliceIdentity {
-        /// The slice.
         path: PathBuf,
-        /// Whose slice it says it is.
         found: String,
-        /// Whose the manifest says it is.
         expected: String,
     },
-    /// A slice was cut or grew.
+    /// A slice's size differs from the manifest.
     #[error("slice {} has {found} bytes; the manifest says {expected}", path.display())]
     SliceSize {
-        /// The slice.
         path: PathBuf,
-        /// Its length.
         found: u64,
-        /// What the manifest says.
         expected: u64,
     },
-    /// A slice was changed.
+    /// A slice's digest differs from the manifest.
     #[error("slice {} has BLAKE3 {found}; the manifest says {expected}: it was changed or its disk is failing", path.display())]
     SliceDigest {
-        /// The slice.
         path: PathBuf,
-        /// Its digest.
         found: Digest,
-        /// What the manifest says.
         expected: Digest,
     },
-    /// A slice is no safetensors file.
+    /// A slice is not a valid safetensors file.
     #[error("slice {} is not readable as safetensors: {reason}", path.display())]
-    SliceFormat {
-        /// The slice.
-        path: PathBuf,
-        /// What is wrong.
-        reason: String,
-    },
-    /// A file of weights is none, or not whole.
+    SliceFormat { path: PathBuf, reason: String },
+    /// A weights file is truncated or not valid safetensors.
     #[error("{} is not readable as safetensors: {reason}", path.display())]
-    WeightsFormat {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        reason: String,
-    },
-    /// The slices don't add up to the weights that were reported.
+    WeightsFormat { path: PathBuf, reason: String },
+    /// The digest of the weights in the slices differs from the manifest.
     #[error("the weights in {} have SHA-256 {found}; the manifest says {expected}", folder.display())]
     WeightsDigest {
-        /// The checkpoint's folder.
         folder: PathBuf,
-        /// Digest of the tensors in the slices.
         found: Digest,
-        /// What the manifest says.
         expected: Digest,
     },
-    /// There is nothing to export.
+    /// The checkpoint has no model tensors to export.
     #[error("checkpoint {} holds no tensors of a model", folder.display())]
-    NoModel {
-        /// The checkpoint's folder.
-        folder: PathBuf,
-    },
-    /// The output is there and was not to be replaced.
+    NoModel { folder: PathBuf },
+    /// The output file exists and may not be overwritten.
     #[error("{} is already there: name another file or say --force", path.display())]
-    OutputExists {
-        /// The output file.
-        path: PathBuf,
-    },
-    /// Neither a manifest nor a folder with one.
+    OutputExists { path: PathBuf },
+    /// The path is neither a manifest nor a folder that contains one.
     #[error("{} is neither a manifest nor a folder of a checkpoint (with manifest.json) or of a job (with step-... folders)", path.display())]
-    NoCheckpoint {
-        /// What was given.
-        path: PathBuf,
-    },
+    NoCheckpoint { path: PathBuf },
 }

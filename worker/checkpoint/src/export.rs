@@ -1,4 +1,4 @@
-//! One file of a model's tensors, for everyone else's tools.
+//! Exports a checkpoint's model as a single safetensors file for use by other tools.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -17,42 +17,43 @@ use crate::manifest::{Manifest, read_manifest};
 use crate::stored::StoredCheckpoint;
 use crate::tensor::TensorView;
 
-/// What to do with a file that has the output's name.
+/// What to do if the output file exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overwrite {
     /// Leave it and report an error.
     Refuse,
-    /// Put the new one in its place, atomically.
+    /// Replace it atomically.
     Replace,
 }
 
-/// What was exported.
+/// A summary of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ExportReport {
-    /// The job.
     pub job: JobId,
-    /// Optimizer updates that are in it.
+    /// The number of completed optimizer steps.
     pub step: StepIndex,
     /// Completed epochs.
     pub epoch: EpochIndex,
-    /// Parameters and buffers.
+    /// The number of parameter and buffer tensors.
     pub tensors: usize,
-    /// Elements of all of them.
+    /// The total number of elements in those tensors.
     pub elements: u64,
-    /// Digest that was checked, see [`crate::WeightsHasher`].
+    /// The verified digest of the weights; see [`crate::WeightsHasher`].
     pub weights_sha256: Digest,
     /// The file that was written.
     pub file: PathBuf,
-    /// Its length.
+    /// The file's size.
     pub bytes: u64,
 }
 
-/// Writes the model of a checkpoint (its manifest, its folder, or its job's folder for the newest) as one safetensors file
-/// to `out`: parameters and buffers by their own names, without `model.`; with job, step, digest and how to use it as metadata.
-/// Every slice's digest and the digest of the weights are checked before anything is written.
+/// Writes a checkpoint's parameters and buffers to `out`, without the `model.` prefix in their
+/// names. The metadata has the job, step, digest and model description. All digests are verified
+/// first.
+///
+/// `checkpoint` is a manifest, a checkpoint folder, or a job folder (for its newest checkpoint).
 ///
 /// # Errors
-/// If the checkpoint is not whole, holds no model, or `out` can't be written; if `out` exists and may not be replaced.
+/// If the checkpoint is corrupt or has no model, or if `out` can't be written or overwritten.
 pub fn export(
     checkpoint: &Path,
     out: &Path,
@@ -70,7 +71,7 @@ pub fn export(
     export_stored(&stored, manifest, out, overwrite)
 }
 
-/// The same for a checkpoint that was read already.
+/// Like [`export`], for a checkpoint that is already open.
 ///
 /// # Errors
 /// As [`export`].
@@ -127,11 +128,11 @@ fn publish(
     Ok(())
 }
 
-/// Where the tensors lie in the exported file.
+/// The header entries of the exported file.
 fn entries(tensors: &[TensorView<'_>]) -> Vec<Entry> {
     let sizes = tensors.iter().map(|tensor| {
         (
-            exported(tensor.name),
+            exported_name(tensor.name),
             tensor.dtype,
             tensor.shape,
             tensor.bytes.len() as u64,
@@ -147,7 +148,7 @@ fn write_model(
     entries: &[Entry],
     metadata: BTreeMap<String, String>,
 ) -> io::Result<u64> {
-    let mut counting = Counting {
+    let mut counting = CountingWriter {
         inner: writer,
         bytes: 0,
     };
@@ -159,8 +160,8 @@ fn write_model(
 }
 
 fn metadata(stored: &StoredCheckpoint, manifest: &Manifest) -> BTreeMap<String, String> {
-    let own = [
-        // What the transformers library asks for.
+    let export_keys = [
+        // Required by the transformers library.
         ("format".to_owned(), "pt".to_owned()),
         ("job".to_owned(), manifest.job.to_string()),
         ("step".to_owned(), manifest.step.to_string()),
@@ -174,20 +175,20 @@ fn metadata(stored: &StoredCheckpoint, manifest: &Manifest) -> BTreeMap<String, 
         .description()
         .clone()
         .into_iter()
-        .chain(own)
+        .chain(export_keys)
         .collect()
 }
 
-fn exported(name: &str) -> &str {
+fn exported_name(name: &str) -> &str {
     name.strip_prefix(MODEL_PREFIX).unwrap_or(name)
 }
 
-struct Counting<'w> {
+struct CountingWriter<'w> {
     inner: &'w mut dyn Write,
     bytes: u64,
 }
 
-impl Write for Counting<'_> {
+impl Write for CountingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.inner.write(bytes)?;
         self.bytes += count as u64;

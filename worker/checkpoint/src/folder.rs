@@ -1,4 +1,5 @@
-//! The folder of one checkpoint, opened step by step below the root of all: every step is taken from an open folder and follows no link.
+//! Opens a checkpoint's folder safely: one path component at a time with `openat`, following no
+//! symlink below the checkpoint root.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,7 +15,7 @@ use crate::error::CheckpointError;
 use crate::layout::{MANIFEST_FILE, checkpoint_folder};
 use crate::manifest::{MAX_MANIFEST_BYTES, Manifest};
 
-/// An open folder of a checkpoint, and that of its job.
+/// Open handles to a checkpoint's folder and its parent, the job's folder.
 pub(crate) struct CheckpointFolder {
     pub(crate) path: PathBuf,
     pub(crate) job: OwnedFd,
@@ -22,7 +23,7 @@ pub(crate) struct CheckpointFolder {
 }
 
 impl CheckpointFolder {
-    /// None if it is not there. The root may be a link, nothing below it.
+    /// Returns `None` if the folder doesn't exist. Only `root` may be a symlink.
     pub(crate) fn open(
         root: &Path,
         job: &JobId,
@@ -43,13 +44,13 @@ impl CheckpointFolder {
         Ok(folder.map(|folder| Self { path, job, folder }))
     }
 
-    /// What a file of this name holds. A pipe must not make the reader wait for its writer.
+    /// Opens a file for reading. `NONBLOCK` keeps a FIFO with that name from blocking the call.
     pub(crate) fn open_file(&self, name: &str) -> Result<File, Errno> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         rustix::fs::openat(&self.folder, name, flags, Mode::empty()).map(File::from)
     }
 
-    /// The manifest that is there; none if there is none that can be read.
+    /// The folder's manifest, or `None` if it is missing or unreadable.
     pub(crate) fn manifest(&self) -> Option<Manifest> {
         let file = self.open_file(MANIFEST_FILE).ok()?;
         let mut json = Vec::new();

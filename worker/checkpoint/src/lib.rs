@@ -1,13 +1,15 @@
 //! Checkpoint slices, manifests, verification and export; no libtorch.
 //!
-//! A checkpoint is a folder `ROOT/JOB/step-00001170` with one safetensors file per rank, its *slice*, and `manifest.json`,
-//! which names every slice with its length and BLAKE3. Each tensor is in exactly one slice. Its name says what it is:
-//! `model.<name>` for parameters and buffers, `optimizer.<what>.<name>`, `state.<what>`. If the job keeps an average of the
-//! weights, `model.<name>` is the average, which evaluation uses, and `trained.<name>` is what training goes on with.
+//! A checkpoint is a folder such as `ROOT/JOB/step-00001170`. It has one safetensors file per rank,
+//! called a *slice*, and a `manifest.json` that lists each slice's length and BLAKE3. Each tensor
+//! is in exactly one slice, named `model.<name>` (parameters and buffers),
+//! `optimizer.<kind>.<name>` or `state.<kind>`. If the job averages its weights, `model.<name>` is
+//! the average, used for evaluation, and training resumes from `trained.<name>`.
 //!
-//! **Invariant:** no file of a checkpoint is ever replaced. Names of slices carry generation, attempt and rank and are
-//! created only if absent, so that a worker that was evicted and doesn't know it can't change what others wrote.
-//! A folder without a manifest is no checkpoint: the manifest is written after the coordinator has committed it.
+//! **Invariant:** no file of a checkpoint is ever replaced. Slice names include the generation,
+//! attempt and rank, and slices are created only if absent, so a worker that is unaware of its
+//! eviction can't overwrite another's files. A folder is a checkpoint only once it has a manifest,
+//! which is written after the coordinator has committed it.
 
 mod container;
 mod deletion;
@@ -33,14 +35,17 @@ mod weights_file;
 #[cfg(test)]
 mod tests;
 
-pub use deletion::{Deleted, delete, delete_slices};
+pub use deletion::{DeleteOutcome, delete, delete_slices};
 pub use description::{NETWORK_KEY, describe};
 pub use digest::Digest;
 pub use error::CheckpointError;
 pub use export::{ExportReport, Overwrite, export, export_stored};
 pub use layout::{MANIFEST_FILE, checkpoint_folder, find_manifest, latest};
 pub use manifest::{FORMAT_VERSION, Holder, Manifest, read_manifest, write_manifest};
-pub use owner::{FolderClaim, OWNER_FILE, owner_of, repeated_name, repeated_token, usual_root};
+pub use owner::{
+    FolderClaim, OWNER_FILE, configured_root, fallback_root_name, owner_of,
+    parse_fallback_root_name,
+};
 pub use part::read_part;
 pub use placement::assign_to_ranks;
 pub use slice::{SliceIdentity, SliceRecord, write_slice};

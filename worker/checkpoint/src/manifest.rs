@@ -1,4 +1,5 @@
-//! What makes a folder of slices a checkpoint.
+//! A checkpoint's `manifest.json`, which lists its slices (one file per rank) with their digests. A
+//! folder of slices counts as a checkpoint only once it has a manifest.
 
 use std::fs::File;
 use std::io::Read;
@@ -13,39 +14,38 @@ use crate::error::CheckpointError;
 use crate::layout::{MANIFEST_FILE, find_manifest};
 use crate::slice::SliceRecord;
 
-/// Version of slices and manifests. A reader refuses every other one.
+/// Format version of slices and manifests. Readers reject any other version.
 pub const FORMAT_VERSION: u32 = 1;
 
-/// A manifest of 4096 slices has less than 1 MiB; a larger file is something else.
+/// A manifest of 4096 slices is under 1 MiB, so a file above this limit cannot be a manifest.
 pub(crate) const MAX_MANIFEST_BYTES: u64 = 16 << 20;
 
-/// AdamW and an average make four times as much of a model.
+/// AdamW state and a weight average make a checkpoint four times the size of the model.
 const MAX_CHECKPOINT_BYTES: u64 = 4 * convoy_common::limits::MAX_MODEL_BYTES;
 
-/// A committed checkpoint: written beside its slices after the coordinator's commit.
+/// Describes a committed checkpoint. Written next to the slices after the coordinator's commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     /// See [`FORMAT_VERSION`].
     pub format_version: u32,
-    /// The job.
     pub job: JobId,
-    /// Optimizer updates that are in it.
+    /// Number of optimizer updates applied.
     pub step: StepIndex,
     /// Completed epochs.
     pub epoch: EpochIndex,
-    /// The generation that ran the step before it.
+    /// The generation that ran the last step before the checkpoint.
     pub generation: Generation,
     /// The attempt that formed the generation.
     pub attempt: Attempt,
-    /// One slice of each rank, in the order of ranks.
+    /// One slice per rank, in rank order.
     pub slices: Vec<SliceRecord>,
     /// Digest of parameters and buffers, see [`crate::WeightsHasher`].
     pub weights_sha256: Digest,
-    /// Whether the job ended with it.
+    /// Whether this is the job's final checkpoint.
     #[serde(rename = "final")]
     pub is_final: bool,
-    /// The nodes that each keep all of it, as they have no folder in common; none where one folder holds it.
+    /// The nodes that each store a full copy. Empty if the checkpoint is in a shared folder.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<Holder>,
 }
@@ -54,21 +54,20 @@ pub struct Manifest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Holder {
-    /// The machine.
     pub node: NodeId,
-    /// Where the copy lies there.
+    /// Path of the copy on that node.
     pub folder: PathBuf,
 }
 
 impl Manifest {
-    /// Whether both are equal but for their holders, which change as copies are made and lost.
+    /// Compares two manifests, ignoring `holders`, which changes as copies are made and lost.
     #[must_use]
     pub fn is_same_checkpoint(&self, other: Self) -> bool {
         let holders = self.holders.clone();
         *self == Self { holders, ..other }
     }
 
-    /// What is wrong with a manifest of the right version, if anything.
+    /// Validates the slice list. Does not check the format version.
     pub fn check(&self) -> Result<(), String> {
         if self.slices.is_empty() {
             return Err("it names no slices".to_owned());
@@ -87,7 +86,7 @@ impl Manifest {
                     slice.rank
                 ));
             }
-            // A name with a separator could lead out of the folder.
+            // A name with a path separator could escape the folder.
             if Path::new(&slice.file).file_name() != Some(slice.file.as_ref()) {
                 return Err(format!(
                     "slice {index} has the file name {:?}; it must be a name without folders",
@@ -99,12 +98,12 @@ impl Manifest {
     }
 }
 
-/// Writes `manifest` into `folder`, whose slices are there already, and returns its path. The same manifest being there
-/// already is fine. One of an older generation or attempt is replaced, as one that can't be read: the job went back behind it
-/// and came here again.
+/// Writes `manifest` into `folder`, which already has the slices, and returns its path. Idempotent.
+/// Replaces an unparsable manifest, or one from an older generation or attempt (the job rolled back
+/// and reached this step again).
 ///
 /// # Errors
-/// If it can't be written, if it is not consistent, or if the manifest of a newer generation or attempt is there.
+/// If the write fails, the manifest is invalid, or one from a newer generation or attempt exists.
 pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, CheckpointError> {
     let path = folder.join(MANIFEST_FILE);
     manifest
@@ -122,13 +121,14 @@ pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, Che
     match convoy_files::create_new(&path, |writer| writer.write_all(&json))? {
         CreateOutcome::New => Ok(path),
         CreateOutcome::AlreadyExists => {
-            let found = read(&path)?;
-            if serde_json::from_slice(&found).is_ok_and(|found| manifest.is_same_checkpoint(found))
+            let existing = read(&path)?;
+            if serde_json::from_slice(&existing)
+                .is_ok_and(|existing| manifest.is_same_checkpoint(existing))
             {
                 return Ok(path);
             }
-            if !may_replace(&found, manifest) {
-                return Err(CheckpointError::ManifestTaken { path });
+            if !may_replace(&existing, manifest) {
+                return Err(CheckpointError::ManifestConflict { path });
             }
             convoy_files::replace(&path, |writer| writer.write_all(&json))?;
             Ok(path)
@@ -136,21 +136,22 @@ pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, Che
     }
 }
 
-/// Whether what is there is older than this manifest, or none at all.
-fn may_replace(found: &[u8], manifest: &Manifest) -> bool {
-    let found = serde_json::from_slice::<Manifest>(found).ok();
-    found.is_none_or(|found| {
-        // Attempts first: a recovered cluster is sure to exceed the old terms, not the generations.
-        (found.attempt, found.generation) < (manifest.attempt, manifest.generation)
+/// Whether the `existing` file is unparsable or older than `manifest`.
+fn may_replace(existing: &[u8], manifest: &Manifest) -> bool {
+    let existing = serde_json::from_slice::<Manifest>(existing).ok();
+    existing.is_none_or(|existing| {
+        // Compare attempts first: a recovered cluster always has higher terms than the old one, but
+        // not necessarily higher generations.
+        (existing.attempt, existing.generation) < (manifest.attempt, manifest.generation)
     })
 }
 
-/// Reads and checks a manifest; `path` may be the file or what [`find_manifest`] finds it by.
+/// Reads and validates a manifest. `path` may be anything that [`find_manifest`] accepts.
 ///
 /// # Errors
-/// If there is none, if it can't be read, if it has another version or is not consistent.
+/// If the manifest is missing, unreadable or invalid, or has another format version.
 pub fn read_manifest(path: &Path) -> Result<Manifest, CheckpointError> {
-    /// Read before all else, since another version may have other fields.
+    /// Parsed first, since another version may have different fields.
     #[derive(Deserialize)]
     struct Version {
         format_version: u32,
@@ -178,12 +179,12 @@ pub fn read_manifest(path: &Path) -> Result<Manifest, CheckpointError> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, CheckpointError> {
-    let unreadable = |source| FileError::new("read", path, source);
+    let read_error = |source| FileError::new("read", path, source);
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(unreadable)?;
+    let file = File::open(path).map_err(read_error)?;
     file.take(MAX_MANIFEST_BYTES + 1)
         .read_to_end(&mut bytes)
-        .map_err(unreadable)?;
+        .map_err(read_error)?;
     if bytes.len() as u64 > MAX_MANIFEST_BYTES {
         let reason = format!("it has more than {MAX_MANIFEST_BYTES} bytes");
         return Err(CheckpointError::ManifestFormat {

@@ -1,10 +1,11 @@
-//! Which folder below a root belongs to a job: for its checkpoints, and equally for logs and curves.
+//! Ownership of a job's folders for checkpoints, logs and TensorBoard files. Two jobs can have the
+//! same id, so a folder is marked with its owner's token.
 //!
-//! A job's folder is `ROOT/JOB`, and the file [`OWNER_FILE`] in it names the job's token. If another
-//! job with the same id has that folder, it is `ROOT/repeated.TOKEN/JOB`. The functions here return
-//! the job's root, that is the folder above `JOB`, so the layout below it is the same in both cases.
+//! A job's default folder is `ROOT/JOB`, with the token in [`OWNER_FILE`]. If another job owns that
+//! folder, the job uses `ROOT/repeated.TOKEN/JOB` under its own *fallback root*. A claim returns
+//! the parent of `JOB`, so the layout below it is the same in both cases.
 //!
-//! **Invariant:** of all jobs that claim `ROOT/JOB`, from whichever hosts, at most one gets it.
+//! **Invariant:** at most one of the jobs that claim `ROOT/JOB` gets it, even across hosts.
 
 #[cfg(test)]
 mod tests;
@@ -18,14 +19,14 @@ use convoy_common::owner::{Adoption, OwnerToken};
 use convoy_files::{CreateOutcome, FileError};
 
 use crate::layout::latest;
-use crate::probe::open;
+use crate::probe::open_nofollow;
 
 /// Name of the file in a job's folder that holds its token.
 pub const OWNER_FILE: &str = "convoy-owner";
 
-const REPEATED_PREFIX: &str = "repeated.";
+const FALLBACK_PREFIX: &str = "repeated.";
 
-/// An owner file has 17 bytes; a longer one is foreign whatever follows.
+/// A valid owner file has 17 bytes; a longer one cannot match, so the rest need not be read.
 const MAX_OWNER_BYTES: u64 = 64;
 
 /// A job's claim to a folder below one root.
@@ -33,21 +34,21 @@ const MAX_OWNER_BYTES: u64 = 64;
 pub struct FolderClaim<'a> {
     /// `checkpoints.folder`, an agent's `work_dir` or `log_dir`, or `logging.tensorboard`.
     pub root: &'a Path,
-    /// Names the folder.
+    /// Used as the folder's name.
     pub job: &'a JobId,
     /// Distinguishes the job from others with its id.
     pub token: OwnerToken,
-    /// Whether files that name no owner may be this job's.
+    /// Whether the job may take over a non-empty folder that has no owner file.
     pub adoption: Adoption,
 }
 
 /// The state of `ROOT/JOB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Usual {
-    Own,
+enum FolderState {
+    Owned,
     /// Missing or empty.
     Free,
-    /// It names no owner, and its files may be taken for the job's.
+    /// Has files but no owner file, and the job may take it over.
     Adoptable,
     Foreign,
 }
@@ -58,53 +59,57 @@ impl FolderClaim<'_> {
     /// # Errors
     /// If the file system fails, so that the owner is unknown.
     pub fn find(&self) -> Result<Option<PathBuf>, FileError> {
-        Ok(match self.usual()? {
-            Usual::Own => Some(self.root.to_owned()),
-            Usual::Free | Usual::Adoptable | Usual::Foreign if self.has_moved()? => {
-                Some(self.separate_root())
+        Ok(match self.default_folder_state()? {
+            FolderState::Owned => Some(self.root.to_owned()),
+            FolderState::Free | FolderState::Adoptable | FolderState::Foreign
+                if self.uses_fallback()? =>
+            {
+                Some(self.fallback_root())
             }
-            Usual::Adoptable => Some(self.root.to_owned()),
-            Usual::Free | Usual::Foreign => None,
+            FolderState::Adoptable => Some(self.root.to_owned()),
+            FolderState::Free | FolderState::Foreign => None,
         })
     }
 
-    /// The root under which the job may write. Every later call gives the same one.
+    /// Claims a folder and returns the root under which the job may write. Idempotent.
     ///
-    /// A root that can't be written to is no error here: whoever writes there next fails with the
-    /// same cause, and knows whether to report it, wait or give up.
+    /// An unwritable root is not an error here: the next writer hits the same failure, and can
+    /// decide whether to report it, wait or give up.
     ///
     /// # Errors
-    /// As [`FolderClaim::find`].
+    /// See [`FolderClaim::find`].
     pub fn claim(&self) -> Result<PathBuf, FileError> {
-        let is_own = match self.usual()? {
-            Usual::Own => true,
-            Usual::Foreign => false,
-            Usual::Free | Usual::Adoptable if self.has_moved()? => false,
-            Usual::Free | Usual::Adoptable => match self.mark() {
+        let is_owned = match self.default_folder_state()? {
+            FolderState::Owned => true,
+            FolderState::Foreign => false,
+            FolderState::Free | FolderState::Adoptable if self.uses_fallback()? => false,
+            FolderState::Free | FolderState::Adoptable => match self.write_owner_file() {
                 Ok(CreateOutcome::New) => true,
-                Ok(CreateOutcome::AlreadyExists) | Err(_) => self.usual()? != Usual::Foreign,
+                Ok(CreateOutcome::AlreadyExists) | Err(_) => {
+                    self.default_folder_state()? != FolderState::Foreign
+                }
             },
         };
-        if is_own {
+        if is_owned {
             return Ok(self.root.to_owned());
         }
-        let root = self.separate_root();
-        // From now on the job stays here, also if the other job's folder is removed.
+        let root = self.fallback_root();
+        // Creating the folder keeps the job here even if the other job's folder is removed later.
         let _ = convoy_files::ensure_folder(&root.join(self.job.as_str()));
         Ok(root)
     }
 
-    /// No job id looks like this name, as ids end with a hyphen and a number.
-    fn separate_root(&self) -> PathBuf {
-        self.root.join(repeated_name(self.token))
+    /// Cannot collide with a job's folder, since job ids end with a hyphen and a number.
+    fn fallback_root(&self) -> PathBuf {
+        self.root.join(fallback_root_name(self.token))
     }
 
-    fn usual_folder(&self) -> PathBuf {
+    fn default_folder(&self) -> PathBuf {
         self.root.join(self.job.as_str())
     }
 
-    fn has_moved(&self) -> Result<bool, FileError> {
-        let folder = self.separate_root().join(self.job.as_str());
+    fn uses_fallback(&self) -> Result<bool, FileError> {
+        let folder = self.fallback_root().join(self.job.as_str());
         match fs::metadata(&folder) {
             Ok(_) => Ok(true),
             Err(error) if is_missing(&error) || is_denied(&error) => Ok(false),
@@ -116,25 +121,27 @@ impl FolderClaim<'_> {
         format!("{}\n", self.token)
     }
 
-    fn mark(&self) -> Result<CreateOutcome, FileError> {
-        let folder = self.usual_folder();
+    fn write_owner_file(&self) -> Result<CreateOutcome, FileError> {
+        let folder = self.default_folder();
         convoy_files::ensure_folder(&folder)?;
         convoy_files::create_new(&folder.join(OWNER_FILE), |file| {
             file.write_all(self.owner_text().as_bytes())
         })
     }
 
-    fn usual(&self) -> Result<Usual, FileError> {
-        let folder = self.usual_folder();
-        // Files first: an owner writes its mark before them, so they are never seen without it.
-        let seen = has_files(&folder).and_then(|has_files| Ok((has_files, read_owner(&folder)?)));
-        Ok(match seen {
-            Ok((_, Some(owner))) if owner == self.owner_text().as_bytes() => Usual::Own,
-            Ok((false, None)) => Usual::Free,
-            Ok((true, None)) if self.may_adopt() => Usual::Adoptable,
-            Ok((_, Some(_) | None)) => Usual::Foreign,
-            Err(error) if is_missing(&error) => Usual::Free,
-            Err(error) if is_denied(&error) => Usual::Foreign,
+    fn default_folder_state(&self) -> Result<FolderState, FileError> {
+        let folder = self.default_folder();
+        // Check for files first. The owner file is written before any other, so in this order an
+        // owned folder never appears to have files but no owner.
+        let contents =
+            has_files(&folder).and_then(|has_files| Ok((has_files, read_owner(&folder)?)));
+        Ok(match contents {
+            Ok((_, Some(owner))) if owner == self.owner_text().as_bytes() => FolderState::Owned,
+            Ok((false, None)) => FolderState::Free,
+            Ok((true, None)) if self.may_adopt() => FolderState::Adoptable,
+            Ok((_, Some(_) | None)) => FolderState::Foreign,
+            Err(error) if is_missing(&error) => FolderState::Free,
+            Err(error) if is_denied(&error) => FolderState::Foreign,
             Err(error) => return Err(FileError::new("find the owner of", &folder, error)),
         })
     }
@@ -142,7 +149,7 @@ impl FolderClaim<'_> {
     fn may_adopt(&self) -> bool {
         match self.adoption {
             Adoption::Never => false,
-            // A damaged manifest must not cost a job its older checkpoints.
+            // Adopt even if the manifest is corrupt, so that the job keeps its older checkpoints.
             Adoption::Unfinished => {
                 !matches!(latest(self.root, self.job), Ok(Some((_, newest))) if newest.is_final)
             }
@@ -151,42 +158,42 @@ impl FolderClaim<'_> {
     }
 }
 
-/// The name of the separate root of the job with this token.
+/// Folder name of the fallback root of the job with this token.
 #[must_use]
-pub fn repeated_name(token: OwnerToken) -> String {
-    format!("{REPEATED_PREFIX}{token}")
+pub fn fallback_root_name(token: OwnerToken) -> String {
+    format!("{FALLBACK_PREFIX}{token}")
 }
 
-/// The token of the job whose separate root has this name.
+/// Extracts the owner's token from the name of a fallback root.
 #[must_use]
-pub fn repeated_token(name: &str) -> Option<OwnerToken> {
-    parse_token(name.strip_prefix(REPEATED_PREFIX)?)
+pub fn parse_fallback_root_name(name: &str) -> Option<OwnerToken> {
+    parse_token(name.strip_prefix(FALLBACK_PREFIX)?)
 }
 
-/// The root that a job was given, from the one that it has claimed.
+/// Maps a root returned by [`FolderClaim::claim`] back to the configured root.
 #[must_use]
-pub fn usual_root(claimed: &Path) -> &Path {
-    let above = separate_token(claimed).and(claimed.parent());
-    above.unwrap_or(claimed)
+pub fn configured_root(claimed: &Path) -> &Path {
+    let parent = fallback_root_token(claimed).and(claimed.parent());
+    parent.unwrap_or(claimed)
 }
 
-/// The token of the job that has claimed `folder`; none for a folder of an older build.
+/// The token of the job that claimed `folder`, or `None` if an older build created the folder.
 ///
 /// # Errors
 /// If its owner file can't be read or is damaged.
 pub fn owner_of(folder: &Path) -> Result<Option<OwnerToken>, FileError> {
-    let failed = |error| FileError::new("read", &folder.join(OWNER_FILE), error);
-    let Some(text) = read_owner(folder).map_err(failed)? else {
-        return Ok(folder.parent().and_then(separate_token));
+    let read_error = |error| FileError::new("read", &folder.join(OWNER_FILE), error);
+    let Some(text) = read_owner(folder).map_err(read_error)? else {
+        return Ok(folder.parent().and_then(fallback_root_token));
     };
     let token = parse_token(String::from_utf8_lossy(&text).trim_end());
     let damaged =
         || io::Error::other("it is damaged; delete the folder by hand if it is this job's");
-    token.map(Some).ok_or_else(|| failed(damaged()))
+    token.map(Some).ok_or_else(|| read_error(damaged()))
 }
 
-fn separate_token(root: &Path) -> Option<OwnerToken> {
-    repeated_token(root.file_name()?.to_str()?)
+fn fallback_root_token(root: &Path) -> Option<OwnerToken> {
+    parse_fallback_root_name(root.file_name()?.to_str()?)
 }
 
 fn parse_token(text: &str) -> Option<OwnerToken> {
@@ -194,7 +201,7 @@ fn parse_token(text: &str) -> Option<OwnerToken> {
     (token.to_string() == text).then_some(token)
 }
 
-/// Hidden names do not count: on some file systems the owner file has one while it is written.
+/// Ignores hidden files: on some file systems the owner file has a hidden name while being written.
 fn has_files(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
         if !entry?.file_name().as_encoded_bytes().starts_with(b".") {
@@ -205,7 +212,7 @@ fn has_files(folder: &Path) -> io::Result<bool> {
 }
 
 fn read_owner(folder: &Path) -> io::Result<Option<Vec<u8>>> {
-    let file = match open(&folder.join(OWNER_FILE)) {
+    let file = match open_nofollow(&folder.join(OWNER_FILE)) {
         Ok(file) => file,
         Err(error) if is_missing(&error) => return Ok(None),
         Err(error) => return Err(error),

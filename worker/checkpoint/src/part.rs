@@ -1,6 +1,7 @@
-//! Parts of slices, for whoever fetches a checkpoint from another machine.
+//! Reads byte ranges of slice files, to serve a checkpoint to another machine.
 //!
-//! **Invariant:** only what the manifest of that very checkpoint names is read, whatever else lies there or is asked for.
+//! **Invariant:** only files listed in that checkpoint's manifest are read, regardless of what is
+//! requested or what else is in the folder.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -11,18 +12,19 @@ use convoy_files::FileError;
 use crate::error::CheckpointError;
 use crate::folder::CheckpointFolder;
 
-/// Reads at most `most` bytes of a slice, from `offset` on; fewer only at its end. `file` is its name in the checkpoint of `job` after
-/// `step` below `root`.
+/// Reads `max_bytes` at `offset` (fewer at the end of the file) from the slice `file` in the
+/// checkpoint of `job` at `step`.
 ///
 /// # Errors
-/// If there is no such checkpoint with a manifest that names the slice, or the slice is no file or can't be read.
+/// If the checkpoint is missing, its manifest does not list the slice, or the slice is not a
+/// readable regular file.
 pub fn read_part(
     root: &Path,
     job: &JobId,
     step: StepIndex,
     file: &str,
     offset: u64,
-    most: usize,
+    max_bytes: usize,
 ) -> Result<Vec<u8>, CheckpointError> {
     let no_checkpoint = || CheckpointError::NoCheckpoint {
         path: crate::checkpoint_folder(root, job, step),
@@ -31,23 +33,28 @@ pub fn read_part(
     let manifest = folder.manifest().ok_or_else(no_checkpoint)?;
     let path = folder.path.join(file);
     let slices = manifest.slices.iter();
-    let named = slices.clone().find(|slice| slice.file == file);
-    // A name with a separator, which could lead elsewhere, makes the whole manifest a wrong one.
-    let slice =
-        named.filter(|_| manifest.check().is_ok() && (&manifest.job, manifest.step) == (job, step));
+    let listed = slices.clone().find(|slice| slice.file == file);
+    // `check` rejects the whole manifest if a file name has a separator and could escape the
+    // folder.
+    let slice = listed
+        .filter(|_| manifest.check().is_ok() && (&manifest.job, manifest.step) == (job, step));
     let slice = slice.ok_or_else(no_checkpoint)?;
-    let unreadable = |source| FileError::new("read", &path, source);
-    let opened = folder
+    let read_error = |source| FileError::new("read", &path, source);
+    let handle = folder
         .open_file(file)
-        .map_err(|errno| unreadable(errno.into()))?;
-    if !opened.metadata().map_err(unreadable)?.is_file() {
-        let (what, bytes) = ("no file", slice.bytes);
-        return Err(CheckpointError::SliceNoFile { path, what, bytes });
+        .map_err(|errno| read_error(errno.into()))?;
+    if !handle.metadata().map_err(read_error)?.is_file() {
+        let (file_type, bytes) = ("no file", slice.bytes);
+        return Err(CheckpointError::SliceNotAFile {
+            path,
+            file_type,
+            bytes,
+        });
     }
-    let left = usize::try_from(slice.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
-    let mut bytes = vec![0; most.min(left)];
-    opened
+    let remaining = usize::try_from(slice.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+    let mut bytes = vec![0; max_bytes.min(remaining)];
+    handle
         .read_exact_at(&mut bytes, offset)
-        .map_err(unreadable)?;
+        .map_err(read_error)?;
     Ok(bytes)
 }

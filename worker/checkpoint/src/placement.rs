@@ -1,13 +1,13 @@
-//! Which rank writes which tensor.
+//! Distributes a checkpoint's tensors over the ranks that write them, balanced by size.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use convoy_common::ids::Rank;
 
-/// The rank that writes each tensor, given the tensors' sizes in bytes: largest first, each to the rank with the least so
-/// far (Graham, "Bounds on Multiprocessing Timing Anomalies", 1969). Depends on nothing else, so that every rank computes
-/// the same; no two ranks differ by more than the largest tensor.
+/// Returns the rank that writes each tensor. Assigns the largest tensors first, each to the least
+/// loaded rank (Graham, "Bounds on Multiprocessing Timing Anomalies", 1969). Deterministic, so all
+/// ranks agree. Loads differ by at most the size of the largest tensor.
 ///
 /// # Panics
 /// If `world` is 0.

@@ -1,7 +1,8 @@
-//! Whether all members of a group see the same folder for checkpoints.
+//! Detects whether all workers of a group share one checkpoint folder.
 //!
-//! Rank 0 leaves a small file there, everyone looks for it, and [`judge`] says from what they saw who keeps checkpoints. A file
-//! system over a network may show a new file late (`acregmax` of nfs(5)): who sees nothing should look again before that counts.
+//! Rank 0 writes a small probe file, every rank tries to read it, and [`choose_storage_mode`]
+//! decides from the results which ranks store checkpoints. A network file system may show a new
+//! file late (`acregmax` in nfs(5)), so a rank that finds no file should retry.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -18,65 +19,67 @@ use crate::error::CheckpointError;
 /// A probe has about a hundred bytes.
 const MAX_PROBE_BYTES: u64 = 4096;
 
-/// What one group leaves behind to find each other by.
+/// Contents of the probe file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
-    /// The job.
     pub job: JobId,
     /// The attempt that forms the group.
     pub attempt: Attempt,
-    /// Drawn at random by rank 0: a file of the same name in another folder, or left from another run, has another.
+    /// Random, chosen by rank 0. Distinguishes this probe from a file of the same name in another
+    /// folder or from another run.
     pub nonce: u64,
 }
 
-/// What a member found.
+/// The result of reading the probe file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sighting {
-    /// No file.
-    Nothing,
-    /// A file with this number.
+pub enum ProbeResult {
+    Missing,
+    /// A valid probe with this nonce.
     Nonce(u64),
-    /// Something that is no probe.
-    Other,
+    /// The file is not a probe of this job and attempt.
+    Invalid,
 }
 
-/// How a group keeps its checkpoints.
+/// How a group stores its checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keeping {
-    /// Each rank writes its slice, into a folder that all share.
-    Together,
-    /// There is no such folder. Each of these two ranks, whose folders are not the same, writes all of it.
+pub enum StorageMode {
+    /// Each rank writes its slice to the shared folder.
+    SharedFolder,
+    /// There is no shared folder. These two ranks have different folders and each write a full
+    /// copy.
     Copies([Rank; 2]),
 }
 
-impl Keeping {
-    /// Which slice `rank` of `world` writes: as which rank of how many. None if it writes nothing.
+impl StorageMode {
+    /// The slice that `rank` writes, as `(slice rank, slice count)`, or `None` if it writes
+    /// nothing.
     #[must_use]
-    pub fn share(self, rank: Rank, world: u32) -> Option<(Rank, u32)> {
+    pub fn slice_of(self, rank: Rank, world: u32) -> Option<(Rank, u32)> {
         match self {
-            Self::Together => Some((rank, world)),
-            Self::Copies(keepers) => keepers.contains(&rank).then_some((Rank(0), 1)),
+            Self::SharedFolder => Some((rank, world)),
+            Self::Copies(holders) => holders.contains(&rank).then_some((Rank(0), 1)),
         }
     }
 
-    /// Who may find a checkpoint in its folder where `first` does not, in turn: one rank for each folder. `folders` names that of each.
+    /// The ranks that should try to read a checkpoint, in order: `first`, then one rank for each
+    /// other folder. `folders` is indexed by rank.
     #[must_use]
     pub fn readers<F: Ord>(self, first: Rank, folders: &[F]) -> Vec<Rank> {
         let mut seen = BTreeSet::new();
         let is_new = |rank: &Rank| seen.insert(folders.get(rank.0 as usize));
         let ranks = (0..).take(folders.len()).map(Rank);
         match self {
-            Self::Together => vec![first],
+            Self::SharedFolder => vec![first],
             Self::Copies(_) => [first].into_iter().chain(ranks).filter(is_new).collect(),
         }
     }
 }
 
 impl Probe {
-    /// Writes the file, durably, below `root`, which is created if it's missing.
+    /// Durably writes the probe file under `root`, creating folders as needed.
     ///
     /// # Errors
-    /// If it can't be written, or if one of this attempt is there that has another number.
+    /// If the write fails, or a probe of this attempt exists with a different nonce.
     pub fn write(&self, root: &Path) -> Result<(), CheckpointError> {
         let path = probe_path(root, &self.job, self.attempt);
         if let Some(folder) = path.parent() {
@@ -85,18 +88,18 @@ impl Probe {
         let text = self.text();
         match convoy_files::create_new(&path, |writer| writer.write_all(text.as_bytes()))? {
             CreateOutcome::New => Ok(()),
-            CreateOutcome::AlreadyExists => match look(root, &self.job, self.attempt)? {
-                Sighting::Nonce(nonce) if nonce == self.nonce => Ok(()),
-                Sighting::Nonce(_) | Sighting::Nothing | Sighting::Other => {
-                    let words = "another run of this attempt left its probe there: remove it";
-                    let taken = io::Error::new(io::ErrorKind::AlreadyExists, words);
-                    Err(FileError::new("write", &path, taken).into())
+            CreateOutcome::AlreadyExists => match read_probe(root, &self.job, self.attempt)? {
+                ProbeResult::Nonce(nonce) if nonce == self.nonce => Ok(()),
+                ProbeResult::Nonce(_) | ProbeResult::Missing | ProbeResult::Invalid => {
+                    let message = "another run of this attempt left its probe there: remove it";
+                    let error = io::Error::new(io::ErrorKind::AlreadyExists, message);
+                    Err(FileError::new("write", &path, error).into())
                 }
             },
         }
     }
 
-    /// Removes the file; that it is gone already is fine.
+    /// Removes the probe file. Idempotent.
     ///
     /// # Errors
     /// If it can't be removed.
@@ -120,22 +123,26 @@ impl Probe {
     }
 }
 
-/// What is seen below `root` of the probe of this attempt.
+/// Reads the probe file of this attempt under `root`.
 ///
 /// # Errors
-/// If it is there and can't be read.
-pub fn look(root: &Path, job: &JobId, attempt: Attempt) -> Result<Sighting, CheckpointError> {
+/// If the file exists but can't be read.
+pub fn read_probe(
+    root: &Path,
+    job: &JobId,
+    attempt: Attempt,
+) -> Result<ProbeResult, CheckpointError> {
     let path = probe_path(root, job, attempt);
-    let unreadable = |error| CheckpointError::from(FileError::new("read", &path, error));
-    let file = match open(&path) {
+    let read_error = |error| CheckpointError::from(FileError::new("read", &path, error));
+    let file = match open_nofollow(&path) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Sighting::Nothing),
-        Err(error) => return Err(unreadable(error)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ProbeResult::Missing),
+        Err(error) => return Err(read_error(error)),
     };
     let mut text = Vec::new();
     file.take(MAX_PROBE_BYTES)
         .read_to_end(&mut text)
-        .map_err(unreadable)?;
+        .map_err(read_error)?;
     let text = String::from_utf8_lossy(&text);
     let digits = text
         .trim_end()
@@ -143,7 +150,7 @@ pub fn look(root: &Path, job: &JobId, attempt: Attempt) -> Result<Sighting, Chec
         .next()
         .and_then(|digits| u64::from_str_radix(digits, 16).ok());
     let Some(nonce) = digits else {
-        return Ok(Sighting::Other);
+        return Ok(ProbeResult::Invalid);
     };
     let expected = Probe {
         job: job.clone(),
@@ -151,25 +158,28 @@ pub fn look(root: &Path, job: &JobId, attempt: Attempt) -> Result<Sighting, Chec
         nonce,
     };
     Ok(if text == expected.text() {
-        Sighting::Nonce(nonce)
+        ProbeResult::Nonce(nonce)
     } else {
-        Sighting::Other
+        ProbeResult::Invalid
     })
 }
 
-/// How members keep their checkpoints of whom each, by rank, sees the probe or does not. Pure.
+/// Chooses the storage mode from whether each rank sees the probe. Pure.
 ///
-/// Who does not see it may still share a folder with others who don't; one who does and one who doesn't never have the same.
+/// Ranks that don't see the probe may still share a folder with each other. So the copies go to one
+/// rank that sees it and one that doesn't, whose folders must differ.
 #[must_use]
-pub fn judge(sees: &[bool]) -> Keeping {
-    let first = |wanted: bool| {
-        let mut ranks = (0..).map(Rank).zip(sees);
-        let found = ranks.find(|(_, sees)| **sees == wanted);
+pub fn choose_storage_mode(sees_probe: &[bool]) -> StorageMode {
+    let first_rank = |expected: bool| {
+        let mut ranks = (0..).map(Rank).zip(sees_probe);
+        let found = ranks.find(|(_, sees_probe)| **sees_probe == expected);
         found.map(|(rank, _)| rank)
     };
-    match (first(true), first(false)) {
-        (Some(one), Some(other)) => Keeping::Copies([one.min(other), one.max(other)]),
-        (Some(_) | None, Some(_) | None) => Keeping::Together,
+    match (first_rank(true), first_rank(false)) {
+        (Some(with_probe), Some(without_probe)) => {
+            StorageMode::Copies([with_probe.min(without_probe), with_probe.max(without_probe)])
+        }
+        (Some(_) | None, Some(_) | None) => StorageMode::SharedFolder,
     }
 }
 
@@ -177,8 +187,8 @@ fn probe_path(root: &Path, job: &JobId, attempt: Attempt) -> PathBuf {
     root.join(job.as_str()).join(format!("probe-a{attempt}"))
 }
 
-pub(crate) fn open(path: &Path) -> io::Result<File> {
-    // A pipe must not make the reader wait for its writer.
+pub(crate) fn open_nofollow(path: &Path) -> io::Result<File> {
+    // `NONBLOCK` keeps a FIFO from blocking the open.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     OpenOptions::new()
         .read(true)

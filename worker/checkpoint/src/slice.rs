@@ -1,4 +1,4 @@
-//! One rank's part of a checkpoint.
+//! Writes slices. A slice is the safetensors file with one rank's part of a checkpoint.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,35 +14,32 @@ use crate::container;
 use crate::digest::Digest;
 use crate::error::CheckpointError;
 use crate::manifest::FORMAT_VERSION;
-use crate::tensor::{TensorView, sorted};
+use crate::tensor::{TensorView, validate_and_sort};
 
-/// Enough that BLAKE3 runs at full speed, little enough to stay in the cache.
+/// Large enough for BLAKE3 to run at full speed, small enough to stay in the CPU cache.
 const READ_BYTES: usize = 256 * 1024;
 
-/// Whose slice of what it is; becomes the file's name and metadata.
+/// Identifies a slice's checkpoint and writer. Determines the file's name and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SliceIdentity {
-    /// The job.
     pub job: JobId,
-    /// Optimizer updates that are in it.
+    /// Number of optimizer updates applied.
     pub step: StepIndex,
     /// Completed epochs.
     pub epoch: EpochIndex,
-    /// The generation that ran the step before it.
+    /// The generation that ran the last step before the checkpoint.
     pub generation: Generation,
     /// The attempt that formed the generation.
     pub attempt: Attempt,
-    /// Who writes.
     pub rank: Rank,
-    /// How many write.
+    /// Number of ranks that write a slice.
     pub world: u32,
 }
 
-/// A slice as the manifest names it.
+/// A slice's entry in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SliceRecord {
-    /// Who wrote it.
     pub rank: Rank,
     /// Name of the file in the checkpoint's folder.
     pub file: String,
@@ -52,13 +49,13 @@ pub struct SliceRecord {
     pub blake3: Digest,
 }
 
-/// How the names of all slices begin that an attempt at a generation wrote.
+/// Common file name prefix of the slices written by this generation and attempt.
 pub(crate) fn file_prefix(generation: Generation, attempt: Attempt) -> String {
     format!("slice-g{generation:06}-a{attempt}-r")
 }
 
 impl SliceIdentity {
-    /// Name of the slice's file. Generation, attempt and rank make it one that no other writer uses.
+    /// The slice's file name. Generation, attempt and rank make it unique to one writer.
     #[must_use]
     pub fn file_name(&self) -> String {
         let Self {
@@ -68,12 +65,12 @@ impl SliceIdentity {
             world,
             ..
         } = self;
-        let own = file_prefix(*generation, *attempt);
-        format!("{own}{rank:04}-of-{world:04}.safetensors")
+        let prefix = file_prefix(*generation, *attempt);
+        format!("{prefix}{rank:04}-of-{world:04}.safetensors")
     }
 
-    /// As [`fmt::Display`] shows it, of a slice's metadata.
-    pub(crate) fn described(metadata: &BTreeMap<String, String>) -> String {
+    /// Formats the identity stored in a slice's metadata, the same way as [`fmt::Display`].
+    pub(crate) fn describe_metadata(metadata: &BTreeMap<String, String>) -> String {
         let get = |key| metadata.get(key).map_or("none", String::as_str);
         format!(
             "rank {} of {} of job {}, step {}, epoch {}, generation {}, attempt {}",
@@ -87,9 +84,9 @@ impl SliceIdentity {
         )
     }
 
-    fn metadata(&self, more: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-        let mut metadata = more.clone();
-        let own = [
+    fn metadata(&self, extra: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let mut metadata = extra.clone();
+        let fields = [
             ("format_version", FORMAT_VERSION.to_string()),
             ("job", self.job.to_string()),
             ("step", self.step.to_string()),
@@ -99,59 +96,59 @@ impl SliceIdentity {
             ("rank", self.rank.to_string()),
             ("world", self.world.to_string()),
         ];
-        metadata.extend(own.map(|(key, value)| (key.to_owned(), value)));
+        metadata.extend(fields.map(|(key, value)| (key.to_owned(), value)));
         metadata
     }
 }
 
 impl fmt::Display for SliceIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Self::described(&self.metadata(&BTreeMap::new())))
+        f.write_str(&Self::describe_metadata(&self.metadata(&BTreeMap::new())))
     }
 }
 
-/// Writes `tensors` (possibly none) as the slice `identity` into `folder`, which is created if it's missing. `metadata` is
-/// stored beside what the identity says. Durable when it returns. If the very same slice is there already, that's fine.
+/// Durably writes `tensors` (possibly none) as a slice in `folder`, creating the folder if needed.
+/// The header stores both `identity` and `metadata`. Idempotent.
 ///
 /// # Errors
-/// If a tensor's size is wrong or a name is there twice; if the file can't be written, and then no part of it remains; if
-/// another slice has this name.
+/// If a tensor has the wrong size or a duplicate name, a different slice has this file name, or the
+/// write fails (no partial file remains).
 pub fn write_slice(
     folder: &Path,
     identity: &SliceIdentity,
     tensors: &[TensorView<'_>],
     metadata: &BTreeMap<String, String>,
 ) -> Result<SliceRecord, CheckpointError> {
-    let tensors = sorted(tensors)?;
+    let tensors = validate_and_sort(tensors)?;
     let metadata = identity.metadata(metadata);
     convoy_files::ensure_folder(folder)?;
     let file = identity.file_name();
     let path = folder.join(&file);
     let mut written = None;
-    let created = convoy_files::create_new(&path, |writer| {
-        let mut hashing = Hashing::new(writer);
+    let create_outcome = convoy_files::create_new(&path, |writer| {
+        let mut hashing = HashingWriter::new(writer);
         container::write_tensors(&mut hashing, &metadata, &tensors)?;
         written = Some(hashing.finish());
         Ok(())
     })?;
-    let (bytes, blake3) = match (created, written) {
+    let (bytes, blake3) = match (create_outcome, written) {
         (CreateOutcome::New, Some(written)) => written,
         (CreateOutcome::New | CreateOutcome::AlreadyExists, _) => {
-            let mut hashing = Hashing::new(io::sink());
+            let mut hashing = HashingWriter::new(io::sink());
             container::write_tensors(&mut hashing, &metadata, &tensors)
                 .map_err(|source| FileError::new("write", &path, source))?;
-            let (own_bytes, own) = hashing.finish();
+            let (len, digest) = hashing.finish();
             let (found_bytes, found) = digest_of_file(&path)?;
-            if (found_bytes, found) != (own_bytes, own) {
-                return Err(CheckpointError::SliceTaken {
+            if (found_bytes, found) != (len, digest) {
+                return Err(CheckpointError::SliceConflict {
                     path,
                     found,
                     found_bytes,
-                    own,
-                    own_bytes,
+                    attempted: digest,
+                    attempted_bytes: len,
                 });
             }
-            (own_bytes, own)
+            (len, digest)
         }
     };
     Ok(SliceRecord {
@@ -164,26 +161,26 @@ pub fn write_slice(
 
 /// Length and BLAKE3 of a file.
 fn digest_of_file(path: &Path) -> Result<(u64, Digest), FileError> {
-    let unreadable = |source: io::Error| FileError::new("read", path, source);
+    let read_error = |source: io::Error| FileError::new("read", path, source);
     let mut file = File::open(path).map_err(|source| FileError::new("open", path, source))?;
-    let mut hashing = Hashing::new(io::sink());
+    let mut hashing = HashingWriter::new(io::sink());
     let mut buffer = vec![0; READ_BYTES];
     loop {
-        let count = file.read(&mut buffer).map_err(unreadable)?;
+        let count = file.read(&mut buffer).map_err(read_error)?;
         if count == 0 {
             return Ok(hashing.finish());
         }
-        hashing.write_all(&buffer[..count]).map_err(unreadable)?;
+        hashing.write_all(&buffer[..count]).map_err(read_error)?;
     }
 }
 
-/// Hashes and counts what goes through.
-struct Hashing<W> {
+/// Hashes and counts the bytes written through it.
+struct HashingWriter<W> {
     inner: W,
     hasher: blake3::Hasher,
 }
 
-impl<W: Write> Hashing<W> {
+impl<W: Write> HashingWriter<W> {
     fn new(inner: W) -> Self {
         Self {
             inner,
@@ -196,7 +193,7 @@ impl<W: Write> Hashing<W> {
     }
 }
 
-impl<W: Write> Write for Hashing<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.inner.write(bytes)?;
         self.hasher.update(&bytes[..count]);

@@ -1,7 +1,7 @@
-//! Room for a copy of a model that takes no memory if it is large.
+//! A buffer for a copy of a model that spills to disk if it is large.
 //!
-//! A large one is a mapped file without a name, whose pages the kernel writes out and drops when it
-//! needs them. Nobody else can open it, and it is gone with the process.
+//! A large buffer is a memory-mapped unnamed file, so the kernel can page it out under memory
+//! pressure. No other process can open the file, and it disappears when this one exits.
 
 use std::fmt;
 use std::fs::File;
@@ -11,33 +11,36 @@ use std::path::{Path, PathBuf};
 use mmap_io::{MemoryMappedFile, MmapMode};
 use rustix::fs::{FallocateFlags, FsWord, Mode, OFlags};
 
-/// Below this, a copy in memory costs little, and is quicker.
+/// Up to this size, an in-memory copy is cheap and faster.
 const MAX_IN_MEMORY_BYTES: u64 = 1 << 30;
-/// Unlike `/tmp`, it is on a disk.
-const FOLDER: &str = "/var/tmp";
+/// Disk-backed, unlike `/tmp`.
+const DEFAULT_FOLDER: &str = "/var/tmp";
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
-/// Bytes that begin as zeros, aligned for any number.
+/// A zero-initialized byte buffer, aligned for any element type.
 #[derive(Default)]
 pub struct Spool {
     len: usize,
     words: Vec<u64>,
-    /// In the place of `words`. Two mappings of one file, since only the read-only one lends slices.
+    /// If set, used instead of `words`: a writable and a read-only mapping of one file. Only the
+    /// read-only mapping can return plain slices.
     file: Option<(MemoryMappedFile, MemoryMappedFile)>,
 }
 
 impl Spool {
-    /// A large one is a file in `TMPDIR` or `/var/tmp`, and in memory if that fails.
+    /// A large spool is backed by a file in `TMPDIR` or `/var/tmp`, falling back to memory.
     #[must_use]
     pub fn new(len: usize) -> Self {
         Self::part_of(len as u64, len)
     }
 
-    /// One of several that are held together, and are large if `total_bytes` is.
+    /// Creates one of several spools held at once. Their combined `total_bytes` decides whether a
+    /// file is used.
     #[must_use]
     pub fn part_of(total_bytes: u64, len: usize) -> Self {
         if total_bytes > MAX_IN_MEMORY_BYTES && len > 0 {
-            let folder = std::env::var_os("TMPDIR").map_or_else(|| FOLDER.into(), PathBuf::from);
+            let folder =
+                std::env::var_os("TMPDIR").map_or_else(|| DEFAULT_FOLDER.into(), PathBuf::from);
             match Self::in_folder(&folder, len) {
                 Ok(spool) => return spool,
                 Err(error) => tracing::warn!(
@@ -58,11 +61,11 @@ impl Spool {
     fn in_folder(folder: &Path, len: usize) -> io::Result<Self> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
-        // There both mappings would count as the worker's memory.
+        // On a tmpfs, both mappings would count toward the worker's memory.
         if rustix::fs::fstatfs(&file)?.f_type == TMPFS_MAGIC {
             return Err(io::Error::other("it is a tmpfs"));
         }
-        // Or else a full disk would end the process when it writes to a page.
+        // Preallocate, or a full disk would kill the process when it writes to a page.
         rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len as u64)?;
         let map = |mode| {
             MemoryMappedFile::from_file(file.try_clone()?, mode, folder).map_err(io::Error::other)
@@ -74,12 +77,11 @@ impl Spool {
         })
     }
 
-    /// Leaves out the bytes from `len` on.
+    /// Shortens the buffer to at most `len` bytes.
     pub fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }
 
-    /// All of it.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         let Some((_, file)) = &self.file else {
@@ -89,7 +91,7 @@ impl Spool {
         bytes.unwrap_or_else(|error| unreachable!("a spool lies within its file: {error}"))
     }
 
-    /// Lends all of it for writing.
+    /// Calls `visit` with mutable access to the whole buffer.
     pub fn write<R>(&mut self, visit: impl FnOnce(&mut [u8]) -> R) -> R {
         let Some((file, _)) = &self.file else {
             return visit(&mut bytemuck::cast_slice_mut(&mut self.words)[..self.len]);
@@ -104,7 +106,7 @@ impl Spool {
 impl From<Vec<u8>> for Spool {
     fn from(bytes: Vec<u8>) -> Self {
         let mut spool = Self::new(bytes.len());
-        spool.write(|own| own.copy_from_slice(&bytes));
+        spool.write(|buffer| buffer.copy_from_slice(&bytes));
         spool
     }
 }
@@ -120,8 +122,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_is_read_as_written_like_memory_and_leaves_no_name() {
-        // The usual place may be a tmpfs.
+    fn file_backed_spool_behaves_like_memory_and_has_no_directory_entry() {
+        // The default temp folder may be a tmpfs.
         let program = std::env::current_exe().unwrap();
         let folder = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
         let file = Spool::in_folder(folder.path(), 5_001).unwrap();

@@ -1,4 +1,4 @@
-//! A checkpoint on disk, read once and verified.
+//! Loads a checkpoint, verifies it against its manifest, and gives access to its tensors by name.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,64 +17,73 @@ use crate::tensor::TensorView;
 use crate::verified::{check_slices, read_slices};
 use crate::weights::weights_sha256;
 
-/// A private copy of a checkpoint, verified.
+/// A verified private copy of a checkpoint.
 pub struct StoredCheckpoint {
     folder: PathBuf,
-    /// Each in the order of ranks.
+    /// In rank order.
     slices: Vec<Spool>,
-    tensors: BTreeMap<String, Place>,
+    tensors: BTreeMap<String, TensorLocation>,
     description: BTreeMap<String, String>,
 }
 
-struct Place {
+struct TensorLocation {
     slice: usize,
-    /// Where it begins in the slice.
-    begin: usize,
+    /// Byte offset of the tensor's data in the slice.
+    offset: usize,
     entry: Entry,
 }
 
 impl StoredCheckpoint {
-    /// Reads every slice in `folder`, once, and compares it with all that the manifest says of it; then the weights with theirs.
-    /// What is read later comes from a copy, so that nobody can change it in between.
+    /// Reads each slice in `folder` once, and verifies the slices and the weights digest against
+    /// the manifest. Later reads use the copy, so changes on disk cannot affect them.
     ///
     /// # Errors
-    /// As [`crate::verify`]; if a slice is no safetensors file, or of another job, step, attempt or rank than the manifest says; if two
-    /// hold a tensor of the same name; if together they don't make the weights of the manifest.
+    /// Those of [`crate::verify`]. Also if a slice is not a safetensors file or belongs to another
+    /// job, step, attempt or rank, if a tensor name occurs twice, or if the weights digest differs.
     pub fn open(folder: &Path, manifest: &Manifest) -> Result<Self, CheckpointError> {
-        Self::of(folder, manifest, read_slices(folder, manifest)?)
+        Self::from_slices(folder, manifest, read_slices(folder, manifest)?)
     }
 
-    /// The same from slices that were fetched, in the order of ranks. `folder` is only for messages.
+    /// Like [`StoredCheckpoint::open`], but takes already fetched slices in rank order. `folder` is
+    /// only used in error messages.
     ///
     /// # Errors
-    /// As [`StoredCheckpoint::open`].
-    pub fn fetched(
+    /// See [`StoredCheckpoint::open`].
+    pub fn from_fetched(
         folder: &Path,
         manifest: &Manifest,
         slices: Vec<impl Into<Spool>>,
     ) -> Result<Self, CheckpointError> {
         let slices = Vec::from_iter(slices.into_iter().map(Into::into));
         check_slices(folder, manifest, &slices)?;
-        Self::of(folder, manifest, slices)
+        Self::from_slices(folder, manifest, slices)
     }
 
-    fn of(folder: &Path, manifest: &Manifest, slices: Vec<Spool>) -> Result<Self, CheckpointError> {
+    fn from_slices(
+        folder: &Path,
+        manifest: &Manifest,
+        slices: Vec<Spool>,
+    ) -> Result<Self, CheckpointError> {
         let (mut tensors, mut description) = (BTreeMap::new(), BTreeMap::new());
         for (index, (slice, record)) in slices.iter().zip(&manifest.slices).enumerate() {
             let (path, bytes) = (folder.join(&record.file), slice.bytes());
             let header = container::read_header(&mut &*bytes, bytes.len() as u64, &path)?;
-            check_identity(&path, &header.metadata, &identity(manifest, record.rank))?;
-            description.extend(description::of(&header.metadata));
+            check_identity(
+                &path,
+                &header.metadata,
+                &expected_identity(manifest, record.rank),
+            )?;
+            description.extend(description::model_entries(&header.metadata));
             for entry in header.entries {
                 let name = entry.name.clone();
-                // Within the file, whose length the header fits.
-                let begin = (header.length + entry.begin) as usize;
-                let place = Place {
+                // In bounds: the header was validated against the file's length.
+                let offset = (header.length + entry.begin) as usize;
+                let location = TensorLocation {
                     slice: index,
-                    begin,
+                    offset,
                     entry,
                 };
-                if tensors.insert(name.clone(), place).is_some() {
+                if tensors.insert(name.clone(), location).is_some() {
                     return Err(CheckpointError::DuplicateTensor { name });
                 }
             }
@@ -89,13 +98,12 @@ impl StoredCheckpoint {
         Ok(stored)
     }
 
-    /// The checkpoint's folder.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// What of its metadata belongs to every file with its model.
+    /// The metadata that describes the model, to be copied into every file that holds the model.
     pub(crate) fn description(&self) -> &BTreeMap<String, String> {
         &self.description
     }
@@ -108,12 +116,12 @@ impl StoredCheckpoint {
             .filter(move |name| name.starts_with(prefix))
     }
 
-    /// One tensor.
+    /// Looks up a tensor by name.
     ///
     /// # Errors
-    /// If there is none of that name.
+    /// If there is no such tensor.
     pub fn tensor(&self, name: &str) -> Result<TensorView<'_>, CheckpointError> {
-        let missing = || CheckpointError::NoTensor {
+        let missing = || CheckpointError::TensorNotFound {
             folder: self.folder.clone(),
             name: name.to_owned(),
         };
@@ -122,25 +130,25 @@ impl StoredCheckpoint {
 
     /// All tensors whose names start with `prefix`, in the order of names.
     pub fn tensors<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = TensorView<'a>> {
-        let named = self.tensors.iter();
-        let wanted = named.filter(move |(name, _)| name.starts_with(prefix));
-        wanted.map(|(_, place)| self.view(place))
+        let entries = self.tensors.iter();
+        let matching = entries.filter(move |(name, _)| name.starts_with(prefix));
+        matching.map(|(_, location)| self.view(location))
     }
 
-    fn view<'a>(&'a self, place: &'a Place) -> TensorView<'a> {
+    fn view<'a>(&'a self, location: &'a TensorLocation) -> TensorView<'a> {
         let Entry {
             name,
             dtype,
             shape,
             begin,
             end,
-        } = &place.entry;
+        } = &location.entry;
         let length = (end - begin) as usize;
         TensorView {
             name,
             dtype: *dtype,
             shape,
-            bytes: &self.slices[place.slice].bytes()[place.begin..place.begin + length],
+            bytes: &self.slices[location.slice].bytes()[location.offset..location.offset + length],
         }
     }
 
@@ -164,8 +172,8 @@ impl StoredCheckpoint {
     }
 }
 
-/// Whose slice the manifest says that of `rank` is.
-fn identity(manifest: &Manifest, rank: Rank) -> SliceIdentity {
+/// The identity that the slice of `rank` must have according to the manifest.
+fn expected_identity(manifest: &Manifest, rank: Rank) -> SliceIdentity {
     SliceIdentity {
         job: manifest.job.clone(),
         step: manifest.step,
@@ -182,7 +190,10 @@ fn check_identity(
     found: &BTreeMap<String, String>,
     expected: &SliceIdentity,
 ) -> Result<(), CheckpointError> {
-    let (found, expected) = (SliceIdentity::described(found), expected.to_string());
+    let (found, expected) = (
+        SliceIdentity::describe_metadata(found),
+        expected.to_string(),
+    );
     if found == expected {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! A named tensor as bytes.
+//! Element types and borrowed byte views of the tensors in checkpoint files.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ impl Dtype {
         }
     }
 
-    /// The type of that name, if it's one of ours.
+    /// Parses a safetensors type name. `None` if the type is unsupported.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         let all = [
             Self::Bool,
@@ -77,21 +77,20 @@ impl Dtype {
     }
 }
 
-/// A tensor on its way into a file: contiguous, row-major, little endian.
+/// A borrowed tensor in file layout: contiguous, row-major, little endian.
 #[derive(Clone, Copy, Debug)]
 pub struct TensorView<'a> {
     /// Dotted name, unique in its checkpoint.
     pub name: &'a str,
-    /// Type of the elements.
     pub dtype: Dtype,
     /// Length of each dimension; empty for a scalar.
     pub shape: &'a [usize],
-    /// The elements: product of the shape times [`Dtype::bytes`].
+    /// The length is the product of the shape times [`Dtype::bytes`].
     pub bytes: &'a [u8],
 }
 
-/// Sorted by name, after a check of sizes and names.
-pub(crate) fn sorted<'a>(
+/// Checks that sizes match shapes and names are unique, then sorts by name.
+pub(crate) fn validate_and_sort<'a>(
     tensors: &[TensorView<'a>],
 ) -> Result<Vec<TensorView<'a>>, CheckpointError> {
     let mut names = BTreeSet::new();

@@ -1,4 +1,4 @@
-mod damage;
+mod corruption;
 mod deletion;
 mod fetching;
 mod probe;
@@ -12,14 +12,14 @@ use proptest::prelude::*;
 
 use super::*;
 
-struct Owned {
+struct TestTensor {
     name: String,
     dtype: Dtype,
     shape: Vec<usize>,
     bytes: Vec<u8>,
 }
 
-impl Owned {
+impl TestTensor {
     fn view(&self) -> TensorView<'_> {
         TensorView {
             name: &self.name,
@@ -30,12 +30,12 @@ impl Owned {
     }
 }
 
-fn floats(name: &str, shape: &[usize]) -> Owned {
+fn floats(name: &str, shape: &[usize]) -> TestTensor {
     let count: usize = shape.iter().product();
     let bytes = (0..count)
         .flat_map(|i| (i as f32 * 0.25 + name.len() as f32).to_le_bytes())
         .collect();
-    Owned {
+    TestTensor {
         name: name.to_owned(),
         dtype: Dtype::F32,
         shape: shape.to_vec(),
@@ -43,12 +43,12 @@ fn floats(name: &str, shape: &[usize]) -> Owned {
     }
 }
 
-fn model() -> Vec<Owned> {
+fn model() -> Vec<TestTensor> {
     let count = 17i64.to_le_bytes().to_vec();
     vec![
         floats("model.conv1.weight", &[8, 1, 3, 3]),
         floats("model.bn1.running_mean", &[8]),
-        Owned {
+        TestTensor {
             name: "model.bn1.num_batches_tracked".to_owned(),
             dtype: Dtype::I64,
             shape: vec![],
@@ -78,15 +78,15 @@ fn identity(rank: u32, world: u32) -> SliceIdentity {
     }
 }
 
-fn weights(tensors: &[Owned]) -> Digest {
-    let bare = tensors.iter().filter_map(|tensor| {
+fn weights_digest(tensors: &[TestTensor]) -> Digest {
+    let unprefixed = tensors.iter().filter_map(|tensor| {
         let name = tensor.name.strip_prefix(MODEL_PREFIX)?;
         Some(TensorView {
             name,
             ..tensor.view()
         })
     });
-    Digest(weights_sha256(bare))
+    Digest(weights_sha256(unprefixed))
 }
 
 /// Writes a checkpoint as a job of `world` ranks would.
@@ -97,13 +97,13 @@ fn write_checkpoint(root: &Path, world: u32) -> (PathBuf, Manifest) {
     let owners = assign_to_ranks(&sizes, world);
     let slices = (0..world)
         .map(|rank| {
-            let own: Vec<_> = tensors
+            let assigned: Vec<_> = tensors
                 .iter()
                 .zip(&owners)
                 .filter(|(_, o)| o.0 == rank)
                 .map(|(t, _)| t.view())
                 .collect();
-            write_slice(&folder, &identity(rank, world), &own, &BTreeMap::new()).unwrap()
+            write_slice(&folder, &identity(rank, world), &assigned, &BTreeMap::new()).unwrap()
         })
         .collect();
     let SliceIdentity {
@@ -122,7 +122,7 @@ fn write_checkpoint(root: &Path, world: u32) -> (PathBuf, Manifest) {
         generation,
         attempt,
         slices,
-        weights_sha256: weights(&tensors),
+        weights_sha256: weights_digest(&tensors),
         is_final: true,
         holders: Vec::new(),
     };
@@ -131,7 +131,7 @@ fn write_checkpoint(root: &Path, world: u32) -> (PathBuf, Manifest) {
 }
 
 #[test]
-fn what_was_written_by_three_ranks_is_read_back() {
+fn checkpoint_written_by_three_ranks_round_trips() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 3);
     assert_eq!(folder, root.path().join("fashion-1/step-00001170"));
@@ -161,7 +161,7 @@ fn what_was_written_by_three_ranks_is_read_back() {
 }
 
 #[test]
-fn slice_says_whose_it_is() {
+fn slice_name_and_metadata_record_its_identity() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 2);
     assert_eq!(
@@ -182,7 +182,7 @@ fn slice_says_whose_it_is() {
 }
 
 #[test]
-fn export_is_the_model_alone_whatever_the_number_of_ranks() {
+fn export_contains_only_the_model_for_any_number_of_ranks() {
     let files: Vec<Vec<u8>> = [1, 2, 5]
         .into_iter()
         .map(|world| {
@@ -224,7 +224,7 @@ fn export_is_the_model_alone_whatever_the_number_of_ranks() {
 }
 
 #[test]
-fn export_replaces_only_when_told() {
+fn export_overwrites_only_on_request() {
     let root = tempfile::tempdir().unwrap();
     let (folder, _) = write_checkpoint(root.path(), 1);
     let out = root.path().join("model.safetensors");
@@ -243,7 +243,7 @@ fn export_replaces_only_when_told() {
 }
 
 #[test]
-fn one_changed_byte_is_found_and_nothing_is_exported() {
+fn corrupt_byte_is_detected_and_nothing_is_exported() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 2);
     let path = folder.join(&manifest.slices[1].file);
@@ -266,7 +266,7 @@ fn one_changed_byte_is_found_and_nothing_is_exported() {
 }
 
 #[test]
-fn missing_and_short_slices_are_named_with_both_lengths() {
+fn missing_and_truncated_slices_are_reported_with_their_lengths() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 2);
     let slice = &manifest.slices[0];
@@ -293,7 +293,7 @@ fn missing_and_short_slices_are_named_with_both_lengths() {
 }
 
 #[test]
-fn weights_that_are_not_those_reported_are_refused() {
+fn weights_digest_mismatch_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 1);
     let wrong = Manifest {
@@ -318,7 +318,7 @@ fn weights_that_are_not_those_reported_are_refused() {
 }
 
 #[test]
-fn zombie_cannot_replace_a_slice() {
+fn stale_worker_cannot_replace_a_slice() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("job/step");
     let (first, second) = (floats("model.a", &[4]), floats("model.longer", &[4]));
@@ -326,7 +326,7 @@ fn zombie_cannot_replace_a_slice() {
     let error =
         write_slice(&folder, &identity(0, 1), &[second.view()], &BTreeMap::new()).unwrap_err();
     assert!(
-        matches!(error, CheckpointError::SliceTaken { found, .. } if found == record.blake3),
+        matches!(error, CheckpointError::SliceConflict { found, .. } if found == record.blake3),
         "{error}"
     );
     let again = write_slice(&folder, &identity(0, 1), &[first.view()], &BTreeMap::new()).unwrap();
@@ -334,7 +334,7 @@ fn zombie_cannot_replace_a_slice() {
 }
 
 #[test]
-fn manifest_gives_way_to_one_of_a_newer_attempt_and_to_no_other() {
+fn manifest_is_replaced_only_by_a_newer_one() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 1);
     write_manifest(&folder, &manifest).unwrap();
@@ -360,7 +360,7 @@ fn manifest_gives_way_to_one_of_a_newer_attempt_and_to_no_other() {
 }
 
 #[test]
-fn manifests_that_cannot_be_trusted_are_refused_with_the_reason() {
+fn invalid_manifests_are_rejected_with_the_reason() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 2);
     let path = root.path().join("manifest.json");
@@ -398,7 +398,7 @@ fn manifests_that_cannot_be_trusted_are_refused_with_the_reason() {
 }
 
 #[test]
-fn path_that_is_nowhere_is_told_with_what_may_be_named() {
+fn error_for_a_missing_path_lists_the_accepted_paths() {
     let root = tempfile::tempdir().unwrap();
     let error = find_manifest(&root.path().join("nowhere"))
         .unwrap_err()
@@ -410,7 +410,7 @@ fn path_that_is_nowhere_is_told_with_what_may_be_named() {
 }
 
 #[test]
-fn folder_without_a_manifest_is_no_checkpoint() {
+fn folder_without_a_manifest_is_not_a_checkpoint() {
     let root = tempfile::tempdir().unwrap();
     assert_eq!(latest(root.path(), &job()).unwrap(), None);
     let (folder, _) = write_checkpoint(root.path(), 1);
@@ -431,7 +431,7 @@ fn folder_without_a_manifest_is_no_checkpoint() {
 }
 
 #[test]
-fn folder_that_cannot_be_made_is_named_with_the_reason() {
+fn folder_creation_error_includes_path_and_cause() {
     let root = tempfile::tempdir().unwrap();
     let file = root.path().join("file");
     fs::write(&file, "").unwrap();
@@ -453,7 +453,7 @@ fn folder_that_cannot_be_made_is_named_with_the_reason() {
 }
 
 #[test]
-fn tensor_of_the_wrong_size_is_refused_before_anything_is_written() {
+fn tensor_of_the_wrong_size_is_rejected_before_anything_is_written() {
     let root = tempfile::tempdir().unwrap();
     let tensor = TensorView {
         name: "model.a",
@@ -470,7 +470,7 @@ fn tensor_of_the_wrong_size_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn digest_of_weights_is_what_the_description_says() {
+fn weights_digest_matches_the_documented_format() {
     use sha2::Digest as _;
     let tensor = TensorView {
         name: "b",
@@ -485,7 +485,7 @@ fn digest_of_weights_is_what_the_description_says() {
         bytes: &3i64.to_le_bytes(),
     };
     let mut bytes = Vec::new();
-    for word in [
+    for field in [
         1u64.to_le_bytes().as_slice(),
         b"a",
         &3u64.to_le_bytes(),
@@ -493,16 +493,16 @@ fn digest_of_weights_is_what_the_description_says() {
         &0u64.to_le_bytes(),
         scalar.bytes,
     ] {
-        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(field);
     }
-    for word in [
+    for field in [
         1u64.to_le_bytes().as_slice(),
         b"b",
         &3u64.to_le_bytes(),
         b"F32",
         &1u64.to_le_bytes(),
     ] {
-        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(field);
     }
     bytes.extend_from_slice(&1u64.to_le_bytes());
     bytes.extend_from_slice(tensor.bytes);
@@ -520,7 +520,7 @@ proptest! {
             loads[owner.0 as usize] += size;
         }
         let largest = sizes.iter().max().copied().unwrap_or(0);
-        let (least, most) = (loads.iter().min().unwrap(), loads.iter().max().unwrap());
-        prop_assert!(most - least <= largest, "{loads:?}");
+        let (min_load, max_load) = (loads.iter().min().unwrap(), loads.iter().max().unwrap());
+        prop_assert!(max_load - min_load <= largest, "{loads:?}");
     }
 }

@@ -1,6 +1,8 @@
-//! Slices as the manifest has them: read once, compared as they are read.
+//! Reads a checkpoint's slice files, verifying their length and digest against the manifest in the
+//! same pass.
 //!
-//! **Invariant:** what is returned was compared with the manifest; no file is opened a second time, in which something else might stand.
+//! **Invariant:** all returned bytes have been verified. No file is opened twice, since it could
+//! change in between.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -20,33 +22,34 @@ use crate::manifest::Manifest;
 use crate::slice::SliceRecord;
 use crate::spool::Spool;
 
-/// Enough that BLAKE3 runs at full speed, little enough to stay in the cache between reading and hashing.
+/// Large enough for BLAKE3 to run at full speed, small enough to stay cached between read and hash.
 const READ_BYTES: usize = 256 * 1024;
 
-/// More slices at once are no faster on the disks and networks that there are.
+/// More parallel reads are no faster on current disks and networks.
 const MAX_READERS: usize = 8;
 
 /// Compares length and BLAKE3 of every slice in `folder` with the manifest.
 ///
 /// # Errors
-/// For the first slice, in the order of ranks, that is missing, is no file, has another length or another digest, naming both values.
+/// For the first slice, in rank order, that is missing, is not a regular file, or has the wrong
+/// length or digest. The error has the actual and expected values.
 pub fn verify(folder: &Path, manifest: &Manifest) -> Result<(), CheckpointError> {
-    each_slice(manifest, |slice| read(folder, slice, |_| ())).map(|_| ())
+    map_slices(manifest, |slice| read_verified(folder, slice, |_| ())).map(|_| ())
 }
 
-/// The same for one slice.
+/// Like [`verify`], for a single slice.
 ///
 /// # Errors
 /// As [`verify`].
 pub fn verify_slice(folder: &Path, slice: &SliceRecord) -> Result<(), CheckpointError> {
-    read(folder, slice, |_| ())
+    read_verified(folder, slice, |_| ())
 }
 
-/// Writes a slice that arrives in parts. It appears, or replaces a damaged file of its name, only
-/// if it has the right length and digest.
+/// Writes a slice that arrives in parts. The file is created, or replaces a corrupt one, only if
+/// its length and digest match `slice`.
 ///
 /// # Errors
-/// If it has not, or can't be written.
+/// On a mismatch, or if the write fails.
 pub fn receive_slice(
     folder: &Path,
     slice: &SliceRecord,
@@ -65,31 +68,34 @@ pub fn receive_slice(
             .and_then(|()| check_digest(path.clone(), slice, &hasher))
             .map_err(io::Error::other)
     };
-    match path.symlink_metadata().is_ok_and(|found| found.is_file()) {
+    match path
+        .symlink_metadata()
+        .is_ok_and(|metadata| metadata.is_file())
+    {
         true => convoy_files::replace(&path, write).map(|()| CreateOutcome::AlreadyExists),
         false => convoy_files::create_new(&path, write),
     }
 }
 
-/// The bytes of every slice, in the order of ranks.
+/// Reads and verifies every slice. The result is in rank order.
 pub(crate) fn read_slices(
     folder: &Path,
     manifest: &Manifest,
 ) -> Result<Vec<Spool>, CheckpointError> {
     let total_bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
-    each_slice(manifest, |slice| {
+    map_slices(manifest, |slice| {
         let (mut spool, mut filled) = (Spool::default(), 0);
-        read(folder, slice, |piece| {
+        read_verified(folder, slice, |chunk| {
             if filled == 0 {
-                // The file has this length, or had when it was opened.
+                // This length was checked against the file when it was opened.
                 spool = Spool::part_of(total_bytes, usize::try_from(slice.bytes).unwrap_or(0));
             }
-            let range = filled..filled + piece.len();
+            let range = filled..filled + chunk.len();
             filled = range.end;
             spool.write(|bytes| {
-                // One that has grown is refused afterwards.
-                if let Some(room) = bytes.get_mut(range) {
-                    room.copy_from_slice(piece);
+                // If the file has grown since, skip the chunk; the length check fails afterwards.
+                if let Some(destination) = bytes.get_mut(range) {
+                    destination.copy_from_slice(chunk);
                 }
             });
         })?;
@@ -97,43 +103,43 @@ pub(crate) fn read_slices(
     })
 }
 
-/// What `work` makes of each slice, several at once.
-fn each_slice<T: Send>(
+/// Applies `work` to the slices in parallel and returns the results in rank order.
+fn map_slices<T: Send>(
     manifest: &Manifest,
     work: impl Fn(&SliceRecord) -> Result<T, CheckpointError> + Sync,
 ) -> Result<Vec<T>, CheckpointError> {
     let slices = &manifest.slices;
-    let processors = thread::available_parallelism().map_or(1, usize::from);
-    let readers = processors.min(MAX_READERS).min(slices.len());
+    let cpus = thread::available_parallelism().map_or(1, usize::from);
+    let readers = cpus.min(MAX_READERS).min(slices.len());
     if readers < 2 {
         return slices.iter().map(work).collect();
     }
     let next = AtomicUsize::new(0);
     let reader = || {
-        let mut made = Vec::new();
+        let mut results = Vec::new();
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(slice) = slices.get(index) else {
-                return made;
+                return results;
             };
-            made.push((index, work(slice)));
+            results.push((index, work(slice)));
         }
     };
-    let mut made: Vec<_> = thread::scope(|scope| {
+    let mut results: Vec<_> = thread::scope(|scope| {
         let readers: Vec<_> = (0..readers).map(|_| scope.spawn(reader)).collect();
-        let made = readers.into_iter().map(|reader| match reader.join() {
-            Ok(made) => made,
+        let results = readers.into_iter().map(|reader| match reader.join() {
+            Ok(results) => results,
             Err(panic) => std::panic::resume_unwind(panic),
         });
-        made.flatten().collect()
+        results.flatten().collect()
     });
-    made.sort_by_key(|(index, _)| *index);
-    made.into_iter().map(|(_, result)| result).collect()
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Reads a slice from its begin to its end, hands it on piece by piece, and compares it. What was handed on counts only if this
-/// succeeds.
-fn read(
+/// Streams a slice to `visit` in chunks and verifies it. The caller must discard the chunks if this
+/// fails.
+fn read_verified(
     folder: &Path,
     slice: &SliceRecord,
     mut visit: impl FnMut(&[u8]),
@@ -156,7 +162,7 @@ fn read(
     check_digest(path, slice, &hasher)
 }
 
-/// The same for slices that came from elsewhere, in the order of ranks.
+/// Validates the manifest and verifies already fetched slices, given in rank order.
 pub(crate) fn check_slices(
     folder: &Path,
     manifest: &Manifest,
@@ -174,10 +180,10 @@ pub(crate) fn check_slices(
     Ok(())
 }
 
-/// Compares what came from elsewhere with what the manifest says of a slice; `folder` is only for messages.
+/// Verifies the fetched `bytes` of one slice. `folder` is only used in error messages.
 ///
 /// # Errors
-/// If it has another length or another digest, naming both values.
+/// If the length or digest differs. The error has the actual and expected values.
 pub fn check_slice(
     folder: &Path,
     slice: &SliceRecord,
@@ -204,17 +210,17 @@ fn check_digest(
     })
 }
 
-/// Opens a slice, which must be a file of the right length; what a link leads to is none.
+/// Opens a slice, which must be a regular file of the right length. Does not follow symlinks.
 fn open(path: &Path, slice: &SliceRecord) -> Result<File, CheckpointError> {
-    // A pipe must not make the reader wait for its writer.
+    // `NONBLOCK` keeps a FIFO from blocking the open.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let opened = OpenOptions::new()
         .read(true)
         .custom_flags(flags.bits().cast_signed())
         .open(path);
-    let no_file = |what| CheckpointError::SliceNoFile {
+    let not_a_file = |file_type| CheckpointError::SliceNotAFile {
         path: PathBuf::from(path),
-        what,
+        file_type,
         bytes: slice.bytes,
     };
     let file = opened.map_err(|error| match Errno::from_io_error(&error) {
@@ -222,21 +228,21 @@ fn open(path: &Path, slice: &SliceRecord) -> Result<File, CheckpointError> {
             path: path.to_path_buf(),
             bytes: slice.bytes,
         },
-        Some(Errno::LOOP) => no_file("a symbolic link"),
-        // A socket.
-        Some(Errno::NXIO) => no_file("no file"),
+        Some(Errno::LOOP) => not_a_file("a symbolic link"),
+        // The path is a socket.
+        Some(Errno::NXIO) => not_a_file("no file"),
         Some(_) | None => FileError::new("open", path, error).into(),
     })?;
-    let found = file
+    let metadata = file
         .metadata()
         .map_err(|error| FileError::new("read", path, error))?;
-    if found.is_dir() {
-        return Err(no_file("a folder"));
+    if metadata.is_dir() {
+        return Err(not_a_file("a folder"));
     }
-    if !found.is_file() {
-        return Err(no_file("no file"));
+    if !metadata.is_file() {
+        return Err(not_a_file("no file"));
     }
-    check_length(path, slice, found.len())?;
+    check_length(path, slice, metadata.len())?;
     Ok(file)
 }
 

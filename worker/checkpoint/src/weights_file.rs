@@ -1,4 +1,5 @@
-//! A safetensors file of weights, from wherever it comes: nothing in it is believed before it is checked.
+//! Reads and writes standalone safetensors weight files. Their contents are untrusted and validated
+//! before use.
 
 #[cfg(test)]
 mod tests;
@@ -18,20 +19,19 @@ use crate::description;
 use crate::error::CheckpointError;
 use crate::tensor::{Dtype, TensorView};
 
-/// Headers take about 100 bytes a tensor, and as many for each operation of a network of the user's own: the deepest have 6,000.
+/// A header takes about 100 bytes per tensor, and as much per operation of a user-defined network.
+/// The deepest networks have 6,000 operations.
 const MAX_HEADER_BYTES: u64 = 16 << 20;
 
-/// What `torch.save` writes begins as every zip archive does; before PyTorch 1.6, with the pickle of a number of its own.
-const TORCH_SAVE: [&[u8]; 2] = [b"PK\x03\x04", b"\x80\x02\x8a\x0al\xfc\x9c"];
+/// `torch.save` writes a zip archive or, before PyTorch 1.6, starts with a pickled magic number.
+const TORCH_SAVE_MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"\x80\x02\x8a\x0al\xfc\x9c"];
 
-const GZIP: [u8; 3] = [0x1f, 0x8b, 8];
+const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
 /// Name, type and shape of a tensor of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TensorDescription<'a> {
-    /// As the file has it.
     pub name: &'a str,
-    /// Type of the elements.
     pub dtype: Dtype,
     /// Length of each dimension; empty for a scalar.
     pub shape: &'a [usize],
@@ -40,9 +40,7 @@ pub struct TensorDescription<'a> {
 /// A tensor read from a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedTensor {
-    /// As the file has it.
     pub name: String,
-    /// Type of the elements.
     pub dtype: Dtype,
     /// Length of each dimension; empty for a scalar.
     pub shape: Vec<usize>,
@@ -50,12 +48,12 @@ pub struct OwnedTensor {
     pub bytes: Vec<u8>,
 }
 
-/// An open file whose header fits its length: every tensor it names is there in full.
+/// An open weights file whose header matches its length, so every listed tensor is complete.
 #[derive(Debug)]
 pub struct WeightsFile {
     path: PathBuf,
     file: File,
-    /// Bytes before the first tensor's.
+    /// File offset at which the tensor data starts.
     header_bytes: u64,
     /// In ascending order of names.
     entries: Vec<Entry>,
@@ -66,15 +64,16 @@ impl WeightsFile {
     /// Opens the file and checks its header.
     ///
     /// # Errors
-    /// If it can't be read, is no safetensors file, is cut or longer than its header says, or is above the limits.
+    /// If the file is unreadable, is not a safetensors file, is shorter or longer than its header
+    /// declares, or exceeds the limits.
     pub fn open(path: &Path) -> Result<Self, CheckpointError> {
-        let unreadable = |source| FileError::new("read weights", path, source);
+        let read_error = |source| FileError::new("read weights", path, source);
         let invalid = |reason: String| CheckpointError::WeightsFormat {
             path: path.to_path_buf(),
             reason,
         };
-        // Before it is opened: opening a pipe would wait for its writer.
-        let metadata = std::fs::metadata(path).map_err(unreadable)?;
+        // Check the file type first: opening a FIFO would block.
+        let metadata = std::fs::metadata(path).map_err(read_error)?;
         if !metadata.is_file() {
             return Err(invalid("it is no file".to_owned()));
         }
@@ -84,14 +83,14 @@ impl WeightsFile {
                 "it has {bytes} bytes, at most {MAX_MODEL_BYTES} are read"
             )));
         }
-        let mut file = File::open(path).map_err(unreadable)?;
-        let mut begin = Vec::new();
+        let mut file = File::open(path).map_err(read_error)?;
+        let mut prefix = Vec::new();
         file.by_ref()
             .take(SNIFF_BYTES as u64)
-            .read_to_end(&mut begin)
-            .map_err(unreadable)?;
-        check_begin(&begin).map_err(invalid)?;
-        file.seek(SeekFrom::Start(0)).map_err(unreadable)?;
+            .read_to_end(&mut prefix)
+            .map_err(read_error)?;
+        check_prefix(&prefix).map_err(invalid)?;
+        file.seek(SeekFrom::Start(0)).map_err(read_error)?;
         let header = container::read_header(&mut file, bytes, path).map_err(|error| {
             if let CheckpointError::SliceFormat { path, reason } = error {
                 CheckpointError::WeightsFormat { path, reason }
@@ -100,7 +99,7 @@ impl WeightsFile {
             }
         })?;
         let mut entries = header.entries;
-        entries.sort_by(|one, other| one.name.cmp(&other.name));
+        entries.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Self {
             path: path.to_path_buf(),
             file,
@@ -110,16 +109,15 @@ impl WeightsFile {
         })
     }
 
-    /// The file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// How to use the model, which Convoy stores with it.
+    /// The description of how to use the model, which Convoy stores in the metadata.
     ///
     /// # Errors
-    /// If the file does not say it.
+    /// If the file has no valid description.
     pub fn trained_model(&self) -> Result<TrainedModel, CheckpointError> {
         description::read(&self.metadata).map_err(|reason| CheckpointError::WeightsFormat {
             path: self.path.clone(),
@@ -127,7 +125,7 @@ impl WeightsFile {
         })
     }
 
-    /// What stands beside the tensors under this name.
+    /// Looks up `key` in the header's metadata.
     #[must_use]
     pub fn metadata(&self, key: &str) -> Option<&str> {
         self.metadata.get(key).map(String::as_str)
@@ -151,18 +149,18 @@ impl WeightsFile {
     pub fn read(&mut self, name: &str) -> Result<OwnedTensor, CheckpointError> {
         let entry = self
             .entry(name)
-            .ok_or_else(|| CheckpointError::NoTensor {
+            .ok_or_else(|| CheckpointError::TensorNotFound {
                 folder: self.path.clone(),
                 name: name.to_owned(),
             })?
             .clone();
-        let unreadable = |source| FileError::new("read weights", &self.path, source);
-        // Not above the limit on the whole file.
+        let read_error = |source| FileError::new("read weights", &self.path, source);
+        // Bounded by the limit on the file's size.
         let mut bytes = vec![0; (entry.end - entry.begin) as usize];
         self.file
             .seek(SeekFrom::Start(self.header_bytes + entry.begin))
-            .map_err(unreadable)?;
-        self.file.read_exact(&mut bytes).map_err(unreadable)?;
+            .map_err(read_error)?;
+        self.file.read_exact(&mut bytes).map_err(read_error)?;
         Ok(OwnedTensor {
             name: entry.name,
             dtype: entry.dtype,
@@ -189,10 +187,10 @@ impl Entry {
     }
 }
 
-/// Writes a file that [`WeightsFile`] reads, in the place of any other.
+/// Writes a file that [`WeightsFile`] can read, replacing any existing file.
 ///
 /// # Errors
-/// If the disk does not take it.
+/// If the write fails.
 pub fn write_weights(
     path: &Path,
     metadata: &BTreeMap<String, String>,
@@ -204,25 +202,29 @@ pub fn write_weights(
     Ok(())
 }
 
-/// What the first bytes tell before any memory is taken for a header.
-fn check_begin(begin: &[u8]) -> Result<(), String> {
-    if TORCH_SAVE.iter().any(|magic| begin.starts_with(magic)) {
+/// Rejects other file formats and oversized headers from the first bytes, before the header is
+/// allocated.
+fn check_prefix(prefix: &[u8]) -> Result<(), String> {
+    if TORCH_SAVE_MAGICS
+        .iter()
+        .any(|magic| prefix.starts_with(magic))
+    {
         return Err(
             "it was written by torch.save; write its state_dict() with safetensors.torch.save_file"
                 .to_owned(),
         );
     }
-    // These could be the length of a header too, which begins behind it.
-    if begin.starts_with(&GZIP) && begin.get(8) != Some(&b'{') {
+    // The gzip magic could also be a valid header length, in which case JSON starts at byte 8.
+    if prefix.starts_with(&GZIP_MAGIC) && prefix.get(8) != Some(&b'{') {
         return Err("it is compressed: unpack it with gunzip".to_owned());
     }
-    if let Some(impostor) = PlaceholderFile::detect(begin) {
-        return Err(impostor.to_string());
+    if let Some(wrong_format) = PlaceholderFile::detect(prefix) {
+        return Err(wrong_format.to_string());
     }
-    let Some(length) = begin.first_chunk() else {
+    let Some(length) = prefix.first_chunk() else {
         return Err(format!(
             "it has {} bytes, fewer than any such file",
-            begin.len()
+            prefix.len()
         ));
     };
     let header_bytes = u64::from_le_bytes(*length);

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use convoy_checkpoint::{
-    MANIFEST_FILE, Manifest, OWNER_FILE, owner_of, read_manifest, repeated_name,
+    MANIFEST_FILE, Manifest, OWNER_FILE, fallback_root_name, owner_of, read_manifest,
 };
 use convoy_common::ids::StepIndex;
 use convoy_files::FileError;
@@ -92,7 +92,7 @@ impl<'a> Sweep<'a> {
         let Some(root) = Folder::open_root(root)? else {
             return Ok(());
         };
-        if let Some(name) = self.plan.token.map(repeated_name)
+        if let Some(name) = self.plan.token.map(fallback_root_name)
             && let Some(repeated) = self.open(&root, &name)?
         {
             self.in_parent(&repeated, part)?;

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use convoy_checkpoint::{owner_of, repeated_token, usual_root};
+use convoy_checkpoint::{configured_root, owner_of, parse_fallback_root_name};
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::limits::MAX_SPEC_BYTES;
 use convoy_common::spec::JobSpec;
@@ -49,7 +49,8 @@ impl WorkFolder {
         let mut parents = Vec::from_iter(Folder::open_root(work_dir)?);
         while let Some(parent) = parents.pop() {
             for entry in parent.entries()? {
-                let is_parent = parent.path == work_dir && repeated_token(&entry.name).is_some();
+                let is_parent =
+                    parent.path == work_dir && parse_fallback_root_name(&entry.name).is_some();
                 let job = job_id(&entry.name).filter(&wanted);
                 if !is_parent && job.is_none() {
                     continue;
@@ -137,7 +138,7 @@ impl WorkFolder {
         let curves = spec.and_then(|spec| spec.logging.tensorboard.as_deref());
         let root = |root: &Path| {
             let relocated = curves.and_then(|curves| self.relocated(root, curves));
-            usual_root(relocated.as_deref().unwrap_or(root)).to_owned()
+            configured_root(relocated.as_deref().unwrap_or(root)).to_owned()
         };
         Ok(Plan {
             job: self.job.clone(),

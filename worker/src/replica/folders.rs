@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_checkpoint::probe::{Keeping, Probe, Sighting, judge, look};
+use convoy_checkpoint::probe::{Probe, ProbeResult, StorageMode, choose_storage_mode, read_probe};
 use convoy_collective::{
     Collective, CollectiveError, HostBuffer, OpTag, ReadyEvent, ReduceOp, SharedBuffer,
 };
@@ -45,14 +45,14 @@ pub(super) struct Folders {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     /// How the group keeps its checkpoints.
-    pub(super) keeping: Keeping,
+    pub(super) keeping: StorageMode,
     /// The name of each rank's folder; empty if all have the same.
     names: Vec<i64>,
 }
 
 impl Found {
     const ONE: Self = Self {
-        keeping: Keeping::Together,
+        keeping: StorageMode::SharedFolder,
         names: Vec::new(),
     };
 
@@ -100,8 +100,8 @@ impl Folders {
             self.known = names.iter().copied().zip(sees).collect();
         }
         let sees: Vec<bool> = said.iter().map(|said| *said == SEES).collect();
-        let keeping = judge(&sees);
-        if let (Keeping::Copies([first, second]), Rank(0)) = (keeping, group.rank()) {
+        let keeping = choose_storage_mode(&sees);
+        if let (StorageMode::Copies([first, second]), Rank(0)) = (keeping, group.rank()) {
             let folder = self.root.display();
             tracing::info!(
                 %folder,
@@ -139,9 +139,9 @@ impl Folders {
         let left = left.flatten();
         let number = talk.each(left.as_ref().map_or(0, |left| left.number()))?[0];
         let sees = || {
-            let found = look(&self.root, &self.job, attempt);
+            let found = read_probe(&self.root, &self.job, attempt);
             let is_it =
-                matches!(found, Ok(Sighting::Nonce(found)) if found.cast_signed() == number);
+                matches!(found, Ok(ProbeResult::Nonce(found)) if found.cast_signed() == number);
             leaves || (number != 0 && is_it)
         };
         let mut said = talk.each(i64::from(sees()))?;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 
-use convoy_checkpoint::probe::Keeping;
+use convoy_checkpoint::probe::StorageMode;
 use convoy_checkpoint::{NETWORK_KEY, SliceIdentity, checkpoint_folder, describe, write_slice};
 use convoy_collective::{AbortHandle, CollectiveError};
 use convoy_common::ids::{Attempt, JobId, Rank, StepIndex};
@@ -42,7 +42,7 @@ pub(super) struct Saving {
     root: PathBuf,
     job: JobId,
     attempt: Attempt,
-    keeping: Keeping,
+    keeping: StorageMode,
     /// How to use the model.
     description: BTreeMap<String, String>,
     /// Whether slices say it: two copies must have the same bytes, whoever writes them.
@@ -91,7 +91,7 @@ impl Saving {
             root,
             job,
             attempt: Attempt::default(),
-            keeping: Keeping::Together,
+            keeping: StorageMode::SharedFolder,
             description: BTreeMap::new(),
             describes: true,
             share: Some((Rank(0), 1)),
@@ -105,11 +105,11 @@ impl Saving {
         &mut self,
         attempt: Attempt,
         (rank, world): (Rank, u32),
-        keeping: Keeping,
+        keeping: StorageMode,
         trainer: &Trainer,
     ) -> Result<(), SavingError> {
         (self.attempt, self.keeping) = (attempt, keeping);
-        self.share = keeping.share(rank, world);
+        self.share = keeping.slice_of(rank, world);
         if let (Writer::Idle(copy), Some((rank, world))) = (&mut self.writer, self.share) {
             let mut copy = std::mem::take(copy);
             let values = trainer.slice_values(rank, world);
@@ -161,8 +161,8 @@ impl Saving {
             world,
         };
         let copy_ranks = match self.keeping {
-            Keeping::Together => Vec::new(),
-            Keeping::Copies(keepers) => keepers.to_vec(),
+            StorageMode::SharedFolder => Vec::new(),
+            StorageMode::Copies(keepers) => keepers.to_vec(),
         };
         let slice = Slice {
             folder: checkpoint_folder(&self.root, &self.job, step),

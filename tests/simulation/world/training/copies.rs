@@ -1,6 +1,6 @@
 //! Checkpoints go from disk to disk: which members write them, who reads them, and agents that copy and delete them.
 
-use convoy_checkpoint::probe::{Keeping, judge};
+use convoy_checkpoint::probe::{StorageMode, choose_storage_mode};
 use convoy_common::ids::{Attempt, NodeId, Rank};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
@@ -30,10 +30,10 @@ pub(crate) fn node_number(id: &str) -> u64 {
 
 impl World {
     /// How the members of a group keep their checkpoints, as they find out by looking for a file that rank 0 left.
-    pub(crate) fn keeping(&self, attempt: Attempt) -> Keeping {
+    pub(crate) fn keeping(&self, attempt: Attempt) -> StorageMode {
         let nodes: Vec<u64> = self.nodes_of(attempt).collect();
         let sees = |node: &u64| !self.plan.has_own_disks || *node == nodes[0];
-        judge(&nodes.iter().map(sees).collect::<Vec<bool>>())
+        choose_storage_mode(&nodes.iter().map(sees).collect::<Vec<bool>>())
     }
 
     /// The state of a checkpoint. Members look for it one after the other, each on its node, until one finds it whole; else the last of

@@ -1,6 +1,6 @@
 //! How a replica writes its part of each checkpoint, beside the training.
 
-use convoy_checkpoint::probe::Keeping;
+use convoy_checkpoint::probe::StorageMode;
 use convoy_membership::DueCheckpoint;
 
 use super::replicas::Doing;
@@ -25,7 +25,7 @@ impl World {
         let (attempt, own, members) = (group.attempt, group.rank(), group.members.len());
         let keeping = self.keeping(attempt);
         let replica = self.replica(process);
-        let Some((rank, world)) = keeping.share(own, members as u32) else {
+        let Some((rank, world)) = keeping.slice_of(own, members as u32) else {
             // Others keep all of it.
             replica.agenda.on_checkpoint_handled();
             return true;
@@ -48,8 +48,8 @@ impl World {
             },
             due,
             copy_ranks: match keeping {
-                Keeping::Together => Vec::new(),
-                Keeping::Copies(keepers) => keepers.to_vec(),
+                StorageMode::SharedFolder => Vec::new(),
+                StorageMode::Copies(keepers) => keepers.to_vec(),
             },
         };
         replica.agenda.on_checkpoint_handled();

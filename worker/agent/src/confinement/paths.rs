@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use convoy_checkpoint::{OWNER_FILE, repeated_token};
+use convoy_checkpoint::{OWNER_FILE, parse_fallback_root_name};
 use convoy_data::PathPolicy;
 
 use super::{Confinement, Denied};
@@ -108,7 +108,7 @@ fn is_reserved(name: &OsStr) -> bool {
         || name == "networks"
         || name.starts_with("coordinators-")
         || name.starts_with("worker-check")
-        || repeated_token(&name).is_some()
+        || parse_fallback_root_name(&name).is_some()
 }
 
 /// Where an absolute path leads, or would once it is made. None if that can't be told: behind a

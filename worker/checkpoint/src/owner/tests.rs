@@ -10,7 +10,12 @@ fn job() -> JobId {
     JobId::try_from("mine-1".to_owned()).unwrap()
 }
 
-fn with<T>(root: &Path, token: u64, adoption: Adoption, call: fn(&FolderClaim<'_>) -> T) -> T {
+fn with_claim<T>(
+    root: &Path,
+    token: u64,
+    adoption: Adoption,
+    call: fn(&FolderClaim<'_>) -> T,
+) -> T {
     call(&FolderClaim {
         root,
         job: &job(),
@@ -20,15 +25,15 @@ fn with<T>(root: &Path, token: u64, adoption: Adoption, call: fn(&FolderClaim<'_
 }
 
 fn claim(root: &Path, token: u64, adoption: Adoption) -> PathBuf {
-    with(root, token, adoption, |claim| claim.claim().unwrap())
+    with_claim(root, token, adoption, |claim| claim.claim().unwrap())
 }
 
 fn find(root: &Path, token: u64, adoption: Adoption) -> Option<PathBuf> {
-    with(root, token, adoption, |claim| claim.find().unwrap())
+    with_claim(root, token, adoption, |claim| claim.find().unwrap())
 }
 
-/// A root as an older build leaves it.
-fn unmarked(is_final: bool) -> tempfile::TempDir {
+/// Creates a root with a checkpoint but no owner file, as older builds did.
+fn root_without_owner(is_final: bool) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     let manifest = Manifest {
         format_version: FORMAT_VERSION,
@@ -54,18 +59,18 @@ fn unmarked(is_final: bool) -> tempfile::TempDir {
 }
 
 #[test]
-fn second_job_gets_a_root_of_its_own_and_keeps_it_when_the_first_is_removed() {
+fn second_job_gets_a_fallback_root_and_keeps_it_after_the_first_is_removed() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path();
     assert_eq!(find(root, 1, Adoption::Always), None);
     assert_eq!(claim(root, 1, Adoption::Never), root);
     assert_eq!(find(root, 2, Adoption::Always), None);
-    let separate = root.join("repeated.0000000000000002");
-    assert_eq!(claim(root, 2, Adoption::Always), separate);
+    let fallback = root.join("repeated.0000000000000002");
+    assert_eq!(claim(root, 2, Adoption::Always), fallback);
     assert_eq!(claim(root, 1, Adoption::Never), root);
     fs::remove_dir_all(root.join("mine-1")).unwrap();
-    assert_eq!(claim(root, 2, Adoption::Never), separate);
-    assert_eq!(find(root, 2, Adoption::Never), Some(separate));
+    assert_eq!(claim(root, 2, Adoption::Never), fallback);
+    assert_eq!(find(root, 2, Adoption::Never), Some(fallback));
 }
 
 #[test]
@@ -76,7 +81,7 @@ fn folder_without_an_owner_is_adopted_only_by_a_job_that_can_have_written_it() {
         (true, Adoption::Unfinished, false),
         (true, Adoption::Always, true),
     ] {
-        let folder = unmarked(is_final);
+        let folder = root_without_owner(is_final);
         let root = folder.path();
         assert_eq!(find(root, 1, adoption).is_some(), is_adopted);
         assert_eq!(claim(root, 1, adoption) == root, is_adopted);
@@ -87,13 +92,13 @@ fn folder_without_an_owner_is_adopted_only_by_a_job_that_can_have_written_it() {
 
 #[test]
 fn job_that_avoided_a_folder_does_not_adopt_it_once_it_has_checkpoints() {
-    let root = unmarked(false);
-    let separate = claim(root.path(), 1, Adoption::Never);
-    assert_eq!(claim(root.path(), 1, Adoption::Always), separate);
+    let root = root_without_owner(false);
+    let fallback = claim(root.path(), 1, Adoption::Never);
+    assert_eq!(claim(root.path(), 1, Adoption::Always), fallback);
 }
 
 #[test]
-fn one_of_the_jobs_that_claim_together_gets_the_usual_folder() {
+fn exactly_one_concurrent_claim_gets_the_default_folder() {
     const JOBS: u64 = 8;
     let root = tempfile::tempdir().unwrap();
     let start = Barrier::new(JOBS as usize);
@@ -106,7 +111,10 @@ fn one_of_the_jobs_that_claim_together_gets_the_usual_folder() {
             })
         };
         let threads: Vec<_> = (0..JOBS).map(spawn).collect();
-        threads.into_iter().map(|one| one.join().unwrap()).collect()
+        threads
+            .into_iter()
+            .map(|handle| handle.join().unwrap())
+            .collect()
     });
-    assert_eq!(roots.iter().filter(|own| *own == root).count(), 1);
+    assert_eq!(roots.iter().filter(|claimed| *claimed == root).count(), 1);
 }

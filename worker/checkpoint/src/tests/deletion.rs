@@ -1,4 +1,4 @@
-//! Deleting checkpoints, and nothing else.
+//! Tests that deleting a checkpoint removes its own files and nothing else.
 
 use std::os::unix::fs::symlink;
 
@@ -15,27 +15,39 @@ fn listing(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn checkpoint_is_deleted_with_its_folder_and_again_nothing_happens() {
+fn delete_removes_the_folder_and_is_idempotent() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 3);
-    assert_eq!(delete(root.path(), &manifest).unwrap(), Deleted::Everything);
+    assert_eq!(
+        delete(root.path(), &manifest).unwrap(),
+        DeleteOutcome::FolderRemoved
+    );
     assert!(!folder.exists());
     assert_eq!(listing(root.path()), ["fashion-1"]);
     for _ in 0..2 {
-        assert_eq!(delete(root.path(), &manifest).unwrap(), Deleted::Everything);
+        assert_eq!(
+            delete(root.path(), &manifest).unwrap(),
+            DeleteOutcome::FolderRemoved
+        );
     }
-    let nowhere = root.path().join("nowhere");
-    assert_eq!(delete(&nowhere, &manifest).unwrap(), Deleted::Everything);
-    assert!(!nowhere.exists());
+    let missing = root.path().join("nowhere");
+    assert_eq!(
+        delete(&missing, &manifest).unwrap(),
+        DeleteOutcome::FolderRemoved
+    );
+    assert!(!missing.exists());
 }
 
 #[test]
-fn deletion_that_was_interrupted_is_gone_on_with() {
+fn interrupted_deletion_can_be_resumed() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 3);
     fs::remove_file(folder.join(MANIFEST_FILE)).unwrap();
     fs::remove_file(folder.join(&manifest.slices[0].file)).unwrap();
-    assert_eq!(delete(root.path(), &manifest).unwrap(), Deleted::Everything);
+    assert_eq!(
+        delete(root.path(), &manifest).unwrap(),
+        DeleteOutcome::FolderRemoved
+    );
     assert!(!folder.exists());
 }
 
@@ -46,19 +58,19 @@ fn checkpoint_whose_manifest_was_never_written_is_deleted_by_its_attempt() {
     fs::remove_file(folder.join(MANIFEST_FILE)).unwrap();
     let other = "slice-g000009-a9.9-r0000-of-0001.safetensors";
     fs::write(folder.join(other), "of a zombie").unwrap();
-    let which = (&manifest.job, manifest.step);
-    let delete = |attempt| delete_slices(root.path(), which, attempt).unwrap();
-    let own = (manifest.generation, manifest.attempt);
-    assert_eq!(delete(own), Deleted::ButOthersFiles);
+    let checkpoint_id = (&manifest.job, manifest.step);
+    let delete = |attempt| delete_slices(root.path(), checkpoint_id, attempt).unwrap();
+    let own_attempt = (manifest.generation, manifest.attempt);
+    assert_eq!(delete(own_attempt), DeleteOutcome::OtherFilesRemain);
     assert_eq!(listing(&folder), [other]);
     fs::remove_file(folder.join(other)).unwrap();
-    assert_eq!(delete(own), Deleted::Everything);
+    assert_eq!(delete(own_attempt), DeleteOutcome::FolderRemoved);
     assert!(!folder.exists());
-    assert_eq!(delete(own), Deleted::Everything);
+    assert_eq!(delete(own_attempt), DeleteOutcome::FolderRemoved);
 }
 
 #[test]
-fn files_of_others_stay() {
+fn files_of_other_attempts_are_kept() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 1);
     let other = "slice-g000009-a9.9-r0000-of-0001.safetensors";
@@ -66,14 +78,14 @@ fn files_of_others_stay() {
     for _ in 0..2 {
         assert_eq!(
             delete(root.path(), &manifest).unwrap(),
-            Deleted::ButOthersFiles
+            DeleteOutcome::OtherFilesRemain
         );
         assert_eq!(listing(&folder), [other]);
     }
 }
 
 #[test]
-fn another_checkpoint_of_the_same_step_stays() {
+fn another_checkpoint_of_the_same_step_is_kept() {
     let root = tempfile::tempdir().unwrap();
     let (folder, kept) = write_checkpoint(root.path(), 1);
     let mut deleted = kept.clone();
@@ -82,18 +94,21 @@ fn another_checkpoint_of_the_same_step_stays() {
     fs::write(folder.join(&deleted.slices[0].file), "abandoned").unwrap();
     assert_eq!(
         delete(root.path(), &deleted).unwrap(),
-        Deleted::ButOthersFiles
+        DeleteOutcome::OtherFilesRemain
     );
     assert!(StoredCheckpoint::open(&folder, &read_manifest(&folder).unwrap()).is_ok());
     assert_eq!(listing(&folder).len(), 2);
 }
 
 #[test]
-fn manifest_that_is_damaged_is_deleted_with_its_checkpoint() {
+fn corrupt_manifest_is_deleted_with_its_checkpoint() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 2);
     fs::write(folder.join(MANIFEST_FILE), "{").unwrap();
-    assert_eq!(delete(root.path(), &manifest).unwrap(), Deleted::Everything);
+    assert_eq!(
+        delete(root.path(), &manifest).unwrap(),
+        DeleteOutcome::FolderRemoved
+    );
     assert!(!folder.exists());
 }
 
@@ -102,27 +117,30 @@ fn links_are_removed_and_never_followed() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 1);
     let slice = folder.join(&manifest.slices[0].file);
-    let precious = root.path().join("precious");
-    fs::rename(&slice, &precious).unwrap();
-    symlink(&precious, &slice).unwrap();
-    assert_eq!(delete(root.path(), &manifest).unwrap(), Deleted::Everything);
-    assert!(precious.exists() && !folder.exists());
+    let link_target = root.path().join("precious");
+    fs::rename(&slice, &link_target).unwrap();
+    symlink(&link_target, &slice).unwrap();
+    assert_eq!(
+        delete(root.path(), &manifest).unwrap(),
+        DeleteOutcome::FolderRemoved
+    );
+    assert!(link_target.exists() && !folder.exists());
 
-    // In place of the folder, and of the job's.
+    // Replace the checkpoint's folder with a link, then the job's folder.
     let (folder, manifest) = write_checkpoint(root.path(), 1);
     let elsewhere = root.path().join("elsewhere");
-    for place in [folder.clone(), folder.parent().unwrap().to_path_buf()] {
-        fs::rename(&place, &elsewhere).unwrap();
-        symlink(&elsewhere, &place).unwrap();
+    for link in [folder.clone(), folder.parent().unwrap().to_path_buf()] {
+        fs::rename(&link, &elsewhere).unwrap();
+        symlink(&elsewhere, &link).unwrap();
         let before = listing(&elsewhere);
-        let told = delete(root.path(), &manifest).unwrap_err().to_string();
+        let message = delete(root.path(), &manifest).unwrap_err().to_string();
         assert!(
-            told.starts_with(&format!("cannot open folder {}: ", place.display())),
-            "{told}"
+            message.starts_with(&format!("cannot open folder {}: ", link.display())),
+            "{message}"
         );
         assert_eq!(listing(&elsewhere), before);
-        fs::remove_file(&place).unwrap();
-        fs::rename(&elsewhere, &place).unwrap();
+        fs::remove_file(&link).unwrap();
+        fs::rename(&elsewhere, &link).unwrap();
     }
 }
 
@@ -133,22 +151,25 @@ fn nothing_outside_the_folder_is_deleted() {
     let outside = root.path().join("fashion-1/outside");
     fs::write(&outside, "precious").unwrap();
     manifest.slices[0].file = "../outside".to_owned();
-    let told = delete(root.path(), &manifest).unwrap_err().to_string();
-    assert!(told.contains("it must be a name without folders"), "{told}");
+    let message = delete(root.path(), &manifest).unwrap_err().to_string();
+    assert!(
+        message.contains("it must be a name without folders"),
+        "{message}"
+    );
     assert!(outside.exists());
 }
 
 #[test]
-fn folder_in_place_of_a_slice_is_named_and_stays() {
+fn folder_with_a_slice_name_is_reported_and_kept() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 1);
     let slice = folder.join(&manifest.slices[0].file);
     fs::remove_file(&slice).unwrap();
     fs::create_dir(&slice).unwrap();
-    let told = delete(root.path(), &manifest).unwrap_err().to_string();
+    let message = delete(root.path(), &manifest).unwrap_err().to_string();
     assert!(
-        told.starts_with(&format!("cannot remove {}: ", slice.display())),
-        "{told}"
+        message.starts_with(&format!("cannot remove {}: ", slice.display())),
+        "{message}"
     );
     assert!(slice.is_dir());
 }

@@ -57,7 +57,7 @@ fn members_with_folders_of_their_own_keep_two_copies_and_any_of_them_may_have_on
     let (one, other) = (one.path(), other.path());
     let mut members = [member(one), member(one), member(other), member(other)];
     let found = found_by(&mut members, 1);
-    assert_eq!(found.keeping, Keeping::Copies([Rank(0), Rank(2)]));
+    assert_eq!(found.keeping, StorageMode::Copies([Rank(0), Rank(2)]));
     assert_eq!(found.readers(Rank(0)), [Rank(0), Rank(2)]);
     assert_eq!(found.readers(Rank(3)), [Rank(3), Rank(0)]);
     for folder in [one, other] {
@@ -72,24 +72,24 @@ fn folder_on_a_file_server_is_one_and_stays_so_for_whoever_comes_later() {
     let server = tempfile::tempdir().unwrap();
     let machines = of_one_server(server.path(), 3);
     let mut members: Vec<Folders> = machines.iter().map(|own| member(own.path())).collect();
-    assert_eq!(found_by(&mut members, 1).keeping, Keeping::Together);
+    assert_eq!(found_by(&mut members, 1).keeping, StorageMode::SharedFolder);
     // Whoever looked again would find nothing now.
     for machine in &machines {
         fs::remove_file(machine.path().join(job().as_str())).unwrap();
     }
     members[0] = member(machines[0].path());
-    assert_eq!(found_by(&mut members, 2).keeping, Keeping::Together);
+    assert_eq!(found_by(&mut members, 2).keeping, StorageMode::SharedFolder);
     // Only the newcomer is left, who has heard it from the others.
     members[1] = member(machines[1].path());
     members[2] = member(machines[2].path());
-    assert_eq!(found_by(&mut members, 4).keeping, Keeping::Together);
+    assert_eq!(found_by(&mut members, 4).keeping, StorageMode::SharedFolder);
     let strangers = &mut members[1..];
     strangers[0] = member(machines[1].path());
     strangers[1] = member(machines[2].path());
     let found = found_by(strangers, 5).keeping;
     assert_eq!(
         found,
-        Keeping::Copies([Rank(0), Rank(1)]),
+        StorageMode::Copies([Rank(0), Rank(1)]),
         "nobody remembers"
     );
 }
@@ -101,5 +101,5 @@ fn folder_that_cannot_be_made_is_nobody_elses() {
     fs::write(&file, "").unwrap();
     let mut members = [member(&file), member(folder.path())];
     let found = found_by(&mut members, 1);
-    assert_eq!(found.keeping, Keeping::Copies([Rank(0), Rank(1)]));
+    assert_eq!(found.keeping, StorageMode::Copies([Rank(0), Rank(1)]));
 }

@@ -92,7 +92,12 @@ fn slices_of_two_ranks_are_the_state_when_the_checkpoint_was_due() {
         .map(|rank| {
             let mut saving = Saving::below(root.path().to_path_buf(), job());
             saving
-                .enter(ATTEMPT, (Rank(rank), 2), Keeping::Together, &trainer)
+                .enter(
+                    ATTEMPT,
+                    (Rank(rank), 2),
+                    StorageMode::SharedFolder,
+                    &trainer,
+                )
                 .unwrap();
             let events = Events::into(queue.clone());
             saving
@@ -143,7 +148,7 @@ fn checkpoint_is_left_out_while_one_is_written_and_the_final_one_waits() {
     let events = Events::into(queue);
     let mut saving = Saving::below(root.path().to_path_buf(), job());
     saving
-        .enter(ATTEMPT, (Rank(0), 1), Keeping::Together, &trainer)
+        .enter(ATTEMPT, (Rank(0), 1), StorageMode::SharedFolder, &trainer)
         .unwrap();
     assert!(!saving.is_writing(), "it only makes room");
     // A slice is on its way until it was told, and the queue has no room.

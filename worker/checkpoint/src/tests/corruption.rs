@@ -1,23 +1,25 @@
-//! Whatever happens to a checkpoint on its disk is noticed, and told with file, what was found and what was expected.
+//! Tests that on-disk corruption of a checkpoint is detected, and reported with the file and the
+//! actual and expected values.
 
 use std::os::unix::fs::symlink;
 
 use super::*;
 
-/// A damaged checkpoint's error, and that it is the same for both ways to verify.
-fn refused(folder: &Path, manifest: &Manifest) -> CheckpointError {
-    let error = opened(folder, manifest).unwrap_err();
-    let told = verify(folder, manifest).unwrap_err();
-    assert_eq!(error.to_string(), told.to_string());
+/// Returns the error for a corrupt checkpoint, after asserting that `open` and `verify` agree on
+/// it.
+fn expect_error(folder: &Path, manifest: &Manifest) -> CheckpointError {
+    let error = try_open(folder, manifest).unwrap_err();
+    let verify_error = verify(folder, manifest).unwrap_err();
+    assert_eq!(error.to_string(), verify_error.to_string());
     error
 }
 
-fn opened(folder: &Path, manifest: &Manifest) -> Result<(), CheckpointError> {
+fn try_open(folder: &Path, manifest: &Manifest) -> Result<(), CheckpointError> {
     StoredCheckpoint::open(folder, manifest).map(|_| ())
 }
 
 #[test]
-fn every_flipped_bit_of_a_slice_is_found() {
+fn every_flipped_bit_of_a_slice_is_detected() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 3);
     let slice = &manifest.slices[1];
@@ -33,13 +35,13 @@ fn every_flipped_bit_of_a_slice_is_found() {
             path.display(),
             slice.blake3
         );
-        let error = opened(&folder, &manifest).unwrap_err();
+        let error = try_open(&folder, &manifest).unwrap_err();
         assert_eq!(error.to_string(), expected, "bit {bit}");
     }
 }
 
 #[test]
-fn every_flipped_bit_of_a_manifest_is_found_or_changes_nothing() {
+fn every_flipped_bit_of_a_manifest_is_detected_or_harmless() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 2);
     let path = folder.join(MANIFEST_FILE);
@@ -51,39 +53,39 @@ fn every_flipped_bit_of_a_manifest_is_found_or_changes_nothing() {
         fs::write(&path, &bytes).unwrap();
         let read = read_manifest(&path);
         if read.as_ref().is_ok_and(|read| *read == manifest) {
-            // A digit of a digest in upper case.
+            // The flip only turned a hex digit of a digest to upper case.
             harmless += 1;
             continue;
         }
         let error = read
-            .and_then(|read| opened(&folder, &read))
+            .and_then(|read| try_open(&folder, &read))
             .expect_err("a changed manifest");
-        let named = error.to_string();
+        let message = error.to_string();
         assert!(
-            named.contains(&folder.display().to_string()),
-            "bit {bit}: {named}"
+            message.contains(&folder.display().to_string()),
+            "bit {bit}: {message}"
         );
     }
     assert!(harmless < 3 * 64, "{harmless}");
 }
 
 #[test]
-fn slices_in_each_others_place_are_found() {
+fn swapped_slices_are_detected() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 2);
     let [first, second] = [0, 1].map(|index| folder.join(&manifest.slices[index].file));
     let bytes = fs::read(&first).unwrap();
     fs::rename(&second, &first).unwrap();
     fs::write(&second, bytes).unwrap();
-    let told = refused(&folder, &manifest).to_string();
+    let message = expect_error(&folder, &manifest).to_string();
     assert!(
-        told.starts_with(&format!("slice {} has ", first.display())),
-        "{told}"
+        message.starts_with(&format!("slice {} has ", first.display())),
+        "{message}"
     );
 }
 
 #[test]
-fn slice_that_grew_is_found() {
+fn slice_with_trailing_bytes_is_detected() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 1);
     let slice = &manifest.slices[0];
@@ -92,7 +94,7 @@ fn slice_that_grew_is_found() {
     bytes.push(0);
     fs::write(&path, &bytes).unwrap();
     assert_eq!(
-        refused(&folder, &manifest).to_string(),
+        expect_error(&folder, &manifest).to_string(),
         format!(
             "slice {} has {} bytes; the manifest says {}",
             path.display(),
@@ -103,28 +105,28 @@ fn slice_that_grew_is_found() {
 }
 
 #[test]
-fn what_is_no_file_of_its_own_is_no_slice() {
+fn slice_must_be_a_regular_file() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 1);
     let slice = &manifest.slices[0];
     let path = folder.join(&slice.file);
     let elsewhere = root.path().join("elsewhere");
     fs::rename(&path, &elsewhere).unwrap();
-    let told = |what: &str| {
+    let assert_reported_as = |file_kind: &str| {
         assert_eq!(
-            refused(&folder, &manifest).to_string(),
+            expect_error(&folder, &manifest).to_string(),
             format!(
-                "slice {} is {what}; the manifest says it is a file of {} bytes",
+                "slice {} is {file_kind}; the manifest says it is a file of {} bytes",
                 path.display(),
                 slice.bytes
             )
         );
     };
     symlink(&elsewhere, &path).unwrap();
-    told("a symbolic link");
+    assert_reported_as("a symbolic link");
     fs::remove_file(&path).unwrap();
     fs::create_dir(&path).unwrap();
-    told("a folder");
+    assert_reported_as("a folder");
     fs::remove_dir(&path).unwrap();
     rustix::fs::mknodat(
         rustix::fs::CWD,
@@ -134,14 +136,14 @@ fn what_is_no_file_of_its_own_is_no_slice() {
         0,
     )
     .unwrap();
-    told("no file");
+    assert_reported_as("no file");
 }
 
 #[test]
-fn slice_of_another_attempt_is_none_of_this_checkpoint() {
+fn slice_of_another_attempt_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 1);
-    // Whole and well known, but the manifest gives it to another attempt.
+    // The slice is intact and its digest matches, but the manifest names another attempt.
     let other = Manifest {
         attempt: Attempt {
             term: 1,
@@ -149,8 +151,8 @@ fn slice_of_another_attempt_is_none_of_this_checkpoint() {
         },
         ..manifest.clone()
     };
-    let error = opened(&folder, &other).unwrap_err();
-    let whose = |attempt| {
+    let error = try_open(&folder, &other).unwrap_err();
+    let identity_text = |attempt| {
         format!("rank 0 of 1 of job fashion-1, step 1170, epoch 2, generation 3, attempt {attempt}")
     };
     assert_eq!(
@@ -158,14 +160,14 @@ fn slice_of_another_attempt_is_none_of_this_checkpoint() {
         format!(
             "slice {} is that of {}; the manifest says it is that of {}",
             folder.join(&manifest.slices[0].file).display(),
-            whose("1.4"),
-            whose("1.5")
+            identity_text("1.4"),
+            identity_text("1.5")
         )
     );
 }
 
 #[test]
-fn what_was_read_stays_what_it_was_verified_as() {
+fn opened_checkpoint_is_unaffected_by_changes_on_disk() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 2);
     let stored = StoredCheckpoint::open(&folder, &manifest).unwrap();
@@ -180,13 +182,13 @@ fn what_was_read_stays_what_it_was_verified_as() {
 }
 
 #[test]
-fn checkpoint_of_more_ranks_than_are_read_at_once_is_read() {
+fn checkpoint_with_more_slices_than_reader_threads_is_read() {
     let root = tempfile::tempdir().unwrap();
     let (folder, manifest) = write_checkpoint(root.path(), 40);
     let stored = StoredCheckpoint::open(&folder, &manifest).unwrap();
     assert_eq!(stored.tensors("").count(), model().len());
     fs::remove_file(folder.join(&manifest.slices[17].file)).unwrap();
     fs::remove_file(folder.join(&manifest.slices[5].file)).unwrap();
-    let told = refused(&folder, &manifest).to_string();
-    assert!(told.contains("r0005-of-0040"), "the first: {told}");
+    let message = expect_error(&folder, &manifest).to_string();
+    assert!(message.contains("r0005-of-0040"), "the first: {message}");
 }
