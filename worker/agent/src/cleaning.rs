@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use convoy_checkpoint::{Digest, FolderClaim};
-use convoy_cleanup::{Evidence, Keep, Plan, WorkFolder};
+use convoy_cleanup::{CleanupPlan, KeepCheckpoints, OwnershipEvidence, WorkFolder};
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::owner::{Adoption, OwnerToken};
 use convoy_proto::v1;
@@ -146,7 +146,7 @@ fn free_inputs(
     }))
 }
 
-fn clean_folders(plan: &Plan, dry_run: bool, files: &mut v1::JobFiles) {
+fn clean_folders(plan: &CleanupPlan, dry_run: bool, files: &mut v1::JobFiles) {
     let cleaned = convoy_cleanup::clean(plan, dry_run);
     if !dry_run && cleaned.groups.iter().any(|group| !group.is_kept) {
         tracing::info!(job = %plan.job, "deleted the files of a removed job");
@@ -177,7 +177,7 @@ fn plans(
     job: &v1::JobToClean,
     forgotten: &[WorkFolder],
     models: bool,
-) -> anyhow::Result<Vec<Plan>> {
+) -> anyhow::Result<Vec<CleanupPlan>> {
     let id = parse_job_id(&job.job_id)?;
     let Some(known) = &job.known else {
         let own = forgotten.iter().filter(|folder| folder.job == id);
@@ -207,19 +207,21 @@ fn plans(
     };
     let curves = spec.logging.tensorboard.filter(may_hold_files);
     let checkpoints = Some(spec.checkpoints.folder).filter(may_hold_files);
-    Ok(vec![Plan {
+    Ok(vec![CleanupPlan {
         job: id,
         token: Some(token),
         work_dir: work_dir.to_owned(),
         log_dir: log_dir.map(ToOwned::to_owned),
-        curves,
+        tensorboard_dir: curves,
         checkpoints,
         keep: match known.keeps_models {
-            true => Keep::FinalAnd(known.kept_steps.iter().copied().map(StepIndex).collect()),
-            false => Keep::Nothing,
+            true => {
+                KeepCheckpoints::FinalAnd(known.kept_steps.iter().copied().map(StepIndex).collect())
+            }
+            false => KeepCheckpoints::Nothing,
         },
         adopts_logs: known.adopts_logs,
-        adopts_checkpoints: Evidence::Recorded {
+        adopts_checkpoints: OwnershipEvidence::Recorded {
             folders: known.checkpoint_folders.iter().map(Into::into).collect(),
             weights: digests.collect::<Result<_, _>>()?,
         },

@@ -1,4 +1,5 @@
-//! An open folder. Whatever is renamed or replaced meanwhile, its operations stay inside it.
+//! A directory handle for safe deletion. Operations are relative to its file descriptor, so they
+//! stay inside the folder even if paths are renamed or replaced concurrently.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use convoy_files::FileError;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-const OPEN: OFlags = OFlags::RDONLY
+const OPEN_FLAGS: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::CLOEXEC);
 
@@ -17,19 +18,19 @@ pub(crate) struct Folder {
     handle: OwnedFd,
 }
 
-/// What a name in a folder stands for.
+/// The result of opening a subfolder.
 pub(crate) enum Child {
     Folder(Folder),
     Missing,
     /// A link or a file.
-    Other,
-    /// Probably another user's.
+    NotAFolder,
+    /// Permission denied; the folder probably belongs to another user.
     Denied,
 }
 
-/// An entry itself, not what a link points to.
+/// A directory entry. For a symlink, describes the link and not its target.
 pub(crate) struct Entry {
-    /// With replacement characters if it is no UTF-8, as none of Convoy's names is.
+    /// Lossily converted to UTF-8. All names that Convoy creates are valid UTF-8.
     pub(crate) name: String,
     pub(crate) kind: FileType,
     pub(crate) bytes: u64,
@@ -37,9 +38,9 @@ pub(crate) struct Entry {
 }
 
 impl Folder {
-    /// Opens a root, which may be a link. None if it is not there.
+    /// Opens a root folder, following symlinks. `None` if it does not exist.
     pub(crate) fn open_root(path: &Path) -> Result<Option<Self>, FileError> {
-        match rustix::fs::openat(CWD, path, OPEN, Mode::empty()) {
+        match rustix::fs::openat(CWD, path, OPEN_FLAGS, Mode::empty()) {
             Ok(handle) => Ok(Some(Self {
                 path: path.to_owned(),
                 handle,
@@ -49,30 +50,35 @@ impl Folder {
         }
     }
 
-    pub(crate) fn child(&self, name: &str) -> Result<Child, FileError> {
+    pub(crate) fn open_child(&self, name: &str) -> Result<Child, FileError> {
         let path = self.path.join(name);
-        match rustix::fs::openat(&self.handle, name, OPEN | OFlags::NOFOLLOW, Mode::empty()) {
+        match rustix::fs::openat(
+            &self.handle,
+            name,
+            OPEN_FLAGS | OFlags::NOFOLLOW,
+            Mode::empty(),
+        ) {
             Ok(handle) => Ok(Child::Folder(Self { path, handle })),
             Err(Errno::NOENT) => Ok(Child::Missing),
             Err(Errno::ACCESS) => Ok(Child::Denied),
-            Err(Errno::LOOP | Errno::NOTDIR) => Ok(Child::Other),
+            Err(Errno::LOOP | Errno::NOTDIR) => Ok(Child::NotAFolder),
             Err(errno) => Err(FileError::new("open folder", &path, errno)),
         }
     }
 
     /// Sorted by name.
     pub(crate) fn entries(&self) -> Result<Vec<Entry>, FileError> {
-        let unreadable = |errno| FileError::new("read folder", &self.path, errno);
+        let read_error = |errno| FileError::new("read folder", &self.path, errno);
         let mut entries = Vec::new();
-        for entry in Dir::read_from(&self.handle).map_err(unreadable)? {
-            let entry = entry.map_err(unreadable)?;
+        for entry in Dir::read_from(&self.handle).map_err(read_error)? {
+            let entry = entry.map_err(read_error)?;
             let name = entry.file_name();
             if name == c"." || name == c".." {
                 continue;
             }
             let stat = match rustix::fs::statat(&self.handle, name, AtFlags::SYMLINK_NOFOLLOW) {
                 Err(Errno::NOENT) => continue,
-                other => other.map_err(unreadable)?,
+                other => other.map_err(read_error)?,
             };
             let since_epoch = Duration::from_secs(u64::try_from(stat.st_mtime).unwrap_or(0));
             entries.push(Entry {
@@ -86,7 +92,8 @@ impl Folder {
         Ok(entries)
     }
 
-    /// The same on all hosts that mount it, while it is unchanged. Device numbers are not.
+    /// An id that is equal on all hosts that mount the folder, as long as the folder is unchanged.
+    /// Omits the device number, which differs between hosts.
     pub(crate) fn id(&self) -> u64 {
         rustix::fs::fstat(&self.handle).map_or(0, |stat| {
             let changed = stat.st_ctime.cast_unsigned().rotate_left(30) ^ stat.st_ctime_nsec;
@@ -94,7 +101,7 @@ impl Folder {
         })
     }
 
-    /// Returns whether it was still there.
+    /// Returns whether the file existed.
     pub(crate) fn remove_file(&self, name: &str) -> Result<bool, FileError> {
         match rustix::fs::unlinkat(&self.handle, name, AtFlags::empty()) {
             Ok(()) => Ok(true),

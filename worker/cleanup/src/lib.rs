@@ -1,14 +1,14 @@
-//! Deletes the files of a job that has ended, for agents and for the command line.
+//! Deletes the files of a job that has ended. Used by agents and the CLI.
 //!
-//! A [`Plan`] comes from the replicated state, or from a [`WorkFolder`] where no coordinator knows
-//! the job. [`clean`] carries it out, and may be repeated after an interruption.
+//! A [`CleanupPlan`] is built from the replicated state, or from a [`WorkFolder`] if no coordinator
+//! knows the job. [`clean`] executes it, and can be rerun after an interruption.
 //!
-//! **Invariants.** Only files with [`names`] that Convoy gives are deleted, and only in folders that
-//! belong to the job. Nothing is deleted recursively. Below a root no link is followed.
+//! **Invariants.** Only files with [`names`] that Convoy creates are deleted, and only in folders
+//! that belong to the job. Nothing is deleted recursively. No symlink below a root is followed.
 
+mod cleaner;
 mod folder;
 pub mod names;
-mod sweep;
 #[cfg(test)]
 mod tests;
 mod work_folder;
@@ -20,56 +20,55 @@ use convoy_checkpoint::Digest;
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::owner::OwnerToken;
 
-pub use sweep::clean;
+pub use cleaner::clean;
 pub use work_folder::WorkFolder;
 
-/// Where a job's files may lie, and which of them go. Each root has a folder for each job.
+/// Where a job's files may be, and which to delete. Each path is a root with one folder per job.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    /// Names its folders.
+pub struct CleanupPlan {
+    /// The name of the job's folder under each root.
     pub job: JobId,
-    /// Marks its folders; none if an older build made them.
+    /// The token in the owner files of the job's folders. `None` if an older build created them.
     pub token: Option<OwnerToken>,
-    /// The root of its work folder.
+    /// Parent of the job's work folder.
     pub work_dir: PathBuf,
-    /// The root of its logs, if that is another one.
+    /// Root for logs, if different from `work_dir`.
     pub log_dir: Option<PathBuf>,
-    /// `logging.tensorboard`.
-    pub curves: Option<PathBuf>,
-    /// `checkpoints.folder`.
+    /// The spec's `logging.tensorboard`.
+    pub tensorboard_dir: Option<PathBuf>,
+    /// The spec's `checkpoints.folder`.
     pub checkpoints: Option<PathBuf>,
-    /// The checkpoints that stay.
-    pub keep: Keep,
-    /// Whether logs, curves and records in a folder without an owner are the job's.
+    pub keep: KeepCheckpoints,
+    /// Whether logs, TensorBoard files and records in a folder without an owner file count as the
+    /// job's.
     pub adopts_logs: bool,
-    /// Which checkpoints in such a folder are the job's.
-    pub adopts_checkpoints: Evidence,
+    /// Which checkpoints in a folder without an owner file count as the job's.
+    pub adopts_checkpoints: OwnershipEvidence,
 }
 
-/// The checkpoints that stay.
+/// Which checkpoints survive the cleanup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Keep {
-    /// None.
+pub enum KeepCheckpoints {
     Nothing,
-    /// A final one, and those of these steps.
+    /// The final checkpoint and the checkpoints at these steps.
     FinalAnd(Vec<StepIndex>),
-    /// All, if one of them is final: it is unknown which is the best.
+    /// All checkpoints, if one of them is final. Used when the best one is unknown.
     AllIfFinished,
 }
 
-/// How a job's checkpoints are recognised in a folder that names no owner.
+/// How to recognise a job's checkpoints in a folder without an owner file.
 #[derive(Clone, Debug)]
-pub enum Evidence {
-    /// It has none there.
+pub enum OwnershipEvidence {
+    /// No checkpoint there belongs to the job.
     Nothing,
-    /// By what the coordinators have recorded. Weights alone prove nothing: another job with the same
-    /// spec has the same ones.
+    /// Both folder and weights match the coordinators' records. Weights alone are not enough:
+    /// another job with the same spec produces identical ones.
     Recorded {
         /// The job's folders on this node.
         folders: Vec<PathBuf>,
         /// SHA-256 of the weights of each checkpoint.
         weights: Vec<Digest>,
     },
-    /// By not being younger than the job's own last sign of life.
-    WrittenBy(SystemTime),
+    /// The manifest is no newer than this time, the job's last known activity.
+    WrittenBefore(SystemTime),
 }

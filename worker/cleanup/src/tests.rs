@@ -16,8 +16,8 @@ use tempfile::TempDir;
 
 use super::*;
 
-const OURS: OwnerToken = OwnerToken(1);
-const THEIRS: OwnerToken = OwnerToken(2);
+const OWN_TOKEN: OwnerToken = OwnerToken(1);
+const OTHER_TOKEN: OwnerToken = OwnerToken(2);
 const WEIGHTS: Digest = Digest([7; 32]);
 
 fn job() -> JobId {
@@ -29,7 +29,7 @@ fn write(path: &Path, text: &str) {
     fs::write(path, text).unwrap();
 }
 
-fn save(root: &Path, step: u64, is_final: bool) {
+fn save_checkpoint(root: &Path, step: u64, is_final: bool) {
     let (job, step) = (job(), StepIndex(step));
     let (generation, attempt) = (Generation(1), Attempt::default());
     let identity = SliceIdentity {
@@ -69,7 +69,8 @@ impl Disk {
         self.0.path().join(path)
     }
 
-    /// The root under which a job with this token writes; older builds have none.
+    /// Returns the root that a job with this token writes under. Jobs of older builds have no
+    /// token.
     fn claim(&self, root: &str, token: Option<OwnerToken>) -> PathBuf {
         let (root, job) = (&self.path(root), &job());
         let adoption = Adoption::Never;
@@ -86,16 +87,16 @@ impl Disk {
         token.map_or(root.clone(), claim)
     }
 
-    /// Writes what a finished job leaves, with checkpoints after the steps 1 to 3.
-    fn train(&self, token: Option<OwnerToken>, checkpoints: &str, more_spec: &str) {
+    /// Writes the files of a finished job, with checkpoints at steps 1 to 3.
+    fn write_job_files(&self, token: Option<OwnerToken>, checkpoints: &str, extra_spec: &str) {
         let (checkpoints, work) = (self.claim(checkpoints, token), self.claim("work", token));
         for step in 1..=3 {
-            save(&checkpoints, step, step == 3);
+            save_checkpoint(&checkpoints, step, step == 3);
         }
         let spec = format!(
             "name = 'mine'\n[model]\nname = 'small_cnn'\n[data]\nformat = 'cifar10'\nfolder = '/d'\n\
              [training]\nepochs = 3\nglobal_batch = 64\n[optimizer]\nname = 'sgd'\nlearning_rate = 0.1\n\
-             [checkpoints]\nfolder = {checkpoints:?}\n{more_spec}"
+             [checkpoints]\nfolder = {checkpoints:?}\n{extra_spec}"
         );
         let spec = JobSpec::parse(&spec, "job.toml")
             .unwrap()
@@ -109,27 +110,27 @@ impl Disk {
         );
     }
 
-    fn plan(&self, keep: Keep) -> Plan {
-        Plan {
+    fn plan(&self, keep: KeepCheckpoints) -> CleanupPlan {
+        CleanupPlan {
             job: job(),
-            token: Some(OURS),
+            token: Some(OWN_TOKEN),
             work_dir: self.path("work"),
             log_dir: None,
-            curves: None,
+            tensorboard_dir: None,
             checkpoints: Some(self.path("saved")),
             keep,
             adopts_logs: false,
-            adopts_checkpoints: Evidence::Nothing,
+            adopts_checkpoints: OwnershipEvidence::Nothing,
         }
     }
 
     /// Every file and link, with its size.
     fn files(&self) -> BTreeSet<(PathBuf, u64)> {
-        let (mut files, mut open) = (BTreeSet::new(), vec![self.path("")]);
-        while let Some(path) = open.pop() {
+        let (mut files, mut pending) = (BTreeSet::new(), vec![self.path("")]);
+        while let Some(path) = pending.pop() {
             let metadata = fs::symlink_metadata(&path).unwrap();
             match metadata.is_dir() {
-                true => open.extend(
+                true => pending.extend(
                     fs::read_dir(path)
                         .unwrap()
                         .map(|entry| entry.unwrap().path()),
@@ -151,43 +152,47 @@ impl Disk {
     }
 }
 
-fn cleaned(plan: &Plan) -> JobFiles {
+fn clean_ok(plan: &CleanupPlan) -> JobFiles {
     let files = clean(plan, false);
     assert_eq!(files.errors, [""; 0]);
     files
 }
 
-fn freed(files: &JobFiles) -> u64 {
-    let gone = files.groups.iter().filter(|group| !group.is_kept);
-    gone.map(|group| group.bytes).sum()
+fn freed_bytes(files: &JobFiles) -> u64 {
+    let deleted = files.groups.iter().filter(|group| !group.is_kept);
+    deleted.map(|group| group.bytes).sum()
 }
 
 #[test]
 fn dry_run_changes_nothing_and_counts_the_bytes_that_a_real_one_frees() {
     for checkpoints in ["saved", "work"] {
         let disk = Disk::new();
-        disk.train(Some(OURS), checkpoints, "");
-        let mut plan = disk.plan(Keep::FinalAnd(Vec::new()));
-        (plan.checkpoints, plan.curves) = (Some(disk.path(checkpoints)), Some(disk.path("work")));
+        disk.write_job_files(Some(OWN_TOKEN), checkpoints, "");
+        let mut plan = disk.plan(KeepCheckpoints::FinalAnd(Vec::new()));
+        (plan.checkpoints, plan.tensorboard_dir) =
+            (Some(disk.path(checkpoints)), Some(disk.path("work")));
         let before = disk.files();
-        let listed = clean(&plan, true);
+        let dry_run = clean(&plan, true);
         assert_eq!(disk.files(), before);
-        let files = cleaned(&plan);
-        let gone: u64 = before
+        let files = clean_ok(&plan);
+        let deleted: u64 = before
             .difference(&disk.files())
             .map(|(_, bytes)| bytes)
             .sum();
-        assert_eq!((freed(&listed), freed(&files)), (gone, gone));
-        assert!(gone > 0);
-        assert_eq!(freed(&cleaned(&plan)), 0, "it may be repeated");
+        assert_eq!(
+            (freed_bytes(&dry_run), freed_bytes(&files)),
+            (deleted, deleted)
+        );
+        assert!(deleted > 0);
+        assert_eq!(freed_bytes(&clean_ok(&plan)), 0, "it may be repeated");
     }
 }
 
 #[test]
-fn final_and_best_models_stay_until_they_are_asked_for() {
+fn final_and_best_models_are_deleted_only_on_request() {
     let disk = Disk::new();
-    disk.train(Some(OURS), "saved", "");
-    let files = cleaned(&disk.plan(Keep::FinalAnd(vec![StepIndex(1)])));
+    disk.write_job_files(Some(OWN_TOKEN), "saved", "");
+    let files = clean_ok(&disk.plan(KeepCheckpoints::FinalAnd(vec![StepIndex(1)])));
     assert!(
         files
             .groups
@@ -200,19 +205,19 @@ fn final_and_best_models_stay_until_they_are_asked_for() {
     );
     assert_eq!(disk.names("saved/mine-1/step-00000003").len(), 2);
     assert_eq!(disk.names("work/mine-1"), ["convoy-owner", "spec.json"]);
-    cleaned(&disk.plan(Keep::Nothing));
+    clean_ok(&disk.plan(KeepCheckpoints::Nothing));
     assert_eq!([disk.names("saved"), disk.names("work")], [[""; 0]; 2]);
 }
 
 #[test]
-fn checkpoint_with_a_damaged_manifest_may_be_the_final_one_and_stays() {
+fn checkpoint_with_a_corrupt_manifest_is_kept_as_possibly_final() {
     let disk = Disk::new();
-    disk.train(Some(OURS), "saved", "");
+    disk.write_job_files(Some(OWN_TOKEN), "saved", "");
     write(
         &disk.path("saved/mine-1/step-00000003").join(MANIFEST_FILE),
         "{",
     );
-    cleaned(&disk.plan(Keep::FinalAnd(Vec::new())));
+    clean_ok(&disk.plan(KeepCheckpoints::FinalAnd(Vec::new())));
     assert_eq!(
         disk.names("saved/mine-1"),
         ["convoy-owner", "step-00000003"]
@@ -221,19 +226,19 @@ fn checkpoint_with_a_damaged_manifest_may_be_the_final_one_and_stays() {
 
 #[test]
 fn other_job_with_the_same_id_and_weights_keeps_its_files() {
-    for other in [Some(THEIRS), None] {
+    for other in [Some(OTHER_TOKEN), None] {
         let disk = Disk::new();
-        disk.train(other, "saved", "");
+        disk.write_job_files(other, "saved", "");
         let before = disk.files();
-        disk.train(Some(OURS), "saved", "");
-        let mut plan = disk.plan(Keep::Nothing);
-        plan.adopts_checkpoints = Evidence::Recorded {
-            folders: vec![disk.claim("saved", Some(OURS)).join("mine-1")],
+        disk.write_job_files(Some(OWN_TOKEN), "saved", "");
+        let mut plan = disk.plan(KeepCheckpoints::Nothing);
+        plan.adopts_checkpoints = OwnershipEvidence::Recorded {
+            folders: vec![disk.claim("saved", Some(OWN_TOKEN)).join("mine-1")],
             weights: vec![WEIGHTS],
         };
-        // The second time is that of a node which shares the folders.
+        // The second pass simulates another node that shares the folders.
         for _ in 0..2 {
-            cleaned(&plan);
+            clean_ok(&plan);
             assert_eq!(disk.files(), before);
             assert_eq!(disk.names("saved"), ["mine-1"]);
         }
@@ -241,19 +246,23 @@ fn other_job_with_the_same_id_and_weights_keeps_its_files() {
 }
 
 #[test]
-fn job_of_an_older_build_loses_only_checkpoints_that_the_state_records() {
+fn only_recorded_checkpoints_are_deleted_for_a_job_of_an_older_build() {
     let disk = Disk::new();
-    disk.train(None, "saved", "");
-    let mut plan = disk.plan(Keep::Nothing);
-    let recorded = |weights| Evidence::Recorded {
+    disk.write_job_files(None, "saved", "");
+    let mut plan = disk.plan(KeepCheckpoints::Nothing);
+    let recorded = |weights| OwnershipEvidence::Recorded {
         folders: vec![disk.path("saved/mine-1")],
         weights: vec![weights],
     };
     plan.adopts_checkpoints = recorded(Digest([8; 32]));
-    let files = cleaned(&plan);
-    assert_eq!((freed(&files), files.notes.len()), (0, 2), "{files:?}");
+    let files = clean_ok(&plan);
+    assert_eq!(
+        (freed_bytes(&files), files.notes.len()),
+        (0, 2),
+        "{files:?}"
+    );
     (plan.adopts_checkpoints, plan.adopts_logs) = (recorded(WEIGHTS), true);
-    cleaned(&plan);
+    clean_ok(&plan);
     assert_eq!(disk.files(), BTreeSet::new());
 }
 
@@ -269,42 +278,42 @@ fn links_are_not_followed() {
     ];
     for link in links {
         let (disk, outside) = (Disk::new(), Disk::new());
-        disk.train(Some(OURS), "saved", "");
+        disk.write_job_files(Some(OWN_TOKEN), "saved", "");
         fs::rename(disk.path(link), outside.path("moved")).unwrap();
         symlink(outside.path("moved"), disk.path(link)).unwrap();
         let before = outside.files();
-        assert!(freed(&cleaned(&disk.plan(Keep::Nothing))) > 0);
+        assert!(freed_bytes(&clean_ok(&disk.plan(KeepCheckpoints::Nothing))) > 0);
         assert_eq!(outside.files(), before, "{link}");
     }
 }
 
 #[test]
-fn files_of_users_stay_and_are_named() {
+fn user_files_are_kept_and_reported() {
     let disk = Disk::new();
-    disk.train(Some(OURS), "saved", "");
+    disk.write_job_files(Some(OWN_TOKEN), "saved", "");
     write(&disk.path("saved/mine-1/model.safetensors"), "exported");
     write(&disk.path("saved/mine-1/step-00000001/notes.txt"), "good");
-    let files = cleaned(&disk.plan(Keep::Nothing));
-    let left = ["convoy-owner", "model.safetensors", "step-00000001"];
-    assert_eq!(disk.names("saved/mine-1"), left);
+    let files = clean_ok(&disk.plan(KeepCheckpoints::Nothing));
+    let remaining = ["convoy-owner", "model.safetensors", "step-00000001"];
+    assert_eq!(disk.names("saved/mine-1"), remaining);
     assert_eq!(disk.names("saved/mine-1/step-00000001"), ["notes.txt"]);
     assert!(files.notes[0].contains("model.safetensors"), "{files:?}");
 }
 
 #[test]
-fn work_folder_leads_to_all_files_of_a_forgotten_job() {
-    for tokens in [vec![None], vec![Some(THEIRS), Some(OURS)]] {
+fn work_folder_locates_all_files_of_a_job_unknown_to_coordinators() {
+    for tokens in [vec![None], vec![Some(OTHER_TOKEN), Some(OWN_TOKEN)]] {
         let disk = Disk::new();
         for token in &tokens {
-            disk.train(*token, "saved", "keep_best = 1");
+            disk.write_job_files(*token, "saved", "keep_best = 1");
         }
         write(&disk.path("work/data-2/worker-0.log"), "no job's");
-        for (models, checkpoints_left) in [(false, 3 * tokens.len()), (true, 0)] {
+        for (delete_models, checkpoints_left) in [(false, 3 * tokens.len()), (true, 0)] {
             let folders = disk.work_folders();
             assert_eq!(folders.len(), tokens.len());
             for folder in folders {
                 assert!(!folder.is_run && !folder.is_idle_for(Duration::from_secs(3600)));
-                cleaned(&folder.plan(models, None).unwrap());
+                clean_ok(&folder.plan(delete_models, None).unwrap());
             }
             let files = disk.files().into_iter();
             let manifests = files.filter(|(path, _)| path.ends_with(MANIFEST_FILE));
@@ -318,9 +327,9 @@ fn work_folder_leads_to_all_files_of_a_forgotten_job() {
 }
 
 #[test]
-fn old_work_folder_does_not_take_checkpoints_that_were_written_after_it() {
+fn old_work_folder_does_not_adopt_newer_checkpoints() {
     let disk = Disk::new();
-    disk.train(None, "saved", "");
+    disk.write_job_files(None, "saved", "");
     let day = Duration::from_secs(86_400);
     for (path, _) in disk
         .files()
@@ -334,7 +343,7 @@ fn old_work_folder_does_not_take_checkpoints_that_were_written_after_it() {
     }
     let folder = disk.work_folders().remove(0);
     assert!(folder.is_idle_for(day));
-    cleaned(&folder.plan(true, None).unwrap());
+    clean_ok(&folder.plan(true, None).unwrap());
     assert_eq!(
         (disk.names("saved/mine-1").len(), disk.names("work").len()),
         (3, 0)
@@ -342,10 +351,10 @@ fn old_work_folder_does_not_take_checkpoints_that_were_written_after_it() {
 }
 
 #[test]
-fn run_in_a_copied_folder_loses_its_own_files_and_not_the_originals() {
+fn cleaning_a_copied_run_leaves_the_original_intact() {
     let (original, copy) = (Disk::new(), Disk::new());
     let curves = format!("[logging]\ntensorboard = {:?}", original.path("work"));
-    original.train(Some(OURS), "saved", &curves);
+    original.write_job_files(Some(OWN_TOKEN), "saved", &curves);
     write(&original.path("work/mine-1/logs/agent.log"), "of a run");
     let before = original.files();
     for (path, _) in &before {
@@ -356,6 +365,6 @@ fn run_in_a_copied_folder_loses_its_own_files_and_not_the_originals() {
         fs::create_dir_all(to.parent().unwrap()).unwrap();
         fs::copy(path, to).unwrap();
     }
-    cleaned(&copy.work_folders()[0].plan(true, None).unwrap());
+    clean_ok(&copy.work_folders()[0].plan(true, None).unwrap());
     assert_eq!((original.files(), copy.files()), (before, BTreeSet::new()));
 }

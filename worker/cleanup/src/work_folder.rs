@@ -1,5 +1,5 @@
-//! What a work folder tells about a job that no coordinator knows: one that they have forgotten, or
-//! one of `convoy run`.
+//! Builds a cleanup plan from a job's work folder, for jobs that no coordinator knows: those
+//! dropped from the cluster state, and those of `convoy run`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,61 +14,60 @@ use convoy_files::FileError;
 use rustix::fs::FileType;
 
 use crate::folder::{Child, Folder};
-use crate::{Evidence, Keep, Plan, names};
+use crate::{CleanupPlan, KeepCheckpoints, OwnershipEvidence, names};
 
-/// A job's last checkpoint precedes the last line of its logs, up to the clocks of file servers.
-const CLOCK_DIFFERENCE: Duration = Duration::from_secs(60);
+/// A job writes its last checkpoint before its last log line, but file server clocks may differ.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// The folder of one job below a `work_dir`.
 #[derive(Clone, Debug)]
 pub struct WorkFolder {
-    /// By the folder's name.
+    /// Parsed from the folder's name.
     pub job: JobId,
-    /// Below the `work_dir`.
     pub path: PathBuf,
-    /// Whether `convoy run` made it.
+    /// Whether `convoy run` created the folder.
     pub is_run: bool,
     /// When its newest file was written, logs included.
-    pub written: SystemTime,
+    pub last_modified: SystemTime,
     has_spec: bool,
     work_dir: PathBuf,
     log_dir: Option<PathBuf>,
 }
 
 impl WorkFolder {
-    /// Those of the jobs that are `wanted`, ordered by job id, which several may have.
+    /// Lists the work folders of the jobs that pass `filter`, sorted by job id. Ids may repeat.
     ///
     /// # Errors
     /// If a folder can't be read.
     pub fn list(
         work_dir: &Path,
         log_dir: Option<&Path>,
-        wanted: impl Fn(&JobId) -> bool,
+        filter: impl Fn(&JobId) -> bool,
     ) -> Result<Vec<Self>, FileError> {
-        let mut found = Vec::new();
+        let mut folders = Vec::new();
         let mut parents = Vec::from_iter(Folder::open_root(work_dir)?);
         while let Some(parent) = parents.pop() {
             for entry in parent.entries()? {
-                let is_parent =
+                let is_fallback_root =
                     parent.path == work_dir && parse_fallback_root_name(&entry.name).is_some();
-                let job = job_id(&entry.name).filter(&wanted);
-                if !is_parent && job.is_none() {
+                let job = parse_job_id(&entry.name).filter(&filter);
+                if !is_fallback_root && job.is_none() {
                     continue;
                 }
-                match (parent.child(&entry.name)?, job) {
+                match (parent.open_child(&entry.name)?, job) {
                     (Child::Folder(folder), None) => parents.push(folder),
                     (Child::Folder(folder), Some(job)) => {
-                        found.extend(Self::read(job, &folder, work_dir, log_dir)?);
+                        folders.extend(Self::read(job, &folder, work_dir, log_dir)?);
                     }
-                    (Child::Missing | Child::Other | Child::Denied, _) => {}
+                    (Child::Missing | Child::NotAFolder | Child::Denied, _) => {}
                 }
             }
         }
-        found.sort_by(|one, other| one.job.cmp(&other.job));
-        Ok(found)
+        folders.sort_by(|a, b| a.job.cmp(&b.job));
+        Ok(folders)
     }
 
-    /// None if it is no work folder, whatever its name.
+    /// Returns `None` if the contents are not those of a work folder.
     fn read(
         job: JobId,
         folder: &Folder,
@@ -84,25 +83,27 @@ impl WorkFolder {
         if !has_spec && !is_run {
             return Ok(None);
         }
-        let mut logs = vec![folder.child(names::LOGS_FOLDER)?];
+        let mut logs = vec![folder.open_child(names::LOGS_FOLDER)?];
         if let Some(root) = log_dir.map(Folder::open_root).transpose()?.flatten() {
-            logs.push(root.child(job.as_str())?);
+            logs.push(root.open_child(job.as_str())?);
         }
         for child in logs {
             if let Child::Folder(logs) = child {
                 files.extend(logs.entries()?);
             }
         }
-        // Not the time of a folder, which a removal changes, unless there is no file yet.
-        let newest = |of_files| {
-            let entries = files.iter().filter(|file| is_file(file.kind) == of_files);
+        // Use the mtime of subfolders only if there are no files yet, since deletions change it.
+        let newest = |regular_files| {
+            let entries = files
+                .iter()
+                .filter(|file| is_file(file.kind) == regular_files);
             entries.map(|file| file.modified).max()
         };
         Ok(Some(Self {
             job,
             path: folder.path.clone(),
             is_run,
-            written: newest(true)
+            last_modified: newest(true)
                 .or(newest(false))
                 .unwrap_or_else(SystemTime::now),
             has_spec,
@@ -111,62 +112,68 @@ impl WorkFolder {
         }))
     }
 
-    /// Whether nothing was written to it for so long.
+    /// Whether nothing has been written for at least `duration`.
     #[must_use]
-    pub fn is_idle_for(&self, time: Duration) -> bool {
-        self.written.elapsed().unwrap_or_default() >= time
+    pub fn is_idle_for(&self, duration: Duration) -> bool {
+        self.last_modified.elapsed().unwrap_or_default() >= duration
     }
 
-    /// The plan that frees its job's files; with `models`, final ones too. `best` is the step of the
-    /// best checkpoint, if that is known.
+    /// Builds the job's cleanup plan. With `delete_models`, final checkpoints are deleted too.
+    /// `best` is the step of the best checkpoint, if known.
     ///
     /// # Errors
     /// If its owner or its spec can't be read.
-    pub fn plan(&self, models: bool, best: Option<StepIndex>) -> Result<Plan, FileError> {
-        let spec = self.has_spec.then(|| self.spec()).transpose()?;
+    pub fn plan(
+        &self,
+        delete_models: bool,
+        best: Option<StepIndex>,
+    ) -> Result<CleanupPlan, FileError> {
+        let spec = self.has_spec.then(|| self.read_spec()).transpose()?;
         let keeps_best = spec.as_ref().is_some_and(|spec| {
             spec.checkpoints.keep_best.is_some() || spec.training.patience.is_some()
         });
-        let keep = match (models, keeps_best, best) {
-            (true, ..) => Keep::Nothing,
-            (false, false, _) => Keep::FinalAnd(Vec::new()),
-            (false, true, Some(best)) => Keep::FinalAnd(vec![best]),
-            (false, true, None) => Keep::AllIfFinished,
+        let keep = match (delete_models, keeps_best, best) {
+            (true, ..) => KeepCheckpoints::Nothing,
+            (false, false, _) => KeepCheckpoints::FinalAnd(Vec::new()),
+            (false, true, Some(best)) => KeepCheckpoints::FinalAnd(vec![best]),
+            (false, true, None) => KeepCheckpoints::AllIfFinished,
         };
         let token = owner_of(&self.path)?;
         let spec = spec.as_ref();
-        let curves = spec.and_then(|spec| spec.logging.tensorboard.as_deref());
+        let tensorboard_dir = spec.and_then(|spec| spec.logging.tensorboard.as_deref());
         let root = |root: &Path| {
-            let relocated = curves.and_then(|curves| self.relocated(root, curves));
+            let relocated =
+                tensorboard_dir.and_then(|tensorboard_dir| self.relocated(root, tensorboard_dir));
             configured_root(relocated.as_deref().unwrap_or(root)).to_owned()
         };
-        Ok(Plan {
+        Ok(CleanupPlan {
             job: self.job.clone(),
             token,
             work_dir: self.work_dir.clone(),
             log_dir: self.log_dir.clone(),
-            curves: curves.map(root),
+            tensorboard_dir: tensorboard_dir.map(root),
             checkpoints: spec.map(|spec| root(&spec.checkpoints.folder)),
             keep,
             adopts_logs: token.is_none(),
             adopts_checkpoints: match token {
-                // A job that has marked one folder has marked all.
-                Some(_) => Evidence::Nothing,
-                None => Evidence::WrittenBy(self.written + CLOCK_DIFFERENCE),
+                // A job that wrote an owner file in one folder wrote one in all its folders.
+                Some(_) => OwnershipEvidence::Nothing,
+                None => OwnershipEvidence::WrittenBefore(self.last_modified + MAX_CLOCK_SKEW),
             },
         })
     }
 
-    /// Where `root` is now, if the folder around a run was moved or copied; a copy must not lead to
-    /// the original's files. By default `curves` is the `work_dir` that the run had.
-    fn relocated(&self, root: &Path, curves: &Path) -> Option<PathBuf> {
-        let inside = root.strip_prefix(curves.parent()?).ok()?;
-        let now = self.work_dir.parent()?.join(inside);
-        (self.is_run && curves.file_name() == self.work_dir.file_name()).then_some(now)
+    /// Rebases `root` in case the folder containing a run was moved or copied, so that cleaning a
+    /// copy does not delete the original's files. Relies on `tensorboard_dir` defaulting to the
+    /// run's original `work_dir`.
+    fn relocated(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
+        let relative = root.strip_prefix(tensorboard_dir.parent()?).ok()?;
+        let current = self.work_dir.parent()?.join(relative);
+        (self.is_run && tensorboard_dir.file_name() == self.work_dir.file_name()).then_some(current)
     }
 
-    /// As the job's workers have read it, with absolute paths.
-    fn spec(&self) -> Result<JobSpec, FileError> {
+    /// Reads the spec that the job's workers used, which has absolute paths.
+    fn read_spec(&self) -> Result<JobSpec, FileError> {
         let path = self.path.join(names::SPEC_FILE);
         let read = || {
             let mut json = String::new();
@@ -179,21 +186,22 @@ impl WorkFolder {
     }
 }
 
-/// Ids end with the number of the job.
-fn job_id(name: &str) -> Option<JobId> {
+/// Job ids end with a hyphen and the job's number.
+fn parse_job_id(name: &str) -> Option<JobId> {
     name.rsplit_once('-')?.1.parse::<u64>().ok()?;
     JobId::try_from(name.to_owned()).ok()
 }
 
+/// Whether `convoy run` created this work folder.
 pub(crate) fn is_run(folder: &Folder) -> Result<bool, FileError> {
-    let has = |folder: &Folder, names: &[&str]| {
+    let contains_any = |folder: &Folder, names: &[&str]| {
         let mut entries = folder.entries()?.into_iter();
         Ok(entries.any(|entry| names.contains(&entry.name.as_str())))
     };
-    if let Child::Folder(logs) = folder.child(names::LOGS_FOLDER)?
-        && has(&logs, &[names::AGENT_LOG])?
+    if let Child::Folder(logs) = folder.open_child(names::LOGS_FOLDER)?
+        && contains_any(&logs, &[names::AGENT_LOG])?
     {
         return Ok(true);
     }
-    has(folder, &[names::FINISHED_FILE, names::COORDINATOR_FOLDER])
+    contains_any(folder, &[names::FINISHED_FILE, names::COORDINATOR_FOLDER])
 }

@@ -1,0 +1,369 @@
+//! Executes a [`CleanupPlan`]: finds the job's folder under each root, checks that the job owns it,
+//! deletes the files, and reports their sizes.
+
+use std::path::Path;
+
+use convoy_checkpoint::{
+    MANIFEST_FILE, Manifest, OWNER_FILE, fallback_root_name, owner_of, read_manifest,
+};
+use convoy_common::ids::StepIndex;
+use convoy_files::FileError;
+use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
+use rustix::fs::FileType;
+
+use crate::folder::{Child, Entry, Folder};
+use crate::{CleanupPlan, KeepCheckpoints, OwnershipEvidence, names};
+
+/// Limit per job on notes, and separately on errors. More would be repetitive.
+const MAX_MESSAGES: usize = 8;
+
+/// Deletes the files that `plan` selects. With `dry_run`, only reports their sizes.
+#[must_use]
+pub fn clean(plan: &CleanupPlan, dry_run: bool) -> JobFiles {
+    let mut cleaner = Cleaner {
+        plan,
+        dry_run,
+        keeps_model: false,
+        report: JobFiles {
+            job_id: plan.job.to_string(),
+            ..JobFiles::default()
+        },
+    };
+    if let Some(root) = &plan.checkpoints {
+        cleaner.clean_root(root, Cleaner::clean_checkpoints);
+    }
+    // Several roots may be the same folder, which must be counted only once.
+    let mut roots: Vec<_> = [&plan.tensorboard_dir, &plan.log_dir]
+        .into_iter()
+        .flatten()
+        .collect();
+    roots.dedup();
+    for root in roots.into_iter().filter(|root| **root != plan.work_dir) {
+        cleaner.clean_root(root, Cleaner::clean_logs);
+    }
+    // Clean the work folder last: once the coordinators have dropped the job, it is the only record
+    // of where the other files are.
+    if cleaner.report.errors.is_empty() {
+        cleaner.clean_root(&plan.work_dir, Cleaner::clean_work_folder);
+    }
+    cleaner.report
+}
+
+struct Cleaner<'a> {
+    plan: &'a CleanupPlan,
+    dry_run: bool,
+    keeps_model: bool,
+    report: JobFiles,
+}
+
+/// A folder named after the job, whose owner is either this job or unrecorded.
+struct JobFolder {
+    folder: Folder,
+    has_owner: bool,
+}
+
+/// The folder of one checkpoint.
+struct StepFolder {
+    name: String,
+    step: StepIndex,
+    /// The manifest's directory entry, and its contents if readable.
+    manifest: Option<(Entry, Option<Manifest>)>,
+}
+
+impl StepFolder {
+    fn parsed_manifest(&self) -> Option<&Manifest> {
+        self.manifest.as_ref()?.1.as_ref()
+    }
+
+    fn is_final(&self) -> bool {
+        self.parsed_manifest()
+            .is_some_and(|manifest| manifest.is_final)
+    }
+}
+
+type CleanFn<'a> = fn(&mut Cleaner<'a>, &JobFolder) -> Result<(), FileError>;
+
+impl<'a> Cleaner<'a> {
+    /// Runs `clean_fn` on the job's folder under `root`, and records any error.
+    fn clean_root(&mut self, root: &Path, clean_fn: CleanFn<'a>) {
+        if let Err(error) = self.try_clean_root(root, clean_fn) {
+            push_message(&mut self.report.errors, error.to_string());
+        }
+    }
+
+    fn try_clean_root(&mut self, root: &Path, clean_fn: CleanFn<'a>) -> Result<(), FileError> {
+        let Some(root) = Folder::open_root(root)? else {
+            return Ok(());
+        };
+        if let Some(name) = self.plan.token.map(fallback_root_name)
+            && let Some(fallback_root) = self.open(&root, &name)?
+        {
+            self.clean_job_folder(&fallback_root, clean_fn)?;
+            if !self.dry_run {
+                root.remove_if_empty(&name)?;
+            }
+            // The job has a fallback root, so the default folder belonged to another job.
+            return Ok(());
+        }
+        self.clean_job_folder(&root, clean_fn)
+    }
+
+    fn clean_job_folder(
+        &mut self,
+        parent: &Folder,
+        clean_fn: CleanFn<'a>,
+    ) -> Result<(), FileError> {
+        let name = self.plan.job.as_str();
+        let Some(folder) = self.open(parent, name)? else {
+            return Ok(());
+        };
+        let owner = owner_of(&folder.path)?;
+        if owner.is_some() && owner != self.plan.token {
+            return Ok(());
+        }
+        let has_owner = owner.is_some();
+        let job = JobFolder { folder, has_owner };
+        clean_fn(self, &job)?;
+        let remaining = job.folder.entries()?;
+        if let Some(other) = remaining.iter().find(|entry| !names::is_known(&entry.name)) {
+            self.note_skipped(
+                &job.folder,
+                &format!("Convoy did not write {:?}", other.name),
+            );
+        }
+        if !self.dry_run && remaining.iter().all(|entry| entry.name == OWNER_FILE) {
+            job.folder.remove_file(OWNER_FILE)?;
+            parent.remove_if_empty(name)?;
+        }
+        Ok(())
+    }
+
+    fn open(&mut self, parent: &Folder, name: &str) -> Result<Option<Folder>, FileError> {
+        Ok(match parent.open_child(name)? {
+            Child::Folder(folder) => Some(folder),
+            Child::Missing => None,
+            Child::Denied => {
+                self.note_skipped(parent, &format!("this user may not read {name:?}"));
+                None
+            }
+            Child::NotAFolder => {
+                self.note_skipped(
+                    parent,
+                    &format!("{name:?} is a link or a file, not a folder"),
+                );
+                None
+            }
+        })
+    }
+
+    fn clean_checkpoints(&mut self, job: &JobFolder) -> Result<(), FileError> {
+        let mut steps = self.list_steps(&job.folder)?;
+        let total = steps.len();
+        steps.retain(|step| job.has_owner || self.adopts(&job.folder, step));
+        if steps.len() < total {
+            self.note_skipped(
+                &job.folder,
+                "it names no owner, and has checkpoints that may be another job's",
+            );
+        }
+        let is_finished = steps.iter().any(StepFolder::is_final);
+        for step in &steps {
+            let Some(folder) = self.open(&job.folder, &step.name)? else {
+                continue;
+            };
+            let is_kept = self.keeps(step, is_finished);
+            let kind = match is_kept || step.is_final() {
+                true => FileKind::Model,
+                false => FileKind::Checkpoints,
+            };
+            let group = file_group(kind, &job.folder, is_kept);
+            self.keeps_model |= is_kept;
+            // Remove the manifest first, so that a partly deleted folder is not mistaken for a
+            // checkpoint.
+            self.remove(&folder, |name| name == MANIFEST_FILE, group.clone())?;
+            if !self.dry_run && !is_kept {
+                folder.sync()?;
+            }
+            let is_slice_or_temp = |name: &str| names::is_slice(name) || names::is_temporary(name);
+            self.remove(&folder, is_slice_or_temp, group)?;
+            if !self.dry_run && !is_kept {
+                job.folder.remove_if_empty(&step.name)?;
+            }
+        }
+        if job.has_owner {
+            let group = file_group(FileKind::Checkpoints, &job.folder, false);
+            self.remove(&job.folder, names::is_probe, group)?;
+        }
+        Ok(())
+    }
+
+    fn list_steps(&mut self, job: &Folder) -> Result<Vec<StepFolder>, FileError> {
+        let mut steps = Vec::new();
+        for Entry { name, .. } in job.entries()? {
+            let Some(step) = names::parse_step(&name).map(StepIndex) else {
+                continue;
+            };
+            let Some(folder) = self.open(job, &name)? else {
+                continue;
+            };
+            let mut entries = folder.entries()?.into_iter();
+            let manifest = entries
+                .find(|entry| entry.name == MANIFEST_FILE)
+                .map(|entry| {
+                    let is_file = entry.kind == FileType::RegularFile;
+                    let read = is_file.then(|| read_manifest(&folder.path).ok());
+                    (entry, read.flatten())
+                });
+            steps.push(StepFolder {
+                name,
+                step,
+                manifest,
+            });
+        }
+        Ok(steps)
+    }
+
+    /// Whether a checkpoint in a folder without an owner file belongs to this job.
+    fn adopts(&self, job: &Folder, step: &StepFolder) -> bool {
+        let Some((entry, Some(manifest))) = &step.manifest else {
+            return false;
+        };
+        manifest.job == self.plan.job
+            && match &self.plan.adopts_checkpoints {
+                OwnershipEvidence::Nothing => false,
+                OwnershipEvidence::Recorded { folders, weights } => {
+                    folders.contains(&job.path) && weights.contains(&manifest.weights_sha256)
+                }
+                OwnershipEvidence::WrittenBefore(time) => entry.modified <= *time,
+            }
+    }
+
+    /// Whether to keep the checkpoint. One with an unreadable manifest is treated as possibly
+    /// final.
+    fn keeps(&self, step: &StepFolder, is_finished: bool) -> bool {
+        let may_be_final = step.is_final() || matches!(step.manifest, Some((_, None)));
+        match &self.plan.keep {
+            KeepCheckpoints::Nothing => false,
+            KeepCheckpoints::FinalAnd(steps) => may_be_final || steps.contains(&step.step),
+            KeepCheckpoints::AllIfFinished => {
+                may_be_final || (is_finished && step.manifest.is_some())
+            }
+        }
+    }
+
+    fn owns_logs(&mut self, job: &JobFolder) -> Result<bool, FileError> {
+        if job.has_owner {
+            return Ok(true);
+        }
+        // A plan with a token is for a cluster job, or for a run whose folders have owner files. So
+        // a `convoy run` folder without one belongs to another job.
+        let belongs_to_run = self.plan.token.is_some() && crate::work_folder::is_run(&job.folder)?;
+        let adopts = self.plan.adopts_logs && !belongs_to_run;
+        if !adopts && !job.folder.entries()?.is_empty() {
+            self.note_skipped(&job.folder, "it names no owner, and may be another job's");
+        }
+        Ok(adopts)
+    }
+
+    fn clean_logs(&mut self, job: &JobFolder) -> Result<(), FileError> {
+        if !self.owns_logs(job)? {
+            return Ok(());
+        }
+        let folder = &job.folder;
+        self.remove(
+            folder,
+            names::is_event_file,
+            file_group(FileKind::Curves, folder, false),
+        )?;
+        self.remove(
+            folder,
+            names::is_log,
+            file_group(FileKind::Logs, folder, false),
+        )
+    }
+
+    fn clean_work_folder(&mut self, job: &JobFolder) -> Result<(), FileError> {
+        if !self.owns_logs(job)? {
+            return Ok(());
+        }
+        let folder = &job.folder;
+        self.clean_logs(job)?;
+        if let Some(logs) = self.open(folder, names::LOGS_FOLDER)? {
+            self.remove(
+                &logs,
+                names::is_log,
+                file_group(FileKind::Logs, &logs, false),
+            )?;
+            if !self.dry_run {
+                folder.remove_if_empty(names::LOGS_FOLDER)?;
+            }
+        }
+        // The records are needed to locate a kept model, and to stop `convoy run --resume-or-start`
+        // from training again.
+        let mut entries = folder.entries()?.into_iter();
+        let is_finished_run = entries.any(|entry| entry.name == names::FINISHED_FILE);
+        if self.keeps_model || (is_finished_run && self.plan.keep != KeepCheckpoints::Nothing) {
+            return Ok(());
+        }
+        let is_record = |name: &str| names::is_record(name) || names::is_temporary(name);
+        self.remove(
+            folder,
+            is_record,
+            file_group(FileKind::Records, folder, false),
+        )
+    }
+
+    /// Counts the matching files toward `group`, and deletes them unless the group is kept.
+    fn remove(
+        &mut self,
+        folder: &Folder,
+        matches: impl Fn(&str) -> bool,
+        group: FileGroup,
+    ) -> Result<(), FileError> {
+        for entry in folder.entries()? {
+            if entry.kind != FileType::Directory
+                && matches(&entry.name)
+                && (self.dry_run || group.is_kept || folder.remove_file(&entry.name)?)
+            {
+                self.add_bytes(&group, entry.bytes);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_bytes(&mut self, group: &FileGroup, bytes: u64) {
+        let key = |group: &FileGroup| (group.kind, group.is_kept, group.folder.clone());
+        let groups = &mut self.report.groups;
+        match groups
+            .iter_mut()
+            .find(|existing| key(existing) == key(group))
+        {
+            Some(existing) => existing.bytes = existing.bytes.saturating_add(bytes),
+            None => groups.push(FileGroup {
+                bytes,
+                ..group.clone()
+            }),
+        }
+    }
+
+    fn note_skipped(&mut self, folder: &Folder, reason: &str) {
+        let note = format!("files stay in {}: {reason}", folder.path.display());
+        push_message(&mut self.report.notes, note);
+    }
+}
+
+fn file_group(kind: FileKind, folder: &Folder, is_kept: bool) -> FileGroup {
+    FileGroup {
+        kind: kind.into(),
+        folder: folder.path.display().to_string(),
+        bytes: 0,
+        is_kept,
+        folder_id: folder.id(),
+    }
+}
+
+fn push_message(messages: &mut Vec<String>, message: String) {
+    if messages.len() < MAX_MESSAGES && !messages.contains(&message) {
+        messages.push(message);
+    }
+}
