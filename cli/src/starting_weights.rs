@@ -17,7 +17,10 @@ use convoy_common::spec::{
     BestIs, Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility, WeightsSource,
 };
 use convoy_common::task::Task;
-use convoy_network::{BuiltIn, Description, Fit, NetworkError, NetworkFile, standard_metric_names};
+use convoy_network::{
+    BuiltInNetwork, NetworkDescription, NetworkError, NetworkFile, WeightMapping,
+    standard_metric_names,
+};
 
 /// Opens the files, if the spec names any, and says in one line what will be taken from them.
 pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
@@ -52,7 +55,7 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     if has_other_classes && model.init.is_none() && !data.class_names.is_empty() {
         told += "; warning: it was trained for other classes, and its outputs start with their old meanings: name it in model.init, and the untrained network in model.file";
     }
-    let varying = Vec::from_iter(file.network.varying_on_gpus());
+    let varying = Vec::from_iter(file.network.nondeterministic_gpu_operators());
     if spec.training.reproducibility == Reproducibility::Bitwise && !varying.is_empty() {
         let names = varying.join(", ");
         told += &format!(
@@ -90,20 +93,23 @@ pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result
     };
     // The metrics don't depend on the images.
     let classifier = || Task::classifier([0; 3], model.classes.unwrap_or(MAX_CLASSES));
-    let task = BuiltIn::task(model).unwrap_or_else(classifier);
+    let task = BuiltInNetwork::task(model).unwrap_or_else(classifier);
     let names = metrics::names(&task, standard_metric_names(&task));
     let best = RankingMetric::from_spec(&spec.training, &names)
         .map_err(|error| Misuse(error.to_string()))?;
     check_direction(&best)
 }
 
-fn best(spec: &JobSpec, network: &Description) -> anyhow::Result<RankingMetric> {
+fn best(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Result<RankingMetric> {
     let task = network.task();
     let best = RankingMetric::from_spec(
         &spec.training,
         &metrics::names(&task, network.metric_names()),
     )?;
-    let mut custom = network.metrics.iter().flat_map(|metrics| &metrics.each);
+    let mut custom = network
+        .metrics
+        .iter()
+        .flat_map(|metrics| &metrics.definitions);
     if task.is_classifier && !custom.any(|metric| metric.name == best.metric) {
         check_direction(&best)?;
     }
@@ -160,7 +166,7 @@ fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<
             .context(unusable)?,
     };
     let mut file = WeightsFile::open(&path).context(unusable)?;
-    let mut fit = Fit::new(model, images, &file).context(unusable)?;
+    let mut fit = WeightMapping::new(model, images, &file).context(unusable)?;
     fit.match_classes(&file, &data.class_names);
     for name in fit.sources.values().map(|tensor| &tensor.name) {
         let tensor = file.read(name).context(unusable)?;

@@ -15,7 +15,7 @@ fn spec_with(bench: &Bench, epochs: u32, model: &str, change: impl Fn(&mut Value
     let mut network = example::description([1, SIDE as usize, SIDE as usize], 4);
     change(&mut network);
     let file = bench.folder.path().join("net.graph");
-    example::write_described(&file, &network.to_string(), 1, 4).unwrap();
+    example::write_with_description(&file, &network.to_string(), 1, 4).unwrap();
     bench.spec(epochs, |text| {
         text.replace(
             "name = \"small_cnn\"",

@@ -108,7 +108,7 @@ impl<'a> Predictor<'a> {
         let file = &arguments.model;
         let trained = WeightsFile::open(file)?.trained_model()?;
         let spec = trained.model_spec(file);
-        let shape = match convoy_network::task_of(&spec)?.map(|task| task.images) {
+        let shape = match convoy_network::model_task(&spec)?.map(|task| task.images) {
             Some([channels, height, width]) => ImageShape {
                 channels,
                 height,
@@ -121,7 +121,10 @@ impl<'a> Predictor<'a> {
         if !processor.is_gpu() {
             model.prefer_channels_last()?;
         }
-        let is_whole = model.start.iter().all(|start| start.fit.anew.is_none());
+        let is_whole = model
+            .start
+            .iter()
+            .all(|start| start.fit.new_layers.is_none());
         ensure!(
             is_whole,
             "{} lacks weights of its last layer",

@@ -10,7 +10,7 @@ use convoy_common::task::Task;
 use convoy_data::{Files, ImageShape, LayoutChoices, RecognisedDataset, Splits, Transform};
 use convoy_files::sha256_of;
 use convoy_inputs::Store;
-use convoy_network::{BuiltIn, NetworkFile};
+use convoy_network::{BuiltInNetwork, NetworkFile};
 
 use crate::display::TransferBar;
 use crate::words::{grouped, printable};
@@ -104,7 +104,7 @@ pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
 
 /// With the inputs and targets that the network declares.
 pub fn open_data(data: &DataSpec, model: &ModelSpec) -> anyhow::Result<Splits> {
-    let task = convoy_network::task_of(model).context("model.file can't be used")?;
+    let task = convoy_network::model_task(model).context("model.file can't be used")?;
     Ok(with_files(|files| {
         files.open(data, model.classes, task.as_ref())
     })?)
@@ -134,7 +134,7 @@ pub fn uses_batch_statistics(model: &ModelSpec, file: Option<&NetworkFile>) -> b
 #[must_use]
 pub fn declared_task(model: &ModelSpec, file: Option<&NetworkFile>) -> Option<Task> {
     match model.network() {
-        NetworkSource::BuiltIn(_) => BuiltIn::task(model),
+        NetworkSource::BuiltIn(_) => BuiltInNetwork::task(model),
         NetworkSource::File(_) => file?.network.task.clone(),
     }
 }

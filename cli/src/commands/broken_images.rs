@@ -28,7 +28,7 @@ pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
         // Whatever is done about them, here they are named.
         std::mem::swap(&mut images.on_broken, &mut on_broken);
     }
-    let task = convoy_network::task_of(&spec.model).context("model.file can't be used")?;
+    let task = convoy_network::model_task(&spec.model).context("model.file can't be used")?;
     let splits = convoy_cli::spec_file::open_data(&data, &spec.model)?;
     if let Some(task) = &task {
         Tally::new(task).check_samples(splits.largest_evaluation())?;

@@ -18,7 +18,7 @@ use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_common::task::FieldKind;
 use convoy_common::trained::TrainedModel;
 use convoy_data::ImageReader;
-use convoy_network::{BuiltIn, Description, NetworkFile};
+use convoy_network::{BuiltInNetwork, NetworkDescription, NetworkFile};
 use convoy_output::{eprint_line, print_line};
 use serde_json::{Value, json};
 
@@ -156,23 +156,23 @@ fn plan(arguments: &ExportModelArguments, file: &WeightsFile, out: &Path) -> any
     }))
 }
 
-fn network(trained: &TrainedModel, model: &Path) -> anyhow::Result<Description> {
+fn network(trained: &TrainedModel, model: &Path) -> anyhow::Result<NetworkDescription> {
     let Some(name) = trained.network else {
         return Ok(NetworkFile::open(model)?.network);
     };
     let spec = trained.model_spec(model);
-    let images = match BuiltIn::task(&spec) {
+    let images = match BuiltInNetwork::task(&spec) {
         Some(task) => task.images,
         None => {
             let shape = ImageReader::new(&trained.images)?.shape();
             [shape.channels, shape.height, shape.width]
         }
     };
-    Ok(BuiltIn::new(name, &spec, images).network)
+    Ok(BuiltInNetwork::new(name, &spec, images).network)
 }
 
 /// What the file says of itself; `docs/export.md` has the keys.
-fn metadata(trained: &TrainedModel, network: &Description, file: &WeightsFile) -> Value {
+fn metadata(trained: &TrainedModel, network: &NetworkDescription, file: &WeightsFile) -> Value {
     let ([channels, height, width], images) = (network.images, &trained.images);
     let mut metadata = json!({
         "job": file.metadata("job"),

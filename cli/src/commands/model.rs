@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context;
 use convoy_cli::words::printable;
 use convoy_common::spec::ModelName;
-use convoy_network::{NetworkError, NetworkFile, python_of, write_exporter};
+use convoy_network::{NetworkError, NetworkFile, python_source, write_exporter};
 use convoy_output::print_line;
 
 use crate::arguments::NetworkArguments;
@@ -36,7 +36,7 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     }
     let file = NetworkFile::open(&written).map_err(|error| match error {
         NetworkError::Unusable { reason, .. } => anyhow::anyhow!("{} {reason}", arguments.source),
-        error @ (NetworkError::File(_) | NetworkError::Misfit(_)) => error.into(),
+        error @ (NetworkError::File(_) | NetworkError::WeightsMismatch(_)) => error.into(),
     })?;
     convoy_files::replace(out, |writer| {
         io::copy(&mut File::open(&written)?, writer).map(drop)
@@ -91,7 +91,7 @@ fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
         out.extension().is_some_and(|ending| ending == "py"),
         "{name} is built in, so that model.name = \"{name}\" trains it; to change it, write its Python with -o {name}.py"
     );
-    let text = python_of(name);
+    let text = python_source(name);
     convoy_files::replace(out, |writer| writer.write_all(text.as_bytes()))?;
     let images = match name {
         ModelName::SmallCnn => " --size 28 --channels 1",

@@ -358,7 +358,7 @@ mod tests {
         for is_trained in [false, true] {
             description["is_trained"] = is_trained.into();
             let text = description.to_string();
-            convoy_network::example::write_described(&file, &text, 3, 4).unwrap();
+            convoy_network::example::write_with_description(&file, &text, 3, 4).unwrap();
             let lines = Lines::exported(&file, false, false).unwrap();
             let text = spec_for("x", folder.path(), &lines);
             let model = JobSpec::parse(&text, "x.toml").unwrap().model;

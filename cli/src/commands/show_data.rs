@@ -27,7 +27,7 @@ use tiles::Painter;
 pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCode> {
     let mut spec: JobSpec = convoy_documents::read(&arguments.spec)?;
     spec.training.seed = arguments.seed.unwrap_or(spec.training.seed);
-    let task = convoy_network::task_of(&spec.model).context("model.file can't be used")?;
+    let task = convoy_network::model_task(&spec.model).context("model.file can't be used")?;
     let (splits, notes) =
         spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), false)?;
     notes.iter().for_each(eprint_line);

@@ -116,7 +116,7 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> any
         return Ok(());
     }
     spec.resolve_paths(folder);
-    let Ok(task) = convoy_network::task_of(&spec.model) else {
+    let Ok(task) = convoy_network::model_task(&spec.model) else {
         return Ok(());
     };
     match spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), true) {

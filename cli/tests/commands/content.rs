@@ -64,7 +64,7 @@ fn write_network(root: &Path, task: Value) {
     }
     network["task"] = task;
     network["loss"] = json!({"inputs": [null, null], "calls": [], "output": 0});
-    example::write_described(&root.join("net.graph"), &network.to_string(), 3, 3).unwrap();
+    example::write_with_description(&root.join("net.graph"), &network.to_string(), 3, 3).unwrap();
 }
 
 /// 48 training and 12 test images of noise, with nothing to warn of, and `job.toml` for them.

@@ -122,7 +122,7 @@ fn masks_with_unknown_classes_get_their_cause_and_its_cure_once() {
     let mut network = example::description([3, 8, 8], 4);
     network["task"] = json!({"targets": [{"name": "mask", "kind": "mask", "ignore": 255}]});
     network["loss"] = json!({"inputs": [null, null], "calls": [], "output": 0});
-    example::write_described(&path("net.graph"), &network.to_string(), 3, 4).unwrap();
+    example::write_with_description(&path("net.graph"), &network.to_string(), 3, 4).unwrap();
     // Skipping cures nothing where no sample would be left.
     for on_broken in ["fail", "skip"] {
         let spec = format!(

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use convoy_common::spec::{ModelName, ModelSpec};
 use convoy_data::synthetic::write_idx_dataset;
-use convoy_network::BuiltIn;
+use convoy_network::BuiltInNetwork;
 
 use crate::fixture::{Place, Ran};
 
@@ -304,7 +304,7 @@ fn images_that_are_too_small_for_the_network_are_found_before_anything_starts() 
 fn weights_for_7_classes() -> Vec<u8> {
     let network = {
         let name = ModelName::SmallCnn;
-        BuiltIn::new(name, &ModelSpec::new(name, 7), [1, 12, 12])
+        BuiltInNetwork::new(name, &ModelSpec::new(name, 7), [1, 12, 12])
     };
     let state = network.state().into_iter();
     let tensors = state.filter_map(|entry| Some((format!("model.{}", entry.name), entry.shape?)));

@@ -11,7 +11,7 @@ use convoy_checkpoint::{
 };
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
 use convoy_common::spec::{ModelName, ModelSpec};
-use convoy_network::Fit;
+use convoy_network::WeightMapping;
 
 pub(crate) fn manifest(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -68,7 +68,7 @@ pub(crate) fn safetensors(bytes: &[u8]) {
 
 fn fits_or_says_why_not(weights: &WeightsFile) {
     for name in [ModelName::SmallCnn, ModelName::Resnet18] {
-        match Fit::new(&ModelSpec::new(name, 4), [1, 8, 8], weights) {
+        match WeightMapping::new(&ModelSpec::new(name, 4), [1, 8, 8], weights) {
             Ok(fit) => {
                 let mut sources = fit.sources.values();
                 assert!(sources.all(|source| weights.tensor(&source.name).is_some()));

@@ -1,6 +1,6 @@
 //! Networks of the user's own.
 
-use convoy_network::{Computation, Description, NetworkFile, Split, example};
+use convoy_network::{BackboneSplit, Computation, NetworkDescription, NetworkFile, example};
 use serde_json::json;
 
 const IMAGES: [usize; 3] = [1, 8, 8];
@@ -10,7 +10,7 @@ pub(crate) fn network(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("net.graph");
     let text = String::from_utf8_lossy(bytes);
-    example::write_described(&path, &text, IMAGES[0], CLASSES).expect("a file");
+    example::write_with_description(&path, &text, IMAGES[0], CLASSES).expect("a file");
     match NetworkFile::open(&path) {
         Ok(mut file) => {
             let network = file.network.clone();
@@ -25,13 +25,13 @@ pub(crate) fn network(bytes: &[u8]) {
     }
 }
 
-fn is_sound(network: &Description, computation: &Computation) {
-    let places = computation.place(computation.calls.len());
+fn is_sound(network: &NetworkDescription, computation: &Computation) {
+    let places = computation.result_index(computation.calls.len());
     assert!(computation.output < places);
-    let done = computation.done();
+    let done = computation.last_uses();
     assert!(done.iter().flatten().all(|place| *place < places));
-    if let Some(split) = Split::of(network, computation) {
-        assert!(split.place < computation.place(split.first_call));
+    if let Some(split) = BackboneSplit::find(network, computation) {
+        assert!(split.features_index < computation.result_index(split.first_call));
     }
 }
 

@@ -1,11 +1,11 @@
-//! In-place calls that reach a tensor only through a `reshape` of it. In channels_last that
-//! `reshape` may copy, and the write is lost. Today's exporter makes such tensors contiguous first;
-//! files of older ones still have them.
+//! Detects in-place calls that modify a tensor through a `reshape` of it. In channels_last the
+//! `reshape` may copy, which loses the write. The current exporter makes such tensors contiguous
+//! first, but files from older exporters still have the problem.
 
-use crate::description::{Call, Computation, Description, Value};
+use crate::description::{Call, Computation, NetworkDescription, Value};
 
 const RESHAPES: [&str; 3] = ["reshape", "reshape_as", "flatten"];
-/// Their result always shares memory with their first argument.
+/// Operators whose result always shares memory with their first argument.
 const VIEWS: [&str; 7] = [
     "narrow",
     "permute",
@@ -15,11 +15,12 @@ const VIEWS: [&str; 7] = [
     "transpose",
     "unsqueeze",
 ];
-/// What the exporter inserts.
+/// Operators that the exporter inserts to avoid the problem.
 const COPIES: [&str; 2] = ["clone", "contiguous"];
 
-impl Description {
-    /// Whether it may compute something else in channels_last than its module did.
+impl NetworkDescription {
+    /// Whether the network has such a write, so that in channels_last it may differ from its
+    /// PyTorch module.
     #[must_use]
     pub fn writes_through_reshape(&self) -> bool {
         writes_through_reshape(&self.training) || writes_through_reshape(&self.evaluation)
@@ -27,17 +28,17 @@ impl Description {
 }
 
 fn writes_through_reshape(computation: &Computation) -> bool {
-    let maker = |index: usize| {
+    let producer = |index: usize| {
         computation
             .calls
             .get(index.checked_sub(computation.inputs.len())?)
     };
-    let mut last_read = vec![0; computation.place(computation.calls.len())];
+    let mut last_read = vec![0; computation.result_index(computation.calls.len())];
     // For each value, the tensor that it is a reshaped view of.
     let mut bases = vec![None; last_read.len()];
     for (index, call) in computation.calls.iter().enumerate() {
-        call.places(|read| last_read[read] = index);
-        bases[computation.place(index)] = match (call.aten_name(), first_argument(call)) {
+        call.for_each_ref(|read| last_read[read] = index);
+        bases[computation.result_index(index)] = match (call.aten_name(), first_argument(call)) {
             (Some(name), Some(first)) if RESHAPES.contains(&name) => bases[first].or(Some(first)),
             (Some(name), Some(first)) if VIEWS.contains(&name) => bases[first],
             _ => None,
@@ -49,17 +50,17 @@ fn writes_through_reshape(computation: &Computation) -> bool {
         written
             .and_then(|written| bases[written])
             .is_some_and(|base| {
-                let is_mended = maker(base)
+                let is_contiguous = producer(base)
                     .and_then(Call::aten_name)
                     .is_some_and(|name| COPIES.contains(&name));
-                last_read[base] > index && !is_mended
+                last_read[base] > index && !is_contiguous
             })
     };
     computation.calls.iter().enumerate().any(is_lost)
 }
 
 fn first_argument(call: &Call) -> Option<usize> {
-    let Value::Place(first) = call.values.first()? else {
+    let Value::Ref(first) = call.values.first()? else {
         return None;
     };
     Some(*first)

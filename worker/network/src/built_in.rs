@@ -1,5 +1,5 @@
-//! The built-in networks, as graphs of the same kind as exported ones. They need neither Python nor
-//! libtorch to be described.
+//! The built-in networks, as graphs in the same format as exported ones. Building the graphs needs
+//! neither Python nor libtorch.
 
 mod builder;
 mod detector;
@@ -13,31 +13,31 @@ mod unet;
 use convoy_common::spec::{ModelName, ModelSpec, TaskName};
 use convoy_common::task::{BOX_VALUES, Prediction, Task};
 
-use crate::description::{Computation, Description, Preparation, StateEntry, StateTensor};
+use crate::description::{Computation, NetworkDescription, Preprocessing, StateEntry, StateTensor};
 use builder::{Activation, Builder};
-pub use builder::{Init, NewTensor};
+pub use builder::{Init, TensorSpec};
 use recorder::{Recorder, Var};
 use resnet::{backbone, basic_block, bottleneck};
 
-/// The module of all layers that follow the ResNet in a detector or a U-Net.
+/// Name of the module that holds all layers after the ResNet in a detector or a U-Net.
 pub(crate) const HEAD: &str = "head";
 
-/// A built-in network for one size of images and number of classes.
+/// A built-in network, built for a specific image size and number of classes.
 #[derive(Clone, Debug)]
-pub struct BuiltIn {
-    /// Its graphs.
-    pub network: Description,
-    /// In the order of PyTorch's `state_dict()`, which is also the order of the random draws.
-    pub tensors: Vec<NewTensor>,
+pub struct BuiltInNetwork {
+    pub network: NetworkDescription,
+    /// In the order of PyTorch's `state_dict()`, which is also the order of random initialisation.
+    pub tensors: Vec<TensorSpec>,
 }
 
-impl BuiltIn {
-    /// The network `name` with the task, stem and classes of `spec`; `images` is channels, height, width.
+impl BuiltInNetwork {
+    /// The network `name` with the task, stem and classes of `spec`; `images` is channels, height,
+    /// width.
     #[must_use]
     pub fn new(name: ModelName, spec: &ModelSpec, images: [usize; 3]) -> Self {
         let build = |is_training| {
             let (mut builder, x) = Builder::new(images, is_training);
-            let outputs = layers(&mut builder, x, name, spec);
+            let outputs = build_layers(&mut builder, x, name, spec);
             builder.finish(outputs)
         };
         let ((training, tensors), (evaluation, _)) = (build(true), build(false));
@@ -48,11 +48,11 @@ impl BuiltIn {
         let last_layer = tensors.last().and_then(|last| last.name.rsplit_once('.'));
         let last_layer = last_layer.map(|(layer, _)| layer);
         let head = spec.task.is_dense().then_some(HEAD).or(last_layer);
-        let network = Description {
+        let network = NetworkDescription {
             version: crate::VERSION,
             source: name.to_string(),
             images,
-            preparation: Preparation::default(),
+            preparation: Preprocessing::default(),
             classes: spec.outputs(),
             is_trained: false,
             head: head.map(str::to_owned),
@@ -67,13 +67,13 @@ impl BuiltIn {
         Self { network, tensors }
     }
 
-    /// What `model.task` declares, with its prediction. None for classification.
+    /// The task selected by `model.task`, including its prediction. `None` for classification.
     #[must_use]
     pub fn task(spec: &ModelSpec) -> Option<Task> {
         let mut task = Task::built_in(spec)?;
         let target = task.targets.first()?;
         let values = match spec.task {
-            TaskName::Detection => BOX_VALUES * detector::locations(task.images),
+            TaskName::Detection => BOX_VALUES * detector::location_count(task.images),
             TaskName::Classification | TaskName::MultiLabel | TaskName::Segmentation => {
                 task.value_count(&target.kind)
             }
@@ -83,10 +83,10 @@ impl BuiltIn {
         Some(task)
     }
 
-    /// What a file of weights for it should have.
+    /// The tensors that a weights file for this network should contain.
     #[must_use]
     pub fn state(&self) -> Vec<StateEntry> {
-        let entry = |tensor: &NewTensor| StateEntry {
+        let entry = |tensor: &TensorSpec| StateEntry {
             name: tensor.name.clone(),
             shape: Some(tensor.shape.clone()).filter(|shape| !shape.is_empty()),
         };
@@ -94,7 +94,7 @@ impl BuiltIn {
     }
 }
 
-fn layers(nn: &mut Builder, x: Activation, name: ModelName, spec: &ModelSpec) -> Activation {
+fn build_layers(nn: &mut Builder, x: Activation, name: ModelName, spec: &ModelSpec) -> Activation {
     let classes = spec.outputs() as usize;
     let features = match name {
         ModelName::SmallCnn => return small_cnn::small_cnn(nn, x, classes),
@@ -113,7 +113,7 @@ fn layers(nn: &mut Builder, x: Activation, name: ModelName, spec: &ModelSpec) ->
     }
 }
 
-/// None for classification, whose loss `[training]` chooses.
+/// Builds the loss graph. `None` for classification, whose loss is configured in `[training]`.
 fn loss(spec: &ModelSpec) -> Option<Computation> {
     let (graph, classes) = (&Recorder::default(), spec.outputs() as usize);
     let (outputs, target) = (graph.input(None), graph.input(None));
@@ -126,10 +126,10 @@ fn loss(spec: &ModelSpec) -> Option<Computation> {
     Some(graph.finish(loss.node))
 }
 
-/// Binary cross-entropy: the mean over the classes, of which the unknown ones count as 0.
+/// Binary cross-entropy, averaged over the classes. Unknown (negative) labels contribute 0.
 fn multi_label_loss<'r>(logits: Var<'r>, labels: Var<'r>, classes: usize) -> Var<'r> {
-    let each = logits.binary_cross_entropy(labels.clamp_min(0.0));
-    (each * labels.ge(0.0)).total() / classes as f64
+    let per_class = logits.binary_cross_entropy(labels.clamp_min(0.0));
+    (per_class * labels.ge(0.0)).sum_all() / classes as f64
 }
 
 fn prediction(spec: &ModelSpec) -> Option<Computation> {

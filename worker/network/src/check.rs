@@ -1,4 +1,5 @@
-//! Whether a description makes sense, and fits the tensors of its file.
+//! Validates the description in a network file: its limits, its graphs, and that it matches the
+//! file's tensors.
 
 use std::collections::BTreeMap;
 
@@ -8,39 +9,41 @@ use convoy_common::limits::{MAX_CLASSES, MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::spec::{MAX_CHANNELS, MAX_IMAGE_SIZE_PX};
 use convoy_common::task::Task;
 
-use crate::description::{AUTOCAST, AUXILIARY, Computation, Description, Metric, Metrics, Role};
+use crate::description::{
+    AUTOCAST, AUXILIARY, Computation, Metric, Metrics, NetworkDescription, TensorRole,
+};
 
-/// What begins so reads and writes files, or memory that is not its own; no module needs it.
-const REFUSED: [&str; 4] = [
+/// Prefixes of operators that access files or out-of-bounds memory. No module needs them.
+const FORBIDDEN_PREFIXES: [&str; 4] = [
     "aten::from_file",
     "aten::set_",
     "aten::_unsafe_index",
     "aten::_unsafe_masked",
 ];
 
-/// What is wrong with it, if anything is.
+/// Returns the first problem found as an error message.
 pub(crate) fn check<'t>(
-    description: &Description,
+    description: &NetworkDescription,
     tensors: impl Iterator<Item = TensorDescription<'t>>,
 ) -> Result<(), String> {
-    let Description {
+    let NetworkDescription {
         images,
         classes,
         state,
         head,
         ..
     } = description;
-    let most = MAX_IMAGE_SIZE_PX as usize;
-    let is_usual = (1..=MAX_CHANNELS).contains(&images[0])
-        && images[1..].iter().all(|side| (1..=most).contains(side))
+    let max_side = MAX_IMAGE_SIZE_PX as usize;
+    let is_valid = (1..=MAX_CHANNELS).contains(&images[0])
+        && images[1..].iter().all(|side| (1..=max_side).contains(side))
         && (if description.task.is_some() { 1 } else { 2 }..=MAX_CLASSES).contains(classes);
-    if !is_usual {
+    if !is_valid {
         return Err(format!(
-            "it takes images of {images:?} and tells {classes} classes apart; at most {MAX_CHANNELS} channels, {most} pixels a side and 2 to {MAX_CLASSES} classes are \
+            "it takes images of {images:?} and tells {classes} classes apart; at most {MAX_CHANNELS} channels, {max_side} pixels a side and 2 to {MAX_CLASSES} classes are \
              possible"
         ));
     }
-    let types: BTreeMap<&str, Dtype> = tensors.map(|one| (one.name, one.dtype)).collect();
+    let types: BTreeMap<&str, Dtype> = tensors.map(|stored| (stored.name, stored.dtype)).collect();
     let mut roles = BTreeMap::new();
     for tensor in state {
         let name = tensor.name.as_str();
@@ -48,22 +51,22 @@ pub(crate) fn check<'t>(
             return Err(format!("it names the tensor {name:?} twice"));
         }
         match (tensor.role, types.get(name)) {
-            (Role::Counter, _) | (Role::Constant, Some(_)) => {}
-            (Role::Parameter | Role::Buffer, Some(Dtype::F32)) => {}
-            (Role::Parameter | Role::Buffer, Some(other)) => {
+            (TensorRole::Counter, _) | (TensorRole::Constant, Some(_)) => {}
+            (TensorRole::Parameter | TensorRole::Buffer, Some(Dtype::F32)) => {}
+            (TensorRole::Parameter | TensorRole::Buffer, Some(other)) => {
                 return Err(format!(
                     "{name:?} is {}: what training changes must be F32",
                     other.name()
                 ));
             }
-            (Role::Parameter | Role::Buffer | Role::Constant, None) => {
+            (TensorRole::Parameter | TensorRole::Buffer | TensorRole::Constant, None) => {
                 return Err(format!("it has no tensor {name:?}"));
             }
         }
     }
     let is_layer = |head: &String| {
-        let begin = format!("{head}.");
-        state.iter().any(|tensor| tensor.name.starts_with(&begin))
+        let prefix = format!("{head}.");
+        state.iter().any(|tensor| tensor.name.starts_with(&prefix))
     };
     if let Some(head) = head.as_ref().filter(|head| !is_layer(head)) {
         return Err(format!("its last layer {head:?} has no weights"));
@@ -72,8 +75,8 @@ pub(crate) fn check<'t>(
 }
 
 fn check_computations(
-    description: &Description,
-    roles: &BTreeMap<&str, Role>,
+    description: &NetworkDescription,
+    roles: &BTreeMap<&str, TensorRole>,
 ) -> Result<(), String> {
     let (inputs, targets) = match &description.task {
         Some(task) => {
@@ -90,14 +93,14 @@ fn check_computations(
     if let Some(prediction) = &description.prediction {
         check_calls(prediction, 1, roles)?;
     }
-    if let Some(Metrics { each, sums }) = &description.metrics {
-        check_metrics(each)?;
+    if let Some(Metrics { definitions, sums }) = &description.metrics {
+        check_metrics(definitions)?;
         check_calls(sums, 1 + targets, roles)?;
     }
     Ok(())
 }
 
-fn check_task(description: &Description, task: &Task) -> Result<(), String> {
+fn check_task(description: &NetworkDescription, task: &Task) -> Result<(), String> {
     task.check()?;
     if description.loss.is_none() || task.predictions.is_empty() != description.prediction.is_none()
     {
@@ -107,32 +110,32 @@ fn check_task(description: &Description, task: &Task) -> Result<(), String> {
         );
     }
     let names = description.metric_names();
-    let each: Vec<Metric> = names
+    let definitions: Vec<Metric> = names
         .into_iter()
         .map(|name| Metric { name, rows: 1 })
         .collect();
-    if each.is_empty() {
+    if definitions.is_empty() {
         Ok(())
     } else {
-        check_metrics(&each)
+        check_metrics(&definitions)
     }
 }
 
-fn check_metrics(each: &[Metric]) -> Result<(), String> {
-    if each.is_empty() || each.len() > MAX_METRICS {
-        let found = each.len();
+fn check_metrics(definitions: &[Metric]) -> Result<(), String> {
+    if definitions.is_empty() || definitions.len() > MAX_METRICS {
+        let count = definitions.len();
         return Err(format!(
-            "it has {found} metrics; 1 to {MAX_METRICS} are possible"
+            "it has {count} metrics; 1 to {MAX_METRICS} are possible"
         ));
     }
-    let is_usual = |name: &String| {
+    let is_valid = |name: &String| {
         (1..=MAX_METRIC_NAME_BYTES).contains(&name.len())
             && !name.contains(char::is_control)
             && !best::is_reserved(name)
     };
-    for (index, Metric { name, rows }) in each.iter().enumerate() {
-        let mut before = each[..index].iter();
-        if !is_usual(name) || before.any(|other| other.name == *name) {
+    for (index, Metric { name, rows }) in definitions.iter().enumerate() {
+        let mut earlier = definitions[..index].iter();
+        if !is_valid(name) || earlier.any(|other| other.name == *name) {
             return Err(format!(
                 "it has a metric {name:?}: names differ from each other, and from \"accuracy\" and \"loss\", and have 1 to {MAX_METRIC_NAME_BYTES} bytes without control characters"
             ));
@@ -146,50 +149,56 @@ fn check_metrics(each: &[Metric]) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether an operator does nothing but compute.
+/// Whether the operator is from a known namespace and not forbidden.
 fn is_allowed(operator: &str) -> bool {
-    let begins_with_one_of = |names: &[&str]| names.iter().any(|name| operator.starts_with(name));
-    let is_known = begins_with_one_of(&["aten::", "number::", "grad::"])
-        || [AUTOCAST, AUXILIARY].contains(&operator);
-    is_known && !begins_with_one_of(&REFUSED)
+    let has_prefix = |names: &[&str]| names.iter().any(|name| operator.starts_with(name));
+    let is_known =
+        has_prefix(&["aten::", "number::", "grad::"]) || [AUTOCAST, AUXILIARY].contains(&operator);
+    is_known && !has_prefix(&FORBIDDEN_PREFIXES)
 }
 
 fn check_calls(
     computation: &Computation,
-    given: usize,
-    roles: &BTreeMap<&str, Role>,
+    expected_inputs: usize,
+    roles: &BTreeMap<&str, TensorRole>,
 ) -> Result<(), String> {
     let Computation {
         inputs,
         calls,
         output,
     } = computation;
-    let known = |name: &str| roles.get(name).is_some_and(|role| *role != Role::Counter);
-    if let Some(name) = inputs.iter().flatten().find(|name| !known(name)) {
+    let is_known = |name: &str| {
+        roles
+            .get(name)
+            .is_some_and(|role| *role != TensorRole::Counter)
+    };
+    if let Some(name) = inputs.iter().flatten().find(|name| !is_known(name)) {
         return Err(format!(
             "its calls take a tensor {name:?}, which it has not"
         ));
     }
-    let found = computation.given().len();
-    if found != given {
+    let count = computation.runtime_inputs().len();
+    if count != expected_inputs {
         return Err(format!(
-            "its calls take {found} things that change instead of {given}"
+            "its calls take {count} things that change instead of {expected_inputs}"
         ));
     }
     for (index, call) in calls.iter().enumerate() {
         if !is_allowed(&call.operator) {
             return Err(format!("call {index}, {}, is not allowed", call.operator));
         }
-        let mut later = false;
-        call.places(|place| later |= place >= computation.place(index));
-        if later {
+        let mut has_forward_ref = false;
+        call.for_each_ref(|value_index| {
+            has_forward_ref |= value_index >= computation.result_index(index)
+        });
+        if has_forward_ref {
             return Err(format!(
                 "call {index}, {}, takes what is made later",
                 call.operator
             ));
         }
     }
-    match *output < computation.place(calls.len()) {
+    match *output < computation.result_index(calls.len()) {
         true => Ok(()),
         false => Err("nothing makes its scores".to_owned()),
     }

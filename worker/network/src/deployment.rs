@@ -1,34 +1,39 @@
-//! What the Python of `convoy export` needs to know of a network, as JSON.
+//! Serializes a network to JSON for the Python part of `convoy export`.
 
 use convoy_common::task::{FieldKind, Task};
 use serde_json::{Value as Json, json};
 
-use crate::description::{Computation, Description, Value};
+use crate::description::{Computation, NetworkDescription, Value};
 
-impl Description {
-    /// Its evaluation and prediction as a network file has them, with its inputs and predictions.
+impl NetworkDescription {
+    /// The evaluation and prediction graphs in network file format, plus descriptions of the inputs
+    /// and predictions.
     #[must_use]
     pub fn for_deployment(&self) -> Json {
         let task = self.task();
         let inputs = task.inputs.iter().map(|field| {
             json!({ "name": field.name, "shape": task.shape(&field.kind), "is_integer": field.kind.is_integer() })
         });
-        let predictions = task
-            .predictions
-            .iter()
-            .map(|one| prediction(&task, &one.name, task.kind_of(one), one.values));
+        let predictions = task.predictions.iter().map(|prediction| {
+            prediction_json(
+                &task,
+                &prediction.name,
+                task.kind_of(prediction),
+                prediction.values,
+            )
+        });
         json!({
             "images": self.images,
             "without_image": task.without_image,
             "inputs": Vec::from_iter(inputs),
             "predictions": Vec::from_iter(predictions),
-            "evaluation": computation(&self.evaluation),
-            "prediction": self.prediction.as_ref().map(computation),
+            "evaluation": computation_json(&self.evaluation),
+            "prediction": self.prediction.as_ref().map(computation_json),
         })
     }
 }
 
-fn prediction(task: &Task, name: &str, kind: Option<&FieldKind>, values: usize) -> Json {
+fn prediction_json(task: &Task, name: &str, kind: Option<&FieldKind>, values: usize) -> Json {
     let mut json = json!({ "name": name, "values": values, "shape": [values] });
     match kind {
         Some(FieldKind::Class) => json["is_scores"] = true.into(),
@@ -52,26 +57,26 @@ fn prediction(task: &Task, name: &str, kind: Option<&FieldKind>, values: usize) 
     json
 }
 
-fn computation(computation: &Computation) -> Json {
+fn computation_json(computation: &Computation) -> Json {
     let calls = computation.calls.iter().map(|call| {
         Vec::from_iter(
             [json!(call.operator)]
                 .into_iter()
-                .chain(call.values.iter().map(value)),
+                .chain(call.values.iter().map(value_json)),
         )
     });
     json!({ "inputs": computation.inputs, "calls": Vec::from_iter(calls), "output": computation.output })
 }
 
-fn value(given: &Value) -> Json {
-    match given {
+fn value_json(value: &Value) -> Json {
+    match value {
         Value::None => Json::Null,
-        Value::Bool(truth) => json!(truth),
+        Value::Bool(flag) => json!(flag),
         Value::Integer(number) => json!(number),
         Value::Float(number) => json!({ "float": format!("{number:?}") }),
         Value::Text(text) => json!(text),
-        Value::List(items) => items.iter().map(value).collect(),
-        Value::Place(place) => json!({ "at": place }),
+        Value::List(items) => items.iter().map(value_json).collect(),
+        Value::Ref(value_index) => json!({ "at": value_index }),
         Value::Device => json!({ "device": true }),
     }
 }
@@ -81,15 +86,15 @@ mod tests {
     use convoy_common::spec::{ModelName, ModelSpec, TaskName};
 
     use super::*;
-    use crate::BuiltIn;
+    use crate::BuiltInNetwork;
 
     #[test]
-    fn computations_are_read_back_as_they_were() {
+    fn computations_round_trip_through_json() {
         let spec = ModelSpec {
             task: TaskName::Detection,
             ..ModelSpec::new(ModelName::Resnet18, 3)
         };
-        let network = BuiltIn::new(ModelName::Resnet18, &spec, spec.input_shape()).network;
+        let network = BuiltInNetwork::new(ModelName::Resnet18, &spec, spec.input_shape()).network;
         let json = network.for_deployment();
         let read = |key: &str| serde_json::from_value::<Computation>(json[key].clone()).unwrap();
         assert_eq!(read("evaluation"), network.evaluation);

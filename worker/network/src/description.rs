@@ -1,4 +1,8 @@
-//! What stands in the metadata of a network file.
+//! The description of a network, stored as JSON in the metadata of a network file: its tensors, and
+//! its graphs as lists of ATen calls.
+//!
+//! Calls refer to their operands by *value index*. A graph numbers its inputs first, then the
+//! result of each call.
 
 use convoy_common::limits::MAX_METRICS;
 use convoy_common::spec::Interpolation;
@@ -9,66 +13,66 @@ use serde_json::Value as Json;
 
 /// The operator that turns autocast off, and back to the job's precision.
 pub(crate) const AUTOCAST: &str = "autocast::enable";
-/// A call that computes nothing, and says that more columns follow the scores of a classifier.
+/// A no-op call which marks that a classifier's scores are followed by auxiliary columns.
 pub const AUXILIARY: &str = "outputs::auxiliary";
 
-/// A network.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Description {
-    /// Of the format.
+pub struct NetworkDescription {
+    /// Format version.
     pub version: u32,
-    /// What it was made from, for messages.
+    /// What the network was built or exported from; used in messages.
     pub source: String,
-    /// Channels, rows and columns of the images that it takes.
+    /// Channels, height and width of the input images.
     pub images: [usize; 3],
-    /// How images were made ready for the weights that it has.
+    /// The image preprocessing that the weights were trained with.
     #[serde(default)]
-    pub preparation: Preparation,
-    /// How many scores it gives each.
+    pub preparation: Preprocessing,
+    /// Number of scores per sample.
     pub classes: u32,
-    /// Whether its weights have learnt something, as far as that is known.
+    /// Whether the weights are known to be trained.
     #[serde(default)]
     pub is_trained: bool,
-    /// Name of the layer that makes the scores, if one does.
+    /// Name of the layer that produces the scores, if there is one.
     pub head: Option<String>,
-    /// Its tensors, in the order of the module's `state_dict()`.
+    /// The tensors, in the order of the module's `state_dict()`.
     pub state: Vec<StateTensor>,
-    /// What it computes in training.
+    /// The forward pass in training mode.
     pub training: Computation,
-    /// What it computes in evaluation.
+    /// The forward pass in evaluation mode.
     pub evaluation: Computation,
-    /// Its own loss, the sum over the samples, from scores and labels; without one the job spec says what is minimised.
+    /// Custom loss from scores and labels, summed over the samples. If `None`, the job spec selects
+    /// the loss.
     #[serde(default)]
     pub loss: Option<Computation>,
-    /// What evaluations tell of it besides accuracy and loss.
+    /// Custom metrics that evaluations report besides accuracy and loss.
     #[serde(default)]
     pub metrics: Option<Metrics>,
-    /// The inputs and targets that its module declares, if any; see [`Description::task`].
+    /// The inputs and targets that the module declares, if any; see [`Self::task`].
     #[serde(default)]
     pub task: Option<Task>,
-    /// From its outputs to a row of [`Task::predictions`] for each sample.
+    /// Maps the outputs to one row of [`Task::predictions`] per sample.
     #[serde(default)]
     pub prediction: Option<Computation>,
 }
 
-impl Description {
-    /// What it takes and learns: a network that declares nothing is a classifier of images.
+impl NetworkDescription {
+    /// The declared task, or image classification if the network declares none.
     #[must_use]
     pub fn task(&self) -> Task {
         let classifier = || Task::classifier(self.images, self.classes);
         self.task.clone().unwrap_or_else(classifier)
     }
 
-    /// Of its custom metrics, then of the standard ones of its predictions.
+    /// Names of the custom metrics, followed by the standard metrics of the predictions.
     #[must_use]
     pub fn metric_names(&self) -> Vec<String> {
-        let custom = self.metrics.iter().flat_map(|metrics| &metrics.each);
+        let custom = self.metrics.iter().flat_map(|metrics| &metrics.definitions);
         let mut names = Vec::from_iter(custom.map(|metric| metric.name.clone()));
         let task = self.task();
         let mut standard = standard_metric_names(&task);
         if task.is_classifier {
-            // Its custom metrics may have any name, and be as many as fit.
+            // Custom metrics take priority when names clash or the limit is reached.
             standard.retain(|name| !names.contains(name));
             standard.truncate(MAX_METRICS.saturating_sub(names.len()));
         }
@@ -82,36 +86,37 @@ impl Description {
 pub fn standard_metric_names(task: &Task) -> Vec<String> {
     let mut names = Tally::new(task).names();
     if task.is_classifier {
-        // `top1` is its accuracy.
+        // `top1` is already reported as accuracy.
         names.retain(|name| name != "top1" && (name != "top5" || task.classes > 5));
     }
     names
 }
 
-/// Custom metrics.
+/// A network's custom metrics.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Metrics {
-    /// One after the other.
-    pub each: Vec<Metric>,
-    /// From scores and labels to the rows of all, in float64: each has a sum, and the number that it is divided by.
+    /// In the order of their rows in the output of `sums`.
+    #[serde(rename = "each")]
+    pub definitions: Vec<Metric>,
+    /// Maps scores and labels to the rows of all metrics. Each row is a float64 numerator and
+    /// denominator.
     pub sums: Computation,
 }
 
-/// A metric of a network's own: the mean of the quotients in its rows.
+/// A custom metric. Its value is the mean of numerator / denominator over its rows.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Metric {
-    /// What it is called.
     pub name: String,
     /// One, or one for each class.
     pub rows: usize,
 }
 
-/// What `[data]` of a job spec should say for weights from elsewhere; nothing where nobody knows.
+/// The `[data]` settings that pretrained weights expect. Unknown settings are empty.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Preparation {
+pub struct Preprocessing {
     /// See `data.resize`.
     pub resize: Option<u32>,
     /// See `data.interpolation`.
@@ -128,44 +133,43 @@ pub struct Preparation {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StateTensor {
-    /// Its name.
     pub name: String,
-    /// What it is for.
-    pub role: Role,
+    pub role: TensorRole,
 }
 
-/// An entry of a network's `state_dict()`, as a file of weights should have it.
+/// An entry of a network's `state_dict()` that a weights file is expected to contain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateEntry {
-    /// As PyTorch names it.
+    /// The key in `state_dict()`.
     pub name: String,
-    /// `None` for what is not loaded from weights: step counters and constants.
+    /// `None` for step counters and constants, which are not loaded from weights files.
     pub shape: Option<Vec<usize>>,
 }
 
 /// What training does with a tensor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Role {
-    /// It learns.
+pub enum TensorRole {
+    /// Updated by the optimizer.
     Parameter,
-    /// Training passes change it, as BatchNorm's statistics or the weights of an averaged teacher.
+    /// Updated by training passes, like BatchNorm statistics or an averaged teacher's weights.
     Buffer,
-    /// It counts training steps, and is in no file.
+    /// Counts training steps. Not stored in the file.
     Counter,
-    /// Nothing.
+    /// Never changes.
     Constant,
 }
 
-/// A list of calls.
+/// A graph, as a list of calls.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Computation {
-    /// Names of tensors; none for what changes from run to run: images and named inputs, or outputs and targets.
+    /// Names of the network's tensors, or `None` for runtime inputs: images and named inputs, or
+    /// outputs and targets.
     pub inputs: Vec<Option<String>>,
-    /// One after the other.
+    /// In execution order.
     pub calls: Vec<Call>,
-    /// The place of the scores.
+    /// Value index of the result.
     pub output: usize,
 }
 
@@ -173,30 +177,25 @@ pub struct Computation {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(try_from = "Vec<Json>")]
 pub struct Call {
-    /// As `aten::add.Tensor`.
+    /// For example `aten::add.Tensor`.
     pub operator: String,
-    /// What it takes.
+    /// The operator's arguments.
     pub values: Vec<Value>,
 }
 
-/// A value that a call takes.
+/// An argument of a call.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     /// Python's `None`.
     None,
-    /// A truth value.
     Bool(bool),
-    /// A whole number.
     Integer(i64),
-    /// Any other number.
     Float(f64),
-    /// A text.
     Text(String),
-    /// Several values.
     List(Vec<Self>),
-    /// What this place holds.
-    Place(usize),
-    /// Where the images are.
+    /// The input or call result with this value index.
+    Ref(usize),
+    /// The device that the images are on.
     Device,
 }
 
@@ -232,28 +231,28 @@ impl TryFrom<Json> for Value {
                 Self::List(items.collect::<Result<_, _>>()?)
             }
             Json::Object(ref object) => {
-                let only = object.iter().next().filter(|_| object.len() == 1);
-                let found = only.and_then(|(key, value)| match (key.as_str(), value) {
-                    ("at", Json::Number(place)) => {
-                        Some(Self::Place(usize::try_from(place.as_u64()?).ok()?))
+                let entry = object.iter().next().filter(|_| object.len() == 1);
+                let parsed = entry.and_then(|(key, value)| match (key.as_str(), value) {
+                    ("at", Json::Number(value_index)) => {
+                        Some(Self::Ref(usize::try_from(value_index.as_u64()?).ok()?))
                     }
-                    // As text it has the same bits wherever it is read.
+                    // Floats are stored as strings so that every reader gets the same bits.
                     ("float", Json::String(text)) => Some(Self::Float(text.parse().ok()?)),
                     ("device", Json::Bool(true)) => Some(Self::Device),
                     (_, _) => None,
                 });
-                found.ok_or_else(|| unknown(&json))?
+                parsed.ok_or_else(|| unknown(&json))?
             }
         })
     }
 }
 
 impl Value {
-    /// Tells every place that it names.
-    pub fn places(&self, tell: &mut impl FnMut(usize)) {
+    /// Calls `visit` with each value index that this argument refers to.
+    pub fn for_each_ref(&self, visit: &mut impl FnMut(usize)) {
         match self {
-            Self::Place(place) => tell(*place),
-            Self::List(items) => items.iter().for_each(|item| item.places(tell)),
+            Self::Ref(value_index) => visit(*value_index),
+            Self::List(items) => items.iter().for_each(|item| item.for_each_ref(visit)),
             Self::None
             | Self::Bool(_)
             | Self::Integer(_)
@@ -265,28 +264,30 @@ impl Value {
 }
 
 impl Call {
-    /// Of an ATen operator, without `aten::` and overload: `add` of `aten::add.Tensor`.
+    /// An ATen operator's name without namespace and overload: `add` for `aten::add.Tensor`.
     #[must_use]
     pub fn aten_name(&self) -> Option<&str> {
         self.operator.strip_prefix("aten::")?.split('.').next()
     }
 
-    /// Whether it writes to its first argument.
+    /// Whether the call writes to its first argument.
     #[must_use]
     pub fn is_in_place(&self) -> bool {
         self.aten_name().is_some_and(|name| name.ends_with('_'))
     }
 
-    /// Tells every place that it reads.
-    pub fn places(&self, mut tell: impl FnMut(usize)) {
-        self.values.iter().for_each(|value| value.places(&mut tell));
+    /// Calls `visit` with each value index that this call reads.
+    pub fn for_each_ref(&self, mut visit: impl FnMut(usize)) {
+        self.values
+            .iter()
+            .for_each(|value| value.for_each_ref(&mut visit));
     }
 }
 
 impl Computation {
-    /// The place of what call `index` makes.
+    /// The value index of the result of call `index`.
     #[must_use]
-    pub fn place(&self, index: usize) -> usize {
+    pub fn result_index(&self, index: usize) -> usize {
         self.inputs.len() + index
     }
 
@@ -296,15 +297,14 @@ impl Computation {
         self.calls.iter().any(|call| call.operator == AUXILIARY)
     }
 
-    /// The same with each BatchNorm that has running statistics normalising by them, as in evaluation.
+    /// Returns a copy in which BatchNorm layers that have running statistics use them, as in
+    /// evaluation.
     #[must_use]
     pub fn with_frozen_batch_norm(&self) -> Self {
         let mut frozen = self.clone();
         for Call { operator, values } in &mut frozen.calls {
-            if let (
-                "aten::batch_norm",
-                [_, _, _, Value::Place(_), Value::Place(_), is_training, ..],
-            ) = (operator.as_str(), values.as_mut_slice())
+            if let ("aten::batch_norm", [_, _, _, Value::Ref(_), Value::Ref(_), is_training, ..]) =
+                (operator.as_str(), values.as_mut_slice())
             {
                 *is_training = Value::Bool(false);
             }
@@ -312,28 +312,30 @@ impl Computation {
         frozen
     }
 
-    /// The places of what changes from run to run.
+    /// The value indexes of the inputs supplied on each run.
     #[must_use]
-    pub fn given(&self) -> Vec<usize> {
-        let is_given = |place: &usize| self.inputs[*place].is_none();
-        (0..self.inputs.len()).filter(is_given).collect()
+    pub fn runtime_inputs(&self) -> Vec<usize> {
+        let is_runtime = |value_index: &usize| self.inputs[*value_index].is_none();
+        (0..self.inputs.len()).filter(is_runtime).collect()
     }
 
-    /// For each call the places that nobody reads after it, but for the tensors of the network.
+    /// For each call, the value indexes that are dead after it. Excludes the output and the
+    /// network's own tensors.
     #[must_use]
-    pub fn done(&self) -> Vec<Vec<usize>> {
-        let mut last = vec![None; self.place(self.calls.len())];
+    pub fn last_uses(&self) -> Vec<Vec<usize>> {
+        let mut last_use = vec![None; self.result_index(self.calls.len())];
         for (index, call) in self.calls.iter().enumerate() {
-            last[self.place(index)] = Some(index);
-            call.places(|place| last[place] = Some(index));
+            last_use[self.result_index(index)] = Some(index);
+            call.for_each_ref(|value_index| last_use[value_index] = Some(index));
         }
-        let mut done = vec![Vec::new(); self.calls.len()];
-        for (place, index) in last.into_iter().enumerate() {
-            let stays = place == self.output || self.inputs.get(place).is_some_and(Option::is_some);
-            if let Some(index) = index.filter(|_| !stays) {
-                done[index].push(place);
+        let mut last_uses = vec![Vec::new(); self.calls.len()];
+        for (value_index, index) in last_use.into_iter().enumerate() {
+            let stays_live = value_index == self.output
+                || self.inputs.get(value_index).is_some_and(Option::is_some);
+            if let Some(index) = index.filter(|_| !stays_live) {
+                last_uses[index].push(value_index);
             }
         }
-        done
+        last_uses
     }
 }

@@ -1,4 +1,5 @@
-//! A small network with a tensor of every kind and a random draw: for tests of every crate, where there is no Python.
+//! A small example network for tests in any crate that cannot rely on Python. It has a tensor of
+//! every role and a random operation.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,10 +9,11 @@ use convoy_common::order::SplitMix64;
 use serde_json::{Value, json};
 
 const CHANNELS: usize = 8;
-/// Of its weights.
+/// Seed for the weights.
 const SEED: u64 = 5;
 
-/// Convolution, BatchNorm, ReLU, a factor for each channel, another order of channels, mean over the image, dropout, linear layer; and two metrics.
+/// The network as JSON: convolution, BatchNorm, ReLU, per-channel scaling, channel permutation,
+/// global mean, dropout and a linear layer, plus two metrics.
 #[must_use]
 pub fn description(images: [usize; 3], classes: u32) -> Value {
     let tensor = |(name, role): (&str, &str)| json!({"name": name, "role": role});
@@ -40,23 +42,24 @@ pub fn description(images: [usize; 3], classes: u32) -> Value {
     })
 }
 
-/// The share of wrong answers, and the mean probability of the right ones: over 1 in each sample, and over right answers alone.
+/// Two metrics: the error rate over all samples, and the mean confidence of the correct
+/// predictions.
 fn metrics() -> Value {
-    let at = |place: usize| json!({ "at": place });
-    let double = 7;
+    let at = |value_index: usize| json!({ "at": value_index });
+    let float64 = 7;
     json!({
         "inputs": [null, null],
         "calls": [
             ["aten::argmax", at(0), 1, false],
             ["aten::eq.Tensor", at(2), at(1)],
-            ["aten::sum", at(3), double],
-            ["aten::ones_like", at(1), double, null, null, null, null],
-            ["aten::sum", at(5), double],
+            ["aten::sum", at(3), float64],
+            ["aten::ones_like", at(1), float64, null, null, null, null],
+            ["aten::sum", at(5), float64],
             ["aten::sub.Tensor", at(6), at(4), 1],
-            ["aten::softmax.int", at(0), 1, double],
+            ["aten::softmax.int", at(0), 1, float64],
             ["aten::amax", at(8), [1], false],
             ["aten::mul.Tensor", at(9), at(3)],
-            ["aten::sum", at(10), double],
+            ["aten::sum", at(10), float64],
             ["aten::stack", [at(7), at(6), at(11), at(4)], 0],
             ["aten::reshape", at(12), [2, 2]],
         ],
@@ -65,7 +68,7 @@ fn metrics() -> Value {
 }
 
 fn computation(is_training: bool) -> Value {
-    let at = |place: usize| json!({ "at": place });
+    let at = |value_index: usize| json!({ "at": value_index });
     let number = |text: &str| json!({ "float": text });
     json!({
         "inputs": [
@@ -85,34 +88,37 @@ fn computation(is_training: bool) -> Value {
     })
 }
 
-/// Writes it to `path`, for such images and so many classes.
+/// Writes the network file for the given image shape and number of classes.
 ///
 /// # Errors
-/// If the disk does not take it.
+/// If the write fails.
 pub fn write(path: &Path, images: [usize; 3], classes: u32) -> Result<(), CheckpointError> {
     let text = description(images, classes).to_string();
-    write_described(path, &text, images[0], classes)
+    write_with_description(path, &text, images[0], classes)
 }
 
-/// Writes its tensors with any description, as JSON or not.
+/// Writes the example's tensors with an arbitrary `description`, which need not be valid JSON.
 ///
 /// # Errors
-/// If the disk does not take it.
-pub fn write_described(
+/// If the write fails.
+pub fn write_with_description(
     path: &Path,
     description: &str,
     channels: usize,
     classes: u32,
 ) -> Result<(), CheckpointError> {
-    let mut draws = SplitMix64::new(SEED);
-    let mut drawn = |count: usize| -> Vec<f32> {
-        let draw = |_| (draws.draw() >> 40) as f32 / 16_777_216.0 - 0.5;
+    let mut rng = SplitMix64::new(SEED);
+    let mut random_values = |count: usize| -> Vec<f32> {
+        let draw = |_| (rng.draw() >> 40) as f32 / 16_777_216.0 - 0.5;
         (0..count).map(draw).collect()
     };
     let classes = classes as usize;
-    let (kernels, matrix) = (drawn(CHANNELS * channels * 9), drawn(classes * CHANNELS));
+    let (kernels, matrix) = (
+        random_values(CHANNELS * channels * 9),
+        random_values(classes * CHANNELS),
+    );
     let (ones, zeros, biases) = ([1.0; CHANNELS], [0.0; CHANNELS], vec![0.0; classes]);
-    let factors = drawn(CHANNELS);
+    let factors = random_values(CHANNELS);
     let order: Vec<i64> = (0..CHANNELS as i64).rev().collect();
     let floats: [(&str, Vec<usize>, &[f32]); 8] = [
         ("conv.weight", vec![CHANNELS, channels, 3, 3], &kernels),

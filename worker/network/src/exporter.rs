@@ -1,4 +1,4 @@
-//! The Python program that writes network files, and exports trained models.
+//! Embeds the source of the Python program that writes network files and exports trained models.
 
 use std::path::Path;
 use std::{fs, io};
@@ -7,7 +7,7 @@ macro_rules! files {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../exporter/", $name)))),*] };
 }
 
-/// Its files by name, each module after those that it imports.
+/// `(path, source)` of the exporter's files, in dependency order.
 pub const EXPORTER: [(&str, &str); 17] = files!(
     "__main__.py",
     "convoy_export/__init__.py",
@@ -39,10 +39,10 @@ const DEPLOYMENT: [(&str, &str); 7] = files!(
     "convoy_deploy/main.py"
 );
 
-/// Writes it into an empty folder, which Python then runs as a program.
+/// Writes the program into an empty folder, which Python can then run.
 ///
 /// # Errors
-/// If the disk does not take it.
+/// If a write fails.
 pub fn write_exporter(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder.join("convoy_export"))?;
     fs::create_dir_all(folder.join("convoy_deploy"))?;

@@ -1,4 +1,5 @@
-//! An open network file.
+//! Opens and validates network files: safetensors files from `convoy model export`, with the
+//! network's graphs in their metadata.
 
 use std::path::{Path, PathBuf};
 
@@ -7,53 +8,51 @@ use convoy_common::spec::{ModelSpec, NetworkSource};
 use convoy_common::task::Task;
 use serde::Deserialize;
 
-use crate::built_in::BuiltIn;
+use crate::built_in::BuiltInNetwork;
 use crate::check::check;
-use crate::description::{Description, Role, StateEntry, StateTensor};
-use crate::fit::Misfit;
+use crate::description::{NetworkDescription, StateEntry, StateTensor, TensorRole};
+use crate::weight_mapping::WeightsMismatch;
 
-/// The version of the format that is read.
+/// The supported version of the network file format.
 pub const VERSION: u32 = 1;
 
 /// Why a network can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// The file can't be read, or is no safetensors file.
+    /// The file is unreadable or not a safetensors file.
     #[error(transparent)]
     File(#[from] Box<CheckpointError>),
-    /// The weights of `model.init` are of another network.
+    /// The weights in `model.init` belong to a different network.
     #[error(transparent)]
-    Misfit(Box<Misfit>),
-    /// It holds no network, or not one that fits.
+    WeightsMismatch(Box<WeightsMismatch>),
+    /// The file has no valid network, or the network does not match the job.
     #[error("{} {reason}", path.display())]
     Unusable {
-        /// The file.
         path: PathBuf,
-        /// The rest of the sentence, with what to do.
+        /// The message that follows the path, including a hint.
         reason: String,
     },
 }
 
-/// A network file that was checked.
+/// An open, validated network file.
 #[derive(Debug)]
 pub struct NetworkFile {
-    /// The network.
-    pub network: Description,
-    /// The same as it stands in the file.
+    pub network: NetworkDescription,
+    /// The original JSON of `network`.
     pub json: String,
     weights: WeightsFile,
 }
 
 #[derive(Deserialize)]
-struct Versioned {
+struct VersionHeader {
     version: u32,
 }
 
 impl NetworkFile {
-    /// Opens a file and checks all but what operators make of their values.
+    /// Opens a file and validates everything except whether operators accept their arguments.
     ///
     /// # Errors
-    /// If it can't be read or holds no network of this version.
+    /// If the file is unreadable or has no valid network of this version.
     pub fn open(path: &Path) -> Result<Self, NetworkError> {
         if path.extension().is_some_and(|extension| extension == "py") {
             return Err(NetworkError::Unusable {
@@ -80,13 +79,13 @@ impl NetworkFile {
             .metadata(NETWORK_KEY)
             .ok_or_else(|| unusable(only_weights.to_owned()))?
             .to_owned();
-        let Versioned { version } = serde_json::from_str(&json).map_err(malformed)?;
+        let VersionHeader { version } = serde_json::from_str(&json).map_err(malformed)?;
         if version != VERSION {
             return Err(unusable(format!(
                 "has format version {version}, this Convoy reads version {VERSION}: write it again with `convoy model export` of this version"
             )));
         }
-        let mut network: Description = serde_json::from_str(&json).map_err(malformed)?;
+        let mut network: NetworkDescription = serde_json::from_str(&json).map_err(malformed)?;
         if let Some(task) = &mut network.task {
             (task.images, task.classes) = (network.images, network.classes);
         }
@@ -98,30 +97,32 @@ impl NetworkFile {
         })
     }
 
-    /// Whether it can train on such images, of so many classes.
+    /// Checks the dataset's image shape and number of classes against the network.
     ///
     /// # Errors
-    /// If it was made for others.
+    /// If the network was exported for different ones.
     pub fn check_data(&self, images: [usize; 3], classes: u32) -> Result<(), NetworkError> {
         let (network, path) = (&self.network, self.weights.path());
         let [channels, height, width] = images;
-        let again = format!(
+        let hint = format!(
             "write it again with `convoy model export {} -o {} --force --classes {classes} --size {height}x{width} --channels {channels}`",
             network.source,
             path.display()
         );
         let reason = if network.images != images {
-            let (own, found) = (shown(network.images), shown(images));
+            let (expected, actual) = (format_shape(network.images), format_shape(images));
             let size = match network.images {
-                [same, side, other] if same == channels && side == other => {
+                [net_channels, side, other_side]
+                    if net_channels == channels && side == other_side =>
+                {
                     format!("set data.image_size = {side}, or ")
                 }
                 _ => String::new(),
             };
-            format!("takes images of {own}, the data have {found}: {size}{again}")
+            format!("takes images of {expected}, the data have {actual}: {size}{hint}")
         } else if network.classes != classes {
-            let own = network.classes;
-            format!("has {own} classes, the data have {classes}: {again}")
+            let expected = network.classes;
+            format!("has {expected} classes, the data have {classes}: {hint}")
         } else {
             return Ok(());
         };
@@ -131,18 +132,18 @@ impl NetworkFile {
         })
     }
 
-    /// Whether only one of network and job spec says what is minimised.
+    /// Checks that the network and the job spec do not both define the loss.
     ///
     /// # Errors
     /// If both do.
-    pub fn check_loss(&self, spec_says: bool) -> Result<(), NetworkError> {
-        match spec_says && self.network.loss.is_some() {
-            true => Err(two_losses(self.weights.path())),
+    pub fn check_loss(&self, spec_sets_loss: bool) -> Result<(), NetworkError> {
+        match spec_sets_loss && self.network.loss.is_some() {
+            true => Err(conflicting_loss_error(self.weights.path())),
             false => Ok(()),
         }
     }
 
-    /// What it is, in a few words.
+    /// A one-line description of the network.
     #[must_use]
     pub fn summary(&self) -> String {
         let network = &self.network;
@@ -162,39 +163,40 @@ impl NetworkFile {
         }
         text += &format!(", {weights} weights");
         if network.task.as_ref().is_none_or(|task| !task.without_image) {
-            text += &format!(", images of {}", shown(network.images));
+            text += &format!(", images of {}", format_shape(network.images));
         }
         let fields = network
             .task
             .iter()
             .flat_map(Task::fields)
             .map(|field| field.name.clone());
-        for (what, names) in [
+        for (label, names) in [
             ("reads", fields.collect()),
             ("metrics", network.metric_names()),
         ] {
             if !names.is_empty() {
-                text += &format!("; {what} {}", names.join(", "));
+                text += &format!("; {label} {}", names.join(", "));
             }
         }
         text
     }
 
-    /// What a file of other weights for it should have; the rest is no matter of learning.
+    /// The tensors that a weights file for this network should contain. Only parameters and buffers
+    /// have a shape.
     #[must_use]
     pub fn state(&self) -> Vec<StateEntry> {
         let entry = |tensor: &StateTensor| {
-            let learns = matches!(tensor.role, Role::Parameter | Role::Buffer);
-            let found = self.weights.tensor(&tensor.name).filter(|_| learns);
+            let is_trained = matches!(tensor.role, TensorRole::Parameter | TensorRole::Buffer);
+            let stored = self.weights.tensor(&tensor.name).filter(|_| is_trained);
             StateEntry {
                 name: tensor.name.clone(),
-                shape: found.map(|found| found.shape.to_vec()),
+                shape: stored.map(|stored| stored.shape.to_vec()),
             }
         };
         self.network.state.iter().map(entry).collect()
     }
 
-    /// One of its tensors.
+    /// Reads one tensor.
     ///
     /// # Errors
     /// If the file can't be read.
@@ -207,16 +209,16 @@ impl NetworkFile {
 ///
 /// # Errors
 /// If its file can't be used.
-pub fn task_of(model: &ModelSpec) -> Result<Option<Task>, NetworkError> {
+pub fn model_task(model: &ModelSpec) -> Result<Option<Task>, NetworkError> {
     match model.network() {
-        NetworkSource::BuiltIn(_) => Ok(BuiltIn::task(model)),
+        NetworkSource::BuiltIn(_) => Ok(BuiltInNetwork::task(model)),
         NetworkSource::File(path) => Ok(NetworkFile::open(path)?.network.task),
     }
 }
 
-/// What is wrong where both a network and the job spec say what is minimised.
+/// The error for a job whose network and spec both define the loss.
 #[must_use]
-pub fn two_losses(network: &Path) -> NetworkError {
+pub fn conflicting_loss_error(network: &Path) -> NetworkError {
     let reason = "has a loss of its own: remove training.loss, label_smoothing, class_weights and balance_classes = \"weights\", or loss() from the module";
     NetworkError::Unusable {
         path: network.to_path_buf(),
@@ -224,6 +226,6 @@ pub fn two_losses(network: &Path) -> NetworkError {
     }
 }
 
-fn shown([channels, height, width]: [usize; 3]) -> String {
+fn format_shape([channels, height, width]: [usize; 3]) -> String {
     format!("{channels}x{height}x{width}")
 }

@@ -1,26 +1,33 @@
-//! Networks as graphs: the built-in ones ([`BuiltIn`]), and files that `convoy model export` writes
-//! (`exporter/convoy_export`).
+//! Networks as graphs: the built-in ones ([`BuiltInNetwork`]), and files that `convoy model export`
+//! writes (`exporter/convoy_export`).
 //!
-//! A network file is a safetensors file: the weights under their names in the module's `state_dict()`, and in the metadata, as `convoy_network`, the
-//! computation as JSON ([`Description`]). It holds no code: a computation is a list of ATen calls, once for training and once for evaluation.
+//! A network file is a safetensors file. It stores the weights under their `state_dict()` names,
+//! and a JSON [`NetworkDescription`] under the metadata key `convoy_network`. It contains no code:
+//! the training and evaluation graphs are each a list of ATen calls.
 //!
 //! ```json
 //! {"inputs": [null, "fc.weight", "fc.bias"], "calls": [["aten::relu", {"at": 0}], ["aten::linear", {"at": 3}, {"at": 1}, {"at": 2}]], "output": 4}
 //! ```
 //!
-//! A loss of its own, and its own metrics, are such lists too, from scores and labels.
+//! A custom loss and custom metrics are graphs too, with scores and labels as inputs.
 //!
-//! A network with a [`Task`](convoy_common::task::Task) takes its named inputs after the images, and its targets in the place of labels. Several
-//! outputs travel as one tensor, a row for each sample, which the calls of loss, metrics and predictions take apart again.
+//! A network with a [`Task`](convoy_common::task::Task) takes its named inputs after the images,
+//! and targets instead of labels. Multiple outputs are packed into one tensor with a row per
+//! sample, which the loss, metrics and prediction graphs unpack.
 //!
-//! Places are numbered: first the inputs, `null` for the images, then what each call makes. A call is the name of its operator, with the overload
-//! behind a dot, and a value for everything that it takes: `{"at": 3}` is what place 3 holds, `{"float": "1e-05"}` a number that is not whole,
-//! `{"device": true}` where the images are. Operators beside those of libtorch: `number::…` is Python's arithmetic on sizes, `grad::enable` is
-//! `torch.set_grad_enabled`. After `["autocast::enable", false]` calls compute in the types of their arguments, until
-//! `["autocast::enable", true]` returns to the job's precision; builds that don't know it refuse the file. So they do with
-//! `["outputs::auxiliary"]`: in training, each row of that classifier has its scores and then all else that its loss takes.
+//! Values are indexed in order: first the inputs (`null` for the images), then the result of each
+//! call. A call is `operator.overload` followed by all arguments. `{"at": 3}` refers to value 3,
+//! `{"float": "1e-05"}` is a float, and `{"device": true}` is the device of the images.
 //!
-//! **Invariant:** nothing in a file is believed before it is checked, and what [`NetworkFile::open`] returns refers to nothing that is not there.
+//! Operators besides libtorch's (builds that don't know the last two reject the file):
+//!
+//! - `number::…`: Python's arithmetic on sizes.
+//! - `grad::enable`: `torch.set_grad_enabled`.
+//! - `autocast::enable`: `false` computes in the arguments' types, `true` in the job's precision.
+//! - `outputs::auxiliary`: in training, each row has the scores, then other inputs of the loss.
+//!
+//! **Invariant:** file contents are untrusted until validated, and the network that
+//! [`NetworkFile::open`] returns has no dangling references.
 
 mod aliasing;
 mod built_in;
@@ -30,30 +37,30 @@ mod description;
 pub mod example;
 mod exporter;
 mod file;
-mod fit;
+mod nondeterminism;
 mod operators;
 mod split;
 #[cfg(test)]
 mod tests;
-mod varying;
+mod weight_mapping;
 
 use convoy_common::spec::ModelName;
 
-pub use built_in::{BuiltIn, Init, NewTensor};
+pub use built_in::{BuiltInNetwork, Init, TensorSpec};
 pub use convoy_common::task::MAX_FIELDS;
 pub use description::{
-    AUXILIARY, Call, Computation, Description, Metric, Metrics, Preparation, Role, StateEntry,
-    StateTensor, Value, standard_metric_names,
+    AUXILIARY, Call, Computation, Metric, Metrics, NetworkDescription, Preprocessing, StateEntry,
+    StateTensor, TensorRole, Value, standard_metric_names,
 };
 pub use exporter::{EXPORTER, write_exporter};
-pub use file::{NetworkError, NetworkFile, VERSION, task_of, two_losses};
-pub use fit::{Anew, Fit, Misfit, Source};
+pub use file::{NetworkError, NetworkFile, VERSION, conflicting_loss_error, model_task};
 pub use operators::{OperatorNotAllowed, check_member_network};
-pub use split::{Split, poolings};
+pub use split::{BackboneSplit, pooling_splits};
+pub use weight_mapping::{NewLayers, TensorSource, WeightMapping, WeightsMismatch};
 
-/// The Python of a built-in network, for people who want to change it.
+/// The PyTorch source of a built-in network, for users who want to modify it.
 #[must_use]
-pub fn python_of(name: ModelName) -> String {
+pub fn python_source(name: ModelName) -> String {
     let resnet = |depths: [u32; 4], bottleneck| {
         let bottleneck = if bottleneck { "True" } else { "False" };
         format!("ResNet(classes, {depths:?}, bottleneck={bottleneck})")

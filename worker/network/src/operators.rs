@@ -1,25 +1,26 @@
-//! The operators that the networks of members may call.
+//! The operator allow-list for networks submitted by members (users who are not admins).
 //!
-//! libtorch has thousands, of which some open files, take raw offsets into memory or trust their
-//! arguments. The list has those that only compute and that people call from Python.
+//! libtorch has thousands of operators, some of which open files, take raw memory offsets or don't
+//! validate their arguments. The list has the purely computational ones that users call from
+//! Python.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use crate::description::{AUTOCAST, AUXILIARY, Computation, Description, Value};
+use crate::description::{AUTOCAST, AUXILIARY, Computation, NetworkDescription, Value};
 
-/// Names of ATen operators. Each stands for all its overloads and for its in-place form.
-static LISTED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
+/// Names of ATen operators. Each covers all overloads and the in-place form.
+static ALLOW_LIST: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
     let lines = include_str!("operators.txt").lines();
     let lines = lines.filter(|line| !line.starts_with('#'));
     lines.flat_map(str::split_whitespace).collect()
 });
 
-/// Their tensors hold what the worker's memory held before, which may be credentials. Stochastic
-/// depth makes its masks so, and fills them at once.
+/// Operators that return uninitialised memory, which may contain credentials. Allowed only if the
+/// tensor is filled before it is read, as stochastic depth does with its masks.
 const UNINITIALISED: [&str; 3] = ["empty", "empty_like", "new_empty"];
-/// They overwrite all of their first argument.
-const FILLING: [&str; 7] = [
+/// Operators that completely overwrite their first argument.
+const FILL_OPERATORS: [&str; 7] = [
     "bernoulli_",
     "copy_",
     "exponential_",
@@ -29,7 +30,7 @@ const FILLING: [&str; 7] = [
     "zero_",
 ];
 
-/// A network calls what those of members may not.
+/// A member's network calls a forbidden operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorNotAllowed {
     /// The operator is not on the list.
@@ -37,7 +38,7 @@ pub enum OperatorNotAllowed {
         "the network calls {0:?}, which is not among the operators that members may use: write it with other operators, or have an admin submit the job"
     )]
     Unlisted(String),
-    /// The operator leaves memory as it finds it, and nothing fills that first.
+    /// The operator returns uninitialised memory that is read before being filled.
     #[error(
         "the network uses the uninitialised memory of {0:?}, which members may not: make the tensor with zeros, or have an admin submit the job"
     )]
@@ -47,8 +48,8 @@ pub enum OperatorNotAllowed {
 /// Checks a network that a member submitted.
 ///
 /// # Errors
-/// The first operator that it may not call.
-pub fn check_member_network(network: &Description) -> Result<(), OperatorNotAllowed> {
+/// For the first operator that is not allowed.
+pub fn check_member_network(network: &NetworkDescription) -> Result<(), OperatorNotAllowed> {
     let metrics = network.metrics.as_ref().map(|metrics| &metrics.sums);
     let others = [network.loss.as_ref(), network.prediction.as_ref(), metrics];
     [&network.training, &network.evaluation]
@@ -58,46 +59,47 @@ pub fn check_member_network(network: &Description) -> Result<(), OperatorNotAllo
 }
 
 fn check_calls(computation: &Computation) -> Result<(), OperatorNotAllowed> {
-    // The operators that made the tensors which are not filled yet, by their index.
+    // Maps the value index of each still uninitialised tensor to the operator that allocated it.
     let mut unfilled: BTreeMap<usize, &String> = BTreeMap::new();
-    let uninitialised = |maker: &String| Err(OperatorNotAllowed::Uninitialised(maker.clone()));
+    let uninitialised =
+        |allocator: &String| Err(OperatorNotAllowed::Uninitialised(allocator.clone()));
     for (index, call) in computation.calls.iter().enumerate() {
         let name = aten_name(&call.operator).unwrap_or_default();
         let filled = match call.values.first() {
-            Some(Value::Place(first)) if FILLING.contains(&name) => Some(first),
+            Some(Value::Ref(first)) if FILL_OPERATORS.contains(&name) => Some(first),
             Some(_) | None => None,
         };
-        let mut maker = None;
+        let mut allocator = None;
         for value in call.values.iter().skip(usize::from(filled.is_some())) {
-            value.places(&mut |read| maker = maker.or(unfilled.get(&read).copied()));
+            value.for_each_ref(&mut |read| allocator = allocator.or(unfilled.get(&read).copied()));
         }
-        if let Some(maker) = maker {
-            return uninitialised(maker);
+        if let Some(allocator) = allocator {
+            return uninitialised(allocator);
         }
         if let Some(filled) = filled {
             unfilled.remove(filled);
         }
         if UNINITIALISED.contains(&name) {
-            unfilled.insert(computation.place(index), &call.operator);
-        } else if !is_listed(name) && !is_own(&call.operator) {
+            unfilled.insert(computation.result_index(index), &call.operator);
+        } else if !is_listed(name) && !is_interpreter_operator(&call.operator) {
             return Err(OperatorNotAllowed::Unlisted(call.operator.clone()));
         }
     }
     (unfilled.get(&computation.output).copied()).map_or(Ok(()), uninitialised)
 }
 
-/// `add` of `aten::add.Tensor`.
+/// Returns `add` for `aten::add.Tensor`.
 fn aten_name(operator: &str) -> Option<&str> {
     operator.strip_prefix("aten::")?.split('.').next()
 }
 
 fn is_listed(name: &str) -> bool {
     let out_of_place = name.strip_suffix('_').unwrap_or(name);
-    LISTED.contains(name) || LISTED.contains(out_of_place)
+    ALLOW_LIST.contains(name) || ALLOW_LIST.contains(out_of_place)
 }
 
-/// What the interpreter does itself: arithmetic on sizes, and switches.
-fn is_own(operator: &str) -> bool {
+/// Operators that Convoy's interpreter implements itself: size arithmetic and mode switches.
+fn is_interpreter_operator(operator: &str) -> bool {
     operator.starts_with("number::") || [AUTOCAST, AUXILIARY, "grad::enable"].contains(&operator)
 }
 
@@ -107,9 +109,9 @@ mod tests {
     use serde_json::{Value as Json, json};
 
     use super::*;
-    use crate::{BuiltIn, example};
+    use crate::{BuiltInNetwork, example};
 
-    /// The example network with these calls on the scores as its loss.
+    /// Checks the example network with `calls` as its loss graph.
     fn check(calls: &Json) -> Result<(), OperatorNotAllowed> {
         let mut network = example::description([3, 12, 12], 4);
         let output = calls.as_array().unwrap().len();
@@ -125,7 +127,7 @@ mod tests {
             ModelName::Resnet18,
             ModelName::Resnet50,
         ] {
-            let built_in = BuiltIn::new(name, &spec, [3, 32, 32]);
+            let built_in = BuiltInNetwork::new(name, &spec, [3, 32, 32]);
             assert_eq!(check_member_network(&built_in.network), Ok(()));
         }
     }
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn operator_on_files_or_raw_memory_is_refused_by_name() {
+    fn file_and_raw_memory_operators_are_rejected_by_name() {
         let operators = "aten::from_file aten::save aten::set_.source_Storage aten::resize_ \
             aten::as_strided aten::_reshape_alias aten::_print aten::empty_strided aten::relu__ \
             c10d::send convoy::norm_relu grad::other relu";
@@ -151,13 +153,17 @@ mod tests {
 
     #[test]
     fn empty_tensor_must_be_filled_before_it_is_read() {
-        let (empty, made) = (json!(["aten::new_empty", {"at": 0}]), json!({"at": 1}));
-        let mask = json!([empty, ["aten::bernoulli_.float", made], ["aten::mul", made]]);
+        let (empty, empty_ref) = (json!(["aten::new_empty", {"at": 0}]), json!({"at": 1}));
+        let mask = json!([
+            empty,
+            ["aten::bernoulli_.float", empty_ref],
+            ["aten::mul", empty_ref]
+        ]);
         assert_eq!(check(&mask), Ok(()));
         for calls in [
             json!([empty]),
-            json!([empty, ["aten::cat", [made]]]),
-            json!([empty, ["aten::copy_", made, made]]),
+            json!([empty, ["aten::cat", [empty_ref]]]),
+            json!([empty, ["aten::copy_", empty_ref, empty_ref]]),
         ] {
             let expected = OperatorNotAllowed::Uninitialised("aten::new_empty".to_owned());
             assert_eq!(check(&calls), Err(expected));

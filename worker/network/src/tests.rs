@@ -8,52 +8,52 @@ use super::*;
 const IMAGES: [usize; 3] = [3, 12, 12];
 const CLASSES: u32 = 4;
 
-fn written(description: &Json) -> (TempDir, PathBuf) {
+fn write_network(description: &Json) -> (TempDir, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("net.graph");
-    example::write_described(&path, &description.to_string(), IMAGES[0], CLASSES).unwrap();
+    example::write_with_description(&path, &description.to_string(), IMAGES[0], CLASSES).unwrap();
     (folder, path)
 }
 
-fn opened() -> (TempDir, NetworkFile) {
-    let (folder, path) = written(&example::description(IMAGES, CLASSES));
+fn open_example() -> (TempDir, NetworkFile) {
+    let (folder, path) = write_network(&example::description(IMAGES, CLASSES));
     (folder, NetworkFile::open(&path).unwrap())
 }
 
-/// What is said of a file in which the value at `pointer` is another one.
-fn refused(pointer: &str, value: Json) -> String {
+/// The error from opening the example network with `value` at the JSON `pointer`.
+fn open_error(pointer: &str, value: Json) -> String {
     let mut description = example::description(IMAGES, CLASSES);
     *description.pointer_mut(pointer).unwrap() = value;
-    let (folder, path) = written(&description);
+    let (folder, path) = write_network(&description);
     let reason = NetworkFile::open(&path).unwrap_err().to_string();
     reason.replace(&format!("{}/", folder.path().display()), "")
 }
 
 #[test]
-fn network_is_read_with_its_tensors_and_the_place_where_its_last_layer_begins() {
-    let (_folder, mut file) = opened();
+fn network_is_read_with_its_tensors_and_backbone_split() {
+    let (_folder, mut file) = open_example();
     assert_eq!(
         file.summary(),
         "example.py, 8 operations, 4 classes, 284 weights, images of 3x12x12; metrics error, confidence, f1"
     );
     assert_eq!(file.read("fc.weight").unwrap().shape, [4, 8]);
     let network = &file.network;
-    let expected = Some(Split {
+    let expected = Some(BackboneSplit {
         // Dropout belongs to the last layer.
         first_call: 6,
-        place: 15,
+        features_index: 15,
     });
-    assert_eq!(Split::of(network, &network.training), expected);
-    assert_eq!(Split::of(network, &network.evaluation), expected);
-    let done = network.training.done();
-    assert_eq!(done[0], [0], "the images");
-    assert_eq!(done[1], [10]);
-    assert!(done[7] == [16], "the scores stay: {done:?}");
+    assert_eq!(BackboneSplit::find(network, &network.training), expected);
+    assert_eq!(BackboneSplit::find(network, &network.evaluation), expected);
+    let last_uses = network.training.last_uses();
+    assert_eq!(last_uses[0], [0], "the images");
+    assert_eq!(last_uses[1], [10]);
+    assert!(last_uses[7] == [16], "the scores stay: {last_uses:?}");
 }
 
 #[test]
 fn dropout_belongs_to_a_last_layer_that_runs_without_autocast() {
-    let (_folder, file) = opened();
+    let (_folder, file) = open_example();
     for (entry, first_call) in [
         (json!(["autocast::enable", false]), 1),
         (json!(["grad::enable", true]), 4),
@@ -66,13 +66,14 @@ fn dropout_belongs_to_a_last_layer_that_runs_without_autocast() {
             ["aten::linear", {"at": 5}, {"at": 1}, null],
         ]);
         let computation = json!({"inputs": [null, "fc.weight"], "calls": calls, "output": 6});
-        let split = Split::of(&file.network, &serde_json::from_value(computation).unwrap());
+        let split =
+            BackboneSplit::find(&file.network, &serde_json::from_value(computation).unwrap());
         assert_eq!(split.unwrap().first_call, first_call);
     }
 }
 
 #[test]
-fn values_of_calls_keep_their_bits() {
+fn call_arguments_are_parsed_exactly() {
     let call = json!(["aten::x", null, true, -3, {"float": "0.1"}, {"float": "-inf"}, "tanh", [1, {"at": 2}], {"device": true}]);
     let call: Call = serde_json::from_value(call).unwrap();
     let expected = [
@@ -82,22 +83,22 @@ fn values_of_calls_keep_their_bits() {
         Value::Float(0.1),
         Value::Float(f64::NEG_INFINITY),
         Value::Text("tanh".to_owned()),
-        Value::List(vec![Value::Integer(1), Value::Place(2)]),
+        Value::List(vec![Value::Integer(1), Value::Ref(2)]),
         Value::Device,
     ];
     assert_eq!(call.values, expected);
-    for wrong in [
+    for invalid in [
         json!({"at": -1}),
         json!({"at": 1, "x": 2}),
         json!({}),
         json!(0.5),
     ] {
-        assert!(serde_json::from_value::<Call>(json!(["aten::x", wrong])).is_err());
+        assert!(serde_json::from_value::<Call>(json!(["aten::x", invalid])).is_err());
     }
 }
 
-/// What is changed, to what, and what is said of it.
-fn contradictions() -> Vec<(&'static str, Json, &'static str)> {
+/// `(JSON pointer, new value, expected error)`.
+fn invalid_edits() -> Vec<(&'static str, Json, &'static str)> {
     vec![
         (
             "/version",
@@ -160,8 +161,8 @@ fn contradictions() -> Vec<(&'static str, Json, &'static str)> {
     ]
 }
 
-/// The same of metrics.
-fn contradictory_metrics() -> Vec<(&'static str, Json, &'static str)> {
+/// Like `invalid_edits`, for custom metrics.
+fn invalid_metric_edits() -> Vec<(&'static str, Json, &'static str)> {
     vec![
         (
             "/metrics/each/1/name",
@@ -179,73 +180,74 @@ fn contradictory_metrics() -> Vec<(&'static str, Json, &'static str)> {
 }
 
 #[test]
-fn files_that_contradict_themselves_are_refused_with_the_reason() {
-    let all = [contradictions(), contradictory_metrics()].concat();
-    for (pointer, value, reason) in all {
-        let found = refused(pointer, value);
+fn inconsistent_files_are_rejected_with_the_reason() {
+    let edits = [invalid_edits(), invalid_metric_edits()].concat();
+    for (pointer, value, reason) in edits {
+        let message = open_error(pointer, value);
         assert!(
-            found.starts_with("net.graph ") && found.contains(reason),
-            "{found}"
+            message.starts_with("net.graph ") && message.contains(reason),
+            "{message}"
         );
-        assert!(found.contains("convoy model export"), "{found}");
+        assert!(message.contains("convoy model export"), "{message}");
     }
 }
 
 #[test]
-fn network_for_other_images_or_classes_says_how_to_make_the_right_one() {
-    let (_folder, file) = opened();
+fn image_or_class_mismatch_gives_an_export_hint() {
+    let (_folder, file) = open_example();
     file.check_data(IMAGES, CLASSES).unwrap();
     let reason = |images, classes| file.check_data(images, classes).unwrap_err().to_string();
-    let found = reason([3, 224, 224], CLASSES);
+    let message = reason([3, 224, 224], CLASSES);
     assert!(
-        found.contains(
+        message.contains(
             "takes images of 3x12x12, the data have 3x224x224: set data.image_size = 12, or"
         ),
-        "{found}"
+        "{message}"
     );
-    let found = reason([1, 12, 12], CLASSES);
+    let message = reason([1, 12, 12], CLASSES);
     assert!(
-        found.contains("--force --classes 4 --size 12x12 --channels 1`"),
-        "{found}"
+        message.contains("--force --classes 4 --size 12x12 --channels 1`"),
+        "{message}"
     );
-    let found = reason(IMAGES, 10);
+    let message = reason(IMAGES, 10);
     assert!(
-        found.contains("--force --classes 10 --size 12x12 --channels 3`"),
-        "{found}"
+        message.contains("--force --classes 10 --size 12x12 --channels 3`"),
+        "{message}"
     );
 }
 
 #[test]
 fn operators_without_a_deterministic_kernel_on_gpus_are_named() {
     let (images, weights) = (0, 1);
-    let varying_of = |input: usize, operator: &str, values: &[Json]| {
+    let flagged_for = |input: usize, operator: &str, values: &[Json]| {
         let mut description = example::description(IMAGES, CLASSES);
         let call = [&[json!(operator), json!({"at": input})], values].concat();
         description["training"]["calls"][2] = json!(call);
-        let description: Description = serde_json::from_value(description).unwrap();
+        let description: NetworkDescription = serde_json::from_value(description).unwrap();
         description
-            .varying_on_gpus()
+            .nondeterministic_gpu_operators()
             .into_iter()
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    let varying = |operator: &str, values: &[Json]| varying_of(weights, operator, values);
-    assert_eq!(varying("aten::grid_sampler", &[]), ["grid_sampler"]);
-    assert!(varying_of(images, "aten::grid_sampler", &[]).is_empty());
-    assert_eq!(varying_of(images, "aten::histc", &[]), ["histc"]);
-    let pool = |side| varying("aten::adaptive_max_pool2d", &[json!([side, side])]);
+    let flagged = |operator: &str, values: &[Json]| flagged_for(weights, operator, values);
+    assert_eq!(flagged("aten::grid_sampler", &[]), ["grid_sampler"]);
+    assert!(flagged_for(images, "aten::grid_sampler", &[]).is_empty());
+    assert_eq!(flagged_for(images, "aten::histc", &[]), ["histc"]);
+    let pool = |side| flagged("aten::adaptive_max_pool2d", &[json!([side, side])]);
     assert_eq!(pool(7), ["adaptive_max_pool2d"]);
     assert!(pool(1).is_empty());
     let scatter = |reduce| {
         let values = [json!(0), json!({"at": 0}), json!({"at": 0}), json!(reduce)];
-        varying("aten::scatter_reduce.two", &values)
+        flagged("aten::scatter_reduce.two", &values)
     };
     assert_eq!(scatter("prod"), ["scatter_reduce"]);
     assert!(scatter("sum").is_empty());
-    // Workers make the calls of `F.interpolate` and `F.pad` deterministic, not those below them.
-    assert!(varying("aten::upsample_bilinear2d.vec", &[]).is_empty());
-    assert!(varying("aten::pad", &[json!([1, 1]), json!("replicate")]).is_empty());
+    // Workers make the calls of `F.interpolate` and `F.pad` deterministic, but not the lower-level
+    // operators.
+    assert!(flagged("aten::upsample_bilinear2d.vec", &[]).is_empty());
+    assert!(flagged("aten::pad", &[json!([1, 1]), json!("replicate")]).is_empty());
     for name in ["upsample_bilinear2d", "replication_pad2d"] {
-        assert_eq!(varying(&format!("aten::{name}"), &[]), [name]);
+        assert_eq!(flagged(&format!("aten::{name}"), &[]), [name]);
     }
 }

@@ -149,7 +149,7 @@ pub(crate) fn load(
 
 /// With the inputs and targets that the network declares.
 fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
-    let task = convoy_network::task_of(&spec.model)?;
+    let task = convoy_network::model_task(&spec.model)?;
     let memory = std::env::var(convoy_data::MEMORY_VARIABLE).ok();
     let memory = memory.and_then(|bytes| bytes.parse().ok());
     let caching = files.with_image_cache(spec.training.image_cache_bytes(memory));

@@ -4,7 +4,7 @@ use convoy_gpu_stand_in::{counts_of, rerun_with_gpu};
 use tch::{Device, Kind, Tensor};
 
 use crate::{Autocast, CastTo, Processor, Program, use_deterministic_kernels};
-use convoy_network::Value::{self, Bool, Float, Integer, List, Place, Text};
+use convoy_network::Value::{self, Bool, Float, Integer, List, Ref, Text};
 
 /// An operator, the shape of its input, and its other arguments.
 type Case = (&'static str, &'static [i64], Vec<Value>);
@@ -77,9 +77,9 @@ fn waves(shape: &[i64], device: Device) -> Tensor {
 /// The gradient of the input, on the host. The output is changed in place, as networks do.
 fn gradient((operator, shape, arguments): &Case, device: Device) -> Tensor {
     let mut program = Program::new(1).unwrap();
-    let values = [&[Place(0)], arguments.as_slice()].concat();
+    let values = [&[Ref(0)], arguments.as_slice()].concat();
     program.call(operator, &values, &[]).unwrap();
-    program.call("aten::neg_", &[Place(1)], &[]).unwrap();
+    program.call("aten::neg_", &[Ref(1)], &[]).unwrap();
     // The channels lie side by side.
     let input = waves(shape, device)
         .movedim(1, -1)

@@ -104,7 +104,7 @@ impl Program {
         let places = self.inputs + self.calls;
         let mut is_made = true;
         for value in values {
-            value.places(&mut |place| is_made &= place < places);
+            value.for_each_ref(&mut |place| is_made &= place < places);
         }
         if !is_made {
             return Err(refused("it takes what is made later".to_owned()));
@@ -255,7 +255,7 @@ fn flatten(
             (4, 0, 0.0, pointer)
         }
         Value::List(items) => (5, signed(items.len()), 0.0, ptr::null()),
-        Value::Place(place) => (6, signed(*place), 0.0, ptr::null()),
+        Value::Ref(place) => (6, signed(*place), 0.0, ptr::null()),
         Value::Device => (7, 0, 0.0, ptr::null()),
     };
     flat.push(sys::Value {

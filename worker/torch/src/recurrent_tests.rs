@@ -1,7 +1,7 @@
 //! The layer-by-layer calls of `shim/recurrent.cpp`, beside libtorch's one call for all layers.
 
 use convoy_gpu_stand_in::{counts_of, rerun_with_gpu};
-use convoy_network::Value::{Bool, Float, Integer, List, Place};
+use convoy_network::Value::{Bool, Float, Integer, List, Ref};
 use tch::{Device, Kind, Tensor};
 
 use crate::{Processor, Program};
@@ -97,13 +97,13 @@ impl Case {
             program.hold(index, argument, false).unwrap();
         }
         let values = [
-            Place(0),
+            Ref(0),
             if self.is_lstm() {
-                List(vec![Place(1), Place(2)])
+                List(vec![Ref(1), Ref(2)])
             } else {
-                Place(1)
+                Ref(1)
             },
-            List((3..count).map(Place).collect()),
+            List((3..count).map(Ref).collect()),
             Bool(true),
             Integer(LAYERS),
             Float(DROPOUT),
@@ -115,7 +115,7 @@ impl Case {
         let results = 2 + usize::from(self.is_lstm());
         for index in (0..).take(results) {
             program
-                .call("number::getitem", &[Place(count), Integer(index)], &[])
+                .call("number::getitem", &[Ref(count), Integer(index)], &[])
                 .unwrap();
         }
         // A run returns one tensor.

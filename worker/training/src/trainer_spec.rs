@@ -81,7 +81,7 @@ impl TrainerSpec {
         let says_loss = self.loss != usual || !self.class_weights.is_empty();
         let has_loss = model.has_loss();
         if let Some(path) = self.model.file.as_ref().filter(|_| says_loss && has_loss) {
-            return Err(convoy_network::two_losses(path).into());
+            return Err(convoy_network::conflicting_loss_error(path).into());
         }
         Ok(model)
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use convoy_common::spec::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
 use convoy_common::task::Task;
 use convoy_data::TaskStats;
-use convoy_network::{NetworkFile, Preparation, Split};
+use convoy_network::{BackboneSplit, NetworkFile, Preprocessing};
 
 use super::quoted;
 use super::recipe::{FROZEN_EPOCHS, Recipe};
@@ -103,7 +103,7 @@ impl Lines {
             "{} takes images of {height}x{width}, and folders of images give squares: export it with another --size",
             file.display()
         );
-        let Preparation {
+        let Preprocessing {
             resize,
             interpolation,
             mean,
@@ -126,7 +126,7 @@ impl Lines {
             say("std", "[0.226]".to_owned());
         }
         // One that learnt nothing has nothing to keep.
-        let has_head = |graph| Split::of(&network, graph).is_some();
+        let has_head = |graph| BackboneSplit::find(&network, graph).is_some();
         let can_freeze =
             network.is_trained && has_head(&network.evaluation) && has_head(&network.training);
         let (freeze, recipe) = match can_freeze {

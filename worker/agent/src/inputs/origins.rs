@@ -183,7 +183,7 @@ impl Inputs {
     ) -> anyhow::Result<Claim> {
         let mut model = self.resolved(spec).model;
         model.file = network.or(model.file);
-        let task = convoy_network::task_of(&model).context("model.file can't be used")?;
+        let task = convoy_network::model_task(&model).context("model.file can't be used")?;
         let (mut data, store) = (self.data(spec), self.store());
         match trust {
             Trust::Confined => data.restrict(Arc::new(self.workplace.confinement.paths())),

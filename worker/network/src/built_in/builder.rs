@@ -1,15 +1,15 @@
 //! Records layers as ATen calls, with the tensor names, initialisation and defaults of `torch.nn`.
 
 use super::recorder::{Recorder, list};
-use crate::description::{Computation, Role, Value};
+use crate::description::{Computation, TensorRole, Value};
 
 /// The defaults of `torch.nn.BatchNorm2d`.
 const MOMENTUM: f64 = 0.1;
 const EPSILON: f64 = 1e-5;
-/// The standard deviation of weights that are to leave a layer's outputs near its bias.
-const SMALL_WEIGHTS: f64 = 0.01;
+/// Standard deviation for weights small enough to keep a layer's outputs near its bias.
+const SMALL_WEIGHT_STD: f64 = 0.01;
 
-/// How a tensor gets its first values.
+/// How a tensor is initialised.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Init {
     /// The same value everywhere.
@@ -20,12 +20,11 @@ pub enum Init {
     Normal(f64),
 }
 
-/// A parameter, buffer or step counter that is yet to be made.
+/// Describes a parameter, buffer or step counter to be allocated.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(missing_docs, reason = "the types say it")]
-pub struct NewTensor {
+pub struct TensorSpec {
     pub name: String,
-    pub role: Role,
+    pub role: TensorRole,
     pub shape: Vec<usize>,
     pub init: Init,
 }
@@ -33,7 +32,7 @@ pub struct NewTensor {
 /// The initialisation of convolutions.
 #[derive(Clone, Copy)]
 pub(super) enum ConvInit {
-    /// That of `torch.nn.Conv2d`: uniform within 1 / sqrt(fan in).
+    /// The default of `torch.nn.Conv2d`: uniform within 1 / sqrt(fan in).
     KaimingUniform,
     /// `kaiming_normal_(mode="fan_out", nonlinearity="relu")`.
     KaimingNormal,
@@ -42,24 +41,25 @@ pub(super) enum ConvInit {
 /// A tensor of the forward pass.
 #[derive(Clone, Copy)]
 pub(super) struct Activation {
-    /// Its index in [`Builder::graph`].
+    /// Node index in [`Builder::graph`].
     node: usize,
-    /// Channels, height and width of one sample; features count as channels of one pixel.
+    /// Channels, height and width of one sample. A feature vector is `[features, 1, 1]`.
     pub(super) shape: [usize; 3],
 }
 
-/// One forward pass. Layers infer their input size from the activation that they get.
+/// Builds the graph of one forward pass. Layers infer their input size from their input activation.
 pub(super) struct Builder {
     pub(super) conv_init: ConvInit,
-    /// While it is set, layers compute as in evaluation, and their weights are buffers, which no optimizer updates.
+    /// While set, new layers run in evaluation mode and their weights are buffers, so they are not
+    /// trained.
     pub(super) is_frozen: bool,
     is_training: bool,
     graph: Recorder,
-    tensors: Vec<NewTensor>,
+    tensors: Vec<TensorSpec>,
 }
 
 impl Builder {
-    /// An empty graph, and its images.
+    /// Returns an empty builder and the activation for the input images.
     pub(super) fn new(shape: [usize; 3], is_training: bool) -> (Self, Activation) {
         let builder = Self {
             conv_init: ConvInit::KaimingUniform,
@@ -89,27 +89,27 @@ impl Builder {
             }
         };
         let shape = [channels, inputs, kernel, kernel];
-        let weight = self.tensor(name, "weight", Role::Parameter, &shape, init);
+        let weight = self.add_tensor(name, "weight", TensorRole::Parameter, &shape, init);
         let mut values = vec![weight, Value::None];
         values.extend([pair(stride), pair(padding), pair(1), Value::Integer(1)]);
-        let [_, height, width] = x.windows(kernel, stride, padding);
+        let [_, height, width] = x.output_shape(kernel, stride, padding);
         self.call("aten::conv2d", x, values, [channels, height, width])
     }
 
     /// `nn.BatchNorm2d(_)`.
     pub(super) fn batch_norm(&mut self, name: &str, x: Activation) -> Activation {
         let tensors = [
-            ("weight", Role::Parameter, 1.0),
-            ("bias", Role::Parameter, 0.0),
-            ("running_mean", Role::Buffer, 0.0),
-            ("running_var", Role::Buffer, 1.0),
+            ("weight", TensorRole::Parameter, 1.0),
+            ("bias", TensorRole::Parameter, 0.0),
+            ("running_mean", TensorRole::Buffer, 0.0),
+            ("running_var", TensorRole::Buffer, 1.0),
         ];
         let mut values = Vec::from(tensors.map(|(tensor, role, value)| {
-            self.tensor(name, tensor, role, &x.shape[..1], Init::Constant(value))
+            self.add_tensor(name, tensor, role, &x.shape[..1], Init::Constant(value))
         }));
-        self.tensors.push(NewTensor {
+        self.tensors.push(TensorSpec {
             name: format!("{name}.num_batches_tracked"),
-            role: Role::Counter,
+            role: TensorRole::Counter,
             shape: Vec::new(),
             init: Init::Constant(0.0),
         });
@@ -140,10 +140,10 @@ impl Builder {
         channels: usize,
         bias: f64,
     ) -> Activation {
-        let ([inputs, height, width], role) = (x.shape, Role::Parameter);
-        let (shape, init) = ([channels, inputs, 1, 1], Init::Normal(SMALL_WEIGHTS));
-        let weight = self.tensor(name, "weight", role, &shape, init);
-        let bias = self.tensor(name, "bias", role, &[channels], Init::Constant(bias));
+        let ([inputs, height, width], role) = (x.shape, TensorRole::Parameter);
+        let (shape, init) = ([channels, inputs, 1, 1], Init::Normal(SMALL_WEIGHT_STD));
+        let weight = self.add_tensor(name, "weight", role, &shape, init);
+        let bias = self.add_tensor(name, "bias", role, &[channels], Init::Constant(bias));
         let values = vec![weight, bias, pair(1), pair(0), pair(1), Value::Integer(1)];
         self.call("aten::conv2d", x, values, [channels, height, width])
     }
@@ -163,10 +163,7 @@ impl Builder {
 
     /// `torch.cat([x, other], 1)`.
     pub(super) fn concatenate(&mut self, x: Activation, other: Activation) -> Activation {
-        let node = self
-            .graph
-            .cat([x.node, other.node].map(Value::Place), 1)
-            .node;
+        let node = self.graph.cat([x.node, other.node].map(Value::Ref), 1).node;
         let [channels, height, width] = x.shape;
         let shape = [channels + other.shape[0], height, width];
         Activation { node, shape }
@@ -185,9 +182,9 @@ impl Builder {
 
     /// `nn.Linear(_, features)`.
     pub(super) fn linear(&mut self, name: &str, x: Activation, features: usize) -> Activation {
-        let (inputs, role) = (x.shape[0], Role::Parameter);
-        let weight = self.tensor(name, "weight", role, &[features, inputs], uniform(inputs));
-        let bias = self.tensor(name, "bias", role, &[features], uniform(inputs));
+        let (inputs, role) = (x.shape[0], TensorRole::Parameter);
+        let weight = self.add_tensor(name, "weight", role, &[features, inputs], uniform(inputs));
+        let bias = self.add_tensor(name, "bias", role, &[features], uniform(inputs));
         self.call("aten::linear", x, vec![weight, bias], [features, 1, 1])
     }
 
@@ -198,7 +195,7 @@ impl Builder {
 
     /// `x += other`.
     pub(super) fn add(&mut self, x: Activation, other: Activation) -> Activation {
-        let values = vec![Value::Place(other.node), Value::Integer(1)];
+        let values = vec![Value::Ref(other.node), Value::Integer(1)];
         self.call("aten::add_.Tensor", x, values, x.shape)
     }
 
@@ -212,7 +209,7 @@ impl Builder {
     ) -> Activation {
         let mut values = Vec::from([kernel, stride, padding, 1].map(pair));
         values.push(Value::Bool(false));
-        let shape = x.windows(kernel, stride, padding);
+        let shape = x.output_shape(kernel, stride, padding);
         self.call("aten::max_pool2d", x, values, shape)
     }
 
@@ -230,22 +227,26 @@ impl Builder {
     }
 
     /// The graph that computes `output`, and its tensors in the order in which layers were called.
-    pub(super) fn finish(self, output: Activation) -> (Computation, Vec<NewTensor>) {
+    pub(super) fn finish(self, output: Activation) -> (Computation, Vec<TensorSpec>) {
         (self.graph.finish(output.node), self.tensors)
     }
 
-    fn tensor(
+    fn add_tensor(
         &mut self,
         layer: &str,
         name: &str,
-        role: Role,
+        role: TensorRole,
         shape: &[usize],
         init: Init,
     ) -> Value {
         let (name, shape) = (format!("{layer}.{name}"), shape.to_vec());
-        let role = if self.is_frozen { Role::Buffer } else { role };
+        let role = if self.is_frozen {
+            TensorRole::Buffer
+        } else {
+            role
+        };
         let input = self.graph.input(Some(name.clone())).into();
-        self.tensors.push(NewTensor {
+        self.tensors.push(TensorSpec {
             name,
             role,
             shape,
@@ -261,15 +262,15 @@ impl Builder {
         mut values: Vec<Value>,
         shape: [usize; 3],
     ) -> Activation {
-        values.insert(0, Value::Place(x.node));
+        values.insert(0, Value::Ref(x.node));
         let node = self.graph.call(operator, values).node;
         Activation { node, shape }
     }
 }
 
 impl Activation {
-    /// The shape after a square window has slid over it.
-    fn windows(self, kernel: usize, stride: usize, padding: usize) -> [usize; 3] {
+    /// The output shape of a convolution or pooling with a square kernel.
+    fn output_shape(self, kernel: usize, stride: usize, padding: usize) -> [usize; 3] {
         let [channels, height, width] = self.shape;
         let count = |side: usize| (side + 2 * padding + stride).saturating_sub(kernel) / stride;
         [channels, count(height), count(width)]

@@ -1,7 +1,8 @@
 //! An anchor-free detector. At each location of a feature pyramid (Lin et al., 2017) it predicts a
 //! score for each class, and the distances to the four edges of a box (Tian et al., "FCOS", 2019).
 //!
-//! Its outputs are `[n, 4 + classes, locations]`: logarithms of distances in strides, then logits.
+//! The output is `[n, 4 + classes, locations]`: four log distances in units of the stride, then the
+//! class logits.
 
 mod loss;
 
@@ -11,19 +12,19 @@ use super::recorder::{Recorder, Var};
 
 pub(super) use loss::loss;
 
-/// Of the pyramid's levels, in the order of the locations.
+/// Strides of the pyramid levels, in output order.
 const STRIDES: [usize; 3] = [32, 16, 8];
-/// The pyramid has an eighth of the channels of the ResNet's last stage, or one for each class,
-/// up to this.
+/// Cap on the pyramid's channels, which are an eighth of the ResNet's last stage or one per class,
+/// whichever is more.
 const MAX_WIDTH: usize = 256;
 /// Scores start at 0.01, so that the background does not swamp the first steps.
-const FIRST_LOGIT: f64 = -4.6;
+const INITIAL_LOGIT: f64 = -4.6;
 /// Boxes start with sides of four strides.
-const FIRST_LOG_DISTANCE: f64 = 0.7;
+const INITIAL_LOG_DISTANCE: f64 = 0.7;
 /// 400 strides: beyond any image, and far from overflow.
 const MAX_LOG_DISTANCE: f64 = 6.0;
 
-/// From the feature maps at strides 2 to 32.
+/// Builds the detection head on the feature maps at strides 2 to 32.
 pub(super) fn head(nn: &mut Builder, features: [Activation; 5], classes: usize) -> Activation {
     let width = (features[4].shape[0] / 8).max(classes.next_multiple_of(32));
     let width = width.min(MAX_WIDTH);
@@ -41,27 +42,28 @@ pub(super) fn head(nn: &mut Builder, features: [Activation; 5], classes: usize) 
             let tower = nn.conv_norm_relu(&name(&format!("{part}_tower")), x, width, 3);
             nn.projection(&name(part), tower, channels, bias)
         };
-        let boxes = branch("boxes", 4, FIRST_LOG_DISTANCE);
-        let scores = branch("scores", classes, FIRST_LOGIT);
+        let boxes = branch("boxes", 4, INITIAL_LOG_DISTANCE);
+        let scores = branch("scores", classes, INITIAL_LOGIT);
         levels.push(nn.concatenate(boxes, scores));
     }
     nn.concatenate_pixels(&levels)
 }
 
-/// Of all levels, for images of this shape.
-pub(super) fn locations([_, height, width]: [usize; 3]) -> usize {
-    let of_level = |stride: &usize| height.div_ceil(*stride) * width.div_ceil(*stride);
-    STRIDES.iter().map(of_level).sum()
+/// Total number of locations over all pyramid levels, for images of this shape.
+pub(super) fn location_count([_, height, width]: [usize; 3]) -> usize {
+    let level_size = |stride: &usize| height.div_ceil(*stride) * width.div_ceil(*stride);
+    STRIDES.iter().map(level_size).sum()
 }
 
-/// For each location a row of its box within the image, its likeliest class, and that class's score.
+/// Outputs one row per location: the box clipped to the image, the top class, and that class's
+/// score.
 pub(super) fn prediction<'r>(
     graph: &'r Recorder,
     outputs: Var<'r>,
     images: [usize; 3],
     classes: usize,
 ) -> Var<'r> {
-    let Decoded { boxes, logits, .. } = Decoded::new(graph, outputs, images, classes);
+    let DecodedOutputs { boxes, logits, .. } = DecodedOutputs::new(graph, outputs, images, classes);
     let (height, width) = (images[1] as f64, images[2] as f64);
     let columns = [
         boxes.left.clamp_min(0.0),
@@ -74,7 +76,7 @@ pub(super) fn prediction<'r>(
     graph.stack(columns, -1).flatten(1)
 }
 
-/// In pixels; the edges broadcast against those of other boxes.
+/// Box edges in pixels. The tensors broadcast against those of other boxes.
 #[derive(Clone, Copy)]
 struct Boxes<'r> {
     left: Var<'r>,
@@ -83,9 +85,9 @@ struct Boxes<'r> {
     bottom: Var<'r>,
 }
 
-/// What the outputs mean.
-struct Decoded<'r> {
-    /// Of each location, in pixels.
+/// The raw outputs, decoded into boxes and class logits.
+struct DecodedOutputs<'r> {
+    /// `x` and `y` are the centre of each location, in pixels.
     x: Var<'r>,
     y: Var<'r>,
     /// `[n, 1, locations]`.
@@ -94,7 +96,7 @@ struct Decoded<'r> {
     logits: Var<'r>,
 }
 
-impl<'r> Decoded<'r> {
+impl<'r> DecodedOutputs<'r> {
     fn new(
         graph: &'r Recorder,
         outputs: Var<'r>,

@@ -1,4 +1,5 @@
-//! Records tensor expressions as ATen calls. Methods are named and behave as PyTorch's.
+//! Records tensor expressions as a graph of ATen calls, for the built-in networks. Methods mirror
+//! PyTorch's.
 
 use std::cell::RefCell;
 use std::ops::{Add, Div, Mul, Sub};
@@ -16,11 +17,11 @@ enum Node {
     Call(Call),
 }
 
-/// One computation, while it is written.
+/// A computation graph under construction.
 #[derive(Default)]
 pub(super) struct Recorder(RefCell<Vec<Node>>);
 
-/// What an input or a call holds.
+/// A handle to an input or to the result of a call.
 #[derive(Clone, Copy)]
 pub(super) struct Var<'r> {
     recorder: &'r Recorder,
@@ -28,18 +29,18 @@ pub(super) struct Var<'r> {
 }
 
 impl Recorder {
-    /// A tensor of the network by its name, or else the next argument of the computation.
+    /// Adds an input: the network's tensor `name` or, with `None`, the next runtime input.
     pub(super) fn input(&self, name: Option<String>) -> Var<'_> {
         self.push(Node::Input(name))
     }
 
-    /// `values` are all arguments in the operator's schema, also those with defaults.
+    /// `values` must list every argument in the operator's schema, including those with defaults.
     pub(super) fn call(&self, operator: &str, values: Vec<Value>) -> Var<'_> {
         let operator = operator.to_owned();
         self.push(Node::Call(Call { operator, values }))
     }
 
-    /// In float32.
+    /// The result is float32.
     pub(super) fn arange(&self, end: impl Into<Value>) -> Var<'_> {
         let (end, none) = (end.into(), Value::None);
         let values = vec![end, FLOAT32.into(), none.clone(), Value::Device, none];
@@ -61,16 +62,16 @@ impl Recorder {
         // A computation numbers all inputs before the first call.
         let is_input = |node: &&Node| matches!(node, Node::Input(_));
         let first_call = nodes.iter().filter(is_input).count();
-        let (mut inputs, mut calls, mut places) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut inputs, mut calls, mut value_indexes) = (Vec::new(), Vec::new(), Vec::new());
         for node in nodes {
             match node {
                 Node::Input(name) => {
-                    places.push(inputs.len());
+                    value_indexes.push(inputs.len());
                     inputs.push(name);
                 }
                 Node::Call(mut call) => {
-                    renumber(&mut call.values, &places);
-                    places.push(first_call + calls.len());
+                    renumber(&mut call.values, &value_indexes);
+                    value_indexes.push(first_call + calls.len());
                     calls.push(call);
                 }
             }
@@ -78,7 +79,7 @@ impl Recorder {
         Computation {
             inputs,
             calls,
-            output: places[output],
+            output: value_indexes[output],
         }
     }
 
@@ -96,12 +97,12 @@ impl Recorder {
     }
 }
 
-fn renumber(values: &mut [Value], places: &[usize]) {
+fn renumber(values: &mut [Value], value_indexes: &[usize]) {
     for value in values {
-        if let Value::Place(node) = value {
-            *node = places[*node];
+        if let Value::Ref(node) = value {
+            *node = value_indexes[*node];
         } else if let Value::List(items) = value {
-            renumber(items, places);
+            renumber(items, value_indexes);
         }
     }
 }
@@ -111,38 +112,38 @@ pub(super) fn list<T: Into<Value>>(items: impl IntoIterator<Item = T>) -> Value 
 }
 
 impl Var<'_> {
-    /// An ATen operator that takes this tensor first.
-    fn then<const N: usize>(self, operator: &str, others: [Value; N]) -> Self {
-        let values = [self.into()].into_iter().chain(others).collect();
+    /// Calls an ATen operator with this tensor as the first argument.
+    fn op<const N: usize>(self, operator: &str, args: [Value; N]) -> Self {
+        let values = [self.into()].into_iter().chain(args).collect();
         self.recorder.call(&format!("aten::{operator}"), values)
     }
 
     pub(super) fn abs(self) -> Self {
-        self.then("abs", [])
+        self.op("abs", [])
     }
 
     pub(super) fn exp(self) -> Self {
-        self.then("exp", [])
+        self.op("exp", [])
     }
 
     pub(super) fn sigmoid(self) -> Self {
-        self.then("sigmoid", [])
+        self.op("sigmoid", [])
     }
 
     pub(super) fn sqrt(self) -> Self {
-        self.then("sqrt", [])
+        self.op("sqrt", [])
     }
 
     pub(super) fn reciprocal(self) -> Self {
-        self.then("reciprocal", [])
+        self.op("reciprocal", [])
     }
 
     pub(super) fn square(self) -> Self {
-        self.then("square", [])
+        self.op("square", [])
     }
 
     pub(super) fn detach(self) -> Self {
-        self.then("detach", [])
+        self.op("detach", [])
     }
 
     pub(super) fn long(self) -> Self {
@@ -154,120 +155,119 @@ impl Var<'_> {
     }
 
     fn cast(self, dtype: i64) -> Self {
-        let (blocks, copies) = (Value::Bool(false), Value::Bool(false));
-        self.then("to.dtype", [dtype.into(), blocks, copies, Value::None])
+        let (non_blocking, copy) = (Value::Bool(false), Value::Bool(false));
+        self.op("to.dtype", [dtype.into(), non_blocking, copy, Value::None])
     }
 
     /// `1 - self`.
     pub(super) fn complement(self) -> Self {
-        self.then("rsub.Scalar", [1.0.into(), 1_i64.into()])
+        self.op("rsub.Scalar", [1.0.into(), 1_i64.into()])
     }
 
     pub(super) fn clamp_min(self, min: f64) -> Self {
-        self.then("clamp_min", [min.into()])
+        self.op("clamp_min", [min.into()])
     }
 
     pub(super) fn clamp_max(self, max: f64) -> Self {
-        self.then("clamp_max", [max.into()])
+        self.op("clamp_max", [max.into()])
     }
 
     pub(super) fn minimum(self, other: Self) -> Self {
-        self.then("minimum", [other.into()])
+        self.op("minimum", [other.into()])
     }
 
     pub(super) fn maximum(self, other: Self) -> Self {
-        self.then("maximum", [other.into()])
+        self.op("maximum", [other.into()])
     }
 
-    /// 1 or 0 in float32, as are the results of the other comparisons.
+    /// Like all comparisons here, returns 1 or 0 as float32.
     pub(super) fn eq(self, other: Self) -> Self {
-        self.then("eq.Tensor", [other.into()]).float()
+        self.op("eq.Tensor", [other.into()]).float()
     }
 
     pub(super) fn ge(self, other: impl Into<Value>) -> Self {
-        self.then("ge.Tensor", [other.into()]).float()
+        self.op("ge.Tensor", [other.into()]).float()
     }
 
     pub(super) fn gt(self, other: impl Into<Value>) -> Self {
-        self.then("gt.Tensor", [other.into()]).float()
+        self.op("gt.Tensor", [other.into()]).float()
     }
 
-    /// Of all values.
-    pub(super) fn total(self) -> Self {
-        self.then("sum", [Value::None])
+    pub(super) fn sum_all(self) -> Self {
+        self.op("sum", [Value::None])
     }
 
-    /// Keeps the dimensions, as do all reductions over some.
+    /// Like all reductions over given dimensions here, uses `keepdim=True`.
     pub(super) fn sum<const N: usize>(self, dims: [i64; N]) -> Self {
-        self.then(
+        self.op(
             "sum.dim_IntList",
             [list(dims), Value::Bool(true), Value::None],
         )
     }
 
     pub(super) fn amax(self, dim: i64) -> Self {
-        self.then("amax", [list([dim]), Value::Bool(true)])
+        self.op("amax", [list([dim]), Value::Bool(true)])
     }
 
-    /// Of equal values the first.
+    /// Ties go to the first index.
     pub(super) fn argmax(self, dim: i64) -> Self {
-        self.then("argmax", [dim.into(), Value::Bool(true)])
+        self.op("argmax", [dim.into(), Value::Bool(true)])
     }
 
     /// The `k`-th largest value along the last dimension.
     pub(super) fn kth_largest(self, k: i64) -> Self {
         let (largest, sorted) = (Value::Bool(true), Value::Bool(true));
-        let both = self.then("topk", [k.into(), (-1_i64).into(), largest, sorted]);
-        let values = vec![both.into(), 0_i64.into()];
+        let top_k = self.op("topk", [k.into(), (-1_i64).into(), largest, sorted]);
+        let values = vec![top_k.into(), 0_i64.into()];
         let values = self.recorder.call("number::getitem", values);
         values.narrow(-1, k - 1, 1)
     }
 
     pub(super) fn log_softmax(self, dim: i64) -> Self {
-        self.then("log_softmax.int", [dim.into(), Value::None])
+        self.op("log_softmax.int", [dim.into(), Value::None])
     }
 
-    /// Of each logit.
+    /// Element-wise; `self` holds the logits.
     pub(super) fn binary_cross_entropy(self, target: Self) -> Self {
         let values = [target.into(), Value::None, Value::None, NO_REDUCTION.into()];
-        self.then("binary_cross_entropy_with_logits", values)
+        self.op("binary_cross_entropy_with_logits", values)
     }
 
-    /// A number, not a tensor.
+    /// The result is an integer, not a tensor.
     pub(super) fn size(self, dim: i64) -> Self {
-        self.then("sym_size.int", [dim.into()])
+        self.op("sym_size.int", [dim.into()])
     }
 
     pub(super) fn narrow(self, dim: i64, start: i64, length: i64) -> Self {
-        self.then("narrow", [dim.into(), start.into(), length.into()])
+        self.op("narrow", [dim.into(), start.into(), length.into()])
     }
 
     pub(super) fn unsqueeze(self, dim: i64) -> Self {
-        self.then("unsqueeze", [dim.into()])
+        self.op("unsqueeze", [dim.into()])
     }
 
-    pub(super) fn transpose(self, one: i64, other: i64) -> Self {
-        self.then("transpose.int", [one.into(), other.into()])
+    pub(super) fn transpose(self, dim0: i64, dim1: i64) -> Self {
+        self.op("transpose.int", [dim0.into(), dim1.into()])
     }
 
     pub(super) fn contiguous(self) -> Self {
-        self.then("contiguous", [0_i64.into()])
+        self.op("contiguous", [0_i64.into()])
     }
 
     pub(super) fn flatten(self, start: i64) -> Self {
-        self.then("flatten.using_ints", [start.into(), (-1_i64).into()])
+        self.op("flatten.using_ints", [start.into(), (-1_i64).into()])
     }
 
     pub(super) fn view<const N: usize>(self, shape: [i64; N]) -> Self {
-        self.then("view", [list(shape)])
+        self.op("view", [list(shape)])
     }
 
     pub(super) fn expand<const N: usize>(self, shape: [i64; N]) -> Self {
-        self.then("expand", [list(shape), Value::Bool(false)])
+        self.op("expand", [list(shape), Value::Bool(false)])
     }
 
     pub(super) fn gather(self, dim: i64, index: Self) -> Self {
-        self.then("gather", [dim.into(), index.into(), Value::Bool(false)])
+        self.op("gather", [dim.into(), index.into(), Value::Bool(false)])
     }
 }
 
@@ -275,7 +275,7 @@ impl<T: Into<Value>> Add<T> for Var<'_> {
     type Output = Self;
 
     fn add(self, other: T) -> Self {
-        self.then("add.Tensor", [other.into(), 1_i64.into()])
+        self.op("add.Tensor", [other.into(), 1_i64.into()])
     }
 }
 
@@ -283,7 +283,7 @@ impl<T: Into<Value>> Sub<T> for Var<'_> {
     type Output = Self;
 
     fn sub(self, other: T) -> Self {
-        self.then("sub.Tensor", [other.into(), 1_i64.into()])
+        self.op("sub.Tensor", [other.into(), 1_i64.into()])
     }
 }
 
@@ -291,7 +291,7 @@ impl<T: Into<Value>> Mul<T> for Var<'_> {
     type Output = Self;
 
     fn mul(self, other: T) -> Self {
-        self.then("mul.Tensor", [other.into()])
+        self.op("mul.Tensor", [other.into()])
     }
 }
 
@@ -299,13 +299,13 @@ impl<T: Into<Value>> Div<T> for Var<'_> {
     type Output = Self;
 
     fn div(self, other: T) -> Self {
-        self.then("div.Tensor", [other.into()])
+        self.op("div.Tensor", [other.into()])
     }
 }
 
 impl From<Var<'_>> for Value {
     fn from(var: Var<'_>) -> Self {
-        Self::Place(var.node)
+        Self::Ref(var.node)
     }
 }
 

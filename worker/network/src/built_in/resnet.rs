@@ -16,8 +16,8 @@ pub(super) fn bottleneck(width: usize, stride: usize) -> Vec<[usize; 3]> {
     vec![[width, 1, 1], [width, 3, stride], [4 * width, 1, 1]]
 }
 
-/// The feature maps after the first convolution and after each stage. With the usual stem, their
-/// strides are 2, 4, 8, 16 and 32.
+/// Returns the feature maps after the first convolution and after each stage. With the ImageNet
+/// stem, their strides are 2, 4, 8, 16 and 32.
 pub(super) fn backbone(
     nn: &mut Builder,
     mut x: Activation,

@@ -4,7 +4,7 @@ use super::*;
 
 const COLOUR: [usize; 3] = [3, 32, 32];
 
-/// Written from torchvision itself; see the script beside it.
+/// Generated from torchvision by the script next to the file.
 const TORCHVISION: &str = include_str!("../../../../common/testdata/state_dicts.txt");
 
 const RESNETS: [ModelName; 5] = [
@@ -15,16 +15,16 @@ const RESNETS: [ModelName; 5] = [
     ModelName::Resnet152,
 ];
 
-/// Name, type and shape of every entry, as the list has them.
-fn lines(name: ModelName, spec: &ModelSpec) -> Vec<String> {
+/// Name, type and shape of each tensor, in the format of `state_dicts.txt`.
+fn state_lines(name: ModelName, spec: &ModelSpec) -> Vec<String> {
     let line = |entry: StateEntry| match entry.shape {
         None => format!("{} I64 scalar", entry.name),
         Some(shape) => {
-            let sides: Vec<String> = shape.iter().map(usize::to_string).collect();
-            format!("{} F32 {}", entry.name, sides.join("x"))
+            let dims: Vec<String> = shape.iter().map(usize::to_string).collect();
+            format!("{} F32 {}", entry.name, dims.join("x"))
         }
     };
-    let state = BuiltIn::new(name, spec, COLOUR).state();
+    let state = BuiltInNetwork::new(name, spec, COLOUR).state();
     state.into_iter().map(line).collect()
 }
 
@@ -39,19 +39,23 @@ fn resnets_have_the_tensors_of_torchvision() {
             .take_while(|line| !line.starts_with('['))
             .collect();
         assert!(expected.len() > 100, "{name} is in the list");
-        assert_eq!(lines(name, &ModelSpec::new(name, 1000)), expected, "{name}");
+        assert_eq!(
+            state_lines(name, &ModelSpec::new(name, 1000)),
+            expected,
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn the_cifar_stem_differs_in_its_first_convolution_alone() {
+fn cifar_stem_differs_only_in_the_first_convolution() {
     let name = ModelName::Resnet18;
     let imagenet = ModelSpec::new(name, 10);
     let cifar = ModelSpec {
         stem: Stem::Cifar,
         ..imagenet.clone()
     };
-    let (imagenet, cifar) = (lines(name, &imagenet), lines(name, &cifar));
+    let (imagenet, cifar) = (state_lines(name, &imagenet), state_lines(name, &cifar));
     assert_eq!(imagenet[0], "conv1.weight F32 64x3x7x7");
     assert_eq!(cifar[0], "conv1.weight F32 64x3x3x3");
     assert_eq!(imagenet[1..], cifar[1..]);
@@ -70,10 +74,10 @@ fn networks_of_all_tasks_are_valid_and_deterministic_on_gpus() {
                 input_shape: Some([1, 33, 70]),
                 ..ModelSpec::new(name, 3)
             };
-            let network = BuiltIn::new(name, &spec, spec.input_shape()).network;
+            let network = BuiltInNetwork::new(name, &spec, spec.input_shape()).network;
             assert_eq!(network.task().check(), Ok(()));
             assert_eq!(crate::check_member_network(&network), Ok(()));
-            assert!(network.varying_on_gpus().is_empty());
+            assert!(network.nondeterministic_gpu_operators().is_empty());
         }
     }
 }

@@ -4,16 +4,16 @@ use super::HEAD;
 use super::builder::{Activation, Builder};
 use super::recorder::{Recorder, Var};
 
-/// Channels and convolutions of the decoder's stages, at strides 16, 8, 4 and 2. The fine stages
-/// are narrow, since they have most of the pixels.
+/// `(channels, convolutions)` of the decoder stages at strides 16, 8, 4 and 2. High-resolution
+/// stages are narrow, since they process the most pixels.
 const STAGES: [(usize, usize); 4] = [(128, 2), (64, 2), (32, 2), (32, 1)];
-/// With many classes, no stage is narrower than their number, up to this.
+/// Each stage has at least one channel per class, up to this limit.
 const MAX_WIDTH: usize = 128;
 /// Dice counts rare classes as much as frequent ones, as mIoU does.
 const DICE_WEIGHT: f64 = 2.0;
-/// Classes with a smaller share of the pixels are weighted about as this one.
+/// Classes with a smaller share of the pixels are weighted roughly as if they had this share.
 const RARE_SHARE: f64 = 0.002;
-/// For a shard without labelled pixels.
+/// Avoids division by zero in a shard without labelled pixels.
 const EPSILON: f64 = 1e-6;
 
 /// Logits `[n, classes, height, width]`, from the feature maps at strides 2 to 32.
@@ -37,9 +37,9 @@ pub(super) fn decoder(
     nn.upsample(x, images)
 }
 
-/// Of a shard, times its samples: the mean cross-entropy of the labelled pixels, with classes
-/// weighted by the inverse root of their area, and the mean soft Dice loss (Milletari et al., 2016)
-/// of the classes that occur.
+/// The loss of a data shard, multiplied by its number of samples. Adds the mean cross-entropy of
+/// the labelled pixels, with class weights `1 / sqrt(area)`, and the mean soft Dice loss (Milletari
+/// et al., 2016) of the classes present.
 pub(super) fn loss<'r>(
     graph: &'r Recorder,
     logits: Var<'r>,
@@ -52,15 +52,18 @@ pub(super) fn loss<'r>(
     let log_probabilities = logits.contiguous().log_softmax(1);
     let by_class = |values: Var<'r>| values.sum([0, 2, 3]);
     let area = by_class(truth);
-    let weights = (area + area.total() * RARE_SHARE + 1.0).sqrt().reciprocal();
-    let log_likelihood = (by_class(log_probabilities * truth) * weights).total();
-    let cross_entropy = log_likelihood * -1.0 / (area * weights).total().clamp_min(EPSILON);
+    let weights = (area + area.sum_all() * RARE_SHARE + 1.0)
+        .sqrt()
+        .reciprocal();
+    let log_likelihood = (by_class(log_probabilities * truth) * weights).sum_all();
+    let cross_entropy = log_likelihood * -1.0 / (area * weights).sum_all().clamp_min(EPSILON);
 
     let predicted = log_probabilities.exp() * is_labelled;
-    let both = by_class(predicted * truth);
-    let dice = (both * 2.0 + 1.0) / (by_class(predicted) + area + 1.0);
-    let occurs = area.gt(0.0);
-    let dice_loss = (dice.complement() * occurs).total() / occurs.total().clamp_min(1.0);
+    let intersection = by_class(predicted * truth);
+    let dice = (intersection * 2.0 + 1.0) / (by_class(predicted) + area + 1.0);
+    let is_present = area.gt(0.0);
+    let dice_loss =
+        (dice.complement() * is_present).sum_all() / is_present.sum_all().clamp_min(1.0);
     (cross_entropy + dice_loss * DICE_WEIGHT) * logits.size(0)
 }
 

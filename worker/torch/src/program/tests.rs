@@ -1,6 +1,6 @@
 use tch::{Device, Kind, Tensor};
 
-use super::Value::{Bool, Device as There, Float, Integer, List, None, Place, Text};
+use super::Value::{Bool, Device as There, Float, Integer, List, None, Ref, Text};
 use super::*;
 
 fn vector(values: &[f32]) -> Tensor {
@@ -25,12 +25,9 @@ fn program(weight: &Tensor, calls: &[(&str, Vec<Value>)]) -> Program {
 fn calls_are_seen_by_autograd_and_can_be_made_in_parts() {
     let weight = vector(&[2.0, 3.0]).set_requires_grad(true);
     let calls = [
-        ("aten::mul.Tensor", vec![Place(0), Place(1)]),
-        ("aten::add.Tensor", vec![Place(2), Integer(1), Float(0.5)]),
-        (
-            "aten::stack",
-            vec![List(vec![Place(3), Place(3)]), Integer(0)],
-        ),
+        ("aten::mul.Tensor", vec![Ref(0), Ref(1)]),
+        ("aten::add.Tensor", vec![Ref(2), Integer(1), Float(0.5)]),
+        ("aten::stack", vec![List(vec![Ref(3), Ref(3)]), Integer(0)]),
     ];
     let program = program(&weight, &calls);
     let images = vector(&[10.0, 20.0]);
@@ -47,10 +44,10 @@ fn calls_are_seen_by_autograd_and_can_be_made_in_parts() {
 #[test]
 fn tensors_are_made_where_the_images_are_after_these_are_gone() {
     let mut program = Program::new(1).unwrap();
-    program.call("aten::neg", &[Place(0)], &[0]).unwrap();
+    program.call("aten::neg", &[Ref(0)], &[0]).unwrap();
     let values = [Integer(2), None, None, There, None];
     program.call("aten::arange", &values, &[]).unwrap();
-    let sum = [Place(1), Place(2), Integer(1)];
+    let sum = [Ref(1), Ref(2), Integer(1)];
     program.call("aten::add.Tensor", &sum, &[1, 2]).unwrap();
     let found = program.run(0..3, [(0, &vector(&[5.0, 5.0]))], 3).unwrap();
     assert_eq!(values_of(&found), [-5.0, -4.0]);
@@ -59,24 +56,24 @@ fn tensors_are_made_where_the_images_are_after_these_are_gone() {
 #[test]
 fn sizes_are_computed_with_the_rules_of_python() {
     let calls = [
-        ("aten::sym_size.int", vec![Place(0), Integer(0)]),
-        ("number::mul", vec![Place(2), Integer(-7)]),
-        ("number::floordiv", vec![Place(3), Integer(4)]),
-        ("number::mod", vec![Place(3), Integer(4)]),
-        ("number::truediv", vec![Place(3), Integer(4)]),
+        ("aten::sym_size.int", vec![Ref(0), Integer(0)]),
+        ("number::mul", vec![Ref(2), Integer(-7)]),
+        ("number::floordiv", vec![Ref(3), Integer(4)]),
+        ("number::mod", vec![Ref(3), Integer(4)]),
+        ("number::truediv", vec![Ref(3), Integer(4)]),
         (
             "aten::full",
             vec![
-                List(vec![Place(2)]),
-                Place(4),
+                List(vec![Ref(2)]),
+                Ref(4),
                 Integer(6),
                 None,
                 There,
                 Bool(false),
             ],
         ),
-        ("aten::add.Scalar", vec![Place(7), Place(5), Integer(100)]),
-        ("aten::add.Scalar", vec![Place(8), Place(6), Integer(1000)]),
+        ("aten::add.Scalar", vec![Ref(7), Ref(5), Integer(100)]),
+        ("aten::add.Scalar", vec![Ref(8), Ref(6), Integer(1000)]),
     ];
     let program = program(&vector(&[]), &calls);
     // -21 // 4 = -6, -21 % 4 = 3, -21 / 4 = -5.25
@@ -89,8 +86,8 @@ fn gradients_are_off_where_the_network_turned_them_off_and_on_again_after_an_err
     let weight = vector(&[1.0]).set_requires_grad(true);
     let calls = [
         ("grad::enable", vec![Bool(false)]),
-        ("aten::mul.Tensor", vec![Place(1), Place(0)]),
-        ("aten::view", vec![Place(3), List(vec![Integer(7)])]),
+        ("aten::mul.Tensor", vec![Ref(1), Ref(0)]),
+        ("aten::view", vec![Ref(3), List(vec![Integer(7)])]),
     ];
     let mut program = program(&weight, &calls);
     let images = vector(&[5.0]);
@@ -111,7 +108,7 @@ fn gradients_are_off_where_the_network_turned_them_off_and_on_again_after_an_err
     assert!((&weight * 2.0).requires_grad(), "on again");
     program.call("grad::enable", &[Bool(true)], &[]).unwrap();
     program
-        .call("aten::mul.Tensor", &[Place(1), Place(0)], &[])
+        .call("aten::mul.Tensor", &[Ref(1), Ref(0)], &[])
         .unwrap();
     let evaluated = tch::no_grad(|| program.run(3..5, [(0, &images)], 6).unwrap());
     assert!(!evaluated.requires_grad(), "not within an evaluation");
@@ -119,9 +116,9 @@ fn gradients_are_off_where_the_network_turned_them_off_and_on_again_after_an_err
 
 #[test]
 fn random_draws_are_told() {
-    let drop = vec![Place(0), Float(0.5), Bool(true)];
+    let drop = vec![Ref(0), Float(0.5), Bool(true)];
     assert!(program(&vector(&[]), &[("aten::dropout", drop)]).draws());
-    let gelu = vec![Place(0), Text("tanh".to_owned())];
+    let gelu = vec![Ref(0), Text("tanh".to_owned())];
     assert!(!program(&vector(&[]), &[("aten::gelu", gelu)]).draws());
 }
 
@@ -131,10 +128,10 @@ fn calls_that_do_not_fit_an_operator_are_refused_by_its_name() {
     let refused = [
         ("aten::no_such_thing", vec![], "no such operator"),
         ("aten::relu", vec![], "takes more values"),
-        ("autocast::enable", vec![Place(0)], "takes true or false"),
-        ("aten::relu", vec![Place(0), Place(0)], "takes fewer values"),
-        ("aten::relu", vec![Place(1)], "made later"),
-        ("aten::relu", vec![List(vec![Place(0)])], ""),
+        ("autocast::enable", vec![Ref(0)], "takes true or false"),
+        ("aten::relu", vec![Ref(0), Ref(0)], "takes fewer values"),
+        ("aten::relu", vec![Ref(1)], "made later"),
+        ("aten::relu", vec![List(vec![Ref(0)])], ""),
     ];
     for (name, values, reason) in refused {
         let added = program.call(name, &values, &[]);

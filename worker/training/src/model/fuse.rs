@@ -62,7 +62,7 @@ fn activated_norm(
     };
     // The call that makes a value which nothing else reads.
     let maker = |value: &Value| {
-        let &Value::Place(place) = value else {
+        let &Value::Ref(place) = value else {
             return None;
         };
         let index = place.checked_sub(computation.inputs.len())?;
@@ -95,7 +95,7 @@ fn activated_norm(
 fn can_wait(computation: &Computation, own: &Call, replaced: &[usize], index: usize) -> bool {
     let is_other_buffer = |value: &Value| {
         let is_named = |place: usize| computation.inputs.get(place).is_some_and(Option::is_some);
-        matches!(value, Value::Place(place) if is_named(*place)) && !own.values.contains(value)
+        matches!(value, Value::Ref(place) if is_named(*place)) && !own.values.contains(value)
     };
     let is_harmless = |call: &Call| match call.aten_name() {
         None => call.operator.starts_with("number::"),
@@ -119,9 +119,9 @@ fn own_call(operator: &str, values: Vec<Value>) -> Call {
 
 /// How often each place is read.
 fn uses(computation: &Computation) -> Vec<usize> {
-    let mut uses = vec![0; computation.place(computation.calls.len())];
+    let mut uses = vec![0; computation.result_index(computation.calls.len())];
     for call in &computation.calls {
-        call.places(|place| uses[place] += 1);
+        call.for_each_ref(|place| uses[place] += 1);
     }
     uses[computation.output] += 1;
     uses
@@ -129,7 +129,7 @@ fn uses(computation: &Computation) -> Vec<usize> {
 
 /// With weights and running statistics.
 fn is_norm(call: &Call) -> bool {
-    let is_tensor = |value| matches!(value, &Value::Place(_));
+    let is_tensor = |value| matches!(value, &Value::Ref(_));
     let has_all = call.values.len() == 9 && call.values[..5].iter().all(is_tensor);
     call.operator == "aten::batch_norm" && has_all
 }
@@ -139,7 +139,7 @@ fn is_sum(call: &Call) -> bool {
     is_add
         && matches!(
             call.values.as_slice(),
-            [Value::Place(_), Value::Place(_), Value::Integer(1)]
+            [Value::Ref(_), Value::Ref(_), Value::Integer(1)]
         )
 }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::PoisonError;
 
 use convoy_common::order::mix;
-use convoy_network::{AUXILIARY, Computation, Description, Split};
+use convoy_network::{AUXILIARY, BackboneSplit, Computation, NetworkDescription};
 use convoy_torch::{Program, TorchError};
 use tch::{TchError, Tensor};
 
@@ -21,13 +21,13 @@ pub(super) struct Graph {
     /// Whether some of its random calls may be made twice.
     pub(super) draws_in_backward: bool,
     /// Where the last layer begins; without one, the whole graph counts as the head.
-    pub(super) split: Option<Split>,
+    pub(super) split: Option<BackboneSplit>,
 }
 
 impl Graph {
     pub(super) fn new(
         registry: &Registry,
-        network: &Description,
+        network: &NetworkDescription,
         computation: &Computation,
     ) -> Result<Self, TorchError> {
         let mut program = Program::new(computation.inputs.len())?;
@@ -40,19 +40,19 @@ impl Graph {
                 program.hold(index, tensor, is_buffer)?;
             }
         }
-        for (call, done) in computation.calls.iter().zip(computation.done()) {
+        for (call, done) in computation.calls.iter().zip(computation.last_uses()) {
             let operator = match call.operator.as_str() {
                 AUXILIARY => NOTHING,
                 operator => operator,
             };
             program.call(operator, &call.values, &done)?;
         }
-        let arguments = computation.given();
+        let arguments = computation.runtime_inputs();
         Ok(Self {
             program,
             computation: computation.clone(),
             draws_in_backward: false,
-            split: Split::of(network, computation).filter(|_| arguments.len() == 1),
+            split: BackboneSplit::find(network, computation).filter(|_| arguments.len() == 1),
             arguments,
         })
     }
@@ -88,7 +88,7 @@ impl Graph {
         let mut reads_batch = Vec::from_iter(computation.inputs.iter().map(Option::is_none));
         for (index, call) in computation.calls.iter().enumerate() {
             let mut reads = false;
-            call.places(|place| {
+            call.for_each_ref(|place| {
                 last_reads[place] = index;
                 reads |= reads_batch[place];
             });
@@ -108,7 +108,7 @@ impl Graph {
         let Computation { inputs, calls, .. } = &self.computation;
         let names = calls.iter().map(|call| {
             let mut names = Vec::new();
-            call.places(|place| names.extend(inputs.get(place).and_then(Option::as_deref)));
+            call.for_each_ref(|place| names.extend(inputs.get(place).and_then(Option::as_deref)));
             names
         });
         names.collect()
@@ -120,14 +120,28 @@ impl Graph {
     }
 
     /// The calls before `split`.
-    pub(super) fn before(&self, split: Split, images: &Tensor) -> Result<Tensor, TchError> {
-        self.part(0..split.first_call, self.arguments[0], images, split.place)
+    pub(super) fn before(&self, split: BackboneSplit, images: &Tensor) -> Result<Tensor, TchError> {
+        self.part(
+            0..split.first_call,
+            self.arguments[0],
+            images,
+            split.features_index,
+        )
     }
 
     /// The calls from `split` on, given what [`Graph::before`] returned.
-    pub(super) fn after(&self, split: Split, features: &Tensor) -> Result<Tensor, TchError> {
+    pub(super) fn after(
+        &self,
+        split: BackboneSplit,
+        features: &Tensor,
+    ) -> Result<Tensor, TchError> {
         let calls = split.first_call..self.computation.calls.len();
-        self.part(calls, split.place, features, self.computation.output)
+        self.part(
+            calls,
+            split.features_index,
+            features,
+            self.computation.output,
+        )
     }
 
     /// Has `run` draw from the seed of the pass, in a stream of its own for each `part`.

@@ -6,7 +6,9 @@ use std::sync::PoisonError;
 
 use convoy_common::spec::{Freeze, ModelSpec, NetworkSource};
 use convoy_data::ImageShape;
-use convoy_network::{BuiltIn, Computation, Description, Init, NetworkFile, Role, poolings};
+use convoy_network::{
+    BuiltInNetwork, Computation, Init, NetworkDescription, NetworkFile, TensorRole, pooling_splits,
+};
 use tch::{Device, Kind, TchError, Tensor};
 
 use super::dropout::Dropout;
@@ -35,7 +37,7 @@ pub(crate) fn build_for_classes(
     let mut model = match spec.network() {
         NetworkSource::BuiltIn(name) => {
             spec.check_images(shape.height, shape.width)?;
-            let built_in = BuiltIn::new(name, spec, images);
+            let built_in = BuiltInNetwork::new(name, spec, images);
             let registry = initialise(&built_in, seed)?;
             Model::new(spec, &built_in.network, registry, Kernels::Convoy)?
         }
@@ -57,10 +59,10 @@ pub(super) fn from_file(
     for tensor in file.network.state.clone() {
         let name = tensor.name;
         match tensor.role {
-            Role::Counter => registry.step_counter(name),
-            Role::Parameter => registry.parameter(&name, tensor_of(&file.read(&name)?)?),
-            Role::Buffer => registry.buffer(&name, tensor_of(&file.read(&name)?)?),
-            Role::Constant => registry.constant(file.read(&name)?)?,
+            TensorRole::Counter => registry.step_counter(name),
+            TensorRole::Parameter => registry.parameter(&name, tensor_of(&file.read(&name)?)?),
+            TensorRole::Buffer => registry.buffer(&name, tensor_of(&file.read(&name)?)?),
+            TensorRole::Constant => registry.constant(file.read(&name)?)?,
         }
     }
     let mut model = Model::new(spec, &file.network, registry, kernels)?;
@@ -69,7 +71,7 @@ pub(super) fn from_file(
     Ok(model)
 }
 
-fn initialise(built_in: &BuiltIn, seed: u64) -> Result<Registry, TchError> {
+fn initialise(built_in: &BuiltInNetwork, seed: u64) -> Result<Registry, TchError> {
     let _generator = GENERATOR.lock().unwrap_or_else(PoisonError::into_inner);
     // The generator takes a signed number; every pattern of bits is a seed.
     tch::manual_seed(seed.cast_signed());
@@ -83,9 +85,9 @@ fn initialise(built_in: &BuiltIn, seed: u64) -> Result<Registry, TchError> {
             Init::Normal(deviation) => tensor.f_normal_(0.0, deviation),
         }?;
         match new.role {
-            Role::Counter => registry.step_counter(new.name.clone()),
-            Role::Parameter => registry.parameter(&new.name, tensor),
-            Role::Buffer | Role::Constant => registry.buffer(&new.name, tensor),
+            TensorRole::Counter => registry.step_counter(new.name.clone()),
+            TensorRole::Parameter => registry.parameter(&new.name, tensor),
+            TensorRole::Buffer | TensorRole::Constant => registry.buffer(&new.name, tensor),
         }
     }
     Ok(registry)
@@ -94,7 +96,7 @@ fn initialise(built_in: &BuiltIn, seed: u64) -> Result<Registry, TchError> {
 impl Model {
     fn new(
         spec: &ModelSpec,
-        network: &Description,
+        network: &NetworkDescription,
         mut registry: Registry,
         kernels: Kernels,
     ) -> Result<Self, ModelError> {
@@ -131,9 +133,9 @@ impl Model {
             loss,
             prediction,
             metric_sums,
-            metrics: custom.map_or(Vec::new(), |custom| custom.each.clone()),
+            metrics: custom.map_or(Vec::new(), |custom| custom.definitions.clone()),
             metric_names: network.metric_names(),
-            poolings: poolings(&network.evaluation),
+            poolings: pooling_splits(&network.evaluation),
             dropout: Dropout::new(spec.dropout),
             is_frozen: spec.freeze == Freeze::Backbone,
             registry,

@@ -17,7 +17,7 @@ use std::sync::Mutex;
 
 use convoy_common::spec::ImagesTooSmall;
 use convoy_common::task::Task;
-use convoy_network::{Metric, NetworkError, Split};
+use convoy_network::{BackboneSplit, Metric, NetworkError};
 use tch::{TchError, Tensor};
 
 use dropout::Dropout;
@@ -79,7 +79,7 @@ pub struct Model {
     /// See [`convoy_network::Description::metric_names`].
     pub(crate) metric_names: Vec<String>,
     /// Where feature maps may end in `evaluation`, the last first.
-    poolings: Vec<Split>,
+    poolings: Vec<BackboneSplit>,
     /// `model.dropout`, before the last layer.
     dropout: Dropout,
     /// Whether only its last layer is trained now.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use convoy_checkpoint::{CheckpointError, WeightsFile};
 use convoy_common::spec::{HubAddress, ModelSpec, WeightsSource};
-use convoy_network::{Fit, NetworkError};
+use convoy_network::{NetworkError, WeightMapping};
 use tch::{Kind, TchError, Tensor};
 
 use super::registry::{Registry, tensor_of};
@@ -18,7 +18,7 @@ pub struct StartingWeights {
     /// The file.
     pub file: PathBuf,
     /// What was taken from it.
-    pub fit: Fit,
+    pub fit: WeightMapping,
 }
 
 /// Weights that a model can't start from.
@@ -62,7 +62,7 @@ pub(super) fn load(
         Some(WeightsSource::Hub(address)) => return Err(StartError::NotHere(address.clone())),
     };
     let mut file = WeightsFile::open(&path)?;
-    let mut fit = Fit::new(spec, images, &file)?;
+    let mut fit = WeightMapping::new(spec, images, &file)?;
     if let Some(names) = class_names {
         fit.match_classes(&file, names);
     }
@@ -71,7 +71,7 @@ pub(super) fn load(
             continue;
         };
         let mut values = tensor_of(&file.read(&source.name)?)?.f_to_kind(Kind::Float)?;
-        if source.is_summed {
+        if source.sums_channels {
             values = values.f_sum_dim_intlist([1i64].as_slice(), true, Kind::Float)?;
         }
         if !all_finite(&values)? {

@@ -69,7 +69,7 @@ fn its_own_loss_takes_the_place_of_what_the_spec_says_and_both_are_refused() {
         "calls": [["aten::cross_entropy_loss", {"at": 0}, {"at": 1}, null, 2, -100, {"float": "0.0"}]],
         "output": 2,
     });
-    convoy_network::example::write_described(&path, &description.to_string(), 1, 4).unwrap();
+    convoy_network::example::write_with_description(&path, &description.to_string(), 1, 4).unwrap();
     let own = ModelSpec::from_file(path, 4);
     let usual = crate::LossFunction::CrossEntropy {
         label_smoothing: 0.0,

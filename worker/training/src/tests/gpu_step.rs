@@ -18,7 +18,7 @@ fn network(folder: &std::path::Path, change: impl Fn(&mut Value)) -> ModelSpec {
     let mut description = example::description([1, 12, 12], CLASSES);
     change(&mut description);
     let path = folder.join("net.graph");
-    example::write_described(&path, &description.to_string(), 1, CLASSES).unwrap();
+    example::write_with_description(&path, &description.to_string(), 1, CLASSES).unwrap();
     ModelSpec::from_file(path, CLASSES)
 }
 

@@ -68,7 +68,7 @@ fn tangled() -> (tempfile::TempDir, ModelSpec) {
     }
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("net.graph");
-    convoy_network::example::write_described(&path, &network.to_string(), 1, 4).unwrap();
+    convoy_network::example::write_with_description(&path, &network.to_string(), 1, 4).unwrap();
     (folder, ModelSpec::from_file(path, 4))
 }
 

@@ -1,7 +1,7 @@
 //! The modules of `testdata/modules.py` train as in PyTorch, or are refused with their line.
 
 use convoy_common::task::FieldKind;
-use convoy_network::{NetworkFile, Role};
+use convoy_network::{NetworkFile, TensorRole};
 use tch::{Device, Kind, Tensor};
 use tempfile::TempDir;
 
@@ -133,7 +133,7 @@ fn parameters_without_a_gradient_are_constants_that_no_weight_decay_shrinks() {
             .network
             .state
             .iter()
-            .filter(|one| one.role == Role::Parameter);
+            .filter(|one| one.role == TensorRole::Parameter);
         let names = Vec::from_iter(trained.map(|one| one.name.as_str()));
         assert_eq!(names, ["head.weight", "head.bias"]);
     }
@@ -195,7 +195,7 @@ fn older_file_that_squeezes_its_batch_predicts_one_image() {
     let path = folder.path().join("net.graph");
     let mut description = convoy_network::example::description([1, 12, 12], 4);
     description["evaluation"]["calls"][6] = serde_json::json!(["aten::squeeze", {"at": 15}]);
-    convoy_network::example::write_described(&path, &description.to_string(), 1, 4).unwrap();
+    convoy_network::example::write_with_description(&path, &description.to_string(), 1, 4).unwrap();
     let model = crate::model::build(&ModelSpec::from_file(path, 4), SHAPE, 0).unwrap();
     let [one, two] = [1, 2].map(|images| {
         let images = Tensor::ones([images, 1, 12, 12], (Kind::Float, Device::Cpu));

@@ -111,7 +111,7 @@ fn check_regions(processor: Processor) {
             description[name]["output"] = json!(18);
         }
         let path = folder.path().join("net.graph");
-        example::write_described(&path, &description.to_string(), 1, 4).unwrap();
+        example::write_with_description(&path, &description.to_string(), 1, 4).unwrap();
         let model = ModelSpec {
             freeze,
             ..ModelSpec::from_file(path, 4)

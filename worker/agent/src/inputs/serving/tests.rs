@@ -175,7 +175,7 @@ async fn network_of_a_confined_job_calls_only_listed_operators() {
     let file = node.root.path().join("net.graph");
     let network = example::description([1, 12, 12], 4).to_string();
     let network = network.replace("aten::amax", "aten::as_strided");
-    example::write_described(&file, &network, 1, 4).unwrap();
+    example::write_with_description(&file, &network, 1, 4).unwrap();
     let (uploaded, mut spec) = (node.upload(&file, "net.graph"), node.spec("open"));
     spec["model"] = json!({"file": "net.graph"});
     spec["inputs"] = json!({"network": uploaded.id()});

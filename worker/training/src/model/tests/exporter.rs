@@ -4,7 +4,7 @@ use std::path::Path;
 
 use convoy_common::spec::{ModelName, ModelSpec};
 use convoy_data::ImageShape;
-use convoy_network::{BuiltIn, StateEntry, python_of};
+use convoy_network::{BuiltInNetwork, StateEntry, python_source};
 use convoy_torch::{Autocast, CastTo, Processor};
 use tch::Kind;
 
@@ -251,8 +251,9 @@ fn python_of_built_in_networks_has_their_tensors() {
     for (name, channels, side) in networks {
         let (size, taken) = (format!("--size={side}"), format!("--channels={channels}"));
         let arguments = ["--classes=7", &size, &taken];
-        let file = export(folder.path(), &python_of(name), &arguments).unwrap();
-        let own = BuiltIn::new(name, &ModelSpec::new(name, 7), [channels, side, side]).state();
+        let file = export(folder.path(), &python_source(name), &arguments).unwrap();
+        let own =
+            BuiltInNetwork::new(name, &ModelSpec::new(name, 7), [channels, side, side]).state();
         let sorted = |mut state: Vec<StateEntry>| {
             state.sort_by(|one, other| one.name.cmp(&other.name));
             state

@@ -8,7 +8,7 @@ use convoy_checkpoint::{Dtype, SliceIdentity, TensorView, write_slice};
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
 use convoy_common::spec::{ModelName, ModelSpec, WeightsSource};
 use convoy_data::ImageShape;
-use convoy_network::Anew;
+use convoy_network::NewLayers;
 use tch::{Kind, Tensor};
 use tempfile::TempDir;
 
@@ -96,7 +96,7 @@ fn a_model_starts_from_exported_weights_whatever_its_seed() {
     let model = build(&spec, SHAPE, 12345).unwrap();
     let start = model.start.unwrap();
     assert_eq!((start.file, start.fit.sources.len()), (path, 14));
-    assert_eq!(start.fit.anew, None);
+    assert_eq!(start.fit.new_layers, None);
     assert!(state_of(&spec) == state, "another state");
 }
 
@@ -138,11 +138,11 @@ fn a_head_for_other_classes_starts_anew_and_the_rest_is_taken() {
         let (_folder, path) = write(&state_of(&spec(7, None)));
         let model = build(&spec(CLASSES, Some(path)), SHAPE, 1).unwrap();
         let start = model.start.as_ref().unwrap();
-        let expected = Anew::Classes {
+        let expected = NewLayers::ClassCountDiffers {
             found: 7,
             classes: 4,
         };
-        assert_eq!(start.fit.anew, Some(expected));
+        assert_eq!(start.fit.new_layers, Some(expected));
         assert_eq!(start.fit.sources.len(), taken);
         let drawn = build(&spec(CLASSES, None), SHAPE, 1).unwrap();
         let head = format!("{layer}.weight");

@@ -132,7 +132,7 @@ fn torchvision_gives_the_same_scores_with_our_weights_and_we_with_its() {
         for whose in ["exported", "torchvision"] {
             spec.init = Some(WeightsSource::File(file(whose)));
             let model = build(&spec, SHAPE, 99).unwrap();
-            assert_eq!(model.start.as_ref().unwrap().fit.anew, None);
+            assert_eq!(model.start.as_ref().unwrap().fit.new_layers, None);
             check_scores(&model, &mut answers, whose);
         }
     }

@@ -1,17 +1,17 @@
-//! Operators whose results differ from run to run on a GPU, even in `"bitwise"`.
+//! Finds a network's operators that are nondeterministic on GPUs, even in `"bitwise"` mode.
 //!
-//! The lists follow the documentation of `torch.use_deterministic_algorithms` in PyTorch 2.11,
-//! without what `worker/torch/shim/deterministic.cpp` makes deterministic: the calls of
-//! `F.interpolate`, `F.pad` and adaptive average pooling.
+//! The lists follow the documentation of `torch.use_deterministic_algorithms` in PyTorch 2.11. They
+//! omit `F.interpolate`, `F.pad` and adaptive average pooling, which
+//! `worker/torch/shim/deterministic.cpp` makes deterministic.
 
 use std::collections::BTreeSet;
 
 use convoy_common::task::FieldKind;
 
-use crate::description::{Call, Computation, Description, Role, Value};
+use crate::description::{Call, Computation, NetworkDescription, TensorRole, Value};
 
-/// Their forward pass varies. Without `aten::` and overload.
-const VARYING_FORWARD: [&str; 8] = [
+/// Operators with a nondeterministic forward pass, without `aten::` and overload.
+const NONDETERMINISTIC_FORWARD: [&str; 8] = [
     "bincount",
     "histc",
     "max_unpool2d",
@@ -22,9 +22,9 @@ const VARYING_FORWARD: [&str; 8] = [
     "put_",
 ];
 
-/// They matter only where a gradient flows through them. For `cumsum` that tells floats from
-/// integers, such as the positions of tokens, whose sums are exact.
-const VARYING_WITH_GRADIENT: [&str; 18] = [
+/// Operators that matter only if a gradient flows through them. For `cumsum`, this excludes integer
+/// inputs such as token positions, whose sums are exact.
+const NONDETERMINISTIC_WITH_GRADIENT: [&str; 18] = [
     "_ctc_loss",
     "avg_pool3d",
     "ctc_loss",
@@ -48,19 +48,23 @@ const VARYING_WITH_GRADIENT: [&str; 18] = [
 /// The `mode` of `embedding_bag` that takes maxima.
 const BAG_MAXIMUM: Value = Value::Integer(2);
 
-impl Description {
-    /// What a training step calls of them.
+impl NetworkDescription {
+    /// The nondeterministic operators that a training step calls.
     #[must_use]
-    pub fn varying_on_gpus(&self) -> BTreeSet<&str> {
+    pub fn nondeterministic_gpu_operators(&self) -> BTreeSet<&str> {
         let mut targets = self.task.iter().flat_map(|task| &task.targets);
         let has_mask = targets.any(|target| matches!(target.kind, FieldKind::Mask { .. }));
         let mut calls = self.with_gradients(&self.training, None);
         if let Some(loss) = &self.loss {
-            let outputs = loss.given().first().copied();
+            let outputs = loss.runtime_inputs().first().copied();
             calls.extend(self.with_gradients(loss, outputs));
         }
-        let varying = |(call, has_gradient)| varying(call, has_gradient, has_mask);
-        calls.into_iter().filter_map(varying).collect()
+        let nondeterministic_name =
+            |(call, has_gradient)| nondeterministic_name(call, has_gradient, has_mask);
+        calls
+            .into_iter()
+            .filter_map(nondeterministic_name)
+            .collect()
     }
 
     /// Each call, and whether it depends on a parameter or on the input `outputs`.
@@ -69,31 +73,34 @@ impl Description {
         computation: &'a Computation,
         outputs: Option<usize>,
     ) -> Vec<(&'a Call, bool)> {
-        let parameters = self.state.iter().filter(|one| one.role == Role::Parameter);
-        let parameters = BTreeSet::from_iter(parameters.map(|one| &one.name));
+        let parameters = self
+            .state
+            .iter()
+            .filter(|tensor| tensor.role == TensorRole::Parameter);
+        let parameters = BTreeSet::from_iter(parameters.map(|tensor| &tensor.name));
         let inputs = computation.inputs.iter().enumerate();
-        let mut depends = Vec::from_iter(inputs.map(|(index, name)| match name {
+        let mut needs_grad = Vec::from_iter(inputs.map(|(index, name)| match name {
             Some(name) => parameters.contains(name),
             None => Some(index) == outputs,
         }));
         for call in &computation.calls {
-            let mut found = false;
-            call.places(|index| found |= depends.get(index) == Some(&true));
-            depends.push(found && call.operator != "aten::sym_size.int");
+            let mut reads_grad = false;
+            call.for_each_ref(|index| reads_grad |= needs_grad.get(index) == Some(&true));
+            needs_grad.push(reads_grad && call.operator != "aten::sym_size.int");
         }
-        let of_calls = depends.split_off(computation.inputs.len());
-        computation.calls.iter().zip(of_calls).collect()
+        let call_needs_grad = needs_grad.split_off(computation.inputs.len());
+        computation.calls.iter().zip(call_needs_grad).collect()
     }
 }
 
-fn varying(call: &Call, has_gradient: bool, has_mask: bool) -> Option<&str> {
+fn nondeterministic_name(call: &Call, has_gradient: bool, has_mask: bool) -> Option<&str> {
     let name = call.aten_name()?;
-    let varies = match (name, call.values.as_slice()) {
-        // With one value for a whole image no windows overlap.
+    let is_nondeterministic = match (name, call.values.as_slice()) {
+        // Global pooling has no overlapping windows.
         ("adaptive_max_pool1d" | "adaptive_max_pool2d", [_, Value::List(size)]) => {
             has_gradient && size.iter().any(|side| *side != Value::Integer(1))
         }
-        // Over pixels they call nll_loss2d, which varies where it reduces.
+        // On masks these call `nll_loss2d`, whose reduction is nondeterministic.
         ("cross_entropy_loss" | "nll_loss_nd", [_, _, _, reduction, ..]) => {
             has_mask && *reduction != Value::Integer(0)
         }
@@ -108,9 +115,9 @@ fn varying(call: &Call, has_gradient: bool, has_mask: bool) -> Option<&str> {
             has_gradient && !call.operator.ends_with(".vec") && !name.contains("nearest")
         }
         _ => {
-            VARYING_FORWARD.contains(&name)
-                || (has_gradient && VARYING_WITH_GRADIENT.contains(&name))
+            NONDETERMINISTIC_FORWARD.contains(&name)
+                || (has_gradient && NONDETERMINISTIC_WITH_GRADIENT.contains(&name))
         }
     };
-    varies.then_some(name)
+    is_nondeterministic.then_some(name)
 }

@@ -15,9 +15,9 @@ fn small_cnn(classes: u32) -> ModelSpec {
     ModelSpec::new(ModelName::SmallCnn, classes)
 }
 
-/// As PyTorch saves the network.
-fn saved(spec: &ModelSpec, images: [usize; 3]) -> Tensors {
-    let state = BuiltIn::new(spec.name.unwrap(), spec, images)
+/// The tensors that PyTorch would save for the network.
+fn state_dict(spec: &ModelSpec, images: [usize; 3]) -> Tensors {
+    let state = BuiltInNetwork::new(spec.name.unwrap(), spec, images)
         .state()
         .into_iter();
     state
@@ -37,11 +37,11 @@ fn write_with_classes(tensors: &Tensors, classes: &[&str]) -> (TempDir, WeightsF
     let mut entries: Vec<String> = tensors
         .iter()
         .map(|(name, dtype, shape)| {
-            let begin = end;
+            let start = end;
             let bytes = dtype[dtype.len() - 2..].parse::<usize>().unwrap() / 8;
             end += shape.iter().product::<usize>() * bytes;
             format!(
-                r#"{name:?}:{{"dtype":{dtype:?},"shape":{shape:?},"data_offsets":[{begin},{end}]}}"#
+                r#"{name:?}:{{"dtype":{dtype:?},"shape":{shape:?},"data_offsets":[{start},{end}]}}"#
             )
         })
         .collect();
@@ -61,86 +61,95 @@ fn write_with_classes(tensors: &Tensors, classes: &[&str]) -> (TempDir, WeightsF
     (folder, file)
 }
 
-/// What is taken, in words, or what differs.
-fn told(spec: &ModelSpec, images: [usize; 3], tensors: &Tensors) -> Result<String, String> {
+/// Returns the mapping's summary, or the error message.
+fn describe_mapping(
+    spec: &ModelSpec,
+    images: [usize; 3],
+    tensors: &Tensors,
+) -> Result<String, String> {
     let (folder, file) = write(tensors);
-    let fit = Fit::new(spec, images, &file);
-    let shown = |misfit: NetworkError| {
+    let mapping = WeightMapping::new(spec, images, &file);
+    let error_message = |error: NetworkError| {
         let folder = format!("{}/", folder.path().display());
-        misfit.to_string().replace(&folder, "")
+        error.to_string().replace(&folder, "")
     };
-    fit.map(|fit| fit.to_string()).map_err(shown)
+    mapping
+        .map(|mapping| mapping.to_string())
+        .map_err(error_message)
 }
 
 #[track_caller]
-fn takes(spec: &ModelSpec, images: [usize; 3], tensors: &Tensors, expected: &str) {
-    assert_eq!(told(spec, images, tensors).as_deref(), Ok(expected));
+fn assert_mapping(spec: &ModelSpec, images: [usize; 3], tensors: &Tensors, expected: &str) {
+    assert_eq!(
+        describe_mapping(spec, images, tensors).as_deref(),
+        Ok(expected)
+    );
 }
 
 #[test]
-fn a_file_of_the_network_is_taken_whole_also_without_counters_and_as_doubles() {
-    let (spec, mut tensors) = (small_cnn(4), saved(&small_cnn(4), GREY));
-    takes(&spec, GREY, &tensors, "14 tensors");
+fn matching_file_loads_fully_even_without_counters_or_as_f64() {
+    let (spec, mut tensors) = (small_cnn(4), state_dict(&small_cnn(4), GREY));
+    assert_mapping(&spec, GREY, &tensors, "14 tensors");
     tensors.retain(|(_, dtype, _)| *dtype == "F32");
     tensors.iter_mut().for_each(|tensor| tensor.1 = "F64");
-    takes(&spec, GREY, &tensors, "14 tensors");
+    assert_mapping(&spec, GREY, &tensors, "14 tensors");
 }
 
 #[test]
-fn a_prefix_and_what_is_no_part_of_the_network_do_not_matter() {
-    let mut tensors = saved(&small_cnn(4), GREY);
+fn prefix_and_unrelated_tensors_are_ignored() {
+    let mut tensors = state_dict(&small_cnn(4), GREY);
     for (name, ..) in &mut tensors {
         name.insert_str(0, "module.model.");
     }
     tensors.push(("criterion.weight".to_owned(), "F32", vec![4]));
     tensors.push(("epoch".to_owned(), "I64", vec![]));
     let expected = "14 tensors; left out: criterion.weight; epoch";
-    takes(&small_cnn(4), GREY, &tensors, expected);
+    assert_mapping(&small_cnn(4), GREY, &tensors, expected);
 }
 
 #[test]
-fn a_backbone_is_taken_and_the_rest_starts_anew() {
+fn backbone_is_loaded_and_remaining_layers_are_initialised() {
     let spec = ModelSpec::new(ModelName::Resnet18, 4);
-    let mut tensors = saved(&spec, GREY);
+    let mut tensors = state_dict(&spec, GREY);
     tensors.retain(|(name, ..)| !name.starts_with("fc."));
     let headless = "100 tensors; the last layer is newly initialised, as the file has none";
-    takes(&spec, GREY, &tensors, headless);
+    assert_mapping(&spec, GREY, &tensors, headless);
     tensors.push(("fc.1.weight".to_owned(), "F32", vec![7, 512]));
     let other = format!("{headless}; left out: fc.1.weight");
-    takes(&spec, GREY, &tensors, &other);
+    assert_mapping(&spec, GREY, &tensors, &other);
     tensors.retain(|(name, ..)| !name.starts_with("layer4.") && !name.starts_with("fc."));
-    let cut = "75 tensors; all layers from layer4.0.conv1 on start from random weights, as the file lacks them";
-    takes(&spec, GREY, &tensors, cut);
+    let truncated = "75 tensors; all layers from layer4.0.conv1 on start from random weights, as the file lacks them";
+    assert_mapping(&spec, GREY, &tensors, truncated);
 }
 
 #[test]
-fn a_head_for_other_classes_starts_anew() {
-    let tensors = saved(&small_cnn(7), GREY);
+fn head_with_another_class_count_is_reinitialised() {
+    let tensors = state_dict(&small_cnn(7), GREY);
     let expected = "12 tensors; the last layer is newly initialised, as the file has 7 classes and model.classes is 4";
-    takes(&small_cnn(4), GREY, &tensors, expected);
+    assert_mapping(&small_cnn(4), GREY, &tensors, expected);
 }
 
 #[test]
-fn weights_for_colour_pictures_serve_grey_ones_and_not_the_other_way_round() {
+fn rgb_weights_load_for_grey_images_but_not_vice_versa() {
     let spec = ModelSpec::new(ModelName::Resnet18, 4);
     let expected =
         "102 tensors; kernels for red, green and blue are added up, as the images are grey";
-    takes(&spec, GREY, &saved(&spec, COLOUR), expected);
-    let error = told(&spec, COLOUR, &saved(&spec, GREY)).unwrap_err();
-    let part = "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model; name the network";
-    assert!(error.contains(part), "{error}");
+    assert_mapping(&spec, GREY, &state_dict(&spec, COLOUR), expected);
+    let error = describe_mapping(&spec, COLOUR, &state_dict(&spec, GREY)).unwrap_err();
+    let expected_part = "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model; name the network";
+    assert!(error.contains(expected_part), "{error}");
 }
 
 #[test]
-fn names_of_hugging_face_are_understood() {
+fn hugging_face_names_are_translated() {
     let spec = ModelSpec::new(ModelName::Resnet50, 10);
     let renamed = |name: &str| {
-        let Some((layer, of)) = name.rsplit_once('.') else {
+        let Some((layer, tensor)) = name.rsplit_once('.') else {
             panic!("{name}");
         };
-        let words: Vec<&str> = layer.split('.').collect();
-        let number = |word: &str, prefix: &str| word.strip_prefix(prefix)?.parse::<u32>().ok();
-        let layer = match words[..] {
+        let parts: Vec<&str> = layer.split('.').collect();
+        let number = |text: &str, prefix: &str| text.strip_prefix(prefix)?.parse::<u32>().ok();
+        let layer = match parts[..] {
             ["conv1"] => "resnet.embedder.embedder.convolution".to_owned(),
             ["bn1"] => "resnet.embedder.embedder.normalization".to_owned(),
             ["fc"] => "classifier.1".to_owned(),
@@ -159,44 +168,44 @@ fn names_of_hugging_face_are_understood() {
             }
             _ => panic!("{name}"),
         };
-        format!("{layer}.{of}")
+        format!("{layer}.{tensor}")
     };
-    let mut tensors = saved(&spec, COLOUR);
+    let mut tensors = state_dict(&spec, COLOUR);
     for (name, ..) in &mut tensors {
         *name = renamed(name);
     }
-    takes(&spec, COLOUR, &tensors, "267 tensors");
+    assert_mapping(&spec, COLOUR, &tensors, "267 tensors");
     let stem = "resnet.embedder.embedder.convolution.weight";
     let stem = tensors.iter_mut().find(|(name, ..)| name == stem).unwrap();
     stem.2 = vec![8, 3, 7, 7];
-    let error = told(&spec, COLOUR, &tensors).unwrap_err();
-    let part = "conv1.weight (resnet.embedder.embedder.convolution.weight) is F32 [8, 3, 7, 7] in the file";
-    assert!(error.contains(part), "{error}");
+    let error = describe_mapping(&spec, COLOUR, &tensors).unwrap_err();
+    let expected_part = "conv1.weight (resnet.embedder.embedder.convolution.weight) is F32 [8, 3, 7, 7] in the file";
+    assert!(error.contains(expected_part), "{error}");
 }
 
 #[test]
-fn another_network_is_refused_and_named_if_it_is_one_of_ours() {
+fn other_network_is_rejected_and_identified_if_built_in() {
     let job = |name| ModelSpec::new(name, 4);
     let (small, large) = (job(ModelName::Resnet18), job(ModelName::Resnet34));
-    let error = told(&small, GREY, &saved(&large, GREY)).unwrap_err();
-    let begin = "w.safetensors does not fit model.name resnet18 with 4 classes: layer1.2.bn1.bias, F32 [64], is only in the file; ";
-    assert!(error.starts_with(begin), "{error}");
+    let error = describe_mapping(&small, GREY, &state_dict(&large, GREY)).unwrap_err();
+    let start = "w.safetensors does not fit model.name resnet18 with 4 classes: layer1.2.bn1.bias, F32 [64], is only in the file; ";
+    assert!(error.starts_with(start), "{error}");
     let end = "; it fits model.name = \"resnet34\" without model.stem";
     assert!(error.ends_with(end), "{error}");
-    let error = told(&large, GREY, &saved(&small, GREY)).unwrap_err();
+    let error = describe_mapping(&large, GREY, &state_dict(&small, GREY)).unwrap_err();
     assert!(error.contains("resnet34 with 4 classes: layer1.2.conv1.weight, F32 [64, 64, 3, 3], is missing in the file; "), "{error}");
     let cifar = ModelSpec {
         stem: Stem::Cifar,
         ..small.clone()
     };
-    let error = told(&small, GREY, &saved(&cifar, GREY)).unwrap_err();
+    let error = describe_mapping(&small, GREY, &state_dict(&cifar, GREY)).unwrap_err();
     let end = "; it fits model.name = \"resnet18\" with model.stem = \"cifar\"";
     assert!(error.ends_with(end), "{error}");
 }
 
 #[test]
-fn differences_are_told_with_both_sides_and_what_to_do() {
-    let mut tensors = saved(&small_cnn(4), GREY);
+fn mismatch_error_lists_the_differences_and_a_hint() {
+    let mut tensors = state_dict(&small_cnn(4), GREY);
     let mut change = |name: &str, change: fn(&mut (String, &'static str, Vec<usize>))| {
         change(
             tensors
@@ -209,7 +218,7 @@ fn differences_are_told_with_both_sides_and_what_to_do() {
     change("fc1.bias", |tensor| tensor.1 = "I32");
     change("bn1.weight", |tensor| tensor.0 = "norm.weight".to_owned());
     assert_eq!(
-        told(&small_cnn(4), GREY, &tensors).unwrap_err(),
+        describe_mapping(&small_cnn(4), GREY, &tensors).unwrap_err(),
         "w.safetensors does not fit model.name small_cnn with 4 classes: \
          bn1.weight, F32 [32], is missing in the file; \
          conv2.weight is F32 [32, 64, 3, 3] in the file and F32 [64, 32, 3, 3] in the model; \
@@ -221,25 +230,26 @@ fn differences_are_told_with_both_sides_and_what_to_do() {
 }
 
 #[test]
-fn a_file_of_two_networks_is_refused() {
-    let mut tensors = saved(&small_cnn(4), GREY);
-    let mut twin = tensors.clone();
-    let prefixed = |tensors: &mut Tensors, prefix: &str| {
+fn file_with_two_prefixed_networks_is_rejected() {
+    let mut tensors = state_dict(&small_cnn(4), GREY);
+    let mut teacher = tensors.clone();
+    let add_prefix = |tensors: &mut Tensors, prefix: &str| {
         tensors
             .iter_mut()
             .for_each(|(name, ..)| name.insert_str(0, prefix));
     };
-    prefixed(&mut twin, "teacher.");
-    tensors.extend(twin.clone());
-    let without = tensors.len() / 2;
-    let error = told(&small_cnn(4), GREY, &tensors);
-    assert!(error.is_ok_and(|told| told.contains("14 tensors; left out: teacher.")));
-    tensors.truncate(without);
-    prefixed(&mut tensors, "student.");
-    tensors.extend(twin);
-    let error = told(&small_cnn(4), GREY, &tensors).unwrap_err();
-    let part = "it has several such networks, whose names begin with \"student.\" and \"teacher.\"";
-    assert!(error.contains(part), "{error}");
+    add_prefix(&mut teacher, "teacher.");
+    tensors.extend(teacher.clone());
+    let unprefixed_len = tensors.len() / 2;
+    let error = describe_mapping(&small_cnn(4), GREY, &tensors);
+    assert!(error.is_ok_and(|summary| summary.contains("14 tensors; left out: teacher.")));
+    tensors.truncate(unprefixed_len);
+    add_prefix(&mut tensors, "student.");
+    tensors.extend(teacher);
+    let error = describe_mapping(&small_cnn(4), GREY, &tensors).unwrap_err();
+    let expected_part =
+        "it has several such networks, whose names begin with \"student.\" and \"teacher.\"";
+    assert!(error.contains(expected_part), "{error}");
 }
 
 #[test]
@@ -249,8 +259,14 @@ fn a_detector_starts_from_a_classifier_or_from_a_detector_of_other_classes() {
         ..ModelSpec::new(ModelName::Resnet18, classes)
     };
     let detector = resnet(TaskName::Detection, 3);
-    let from =
-        |task, classes| told(&detector, COLOUR, &saved(&resnet(task, classes), COLOUR)).unwrap();
+    let from = |task, classes| {
+        describe_mapping(
+            &detector,
+            COLOUR,
+            &state_dict(&resnet(task, classes), COLOUR),
+        )
+        .unwrap()
+    };
     let backbone = from(TaskName::Classification, 10);
     assert!(
         backbone.starts_with("100 tensors; all layers from head."),
@@ -263,19 +279,19 @@ fn a_detector_starts_from_a_classifier_or_from_a_detector_of_other_classes() {
     );
 }
 
-/// For data of the classes a, b, c and d.
-fn matched(spec: &ModelSpec, in_file: &[&str]) -> Fit {
+/// Maps a file with `file_classes` onto a dataset with the classes a, b, c and d.
+fn match_classes(spec: &ModelSpec, file_classes: &[&str]) -> WeightMapping {
     let images = [3, 320, 320];
-    let (_folder, file) = write_with_classes(&saved(spec, images), in_file);
-    let mut fit = Fit::new(spec, images, &file).unwrap();
-    fit.match_classes(&file, &["a", "b", "c", "d"].map(str::to_owned));
-    fit
+    let (_folder, file) = write_with_classes(&state_dict(spec, images), file_classes);
+    let mut mapping = WeightMapping::new(spec, images, &file).unwrap();
+    mapping.match_classes(&file, &["a", "b", "c", "d"].map(str::to_owned));
+    mapping
 }
 
 #[test]
-fn message_says_what_became_of_a_last_layer_for_as_many_classes() {
+fn summary_reports_how_classes_were_matched() {
     let spec = ModelSpec::new(ModelName::Resnet18, 4);
-    for (in_file, expected) in [
+    for (file_classes, expected) in [
         (&["a", "b", "c", "d"][..], "102 tensors"),
         (&["d", "c", "b", "a"], "is matched by class name"),
         (&["b", "c", "d", "e"], "and starts anew for a"),
@@ -285,13 +301,13 @@ fn message_says_what_became_of_a_last_layer_for_as_many_classes() {
         ),
         (&[], "since the file names no classes"),
     ] {
-        let text = matched(&spec, in_file).to_string();
+        let text = match_classes(&spec, file_classes).to_string();
         assert!(text.ends_with(expected), "{text}");
     }
 }
 
 #[test]
-fn scores_of_every_task_follow_their_classes_and_the_four_edges_of_boxes_do_not() {
+fn class_matching_remaps_score_layers_but_not_box_layers() {
     for (task, tensors) in [
         (TaskName::Classification, 2),
         (TaskName::Segmentation, 2),
@@ -301,7 +317,9 @@ fn scores_of_every_task_follow_their_classes_and_the_four_edges_of_boxes_do_not(
             task,
             ..ModelSpec::new(ModelName::Resnet18, 4)
         };
-        let sources = matched(&spec, &["b", "c", "d", "e"]).sources.into_values();
+        let sources = match_classes(&spec, &["b", "c", "d", "e"])
+            .sources
+            .into_values();
         let rows = Vec::from_iter(sources.filter_map(|source| source.rows));
         assert_eq!(rows, vec![[None, Some(0), Some(1), Some(2)]; tensors]);
     }

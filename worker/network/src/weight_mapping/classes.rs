@@ -1,0 +1,88 @@
+//! Matches the rows of a pretrained last layer to the dataset's classes by name, since equal shapes
+//! do not imply equal classes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use convoy_checkpoint::WeightsFile;
+
+use super::{NewLayers, TruncatedList, WeightMapping, layer_of, module_of};
+use crate::built_in::HEAD;
+
+/// How the last layer was handled when its classes may differ from the dataset's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ClassMatch {
+    /// The file has no class names.
+    Unnamed,
+    /// The file has different classes, but the network has no known last layer.
+    NoLastLayer,
+    /// Rows were matched by name. Lists the classes that the file lacks.
+    ByName(Vec<String>),
+}
+
+impl WeightMapping {
+    /// Updates the mapping so that each class in `names` loads only the file's row for the same
+    /// name. If `names` is empty, classes are named by index, as in checkpoints.
+    pub fn match_classes(&mut self, file: &WeightsFile, names: &[String]) {
+        if self.new_layers.is_some() {
+            return;
+        }
+        let Ok(file_classes) = file.trained_model().map(|model| model.classes) else {
+            let has_classes = self.head.is_some() && !names.is_empty();
+            self.classes = has_classes.then_some(ClassMatch::Unnamed);
+            return;
+        };
+        let numbers = Vec::from_iter((0..file_classes.len()).map(|class| class.to_string()));
+        let names = if names.is_empty() { &numbers } else { names };
+        if names == file_classes {
+            return;
+        }
+        let Some(head) = self.head.as_deref() else {
+            self.classes = Some(ClassMatch::NoLastLayer);
+            return;
+        };
+        let indexes = BTreeMap::from_iter(file_classes.iter().zip(0..));
+        let rows = Vec::from_iter(names.iter().map(|name| indexes.get(name).copied()));
+        self.sources.retain(|name, source| {
+            if !is_class_score_layer(layer_of(name), head) {
+                return true;
+            }
+            // Two classes may have a single logit.
+            let outputs = file
+                .tensor(&source.name)
+                .and_then(|tensor| tensor.shape.first());
+            let has_rows = outputs == Some(&rows.len()) && file_classes.len() == rows.len();
+            if has_rows && rows.iter().any(Option::is_some) {
+                source.rows = Some(rows.clone());
+            }
+            source.rows.is_some()
+        });
+        let new_classes = names.iter().filter(|name| !indexes.contains_key(name));
+        let new_classes = new_classes.map(|name| name.escape_debug().to_string());
+        match self.sources.values().any(|source| source.rows.is_some()) {
+            true => self.classes = Some(ClassMatch::ByName(new_classes.collect())),
+            false => self.new_layers = Some(NewLayers::ClassNamesDiffer),
+        }
+    }
+}
+
+/// Whether `layer` outputs class scores. The head of a built-in detector or U-Net also has other
+/// layers.
+fn is_class_score_layer(layer: &str, head: &str) -> bool {
+    let is_inside = head == HEAD && module_of(layer) == HEAD;
+    layer == head || is_inside && (layer.ends_with(".scores") || layer.ends_with(".logits"))
+}
+
+impl fmt::Display for ClassMatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let matched = "the last layer is matched by class name";
+        match self {
+            Self::Unnamed => f.write_str("the last layer is taken as it is, since the file names no classes"),
+            Self::NoLastLayer => f.write_str(
+                "warning: the file is for other classes, and the network has no last layer to replace: its outputs start with their old meanings",
+            ),
+            Self::ByName(new_classes) if new_classes.is_empty() => f.write_str(matched),
+            Self::ByName(new_classes) => write!(f, "{matched}, and starts anew for {}", TruncatedList(new_classes, "name")),
+        }
+    }
+}
