@@ -18,7 +18,7 @@ use convoy_checkpoint::WeightsFile;
 use convoy_common::task::FieldKind;
 use convoy_common::trained::{PredictReply, SamplePrediction, TrainedModel};
 use convoy_data::{Drawing, ImageReader, ImageShape};
-use convoy_metrics::Tally;
+use convoy_metrics::MetricAccumulator;
 use convoy_torch::Processor;
 use convoy_training::MetricSums;
 use convoy_training::model::{self, Inference, Model};
@@ -86,7 +86,7 @@ struct Predictor<'a> {
     pictures: Option<Pictures>,
     masks: Option<Pictures>,
     /// The standard metrics; present in an evaluation.
-    tally: Option<Tally>,
+    tally: Option<MetricAccumulator>,
     original: Option<OriginalTally>,
     reviewer: Option<Reviewer>,
     /// Present in an evaluation of a network with custom metrics.
@@ -135,7 +135,9 @@ impl<'a> Predictor<'a> {
         check(arguments, &model, custom.is_some())?;
         Ok(Self {
             pictures: arguments.draw.as_deref().map(Pictures::new).transpose()?,
-            tally: arguments.evaluate.then(|| Tally::new(&model.task)),
+            tally: arguments
+                .evaluate
+                .then(|| MetricAccumulator::new(&model.task)),
             masks: arguments.masks.as_deref().map(Pictures::new).transpose()?,
             original: arguments.evaluate.then(|| OriginalTally::new(&model.task)),
             reviewer: arguments

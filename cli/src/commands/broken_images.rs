@@ -12,7 +12,7 @@ use convoy_cli::words::{count, printable};
 use convoy_common::spec::{DataFiles, JobSpec, OnBroken};
 use convoy_common::task::Task;
 use convoy_data::{ContentCheck, DataError, Dataset, Defect, ImagesError, Sample, SampleId};
-use convoy_metrics::Tally;
+use convoy_metrics::MetricAccumulator;
 use convoy_output::eprint_line;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
@@ -31,7 +31,7 @@ pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
     let task = convoy_network::model_task(&spec.model).context("model.file can't be used")?;
     let splits = convoy_cli::spec_file::open_data(&data, &spec.model)?;
     if let Some(task) = &task {
-        Tally::new(task).check_samples(splits.largest_evaluation())?;
+        MetricAccumulator::new(task).check_samples(splits.largest_evaluation())?;
     }
     let broken = BrokenSamples::find(&Vec::from_iter(splits.named()), task, &data.files);
     broken.list(MAX_LISTED);

@@ -148,7 +148,7 @@ fn plan(arguments: &ExportModelArguments, file: &WeightsFile, out: &Path) -> any
         "mean": trained.images.mean,
         "std": trained.images.std,
         "nms": arguments.nms,
-        "max_detections": convoy_metrics::MOST_DETECTIONS,
+        "max_detections": convoy_metrics::MAX_DETECTIONS,
         "metadata": metadata(&trained, &network, file),
         "data": data.as_deref().map(Path::to_string_lossy),
         "worker": [worker.get_program().to_string_lossy(), "predict", "--model", model.to_string_lossy()],

@@ -1,88 +1,92 @@
-//! Metrics that count, for each class, how often it was predicted, was true, and was both.
+//! Classification and segmentation metrics, computed from three counters per class: true positives,
+//! predictions and targets.
 
 use convoy_common::task::FieldKind;
 
-use crate::{Measure, Subject, class_of, ratio};
+use crate::{Metric, PredictionInfo, class_of, ratio};
 
-const BOTH: usize = 0;
+const TRUE_POSITIVES: usize = 0;
 const PREDICTED: usize = 1;
-const TRUE: usize = 2;
-/// Sums of a class.
-const COUNTS: usize = 3;
+const ACTUAL: usize = 2;
+const COUNTERS_PER_CLASS: usize = 3;
 
-/// From this probability on, one of several labels counts as predicted.
-pub const THRESHOLD: f32 = 0.5;
+/// In multi-label tasks, a label counts as predicted at or above this probability.
+pub const LABEL_THRESHOLD: f32 = 0.5;
 
-pub(crate) fn measure(Subject { kind, classes, .. }: Subject<'_>) -> Option<Box<dyn Measure>> {
+pub(crate) fn metric_for(
+    PredictionInfo { kind, classes, .. }: PredictionInfo<'_>,
+) -> Option<Box<dyn Metric>> {
     match kind {
-        Some(FieldKind::Class) => Some(Box::new(OneLabel { classes })),
-        Some(FieldKind::Classes) => Some(Box::new(SeveralLabels { classes })),
-        Some(FieldKind::Mask { .. }) => Some(Box::new(Pixels { classes })),
+        Some(FieldKind::Class) => Some(Box::new(SingleLabel { classes })),
+        Some(FieldKind::Classes) => Some(Box::new(MultiLabel { classes })),
+        Some(FieldKind::Mask { .. }) => Some(Box::new(Segmentation { classes })),
         Some(_) | None => None,
     }
 }
 
-/// Top-1 and top-5 accuracy and macro F1, of scores.
-pub(crate) struct OneLabel {
+/// Top-1 and top-5 accuracy and macro F1, from class scores.
+pub(crate) struct SingleLabel {
     pub(crate) classes: usize,
 }
 
-/// Macro and micro F1, of probabilities.
-pub(crate) struct SeveralLabels {
+/// Macro and micro F1, from class probabilities.
+pub(crate) struct MultiLabel {
     pub(crate) classes: usize,
 }
 
 /// IoU over the pixels of all images together, as Pascal VOC and Cityscapes define it.
-pub(crate) struct Pixels {
+pub(crate) struct Segmentation {
     pub(crate) classes: usize,
 }
 
-impl Measure for OneLabel {
+impl Metric for SingleLabel {
     fn names(&self) -> &'static [&'static str] {
         &["top1", "top5", "f1"]
     }
 
-    fn room(&self) -> (usize, usize) {
-        (COUNTS * self.classes + 1, 0)
+    fn state_size(&self) -> (usize, usize) {
+        (COUNTERS_PER_CLASS * self.classes + 1, 0)
     }
 
     fn add(&self, scores: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
         let Some(class) = class_of(target[0], self.classes) else {
             return;
         };
-        // Of equal scores the first wins.
-        let order = |one: &usize, other: &usize| {
-            scores[*one].total_cmp(&scores[*other]).then(other.cmp(one))
+        // Ties go to the lower class index.
+        let order = |first: &usize, other: &usize| {
+            scores[*first]
+                .total_cmp(&scores[*other])
+                .then(other.cmp(first))
         };
-        let known = (0..self.classes).filter(|class| !scores[*class].is_nan());
-        count(sums, known.clone().max_by(order), Some(class));
-        let better = known.filter(|other| order(other, &class).is_gt()).count();
-        sums[COUNTS * self.classes] += i64::from(better < 5 && !scores[class].is_nan());
+        let scored = (0..self.classes).filter(|class| !scores[*class].is_nan());
+        count(sums, scored.clone().max_by(order), Some(class));
+        let rank = scored.filter(|other| order(other, &class).is_gt()).count();
+        sums[COUNTERS_PER_CLASS * self.classes] += i64::from(rank < 5 && !scores[class].is_nan());
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {
-        let ((classes, top5), all) = (sums.as_chunks(), total(sums));
+        let ((classes, top5), totals) = (sums.as_chunks(), total(sums));
         vec![
-            vec![ratio(all[BOTH], all[TRUE])],
-            vec![ratio(top5[0], all[TRUE])],
+            vec![ratio(totals[TRUE_POSITIVES], totals[ACTUAL])],
+            vec![ratio(top5[0], totals[ACTUAL])],
             classes.iter().map(f1).collect(),
         ]
     }
 }
 
-impl Measure for SeveralLabels {
+impl Metric for MultiLabel {
     fn names(&self) -> &'static [&'static str] {
         &["f1", "micro_f1"]
     }
 
-    fn room(&self) -> (usize, usize) {
-        (COUNTS * self.classes, 0)
+    fn state_size(&self) -> (usize, usize) {
+        (COUNTERS_PER_CLASS * self.classes, 0)
     }
 
     fn add(&self, probabilities: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
         for class in (0..self.classes).filter(|class| target[*class] >= 0.0) {
-            let is_in = |values: &[f32]| (values[class] >= THRESHOLD).then_some(class);
-            count(sums, is_in(probabilities), is_in(target));
+            let positive = |values: &[f32]| (values[class] >= LABEL_THRESHOLD).then_some(class);
+            count(sums, positive(probabilities), positive(target));
         }
     }
 
@@ -94,13 +98,13 @@ impl Measure for SeveralLabels {
     }
 }
 
-impl Measure for Pixels {
+impl Metric for Segmentation {
     fn names(&self) -> &'static [&'static str] {
         &["miou", "pixel_accuracy"]
     }
 
-    fn room(&self) -> (usize, usize) {
-        (COUNTS * self.classes, 0)
+    fn state_size(&self) -> (usize, usize) {
+        (COUNTERS_PER_CLASS * self.classes, 0)
     }
 
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
@@ -112,40 +116,43 @@ impl Measure for Pixels {
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {
-        let iou = |counts: &[i64; COUNTS]| {
+        let iou = |counts: &[i64; COUNTERS_PER_CLASS]| {
             ratio(
-                counts[BOTH],
-                counts[PREDICTED] + counts[TRUE] - counts[BOTH],
+                counts[TRUE_POSITIVES],
+                counts[PREDICTED] + counts[ACTUAL] - counts[TRUE_POSITIVES],
             )
         };
-        let all = total(sums);
+        let totals = total(sums);
         vec![
             sums.as_chunks().0.iter().map(iou).collect(),
-            vec![ratio(all[BOTH], all[TRUE])],
+            vec![ratio(totals[TRUE_POSITIVES], totals[ACTUAL])],
         ]
     }
 }
 
 fn count(sums: &mut [i64], predicted: Option<usize>, target: Option<usize>) {
     if let Some(class) = predicted {
-        sums[COUNTS * class + PREDICTED] += 1;
+        sums[COUNTERS_PER_CLASS * class + PREDICTED] += 1;
     }
     if let Some(class) = target {
-        sums[COUNTS * class + TRUE] += 1;
-        sums[COUNTS * class + BOTH] += i64::from(predicted == target);
+        sums[COUNTERS_PER_CLASS * class + ACTUAL] += 1;
+        sums[COUNTERS_PER_CLASS * class + TRUE_POSITIVES] += i64::from(predicted == target);
     }
 }
 
-fn total(sums: &[i64]) -> [i64; COUNTS] {
-    std::array::from_fn(|place| {
-        sums.as_chunks::<COUNTS>()
+fn total(sums: &[i64]) -> [i64; COUNTERS_PER_CLASS] {
+    std::array::from_fn(|counter| {
+        sums.as_chunks::<COUNTERS_PER_CLASS>()
             .0
             .iter()
-            .map(|counts| counts[place])
+            .map(|counts| counts[counter])
             .sum()
     })
 }
 
-fn f1(counts: &[i64; COUNTS]) -> f64 {
-    ratio(2 * counts[BOTH], counts[PREDICTED] + counts[TRUE])
+fn f1(counts: &[i64; COUNTERS_PER_CLASS]) -> f64 {
+    ratio(
+        2 * counts[TRUE_POSITIVES],
+        counts[PREDICTED] + counts[ACTUAL],
+    )
 }

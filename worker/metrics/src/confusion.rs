@@ -1,21 +1,22 @@
-//! What was taken for what in one sample, for reports.
+//! Confusion matrix counts for a single sample, used in reports.
 
 use std::collections::BTreeMap;
 
 use convoy_common::task::FieldKind;
 
 use crate::detection::{iou, rows};
-use crate::{Detection, THRESHOLD, class_of, detections};
+use crate::{Detection, LABEL_THRESHOLD, class_of, detections};
 
-/// Boxes with a lower score count as not found.
+/// Detections with a lower score are ignored.
 pub const MIN_SCORE: f32 = 0.3;
-/// A box with less overlap is that of another object.
+/// Minimum IoU for a detection to match an object.
 const MIN_IOU: f64 = 0.5;
 
-/// Counts by true and predicted class. None stands for the background, or for a class that is absent.
+/// Counts keyed by `(true class, predicted class)`. `None` is the background or an absent label.
 pub type Confusions = BTreeMap<(Option<usize>, Option<usize>), u64>;
 
-/// Of samples, pixels, boxes or labels. None for a kind without classes.
+/// Counts the sample's class, pixels, boxes or labels, depending on `kind`. `None` for a kind
+/// without classes.
 #[must_use]
 pub fn confusions(
     kind: &FieldKind,
@@ -24,39 +25,39 @@ pub fn confusions(
     classes: usize,
 ) -> Option<Confusions> {
     let mut cells = Confusions::new();
-    let mut count = |truth, said| *cells.entry((truth, said)).or_default() += 1;
-    let known = |value: &f32| class_of(*value, classes);
+    let mut count = |truth, prediction| *cells.entry((truth, prediction)).or_default() += 1;
+    let to_class = |value: &f32| class_of(*value, classes);
     match kind {
         FieldKind::Class => {
-            // The first of equal scores, as everywhere.
+            // Ties go to the lower class index, as in the metrics.
             let best = (0..predicted.len())
                 .rev()
-                .max_by(|one, other| predicted[*one].total_cmp(&predicted[*other]));
+                .max_by(|a, b| predicted[*a].total_cmp(&predicted[*b]));
             target
                 .iter()
-                .filter_map(known)
+                .filter_map(to_class)
                 .for_each(|truth| count(Some(truth), best));
         }
         FieldKind::Mask { .. } => {
             let labelled = target
                 .iter()
-                .map(known)
+                .map(to_class)
                 .zip(predicted)
                 .filter(|(truth, _)| truth.is_some());
-            labelled.for_each(|(truth, said)| count(truth, known(said)));
+            labelled.for_each(|(truth, prediction)| count(truth, to_class(prediction)));
         }
         FieldKind::Classes => {
-            for (class, (truth, said)) in target.iter().zip(predicted).enumerate() {
-                if *truth > 0.0 || *truth == 0.0 && *said >= THRESHOLD {
+            for (class, (truth, prediction)) in target.iter().zip(predicted).enumerate() {
+                if *truth > 0.0 || *truth == 0.0 && *prediction >= LABEL_THRESHOLD {
                     count(
                         (*truth > 0.0).then_some(class),
-                        (*said >= THRESHOLD).then_some(class),
+                        (*prediction >= LABEL_THRESHOLD).then_some(class),
                     );
                 }
             }
         }
-        FieldKind::Boxes { nms_iou, .. } => pair(
-            &sure_detections(predicted, classes, *nms_iou),
+        FieldKind::Boxes { nms_iou, .. } => match_boxes(
+            &confident_detections(predicted, classes, *nms_iou),
             rows(target, classes).collect(),
             count,
         ),
@@ -69,46 +70,51 @@ pub fn confusions(
     Some(cells)
 }
 
-/// The [`detections`] from [`MIN_SCORE`] on.
+/// The [`detections`] with a score of at least [`MIN_SCORE`].
 #[must_use]
-pub fn sure_detections(predicted: &[f32], classes: usize, nms_iou: f64) -> Vec<Detection> {
-    let mut found = detections(predicted, classes, nms_iou);
-    found.retain(|one| one.score >= MIN_SCORE);
-    found
+pub fn confident_detections(predicted: &[f32], classes: usize, nms_iou: f64) -> Vec<Detection> {
+    let mut boxes = detections(predicted, classes, nms_iou);
+    boxes.retain(|detection| detection.score >= MIN_SCORE);
+    boxes
 }
 
-/// The surest box first takes the free object that it overlaps most, one of its own class before any other.
-fn pair(
-    found: &[Detection],
+/// Greedy matching in descending score order: each detection takes the unmatched object with the
+/// highest IoU, preferring its own class.
+fn match_boxes(
+    boxes: &[Detection],
     truth: Vec<Detection>,
     mut count: impl FnMut(Option<usize>, Option<usize>),
 ) {
-    let (crowds, mut free): (Vec<_>, Vec<_>) =
+    let (crowds, mut unmatched): (Vec<_>, Vec<_>) =
         truth.into_iter().partition(|object| object.score > 0.0);
-    for one in found {
-        let fit = |index: usize| {
+    for detection in boxes {
+        let match_key = |index: usize| {
             (
-                free[index].class == one.class,
-                iou(one.edges, free[index].edges, false),
+                unmatched[index].class == detection.class,
+                iou(detection.edges, unmatched[index].edges, false),
             )
         };
-        let near = (0..free.len()).filter(|index| fit(*index).1 >= MIN_IOU);
-        let best = near.max_by(|a, b| {
-            fit(*a)
+        let overlapping = (0..unmatched.len()).filter(|index| match_key(*index).1 >= MIN_IOU);
+        let best = overlapping.max_by(|a, b| {
+            match_key(*a)
                 .0
-                .cmp(&fit(*b).0)
-                .then(fit(*a).1.total_cmp(&fit(*b).1))
+                .cmp(&match_key(*b).0)
+                .then(match_key(*a).1.total_cmp(&match_key(*b).1))
         });
         let in_crowd = |crowd: &Detection| {
-            crowd.class == one.class && iou(one.edges, crowd.edges, true) >= MIN_IOU
+            crowd.class == detection.class && iou(detection.edges, crowd.edges, true) >= MIN_IOU
         };
         match best {
-            Some(index) => count(Some(free.swap_remove(index).class), Some(one.class)),
+            Some(index) => count(
+                Some(unmatched.swap_remove(index).class),
+                Some(detection.class),
+            ),
             None if crowds.iter().any(in_crowd) => {}
-            None => count(None, Some(one.class)),
+            None => count(None, Some(detection.class)),
         }
     }
-    free.iter()
+    unmatched
+        .iter()
         .for_each(|missed| count(Some(missed.class), None));
 }
 
@@ -119,8 +125,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn boxes_are_right_confused_invented_or_missed_and_crowds_count_nowhere() {
-        let object = |left: f32, class: f32, last: f32| [left, 0.0, left + 10.0, 10.0, class, last];
+    fn boxes_count_as_correct_confused_spurious_or_missed_and_crowds_are_ignored() {
+        let object =
+            |left: f32, class: f32, score: f32| [left, 0.0, left + 10.0, 10.0, class, score];
         let truth = [
             object(0.0, 0.0, 0.0),
             object(20.0, 0.0, 0.0),
@@ -128,7 +135,7 @@ mod tests {
             object(80.0, 1.0, 1.0),
             [MISSING; 6],
         ];
-        let said = [
+        let prediction = [
             object(1.0, 0.0, 0.9),
             object(20.0, 1.0, 0.8),
             object(40.0, 1.0, 0.1),
@@ -145,12 +152,12 @@ mod tests {
             (None, Some(0)),
             (Some(1), None),
         ];
-        let found = confusions(&kind, said.as_flattened(), truth.as_flattened(), 2);
-        assert_eq!(found, Some(cells.map(|cell| (cell, 1)).into()));
+        let actual = confusions(&kind, prediction.as_flattened(), truth.as_flattened(), 2);
+        assert_eq!(actual, Some(cells.map(|cell| (cell, 1)).into()));
     }
 
     #[test]
-    fn unlabelled_pixels_and_unknown_labels_count_nowhere() {
+    fn unlabelled_pixels_and_unknown_labels_are_ignored() {
         let mask = confusions(
             &FieldKind::Mask { ignore: None },
             &[0.0, 1.0, 1.0],

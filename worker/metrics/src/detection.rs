@@ -1,53 +1,55 @@
-//! Non-maximum suppression, and mean average precision as COCO's own tool computes it for boxes of all sizes.
+//! Non-maximum suppression, and mean average precision (mAP) as COCO's reference tool computes it
+//! over all box sizes.
 
 use convoy_common::task::{BOX_VALUES, FieldKind, MISSING};
 
-use crate::{Measure, Subject, class_of, ratio};
+use crate::{Metric, PredictionInfo, class_of, ratio};
 
-/// Of an image, as COCO allows.
-pub const MOST_DETECTIONS: usize = 100;
-/// IoU from 0.5 to 0.95.
-const THRESHOLDS: usize = 10;
-/// Precision is taken at the recalls from 0 to 1 in so many steps.
+/// Per image, as in COCO.
+pub const MAX_DETECTIONS: usize = 100;
+/// Number of IoU thresholds, from 0.5 to 0.95.
+const IOU_THRESHOLDS: usize = 10;
+/// Precision is sampled at recalls from 0 to 1 in this many steps.
 const RECALL_STEPS: u32 = 100;
-/// Kept of a detection: its class from 1, the bits of its score, and two bits for each threshold.
-const KEPT: usize = 3;
-const RIGHT: i64 = 1;
+/// Integers stored per detection: class + 1, the score's bits, and a two-bit outcome per IoU
+/// threshold (0, `MATCHED` or `IN_CROWD`).
+const RECORD_LEN: usize = 3;
+const MATCHED: i64 = 1;
 const IN_CROWD: i64 = 2;
 
-/// Something that a network found.
+/// A detected object's box.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Detection {
     /// Left, top, right, bottom.
     pub edges: [f64; 4],
-    /// Its index.
     pub class: usize,
-    /// The higher, the surer.
+    /// Confidence; higher is better.
     pub score: f32,
 }
 
-/// The best of the predicted rows with a score above 0, the surest first. A box is dropped for a better one of its class above this IoU.
+/// Non-maximum suppression: returns the top boxes with a positive score, in descending order. A box
+/// is dropped if its IoU with a better box of its class exceeds `nms_iou`.
 #[must_use]
 pub fn detections(predicted: &[f32], classes: usize, nms_iou: f64) -> Vec<Detection> {
     let mut candidates: Vec<Detection> = rows(predicted, classes)
-        .filter(|one| one.score > 0.0)
+        .filter(|candidate| candidate.score > 0.0)
         .collect();
-    candidates.sort_by(|one, other| other.score.total_cmp(&one.score));
+    candidates.sort_by(|candidate, other| other.score.total_cmp(&candidate.score));
     let mut kept: Vec<Detection> = Vec::new();
-    for one in candidates {
-        if kept.len() == MOST_DETECTIONS {
+    for candidate in candidates {
+        if kept.len() == MAX_DETECTIONS {
             break;
         }
         if !kept.iter().any(|better| {
-            better.class == one.class && iou(one.edges, better.edges, false) > nms_iou
+            better.class == candidate.class && iou(candidate.edges, better.edges, false) > nms_iou
         }) {
-            kept.push(one);
+            kept.push(candidate);
         }
     }
     kept
 }
 
-/// The boxes in rows of a target or a prediction. Of true boxes, `score` is 1 for a crowd.
+/// Parses the boxes of a target or a prediction. In a target, `score` is 1 for a crowd region.
 pub fn rows(values: &[f32], classes: usize) -> impl Iterator<Item = Detection> {
     let rows = values
         .as_chunks::<BOX_VALUES>()
@@ -63,44 +65,50 @@ pub fn rows(values: &[f32], classes: usize) -> impl Iterator<Item = Detection> {
     })
 }
 
-/// Of a crowd only the part that the first box covers counts.
-pub(crate) fn iou(one: [f64; 4], other: [f64; 4], is_crowd: bool) -> f64 {
+/// Intersection over union. If `b` is a crowd region, divides by the area of `a` instead.
+pub(crate) fn iou(a: [f64; 4], b: [f64; 4], is_crowd: bool) -> f64 {
     let area =
         |[left, top, right, bottom]: [f64; 4]| (right - left).max(0.0) * (bottom - top).max(0.0);
-    let both = area([
-        one[0].max(other[0]),
-        one[1].max(other[1]),
-        one[2].min(other[2]),
-        one[3].min(other[3]),
+    let intersection = area([
+        a[0].max(b[0]),
+        a[1].max(b[1]),
+        a[2].min(b[2]),
+        a[3].min(b[3]),
     ]);
-    let either = if is_crowd {
-        area(one)
+    let union = if is_crowd {
+        area(a)
     } else {
-        area(one) + area(other) - both
+        area(a) + area(b) - intersection
     };
-    if both > 0.0 { both / either } else { 0.0 }
+    if intersection > 0.0 {
+        intersection / union
+    } else {
+        0.0
+    }
 }
 
-pub(crate) struct Precision {
+pub(crate) struct MeanAveragePrecision {
     pub(crate) classes: usize,
     pub(crate) nms_iou: f64,
 }
 
-pub(crate) fn measure(Subject { kind, classes, .. }: Subject<'_>) -> Option<Box<dyn Measure>> {
+pub(crate) fn metric_for(
+    PredictionInfo { kind, classes, .. }: PredictionInfo<'_>,
+) -> Option<Box<dyn Metric>> {
     let &FieldKind::Boxes { nms_iou, .. } = kind? else {
         return None;
     };
-    Some(Box::new(Precision { classes, nms_iou }))
+    Some(Box::new(MeanAveragePrecision { classes, nms_iou }))
 }
 
-impl Measure for Precision {
+impl Metric for MeanAveragePrecision {
     fn names(&self) -> &'static [&'static str] {
         &["map", "map50", "map75"]
     }
 
-    /// The sums are the true boxes of each class.
-    fn room(&self) -> (usize, usize) {
-        (self.classes, KEPT * MOST_DETECTIONS)
+    /// The sums count the ground-truth boxes of each class.
+    fn state_size(&self) -> (usize, usize) {
+        (self.classes, RECORD_LEN * MAX_DETECTIONS)
     }
 
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], row: &mut [i64]) {
@@ -108,90 +116,97 @@ impl Measure for Precision {
             return;
         }
         let (crowds, objects): (Vec<_>, Vec<_>) =
-            rows(target, self.classes).partition(|one| one.score > 0.0);
+            rows(target, self.classes).partition(|candidate| candidate.score > 0.0);
         objects.iter().for_each(|object| sums[object.class] += 1);
-        let mut is_taken = vec![[false; THRESHOLDS]; objects.len()];
-        let found = detections(predicted, self.classes, self.nms_iou);
-        for (one, kept) in found.iter().zip(row.as_chunks_mut::<KEPT>().0) {
+        let mut is_matched = vec![[false; IOU_THRESHOLDS]; objects.len()];
+        let boxes = detections(predicted, self.classes, self.nms_iou);
+        for (candidate, record) in boxes.iter().zip(row.as_chunks_mut::<RECORD_LEN>().0) {
             let overlap = |other: &Detection| {
-                if other.class == one.class {
-                    iou(one.edges, other.edges, other.score > 0.0)
+                if other.class == candidate.class {
+                    iou(candidate.edges, other.edges, other.score > 0.0)
                 } else {
                     0.0
                 }
             };
-            let (overlaps, crowd): (Vec<f64>, f64) = (
+            let (overlaps, crowd_iou): (Vec<f64>, f64) = (
                 objects.iter().map(overlap).collect(),
                 crowds.iter().map(overlap).fold(0.0, f64::max),
             );
             let outcome = |step: usize| {
-                // As NumPy's linspace rounds them.
-                let least = 0.5 + step as f64 * ((0.95 - 0.5) / 9.0);
-                let free = (0..objects.len())
-                    .filter(|object| !is_taken[*object][step] && overlaps[*object] >= least);
-                let Some(best) =
-                    free.max_by(|one, other| overlaps[*one].total_cmp(&overlaps[*other]))
+                // Written this way to round exactly like NumPy's `linspace`.
+                let min_iou = 0.5 + step as f64 * ((0.95 - 0.5) / 9.0);
+                let unmatched = (0..objects.len())
+                    .filter(|object| !is_matched[*object][step] && overlaps[*object] >= min_iou);
+                let Some(best) = unmatched
+                    .max_by(|candidate, other| overlaps[*candidate].total_cmp(&overlaps[*other]))
                 else {
-                    return if crowd >= least {
+                    return if crowd_iou >= min_iou {
                         IN_CROWD << (2 * step)
                     } else {
                         0
                     };
                 };
-                is_taken[best][step] = true;
-                RIGHT << (2 * step)
+                is_matched[best][step] = true;
+                MATCHED << (2 * step)
             };
-            *kept = [
-                one.class as i64 + 1,
-                one.score.to_bits().into(),
-                (0..THRESHOLDS).map(outcome).sum(),
+            *record = [
+                candidate.class as i64 + 1,
+                candidate.score.to_bits().into(),
+                (0..IOU_THRESHOLDS).map(outcome).sum(),
             ];
         }
     }
 
     fn values(&self, sums: &[i64], rows: &[i64]) -> Vec<Vec<f64>> {
-        let mut found = rows.as_chunks::<KEPT>().0.to_vec();
-        // Bits of positive floats have their order.
-        found.sort_by_key(|[class, score, _]| (*class, std::cmp::Reverse(*score)));
-        let of_class = |(class, objects): (i64, &i64)| -> [f64; THRESHOLDS] {
-            let own = &found[found.partition_point(|one| one[0] < class)
-                ..found.partition_point(|one| one[0] <= class)];
+        let mut records = rows.as_chunks::<RECORD_LEN>().0.to_vec();
+        // Positive floats sort in the same order as their bit patterns.
+        records.sort_by_key(|[class, score, _]| (*class, std::cmp::Reverse(*score)));
+        let class_ap = |(class, objects): (i64, &i64)| -> [f64; IOU_THRESHOLDS] {
+            let class_records = &records[records.partition_point(|record| record[0] < class)
+                ..records.partition_point(|record| record[0] <= class)];
             std::array::from_fn(|step| {
                 average_precision(
-                    own.iter()
-                        .map(|one| one[2] >> (2 * step) & (RIGHT | IN_CROWD)),
+                    class_records
+                        .iter()
+                        .map(|record| record[2] >> (2 * step) & (MATCHED | IN_CROWD)),
                     *objects,
                 )
             })
         };
-        let classes: Vec<_> = (1..).zip(sums).map(of_class).collect();
-        let over = |steps: std::ops::Range<usize>| {
+        let classes: Vec<_> = (1..).zip(sums).map(class_ap).collect();
+        let mean_over = |steps: std::ops::Range<usize>| {
             classes
                 .iter()
-                .map(|all| all[steps.clone()].iter().sum::<f64>() / steps.len() as f64)
+                .map(|ap| ap[steps.clone()].iter().sum::<f64>() / steps.len() as f64)
                 .collect()
         };
-        vec![over(0..THRESHOLDS), over(0..1), over(5..6)]
+        vec![
+            mean_over(0..IOU_THRESHOLDS),
+            mean_over(0..1),
+            mean_over(5..6),
+        ]
     }
 }
 
-/// Of the detections of a class, the surest first.
+/// `outcomes` are those of one class's detections, in descending score order.
 fn average_precision(outcomes: impl Iterator<Item = i64>, objects: i64) -> f64 {
     if objects == 0 {
         return f64::NAN;
     }
     let counted = (1..).zip(outcomes.filter(|outcome| *outcome != IN_CROWD));
-    let hits = (1..).zip(counted.filter(|(_, outcome)| *outcome == RIGHT));
+    let hits = (1..).zip(counted.filter(|(_, outcome)| *outcome == MATCHED));
     let mut curve: Vec<(f64, f64)> = hits
-        .map(|(right, (all, _))| (ratio(right, objects), ratio(right, all)))
+        .map(|(true_positives, (total, _))| {
+            (ratio(true_positives, objects), ratio(true_positives, total))
+        })
         .collect();
     for index in (1..curve.len()).rev() {
         curve[index - 1].1 = curve[index - 1].1.max(curve[index].1);
     }
     let precision = |step: u32| {
-        let least = f64::from(step) * (1.0 / f64::from(RECALL_STEPS));
+        let min_recall = f64::from(step) * (1.0 / f64::from(RECALL_STEPS));
         curve
-            .get(curve.partition_point(|(recall, _)| *recall < least))
+            .get(curve.partition_point(|(recall, _)| *recall < min_recall))
             .map_or(0.0, |(_, precision)| *precision)
     };
     (0..=RECALL_STEPS).map(precision).sum::<f64>() / f64::from(RECALL_STEPS + 1)

@@ -1,12 +1,14 @@
-//! The standard metrics of what a network predicts, by the kind of each target; no libtorch.
+//! Standard evaluation metrics for a network's predictions, chosen by the kind of each target. Does
+//! not use libtorch.
 //!
-//! **Invariant:** all that is kept of samples is whole numbers, and those of several workers are joined by addition. So a metric has the same bits
-//! for any number of workers. What can't be summed, as the ranked boxes of mAP, is a row for each sample, which is zeros at all workers but one.
+//! **Invariant:** all accumulated state is integers, merged across workers by addition, so a metric
+//! is bit-identical for any number of workers. Data that can't be summed, such as the ranked boxes
+//! of mAP, is stored as one row per sample, which is zero on all workers but one.
 
 mod classes;
 mod confusion;
 mod detection;
-mod differences;
+mod ratios;
 mod retrieval;
 #[cfg(test)]
 mod tests;
@@ -16,70 +18,72 @@ use std::ops::Range;
 use convoy_common::task::{FieldKind, Task};
 use convoy_common::trained::MetricResult;
 
-pub use classes::THRESHOLD;
-pub use confusion::{Confusions, MIN_SCORE, confusions, sure_detections};
-pub use detection::{Detection, MOST_DETECTIONS, detections, rows as boxes};
+pub use classes::LABEL_THRESHOLD;
+pub use confusion::{Confusions, MIN_SCORE, confident_detections, confusions};
+pub use detection::{Detection, MAX_DETECTIONS, detections, rows as boxes};
 
-/// In the rows of all samples: 128 MiB, which every worker receives and ranks after each epoch.
-const MOST_NUMBERS: usize = 1 << 24;
+/// Limit on the rows of all samples together: 128 MiB, which every worker receives and ranks after
+/// each epoch.
+const MAX_ROW_VALUES: usize = 1 << 24;
 
 /// Sums of fractions are in fixed point.
-const ONE: f64 = 1_048_576.0;
+const FIXED_POINT_ONE: f64 = 1_048_576.0;
 
-/// Each is asked whether it measures a prediction; metrics are reported in this order.
-const MEASURES: &[Constructor] = &[
-    classes::measure,
-    detection::measure,
-    differences::measure,
-    retrieval::measure,
+/// Each returns a metric if it applies to the prediction. Metrics are reported in this order.
+const CONSTRUCTORS: &[Constructor] = &[
+    classes::metric_for,
+    detection::metric_for,
+    ratios::metric_for,
+    retrieval::metric_for,
 ];
 
-type Constructor = fn(Subject<'_>) -> Option<Box<dyn Measure>>;
+type Constructor = fn(PredictionInfo<'_>) -> Option<Box<dyn Metric>>;
 
-/// A prediction that is to be measured.
+/// Describes the prediction to be evaluated.
 #[derive(Clone, Copy)]
-struct Subject<'a> {
-    /// That of its target; none for an embedding.
+struct PredictionInfo<'a> {
+    /// The kind of the target; `None` for an embedding.
     kind: Option<&'a FieldKind>,
     classes: usize,
-    /// For each sample.
+    /// Number of values per sample.
     values: usize,
 }
 
 /// The metrics of one kind of prediction.
-trait Measure: Send {
+trait Metric: Send {
     fn names(&self) -> &'static [&'static str];
 
-    /// How many sums it keeps, and how many numbers of each sample.
-    fn room(&self) -> (usize, usize);
+    /// Returns `(number of sums, length of each sample's row)`.
+    fn state_size(&self) -> (usize, usize);
 
-    /// Counts a sample; `row` is its own.
+    /// Accumulates one sample into `sums` and into that sample's `row`.
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], row: &mut [i64]);
 
-    /// For each name its value, or the value of each class, of which it is the mean. NaN where nothing was counted.
+    /// For each name, either a single value or per-class values to be averaged. NaN where nothing
+    /// was counted.
     fn values(&self, sums: &[i64], rows: &[i64]) -> Vec<Vec<f64>>;
 }
 
-struct Part {
-    measure: Box<dyn Measure>,
-    /// That of the prediction.
+struct MetricState {
+    metric: Box<dyn Metric>,
+    /// Name of the prediction.
     name: String,
-    /// Its place in a sample's predictions.
+    /// Range of this prediction within a sample's predicted values.
     predicted: Range<usize>,
-    /// The place of its target among all fields.
+    /// Index of the target among the task's fields.
     field: usize,
-    /// Sums, then rows.
-    numbers: Vec<i64>,
+    /// The sums, followed by the per-sample rows.
+    buffer: Vec<i64>,
 }
 
-impl Part {
+impl MetricState {
     fn add(&mut self, sample: u64, predicted: &[f32], target: &[f32]) {
-        let (sums, width) = self.measure.room();
+        let (sums, width) = self.metric.state_size();
         let start = sample as usize * width;
-        self.numbers
-            .resize(self.numbers.len().max(sums + start + width), 0);
-        let (sums, rows) = self.numbers.split_at_mut(sums);
-        self.measure
+        self.buffer
+            .resize(self.buffer.len().max(sums + start + width), 0);
+        let (sums, rows) = self.buffer.split_at_mut(sums);
+        self.metric
             .add(predicted, target, sums, &mut rows[start..start + width]);
     }
 }
@@ -94,112 +98,116 @@ pub struct TooManySamples {
     limit: usize,
 }
 
-/// What was counted of the samples of an evaluation.
+/// Accumulates a task's standard metrics over the samples of one evaluation.
 #[derive(Default)]
-pub struct Tally(Vec<Part>);
+pub struct MetricAccumulator(Vec<MetricState>);
 
-impl Tally {
-    /// Of no samples yet; `task` was checked.
+impl MetricAccumulator {
+    /// Creates an empty accumulator. `task` must have been validated.
     #[must_use]
     pub fn new(task: &Task) -> Self {
-        let mut parts = Vec::new();
+        let mut states = Vec::new();
         for (prediction, predicted) in task.prediction_ranges() {
             let Some(target) = task.target_of(prediction) else {
                 continue;
             };
-            let subject = Subject {
+            let info = PredictionInfo {
                 kind: task.kind_of(prediction),
                 classes: task.classes as usize,
                 values: prediction.values,
             };
-            let measures = MEASURES.iter().filter_map(|measure| measure(subject));
-            parts.extend(measures.map(|measure| Part {
-                numbers: vec![0; measure.room().0],
-                measure,
+            let metrics = CONSTRUCTORS.iter().filter_map(|metric| metric(info));
+            states.extend(metrics.map(|metric| MetricState {
+                buffer: vec![0; metric.state_size().0],
+                metric,
                 name: prediction.name.clone(),
                 predicted: predicted.clone(),
                 field: task.inputs.len() + target,
             }));
         }
-        Self(parts)
+        Self(states)
     }
 
-    /// Of all metrics. Where two targets have the same, the target's name comes first: `age.mae`.
+    /// Names of all metrics. A metric that applies to several targets is prefixed with the target's
+    /// name: `age.mae`.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
-        let all = self
+        let entries = self
             .0
             .iter()
-            .flat_map(|part| part.measure.names().iter().map(move |name| (part, *name)));
-        let name = |(part, name): (&Part, &str)| match all
+            .flat_map(|state| state.metric.names().iter().map(move |name| (state, *name)));
+        let name = |(state, name): (&MetricState, &str)| match entries
             .clone()
             .filter(|(_, other)| *other == name)
             .count()
         {
             1 => name.to_owned(),
-            _ => format!("{}.{name}", part.name),
+            _ => format!("{}.{name}", state.name),
         };
-        all.clone().map(name).collect()
+        entries.clone().map(name).collect()
     }
 
-    /// Whether workers can count an evaluation of so many samples together.
+    /// Checks that the per-sample rows of an evaluation are small enough to all-reduce.
     ///
     /// # Errors
-    /// If they can't.
+    /// If there are too many samples.
     pub fn check_samples(&self, samples: usize) -> Result<(), TooManySamples> {
-        let per_sample = self.0.iter().map(|part| part.measure.room().1).sum();
-        match MOST_NUMBERS.checked_div(per_sample) {
+        let per_sample = self.0.iter().map(|state| state.metric.state_size().1).sum();
+        match MAX_ROW_VALUES.checked_div(per_sample) {
             Some(limit) if samples > limit => Err(TooManySamples { samples, limit }),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Counts a batch: the index of each sample in its split, a row of predictions for each, and the values of each field.
+    /// Accumulates a batch. `samples` are indexes in the split; `predicted` and each of `fields`
+    /// have one row per sample.
     pub fn add(&mut self, samples: &[u64], predicted: &[f32], fields: &[Vec<f32>]) {
-        for part in &mut self.0 {
-            for (place, sample) in samples.iter().enumerate() {
-                let own = |all: &[f32]| {
-                    place * all.len() / samples.len()..(place + 1) * all.len() / samples.len()
+        for state in &mut self.0 {
+            for (index, sample) in samples.iter().enumerate() {
+                let sample_range = |values: &[f32]| {
+                    index * values.len() / samples.len()..(index + 1) * values.len() / samples.len()
                 };
-                let predicted = &predicted[own(predicted)][part.predicted.clone()];
-                let targets = &fields[part.field];
-                part.add(*sample, predicted, &targets[own(targets)]);
+                let predicted = &predicted[sample_range(predicted)][state.predicted.clone()];
+                let targets = &fields[state.field];
+                state.add(*sample, predicted, &targets[sample_range(targets)]);
             }
         }
     }
 
-    /// Counts one prediction of one sample. Masks may have any size, the same for both.
+    /// Accumulates one prediction of one sample. Predicted and target masks may have any matching
+    /// size.
     pub fn add_one(&mut self, prediction: &str, sample: u64, predicted: &[f32], target: &[f32]) {
-        for part in self.0.iter_mut().filter(|part| part.name == prediction) {
-            part.add(sample, predicted, target);
+        for state in self.0.iter_mut().filter(|state| state.name == prediction) {
+            state.add(sample, predicted, target);
         }
     }
 
-    /// Becomes the tally of all workers, over a split of so many samples: `sum` adds up a list of numbers over them.
+    /// Merges the accumulators of all workers. `samples` is the size of the split, and `sum` adds a
+    /// vector element-wise across workers.
     ///
     /// # Errors
-    /// Those of `sum`.
-    pub fn join<E>(
+    /// If `sum` fails.
+    pub fn all_reduce<E>(
         &mut self,
         samples: usize,
         mut sum: impl FnMut(Vec<i64>) -> Result<Vec<i64>, E>,
     ) -> Result<(), E> {
-        for part in &mut self.0 {
-            let (sums, width) = part.measure.room();
-            part.numbers.resize(sums + samples * width, 0);
-            part.numbers = sum(std::mem::take(&mut part.numbers))?;
+        for state in &mut self.0 {
+            let (sums, width) = state.metric.state_size();
+            state.buffer.resize(sums + samples * width, 0);
+            state.buffer = sum(std::mem::take(&mut state.buffer))?;
         }
         Ok(())
     }
 
-    /// In the order of [`Tally::names`].
+    /// The metric values, in the order of [`Self::names`].
     #[must_use]
     pub fn results(&self) -> Vec<MetricResult> {
-        let values = self.0.iter().flat_map(|part| {
-            let (sums, rows) = part.numbers.split_at(part.measure.room().0);
-            part.measure.values(sums, rows)
+        let values = self.0.iter().flat_map(|state| {
+            let (sums, rows) = state.buffer.split_at(state.metric.state_size().0);
+            state.metric.values(sums, rows)
         });
-        let measured = |(name, values): (String, Vec<f64>)| {
+        let to_result = |(name, values): (String, Vec<f64>)| {
             let values: Vec<Option<f64>> = values
                 .into_iter()
                 .map(|value| value.is_finite().then_some(value))
@@ -211,15 +219,19 @@ impl Tally {
                 classes: if values.len() > 1 { values } else { Vec::new() },
             }
         };
-        self.names().into_iter().zip(values).map(measured).collect()
+        self.names()
+            .into_iter()
+            .zip(values)
+            .map(to_result)
+            .collect()
     }
 }
 
-fn ratio(part: i64, whole: i64) -> f64 {
-    part as f64 / whole as f64
+fn ratio(numerator: i64, denominator: i64) -> f64 {
+    numerator as f64 / denominator as f64
 }
 
-/// The class that a value stands for; none for a missing one.
+/// Converts a value to a class index. `None` if it is missing or out of range.
 fn class_of(value: f32, classes: usize) -> Option<usize> {
     (0.0..classes as f32)
         .contains(&value)

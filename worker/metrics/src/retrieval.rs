@@ -1,40 +1,44 @@
-//! Recall at k: how often one of the k most similar other samples of the split, by cosine, is of a sample's own class.
+//! Recall@k for embeddings: how often a sample's k nearest neighbours in the split, by cosine
+//! similarity, include one of its own class.
 
-use crate::{Measure, Subject, ratio};
+use crate::{Metric, PredictionInfo, ratio};
 
-const RANKS: [usize; 3] = [1, 5, 10];
-/// The length of embeddings as they are kept: in 16 bits, so that products are exact and quick.
-const LENGTH: f64 = 32_000.0;
+const K_VALUES: [usize; 3] = [1, 5, 10];
+/// Embeddings are scaled to this norm and stored in 16 bits, so that dot products are exact and
+/// fast.
+const QUANTIZED_NORM: f64 = 32_000.0;
 
-pub(crate) fn measure(Subject { kind, values, .. }: Subject<'_>) -> Option<Box<dyn Measure>> {
+pub(crate) fn metric_for(
+    PredictionInfo { kind, values, .. }: PredictionInfo<'_>,
+) -> Option<Box<dyn Metric>> {
     kind.is_none().then(|| Box::new(Recall { values }) as _)
 }
 
 pub(crate) struct Recall {
-    /// Of an embedding.
+    /// Number of dimensions of an embedding.
     pub(crate) values: usize,
 }
 
-impl Measure for Recall {
+impl Metric for Recall {
     fn names(&self) -> &'static [&'static str] {
         &["recall@1", "recall@5", "recall@10"]
     }
 
-    /// A row is the class, from 1, and the embedding.
-    fn room(&self) -> (usize, usize) {
+    /// Each row holds class + 1, then the embedding.
+    fn state_size(&self) -> (usize, usize) {
         (0, 1 + self.values)
     }
 
     fn add(&self, embedding: &[f32], target: &[f32], _: &mut [i64], row: &mut [i64]) {
         let values = embedding.iter().map(|value| f64::from(*value));
-        let length = values
+        let norm = values
             .clone()
             .map(|value| value * value)
             .sum::<f64>()
             .sqrt();
         row[0] = target[0] as i64 + 1;
-        for (kept, value) in row[1..].iter_mut().zip(values) {
-            *kept = (LENGTH * value / length).round() as i64;
+        for (quantized, value) in row[1..].iter_mut().zip(values) {
+            *quantized = (QUANTIZED_NORM * value / norm).round() as i64;
         }
     }
 
@@ -46,33 +50,34 @@ impl Measure for Recall {
         let ranks: Vec<usize> = (0..samples.len())
             .filter_map(|query| rank(&samples, query))
             .collect();
-        let recall = |most: usize| {
+        let recall = |k: usize| {
             ratio(
-                ranks.iter().filter(|rank| **rank < most).count() as i64,
+                ranks.iter().filter(|rank| **rank < k).count() as i64,
                 ranks.len() as i64,
             )
         };
-        RANKS.map(|most| vec![recall(most)]).into()
+        K_VALUES.map(|k| vec![recall(k)]).into()
     }
 }
 
-/// How many of other classes are as similar as the most similar of its own; none for the only sample of a class.
+/// The number of other-class samples at least as similar to `query` as its nearest same-class
+/// sample. `None` if its class has no other sample.
 fn rank(samples: &[(i64, Vec<i16>)], query: usize) -> Option<usize> {
     let (class, embedding) = &samples[query];
     let similarity = |other: &[i16]| {
         let products = embedding
             .iter()
             .zip(other)
-            .map(|(one, other)| i32::from(*one) * i32::from(*other));
+            .map(|(value, other)| i32::from(*value) * i32::from(*other));
         products.fold(0, i32::wrapping_add)
     };
-    let own = samples
+    let same_class = samples
         .iter()
         .enumerate()
         .filter(|(index, (other, _))| *index != query && other == class);
-    let best = own.map(|(_, (_, other))| similarity(other)).max()?;
-    let before = samples
+    let best = same_class.map(|(_, (_, other))| similarity(other)).max()?;
+    let closer = samples
         .iter()
         .filter(|(other, values)| other != class && similarity(values) >= best);
-    Some(before.take(RANKS[RANKS.len() - 1]).count())
+    Some(closer.take(K_VALUES[K_VALUES.len() - 1]).count())
 }

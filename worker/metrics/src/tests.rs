@@ -3,7 +3,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Has two workers count every second sample, given as prediction and target.
+/// Splits the `(prediction, target)` samples between two workers, merges their results, and
+/// compares them with `expected`.
 #[track_caller]
 fn check<P: AsRef<[f32]>, T: AsRef<[f32]>>(
     name: &str,
@@ -18,71 +19,74 @@ fn check<P: AsRef<[f32]>, T: AsRef<[f32]>>(
         classes,
         ..serde_json::from_value(task).unwrap()
     };
-    let mut tallies = [Tally::new(&task), Tally::new(&task)];
+    let mut accumulators = [MetricAccumulator::new(&task), MetricAccumulator::new(&task)];
     for (index, (predicted, target)) in samples.iter().enumerate() {
-        tallies[index % 2].add(
+        accumulators[index % 2].add(
             &[index as u64],
             predicted.as_ref(),
             &[target.as_ref().to_vec()],
         );
     }
     let mut sums = Vec::new();
-    for tally in &mut tallies {
-        let add = |own: Vec<i64>| {
-            sums.resize(own.len(), 0);
-            sums.iter_mut().zip(own).for_each(|(sum, own)| *sum += own);
+    for accumulator in &mut accumulators {
+        let add = |local: Vec<i64>| {
+            sums.resize(local.len(), 0);
+            sums.iter_mut()
+                .zip(local)
+                .for_each(|(sum, local)| *sum += local);
             Ok::<_, ()>(sums.clone())
         };
-        tally.join(samples.len(), add).unwrap();
+        accumulator.all_reduce(samples.len(), add).unwrap();
     }
-    let found = tallies[1].results();
-    assert_eq!(found.len(), expected.len());
+    let actual = accumulators[1].results();
+    assert_eq!(actual.len(), expected.len());
     assert!(
-        found
+        actual
             .iter()
             .zip(expected)
-            .all(|(found, expected)| (found.value.unwrap() - expected).abs() < 1e-12),
-        "{found:?}"
+            .all(|(actual, expected)| (actual.value.unwrap() - expected).abs() < 1e-12),
+        "{actual:?}"
     );
 }
 
-/// With crowds, equal scores, doubles, wrong classes, and a class without objects.
-fn scene(state: &mut u64) -> (Vec<f32>, Vec<f32>) {
+/// Returns `(predicted, target)` boxes with crowds, tied scores, duplicates, wrong classes, and a
+/// class without objects.
+fn random_boxes(state: &mut u64) -> (Vec<f32>, Vec<f32>) {
     let mut below = |bound: u64| {
         *state = *state * 48_271 % 2_147_483_647;
         (*state % bound) as f32
     };
     let row =
-        |[x, y, width, height]: [f32; 4], class, last| [x, y, x + width, y + height, class, last];
-    let (mut found, mut truth) = (Vec::new(), Vec::new());
+        |[x, y, width, height]: [f32; 4], class, score| [x, y, x + width, y + height, class, score];
+    let (mut predicted, mut truth) = (Vec::new(), Vec::new());
     for _ in 0..8 {
-        let (sides, class, kind) = (
+        let (xywh, class, kind) = (
             [below(40), below(40), 8.0 + below(20), 8.0 + below(20)],
             below(3),
             below(8),
         );
         truth.extend(row(
-            sides,
+            xywh,
             if kind > 1.0 { class } else { MISSING },
             f32::from(kind == 2.0),
         ));
         for _ in 0..2 {
-            found.extend(row(
-                sides.map(|side| side + below(5) - 2.0),
+            predicted.extend(row(
+                xywh.map(|side| side + below(5) - 2.0),
                 class + f32::from(below(6) == 0.0),
                 1.0 + below(50),
             ));
         }
     }
-    (found, truth)
+    (predicted, truth)
 }
 
 #[test]
-fn mean_average_precision_is_that_of_cocos_own_tool() {
+fn mean_average_precision_matches_the_coco_tool() {
     let mut state = 1;
-    let mut samples: Vec<_> = (0..60).map(|_| scene(&mut state)).collect();
+    let mut samples: Vec<_> = (0..60).map(|_| random_boxes(&mut state)).collect();
     samples.push((samples[0].0.clone(), vec![MISSING; 48]));
-    // By testdata/coco.py.
+    // Computed by testdata/coco.py.
     let expected = [0.2498457941456763, 0.5671202349003668, 0.17838130608909694];
     check(
         "target",
@@ -94,7 +98,7 @@ fn mean_average_precision_is_that_of_cocos_own_tool() {
 }
 
 #[test]
-fn of_overlapping_boxes_of_one_class_the_surest_is_kept() {
+fn nms_keeps_the_highest_scoring_box_of_each_class() {
     let rows = [
         [0.0, 0.0, 9.0, 9.0, 0.0, 0.5],
         [0.0, 0.0, 8.0, 9.0, 0.0, 0.9],
@@ -102,7 +106,10 @@ fn of_overlapping_boxes_of_one_class_the_surest_is_kept() {
         [f32::NAN; 6],
     ];
     let kept = detections(rows.as_flattened(), 2, 0.5);
-    assert_eq!(Vec::from_iter(kept.iter().map(|one| one.score)), [0.9, 0.1]);
+    assert_eq!(
+        Vec::from_iter(kept.iter().map(|detection| detection.score)),
+        [0.9, 0.1]
+    );
 }
 
 #[test]
@@ -135,7 +142,7 @@ fn missing_labels_are_neither_right_nor_wrong() {
 }
 
 #[test]
-fn iou_is_over_all_pixels_that_are_not_ignored_and_the_classes_that_occur() {
+fn iou_skips_ignored_pixels_and_absent_classes() {
     let samples = [
         ([0.0, 0.0, 1.0], [0.0, 1.0, 1.0]),
         ([1.0, 2.0, 2.0], [1.0, MISSING, MISSING]),
@@ -150,7 +157,7 @@ fn iou_is_over_all_pixels_that_are_not_ignored_and_the_classes_that_occur() {
 }
 
 #[test]
-fn instances_match_whatever_their_numbers_are() {
+fn instances_match_regardless_of_their_ids() {
     let samples = [([7.0, 7.0, 7.0, 0.0, 0.0], [1.0, 1.0, 1.0, 1.0, 2.0])];
     check(
         "target",
@@ -177,7 +184,7 @@ fn character_error_rate_counts_edits_and_leaves_blanks_out() {
 }
 
 #[test]
-fn recall_looks_among_the_samples_of_all_workers_and_not_at_the_query() {
+fn recall_searches_the_samples_of_all_workers_and_excludes_the_query() {
     let samples = [
         ([1.0, 0.0], [0.0]),
         ([9.0, 1.0], [0.0]),

@@ -7,7 +7,7 @@
 use convoy_common::limits::MAX_METRICS;
 use convoy_common::spec::Interpolation;
 use convoy_common::task::Task;
-use convoy_metrics::Tally;
+use convoy_metrics::MetricAccumulator;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
@@ -84,7 +84,7 @@ impl NetworkDescription {
 /// The metrics of a task's predictions, besides accuracy and loss.
 #[must_use]
 pub fn standard_metric_names(task: &Task) -> Vec<String> {
-    let mut names = Tally::new(task).names();
+    let mut names = MetricAccumulator::new(task).names();
     if task.is_classifier {
         // `top1` is already reported as accuracy.
         names.retain(|name| name != "top1" && (name != "top5" || task.classes > 5));

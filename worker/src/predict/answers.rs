@@ -3,7 +3,7 @@
 use convoy_common::task::{FieldKind, decode};
 use convoy_common::trained::{PredictedValue, SamplePrediction, ScoredLabel};
 use convoy_data::{Drawing, save_mask};
-use convoy_metrics::THRESHOLD;
+use convoy_metrics::LABEL_THRESHOLD;
 use tch::Tensor;
 
 use super::Predictor;
@@ -86,7 +86,7 @@ impl Predictor<'_> {
             }
             Some(FieldKind::Classes) => {
                 let all = values.iter().copied().map(f64::from).enumerate();
-                let present = all.filter(|(_, probability)| *probability >= THRESHOLD.into());
+                let present = all.filter(|(_, probability)| *probability >= LABEL_THRESHOLD.into());
                 ranked(present, names, usize::MAX)
             }
             Some(

@@ -6,7 +6,7 @@ use std::path::Path;
 use convoy_common::task::{FieldKind, Task};
 use convoy_common::trained::{Mistake, Review, ReviewUnit, TrainedModel};
 use convoy_data::Drawing;
-use convoy_metrics::{Confusions, boxes, confusions, sure_detections};
+use convoy_metrics::{Confusions, boxes, confident_detections, confusions};
 
 use super::samples::Sample;
 use super::spatial::{draw_boxes, writable};
@@ -170,7 +170,7 @@ impl Reviewer {
         if let FieldKind::Boxes { nms_iou, .. } = self.kind {
             let sides = [
                 boxes(&one.target, names.len()).collect(),
-                sure_detections(&one.predicted, names.len(), nms_iou),
+                confident_detections(&one.predicted, names.len(), nms_iou),
             ];
             return Vec::from(sides.map(|mut found: Vec<_>| {
                 let mut drawing = image();

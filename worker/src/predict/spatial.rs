@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use convoy_common::task::{BOX_VALUES, FieldKind, Task};
 use convoy_common::trained::{MetricResult, PredictedValue, ScoredLabel};
 use convoy_data::{Drawing, InverseTransform, TaskDataset};
-use convoy_metrics::{Detection, Tally, detections};
+use convoy_metrics::{Detection, MetricAccumulator, detections};
 
 use super::Predictor;
 use super::answers::ranked;
@@ -14,7 +14,7 @@ use super::answers::ranked;
 pub(super) struct OriginalTally {
     task: Task,
     /// Of the task's boxes and masks only.
-    tally: Tally,
+    tally: MetricAccumulator,
 }
 
 impl OriginalTally {
@@ -24,7 +24,7 @@ impl OriginalTally {
             .predictions
             .retain(|prediction| task.is_spatial(prediction));
         Self {
-            tally: Tally::new(&spatial),
+            tally: MetricAccumulator::new(&spatial),
             task: task.clone(),
         }
     }

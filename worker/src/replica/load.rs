@@ -156,7 +156,7 @@ fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
     let splits = caching.open(&spec.data, spec.model.classes, task.as_ref())?;
     if let Some(task) = &task {
         task.check_spec(spec)?;
-        convoy_metrics::Tally::new(task).check_samples(splits.largest_evaluation())?;
+        convoy_metrics::MetricAccumulator::new(task).check_samples(splits.largest_evaluation())?;
     }
     files.check_skipping(&spec.data, spec.model.classes, task.as_ref(), &splits)?;
     Ok(splits)

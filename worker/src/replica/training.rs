@@ -248,7 +248,7 @@ impl Training {
         let standard = &names[trainer.custom_metrics()..count];
         if !standard.is_empty() {
             let mut tally = std::mem::take(&mut trainer.prediction_counts().tally);
-            tally.join(counts.samples as usize, |own| self.sum(own, joined))?;
+            tally.all_reduce(counts.samples as usize, |own| self.sum(own, joined))?;
             let results = tally.results().into_iter();
             let results = results.filter(|metric| standard.contains(&metric.name));
             counts

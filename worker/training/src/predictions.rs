@@ -3,7 +3,7 @@
 
 use convoy_common::task::Task;
 use convoy_data::Batch;
-use convoy_metrics::Tally;
+use convoy_metrics::MetricAccumulator;
 use tch::{Device, Kind, TchError, Tensor};
 
 use crate::accuracy::highest;
@@ -16,7 +16,7 @@ const MAX_PENDING_VALUES: usize = 1 << 22;
 /// What one member counted of the predictions of an evaluation.
 pub struct PredictionCounts {
     /// For the standard metrics.
-    pub tally: Tally,
+    pub tally: MetricAccumulator,
     /// A row for each true class, a column for each predicted one. Empty unless the network is a
     /// classifier of at most 1,000 classes.
     pub confusions: Vec<i64>,
@@ -40,7 +40,7 @@ impl PredictionCounts {
         let classes = task.classes as usize;
         let has_matrix = task.is_classifier && classes <= MAX_CONFUSION_CLASSES;
         Self {
-            tally: Tally::new(task),
+            tally: MetricAccumulator::new(task),
             confusions: vec![0; if has_matrix { classes * classes } else { 0 }],
             cells: (task.is_classifier && !has_matrix).then(Vec::new),
             classes,

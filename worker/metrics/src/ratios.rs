@@ -1,44 +1,44 @@
-//! Metrics that are one sum divided by another: of texts, numbers and instance masks.
+//! Metrics that are a ratio of two sums: character error rate, mean absolute error and panoptic
+//! quality.
 
 use std::collections::BTreeMap;
 
 use convoy_common::task::{FieldKind, decode};
 
-use crate::{Measure, ONE, Subject, ratio};
+use crate::{FIXED_POINT_ONE, Metric, PredictionInfo, ratio};
 
-/// A sample with a larger error leaves the metric without a value, before sums could overflow.
-const LARGEST_ERROR: f64 = 1e9;
+/// A sample with a larger error makes the metric NaN, so that the sums cannot overflow.
+const MAX_SAMPLE_ERROR: f64 = 1e9;
 
-pub(crate) fn measure(subject: Subject<'_>) -> Option<Box<dyn Measure>> {
-    match subject.kind {
-        Some(FieldKind::Text { alphabet, .. }) => Some(Box::new(Characters {
+pub(crate) fn metric_for(prediction: PredictionInfo<'_>) -> Option<Box<dyn Metric>> {
+    match prediction.kind {
+        Some(FieldKind::Text { alphabet, .. }) => Some(Box::new(CharacterErrorRate {
             alphabet: alphabet.clone(),
         })),
         Some(FieldKind::Numbers { .. } | FieldKind::Image | FieldKind::View) => {
-            Some(Box::new(Numbers))
+            Some(Box::new(MeanAbsoluteError))
         }
-        Some(FieldKind::Instances { .. }) => Some(Box::new(Instances)),
+        Some(FieldKind::Instances { .. }) => Some(Box::new(PanopticQuality)),
         Some(_) | None => None,
     }
 }
 
-/// The character error rate: edits by the characters of the true texts.
-pub(crate) struct Characters {
+/// Edit distance divided by the length of the target texts.
+pub(crate) struct CharacterErrorRate {
     pub(crate) alphabet: Option<String>,
 }
 
-/// The mean absolute error.
-pub(crate) struct Numbers;
+pub(crate) struct MeanAbsoluteError;
 
 /// Panoptic quality, without classes (Kirillov et al., "Panoptic Segmentation", 2019).
-pub(crate) struct Instances;
+pub(crate) struct PanopticQuality;
 
-impl Measure for Characters {
+impl Metric for CharacterErrorRate {
     fn names(&self) -> &'static [&'static str] {
         &["cer"]
     }
 
-    fn room(&self) -> (usize, usize) {
+    fn state_size(&self) -> (usize, usize) {
         (2, 0)
     }
 
@@ -56,79 +56,85 @@ impl Measure for Characters {
     }
 }
 
-impl Measure for Numbers {
+impl Metric for MeanAbsoluteError {
     fn names(&self) -> &'static [&'static str] {
         &["mae"]
     }
 
-    /// The whole part of errors, their fractions, how many numbers there are, and samples without an error that can be added.
-    fn room(&self) -> (usize, usize) {
+    /// The sums are: the errors' integer parts, their fractional parts, the number of values, and
+    /// the number of samples whose error is NaN or too large.
+    fn state_size(&self) -> (usize, usize) {
         (4, 0)
     }
 
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
-        let known = predicted
+        let labelled = predicted
             .iter()
             .zip(target)
             .filter(|(_, target)| !target.is_nan());
-        let error: f64 = known
+        let error: f64 = labelled
             .clone()
             .map(|(predicted, target)| f64::from(predicted - target).abs())
             .sum();
-        if error <= LARGEST_ERROR {
+        if error <= MAX_SAMPLE_ERROR {
             sums[0] += error as i64;
-            sums[1] += (error.fract() * ONE).round() as i64;
-            sums[2] += known.count() as i64;
+            sums[1] += (error.fract() * FIXED_POINT_ONE).round() as i64;
+            sums[2] += labelled.count() as i64;
         } else {
             sums[3] += 1;
         }
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {
-        let mean = ratio(sums[0], sums[2]) + ratio(sums[1], sums[2]) / ONE;
+        let mean = ratio(sums[0], sums[2]) + ratio(sums[1], sums[2]) / FIXED_POINT_ONE;
         vec![vec![if sums[3] > 0 { f64::NAN } else { mean }]]
     }
 }
 
-impl Measure for Instances {
+impl Metric for PanopticQuality {
     fn names(&self) -> &'static [&'static str] {
         &["pq"]
     }
 
-    fn room(&self) -> (usize, usize) {
+    fn state_size(&self) -> (usize, usize) {
         (2, 0)
     }
 
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
-        let mut shared = BTreeMap::<[u32; 2], i64>::new();
+        let mut intersections = BTreeMap::<[u32; 2], i64>::new();
         for (predicted, target) in predicted
             .iter()
             .zip(target)
             .filter(|(_, target)| **target >= 0.0)
         {
-            *shared
+            *intersections
                 .entry([*predicted as u32, *target as u32])
                 .or_default() += 1;
         }
         let areas = [0, 1].map(|side| {
             let mut areas = BTreeMap::<u32, i64>::new();
-            for (pair, pixels) in shared.iter().filter(|(pair, _)| pair[side] > 0) {
+            for (pair, pixels) in intersections.iter().filter(|(pair, _)| pair[side] > 0) {
                 *areas.entry(pair[side]).or_default() += pixels;
             }
             areas
         });
-        for ([predicted, target], both) in shared.into_iter().filter(|(pair, _)| !pair.contains(&0))
+        for ([predicted, target], intersection) in intersections
+            .into_iter()
+            .filter(|(pair, _)| !pair.contains(&0))
         {
-            let iou = ratio(both, areas[0][&predicted] + areas[1][&target] - both);
-            // Above a half, each has at most one match.
+            let iou = ratio(
+                intersection,
+                areas[0][&predicted] + areas[1][&target] - intersection,
+            );
+            // With an IoU above 0.5, each instance has at most one match.
             if iou > 0.5 {
-                sums[0] += (iou * ONE).round() as i64;
+                sums[0] += (iou * FIXED_POINT_ONE).round() as i64;
             }
         }
         sums[1] += (areas[0].len() + areas[1].len()) as i64;
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {
-        vec![vec![ratio(2 * sums[0], sums[1]) / ONE]]
+        vec![vec![ratio(2 * sums[0], sums[1]) / FIXED_POINT_ONE]]
     }
 }
