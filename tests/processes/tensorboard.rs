@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use convoy_tensorboard::{Beginning, Scalars, Writer};
+use convoy_tensorboard::{EventWriter, Scalars, SessionStart};
 use harness::{Bench, eventually, signal};
 
 use super::unchanged;
@@ -118,18 +118,18 @@ fn tensorboard_shows_the_curves_of_a_run() {
 #[test]
 fn tensorboard_forgets_every_curve_behind_the_step_to_which_a_job_goes_back() {
     let folder = tempfile::tempdir().unwrap();
-    let writer = Writer::start(folder.path().to_owned()).unwrap();
+    let writer = EventWriter::start(folder.path().to_owned()).unwrap();
     let begin = |generation, first_step| {
-        writer.begin(Beginning {
-            at: SystemTime::now(),
+        writer.start_session(SessionStart {
+            time: SystemTime::now(),
             file: format!("events.out.tfevents.{generation}"),
             first_step,
-            curves: vec!["train/loss".into(), "test/loss".into()],
+            tags: vec!["train/loss".into(), "test/loss".into()],
         });
     };
     let add = |step, name: &'static str, value| {
         writer.add(Scalars {
-            at: SystemTime::now(),
+            time: SystemTime::now(),
             step,
             values: vec![(name.into(), value)],
         });

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use convoy_common::ids::{Generation, Phase, Position, Rank, StepIndex, WorkerRef};
 use convoy_common::metrics::{ACCURACY, Metric};
 use convoy_common::schedule::Schedule;
-use convoy_tensorboard::{Beginning, Scalars, Writer};
+use convoy_tensorboard::{EventWriter, Scalars, SessionStart};
 
 use super::load::Loaded;
 use super::progress::Progress;
@@ -40,7 +40,7 @@ pub(super) struct Curves {
     metrics: Vec<String>,
     is_validated: bool,
     /// Once this worker has come to rank 0.
-    writer: Option<Writer>,
+    writer: Option<EventWriter>,
     /// What it writes to as long as it stays there.
     file: Option<String>,
     /// [`Progress::stepped`] at the newest point.
@@ -82,11 +82,11 @@ impl Curves {
         let Some(writer) = self.writer() else {
             return;
         };
-        writer.begin(Beginning {
-            at: SystemTime::now(),
+        writer.start_session(SessionStart {
+            time: SystemTime::now(),
             file: file.clone(),
             first_step: first_step(position),
-            curves,
+            tags: curves,
         });
         self.file = Some(file);
         self.stepped = progress.stepped();
@@ -159,7 +159,7 @@ impl Curves {
     ) {
         if let (Some(writer), Some(_)) = (&self.writer, &self.file) {
             writer.add(Scalars {
-                at: SystemTime::now(),
+                time: SystemTime::now(),
                 step: step.0,
                 values: names
                     .into_iter()
@@ -177,11 +177,11 @@ impl Curves {
         format!("events.out.tfevents.{generation:010}.worker-{worker}.i{incarnation}")
     }
 
-    fn writer(&mut self) -> Option<&Writer> {
+    fn writer(&mut self) -> Option<&EventWriter> {
         if self.writer.is_none()
             && let Some(folder) = self.folder.clone()
         {
-            match Writer::start(folder) {
+            match EventWriter::start(folder) {
                 Ok(writer) => self.writer = Some(writer),
                 Err(error) => tracing::warn!(%error, "there is no thread to write for TensorBoard"),
             }

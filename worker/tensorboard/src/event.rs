@@ -1,14 +1,16 @@
-//! What a record of an event file holds: the part of TensorFlow's `event.proto` and `summary.proto` that is written here.
+//! The protobuf messages in an event file: the subset of TensorFlow's `event.proto` and
+//! `summary.proto` that Convoy writes.
 
 use std::borrow::Cow;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::writer::{Beginning, Scalars};
+use crate::writer::{Scalars, SessionStart};
 
-/// Files whose first record says so are read by the rules for `SessionLog` below.
+/// This version, in a file's first record, enables the `SessionLog` rules that
+/// [`Event::session_start`] relies on.
 const FILE_VERSION: &str = "brain.Event:2";
 
-/// What draws curves of numbers.
+/// The TensorBoard plugin that plots scalars.
 const SCALARS_PLUGIN: &str = "scalars";
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -22,6 +24,7 @@ pub(crate) struct Event {
     pub(crate) what: Option<What>,
 }
 
+/// The event's payload. Named after the `what` oneof in `event.proto`.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum What {
     #[prost(string, tag = "3")]
@@ -42,17 +45,17 @@ pub(crate) struct Summary {
 pub(crate) struct Value {
     #[prost(string, tag = "1")]
     pub(crate) tag: String,
-    /// One of several kinds; all others are absent here.
+    /// Part of a oneof in `summary.proto`, of which only the variants used here are declared.
     #[prost(float, optional, tag = "2")]
     pub(crate) simple_value: Option<f32>,
     #[prost(message, optional, tag = "8")]
     pub(crate) tensor: Option<Tensor>,
-    /// A curve is of the kind that its first value names, or is a number.
+    /// The metadata of a tag's first value selects its plugin. The default is scalars.
     #[prost(message, optional, tag = "9")]
     pub(crate) metadata: Option<Metadata>,
 }
 
-/// One without content, which is no number.
+/// An empty tensor, used as a placeholder that is not plotted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Tensor {}
 
@@ -82,22 +85,23 @@ pub(crate) enum SessionStatus {
 }
 
 impl Event {
-    /// What every file begins with.
-    pub(crate) fn file_version(at: SystemTime) -> Self {
-        Self::new(at, 0, What::FileVersion(FILE_VERSION.to_owned()))
+    /// The first event of every file.
+    pub(crate) fn file_version(time: SystemTime) -> Self {
+        Self::new(time, 0, What::FileVersion(FILE_VERSION.to_owned()))
     }
 
-    /// TensorBoard forgets all that it read before of this step and of later ones.
+    /// Events that make TensorBoard discard all values it has read from `first_step` on.
     ///
-    /// Its default loader does so for a curve that gets a value of this step, and does not show the value if that is no number. The other one
-    /// (`--load_fast=false`) does so for all curves at each `SessionLog` but the first of a folder, and fails at what is no number: so that
-    /// stands between two of them.
-    pub(crate) fn begin(beginning: &Beginning) -> [Self; 3] {
-        let event = |what| Self::new(beginning.at, beginning.first_step, what);
+    /// The default loader purges a tag when it gets a value for that step, and hides the value if
+    /// it is not a scalar. The other loader (`--load_fast=false`) purges all tags at each
+    /// `SessionLog` except a folder's first, and fails on non-scalars. So the placeholders go
+    /// between two `SessionLog`s.
+    pub(crate) fn session_start(session: &SessionStart) -> [Self; 3] {
+        let event = |what| Self::new(session.time, session.first_step, what);
         let status = SessionStatus::Start.into();
         let start = event(What::SessionLog(SessionLog { status }));
-        let nothing = |curve: &Cow<str>| Value {
-            tag: curve.to_string(),
+        let placeholder = |tag: &Cow<str>| Value {
+            tag: tag.to_string(),
             simple_value: None,
             tensor: Some(Tensor {}),
             metadata: Some(Metadata {
@@ -106,7 +110,7 @@ impl Event {
                 }),
             }),
         };
-        let values = beginning.curves.iter().map(nothing).collect();
+        let values = session.tags.iter().map(placeholder).collect();
         [
             start.clone(),
             event(What::Summary(Summary { values })),
@@ -117,18 +121,22 @@ impl Event {
     pub(crate) fn scalars(scalars: &Scalars) -> Self {
         let values = scalars.values.iter().map(|(tag, value)| Value {
             tag: tag.to_string(),
-            // TensorBoard keeps no more of it.
+            // TensorBoard stores only f32.
             simple_value: Some(*value as f32),
             tensor: None,
             metadata: None,
         });
         let values = values.collect();
-        Self::new(scalars.at, scalars.step, What::Summary(Summary { values }))
+        Self::new(
+            scalars.time,
+            scalars.step,
+            What::Summary(Summary { values }),
+        )
     }
 
-    fn new(at: SystemTime, step: u64, what: What) -> Self {
+    fn new(time: SystemTime, step: u64, what: What) -> Self {
         Self {
-            wall_time: at
+            wall_time: time
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default()
                 .as_secs_f64(),

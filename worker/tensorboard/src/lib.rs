@@ -1,17 +1,18 @@
-//! Event files as TensorBoard reads them: numbers by step, on disk without anybody waiting for it.
+//! Writes scalars to TensorBoard event files in the background.
 //!
-//! A [`Writer`] takes numbers from a thread that has better things to do; a thread of its own (`scribe`) writes them a few
-//! times a minute or as soon as it matters. `event` is what a record holds, `record` how it lies in a file.
+//! An [`EventWriter`] queues scalars, and its own thread (`file_writer`) writes them periodically
+//! or when flushed. `event` defines the messages, and `record` their framing in the file.
 //!
-//! **Invariant:** who hands numbers over never waits for a disk. What a disk does not take is lost, and told once.
+//! **Invariant:** the caller never waits for the disk. Values that can't be written are dropped,
+//! with a single warning.
 //!
-//! **Absent:** libtorch, and what the numbers mean.
+//! **Absent:** libtorch, and the meaning of the values.
 
 mod event;
+mod file_writer;
 mod record;
-mod scribe;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-pub use writer::{Beginning, Scalars, Writer};
+pub use writer::{EventWriter, Scalars, SessionStart};

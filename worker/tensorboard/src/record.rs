@@ -1,7 +1,8 @@
-//! How events lie in a file: as records of TensorFlow's `TFRecord` format, one after the other.
+//! Frames events as consecutive records in TensorFlow's `TFRecord` format.
 //!
-//! A record is the length of its data (u64), a checksum of the length, the data, and a checksum of the data; all little-endian. Checksums are
-//! CRC-32C, masked since data may hold checksums itself (`tensorflow/core/lib/io/record_writer.h`).
+//! A record is the length of its data (u64), a checksum of the length, the data, and a checksum of
+//! the data; all little-endian. Checksums are CRC-32C, masked since data may hold checksums itself
+//! (`tensorflow/core/lib/io/record_writer.h`).
 
 use prost::Message;
 
@@ -10,8 +11,8 @@ use crate::event::Event;
 /// `kMaskDelta` of `tensorflow/core/lib/hash/crc32c.h`.
 const MASK_DELTA: u32 = 0xa282_ead8;
 
-/// Puts an event behind what `records` holds.
-pub(crate) fn put(records: &mut Vec<u8>, event: &Event) {
+/// Appends `event` to `records` as one record.
+pub(crate) fn append_record(records: &mut Vec<u8>, event: &Event) {
     let data = event.encode_to_vec();
     let length = (data.len() as u64).to_le_bytes();
     records.extend_from_slice(&length);

@@ -1,4 +1,5 @@
-//! What TensorBoard itself makes of the files is tested in `tests/processes/tensorboard.rs`.
+//! Tests of the event file writer. Tests against TensorBoard itself are in
+//! `tests/processes/tensorboard.rs`.
 
 use std::fs;
 use std::path::Path;
@@ -7,36 +8,36 @@ use std::time::{Duration, SystemTime};
 use prost::Message;
 
 use crate::event::{Event, What};
-use crate::record::put;
-use crate::scribe::Scribe;
+use crate::file_writer::FileWriter;
+use crate::record::append_record;
 use crate::writer::Entry;
-use crate::{Beginning, Scalars, Writer};
+use crate::{EventWriter, Scalars, SessionStart};
 
-/// Only a hang takes so long.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Only reached if the writer hangs.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn at(seconds: f64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs_f64(seconds)
 }
 
-fn beginning(file: &str, first_step: u64) -> Beginning {
-    Beginning {
-        at: at(1.5),
+fn session(file: &str, first_step: u64) -> SessionStart {
+    SessionStart {
+        time: at(1.5),
         file: file.to_owned(),
         first_step,
-        curves: vec!["train/loss".into()],
+        tags: vec!["train/loss".into()],
     }
 }
 
 fn loss(step: u64, loss: f64) -> Scalars {
     Scalars {
-        at: at(1.5),
+        time: at(1.5),
         step,
         values: vec![("train/loss".into(), loss)],
     }
 }
 
-/// The events of a file, by the lengths of its records.
+/// Decodes a file's events, ignoring checksums.
 fn events(path: &Path) -> Vec<Event> {
     let bytes = fs::read(path).unwrap();
     let (mut rest, mut events) = (bytes.as_slice(), Vec::new());
@@ -49,7 +50,7 @@ fn events(path: &Path) -> Vec<Event> {
     events
 }
 
-/// The steps with numbers, and those at which a history begins with a minus before them.
+/// The steps of the scalars in a file. A session start appears as its negated first step.
 fn steps(path: &Path) -> Vec<i64> {
     let events = events(path).into_iter();
     let steps = events.filter_map(|event| match event.what.unwrap() {
@@ -63,15 +64,15 @@ fn steps(path: &Path) -> Vec<i64> {
 }
 
 #[test]
-fn records_are_those_that_tensorboards_own_writer_makes() {
+fn records_match_those_of_tensorboards_own_writer() {
     let mut records = Vec::new();
-    put(&mut records, &Event::file_version(at(1.5)));
-    for event in Event::begin(&beginning("a", 7)) {
-        put(&mut records, &event);
+    append_record(&mut records, &Event::file_version(at(1.5)));
+    for event in Event::session_start(&session("a", 7)) {
+        append_record(&mut records, &event);
     }
-    put(&mut records, &Event::scalars(&loss(7, 0.5)));
+    append_record(&mut records, &Event::scalars(&loss(7, 0.5)));
     // TensorBoard 2.22.0: `tensorboard.summary.writer.record_writer.RecordWriter`.
-    let theirs = concat!(
+    let expected = concat!(
         "1800000000000000a37f4b2209000000000000f83f1a0d627261696e2e4576656e743a322a28646c",
         "0f000000000000006d532b0909000000000000f83f10073a020801774771c7",
         "2a00000000000000ae8d91f509000000000000f83f10072a1d0a1b0a0a747261696e2f6c6f7373",
@@ -79,42 +80,42 @@ fn records_are_those_that_tensorboards_own_writer_makes() {
         "0f000000000000006d532b0909000000000000f83f10073a020801774771c7",
         "200000000000000029eda95009000000000000f83f10072a130a110a0a747261696e2f6c6f7373150000003f24a8b126",
     );
-    let ours: String = records.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(ours, theirs);
+    let actual: String = records.iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(actual, expected);
 }
 
 #[test]
-fn numbers_are_written_by_the_time_that_the_writer_has_finished() {
+fn finish_writes_all_queued_scalars() {
     let folder = tempfile::tempdir().unwrap();
-    let below = folder.path().join("made/on/the/way");
-    let writer = Writer::start(below.clone()).unwrap();
-    writer.begin(beginning("one", 1));
+    let log_dir = folder.path().join("made/on/the/way");
+    let writer = EventWriter::start(log_dir.clone()).unwrap();
+    writer.start_session(session("one", 1));
     writer.add(loss(1, 0.5));
     writer.add(loss(2, 0.25));
-    // The same file goes on, from an earlier step.
-    writer.begin(beginning("one", 2));
+    // Continue in the same file from an earlier step.
+    writer.start_session(session("one", 2));
     writer.add(loss(2, 0.125));
-    writer.begin(beginning("two", 3));
+    writer.start_session(session("two", 3));
     writer.add(loss(3, 0.0));
-    assert!(writer.finish(PATIENCE));
-    assert_eq!(steps(&below.join("one")), [-1, 1, 2, -2, 2]);
-    assert_eq!(steps(&below.join("two")), [-3, 3]);
+    assert!(writer.finish(TIMEOUT));
+    assert_eq!(steps(&log_dir.join("one")), [-1, 1, 2, -2, 2]);
+    assert_eq!(steps(&log_dir.join("two")), [-3, 3]);
 }
 
 fn eventually(condition: impl Fn() -> bool) {
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while !condition() {
-        assert!(began.elapsed() < PATIENCE, "they were not written");
+        assert!(started.elapsed() < TIMEOUT, "they were not written");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 #[test]
-fn numbers_are_written_without_a_flush_while_the_writer_lives() {
+fn scalars_are_written_periodically_without_a_flush() {
     let folder = tempfile::tempdir().unwrap();
-    let writer = Writer::start(folder.path().to_owned()).unwrap();
+    let writer = EventWriter::start(folder.path().to_owned()).unwrap();
     let file = folder.path().join("one");
-    writer.begin(beginning("one", 1));
+    writer.start_session(session("one", 1));
     eventually(|| file.exists() && steps(&file).len() == 1);
     writer.add(loss(1, 0.5));
     eventually(|| file.exists() && steps(&file).len() == 2);
@@ -122,16 +123,16 @@ fn numbers_are_written_without_a_flush_while_the_writer_lives() {
 }
 
 #[test]
-fn folder_that_is_no_folder_loses_numbers_until_it_is_one() {
+fn scalars_are_dropped_until_the_folder_can_be_created() {
     let folder = tempfile::tempdir().unwrap();
-    let below = folder.path().join("file");
-    fs::write(&below, "").unwrap();
-    let mut scribe = Scribe::new(below.clone());
-    scribe.write(vec![
-        Entry::Begin(beginning("one", 1)),
+    let log_dir = folder.path().join("file");
+    fs::write(&log_dir, "").unwrap();
+    let mut file_writer = FileWriter::new(log_dir.clone());
+    file_writer.write(vec![
+        Entry::SessionStart(session("one", 1)),
         Entry::Scalars(loss(1, 0.5)),
     ]);
-    fs::remove_file(&below).unwrap();
-    scribe.write(vec![Entry::Scalars(loss(2, 0.5))]);
-    assert_eq!(steps(&below.join("one")), [-1, 2]);
+    fs::remove_file(&log_dir).unwrap();
+    file_writer.write(vec![Entry::Scalars(loss(2, 0.5))]);
+    assert_eq!(steps(&log_dir.join("one")), [-1, 2]);
 }

@@ -1,4 +1,5 @@
-//! Takes numbers from a thread that must not wait, for the one that writes them.
+//! A bounded queue that passes scalars to a background thread, which writes them to event files.
+//! The caller never waits for the disk.
 
 use std::borrow::Cow;
 use std::io;
@@ -7,88 +8,88 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use crate::scribe::Scribe;
+use crate::file_writer::FileWriter;
 
-/// Between two looks at what was handed over. Nobody is woken for a number: that would cost more than the number.
-const LOOK_PERIOD: Duration = Duration::from_secs(2);
+/// How often the thread drains the queue. Waking it for each entry would cost more than queuing the
+/// entry.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Numbers of so many steps may wait for a slow disk; later ones are lost.
-const MAX_WAITING: usize = 8_192;
+/// Maximum number of entries waiting for a slow disk. Further scalars are dropped.
+const MAX_QUEUED: usize = 8_192;
 
-/// Numbers of one step.
+/// The scalar values of one step.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scalars {
-    /// When they were measured.
-    pub at: SystemTime,
-    /// On TensorBoard's axis.
+    /// When the values were measured.
+    pub time: SystemTime,
+    /// The position on TensorBoard's x-axis.
     pub step: u64,
-    /// By name; what stands before a slash names a group of charts.
+    /// `(tag, value)` pairs. The part of a tag before a slash names a group of charts.
     pub values: Vec<(Cow<'static, str>, f64)>,
 }
 
-/// A history begins, or goes on from some step.
+/// Marks that training starts, or resumes from some step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beginning {
-    /// When.
-    pub at: SystemTime,
-    /// The file that it goes to; another than before begins a new one. TensorBoard reads the files of a folder in the order of their
-    /// names, and only those with `tfevents` in it.
+pub struct SessionStart {
+    pub time: SystemTime,
+    /// Name of the event file; a different name starts a new file. TensorBoard reads a folder's
+    /// files in name order, and only those with `tfevents` in the name.
     pub file: String,
-    /// Of what was written before, TensorBoard shows only steps before this one.
+    /// TensorBoard hides previously written values from this step on.
     pub first_step: u64,
-    /// The names of all that may have been written before.
-    pub curves: Vec<Cow<'static, str>>,
+    /// All tags that may have been written before.
+    pub tags: Vec<Cow<'static, str>>,
 }
 
-/// What was handed over.
 #[derive(Debug)]
 pub(crate) enum Entry {
-    Begin(Beginning),
+    SessionStart(SessionStart),
     Scalars(Scalars),
 }
 
-/// Has numbers written to event files in one folder. Dropped, it leaves what was handed over to its thread.
+/// Writes scalars to event files in one folder. When dropped, its thread still writes the queued
+/// entries.
 #[derive(Debug)]
-pub struct Writer {
-    desk: Arc<Desk>,
-    /// Says nothing, and closes when all is written.
-    written: Receiver<()>,
+pub struct EventWriter {
+    shared: Arc<SharedQueue>,
+    /// Never receives a message; disconnects when the thread has written everything.
+    done: Receiver<()>,
 }
 
 #[derive(Debug, Default)]
-struct Desk {
-    tray: Mutex<Tray>,
-    bell: Condvar,
+struct SharedQueue {
+    queue: Mutex<Queue>,
+    wakeup: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Tray {
+struct Queue {
     entries: Vec<Entry>,
-    /// There was no room for so many.
-    lost: usize,
-    is_urgent: bool,
-    is_last: bool,
+    /// Number of entries dropped because the queue was full.
+    dropped: usize,
+    flush_requested: bool,
+    is_closed: bool,
 }
 
-impl Writer {
-    /// Starts the thread that writes. `folder` is made when there is something to write.
+impl EventWriter {
+    /// Starts the writer thread. `folder` is created on the first write.
     ///
     /// # Errors
-    /// If the operating system gives no thread.
+    /// If the thread can't be spawned.
     pub fn start(folder: PathBuf) -> io::Result<Self> {
-        let desk = Arc::new(Desk::default());
-        let (is_written, written) = channel::<()>();
-        let own_desk = Arc::clone(&desk);
+        let shared = Arc::new(SharedQueue::default());
+        let (done_sender, done) = channel::<()>();
+        let thread_shared = Arc::clone(&shared);
         let write = move || {
-            let _is_written = is_written;
-            let mut scribe = Scribe::new(folder);
+            let _done_sender = done_sender;
+            let mut file_writer = FileWriter::new(folder);
             loop {
-                let tray = own_desk.take();
-                if tray.lost > 0 {
-                    scribe.complain(&"the disk was too slow");
+                let queue = thread_shared.take();
+                if queue.dropped > 0 {
+                    file_writer.warn_once(&"the disk was too slow");
                 }
-                scribe.write(tray.entries);
-                if tray.is_last {
+                file_writer.write(queue.entries);
+                if queue.is_closed {
                     return;
                 }
             }
@@ -96,68 +97,69 @@ impl Writer {
         std::thread::Builder::new()
             .name("tensorboard".to_owned())
             .spawn(write)?;
-        Ok(Self { desk, written })
+        Ok(Self { shared, done })
     }
 
-    /// What follows belongs to this history. It must come before the first numbers.
-    pub fn begin(&self, beginning: Beginning) {
-        let mut tray = self.desk.lock();
-        if tray.entries.len() >= MAX_WAITING {
-            // It counts more than they do.
-            tray.lost += tray.entries.len();
-            tray.entries.clear();
+    /// Starts the session that later scalars belong to. Must be called before the first `add`.
+    pub fn start_session(&self, session: SessionStart) {
+        let mut queue = self.shared.lock();
+        if queue.entries.len() >= MAX_QUEUED {
+            // The session start matters more than the queued entries.
+            queue.dropped += queue.entries.len();
+            queue.entries.clear();
         }
-        tray.entries.push(Entry::Begin(beginning));
-        drop(tray);
+        queue.entries.push(Entry::SessionStart(session));
+        drop(queue);
         self.flush();
     }
 
-    /// Hands numbers over, in some hundred nanoseconds.
+    /// Queues scalars. Takes a few hundred nanoseconds.
     pub fn add(&self, scalars: Scalars) {
-        let mut tray = self.desk.lock();
-        if tray.entries.len() < MAX_WAITING {
-            tray.entries.push(Entry::Scalars(scalars));
+        let mut queue = self.shared.lock();
+        if queue.entries.len() < MAX_QUEUED {
+            queue.entries.push(Entry::Scalars(scalars));
         } else {
-            tray.lost += 1;
+            queue.dropped += 1;
         }
     }
 
-    /// Has all that was handed over written now instead of soon. Does not wait for it.
+    /// Wakes the thread to write the queued entries now. Does not wait for it.
     pub fn flush(&self) {
-        self.desk.lock().is_urgent = true;
-        self.desk.bell.notify_one();
+        self.shared.lock().flush_requested = true;
+        self.shared.wakeup.notify_one();
     }
 
-    /// Has all written, and waits for that, but not for longer than `limit`. Returns whether it was.
-    pub fn finish(self, limit: Duration) -> bool {
-        self.desk.close();
-        self.written.recv_timeout(limit) == Err(std::sync::mpsc::RecvTimeoutError::Disconnected)
+    /// Closes the queue and waits up to `timeout` for the thread to drain it. Returns false on
+    /// timeout.
+    pub fn finish(self, timeout: Duration) -> bool {
+        self.shared.close();
+        self.done.recv_timeout(timeout) == Err(std::sync::mpsc::RecvTimeoutError::Disconnected)
     }
 }
 
-impl Drop for Writer {
+impl Drop for EventWriter {
     fn drop(&mut self) {
-        self.desk.close();
+        self.shared.close();
     }
 }
 
-impl Desk {
-    /// What came until the next look, or until it is urgent.
-    fn take(&self) -> Tray {
-        let may_wait = |tray: &mut Tray| !tray.is_urgent && !tray.is_last;
+impl SharedQueue {
+    /// Waits for the poll interval, a flush or a close, then takes the queue's contents.
+    fn take(&self) -> Queue {
+        let may_wait = |queue: &mut Queue| !queue.flush_requested && !queue.is_closed;
         let waited = self
-            .bell
-            .wait_timeout_while(self.lock(), LOOK_PERIOD, may_wait);
-        let (mut tray, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut tray)
+            .wakeup
+            .wait_timeout_while(self.lock(), POLL_INTERVAL, may_wait);
+        let (mut queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut queue)
     }
 
     fn close(&self) {
-        self.lock().is_last = true;
-        self.bell.notify_one();
+        self.lock().is_closed = true;
+        self.wakeup.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Tray> {
-        self.tray.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,5 @@
-//! Writes event files, and bears a disk that does not take them.
+//! Appends records to event files on the background thread. If a write fails, its scalars are
+//! dropped and later writes are still tried.
 
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};
@@ -8,37 +9,35 @@ use std::path::{Path, PathBuf};
 use convoy_files::FileError;
 
 use crate::event::Event;
-use crate::record::put;
-use crate::writer::{Beginning, Entry};
+use crate::record::append_record;
+use crate::writer::{Entry, SessionStart};
 
-pub(crate) struct Scribe {
+pub(crate) struct FileWriter {
     folder: PathBuf,
-    /// Of the file that is written, or will be.
-    name: String,
-    /// Once it is there.
+    file_name: String,
+    /// `None` until the file has been created.
     file: Option<EventFile>,
-    /// Records that must come before all others, until they are written.
-    heading: Vec<u8>,
-    has_complained: bool,
+    /// Records that must precede all further ones. Kept until they are written successfully.
+    pending_header: Vec<u8>,
+    has_warned: bool,
 }
 
-/// Why numbers are lost.
 #[derive(Debug, thiserror::Error)]
-enum ScribeError {
+enum WriteError {
     #[error(transparent)]
     Folder(#[from] FileError),
     #[error("cannot write {path}: {source}")]
     File { path: PathBuf, source: io::Error },
 }
 
-impl Scribe {
+impl FileWriter {
     pub(crate) fn new(folder: PathBuf) -> Self {
         Self {
             folder,
-            name: String::new(),
+            file_name: String::new(),
             file: None,
-            heading: Vec::new(),
-            has_complained: false,
+            pending_header: Vec::new(),
+            has_warned: false,
         }
     }
 
@@ -46,43 +45,43 @@ impl Scribe {
         let mut records = Vec::new();
         for entry in entries {
             match entry {
-                Entry::Scalars(scalars) => put(&mut records, &Event::scalars(&scalars)),
-                Entry::Begin(beginning) => {
+                Entry::Scalars(scalars) => append_record(&mut records, &Event::scalars(&scalars)),
+                Entry::SessionStart(session) => {
                     self.append(&records);
                     records.clear();
-                    self.begin(beginning);
+                    self.start_session(session);
                 }
             }
         }
         self.append(&records);
     }
 
-    fn begin(&mut self, beginning: Beginning) {
-        let events = Event::begin(&beginning);
-        if self.name != beginning.file {
-            self.name = beginning.file;
+    fn start_session(&mut self, session: SessionStart) {
+        let events = Event::session_start(&session);
+        if self.file_name != session.file {
+            self.file_name = session.file;
             self.file = None;
-            self.heading.clear();
-            put(&mut self.heading, &Event::file_version(beginning.at));
+            self.pending_header.clear();
+            append_record(&mut self.pending_header, &Event::file_version(session.time));
         }
         for event in &events {
-            put(&mut self.heading, event);
+            append_record(&mut self.pending_header, event);
         }
     }
 
     fn append(&mut self, records: &[u8]) {
-        let records = [&self.heading, records].concat();
+        let records = [&self.pending_header, records].concat();
         if records.is_empty() {
             return;
         }
         match self.try_append(&records) {
-            Ok(()) => self.heading.clear(),
-            Err(error) => self.complain(&error),
+            Ok(()) => self.pending_header.clear(),
+            Err(error) => self.warn_once(&error),
         }
     }
 
-    fn try_append(&mut self, records: &[u8]) -> Result<(), ScribeError> {
-        let path = self.folder.join(&self.name);
+    fn try_append(&mut self, records: &[u8]) -> Result<(), WriteError> {
+        let path = self.folder.join(&self.file_name);
         let file = match &mut self.file {
             Some(file) => Ok(file),
             None => {
@@ -91,24 +90,24 @@ impl Scribe {
             }
         };
         file.and_then(|file| file.append(records))
-            .map_err(|source| ScribeError::File { path, source })
+            .map_err(|source| WriteError::File { path, source })
     }
 
-    /// Says once that numbers are lost: a disk that is full is so for long.
-    pub(crate) fn complain(&mut self, why: &dyn Display) {
-        if !self.has_complained {
+    /// Warns that values were dropped. Only once, since a full disk tends to stay full.
+    pub(crate) fn warn_once(&mut self, why: &dyn Display) {
+        if !self.has_warned {
             tracing::warn!(%why, "TensorBoard will lack some numbers");
         }
-        self.has_complained = true;
+        self.has_warned = true;
     }
 }
 
-/// A file of whole records, but for what a failed write may have left at its end.
+/// A file of complete records, possibly followed by a partial one from a failed write.
 struct EventFile {
     file: File,
-    /// Of whole records.
-    bytes: u64,
-    has_remains: bool,
+    /// Total length of the complete records.
+    valid_len: u64,
+    has_partial_write: bool,
 }
 
 impl EventFile {
@@ -119,20 +118,20 @@ impl EventFile {
             .open(path)?;
         Ok(Self {
             file,
-            bytes: 0,
-            has_remains: false,
+            valid_len: 0,
+            has_partial_write: false,
         })
     }
 
-    /// All of them or none: TensorBoard reads no further than to a record that is broken.
+    /// Truncates any partial write first, since TensorBoard stops reading at a broken record.
     fn append(&mut self, records: &[u8]) -> io::Result<()> {
-        if self.has_remains {
-            self.file.set_len(self.bytes)?;
+        if self.has_partial_write {
+            self.file.set_len(self.valid_len)?;
         }
-        self.has_remains = true;
+        self.has_partial_write = true;
         self.file.write_all(records)?;
-        self.has_remains = false;
-        self.bytes += records.len() as u64;
+        self.has_partial_write = false;
+        self.valid_len += records.len() as u64;
         Ok(())
     }
 }
@@ -142,14 +141,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_failed_write_left_is_no_part_of_the_file() {
+    fn partial_write_is_truncated_before_the_next_append() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("events");
         let mut events = EventFile::create(&path).unwrap();
         events.append(b"first,").unwrap();
         let writable = std::mem::replace(&mut events.file, File::open(&path).unwrap());
         events.append(b"second,").unwrap_err();
-        // As much of it as a disk had room for.
+        // Simulate a partial write on a full disk.
         (&writable).write_all(b"sec").unwrap();
         events.file = writable;
         events.append(b"third").unwrap();
