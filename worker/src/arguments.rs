@@ -12,7 +12,7 @@ use convoy_client::Endpoints;
 use convoy_common::ids::{ClusterEpoch, Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_MESSAGE_BYTES;
 use convoy_common::spec::JobSpec;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 
 use crate::bench::BenchCommand;
 use crate::predict::PredictArguments;
@@ -90,7 +90,7 @@ pub(crate) enum HiddenCommand {
 /// What to do.
 pub(crate) enum Mode {
     /// Print what the program was built for, and what it finds.
-    Check(Processor),
+    Check(DeviceType),
     /// Do turns for a benchmark.
     Bench(BenchCommand),
     /// Classify images.
@@ -114,7 +114,7 @@ pub(crate) struct Work {
     /// On which ports; 0 means any.
     pub(crate) data_ports: RangeInclusive<u16>,
     pub(crate) access: Access,
-    pub(crate) processor: Processor,
+    pub(crate) processor: DeviceType,
     /// Through which it reaches others and is reached, if that is not done without.
     pub(crate) relay: Option<SocketAddr>,
 }
@@ -139,9 +139,9 @@ impl Arguments {
             None => {}
         }
         let processor = if self.gpu {
-            Processor::Gpu
+            DeviceType::Gpu
         } else {
-            Processor::Cpu
+            DeviceType::Cpu
         };
         let (Some(coordinator), Some(job), Some(worker), Some(incarnation), Some(spec_file)) = (
             self.coordinator,

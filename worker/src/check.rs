@@ -1,7 +1,7 @@
 //! `--check`: whether the program can run here, before a job depends on it.
 
 use convoy_output::print_line;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use serde_json::json;
 
 /// The version that the sessions exchange.
@@ -11,8 +11,8 @@ pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
 ///
 /// # Errors
 /// If it is not the one that the program was built for, or finds no GPU where one is needed.
-pub(crate) fn library(processor: Processor) -> anyhow::Result<()> {
-    if processor == Processor::Gpu
+pub(crate) fn library(processor: DeviceType) -> anyhow::Result<()> {
+    if processor == DeviceType::Gpu
         && let Err(error) = convoy_torch::load_cuda()
     {
         // Without a driver, no other libtorch would help.
@@ -26,14 +26,14 @@ pub(crate) fn library(processor: Processor) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// As [`library`], and if the GPU runs no kernels or there is no NCCL that connects it to others.
-pub(crate) fn check(processor: Processor) -> anyhow::Result<()> {
+pub(crate) fn check(processor: DeviceType) -> anyhow::Result<()> {
     library(processor)?;
     if processor.is_gpu() {
         convoy_torch::check_kernels(processor.device())?;
     }
     let gpu = match processor {
-        Processor::Cpu => None,
-        Processor::Gpu => Some(convoy_collective::describe_gpu()?),
+        DeviceType::Cpu => None,
+        DeviceType::Gpu => Some(convoy_collective::describe_gpu()?),
     };
     let facts = json!({
         "gpu": gpu,

@@ -19,7 +19,7 @@ use convoy_common::task::FieldKind;
 use convoy_common::trained::{PredictReply, SamplePrediction, TrainedModel};
 use convoy_data::{Drawing, ImageReader, ImageShape};
 use convoy_metrics::MetricAccumulator;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::MetricSums;
 use convoy_training::model::{self, Inference, Model};
 use tch::Tensor;
@@ -80,7 +80,7 @@ pub(crate) struct PredictArguments {
 
 struct Predictor<'a> {
     arguments: &'a PredictArguments,
-    processor: Processor,
+    processor: DeviceType,
     model: Model,
     trained: TrainedModel,
     pictures: Option<Pictures>,
@@ -305,14 +305,14 @@ impl<'a> Predictor<'a> {
 }
 
 /// A GPU computes as in `"bitwise"`: in full f32, with the same answers each time.
-fn prepare_processor(gpu: bool) -> anyhow::Result<Processor> {
+fn prepare_processor(gpu: bool) -> anyhow::Result<DeviceType> {
     if !gpu {
-        return Ok(Processor::Cpu);
+        return Ok(DeviceType::Cpu);
     }
-    crate::check::library(Processor::Gpu)?;
+    crate::check::library(DeviceType::Gpu)?;
     convoy_torch::use_deterministic_kernels(true)?;
-    convoy_torch::check_kernels(Processor::Gpu.device())?;
-    Ok(Processor::Gpu)
+    convoy_torch::check_kernels(DeviceType::Gpu.device())?;
+    Ok(DeviceType::Gpu)
 }
 
 /// Whether the model can do what is asked.

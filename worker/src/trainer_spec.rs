@@ -5,7 +5,7 @@ use convoy_common::memory::{MemoryEstimate, MemoryQuery};
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{JobSpec, ModelSpec};
 use convoy_data::ImageShape;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::{LossFunction, MemorySpec, TrainerSpec, estimate_memory};
 
 use crate::line;
@@ -23,7 +23,7 @@ pub(crate) fn trainer_spec(
     spec: &JobSpec,
     model: ModelSpec,
     batches: Batches,
-    processor: Processor,
+    processor: DeviceType,
 ) -> TrainerSpec {
     let training = &spec.training;
     let stages = if processor.is_gpu() {
@@ -77,8 +77,8 @@ fn estimate(question: MemoryQuery) -> anyhow::Result<MemoryEstimate> {
         shard_samples: question.shard_samples,
     };
     let processor = match question.on_gpus {
-        true => Processor::Gpu,
-        false => Processor::Cpu,
+        true => DeviceType::Gpu,
+        false => DeviceType::Cpu,
     };
     let model = ModelSpec {
         init: None,

@@ -22,7 +22,7 @@ use convoy_common::spec::{
 };
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, training_requests};
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::{LossFunction, ReduceTag, Trainer, TrainerSpec, layout};
 use reducer::GroupReducer;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
@@ -147,7 +147,7 @@ fn trainer_spec(
         ..OptimizerSpec::new(OptimizerName::Sgd, 0.05)
     };
     TrainerSpec {
-        processor: Processor::Cpu,
+        processor: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model: model.clone(),
         shape: splits.train.shape(),

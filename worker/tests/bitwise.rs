@@ -21,7 +21,7 @@ use convoy_common::spec::{
 };
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Batch, Pipeline, SampleOrdering, Splits, Transform, training_requests};
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::{
     Accounting, BatchSource, LossFunction, ReduceTag, StepReport, Trainer, TrainerSpec,
     TrainingError, layout,
@@ -85,7 +85,7 @@ fn small_cnn() -> Job {
 
 fn trainer_spec(job: &Job, splits: &Splits) -> TrainerSpec {
     TrainerSpec {
-        processor: Processor::Cpu,
+        processor: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model: job.model.clone(),
         shape: splits.train.shape(),

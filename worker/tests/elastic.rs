@@ -33,7 +33,7 @@ use convoy_common::spec::{
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, training_requests};
 use convoy_membership::TrainingPosition;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::{
     EvaluationCounts, LossFunction, ReduceTag, Trainer, TrainerSpec, TrainingError, layout,
 };
@@ -96,7 +96,7 @@ impl Bench {
             ..OptimizerSpec::new(OptimizerName::Sgd, 0.05)
         };
         let spec = TrainerSpec {
-            processor: Processor::Cpu,
+            processor: DeviceType::Cpu,
             augment: AugmentSpec::default(),
             model: self.model.clone(),
             shape: self.splits.train.shape(),

@@ -1,5 +1,5 @@
-//! Compiles the C++ shim against the libtorch that torch-sys found, and tells the packages that own
-//! binaries and tests where that is (`DEP_CONVOY_TORCH_LIB`).
+//! Compiles the C++ shim against the libtorch that torch-sys found, and exports libtorch's location
+//! as `DEP_CONVOY_TORCH_LIB` for the packages that link binaries and tests.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ fn main() {
             "torch-sys did not say where libtorch is: run `cargo xtask quickstart`, or set LIBTORCH to a libtorch 2.11.0"
         );
     };
-    // Clippy runs this once more for itself and links nothing.
+    // Clippy reruns this script but links nothing, so skip the compilation.
     if std::env::var_os("CLIPPY_ARGS").is_none() {
         compile_shim(&lib);
     }
@@ -24,9 +24,9 @@ fn compile_shim(lib: &Path) {
         .expect("libmimalloc-sys says where its header is");
     let x86 = std::env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|arch| arch == "x86_64");
     let include = lib.with_file_name("include");
-    let mut shim = cpp(x86);
+    let mut shim = cpp_build(x86);
     shim.opt_level(2)
-        // Without it libtorch's headers make `parallel_for` a plain loop; torch-sys links the library.
+        // Without OpenMP, libtorch's `parallel_for` is a serial loop. torch-sys links the library.
         .flag("-fopenmp")
         .include(&include)
         .include(include.join("torch/csrc/api/include"))
@@ -35,37 +35,39 @@ fn compile_shim(lib: &Path) {
         .file("shim/all.cpp")
         .compile("convoy_torch_shim");
     for family in ["fixed_point", "normalise"] {
-        kernels(x86, family, "baseline", &[]);
+        compile_kernels(x86, family, "baseline", &[]);
     }
     if x86 {
-        // What libtorch asks for before it says AVX512.
-        let avx512 = ["f", "vl", "bw", "dq"].map(|part| format!("-mavx512{part}"));
+        // The extensions that libtorch requires to report AVX512 capability.
+        let avx512 = ["f", "vl", "bw", "dq"].map(|extension| format!("-mavx512{extension}"));
         let flags: Vec<&str> = avx512.iter().map(String::as_str).chain(["-mfma"]).collect();
         let avx2 = ["-mavx2", "-mfma"];
         for family in ["depthwise", "fixed_point", "normalise", "winograd"] {
-            kernels(x86, family, "avx2", &avx2);
-            kernels(x86, family, "avx512", &flags);
+            compile_kernels(x86, family, "avx2", &avx2);
+            compile_kernels(x86, family, "avx512", &flags);
         }
-        kernels(x86, "direct", "avx2", &avx2);
+        compile_kernels(x86, "direct", "avx2", &avx2);
     }
 }
 
-/// The kernels of `family` for one instruction set, as the table `family_set`; which one is used is decided at run time.
-fn kernels(x86: bool, family: &str, set: &str, flags: &[&str]) {
-    let mut build = cpp(x86);
+/// Compiles the kernels of `family` for one instruction set, exported as the table
+/// `{family}_{isa}`. The table to use is chosen at run time.
+fn compile_kernels(x86: bool, family: &str, isa: &str, flags: &[&str]) {
+    let mut build = cpp_build(x86);
     for flag in flags {
         build.flag(flag);
     }
     build
         .opt_level(3)
-        // A note that vectors are passed otherwise than long ago; ours are all passed within one file.
+        // Silences a note about an old ABI change for vector arguments. Ours are only passed within
+        // one file.
         .flag_if_supported("-Wno-psabi")
-        .define("CONVOY_KERNELS", format!("{family}_{set}").as_str())
+        .define("CONVOY_KERNELS", format!("{family}_{isa}").as_str())
         .file(format!("shim/{family}_kernels.cpp"))
-        .compile(&format!("convoy_{family}_{set}"));
+        .compile(&format!("convoy_{family}_{isa}"));
 }
 
-fn cpp(x86: bool) -> cc::Build {
+fn cpp_build(x86: bool) -> cc::Build {
     let mut build = cc::Build::new();
     build.cpp(true).std("c++17").warnings(false);
     if x86 {

@@ -1,6 +1,6 @@
 //! A member of `convoy bench allreduce` on one machine.
 
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -25,7 +25,7 @@ pub(super) fn serve(member: &MemberArguments) -> anyhow::Result<()> {
     };
     line::tell(&json!({ "ready": { "version": crate::check::BUILD } }))?;
     while let Some(turn) = line::next::<Turn>()? {
-        let mut sums = Sums::new(&ring, Processor::Cpu, turn.elements);
+        let mut sums = Sums::new(&ring, DeviceType::Cpu, turn.elements);
         let wrong = sums.check()?;
         sums.time(turn.warm_up)?;
         let seconds = sums.time(turn.iterations)?.as_secs_f64();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use convoy_collective::{Collective, CollectiveError, OpTag, ReadyEvent, ReduceOp, SharedBuffer};
-use convoy_torch::{FlatBuffer, Processor};
+use convoy_torch::{DeviceType, FlatBuffer};
 use tch::Kind;
 
 use crate::replica::Lent;
@@ -24,7 +24,7 @@ pub(crate) struct Sums<'g> {
 }
 
 impl<'g> Sums<'g> {
-    pub(crate) fn new(group: &'g dyn Collective, processor: Processor, elements: usize) -> Self {
+    pub(crate) fn new(group: &'g dyn Collective, processor: DeviceType, elements: usize) -> Self {
         Self {
             group,
             buffer: FlatBuffer::zeros_on(processor, elements, Kind::Float),

@@ -14,7 +14,7 @@ use convoy_common::spec::{
     AugmentSpec, DataSpec, MemoryFormat, ModelSpec, OptimizerSpec, Precision, Reproducibility,
 };
 use convoy_data::{ImageShape, Splits};
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::{LossFunction, ReduceTag, StepTimes, Trainer, TrainerSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -117,11 +117,11 @@ const FORMAT: MemoryFormat = MemoryFormat::ChannelsLast;
 const STEP_TIMEOUT_S: u32 = 60;
 
 impl Config {
-    fn processor(&self) -> Processor {
+    fn processor(&self) -> DeviceType {
         if self.gpu {
-            Processor::Gpu
+            DeviceType::Gpu
         } else {
-            Processor::Cpu
+            DeviceType::Cpu
         }
     }
 

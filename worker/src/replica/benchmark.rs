@@ -9,7 +9,7 @@ use convoy_collective::{AbortHandle, Collective, CollectiveError};
 use convoy_common::ids::{Attempt, Rank};
 use convoy_common::spec::{AllreduceBenchmark, AllreduceReport};
 use convoy_membership::Member;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 
 use super::folders::{Talk, Topic};
 use super::group::Joined;
@@ -30,7 +30,7 @@ const PAIR_ATTEMPT: u64 = 1 << 63;
 pub(super) struct Benchmark<'a> {
     pub(super) joined: &'a Joined,
     pub(super) next: &'a Next,
-    pub(super) processor: Processor,
+    pub(super) processor: DeviceType,
 }
 
 impl Benchmark<'_> {

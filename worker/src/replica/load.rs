@@ -15,7 +15,7 @@ use convoy_common::timeline::JobTimeline;
 use convoy_common::trained::{TrainedModel, TrainedTask};
 use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
 use convoy_membership::Agenda;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::{Accounting, Trainer, TrainingError};
 
 use crate::trainer_spec::{Batches, trainer_spec};
@@ -102,7 +102,7 @@ pub(crate) fn load(
     spec: Arc<JobSpec>,
     files: &Files,
     me: WorkerRef,
-    processor: Processor,
+    processor: DeviceType,
 ) -> Result<Loaded, LoadError> {
     let threads = i32::try_from(spec.training.threads_per_worker).unwrap_or(i32::MAX);
     tch::set_num_threads(threads);
@@ -167,7 +167,7 @@ pub(super) fn trainer(
     spec: &JobSpec,
     splits: &Splits,
     course: JobTimeline,
-    processor: Processor,
+    processor: DeviceType,
 ) -> Result<Trainer, LoadError> {
     if processor.is_gpu() && spec.training.precision == Precision::Tf32 {
         convoy_torch::allow_tf32(true).map_err(TrainingError::from)?;

@@ -44,7 +44,7 @@ use convoy_common::metrics::Metric;
 use convoy_common::spec::JobSpec;
 use convoy_data::Fingerprint;
 use convoy_membership::Input;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use tokio::sync::{mpsc, watch};
 
 use background::Background;
@@ -175,7 +175,7 @@ impl Replica {
         files: convoy_data::Files,
         me: WorkerRef,
         listener: RingListener,
-        processor: Processor,
+        processor: DeviceType,
     ) -> std::io::Result<(Self, Outlets)> {
         let (commands, inbox) = mpsc::channel(MAX_COMMANDS);
         let (outbox, events) = mpsc::channel(MAX_EVENTS);
@@ -271,7 +271,7 @@ pub(crate) fn gpu_limits(step_timeout_s: u32) -> GpuTimeouts {
 }
 
 fn run(
-    (spec, files, me, processor): (JobSpec, convoy_data::Files, WorkerRef, Processor),
+    (spec, files, me, processor): (JobSpec, convoy_data::Files, WorkerRef, DeviceType),
     next: Arc<Next>,
     mut inbox: mpsc::Receiver<Command>,
     teller: &Teller,

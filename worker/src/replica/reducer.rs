@@ -6,7 +6,7 @@ use convoy_collective::{
     Collective, CollectiveError, Dtype, Elements, MemoryLocation, OpTag, ReduceOp, SharedBuffer,
     Ticket,
 };
-use convoy_torch::{Number, Region};
+use convoy_torch::{ElementType, Region};
 use convoy_training::{Operation, ReduceError, ReduceTag, Reducer, Reduction};
 
 /// Reduces a trainer's regions over the members of a group.
@@ -82,10 +82,10 @@ pub(crate) struct Lent(pub(crate) Arc<Region>);
 
 impl SharedBuffer for Lent {
     fn dtype(&self) -> Dtype {
-        match self.0.number() {
-            Number::F32 => Dtype::F32,
-            Number::I32 => Dtype::I32,
-            Number::I64 => Dtype::I64,
+        match self.0.dtype() {
+            ElementType::F32 => Dtype::F32,
+            ElementType::I32 => Dtype::I32,
+            ElementType::I64 => Dtype::I64,
         }
     }
 

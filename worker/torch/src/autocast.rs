@@ -1,65 +1,67 @@
-//! Forward passes in 16 bits, as `torch.autocast("cuda", torch.bfloat16)` makes them.
+//! Mixed-precision forward passes, like `torch.autocast("cuda", torch.bfloat16)`.
 #![expect(unsafe_code, reason = "FFI: switches of the calling thread")]
 
 use std::ffi::c_char;
 use std::marker::PhantomData;
 
-use crate::{Processor, TorchError, sys};
+use crate::{DeviceType, TorchError, sys};
 
-/// A number format of 16 bits.
+/// A 16-bit floating-point type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CastTo {
+pub enum AutocastDtype {
     /// bfloat16: the range of f32, 8 bits of precision.
     Bf16,
-    /// IEEE half precision: 11 bits of precision; what is above 65,504 is infinite.
+    /// IEEE half precision: 11 bits of precision; overflows above 65,504.
     F16,
 }
 
-/// While it lives, what the calling thread computes is cast to 16 bits where libtorch's list of operations says that this is safe.
-/// Backward follows the types of forward and needs none of it.
+/// A guard that enables autocast on the calling thread: operations that libtorch lists as safe run
+/// in 16 bits. The backward pass follows the forward pass's types and needs no guard.
 ///
-/// The weights that were cast are kept until [`forget_casts`], since they are the same for all micro-batches of a step.
+/// Cast weights are cached until [`clear_autocast_cache`], since they are the same for all
+/// micro-batches of a step.
 #[must_use]
 pub struct Autocast {
-    to: CastTo,
+    dtype: AutocastDtype,
     on_gpu: bool,
-    /// The switch is one of the thread's.
+    /// The autocast state is thread-local.
     _not_send: PhantomData<*const ()>,
 }
 
 impl Autocast {
-    /// Switches operations on this processor.
+    /// Enables autocast for operations on `device`.
     ///
     /// # Errors
-    /// If libtorch refuses.
-    pub fn new(processor: Processor, to: CastTo) -> Result<Self, TorchError> {
-        let cast = Self {
-            to,
-            on_gpu: processor == Processor::Gpu,
+    /// If libtorch fails.
+    pub fn new(device: DeviceType, dtype: AutocastDtype) -> Result<Self, TorchError> {
+        let guard = Self {
+            dtype,
+            on_gpu: device == DeviceType::Gpu,
             _not_send: PhantomData,
         };
-        sys::check("switch to 16 bits", cast.switch(true))?;
-        Ok(cast)
+        sys::check("switch to 16 bits", guard.set_enabled(true))?;
+        Ok(guard)
     }
 
-    fn switch(&self, enabled: bool) -> *mut c_char {
-        // SAFETY: no pointers; the shim lets no exception out.
-        unsafe { sys::convoy_autocast(self.on_gpu, self.to == CastTo::F16, enabled) }
+    fn set_enabled(&self, enabled: bool) -> *mut c_char {
+        // SAFETY: no pointers are passed, and the shim catches all exceptions.
+        unsafe { sys::convoy_autocast(self.on_gpu, self.dtype == AutocastDtype::F16, enabled) }
     }
 }
 
 impl Drop for Autocast {
     fn drop(&mut self) {
-        // Nothing to tell: flags of the thread don't fail, and a message would only be freed.
-        let _ = sys::check("switch 16 bits off", self.switch(false));
+        // Setting thread-local flags does not fail; `check` is only called to free any error
+        // message.
+        let _ = sys::check("switch 16 bits off", self.set_enabled(false));
     }
 }
 
-/// Forgets the weights that [`Autocast`] has cast. To be called whenever the weights have changed.
+/// Drops the cast weights that [`Autocast`] has cached. Call it whenever the weights change.
 ///
 /// # Errors
-/// If libtorch refuses.
-pub fn forget_casts() -> Result<(), TorchError> {
+/// If libtorch fails.
+pub fn clear_autocast_cache() -> Result<(), TorchError> {
     // SAFETY: no pointers; the cache belongs to libtorch, which locks it.
     let status = unsafe { sys::convoy_autocast_forget() };
     sys::check("forget cast weights", status)
@@ -72,22 +74,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn products_are_bfloat16_only_while_the_guard_lives() {
+    fn matmul_is_bfloat16_only_while_the_guard_is_held() {
         let a = Tensor::ones([4, 4], (Kind::Float, Device::Cpu));
         {
-            let _guard = Autocast::new(Processor::Cpu, CastTo::Bf16).unwrap();
+            let _guard = Autocast::new(DeviceType::Cpu, AutocastDtype::Bf16).unwrap();
             assert_eq!(a.matmul(&a).kind(), Kind::BFloat16);
         }
         assert_eq!(a.matmul(&a).kind(), Kind::Float);
-        forget_casts().unwrap();
+        clear_autocast_cache().unwrap();
     }
 
     #[test]
-    fn cast_weights_take_gradients_and_are_forgotten_when_told() {
+    fn cast_weights_accumulate_gradients_and_refresh_when_the_cache_is_cleared() {
         let mut weight = Tensor::ones([4, 4], (Kind::Float, Device::Cpu)).set_requires_grad(true);
         let x = Tensor::ones([4, 4], (Kind::Float, Device::Cpu));
         let product = |weight: &Tensor| {
-            let _guard = Autocast::new(Processor::Cpu, CastTo::Bf16).unwrap();
+            let _guard = Autocast::new(DeviceType::Cpu, AutocastDtype::Bf16).unwrap();
             x.matmul(weight)
         };
         for _ in 0..2 {
@@ -102,7 +104,7 @@ mod tests {
             "twice a sum of four ones"
         );
         let _ = tch::no_grad(|| weight.fill_(3.0));
-        forget_casts().unwrap();
+        clear_autocast_cache().unwrap();
         assert_eq!(product(&weight).double_value(&[0, 0]), 12.0);
     }
 }

@@ -1,4 +1,5 @@
-//! How long a GPU takes: marks in its work, read once it is behind them.
+//! Measures GPU time with *marks*: timing events that are queued along with the GPU's work and read
+//! once it has passed them.
 #![expect(unsafe_code, reason = "FFI: a handle of the shim")]
 
 use std::time::Duration;
@@ -8,43 +9,43 @@ use crate::sys;
 
 const OPERATION: &str = "measure the GPU's time";
 
-/// Marks in the work of the GPU.
+/// A fixed number of timing marks, addressed by index.
 pub struct GpuClock {
     raw: *mut sys::Clock,
 }
 
-// SAFETY: the pointer is this value's own, and every use of it takes the value exclusively.
+// SAFETY: this value owns the pointer, and every use requires `&mut self`.
 unsafe impl Send for GpuClock {}
 
 impl GpuClock {
-    /// So many marks, each of which can be set again and again.
+    /// Creates `marks` reusable marks.
     ///
     /// # Errors
     /// If there is no GPU.
     pub fn new(marks: usize) -> Result<Self, TorchError> {
         let mut raw = std::ptr::null_mut();
-        // SAFETY: writes one pointer.
+        // SAFETY: the call writes one pointer to `raw`.
         let status = unsafe { sys::convoy_clock_new(marks, &raw mut raw) };
         sys::check(OPERATION, status)?;
         Ok(Self { raw })
     }
 
-    /// Sets a mark behind all that the GPU was told by now.
+    /// Records `mark` after all the work queued on the GPU so far.
     ///
     /// # Errors
     /// If there is no such mark or libtorch fails.
     pub fn mark(&mut self, mark: usize) -> Result<(), TorchError> {
-        // SAFETY: the pointer is ours.
+        // SAFETY: `self` owns the pointer.
         sys::check(OPERATION, unsafe { sys::convoy_clock_mark(self.raw, mark) })
     }
 
-    /// What the GPU took from one mark to the other; it must be behind both.
+    /// The GPU time between two marks.
     ///
     /// # Errors
-    /// If it is not, or there are no such marks.
-    pub fn between(&mut self, from: usize, to: usize) -> Result<Duration, TorchError> {
+    /// If a mark does not exist or the GPU has not passed it yet.
+    pub fn elapsed(&mut self, from: usize, to: usize) -> Result<Duration, TorchError> {
         let mut ms = 0.0;
-        // SAFETY: the pointer is ours; writes one f64.
+        // SAFETY: `self` owns the pointer, and the call writes one f64 to `ms`.
         let status = unsafe { sys::convoy_clock_between(self.raw, from, to, &raw mut ms) };
         sys::check(OPERATION, status)?;
         Ok(Duration::try_from_secs_f64(ms / 1e3).unwrap_or_default())

@@ -1,11 +1,11 @@
-//! Convolutions by our own CPU kernels: Winograd's F(4x4, 3x3), depthwise ones, and with AVX2 all
-//! others without groups as matrix products.
+//! A test-only binding for Convoy's CPU convolution kernels: Winograd F(4x4, 3x3), depthwise and,
+//! with AVX2, all other ungrouped convolutions as matrix products. Networks use these kernels
+//! through [`Program`](crate::Program).
 //!
-//! For f32 images that lie channels last; `None` for all else, having done nothing, and for a thread
-//! under [`Autocast`](crate::Autocast). Values and gradients are those of the plain sums up to the
-//! rounding of f32. Their bits do not depend on the number of threads; the bias's gradient is libtorch's.
-//!
-//! Networks reach these kernels through [`Program`](crate::Program); this binding is for their tests.
+//! The kernels handle channels-last f32 images. For other input, or under
+//! [`Autocast`](crate::Autocast), they do nothing and the result is `None`. Outputs and gradients
+//! match a naive convolution up to f32 rounding, and are bit-identical for any number of threads.
+//! libtorch computes the bias gradient.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::Tensor;
@@ -31,7 +31,7 @@ fn convolve(images: &Tensor, layer: &Layer) -> Result<Option<Tensor>, TorchError
     let mut out = std::ptr::null_mut();
     let bias = layer.bias.as_ref().map_or(std::ptr::null_mut(), pointer);
     let (images, weight) = (pointer(images), pointer(&layer.weight));
-    // SAFETY: all tensors live through the call, which writes a handle of ours or null to `out`.
+    // SAFETY: all tensors outlive the call, which writes an owned handle or null to `out`.
     let status = unsafe {
         sys::convoy_convolve(
             images,
@@ -45,7 +45,7 @@ fn convolve(images: &Tensor, layer: &Layer) -> Result<Option<Tensor>, TorchError
         )
     };
     // SAFETY: `status` and `out` come from the call above.
-    unsafe { sys::made("convolve", status, out) }
+    unsafe { sys::take_tensor("convolve", status, out) }
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Sums of gradients on a GPU: as floats, or as the integers of [`FixedSums`](crate::FixedSums).
+//! Accumulates gradients on a GPU, as floats or as the fixed-point integers of
+//! [`FixedSums`](crate::FixedSums).
 //!
-//! Autograd would add each gradient with a call of its own. Here a hook keeps them, and the
-//! gradients of many parameters are added in a few calls. Nothing waits for the device.
+//! Autograd would launch one addition per gradient. Here a hook collects the gradients instead, so
+//! that many are added in a few calls. No method synchronizes with the device.
 #![expect(unsafe_code, reason = "FFI: tensors and lists cross as pointers")]
 
 use std::fmt;
@@ -16,22 +17,22 @@ use crate::{FlatBuffer, TorchError};
 
 const OPERATION: &str = "sum gradients on a GPU";
 
-/// Takes the gradients of parameters from backward. Dropping it gives them back to autograd.
+/// Intercepts and sums parameter gradients. Dropping it restores autograd's own accumulation.
 pub struct DeviceSums {
-    /// Backward adds on a thread of its own. Its hooks write without the lock, so other threads
-    /// must not call anything here while it runs.
+    /// The backward pass runs on its own thread and its hooks write without this lock, so other
+    /// threads must not call any method while it runs.
     state: Mutex<State>,
-    parameters: usize,
+    parameter_count: usize,
     has_integers: bool,
 }
 
 struct State {
     raw: *mut sys::DeviceSums,
-    /// The parameters of each addition that was measured.
+    /// The parameter range of each addition whose magnitudes were measured.
     measured: Vec<Range<usize>>,
 }
 
-// SAFETY: the pointer is this value's own, and used under its lock.
+// SAFETY: this value owns the pointer, which is only used under the lock.
 unsafe impl Send for State {}
 
 /// Largest absolute values, still on the device.
@@ -44,30 +45,31 @@ pub struct Magnitudes {
 }
 
 impl DeviceSums {
-    /// Sums the gradients of `parameters` in `places`, their views of `floats` on one device. With `integers`, i32
-    /// in the same layout, the sums are kept there, and `floats` is scratch memory until
-    /// [`DeviceSums::to_floats`]. What lies between the places must be 0, and stays so.
+    /// Sums the gradients of `parameters` into `views`, which are views of `floats` on one device.
+    /// If `integers` (i32, same layout) is given, it holds the sums, and `floats` is scratch memory
+    /// until [`DeviceSums::to_floats`]. The padding between views must be 0, and stays 0.
     ///
     /// # Errors
-    /// If a tensor takes no gradient, or its place does not fit it.
+    /// If a parameter does not require a gradient, or its view does not match it.
     ///
     /// # Panics
-    /// If there are not as many places as parameters: an error of the caller.
+    /// If `views` and `parameters` differ in length.
     pub fn attach(
         parameters: &[Tensor],
-        places: &[Tensor],
+        views: &[Tensor],
         floats: &FlatBuffer,
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
-        assert_eq!(parameters.len(), places.len(), "places of parameters");
-        let list = |tensors: &[Tensor]| tensors.iter().map(pointer).collect::<Vec<*mut C_tensor>>();
-        let (own, at) = (list(parameters), list(places));
+        assert_eq!(parameters.len(), views.len(), "places of parameters");
+        let pointers =
+            |tensors: &[Tensor]| tensors.iter().map(pointer).collect::<Vec<*mut C_tensor>>();
+        let (parameter_ptrs, view_ptrs) = (pointers(parameters), pointers(views));
         let piece = |memory: &FlatBuffer| {
-            let is_theirs =
-                |piece: &&Tensor| places.iter().all(|place| place.device() == piece.device());
+            let is_on_same_device =
+                |piece: &&Tensor| views.iter().all(|view| view.device() == piece.device());
             memory
                 .tensors()
-                .find(is_theirs)
+                .find(is_on_same_device)
                 .map(pointer)
                 .ok_or_else(|| TorchError {
                     operation: OPERATION,
@@ -77,13 +79,13 @@ impl DeviceSums {
         let (has_integers, floats) = (integers.is_some(), piece(floats)?);
         let integers = integers.map_or(Ok(std::ptr::null_mut()), piece)?;
         let mut raw = std::ptr::null_mut();
-        // SAFETY: both lists have `own.len()` tensors; all tensors live through the call, which
-        // copies their handles.
+        // SAFETY: both lists have `parameter_ptrs.len()` tensors; all tensors outlive the call,
+        // which copies their handles.
         let status = unsafe {
             sys::convoy_device_sums_new(
-                own.as_ptr(),
-                at.as_ptr(),
-                own.len(),
+                parameter_ptrs.as_ptr(),
+                view_ptrs.as_ptr(),
+                parameter_ptrs.len(),
                 floats,
                 integers,
                 &raw mut raw,
@@ -93,37 +95,38 @@ impl DeviceSums {
         let measured = Vec::new();
         Ok(Self {
             state: Mutex::new(State { raw, measured }),
-            parameters: parameters.len(),
+            parameter_count: parameters.len(),
             has_integers,
         })
     }
 
-    /// Sums begin anew. Integers need an exponent for each parameter, as in
-    /// [`FixedSums::begin`](crate::FixedSums::begin), but nothing is clamped: a sum is valid only if
-    /// the magnitudes show that its parts were small enough. Floats need none.
+    /// Resets the sums. Float sums take no exponents. Integer sums take one per parameter, as in
+    /// [`FixedSums::begin`](crate::FixedSums::begin), but nothing is clamped: a sum is valid only
+    /// if the magnitudes show that its terms were small enough.
     ///
     /// # Panics
-    /// If the number of exponents is wrong: an error of the caller.
+    /// If the number of exponents is wrong.
     pub fn begin(&self, exponents: &[i32]) {
-        let (expected, first) = match self.has_integers {
-            true => (self.parameters, exponents.as_ptr()),
+        let (expected, exponents_ptr) = match self.has_integers {
+            true => (self.parameter_count, exponents.as_ptr()),
             false => (0, std::ptr::null()),
         };
         assert_eq!(exponents.len(), expected, "exponents of parameters");
         let mut state = self.state();
         state.measured.clear();
         // SAFETY: null, or as many exponents as parameters, checked above.
-        unsafe { sys::convoy_device_sums_begin(state.raw, first) };
+        unsafe { sys::convoy_device_sums_begin(state.raw, exponents_ptr) };
     }
 
-    /// Adds the gradients that the latest backward pass gave these parameters; a missing one counts
-    /// as 0. For integers each gradient is measured, for floats the sum after the last pass.
+    /// Adds these parameters' gradients from the latest backward pass; a missing gradient counts
+    /// as 0. Integer mode measures the magnitude of every gradient; float mode measures only the
+    /// sum after the last pass.
     ///
     /// # Errors
     /// If libtorch fails, or only some of the parameters have a sum already.
     ///
     /// # Panics
-    /// If there are no such parameters: an error of the caller.
+    /// If `parameters` is out of bounds.
     pub fn add(&self, parameters: Range<usize>, is_last: bool) -> Result<(), TorchError> {
         if self.is_empty(&parameters) {
             return Ok(());
@@ -145,29 +148,30 @@ impl DeviceSums {
         sys::check(OPERATION, status)
     }
 
-    /// Takes what was measured since the sums began, if anything was.
+    /// Takes the magnitudes measured since [`DeviceSums::begin`], if any.
     ///
     /// # Errors
     /// If libtorch fails.
     pub fn magnitudes(&self) -> Result<Option<Magnitudes>, TorchError> {
         let (mut state, mut out) = (self.state(), std::ptr::null_mut());
-        // SAFETY: the pointer is ours; the call writes a handle of ours to `out`, or nothing.
+        // SAFETY: we own the pointer; the call writes an owned handle to `out` or leaves it null.
         let values = unsafe {
             let status = sys::convoy_device_sums_magnitudes(state.raw, &raw mut out);
-            sys::made(OPERATION, status, out)
+            sys::take_tensor(OPERATION, status, out)
         }?;
         let parameters = std::mem::take(&mut state.measured);
         Ok(values.map(|values| Magnitudes { values, parameters }))
     }
 
-    /// As [`FixedSums::to_floats`](crate::FixedSums::to_floats), into the places of these
-    /// parameters. Sums of floats are there already.
+    /// Converts these parameters' integer sums like
+    /// [`FixedSums::to_floats`](crate::FixedSums::to_floats) and writes them to their views. Does
+    /// nothing for float sums.
     ///
     /// # Errors
     /// If libtorch fails.
     ///
     /// # Panics
-    /// If there are no such parameters: an error of the caller.
+    /// If `parameters` is out of bounds.
     pub fn to_floats(&self, parameters: Range<usize>) -> Result<(), TorchError> {
         if self.is_empty(&parameters) || !self.has_integers {
             return Ok(());
@@ -181,7 +185,7 @@ impl DeviceSums {
     }
 
     fn is_empty(&self, parameters: &Range<usize>) -> bool {
-        let count = self.parameters;
+        let count = self.parameter_count;
         assert!(parameters.end <= count, "{parameters:?} of {count}");
         parameters.is_empty()
     }
@@ -201,7 +205,7 @@ impl Drop for DeviceSums {
 
 impl fmt::Debug for DeviceSums {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "DeviceSums of {} parameters", self.parameters)
+        write!(f, "DeviceSums of {} parameters", self.parameter_count)
     }
 }
 

@@ -1,6 +1,7 @@
-//! Flat memory that autograd writes through views and that is lent to the communication thread piece by piece.
+//! A flat buffer that backs many tensors. Autograd writes to it through views, and its regions are
+//! lent to the communication thread for all-reduce (see [`Region`]).
 //!
-//! On a GPU it is the same, but that the host has no part in it: who reads it there gets a copy, and what is written goes there by another.
+//! The host can't access a buffer on a GPU directly, so there reads and writes go through copies.
 #![expect(unsafe_code, reason = "slices over tensor memory")]
 
 use std::fmt;
@@ -9,119 +10,121 @@ use std::sync::Arc;
 
 use tch::{Kind, Tensor};
 
-use crate::processor::{Processor, copy_ahead, host_memory};
-use crate::region::{Elements, Lent, Number, Region, Value, address, typed};
+use crate::device::{DeviceType, copy_async, host_memory};
+use crate::region::{
+    ElementType, Elements, FlatElement, LentCount, Region, address, typed_elements,
+};
 
-/// Of [`FlatBuffer::chunks`]: 16 MiB of f32, enough for a bus's full speed.
+/// The size of [`FlatBuffer::chunks`]: 16 MiB of f32, enough to saturate the bus.
 const CHUNK_ELEMENTS: usize = 1 << 22;
 
-/// Values of f32, i32 or i64, in one contiguous tensor on each device. Parameters and gradients are views into it and stay where they are.
+/// An array of f32, i32 or i64, stored as one contiguous tensor (a *piece*) per device. Parameters
+/// and gradients are views into it and never move.
 pub struct FlatBuffer {
-    /// At least one; each with the values that it holds, in their order.
+    /// Each piece with the element range that it holds, in order. Never empty.
     pieces: Vec<(Range<usize>, Tensor)>,
-    number: Number,
+    dtype: ElementType,
     elements: usize,
-    processor: Processor,
-    lent: Lent,
+    device_type: DeviceType,
+    lent: LentCount,
 }
 
 impl FlatBuffer {
-    /// Zeroed memory of the host for `elements` values of `kind`.
+    /// Allocates a zeroed host buffer of `elements` values.
     ///
     /// # Panics
-    /// If `kind` is none of `Float`, `Int` and `Int64`: an error of the caller.
+    /// If `kind` is not `Float`, `Int` or `Int64`.
     #[must_use]
     pub fn zeros(elements: usize, kind: Kind) -> Self {
-        Self::zeros_on(Processor::Cpu, elements, kind)
+        Self::zeros_on(DeviceType::Cpu, elements, kind)
     }
 
-    /// The same where `processor` computes.
+    /// Allocates a zeroed buffer on the first device of `device_type`.
     ///
     /// # Panics
-    /// As [`FlatBuffer::zeros`], and if a GPU has no room for it.
+    /// As [`FlatBuffer::zeros`], and if the GPU is out of memory.
     #[must_use]
-    pub fn zeros_on(processor: Processor, elements: usize, kind: Kind) -> Self {
-        Self::zeros_across(processor, &[(0, elements)], kind)
+    pub fn zeros_on(device_type: DeviceType, elements: usize, kind: Kind) -> Self {
+        Self::zeros_across(device_type, &[(0, elements)], kind)
     }
 
-    /// The same in pieces, each given as the ordinal of its device and its number of values.
+    /// Allocates a zeroed buffer across devices. Each piece is `(device ordinal, length)`.
     ///
     /// # Panics
-    /// As [`FlatBuffer::zeros_on`], and without pieces or with several on a CPU.
+    /// As [`FlatBuffer::zeros_on`], and if there are no pieces, or several on a CPU.
     #[must_use]
-    pub fn zeros_across(processor: Processor, pieces: &[(usize, usize)], kind: Kind) -> Self {
-        let Some(number) = Number::of(kind) else {
+    pub fn zeros_across(device_type: DeviceType, pieces: &[(usize, usize)], kind: Kind) -> Self {
+        let Some(dtype) = ElementType::from_kind(kind) else {
             panic!("flat memory of {kind:?} is not made");
         };
         assert!(
-            pieces.len() == 1 || processor.is_gpu() && !pieces.is_empty(),
+            pieces.len() == 1 || device_type.is_gpu() && !pieces.is_empty(),
             "flat memory in {} pieces",
             pieces.len()
         );
         let mut elements = 0;
         let pieces = Vec::from_iter(pieces.iter().map(|&(ordinal, length)| {
             elements += length;
-            let tensor = Tensor::zeros([signed(length)], (kind, processor.device_at(ordinal)));
+            let tensor = Tensor::zeros([to_i64(length)], (kind, device_type.device_at(ordinal)));
             (elements - length..elements, tensor)
         }));
         Self {
             pieces,
-            number,
+            dtype,
             elements,
-            processor,
-            lent: Lent::default(),
+            device_type,
+            lent: LentCount::default(),
         }
     }
 
-    /// Zeroed memory of the same length, type and place.
+    /// Allocates a zeroed buffer with the same length, type and devices.
     #[must_use]
     pub fn zeros_like(&self) -> Self {
         let pieces = self.pieces.iter();
         let pieces = pieces.map(|(range, tensor)| (range.clone(), tensor.zeros_like()));
         Self {
             pieces: pieces.collect(),
-            number: self.number,
+            dtype: self.dtype,
             elements: self.elements,
-            processor: self.processor,
-            lent: Lent::default(),
+            device_type: self.device_type,
+            lent: LentCount::default(),
         }
     }
 
-    /// A tensor of `shape` that shares the memory from `offset` on, its values in the order that `strides` say (in elements, one for
-    /// each dimension).
+    /// Returns a tensor that shares the buffer's memory. `offset` and `strides` are in elements.
     ///
     /// # Panics
-    /// If the tensor would reach beyond its device's piece: an error of the caller.
+    /// If the view would extend beyond the piece that contains `offset`.
     pub fn view(&self, offset: usize, shape: &[i64], strides: &[i64]) -> Tensor {
         let (range, tensor) = self.piece_at(offset);
-        tensor.as_strided(shape, strides, signed(offset - range.start))
+        tensor.as_strided(shape, strides, to_i64(offset - range.start))
     }
 
-    /// The whole memory as one tensor.
+    /// The whole buffer as one tensor.
     ///
     /// # Panics
-    /// If a region is lent, or it lies on several devices: an error of the caller.
+    /// If a region is lent, or the buffer spans several devices.
     pub fn tensor(&self) -> &Tensor {
         self.lent.assert_none();
         assert_eq!(self.pieces.len(), 1, "pieces of flat memory");
         &self.pieces[0].1
     }
 
-    /// The piece of each device.
+    /// The tensor of each piece.
     ///
     /// # Panics
-    /// If a region is lent: an error of the caller.
+    /// If a region is lent.
     pub fn tensors(&self) -> impl Iterator<Item = &Tensor> {
         self.lent.assert_none();
         self.pieces.iter().map(|(_, tensor)| tensor)
     }
 
-    /// Which values they hold.
+    /// The element range of each piece.
     pub fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
         self.pieces.iter().map(|(range, _)| range.clone())
     }
 
-    /// All values in small parts that each lie on one device, to be copied one after the other.
+    /// Splits the buffer into small ranges, each on one device, for copying one at a time.
     pub fn chunks(&self) -> impl Iterator<Item = Range<usize>> {
         self.ranges().flat_map(|range| {
             let end = range.end;
@@ -130,28 +133,26 @@ impl FlatBuffer {
         })
     }
 
-    pub(crate) fn number(&self) -> Number {
-        self.number
+    pub(crate) fn dtype(&self) -> ElementType {
+        self.dtype
     }
 
-    /// For who keeps views.
-    pub(crate) fn lent(&self) -> Lent {
+    /// The shared count of lent regions, for types that keep views of this buffer.
+    pub(crate) fn lent(&self) -> LentCount {
         self.lent.clone()
     }
 
-    /// What computes with it.
     #[must_use]
-    pub fn processor(&self) -> Processor {
-        self.processor
+    pub fn device_type(&self) -> DeviceType {
+        self.device_type
     }
 
-    /// How many values it holds.
+    /// The number of elements.
     #[must_use]
     pub fn len(&self) -> usize {
         self.elements
     }
 
-    /// Whether it holds nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.elements == 0
@@ -160,24 +161,24 @@ impl FlatBuffer {
     /// A part that can be lent to another thread. Regions that overlap must not be lent together.
     ///
     /// # Panics
-    /// If `range` reaches beyond its device's piece: an error of the caller.
+    /// If `range` extends beyond the piece in which it starts.
     #[must_use]
     pub fn region(&self, range: Range<usize>) -> Arc<Region> {
-        self.region_of(self.number, range)
+        self.typed_region(self.dtype, range)
     }
 
-    /// As [`FlatBuffer::region`] of a buffer of f32, whose borrower finds the memory's bits as i32.
+    /// Like [`FlatBuffer::region`], but the borrower sees the bits of this f32 buffer as i32.
     ///
     /// # Panics
-    /// As [`FlatBuffer::region`], and if the buffer is of another type.
+    /// As [`FlatBuffer::region`], and if the buffer is not f32.
     #[must_use]
     pub fn integer_region(&self, range: Range<usize>) -> Arc<Region> {
-        assert_eq!(self.number, Number::F32, "the buffer's type");
-        self.region_of(Number::I32, range)
+        assert_eq!(self.dtype, ElementType::F32, "the buffer's type");
+        self.typed_region(ElementType::I32, range)
     }
 
-    /// Values of `number` have the size of the buffer's own.
-    fn region_of(&self, number: Number, range: Range<usize>) -> Arc<Region> {
+    /// `dtype` must have the same size as the buffer's element type.
+    fn typed_region(&self, dtype: ElementType, range: Range<usize>) -> Arc<Region> {
         let (piece, tensor) = self.piece_at(range.start);
         assert!(
             range.start <= range.end && range.end <= piece.end,
@@ -186,17 +187,17 @@ impl FlatBuffer {
         Arc::new(Region::new(
             tensor,
             range.start - piece.start..range.end - piece.start,
-            number,
+            dtype,
             self.lent.clone(),
         ))
     }
 
-    /// Makes all values 0.
+    /// Sets all elements to 0.
     ///
     /// # Panics
-    /// If a region is lent: an error of the caller.
+    /// If a region is lent.
     pub fn clear(&mut self) {
-        if self.processor.is_gpu() {
+        if self.device_type.is_gpu() {
             for tensor in self.tensors() {
                 let _ = tensor.shallow_clone().zero_();
             }
@@ -209,10 +210,10 @@ impl FlatBuffer {
         });
     }
 
-    /// The values of a buffer of f32, for reading and writing by the owner.
+    /// [`FlatBuffer::with_elements`] for an f32 buffer.
     ///
     /// # Panics
-    /// If the buffer is of another type, or a region is lent: an error of the caller.
+    /// If the buffer has another type, or a region is lent.
     pub fn with_f32<R>(&mut self, visit: impl FnOnce(&mut [f32]) -> R) -> R {
         self.with_elements(|elements| match elements {
             Elements::F32(values) => visit(values),
@@ -220,71 +221,74 @@ impl FlatBuffer {
         })
     }
 
-    /// The values in `range`, for reading by the owner. On a GPU it is waited for, and they are a copy.
+    /// Calls `visit` with the values in `range`. On a GPU this synchronizes and passes a copy.
     ///
     /// # Panics
-    /// If the buffer is of another type, `range` reaches beyond it, or a region is lent: an error of the caller.
-    pub fn read<T: Value, R>(&self, range: Range<usize>, visit: impl FnOnce(&[T]) -> R) -> R {
-        self.check::<T>(&range);
-        if self.processor.is_gpu() {
-            return visit(slice(&mut self.copy_of(range)));
+    /// If the buffer has another type, `range` is out of bounds, or a region is lent.
+    pub fn read<T: FlatElement, R>(&self, range: Range<usize>, visit: impl FnOnce(&[T]) -> R) -> R {
+        self.check_access::<T>(&range);
+        if self.device_type.is_gpu() {
+            return visit(as_mut_slice(&mut self.download(range)));
         }
         let pointer = address::<T>(self.tensor());
-        // SAFETY: contiguous memory of `elements` values of `T`; no region is lent (asserted by `tensor`), and what else writes,
-        // operations on views and the owner's own, is on this thread, which is in `visit`.
+        // SAFETY: the memory holds `elements` contiguous values of `T`, and no region is lent
+        // (asserted by `tensor`). All other writes, through views or by the owner, happen on this
+        // thread, which is busy in `visit`.
         let values = unsafe { std::slice::from_raw_parts(pointer, self.elements) };
         visit(&values[range])
     }
 
-    /// Writes all values in `range`; `fill` finds any values there. Nobody waits for a GPU: they come to it in the order of its work.
+    /// Lets `fill` overwrite all of `range`; the slice's initial content is unspecified. On a GPU
+    /// the upload is queued and does not block.
     ///
     /// # Panics
     /// As [`FlatBuffer::read`], and if libtorch can't copy to the GPU.
-    pub fn write<T: Value>(&mut self, range: Range<usize>, fill: impl FnOnce(&mut [T])) {
-        self.check::<T>(&range);
-        if self.processor.is_gpu() {
-            let mut values = host_memory(&self.pieces[0].1, range.len(), self.processor);
-            fill(slice(&mut values));
+    pub fn write<T: FlatElement>(&mut self, range: Range<usize>, fill: impl FnOnce(&mut [T])) {
+        self.check_access::<T>(&range);
+        if self.device_type.is_gpu() {
+            let mut values = host_memory(&self.pieces[0].1, range.len(), self.device_type);
+            fill(as_mut_slice(&mut values));
             self.upload(&range, &values);
             return;
         }
         let pointer = address::<T>(self.tensor());
-        // SAFETY: as in `with_elements`, of values of `T`.
+        // SAFETY: as in `with_elements`; the element type is `T`.
         let values = unsafe { std::slice::from_raw_parts_mut(pointer, self.elements) };
         fill(&mut values[range]);
     }
 
-    /// Exchanges all values with those of `other`, which is of the same type, length and place.
+    /// Swaps contents with `other`, which must have the same type, length and devices.
     ///
     /// # Panics
-    /// If it is not, or a region of either is lent: an error of the caller.
-    pub fn exchange(&self, other: &Self) {
+    /// If the buffers don't match, or a region of either is lent.
+    pub fn swap(&self, other: &Self) {
         assert!(
-            self.number == other.number && self.ranges().eq(other.ranges()),
+            self.dtype == other.dtype && self.ranges().eq(other.ranges()),
             "{self:?} beside {other:?}"
         );
-        if self.processor.is_gpu() {
+        if self.device_type.is_gpu() {
             for chunk in self.chunks() {
-                for ((_, mut own), (_, mut theirs)) in self.parts(&chunk).zip(other.parts(&chunk)) {
-                    let kept = own.copy();
-                    own.copy_(&theirs);
-                    theirs.copy_(&kept);
+                for ((_, mut left), (_, mut right)) in self.parts(&chunk).zip(other.parts(&chunk)) {
+                    let saved = left.copy();
+                    left.copy_(&right);
+                    right.copy_(&saved);
                 }
             }
             return;
         }
-        let (own, theirs) = (self.tensor(), other.tensor());
-        let bytes = self.elements * self.number.bytes();
-        if bytes > 0 && !std::ptr::eq(own.data_ptr(), theirs.data_ptr()) {
-            // SAFETY: two memories of so many bytes, each contiguous; no region of them is lent, and what else uses them is on this thread.
+        let (left, right) = (self.tensor(), other.tensor());
+        let bytes = self.elements * self.dtype.bytes();
+        if bytes > 0 && !std::ptr::eq(left.data_ptr(), right.data_ptr()) {
+            // SAFETY: these are two distinct contiguous allocations of `bytes` bytes. No region of
+            // either is lent, and all other uses are on this thread.
             unsafe {
-                let (own, theirs) = (own.data_ptr().cast::<u8>(), theirs.data_ptr().cast::<u8>());
-                std::ptr::swap_nonoverlapping(own, theirs, bytes);
+                let (left, right) = (left.data_ptr().cast::<u8>(), right.data_ptr().cast::<u8>());
+                std::ptr::swap_nonoverlapping(left, right, bytes);
             }
         }
     }
 
-    /// The values of a buffer of i32, for reading and writing by the owner.
+    /// [`FlatBuffer::with_elements`] for an i32 buffer.
     ///
     /// # Panics
     /// As [`FlatBuffer::with_f32`].
@@ -295,7 +299,7 @@ impl FlatBuffer {
         })
     }
 
-    /// The values of a buffer of i64, for reading and writing by the owner.
+    /// [`FlatBuffer::with_elements`] for an i64 buffer.
     ///
     /// # Panics
     /// As [`FlatBuffer::with_f32`].
@@ -306,27 +310,29 @@ impl FlatBuffer {
         })
     }
 
-    /// The values, for reading and writing by the owner. On a GPU it is waited for, and all of them are copied there and back: not for
-    /// what happens at every step.
+    /// Gives `visit` mutable access to all values. On a GPU this synchronizes and copies the whole
+    /// buffer both ways, so don't call it in every step.
     ///
     /// # Panics
-    /// If a region is lent: an error of the caller.
+    /// If a region is lent.
     pub fn with_elements<R>(&mut self, visit: impl FnOnce(Elements<'_>) -> R) -> R {
-        if self.processor.is_gpu() {
-            let copy = self.copy_of(0..self.elements);
-            // SAFETY: `copy` is contiguous memory of as many values, which nobody else knows of.
-            let made = visit(unsafe { typed(address(&copy), self.elements, self.number) });
+        if self.device_type.is_gpu() {
+            let copy = self.download(0..self.elements);
+            // SAFETY: `copy` holds `elements` contiguous values and is not aliased.
+            let result =
+                visit(unsafe { typed_elements(address(&copy), self.elements, self.dtype) });
             self.upload(&(0..self.elements), &copy);
-            return made;
+            return result;
         }
         let pointer = address::<u8>(self.tensor());
-        // SAFETY: contiguous memory of `elements` values of `number`; no region is lent (asserted by `tensor`), `self` is
-        // borrowed exclusively, and views are only written by operations on this thread.
-        visit(unsafe { typed(pointer, self.elements, self.number) })
+        // SAFETY: the memory holds `elements` contiguous values of `dtype`; no region is lent
+        // (asserted by `tensor`), `self` is borrowed exclusively, and views are only written on
+        // this thread.
+        visit(unsafe { typed_elements(pointer, self.elements, self.dtype) })
     }
 
-    fn check<T: Value>(&self, range: &Range<usize>) {
-        assert_eq!(self.number, T::NUMBER, "the buffer's type");
+    fn check_access<T: FlatElement>(&self, range: &Range<usize>) {
+        assert_eq!(self.dtype, T::DTYPE, "the buffer's type");
         assert!(
             range.start <= range.end && range.end <= self.elements,
             "{range:?} of {} elements",
@@ -334,7 +340,7 @@ impl FlatBuffer {
         );
     }
 
-    /// The last one for the end.
+    /// The piece that contains `offset`, or the last piece if `offset` is at the end.
     fn piece_at(&self, offset: usize) -> &(Range<usize>, Tensor) {
         let before = self
             .pieces
@@ -342,7 +348,7 @@ impl FlatBuffer {
         &self.pieces[before.min(self.pieces.len() - 1)]
     }
 
-    /// What each device has of `range`, and where that begins within the range.
+    /// Each device's part of `range`, as `(offset within the range, view)`.
     fn parts(&self, range: &Range<usize>) -> impl Iterator<Item = (i64, Tensor)> {
         self.lent.assert_none();
         let Range {
@@ -351,40 +357,41 @@ impl FlatBuffer {
         } = range.clone();
         self.pieces.iter().filter_map(move |(piece, tensor)| {
             let (start, end) = (piece.start.max(first), piece.end.min(last));
-            let part = || tensor.narrow(0, signed(start - piece.start), signed(end - start));
-            (start < end).then(|| (signed(start - first), part()))
+            let part = || tensor.narrow(0, to_i64(start - piece.start), to_i64(end - start));
+            (start < end).then(|| (to_i64(start - first), part()))
         })
     }
 
     fn upload(&self, range: &Range<usize>, values: &Tensor) {
         for (offset, part) in self.parts(range) {
-            copy_ahead(&part, &values.narrow(0, offset, signed(part.numel())));
+            copy_async(&part, &values.narrow(0, offset, to_i64(part.numel())));
         }
     }
 
-    /// A copy on the host, once the GPU is through with what it was told before.
-    fn copy_of(&self, range: Range<usize>) -> Tensor {
-        let copy = host_memory(&self.pieces[0].1, range.len(), self.processor);
+    /// Copies `range` to the host, after waiting for the GPU's queued work.
+    fn download(&self, range: Range<usize>) -> Tensor {
+        let copy = host_memory(&self.pieces[0].1, range.len(), self.device_type);
         for (offset, part) in self.parts(&range) {
-            copy.narrow(0, offset, signed(part.numel())).copy_(&part);
+            copy.narrow(0, offset, to_i64(part.numel())).copy_(&part);
         }
         copy
     }
 }
 
-/// The values of a tensor of the host that nobody else knows of.
-fn slice<T: Value>(values: &mut Tensor) -> &mut [T] {
-    // SAFETY: made by `host_memory` for values of `T`: contiguous, and borrowed exclusively.
+/// `values` must be a host tensor that is not aliased.
+fn as_mut_slice<T: FlatElement>(values: &mut Tensor) -> &mut [T] {
+    // SAFETY: `host_memory` allocated the tensor for contiguous values of `T`, and it is borrowed
+    // exclusively.
     unsafe { std::slice::from_raw_parts_mut(address(values), values.numel()) }
 }
 
 impl fmt::Debug for FlatBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "FlatBuffer({} x {:?})", self.elements, self.number)
+        write!(f, "FlatBuffer({} x {:?})", self.elements, self.dtype)
     }
 }
 
-fn signed(elements: usize) -> i64 {
+fn to_i64(elements: usize) -> i64 {
     i64::try_from(elements).unwrap_or(i64::MAX)
 }
 

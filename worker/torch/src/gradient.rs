@@ -1,4 +1,5 @@
-//! Gradients that land where we want them, and a call when each has landed.
+//! Autograd plumbing: sets where a parameter's gradient is stored, and registers hooks that fire
+//! once it is accumulated.
 #![expect(
     unsafe_code,
     reason = "FFI: tensors and hook contexts cross as pointers"
@@ -14,25 +15,26 @@ use crate::sys;
 
 type Callback = Box<dyn Fn(usize) + Send + Sync>;
 
-/// Calls back with a parameter's index each time backward has added to that parameter's gradient.
-/// Dropping it removes the hooks.
+/// Calls a callback with a parameter's index each time the backward pass has accumulated its
+/// gradient. Dropping it removes the hooks.
 pub struct GradientHooks {
     hooks: Vec<*mut sys::Hook>,
-    /// Boxed twice, so that the hooks hold a thin pointer that stays where it is.
+    /// Boxed twice, so that the hooks can hold a thin pointer with a stable address.
     _callback: Box<Callback>,
 }
 
-// SAFETY: the hooks are only added in `register` and removed in `drop`, both by whoever owns this value; what runs on
-// other threads in between is the callback, which is `Send + Sync` itself.
+// SAFETY: only the owner of this value adds hooks (in `register`) and removes them (in `drop`).
+// Other threads only run the callback, which is `Send + Sync`.
 unsafe impl Send for GradientHooks {}
 
 impl GradientHooks {
-    /// Hooks `callback` to every parameter; it gets the index in `parameters`, on the thread that runs backward.
+    /// Registers `callback` on every parameter. It receives the index into `parameters` and runs on
+    /// the thread of the backward pass.
     ///
-    /// A panic of the callback aborts the process: backward has no way to carry it.
+    /// A panic in the callback aborts the process, because it can't unwind through autograd.
     ///
     /// # Errors
-    /// If a tensor takes no gradient.
+    /// If a tensor does not require a gradient.
     pub fn register(
         parameters: &[Tensor],
         callback: impl Fn(usize) + Send + Sync + 'static,
@@ -47,12 +49,12 @@ impl GradientHooks {
         };
         for (index, parameter) in parameters.iter().enumerate() {
             let mut hook = std::ptr::null_mut();
-            // SAFETY: the tensor lives through the call; `context` points to the box that `registered` owns, which
-            // outlives the hooks because `drop` removes them first.
+            // SAFETY: the tensor lives through the call; `context` points to the box that
+            // `registered` owns, which outlives the hooks because `drop` removes them first.
             let status = unsafe {
                 sys::convoy_hook_add(
                     parameter.as_ptr().cast_mut(),
-                    call,
+                    trampoline,
                     context,
                     index,
                     &raw mut hook,
@@ -74,42 +76,44 @@ impl Drop for GradientHooks {
     }
 }
 
-extern "C" fn call(context: *mut c_void, parameter: usize) {
-    // SAFETY: `context` is the callback of the `GradientHooks` that added this hook and still owns it.
+extern "C" fn trampoline(context: *mut c_void, parameter: usize) {
+    // SAFETY: `context` is the callback of the `GradientHooks` that added this hook and still owns
+    // it.
     let callback = unsafe { &*context.cast::<Callback>() };
     if catch_unwind(AssertUnwindSafe(|| callback(parameter))).is_err() {
         std::process::abort();
     }
 }
 
-/// Makes `gradient` the gradient of `parameter`: from then on backward adds into its memory in place.
+/// Sets `parameter`'s `.grad` to `gradient`, so that backward passes accumulate into it in place.
 ///
 /// # Errors
 /// If the two differ in shape, type or device.
 pub fn set_gradient(parameter: &Tensor, gradient: &Tensor) -> Result<(), TorchError> {
-    let same = parameter.size() == gradient.size()
+    let is_compatible = parameter.size() == gradient.size()
         && parameter.kind() == gradient.kind()
         && parameter.device() == gradient.device();
-    if !same {
+    if !is_compatible {
         let message = format!(
             "the parameter is {}, the gradient {}",
-            kind_of(parameter),
-            kind_of(gradient)
+            describe_tensor(parameter),
+            describe_tensor(gradient)
         );
         return Err(TorchError {
             operation: "set a gradient",
             message,
         });
     }
-    // SAFETY: both tensors live through the call; the shim copies the handle of `gradient`, which shares its memory.
+    // SAFETY: both tensors live through the call; the shim copies the handle of `gradient`, which
+    // shares its memory.
     let status = unsafe {
         sys::convoy_set_gradient(parameter.as_ptr().cast_mut(), gradient.as_ptr().cast_mut())
     };
     sys::check("set a gradient", status)
 }
 
-/// Shape, type and device in words.
-pub(crate) fn kind_of(tensor: &Tensor) -> String {
+/// Formats shape, type and device for error messages.
+pub(crate) fn describe_tensor(tensor: &Tensor) -> String {
     format!(
         "{:?} {:?} on {:?}",
         tensor.size(),
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn hooks_tell_which_parameter_in_the_order_of_backward() {
+    fn hooks_report_parameter_indexes_in_backward_order() {
         let first = Tensor::ones([2], (Kind::Float, Device::Cpu)).set_requires_grad(true);
         let second = Tensor::ones([2], (Kind::Float, Device::Cpu)).set_requires_grad(true);
         let order = Arc::new(Mutex::new(Vec::new()));
@@ -176,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gradient_of_another_shape_is_refused_with_both_shapes() {
+    fn shape_mismatch_error_names_both_shapes() {
         let weight = Tensor::ones([3], (Kind::Float, Device::Cpu)).set_requires_grad(true);
         let error = set_gradient(&weight, &Tensor::zeros([4], (Kind::Float, Device::Cpu)))
             .unwrap_err()
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tensor_without_gradient_takes_no_hook() {
+    fn register_fails_for_tensor_without_gradient() {
         let constant = Tensor::ones([3], (Kind::Float, Device::Cpu));
         assert!(GradientHooks::register(&[constant], |_| {}).is_err());
     }

@@ -1,9 +1,9 @@
-//! Whether a GPU runs libtorch's kernels. Driver and libraries also load for a GPU that is too old
-//! for them, or where cuDNN or the run-time compiler is incomplete.
+//! Checks that a GPU can actually run libtorch's kernels. The driver and libraries load even if the
+//! GPU is too old for them, or if cuDNN or the run-time compiler is incomplete.
 
 use tch::{Device, Kind, TchError, Tensor};
 
-/// A computation of whole numbers, which every kernel gets exactly or almost so.
+/// A small computation on integer values, whose result is exact or nearly so with any kernel.
 struct Probe {
     name: &'static str,
     compute: fn(Device) -> Result<Tensor, TchError>,
@@ -38,11 +38,11 @@ const PROBES: [Probe; 4] = [
     },
 ];
 
-/// Convolutions by FFT or Winograd round even whole numbers.
+/// FFT and Winograd convolutions have rounding errors even on integer values.
 const RELATIVE_TOLERANCE: f64 = 1e-3;
 
-/// Cures by words in libtorch's message.
-const CURES: [(&str, &str); 3] = [
+/// `(substring of libtorch's error message, hint for the user)`.
+const HINTS: [(&str, &str); 3] = [
     (
         "no kernel image",
         "libtorch for CUDA 13 needs compute capability 7.5 or newer (T4, RTX 20): for a V100, run `pip install torch==2.11.0+cu126 --index-url https://download.pytorch.org/whl/cu126`",
@@ -56,53 +56,53 @@ const CURES: [(&str, &str); 3] = [
         "end the process that has it to itself, or let processes share it with `nvidia-smi -c DEFAULT`",
     ),
 ];
-const REINSTALL: &str = "install torch and NVIDIA's libraries again with `pip install --force-reinstall torch==2.11.0`; `convoy doctor` names the build for an older driver";
+const REINSTALL_HINT: &str = "install torch and NVIDIA's libraries again with `pip install --force-reinstall torch==2.11.0`; `convoy doctor` names the build for an older driver";
 
-/// A GPU that training would fail on. The message is one line, which agents pass on.
+/// The GPU is unusable for training. The message is a single line, which agents forward.
 #[derive(Debug, thiserror::Error)]
-#[error("the GPU can't compute {probe}: {cause}; {cure}")]
+#[error("the GPU can't compute {probe}: {cause}; {hint}")]
 pub struct KernelError {
     probe: &'static str,
     cause: String,
-    cure: &'static str,
+    hint: &'static str,
 }
 
 /// Launches a few kernels on `device`, and checks their results.
 ///
 /// # Errors
-/// If one fails, or gives a wrong number.
+/// If a kernel fails or returns a wrong result.
 pub fn check_kernels(device: Device) -> Result<(), KernelError> {
     PROBES.iter().try_for_each(|probe| probe.run(device))
 }
 
 impl Probe {
     fn run(&self, device: Device) -> Result<(), KernelError> {
-        let found = (self.compute)(device).and_then(|result| result.f_double_value(&[]));
-        let found =
-            found.map_err(|error| KernelError::from_message(self.name, &error.to_string()))?;
-        if (found / self.expected - 1.0).abs() < RELATIVE_TOLERANCE {
+        let actual = (self.compute)(device).and_then(|result| result.f_double_value(&[]));
+        let actual =
+            actual.map_err(|error| KernelError::from_message(self.name, &error.to_string()))?;
+        if (actual / self.expected - 1.0).abs() < RELATIVE_TOLERANCE {
             return Ok(());
         }
         Err(KernelError {
             probe: self.name,
-            cause: format!("it gives {found} instead of {}", self.expected),
-            cure: "look for hardware errors with `nvidia-smi -q`, and leave it out of CUDA_VISIBLE_DEVICES",
+            cause: format!("it gives {actual} instead of {}", self.expected),
+            hint: "look for hardware errors with `nvidia-smi -q`, and leave it out of CUDA_VISIBLE_DEVICES",
         })
     }
 }
 
 impl KernelError {
     fn from_message(probe: &'static str, message: &str) -> Self {
-        // A failed compilation quotes the whole source before the compiler's words.
+        // A compilation error quotes the whole source before the compiler's message.
         let lines = || message.lines().map(str::trim);
         let cause = lines().find(|line| line.starts_with("nvrtc:"));
         let cause = cause.or_else(|| lines().find(|line| !line.is_empty()));
         let cause = cause.unwrap_or_default();
-        let cure = CURES.iter().find(|(words, _)| cause.contains(words));
+        let hint = HINTS.iter().find(|(pattern, _)| cause.contains(pattern));
         Self {
             probe,
             cause: cause.to_owned(),
-            cure: cure.map_or(REINSTALL, |(_, cure)| cure),
+            hint: hint.map_or(REINSTALL_HINT, |(_, hint)| hint),
         }
     }
 }
@@ -117,8 +117,8 @@ fn convolution(device: Device) -> Result<Tensor, TchError> {
     let weights = ones(&[8, 8, 3, 3], device)?.f_set_requires_grad(true)?;
     let maps = images.f_conv2d(&weights, None::<Tensor>, [1, 1], [0, 0], [1, 1], 1)?;
     maps.f_sum(Kind::Float)?.f_backward()?;
-    let of_images = images.f_grad()?.f_sum(Kind::Float)?;
-    of_images.f_add(&weights.f_grad()?.f_sum(Kind::Float)?)
+    let image_gradient_sum = images.f_grad()?.f_sum(Kind::Float)?;
+    image_gradient_sum.f_add(&weights.f_grad()?.f_sum(Kind::Float)?)
 }
 
 #[cfg(test)]
@@ -126,18 +126,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sound_device_passes_and_a_wrong_result_is_refused() {
+    fn working_device_passes_and_wrong_result_fails() {
         check_kernels(Device::Cpu).unwrap();
         let wrong = Probe {
             expected: 6.0,
             ..PROBES[0]
         };
-        let said = wrong.run(Device::Cpu).unwrap_err().to_string();
-        assert!(said.contains("a sum: it gives 5 instead of 6"), "{said}");
+        let message = wrong.run(Device::Cpu).unwrap_err().to_string();
+        assert!(
+            message.contains("a sum: it gives 5 instead of 6"),
+            "{message}"
+        );
     }
 
     #[test]
-    fn error_names_cause_and_cure_in_one_line() {
+    fn error_has_cause_and_hint_in_one_line() {
         let cases = [
             (
                 "CUDA error: no kernel image is available for execution on the device\nSearch for",
@@ -149,8 +152,11 @@ mod tests {
             ),
         ];
         for (message, expected) in cases {
-            let said = KernelError::from_message("a sum", message).to_string();
-            assert!(said.contains(expected) && !said.contains('\n'), "{said}");
+            let rendered = KernelError::from_message("a sum", message).to_string();
+            assert!(
+                rendered.contains(expected) && !rendered.contains('\n'),
+                "{rendered}"
+            );
         }
     }
 }

@@ -1,15 +1,16 @@
-//! What tch lacks of libtorch, behind a safe face.
+//! Safe wrappers for the parts of libtorch that tch does not expose.
 //!
-//! Three floors, as in cudarc: `sys` declares the C interface of `shim/`, the modules above it turn its status into
-//! [`TorchError`] and its pointers into owners. **Invariant:** with `worker/collective` the only crate with `unsafe`.
+//! Layered as in cudarc: `sys` declares the C interface of `shim/`, and the other modules turn its
+//! status into [`TorchError`] and its pointers into owning types. **Invariant:** only this crate,
+//! `worker/collective` and `worker/jpeg` contain `unsafe`.
 //!
-//! Whoever links this crate has mimalloc as its C allocator, and large tensors in the heap of
-//! `shim/allocator.cpp`. A step frees its activations and the next asks for as much again; glibc
-//! gives large blocks back to the kernel each time, which then clears every page anew, and keeping
-//! them (`mallopt(3)`) tears its heap apart, since what aligned requests leave behind fits no later
-//! one.
+//! Linking this crate makes mimalloc the C allocator and puts large tensors in the heap of
+//! `shim/allocator.cpp`. Each step frees its activations, and the next allocates as much again.
+//! glibc returns large blocks to the kernel, which must then zero every page again. Retaining them
+//! with `mallopt(3)` fragments glibc's heap, because the gaps left by aligned allocations fit no
+//! later request.
 
-// Replaces malloc and its kin by being linked; how it is set up stands in the shim.
+// Linking this replaces the malloc family; the shim configures it.
 use libmimalloc_sys as _;
 
 mod autocast;
@@ -20,6 +21,7 @@ mod convolve;
 mod cuda_wheel_tests;
 #[cfg(test)]
 mod deterministic_tests;
+mod device;
 mod device_sums;
 mod fixed_point;
 mod flat;
@@ -29,7 +31,6 @@ mod library;
 #[cfg(test)]
 mod normalise;
 mod pinned;
-mod processor;
 mod program;
 #[cfg(test)]
 mod recurrent_tests;
@@ -37,28 +38,28 @@ mod region;
 mod sys;
 mod update;
 
-pub use autocast::{Autocast, CastTo, forget_casts};
+pub use autocast::{Autocast, AutocastDtype, clear_autocast_cache};
 pub use clock::GpuClock;
+pub use device::{
+    DeviceType, allow_tf32, backward_on_this_thread, load_cuda, upload, use_deterministic_kernels,
+};
 pub use device_sums::{DeviceSums, Magnitudes};
 pub use fixed_point::FixedSums;
 pub use flat::FlatBuffer;
 pub use gradient::{GradientHooks, set_gradient};
 pub use kernel_check::{KernelError, check_kernels};
 pub use library::{EXPECTED_VERSION, LibraryError, check_library, cpu_capability, library_version};
-pub use pinned::Pinned;
-pub use processor::{
-    Processor, allow_tf32, backward_on_this_thread, load_cuda, upload, use_deterministic_kernels,
-};
+pub use pinned::PinnedBuffer;
 pub use program::{Activation, Program, TraceEvent};
-pub use region::{Elements, Number, Region, Value};
+pub use region::{ElementType, Elements, FlatElement, Region};
 pub use update::{AdamWStep, FusedUpdate, SgdStep};
 
-/// libtorch refused a call.
+/// A libtorch call failed.
 #[derive(Debug, thiserror::Error)]
 #[error("libtorch could not {operation}: {message}")]
 pub struct TorchError {
-    /// What was tried, as a verb phrase.
+    /// The failed operation, as a verb phrase.
     pub operation: &'static str,
-    /// libtorch's own words.
+    /// libtorch's error message.
     pub message: String,
 }

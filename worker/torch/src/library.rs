@@ -1,11 +1,11 @@
-//! Which libtorch was loaded, and whether it is the one this program was built for.
+//! Inspects the loaded libtorch and checks that it is the version this program was built for.
 
 use crate::sys;
 
-/// tch 0.24 goes with exactly this libtorch; what follows a `+` in a version names the build and doesn't matter.
+/// tch 0.24 requires exactly this libtorch version. A build suffix such as `+cpu` is ignored.
 pub const EXPECTED_VERSION: &str = "2.11.0";
 
-/// The loaded libtorch is another one.
+/// The loaded libtorch has the wrong version.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the loaded libtorch is version {found}, this convoy-worker was built for {EXPECTED_VERSION}: run `convoy setup`, \
@@ -15,22 +15,23 @@ pub struct LibraryError {
     found: String,
 }
 
-/// The version of the libtorch that this process has loaded, without the name of the build.
+/// The version of the loaded libtorch, without the build suffix.
 #[must_use]
 pub fn library_version() -> String {
-    version_in(&sys::build_settings())
+    parse_version(&sys::build_settings())
 }
 
-/// The processor's instruction set as libtorch uses it, such as `AVX2`; `ATEN_CPU_CAPABILITY` may hold it to an older one.
+/// The CPU instruction set that libtorch uses, such as `AVX2`. `ATEN_CPU_CAPABILITY` can force an
+/// older one.
 #[must_use]
 pub fn cpu_capability() -> String {
-    capability_in(&sys::build_settings())
+    parse_capability(&sys::build_settings())
 }
 
 /// Checks that the loaded libtorch is the one that the program was built for.
 ///
 /// # Errors
-/// If it states another version.
+/// If libtorch reports another version.
 pub fn check_library() -> Result<(), LibraryError> {
     let found = library_version();
     if found == EXPECTED_VERSION {
@@ -40,7 +41,7 @@ pub fn check_library() -> Result<(), LibraryError> {
     }
 }
 
-fn version_in(settings: &str) -> String {
+fn parse_version(settings: &str) -> String {
     settings
         .split("TORCH_VERSION=")
         .nth(1)
@@ -49,7 +50,7 @@ fn version_in(settings: &str) -> String {
         .to_owned()
 }
 
-fn capability_in(settings: &str) -> String {
+fn parse_capability(settings: &str) -> String {
     settings
         .split("CPU capability usage: ")
         .nth(1)
@@ -64,24 +65,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_loaded_library_says_which_instructions_it_uses() {
+    fn loaded_library_reports_its_instruction_set() {
         assert_ne!(cpu_capability(), "unknown");
         let settings =
             "  - OpenMP 201511\n  - CPU capability usage: AVX512\n  - Build settings: A=1";
-        assert_eq!(capability_in(settings), "AVX512");
+        assert_eq!(parse_capability(settings), "AVX512");
     }
 
     #[test]
-    fn the_loaded_library_is_the_pinned_one() {
+    fn loaded_library_has_the_expected_version() {
         assert_eq!(library_version(), EXPECTED_VERSION);
         check_library().unwrap();
     }
 
     #[test]
-    fn settings_without_a_version_are_no_match() {
-        assert_eq!(version_in("PyTorch built with: GCC"), "unknown");
+    fn version_is_parsed_from_build_settings_or_unknown() {
+        assert_eq!(parse_version("PyTorch built with: GCC"), "unknown");
         assert_eq!(
-            version_in("Build settings: A=1, TORCH_VERSION=2.13.0+cpu, USE_X=0"),
+            parse_version("Build settings: A=1, TORCH_VERSION=2.13.0+cpu, USE_X=0"),
             "2.13.0"
         );
     }

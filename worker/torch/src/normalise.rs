@@ -1,12 +1,13 @@
-//! BatchNorm together with what follows it: two passes over memory forward and two backward, instead of one or two for
-//! each operation.
+//! BatchNorm fused with the operations that follow it: two passes over memory forward and two
+//! backward, instead of one or two per operation.
 //!
-//! For what most training on CPUs has, f32 images that lie channels last; each function returns `None` for all else, having done
-//! nothing, and for a thread under [`Autocast`](crate::Autocast). Statistics and gradients are those of libtorch's own operations
-//! up to the rounding of f32, with sums that are f32 only within small blocks. Their bits depend on the instruction set that libtorch
-//! chose, not on the number of threads.
+//! The kernels cover the common CPU case: f32 images in channels-last layout. For other inputs, and
+//! under [`Autocast`](crate::Autocast), each function does nothing and returns `None`. Statistics
+//! and gradients match libtorch's up to f32 rounding; sums use f32 only within small blocks. The
+//! exact bits depend on libtorch's instruction set, but not on the thread count.
 //!
-//! Networks reach these kernels through [`Program`](crate::Program); this binding is for their tests.
+//! Networks reach these kernels through [`Program`](crate::Program); this binding is for their
+//! tests.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::Tensor;
@@ -16,27 +17,25 @@ use crate::{Activation, TorchError};
 
 const OPERATION: &str = "run a fused layer";
 
-/// A layer of BatchNorm: f32 tensors with one value for each channel, and the numbers of `torch.nn.BatchNorm2d`.
+/// A BatchNorm layer as in `torch.nn.BatchNorm2d`. Each tensor has one f32 per channel.
 #[derive(Clone, Copy, Debug)]
 struct BatchNorm<'a> {
-    /// What normalised values are multiplied by.
     weight: &'a Tensor,
-    /// What is added to them then.
     bias: &'a Tensor,
     /// Moves towards the batch's mean.
     running_mean: &'a Tensor,
     /// Moves towards the batch's unbiased variance.
     running_var: &'a Tensor,
-    /// By which share the running statistics move.
+    /// The weight of the batch in an update of the running statistics.
     momentum: f64,
     /// Added to the variance.
     epsilon: f64,
-    /// Otherwise it uses the running statistics.
+    /// If false, the layer normalises with the running statistics.
     is_training: bool,
 }
 
 impl BatchNorm<'_> {
-    /// The pointers are good while `self` is borrowed.
+    /// The pointers are valid while `self` is borrowed.
     fn raw(&self) -> sys::BatchNorm {
         sys::BatchNorm {
             weight: pointer(self.weight),
@@ -50,7 +49,7 @@ impl BatchNorm<'_> {
     }
 }
 
-/// `activation(norm(x) + residual)` of `x` with shape `[n, channels, height, width]`.
+/// Computes `activation(norm(x) + residual)`; `x` is `[n, channels, height, width]`.
 ///
 /// # Errors
 /// If libtorch fails.
@@ -73,10 +72,10 @@ fn normalise(
         )
     };
     // SAFETY: `status` and `out` come from the call above.
-    unsafe { sys::made(OPERATION, status, out) }
+    unsafe { sys::take_tensor(OPERATION, status, out) }
 }
 
-/// `relu(max_pool2d(norm(x), 2))`, sides rounded down.
+/// Computes `relu(max_pool2d(norm(x), 2))`, rounding the output size down.
 ///
 /// # Errors
 /// If libtorch fails.
@@ -85,7 +84,7 @@ fn norm_pool_relu(x: &Tensor, norm: BatchNorm<'_>) -> Result<Option<Tensor>, Tor
     // SAFETY: all tensors live through the call.
     let status = unsafe { sys::convoy_norm_pool_relu(pointer(x), norm.raw(), &raw mut out) };
     // SAFETY: `status` and `out` come from the call above.
-    unsafe { sys::made(OPERATION, status, out) }
+    unsafe { sys::take_tensor(OPERATION, status, out) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! A network as a list of ATen calls, which libtorch's dispatcher makes as it does for PyTorch: with the same bits, seen by autograd.
+//! Runs a network as a list of ATen calls. They go through libtorch's dispatcher as in PyTorch, so
+//! autograd records them and the results are bitwise equal to PyTorch's.
 #![expect(
     unsafe_code,
     reason = "FFI: tensors, texts and values cross as pointers"
@@ -13,17 +14,16 @@ use tch::Tensor;
 
 use crate::{TorchError, sys};
 
-/// What follows BatchNorm in the call `convoy::norm`, by the numbers of `shim/normalise_kernels.h`.
+/// The activation after BatchNorm in `convoy::norm`. The values match `shim/normalise_kernels.h`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it")]
 pub enum Activation {
     None = 0,
     Relu = 1,
     Silu = 2,
 }
 
-/// Images or outputs, and named inputs or targets.
-const MOST_GIVEN: usize = 1 + MAX_FIELDS;
+/// A run takes the images (or the network's outputs), plus the named inputs (or targets).
+const MAX_RUN_INPUTS: usize = 1 + MAX_FIELDS;
 
 const OPERATION: &str = "run a network's calls";
 
@@ -32,90 +32,95 @@ const OPERATION: &str = "run a network's calls";
 pub struct TraceEvent {
     /// Index of the call.
     pub call: usize,
-    /// Whether it saved the tensor.
+    /// Whether the call saved the tensor for the backward pass.
     pub is_saved: bool,
-    /// Numbers the memory that the run made, from 0; views have that of their base.
+    /// Identifies the storage among those allocated by the run, from 0. Views share the id of their
+    /// base.
     pub storage: usize,
-    /// Of that memory.
+    /// The size of the storage.
     pub bytes: u64,
 }
 
-/// The calls. Places are numbered: first those of the inputs, then one for what each call makes.
+/// A list of calls that refer to values by index: first the inputs, then the result of each call.
 pub struct Program {
     raw: *mut sys::Program,
-    inputs: usize,
-    calls: usize,
+    input_count: usize,
+    call_count: usize,
 }
 
-// SAFETY: the pointer is this value's own, the tensors behind it may go from thread to thread, and a value is used by one at a time, as
-// it is not `Sync`.
+// SAFETY: this value owns the pointer, the tensors behind it may move between threads, and
+// `Program` is not `Sync`, so only one thread uses it at a time.
 unsafe impl Send for Program {}
 
 impl Program {
-    /// One without calls, with so many inputs.
+    /// Creates an empty program with the given number of inputs.
     ///
     /// # Errors
-    /// If there is no memory.
-    pub fn new(inputs: usize) -> Result<Self, TorchError> {
+    /// If allocation fails.
+    pub fn new(input_count: usize) -> Result<Self, TorchError> {
         let mut raw = ptr::null_mut();
         // SAFETY: the call writes a pointer that is ours to free.
-        let status = unsafe { sys::convoy_program_new(inputs, &raw mut raw) };
+        let status = unsafe { sys::convoy_program_new(input_count, &raw mut raw) };
         sys::check(OPERATION, status)?;
         Ok(Self {
             raw,
-            inputs,
-            calls: 0,
+            input_count,
+            call_count: 0,
         })
     }
 
-    /// What an input is in every run; its memory is shared. Calls may write only to a buffer. They
-    /// run on the device of the first such tensor that they read.
+    /// Binds `tensor` to an input for all runs, sharing its memory. Calls may write to it only if
+    /// `is_buffer`. Each call runs on the device of the first bound tensor that it reads.
     ///
     /// # Errors
     /// If there is no such input.
-    pub fn hold(
+    pub fn bind(
         &mut self,
         input: usize,
         tensor: &Tensor,
         is_buffer: bool,
     ) -> Result<(), TorchError> {
-        let place = input.min(self.inputs);
-        // SAFETY: the program is ours and the tensor lives through the call, which keeps a handle of its own.
-        let status =
-            unsafe { sys::convoy_program_hold(self.raw, place, sys::pointer(tensor), is_buffer) };
+        let value_index = input.min(self.input_count);
+        // SAFETY: we own the program, and the tensor outlives the call, which keeps its own handle.
+        let status = unsafe {
+            sys::convoy_program_hold(self.raw, value_index, sys::pointer(tensor), is_buffer)
+        };
         sys::check(OPERATION, status)
     }
 
-    /// Adds a call of an operator, `aten::add.Tensor` for example, with all that it takes. Nobody reads the places `done` after it.
+    /// Appends a call of `operator`, such as `aten::add.Tensor`, with all of its arguments.
+    /// `last_uses` lists the values that no later call reads.
     ///
     /// # Errors
-    /// If libtorch has no such operator, or it takes other values.
-    pub fn call(
+    /// If libtorch has no such operator, or the arguments don't match it.
+    pub fn push_call(
         &mut self,
         operator: &str,
         values: &[Value],
-        done: &[usize],
+        last_uses: &[usize],
     ) -> Result<(), TorchError> {
-        let refused = |message: String| TorchError {
+        let call_error = |message: String| TorchError {
             operation: OPERATION,
             message: format!("{operator}: {message}"),
         };
-        let own = |text: &str| CString::new(text).map_err(|error| refused(error.to_string()));
-        let places = self.inputs + self.calls;
-        let mut is_made = true;
+        let to_c_string =
+            |text: &str| CString::new(text).map_err(|error| call_error(error.to_string()));
+        let value_count = self.input_count + self.call_count;
+        let mut all_defined = true;
         for value in values {
-            value.for_each_ref(&mut |place| is_made &= place < places);
+            value.for_each_ref(&mut |value_index| all_defined &= value_index < value_count);
         }
-        if !is_made {
-            return Err(refused("it takes what is made later".to_owned()));
+        if !all_defined {
+            return Err(call_error("it takes what is made later".to_owned()));
         }
         let (name, overload) = operator.split_once('.').unwrap_or((operator, ""));
-        let (name, overload) = (own(name)?, own(overload)?);
-        let (mut flat, mut texts) = (Vec::new(), Vec::new());
+        let (name, overload) = (to_c_string(name)?, to_c_string(overload)?);
+        let (mut flat, mut strings) = (Vec::new(), Vec::new());
         for value in values {
-            flatten(value, &mut flat, &mut texts).map_err(refused)?;
+            flatten(value, &mut flat, &mut strings).map_err(call_error)?;
         }
-        // SAFETY: all pointers are of memory that lives through the call, with the lengths that are said; nothing of it is kept.
+        // SAFETY: all pointers are valid for the given lengths during the call, which retains none
+        // of them.
         let status = unsafe {
             sys::convoy_program_call(
                 self.raw,
@@ -123,43 +128,45 @@ impl Program {
                 overload.as_ptr(),
                 flat.as_ptr(),
                 flat.len(),
-                done.as_ptr(),
-                done.len(),
+                last_uses.as_ptr(),
+                last_uses.len(),
             )
         };
-        sys::check(OPERATION, status).map_err(|error| refused(error.message))?;
-        self.calls += 1;
+        sys::check(OPERATION, status).map_err(|error| call_error(error.message))?;
+        self.call_count += 1;
         Ok(())
     }
 
-    /// Whether it draws random numbers, from libtorch's own generator.
+    /// Whether any call draws from libtorch's random generator.
     #[must_use]
-    pub fn draws(&self) -> bool {
+    pub fn uses_rng(&self) -> bool {
         // SAFETY: the program is ours.
         unsafe { sys::convoy_program_draws(self.raw) }
     }
 
-    /// From now on these calls keep no activations: backward computes them again.
+    /// Enables activation checkpointing for `calls`: they keep no activations, and the backward
+    /// pass recomputes them.
     ///
     /// # Errors
-    /// If there are no such calls.
+    /// If `calls` is out of bounds.
     pub fn recompute(&mut self, calls: Range<usize>) -> Result<(), TorchError> {
-        // SAFETY: the program is ours, and checks the calls.
+        // SAFETY: we own the program, and the shim checks the range.
         let status = unsafe { sys::convoy_program_recompute(self.raw, calls.start, calls.end) };
         sys::check(OPERATION, status)
     }
 
-    /// As [`Program::run`] of all calls, but nothing is kept for backward. Also returns what would be.
+    /// Runs all calls like [`Program::run`], but saves nothing for the backward pass. Also returns
+    /// a trace of the tensors that were produced or would have been saved.
     ///
     /// # Errors
     /// As [`Program::run`].
     pub fn trace<'t>(
         &self,
-        given: impl IntoIterator<Item = (usize, &'t Tensor)>,
+        inputs: impl IntoIterator<Item = (usize, &'t Tensor)>,
         output: usize,
     ) -> Result<(Tensor, Vec<TraceEvent>), TorchError> {
         let mut rows = Tensor::new();
-        let made = self.run_with(0..self.calls, given, output, rows.as_mut_ptr())?;
+        let result = self.run_with(0..self.call_count, inputs, output, rows.as_mut_ptr())?;
         let rows = Vec::<i64>::try_from(rows).map_err(|error| TorchError {
             operation: OPERATION,
             message: error.to_string(),
@@ -170,48 +177,50 @@ impl Program {
             storage: storage as usize,
             bytes: bytes.cast_unsigned(),
         };
-        Ok((made, rows.as_chunks().0.iter().map(event).collect()))
+        Ok((result, rows.as_chunks().0.iter().map(event).collect()))
     }
 
-    /// Makes these calls, with what is `given` in its places, and returns what `output` holds then.
+    /// Runs `calls` on `inputs`, given as `(value index, tensor)`, and returns the value at index
+    /// `output`.
     ///
     /// # Errors
-    /// If an operator refuses what it gets.
+    /// If an operator rejects its arguments.
     ///
     /// # Panics
-    /// If more is given than a checked network takes.
+    /// If there are more inputs than a validated network can have.
     pub fn run<'t>(
         &self,
         calls: Range<usize>,
-        given: impl IntoIterator<Item = (usize, &'t Tensor)>,
+        inputs: impl IntoIterator<Item = (usize, &'t Tensor)>,
         output: usize,
     ) -> Result<Tensor, TorchError> {
-        self.run_with(calls, given, output, ptr::null_mut())
+        self.run_with(calls, inputs, output, ptr::null_mut())
     }
 
     /// `events` is null, or a live tensor that nothing else uses.
     fn run_with<'t>(
         &self,
         calls: Range<usize>,
-        given: impl IntoIterator<Item = (usize, &'t Tensor)>,
+        inputs: impl IntoIterator<Item = (usize, &'t Tensor)>,
         output: usize,
         events: *mut torch_sys::C_tensor,
     ) -> Result<Tensor, TorchError> {
-        let (mut places, mut tensors) = ([0; MOST_GIVEN], [ptr::null_mut(); MOST_GIVEN]);
+        let (mut value_indexes, mut tensors) =
+            ([0; MAX_RUN_INPUTS], [ptr::null_mut(); MAX_RUN_INPUTS]);
         let mut count = 0;
-        for (place, tensor) in given {
-            (places[count], tensors[count]) = (place, sys::pointer(tensor));
+        for (value_index, tensor) in inputs {
+            (value_indexes[count], tensors[count]) = (value_index, sys::pointer(tensor));
             count += 1;
         }
         let mut out = ptr::null_mut();
-        // SAFETY: the program is used by one thread at a time, and checks places and calls; the tensors live through the call, which
-        // writes a handle of ours to `out`.
+        // SAFETY: one thread at a time uses the program, and the shim checks value indexes and
+        // calls. The tensors outlive the call, which writes an owned handle to `out`.
         let status = unsafe {
             sys::convoy_program_run(
                 self.raw,
                 calls.start,
                 calls.end,
-                places.as_ptr(),
+                value_indexes.as_ptr(),
                 tensors.as_ptr(),
                 count,
                 output,
@@ -220,8 +229,8 @@ impl Program {
             )
         };
         // SAFETY: `status` and `out` come from the call above.
-        let made = unsafe { sys::made(OPERATION, status, out) }?;
-        made.ok_or_else(|| TorchError {
+        let result = unsafe { sys::take_tensor(OPERATION, status, out) }?;
+        result.ok_or_else(|| TorchError {
             operation: OPERATION,
             message: "they made nothing".to_owned(),
         })
@@ -235,13 +244,14 @@ impl Drop for Program {
     }
 }
 
-/// As the shim reads it; `texts` owns what the values point to.
+/// Appends `value` to `flat` in the shim's format. `strings` owns the text that the entries point
+/// to.
 fn flatten(
     value: &Value,
     flat: &mut Vec<sys::Value>,
-    texts: &mut Vec<CString>,
+    strings: &mut Vec<CString>,
 ) -> Result<(), String> {
-    let signed = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
+    let to_i64 = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
     let (kind, integer, real, text) = match value {
         Value::None => (0, 0, 0.0, ptr::null::<c_char>()),
         Value::Bool(value) => (1, i64::from(*value), 0.0, ptr::null()),
@@ -249,13 +259,13 @@ fn flatten(
         Value::Float(value) => (3, 0, *value, ptr::null()),
         Value::Text(value) => {
             let text = CString::new(value.as_str()).map_err(|error| error.to_string())?;
-            // Where a string lies does not change with the list that owns it.
+            // Moving a `CString` into the list does not move its bytes.
             let pointer = text.as_ptr();
-            texts.push(text);
+            strings.push(text);
             (4, 0, 0.0, pointer)
         }
-        Value::List(items) => (5, signed(items.len()), 0.0, ptr::null()),
-        Value::Ref(place) => (6, signed(*place), 0.0, ptr::null()),
+        Value::List(items) => (5, to_i64(items.len()), 0.0, ptr::null()),
+        Value::Ref(value_index) => (6, to_i64(*value_index), 0.0, ptr::null()),
         Value::Device => (7, 0, 0.0, ptr::null()),
     };
     flat.push(sys::Value {
@@ -266,7 +276,7 @@ fn flatten(
     });
     if let Value::List(items) = value {
         for item in items {
-            flatten(item, flat, texts)?;
+            flatten(item, flat, strings)?;
         }
     }
     Ok(())

@@ -1,15 +1,16 @@
-//! The layer-by-layer calls of `shim/recurrent.cpp`, beside libtorch's one call for all layers.
+//! Compares the layer-by-layer RNN calls of `shim/recurrent.cpp` with libtorch's single call for
+//! all layers.
 
 use convoy_gpu_stand_in::{counts_of, rerun_with_gpu};
 use convoy_network::Value::{Bool, Float, Integer, List, Ref};
 use tch::{Device, Kind, Tensor};
 
-use crate::{Processor, Program};
+use crate::{DeviceType, Program};
 
 const LAYERS: i64 = 3;
 const BATCH: i64 = 2;
 const STEPS: i64 = 5;
-/// Of inputs and hidden states.
+/// The size of inputs and hidden states.
 const WIDTH: i64 = 4;
 const DROPOUT: f64 = 0.4;
 
@@ -57,7 +58,7 @@ impl Case {
         )
     }
 
-    fn by_libtorch(self, arguments: &[Tensor]) -> Vec<Tensor> {
+    fn run_libtorch(self, arguments: &[Tensor]) -> Vec<Tensor> {
         let [x, h, c, weights @ ..] = arguments else {
             unreachable!("see `Case::arguments`");
         };
@@ -90,11 +91,11 @@ impl Case {
         vec![output, h]
     }
 
-    fn by_program(self, arguments: &[Tensor]) -> Vec<Tensor> {
+    fn run_program(self, arguments: &[Tensor]) -> Vec<Tensor> {
         let count = arguments.len();
         let mut program = Program::new(count).unwrap();
         for (index, argument) in arguments.iter().enumerate().skip(1) {
-            program.hold(index, argument, false).unwrap();
+            program.bind(index, argument, false).unwrap();
         }
         let values = [
             Ref(0),
@@ -111,11 +112,11 @@ impl Case {
             Bool(self.bidirectional),
             Bool(self.batch_first),
         ];
-        program.call(self.operator, &values, &[]).unwrap();
+        program.push_call(self.operator, &values, &[]).unwrap();
         let results = 2 + usize::from(self.is_lstm());
         for index in (0..).take(results) {
             program
-                .call("number::getitem", &[Ref(count), Integer(index)], &[])
+                .push_call("number::getitem", &[Ref(count), Integer(index)], &[])
                 .unwrap();
         }
         // A run returns one tensor.
@@ -130,21 +131,21 @@ impl Case {
 
     /// The results of `compute`, and then the gradients of its arguments.
     fn step(self, compute: fn(Self, &[Tensor]) -> Vec<Tensor>) -> Vec<Tensor> {
-        let arguments = self.arguments(Processor::Gpu.device());
+        let arguments = self.arguments(DeviceType::Gpu.device());
         tch::manual_seed(2);
-        let mut found = compute(self, &arguments);
-        let loss: Tensor = found
+        let mut results = compute(self, &arguments);
+        let loss: Tensor = results
             .iter()
             .map(|result| result.square().sum(Kind::Float))
             .sum();
         loss.backward();
-        found.extend(arguments.iter().map(Tensor::grad).filter(Tensor::defined));
-        found
+        results.extend(arguments.iter().map(Tensor::grad).filter(Tensor::defined));
+        results
     }
 }
 
 #[test]
-fn layers_with_dropout_run_one_by_one_on_a_gpu_with_libtorchs_results() {
+fn layers_with_dropout_run_one_by_one_on_a_gpu_and_match_libtorch() {
     if rerun_with_gpu() {
         return;
     }
@@ -161,20 +162,21 @@ fn layers_with_dropout_run_one_by_one_on_a_gpu_with_libtorchs_results() {
             bidirectional,
             batch_first,
         };
-        let (expected, found) = (case.step(Case::by_libtorch), case.step(Case::by_program));
-        assert_eq!(expected.len(), found.len(), "{case:?}");
-        for (index, (expected, found)) in expected.iter().zip(&found).enumerate() {
-            assert_eq!(expected.size(), found.size(), "{case:?}: {index}");
+        let (expected, actual) = (case.step(Case::run_libtorch), case.step(Case::run_program));
+        assert_eq!(expected.len(), actual.len(), "{case:?}");
+        for (index, (expected, actual)) in expected.iter().zip(&actual).enumerate() {
+            assert_eq!(expected.size(), actual.size(), "{case:?}: {index}");
             assert!(
-                found.allclose(expected, 1e-4, 1e-5, false),
+                actual.allclose(expected, 1e-4, 1e-5, false),
                 "{case:?}: {index}"
             );
         }
-        // Without cuDNN, only the joining of the layers' last states shows how it was called.
-        let arguments = case.arguments(Processor::Gpu.device());
-        let whole = counts_of(|| drop(case.by_libtorch(&arguments)));
+        // Without cuDNN, the only sign of layer-by-layer execution is the extra calls that join the
+        // layers' final states.
+        let arguments = case.arguments(DeviceType::Gpu.device());
+        let single_call = counts_of(|| drop(case.run_libtorch(&arguments)));
         let mut runs = 0;
-        let layered = counts_of(|| runs = case.by_program(&arguments).len() as u64);
-        assert!(layered.calls > runs * whole.calls, "{case:?}");
+        let layered = counts_of(|| runs = case.run_program(&arguments).len() as u64);
+        assert!(layered.calls > runs * single_call.calls, "{case:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! Parts of flat memory that are lent to the communication thread.
+//! Regions of a flat buffer, which the training thread lends to the communication thread for
+//! collectives.
 #![expect(
     unsafe_code,
     reason = "slices over tensor memory, shared with another thread under a lending protocol"
@@ -11,7 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use tch::{Device, Kind, Tensor};
 
-/// Elements of flat memory, typed.
+/// A typed slice of a flat buffer.
 #[derive(Debug)]
 pub enum Elements<'a> {
     /// Gradients, parameters, buffers.
@@ -22,26 +23,25 @@ pub enum Elements<'a> {
     I64(&'a mut [i64]),
 }
 
-/// The types of [`Elements`].
+/// The element type of a flat buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Number {
-    /// `Kind::Float`.
+pub enum ElementType {
     F32,
-    /// `Kind::Int`.
     I32,
-    /// `Kind::Int64`.
     I64,
 }
 
-impl Number {
-    pub(crate) fn of(kind: Kind) -> Option<Self> {
-        let known = [
+impl ElementType {
+    pub(crate) fn from_kind(kind: Kind) -> Option<Self> {
+        let supported = [
             (Kind::Float, Self::F32),
             (Kind::Int, Self::I32),
             (Kind::Int64, Self::I64),
         ];
-        let found = known.into_iter().find(|(own, _)| *own == kind);
-        found.map(|(_, number)| number)
+        let entry = supported
+            .into_iter()
+            .find(|(candidate, _)| *candidate == kind);
+        entry.map(|(_, dtype)| dtype)
     }
 
     pub(crate) fn bytes(self) -> usize {
@@ -53,77 +53,84 @@ impl Number {
 }
 
 mod sealed {
-    /// Only the types of [`super::Number`] are values.
+    /// Restricts [`super::FlatElement`] to the types of [`super::ElementType`].
     pub trait Sealed {}
     impl Sealed for f32 {}
     impl Sealed for i32 {}
     impl Sealed for i64 {}
 }
 
-/// A type of [`Number`].
-pub trait Value: sealed::Sealed {
-    /// Which.
-    const NUMBER: Number;
+/// A Rust type that a flat buffer can hold.
+pub trait FlatElement: sealed::Sealed {
+    const DTYPE: ElementType;
 }
 
-impl Value for f32 {
-    const NUMBER: Number = Number::F32;
+impl FlatElement for f32 {
+    const DTYPE: ElementType = ElementType::F32;
 }
 
-impl Value for i32 {
-    const NUMBER: Number = Number::I32;
+impl FlatElement for i32 {
+    const DTYPE: ElementType = ElementType::I32;
 }
 
-impl Value for i64 {
-    const NUMBER: Number = Number::I64;
+impl FlatElement for i64 {
+    const DTYPE: ElementType = ElementType::I64;
 }
 
-/// How many regions of a buffer are lent at present. Clones count the same.
+/// How many regions of a buffer are currently lent. Clones share the count.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lent(Arc<AtomicUsize>);
+pub(crate) struct LentCount(Arc<AtomicUsize>);
 
-impl Lent {
+impl LentCount {
     pub(crate) fn count(&self) -> usize {
         self.0.load(Ordering::Acquire)
     }
 
     /// # Panics
-    /// If one is lent: an error of the caller.
+    /// If any region is lent.
     pub(crate) fn assert_none(&self) {
         let lent = self.count();
         assert!(lent == 0, "{lent} regions of a flat buffer are lent");
     }
 }
 
-/// A part of a [`FlatBuffer`](crate::FlatBuffer) that belongs to autograd at home and to the communication thread while it is lent.
+/// A part of a [`FlatBuffer`](crate::FlatBuffer). It belongs to the communication thread while
+/// lent, and to autograd otherwise.
 ///
-/// The protocol: the training thread calls [`Region::lend`] after the last write of a step into this part, the borrower uses
-/// [`Region::with_elements`], and the training thread calls [`Region::take_back`] once the borrower has said that it is done.
+/// The protocol: the training thread calls [`Region::lend`] after the step's last write to the
+/// region, the borrower uses [`Region::with_elements`], and the training thread calls
+/// [`Region::take_back`] once the borrower has reported completion.
 pub struct Region {
     pointer: *mut u8,
     elements: usize,
-    number: Number,
-    /// Of its GPU.
+    dtype: ElementType,
+    /// The GPU ordinal; `None` for host memory.
     ordinal: Option<usize>,
     /// Keeps the memory alive; never locked.
     _memory: Mutex<Tensor>,
     is_lent: AtomicBool,
-    lent: Lent,
+    lent: LentCount,
 }
 
-// SAFETY: the pointer is only followed in `with_elements`, which demands that the region is lent; see the protocol above.
+// SAFETY: the pointer is only dereferenced in `with_elements`, which asserts that the region is
+// lent; see the protocol above.
 unsafe impl Send for Region {}
-// SAFETY: as for `Send`; the borrower is one thread, the one communication thread of the group.
+// SAFETY: as for `Send`; the only borrower is the group's single communication thread.
 unsafe impl Sync for Region {}
 
 impl Region {
-    /// Of values of `number` in `range`, which lies within the tensor and has the size of its values.
-    pub(crate) fn new(tensor: &Tensor, range: Range<usize>, number: Number, lent: Lent) -> Self {
-        let offset = range.start * number.bytes();
+    /// `range` must be within `tensor`, and `dtype` must have the size of the tensor's elements.
+    pub(crate) fn new(
+        tensor: &Tensor,
+        range: Range<usize>,
+        dtype: ElementType,
+        lent: LentCount,
+    ) -> Self {
+        let offset = range.start * dtype.bytes();
         Self {
             pointer: address::<u8>(tensor).wrapping_add(offset),
             elements: range.len(),
-            number,
+            dtype,
             ordinal: match tensor.device() {
                 Device::Cuda(ordinal) => Some(ordinal),
                 Device::Cpu | Device::Mps | Device::Vulkan => None,
@@ -134,34 +141,32 @@ impl Region {
         }
     }
 
-    /// The ordinal of its GPU, and where the first value lies there; none in memory of the host.
+    /// The GPU ordinal and the device address of the first element; `None` for host memory.
     #[must_use]
     pub fn gpu_address(&self) -> Option<(usize, u64)> {
         Some((self.ordinal?, self.pointer.expose_provenance() as u64))
     }
 
-    /// How many values it holds.
+    /// The number of elements.
     #[must_use]
     pub fn len(&self) -> usize {
         self.elements
     }
 
-    /// Whether it holds nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.elements == 0
     }
 
-    /// Their type.
     #[must_use]
-    pub fn number(&self) -> Number {
-        self.number
+    pub fn dtype(&self) -> ElementType {
+        self.dtype
     }
 
-    /// Hands the part to the borrower.
+    /// Hands the region to the borrower.
     ///
     /// # Panics
-    /// If it is lent already: an error of the caller.
+    /// If it is already lent.
     pub fn lend(&self) {
         self.lent.0.fetch_add(1, Ordering::AcqRel);
         assert!(
@@ -170,17 +175,17 @@ impl Region {
         );
     }
 
-    /// Takes the part back, if it is lent.
+    /// Returns the region to its owner; does nothing if it is not lent.
     pub fn take_back(&self) {
         if self.is_lent.swap(false, Ordering::AcqRel) {
             self.lent.0.fetch_sub(1, Ordering::AcqRel);
         }
     }
 
-    /// The values, for the borrower.
+    /// Gives the borrower access to the values.
     ///
     /// # Panics
-    /// If the part is not lent, or lies on a GPU: an error of the caller.
+    /// If the region is not lent, or is on a GPU.
     pub fn with_elements<R>(&self, visit: impl FnOnce(Elements<'_>) -> R) -> R {
         assert!(
             self.is_lent.load(Ordering::Acquire),
@@ -190,18 +195,20 @@ impl Region {
             self.ordinal.is_none(),
             "a region of a GPU was used on the host"
         );
-        // SAFETY: the memory lives as long as `self._memory`; while lent it belongs to the one borrower.
-        visit(unsafe { typed(self.pointer, self.elements, self.number) })
+        // SAFETY: `self._memory` keeps the memory alive, and the borrower has exclusive access
+        // while it is lent.
+        visit(unsafe { typed_elements(self.pointer, self.elements, self.dtype) })
     }
 }
 
 impl fmt::Debug for Region {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Region({} x {:?})", self.elements, self.number)
+        write!(f, "Region({} x {:?})", self.elements, self.dtype)
     }
 }
 
-/// Where the values of a tensor lie. Without any it has no memory, and slices want some address nevertheless.
+/// The tensor's data pointer. An empty tensor has none, so it gets a dangling one: slices must not
+/// be null.
 pub(crate) fn address<T>(tensor: &Tensor) -> *mut T {
     let pointer = tensor.data_ptr();
     match pointer.is_null() {
@@ -212,18 +219,22 @@ pub(crate) fn address<T>(tensor: &Tensor) -> *mut T {
 }
 
 /// # Safety
-/// `pointer` must lead to `elements` values of `number`, used by nobody else during `'a`.
-pub(crate) unsafe fn typed<'a>(pointer: *mut u8, elements: usize, number: Number) -> Elements<'a> {
-    match number {
-        Number::F32 => {
+/// `pointer` must point to `elements` values of `dtype` that nothing else accesses during `'a`.
+pub(crate) unsafe fn typed_elements<'a>(
+    pointer: *mut u8,
+    elements: usize,
+    dtype: ElementType,
+) -> Elements<'a> {
+    match dtype {
+        ElementType::F32 => {
             // SAFETY: upheld by the caller; libtorch aligns its memory to 64 bytes.
             Elements::F32(unsafe { std::slice::from_raw_parts_mut(pointer.cast(), elements) })
         }
-        Number::I32 => {
+        ElementType::I32 => {
             // SAFETY: as above; every pattern of bits is an integer.
             Elements::I32(unsafe { std::slice::from_raw_parts_mut(pointer.cast(), elements) })
         }
-        Number::I64 => {
+        ElementType::I64 => {
             // SAFETY: as above.
             Elements::I64(unsafe { std::slice::from_raw_parts_mut(pointer.cast(), elements) })
         }

@@ -1,4 +1,5 @@
-//! The C interface of `shim/shim.h`, and the one place where its messages become errors.
+//! Raw bindings for `shim/shim.h`, our C++ shim over libtorch, and the conversion of its error
+//! messages to [`TorchError`].
 #![expect(
     unsafe_code,
     reason = "FFI: the declarations and the ownership of messages"
@@ -41,7 +42,7 @@ pub(crate) struct Program {
     _opaque: [u8; 0],
 }
 
-/// A value of a call, as the shim has it.
+/// The shim's representation of a call argument.
 #[repr(C)]
 pub(crate) struct Value {
     pub(crate) kind: i64,
@@ -50,7 +51,7 @@ pub(crate) struct Value {
     pub(crate) text: *const c_char,
 }
 
-/// A layer of BatchNorm, as the shim has it.
+/// The shim's representation of a BatchNorm layer.
 #[cfg(test)]
 #[repr(C)]
 pub(crate) struct BatchNorm {
@@ -110,7 +111,7 @@ unsafe extern "C" {
     ) -> *mut c_char;
     pub(crate) fn convoy_device_sums_new(
         parameters: *const *mut C_tensor,
-        places: *const *mut C_tensor,
+        views: *const *mut C_tensor,
         count: usize,
         floats: *mut C_tensor,
         integers: *mut C_tensor,
@@ -172,16 +173,16 @@ unsafe extern "C" {
         overload: *const c_char,
         values: *const Value,
         count: usize,
-        done: *const usize,
-        done_count: usize,
+        last_uses: *const usize,
+        last_use_count: usize,
     ) -> *mut c_char;
     pub(crate) fn convoy_program_draws(program: *const Program) -> bool;
     pub(crate) fn convoy_program_run(
         program: *mut Program,
         first: usize,
         end: usize,
-        places: *const usize,
-        given: *const *mut C_tensor,
+        value_indexes: *const usize,
+        inputs: *const *mut C_tensor,
         count: usize,
         output: usize,
         events: *mut C_tensor,
@@ -194,7 +195,7 @@ unsafe extern "C" {
     ) -> *mut c_char;
     pub(crate) fn convoy_fixed_sums_new(
         parameters: *const *mut C_tensor,
-        places: *const *mut C_tensor,
+        views: *const *mut C_tensor,
         count: usize,
         out: *mut *mut FixedSums,
     ) -> *mut c_char;
@@ -232,24 +233,25 @@ unsafe extern "C" {
     ) -> *mut c_char;
 }
 
-/// Turns what a function of the shim returned into a result.
+/// Converts a shim function's return value, null or an error message, to a `Result`.
 pub(crate) fn check(operation: &'static str, message: *mut c_char) -> Result<(), TorchError> {
-    match take(message) {
+    match take_message(message) {
         None => Ok(()),
         Some(message) => Err(TorchError { operation, message }),
     }
 }
 
-/// A handle for the shim, good while `tensor` is borrowed.
+/// A handle for the shim, valid while `tensor` is borrowed.
 pub(crate) fn pointer(tensor: &Tensor) -> *mut C_tensor {
     tensor.as_ptr().cast_mut()
 }
 
-/// What a function of the shim left in its `out`: a tensor, or nothing where it takes no such tensors.
+/// Takes ownership of the tensor that a shim function wrote to `out`. Returns `None` if it wrote
+/// nothing, as it does for unsupported inputs.
 ///
 /// # Safety
-/// `message` and `out` come from one such call, and are used only here.
-pub(crate) unsafe fn made(
+/// `message` and `out` must come from the same shim call and must not be used elsewhere.
+pub(crate) unsafe fn take_tensor(
     operation: &'static str,
     message: *mut c_char,
     out: *mut C_tensor,
@@ -258,17 +260,17 @@ pub(crate) unsafe fn made(
     if out.is_null() {
         return Ok(None);
     }
-    // SAFETY: the shim made this handle for us with `new`, as tch makes its own.
+    // SAFETY: the shim allocated this handle with `new`, as tch does, and passed us ownership.
     Ok(Some(unsafe { Tensor::from_ptr(out) }))
 }
 
-/// What the loaded libtorch says of its own build.
+/// The build settings that the loaded libtorch reports.
 pub(crate) fn build_settings() -> String {
     // SAFETY: no arguments; the returned message is owned by us from here on.
-    take(unsafe { convoy_build_settings() }).unwrap_or_default()
+    take_message(unsafe { convoy_build_settings() }).unwrap_or_default()
 }
 
-fn take(message: *mut c_char) -> Option<String> {
+fn take_message(message: *mut c_char) -> Option<String> {
     if message.is_null() {
         return None;
     }

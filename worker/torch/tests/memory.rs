@@ -1,4 +1,5 @@
-//! What freed memory costs when it is asked for again. A program of its own, so that no other test asks for memory meanwhile.
+//! Checks that the tensor allocator reuses freed memory. This is a separate binary, so that no
+//! other test allocates concurrently.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
@@ -11,22 +12,22 @@ const ROUNDS: u64 = 4;
 
 fn main() {
     convoy_torch::check_library().expect("the pinned libtorch is loaded");
-    // All pages are touched by the thread that counts.
+    // Page faults are counted per thread, so the counting thread must touch all pages.
     tch::set_num_threads(1);
-    tensors_of_other_sizes_take_the_pages_of_freed_ones();
+    tensors_of_other_sizes_reuse_freed_pages();
     std::thread::scope(|scope| {
         for values in [1..=127, 128..=u8::MAX] {
-            scope.spawn(|| tensors_that_come_and_go_never_overlap(values));
+            scope.spawn(|| live_tensors_never_overlap(values));
         }
     });
-    memory_that_was_freed_costs_no_pages_again();
-    std::thread::spawn(memory_that_was_freed_costs_no_pages_again)
+    reusing_freed_memory_causes_few_page_faults();
+    std::thread::spawn(reusing_freed_memory_causes_few_page_faults)
         .join()
         .expect("the same holds on other threads");
     println!("test result: ok. 4 passed; 0 failed");
 }
 
-fn memory_that_was_freed_costs_no_pages_again() {
+fn reusing_freed_memory_causes_few_page_faults() {
     let elements = (TENSOR_BYTES / 4).cast_signed();
     let touch = || drop(Tensor::ones([elements], (Kind::Float, Device::Cpu)));
     touch();
@@ -48,7 +49,7 @@ fn filled(bytes: u64, value: u8) -> Tensor {
     )
 }
 
-fn tensors_of_other_sizes_take_the_pages_of_freed_ones() {
+fn tensors_of_other_sizes_reuse_freed_pages() {
     const TOTAL_BYTES: u64 = 4 * TENSOR_BYTES;
     let before = resident_bytes();
     for count in [256, 2, 8, 1, 64] {
@@ -56,28 +57,31 @@ fn tensors_of_other_sizes_take_the_pages_of_freed_ones() {
             (0..count).map(|_| filled(TOTAL_BYTES / count, 1)),
         ));
     }
-    let grown = resident_bytes().saturating_sub(before);
+    let growth = resident_bytes().saturating_sub(before);
     assert!(
-        grown < TOTAL_BYTES + TOTAL_BYTES / 10,
-        "{grown} bytes are resident after {TOTAL_BYTES} were in use"
+        growth < TOTAL_BYTES + TOTAL_BYTES / 10,
+        "{growth} bytes are resident after {TOTAL_BYTES} were in use"
     );
 }
 
-fn tensors_that_come_and_go_never_overlap(values: RangeInclusive<u8>) {
+fn live_tensors_never_overlap(values: RangeInclusive<u8>) {
     const SLOTS: u64 = 16;
     const MAX_BYTES: u64 = 2 << 20;
     let mut draws = 0_u64;
-    let mut below = |end: u64| {
+    let mut random_below = |end: u64| {
         draws += 1;
         BuildHasherDefault::<DefaultHasher>::new().hash_one(draws) % end
     };
-    let mut alive = Vec::from_iter((0..SLOTS).map(|_| (0, filled(1, 0))));
+    let mut live_tensors = Vec::from_iter((0..SLOTS).map(|_| (0, filled(1, 0))));
     for value in values.cycle().take(1_000) {
-        let new = filled(1 + below(MAX_BYTES), value);
+        let new = filled(1 + random_below(MAX_BYTES), value);
         assert!(new.data_ptr().addr().is_multiple_of(64));
-        let (value, old) = std::mem::replace(&mut alive[below(SLOTS) as usize], (value, new));
-        let (least, greatest) = (old.min().int64_value(&[]), old.max().int64_value(&[]));
-        assert_eq!([least, greatest], [i64::from(value); 2]);
+        let (value, old) = std::mem::replace(
+            &mut live_tensors[random_below(SLOTS) as usize],
+            (value, new),
+        );
+        let (min, max) = (old.min().int64_value(&[]), old.max().int64_value(&[]));
+        assert_eq!([min, max], [i64::from(value); 2]);
     }
 }
 

@@ -21,7 +21,7 @@ use convoy_common::spec::{
 };
 use convoy_data::synthetic::write_cifar10_dataset;
 use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, open, training_requests};
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::{LossFunction, ReduceTag, SliceCopy, Trainer, TrainerSpec, layout};
 
 const SAMPLES: u32 = 4096;
@@ -121,7 +121,7 @@ fn resnet18(memory_format: MemoryFormat, splits: &Splits) -> TrainerSpec {
         ..OptimizerSpec::new(OptimizerName::Sgd, 1e-4)
     };
     TrainerSpec {
-        processor: Processor::Cpu,
+        processor: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model: ModelSpec {
             stem: Stem::Cifar,

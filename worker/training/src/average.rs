@@ -57,7 +57,7 @@ impl Average {
     /// Puts the average where the network reads its values, and the values here; the same again undoes it.
     pub(crate) fn exchange(&self, parameters: &FlatBuffer, buffers: &FlatBuffer) {
         // In place, so that layers keep their views.
-        self.parameters.exchange(parameters);
-        self.buffers.exchange(buffers);
+        self.parameters.swap(parameters);
+        self.buffers.swap(buffers);
     }
 }

@@ -7,7 +7,7 @@ mod aligned;
 mod on_gpu;
 
 use convoy_common::spec::MemoryFormat;
-use convoy_torch::{FlatBuffer, Processor};
+use convoy_torch::{DeviceType, FlatBuffer};
 use tch::{Kind, TchError, Tensor};
 
 use self::aligned::Aligned;
@@ -41,7 +41,7 @@ pub(crate) struct FlatBuffers {
 impl FlatBuffers {
     pub(crate) fn adopt(
         buffers: &mut [NamedTensor],
-        processor: Processor,
+        processor: DeviceType,
     ) -> Result<Self, TrainingError> {
         let lengths: Vec<usize> = buffers.iter().map(|b| b.tensor.numel()).collect();
         let elements = lengths.iter().sum();
@@ -186,9 +186,9 @@ mod tests {
 
     use super::*;
 
-    const BOTH: [Processor; 2] = [Processor::Cpu, Processor::Gpu];
+    const BOTH: [DeviceType; 2] = [DeviceType::Cpu, DeviceType::Gpu];
 
-    fn buffers(start: &[f32], processor: Processor) -> FlatBuffers {
+    fn buffers(start: &[f32], processor: DeviceType) -> FlatBuffers {
         let named = NamedTensor::new("running".to_owned(), Tensor::from_slice(start));
         let mut buffers = FlatBuffers::adopt(&mut [named], processor).unwrap();
         buffers.begin_step().unwrap();

@@ -1,7 +1,7 @@
 //! The evaluation.
 
 use convoy_data::{Batch, NO_LABEL};
-use convoy_torch::{Processor, forget_casts};
+use convoy_torch::{DeviceType, clear_autocast_cache};
 use tch::{TchError, Tensor};
 
 use crate::batch_source::BatchSource;
@@ -21,7 +21,7 @@ pub(crate) struct EvaluationSums {
 }
 
 impl EvaluationSums {
-    pub(crate) fn new(model: &Model, processor: Processor) -> Self {
+    pub(crate) fn new(model: &Model, processor: DeviceType) -> Self {
         Self {
             metrics: MetricSums::of(model, processor),
             predictions: PredictionCounts::new(&model.task),
@@ -132,7 +132,7 @@ impl Trainer {
     fn exchange_average(&mut self) -> Result<(), TrainingError> {
         if let Some(average) = &self.average {
             average.exchange(&self.parameters.values, &self.buffers.live);
-            forget_casts()?;
+            clear_autocast_cache()?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Named inputs and targets as tensors.
 
 use convoy_common::task::{BOX_VALUES, Field, FieldKind, Task};
-use convoy_torch::{Processor, upload};
+use convoy_torch::{DeviceType, upload};
 use tch::{Device, TchError, Tensor};
 
 /// Those of a micro-batch.
@@ -14,8 +14,8 @@ impl Fields {
     /// Of [`Batch::fields`](convoy_data::Batch::fields); targets may be left out.
     pub(crate) fn of(task: &Task, values: &[Vec<f32>], device: Device) -> Result<Self, TchError> {
         let processor = match device.is_cuda() {
-            true => Processor::Gpu,
-            false => Processor::Cpu,
+            true => DeviceType::Gpu,
+            false => DeviceType::Cpu,
         };
         Self::from_flat(task, values.iter().map(|values| upload(processor, values)))
     }

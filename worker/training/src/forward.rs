@@ -2,7 +2,7 @@
 
 use convoy_common::spec::Precision;
 use convoy_data::Batch;
-use convoy_torch::{Autocast, CastTo};
+use convoy_torch::{Autocast, AutocastDtype};
 use tch::{Kind, TchError, Tensor};
 
 use crate::adversary::Adversary;
@@ -135,8 +135,8 @@ impl Trainer {
     pub(crate) fn autocast(&self) -> Result<Option<Autocast>, TrainingError> {
         let autocast = match self.precision {
             Precision::F32 | Precision::Tf32 => None,
-            Precision::Bf16 => Some(Autocast::new(self.processor, CastTo::Bf16)?),
-            Precision::F16 => Some(Autocast::new(self.processor, CastTo::F16)?),
+            Precision::Bf16 => Some(Autocast::new(self.processor, AutocastDtype::Bf16)?),
+            Precision::F16 => Some(Autocast::new(self.processor, AutocastDtype::F16)?),
         };
         Ok(autocast)
     }

@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use convoy_common::spec::Reproducibility;
-use convoy_torch::{FixedSums, FlatBuffer, Processor, TorchError, set_gradient};
+use convoy_torch::{DeviceType, FixedSums, FlatBuffer, TorchError, set_gradient};
 use tch::{Kind, Tensor};
 
 use crate::buckets::within;
@@ -61,7 +61,7 @@ impl GradientSums {
         data_shards: u32,
         named: &[NamedTensor],
         flat: &FlatParameters,
-        processor: Processor,
+        processor: DeviceType,
     ) -> Result<Self, TorchError> {
         let place = |(index, named): (usize, &NamedTensor)| {
             flat.view(&flat.gradients, index, &named.tensor.size())

@@ -5,7 +5,7 @@ mod stored;
 
 use convoy_common::spec::MemoryFormat;
 use convoy_data::{Batch, ImageShape, Layout};
-use convoy_torch::{FlatBuffer, Pinned, Processor};
+use convoy_torch::{DeviceType, FlatBuffer, PinnedBuffer};
 use tch::{Kind, Tensor};
 
 pub use self::pinned::pin_batch;
@@ -39,7 +39,7 @@ pub(crate) struct BatchTensors {
 pub(crate) struct Inputs {
     pub(crate) shape: ImageShape,
     format: MemoryFormat,
-    processor: Processor,
+    processor: DeviceType,
     images: FlatBuffer,
     labels: FlatBuffer,
     /// Those of the latest batch of stored images.
@@ -47,7 +47,7 @@ pub(crate) struct Inputs {
 }
 
 impl Inputs {
-    pub(crate) fn new(shape: ImageShape, format: MemoryFormat, processor: Processor) -> Self {
+    pub(crate) fn new(shape: ImageShape, format: MemoryFormat, processor: DeviceType) -> Self {
         Self {
             shape,
             format,
@@ -81,7 +81,7 @@ impl Inputs {
                 fields: pinned
                     .fields
                     .iter_mut()
-                    .map(Pinned::upload)
+                    .map(PinnedBuffer::upload)
                     .collect::<Result<_, _>>()?,
             })
         })
@@ -99,7 +99,7 @@ impl Inputs {
         let indexes = pinned
             .crop_indexes
             .as_mut()
-            .map(Pinned::upload)
+            .map(PinnedBuffer::upload)
             .transpose()?;
         self.tables.take_if(|tables| !tables.are_those_of(stored));
         let tables = self.tables.get_or_insert_with(|| Tables::new(stored));

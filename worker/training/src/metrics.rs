@@ -2,7 +2,7 @@
 
 use convoy_common::trained::MetricResult;
 use convoy_network::Metric;
-use convoy_torch::{FlatBuffer, Processor};
+use convoy_torch::{DeviceType, FlatBuffer};
 use tch::{Kind, TchError, Tensor};
 
 use crate::counts::{LOSS_LIMIT, LOSS_ONE};
@@ -22,12 +22,12 @@ pub struct MetricSums {
 impl MetricSums {
     /// For the custom metrics of `model`; none if it has none.
     #[must_use]
-    pub fn of(model: &Model, processor: Processor) -> Option<Self> {
+    pub fn of(model: &Model, processor: DeviceType) -> Option<Self> {
         let metrics = &model.metrics;
         (!metrics.is_empty()).then(|| Self::new(metrics.clone(), processor))
     }
 
-    fn new(metrics: Vec<Metric>, processor: Processor) -> Self {
+    fn new(metrics: Vec<Metric>, processor: DeviceType) -> Self {
         let rows: usize = metrics.iter().map(|metric| metric.rows).sum();
         let memory = FlatBuffer::zeros_on(processor, rows * NUMBERS, Kind::Int64);
         Self { metrics, memory }
@@ -108,7 +108,7 @@ mod tests {
             rows,
         };
         let metrics = vec![metric(1), metric(3), metric(1), metric(1)];
-        let mut sums = MetricSums::new(metrics, Processor::Cpu);
+        let mut sums = MetricSums::new(metrics, DeviceType::Cpu);
         for [first, bad] in [[1.0, 0.5], [2.0, f64::NAN]] {
             let rows = [first, 4.0, 1.0, 2.0, 0.0, 0.0, 0.5, 2.0, bad, 1.0, 0.0, 0.0];
             sums.add(&Tensor::from_slice(&rows).view([6, 2])).unwrap();

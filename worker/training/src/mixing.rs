@@ -9,7 +9,7 @@ use convoy_common::ids::{ShardIndex, StepIndex};
 use convoy_common::order::{SplitMix64, hash_u64, mix};
 use convoy_common::spec::AugmentSpec;
 use convoy_data::BatchRequest;
-use convoy_torch::{Processor, upload};
+use convoy_torch::{DeviceType, upload};
 use tch::{Kind, TchError, Tensor};
 
 /// Keep the draws apart from each other and from whatever else is drawn from the job's seed; the values mean nothing.
@@ -28,7 +28,7 @@ const TRIES: u32 = 10;
 pub(crate) struct Mixing {
     augment: AugmentSpec,
     seed: u64,
-    processor: Processor,
+    processor: DeviceType,
 }
 
 /// How the labels of a micro-batch count after its images were mixed.
@@ -46,7 +46,7 @@ struct Rectangle {
 }
 
 impl Mixing {
-    pub(crate) fn new(augment: AugmentSpec, seed: u64, processor: Processor) -> Self {
+    pub(crate) fn new(augment: AugmentSpec, seed: u64, processor: DeviceType) -> Self {
         Self {
             augment,
             seed,

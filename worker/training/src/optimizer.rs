@@ -179,7 +179,7 @@ impl Optimizer {
                     gradient_factor: 1.0 / gradient_divisor,
                 };
                 let treatment = |segment: &Segment| Treatment::of(&self.spec, segment);
-                if parameters.processor().is_gpu() {
+                if parameters.device_type().is_gpu() {
                     let memories = [&*parameters, &*gradients, &*velocity];
                     for piece in parameters.ranges() {
                         let before = |end| segments.partition_point(|one| one.range.start < end);
@@ -205,7 +205,7 @@ impl Optimizer {
         let Some(limit) = self.spec.clip_norm else {
             return Ok(factor);
         };
-        if gradients.processor().is_gpu() {
+        if gradients.device_type().is_gpu() {
             norm::clip_on_gpu(gradients, segments, factor, limit).map_err(refused)?;
             return Ok(1.0);
         }

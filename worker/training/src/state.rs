@@ -2,7 +2,7 @@
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::spec::MemoryFormat;
-use convoy_torch::{FlatBuffer, Processor, TorchError};
+use convoy_torch::{DeviceType, FlatBuffer, TorchError};
 use tch::{Kind, Tensor};
 
 use crate::buckets::{BucketLayout, GPU_BUCKET, RING_BUCKET};
@@ -23,7 +23,7 @@ impl FlatParameters {
     pub(crate) fn adopt(
         parameters: &mut [NamedTensor],
         format: MemoryFormat,
-        processor: Processor,
+        processor: DeviceType,
     ) -> Result<Self, TrainingError> {
         let elements: Vec<usize> = parameters.iter().map(|p| p.tensor.numel()).collect();
         let stages = Vec::from_iter(parameters.iter().map(|one| one.stage));

@@ -13,7 +13,7 @@ mod alone;
 mod counting;
 
 use convoy_data::Batch;
-use convoy_torch::{backward_on_this_thread, forget_casts};
+use convoy_torch::{backward_on_this_thread, clear_autocast_cache};
 use tch::TchError;
 
 use crate::batch_source::BatchSource;
@@ -137,7 +137,7 @@ impl Trainer {
             // waited for already.
             let own = computed
                 .is_err()
-                .then(|| self.processor.finish(self.stages()));
+                .then(|| self.processor.synchronize(self.stages()));
             let reduced = self.gate.finish();
             watch.lap(|times| &mut times.reduction);
             computed?;
@@ -343,7 +343,7 @@ impl Trainer {
             }
             self.updates += 1;
         }
-        forget_casts()?;
+        clear_autocast_cache()?;
         self.accounting.add(counts.samples, counts.hash_sum);
         Ok(StepReport {
             samples: counts.samples,

@@ -29,7 +29,7 @@ use convoy_data::{
     training_requests,
 };
 
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 
 use self::group::{Seat, Table};
 use crate::{
@@ -103,7 +103,7 @@ fn trainer_spec(
     seed: u64,
 ) -> TrainerSpec {
     TrainerSpec {
-        processor: Processor::Cpu,
+        processor: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model,
         shape,

@@ -3,7 +3,7 @@
 use std::ops::AddAssign;
 use std::time::{Duration, Instant};
 
-use convoy_torch::{GpuClock, Processor, TorchError};
+use convoy_torch::{DeviceType, GpuClock, TorchError};
 
 /// Wall time of one step by part; together all of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,10 +49,10 @@ pub(crate) enum ShardMark {
 
 impl ShardClock {
     /// None where the host sees it all.
-    pub(crate) fn of(processor: Processor) -> Result<Option<Self>, TorchError> {
+    pub(crate) fn of(processor: DeviceType) -> Result<Option<Self>, TorchError> {
         match processor {
-            Processor::Cpu => Ok(None),
-            Processor::Gpu => {
+            DeviceType::Cpu => Ok(None),
+            DeviceType::Gpu => {
                 let clock = GpuClock::new(TIMED_SHARDS * 3)?;
                 Ok(Some(Self { clock, shards: 0 }))
             }
@@ -79,7 +79,7 @@ impl ShardClock {
         for shard in 0..timed {
             for (part, took) in parts.iter_mut().enumerate() {
                 let first = shard * 3 + part;
-                *took += self.clock.between(first, first + 1)?;
+                *took += self.clock.elapsed(first, first + 1)?;
             }
         }
         let all = self.shards as f64 / timed.max(1) as f64;

@@ -7,7 +7,7 @@ use convoy_common::spec::{Freeze, Precision};
 use convoy_common::task::Task;
 use convoy_common::timeline::BestEvaluation;
 use convoy_data::Batch;
-use convoy_torch::{FlatBuffer, GradientHooks, Processor, forget_casts};
+use convoy_torch::{DeviceType, FlatBuffer, GradientHooks, clear_autocast_cache};
 use tch::{Kind, TchError};
 
 use crate::accuracy::Accuracy;
@@ -67,7 +67,7 @@ pub struct EvaluationCounts {
 
 /// One replica of the job's state, and the step that advances it.
 pub struct Trainer {
-    pub(crate) processor: Processor,
+    pub(crate) processor: DeviceType,
     pub(crate) model: Model,
     /// Before this step only the last layer is trained.
     frozen_until: StepIndex,
@@ -237,7 +237,7 @@ impl Trainer {
 
     /// What it computes with.
     #[must_use]
-    pub fn processor(&self) -> Processor {
+    pub fn processor(&self) -> DeviceType {
         self.processor
     }
 
@@ -310,7 +310,7 @@ impl Trainer {
         if let Some(features) = &mut self.features {
             features.forget();
         }
-        Ok(forget_casts()?)
+        Ok(clear_autocast_cache()?)
     }
 
     /// Checks that the epoch, which is complete, took every sample exactly once.

@@ -5,7 +5,7 @@ use convoy_common::spec::{
     AugmentSpec, Freeze, MemoryFormat, ModelSpec, OptimizerSpec, Precision, Reproducibility,
 };
 use convoy_data::ImageShape;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 
 use crate::error::TrainingError;
 use crate::loss::LossFunction;
@@ -16,7 +16,7 @@ use crate::model::{self, Model, ModelError};
 #[derive(Clone, Debug)]
 pub struct TrainerSpec {
     /// What computes.
-    pub processor: Processor,
+    pub processor: DeviceType,
     /// The network.
     pub model: ModelSpec,
     /// The dataset's images.

@@ -7,7 +7,7 @@ use convoy_common::spec::{
     Reproducibility,
 };
 use convoy_data::ImageShape;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::{LossFunction, TrainerSpec};
 use tokio::sync::mpsc;
 
@@ -24,7 +24,7 @@ fn trainer() -> Trainer {
         ..OptimizerSpec::new(OptimizerName::Sgd, 0.1)
     };
     Trainer::new(TrainerSpec {
-        processor: Processor::Cpu,
+        processor: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model: ModelSpec::new(ModelName::SmallCnn, 4),
         shape: ImageShape {

@@ -3,7 +3,7 @@
 use convoy_common::ids::{Generation, Rank};
 use convoy_common::spec::{Freeze, Reproducibility};
 use convoy_gpu_stand_in::rerun_with_gpu;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 
 use super::job::{End, Job, STEPS_PER_EPOCH, Worker};
 use super::{EARLY, alone, evaluations_cut_off};
@@ -92,7 +92,7 @@ fn gpu_that_caches_features_has_another_canary_than_one_that_does_not() {
     assert!(loaded.trainer.caches_features_on_gpu());
     let caching = numerics_class(&mut loaded).unwrap().canary;
     // As after a trial that failed.
-    let uncached = load::trainer(&loaded.spec, &loaded.splits, loaded.course, Processor::Gpu);
+    let uncached = load::trainer(&loaded.spec, &loaded.splits, loaded.course, DeviceType::Gpu);
     loaded.trainer = uncached.unwrap();
     let other = numerics_class(&mut loaded).unwrap().canary;
     // The computation itself gives the same bits.

@@ -20,7 +20,7 @@ use convoy_common::partition::owned_shards;
 use convoy_common::spec::JobSpec;
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_membership::{Input, Member, StartPoint, StateSource};
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use convoy_training::EvaluationCounts;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -79,7 +79,7 @@ pub(super) struct Job {
     attempts: u64,
     generation: u64,
     incarnations: u64,
-    processor: Processor,
+    processor: DeviceType,
 }
 
 impl Job {
@@ -114,14 +114,14 @@ impl Job {
             attempts: 0,
             generation: 0,
             incarnations: 0,
-            processor: Processor::Cpu,
+            processor: DeviceType::Cpu,
         }
     }
 
     /// Its workers compute on the GPU of the test's process.
     pub(super) fn on_gpus(self) -> Self {
         Self {
-            processor: Processor::Gpu,
+            processor: DeviceType::Gpu,
             ..self
         }
     }

@@ -1,4 +1,4 @@
-//! Beside libtorch's own convolution in double precision.
+//! Compares our CPU convolution kernels with libtorch's convolution in double precision.
 
 use tch::{Device, Kind};
 
@@ -9,17 +9,18 @@ use crate::Autocast;
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Method {
     Winograd,
-    /// With channels that leave half a panel empty.
+    /// Winograd with channel counts that leave half a panel empty.
     NarrowWinograd,
     Depthwise,
     Direct,
 }
 
-/// Images, inputs, outputs, height and width; side of the filter, stride, padding and dilation.
+/// `(method, [batch, in_channels, out_channels, height, width], [kernel_size, stride, padding,
+/// dilation])`.
 type Case = (Method, [i64; 5], [i64; 4]);
 
-/// Sides that fill tiles and don't; one block and many; channels around panels, chunks and registers;
-/// filters that are larger than the image, and strides that skip pixels.
+/// Covers full and partial tiles, one block and many, channel counts near the sizes of panels,
+/// chunks and registers, filters larger than the image, and strides that skip pixels.
 const CASES: [Case; 27] = [
     (Winograd, [8, 32, 64, 14, 14], [3, 1, 1, 1]),
     (Winograd, [24, 64, 32, 7, 9], [3, 1, 1, 1]),
@@ -50,7 +51,7 @@ const CASES: [Case; 27] = [
     (Direct, [2, 7, 17, 11, 10], [2, 3, 1, 1]),
 ];
 
-/// Those for which this CPU has kernels.
+/// The cases for which this CPU has kernels.
 fn cases() -> Vec<Case> {
     let methods: &[Method] = match crate::cpu_capability().as_str() {
         "AVX2" => &[Winograd, NarrowWinograd, Depthwise, Direct],
@@ -63,7 +64,7 @@ fn cases() -> Vec<Case> {
     Vec::from_iter(CASES.into_iter().filter(|case| methods.contains(&case.0)))
 }
 
-/// Even from -1 to 1, and different for each salt.
+/// Deterministic values, uniform in -1..1 and different for each salt.
 fn noise(shape: &[i64], salt: f64) -> Tensor {
     let count: i64 = shape.iter().product();
     let index = Tensor::arange(count, (Kind::Double, Device::Cpu)) + salt * 1_000.0;
@@ -71,7 +72,10 @@ fn noise(shape: &[i64], salt: f64) -> Tensor {
     ((&values - values.floor()) * 2.0 - 1.0).reshape(shape)
 }
 
-fn leaves((method, sizes, [side, stride, padding, dilation]): Case, kind: Kind) -> (Tensor, Layer) {
+fn leaf_tensors(
+    (method, sizes, [kernel_size, stride, padding, dilation]): Case,
+    kind: Kind,
+) -> (Tensor, Layer) {
     let [n, inputs, outputs, height, width] = sizes;
     let groups = if method == Depthwise { inputs } else { 1 };
     let leaf = |values: Tensor| values.to_kind(kind).detach().set_requires_grad(true);
@@ -81,7 +85,7 @@ fn leaves((method, sizes, [side, stride, padding, dilation]): Case, kind: Kind) 
         leaf(noise(&shape, salt).as_strided(shape, strides, None))
     };
     let layer = Layer {
-        weight: dense([outputs, inputs / groups, side, side], 2.0),
+        weight: dense([outputs, inputs / groups, kernel_size, kernel_size], 2.0),
         bias: Some(leaf(noise(&[outputs], 4.0))),
         stride,
         padding,
@@ -91,25 +95,25 @@ fn leaves((method, sizes, [side, stride, padding, dilation]): Case, kind: Kind) 
     (dense([n, inputs, height, width], 1.0), layer)
 }
 
-/// Values, and the gradients of images, weight and bias.
-fn results(out: &Tensor, images: &Tensor, layer: &Layer) -> [Tensor; 4] {
-    let direction = noise(&out.size(), 3.0).to_kind(out.kind());
-    (out * direction).sum(out.kind()).backward();
+/// Returns the output, then the gradients of images, weight and bias.
+fn output_and_gradients(out: &Tensor, images: &Tensor, layer: &Layer) -> [Tensor; 4] {
+    let grad_output = noise(&out.size(), 3.0).to_kind(out.kind());
+    (out * grad_output).sum(out.kind()).backward();
     let bias = layer.bias.as_ref().map_or_else(Tensor::new, Tensor::grad);
     [out.detach(), images.grad(), layer.weight.grad(), bias]
 }
 
-fn ours(images: &Tensor, layer: &Layer) -> [Tensor; 4] {
-    results(&convolve(images, layer).unwrap().unwrap(), images, layer)
+fn run_kernel(images: &Tensor, layer: &Layer) -> [Tensor; 4] {
+    output_and_gradients(&convolve(images, layer).unwrap().unwrap(), images, layer)
 }
 
-fn found(case: Case) -> [Tensor; 4] {
-    let (images, layer) = leaves(case, Kind::Float);
-    ours(&images, &layer)
+fn kernel_results(case: Case) -> [Tensor; 4] {
+    let (images, layer) = leaf_tensors(case, Kind::Float);
+    run_kernel(&images, &layer)
 }
 
-fn libtorchs(case: Case, kind: Kind) -> [Tensor; 4] {
-    let (images, layer) = leaves(case, kind);
+fn libtorch_results(case: Case, kind: Kind) -> [Tensor; 4] {
+    let (images, layer) = leaf_tensors(case, kind);
     let (stride, padding) = ([layer.stride; 2], [layer.padding; 2]);
     let out = images.conv2d(
         &layer.weight,
@@ -119,76 +123,81 @@ fn libtorchs(case: Case, kind: Kind) -> [Tensor; 4] {
         [layer.dilation; 2],
         layer.groups,
     );
-    results(&out, &images, &layer)
+    output_and_gradients(&out, &images, &layer)
 }
 
-fn difference(found: &Tensor, expected: &Tensor) -> f64 {
-    assert_eq!(found.size(), expected.size());
-    let (found, expected) = (found.to_kind(Kind::Double), expected.to_kind(Kind::Double));
+fn relative_error(actual: &Tensor, expected: &Tensor) -> f64 {
+    assert_eq!(actual.size(), expected.size());
+    let (actual, expected) = (actual.to_kind(Kind::Double), expected.to_kind(Kind::Double));
     let largest = expected.abs().max().double_value(&[]);
-    (found - expected).abs().max().double_value(&[]) / largest
+    (actual - expected).abs().max().double_value(&[]) / largest
 }
 
 #[test]
-fn values_and_gradients_are_those_of_the_plain_sum() {
+fn outputs_and_gradients_match_double_precision() {
     for case in cases() {
-        let (found, exact) = (found(case), libtorchs(case, Kind::Double));
-        for (index, (found, exact)) in found.iter().zip(&exact).enumerate() {
-            let off = difference(found, exact);
-            assert!(off < 5e-6, "{case:?}: result {index} is off by {off}");
+        let (actual, exact) = (kernel_results(case), libtorch_results(case, Kind::Double));
+        for (index, (actual, exact)) in actual.iter().zip(&exact).enumerate() {
+            let error = relative_error(actual, exact);
+            assert!(error < 5e-6, "{case:?}: result {index} is off by {error}");
         }
     }
 }
 
 /// Winograd's algorithm adds and subtracts before it multiplies, which costs some precision.
 #[test]
-fn rounding_is_of_the_size_that_libtorch_has() {
+fn rounding_error_is_comparable_to_libtorch() {
     if cases().is_empty() {
         return;
     }
     let case = (Winograd, [16, 64, 64, 14, 14], [3, 1, 1, 1]);
-    let [theirs, exact] = [Kind::Float, Kind::Double].map(|kind| libtorchs(case, kind));
-    for ((ours, theirs), exact) in found(case).iter().zip(&theirs).zip(&exact).take(3) {
-        let [ours, theirs] = [ours, theirs].map(|found| difference(found, exact));
-        println!("{ours:.1e} beside {theirs:.1e}");
-        assert!(ours < 4.0 * theirs, "{ours} beside {theirs}");
+    let [baseline, exact] = [Kind::Float, Kind::Double].map(|kind| libtorch_results(case, kind));
+    for ((ours, baseline), exact) in kernel_results(case)
+        .iter()
+        .zip(&baseline)
+        .zip(&exact)
+        .take(3)
+    {
+        let [ours, baseline] = [ours, baseline].map(|actual| relative_error(actual, exact));
+        println!("{ours:.1e} beside {baseline:.1e}");
+        assert!(ours < 4.0 * baseline, "{ours} beside {baseline}");
     }
 }
 
 #[test]
-fn a_value_that_is_no_number_stays_visible() {
+fn non_finite_input_propagates() {
     for (case, value) in cases()
         .into_iter()
         .zip([f64::NAN, f64::INFINITY].into_iter().cycle())
     {
-        let (images, layer) = leaves(case, Kind::Float);
+        let (images, layer) = leaf_tensors(case, Kind::Float);
         let _ = tch::no_grad(|| images.get(-1).get(-1).get(0).get(0).f_fill_(value)).unwrap();
-        let found = ours(&images, &layer);
-        for tensor in [&found[0], &found[2]] {
+        let actual = run_kernel(&images, &layer);
+        for tensor in [&actual[0], &actual[2]] {
             assert_eq!(tensor.isfinite().all().int64_value(&[]), 0, "{case:?}");
         }
     }
 }
 
 #[test]
-fn weight_of_another_layout_no_bias_and_images_without_gradient_change_nothing() {
+fn results_hold_with_contiguous_weight_no_bias_and_detached_images() {
     for case in cases().into_iter().filter(|case| case.1[3] > 1).step_by(3) {
-        let (images, mut layer) = leaves(case, Kind::Float);
-        let (fixed, bias) = (images.detach(), layer.bias.take().unwrap());
+        let (images, mut layer) = leaf_tensors(case, Kind::Float);
+        let (detached, bias) = (images.detach(), layer.bias.take().unwrap());
         layer.weight = layer.weight.contiguous().detach().set_requires_grad(true);
-        let (other, usual) = (ours(&fixed, &layer), found(case));
+        let (other, expected) = (run_kernel(&detached, &layer), kernel_results(case));
         assert!(!other[1].defined());
-        assert!(difference(&(&other[0] + bias.view([-1, 1, 1])), &usual[0]) < 1e-6);
-        assert_eq!(other[2], usual[2], "{case:?}");
-        let silent = tch::no_grad(|| convolve(&fixed, &layer).unwrap().unwrap());
-        assert!(silent == other[0] && !silent.requires_grad());
+        assert!(relative_error(&(&other[0] + bias.view([-1, 1, 1])), &expected[0]) < 1e-6);
+        assert_eq!(other[2], expected[2], "{case:?}");
+        let without_grad = tch::no_grad(|| convolve(&detached, &layer).unwrap().unwrap());
+        assert!(without_grad == other[0] && !without_grad.requires_grad());
     }
 }
 
 #[test]
-fn other_shapes_layouts_types_and_autocast_are_left_to_libtorch() {
-    let (images, layer) = leaves(CASES[0], Kind::Float);
-    for refused in [
+fn unsupported_shapes_layouts_types_and_autocast_fall_back_to_libtorch() {
+    let (images, layer) = leaf_tensors(CASES[0], Kind::Float);
+    for unsupported in [
         &images.contiguous(),
         &images.slice(3, 0, 14, 2),
         &images.to_kind(Kind::Double),
@@ -196,7 +205,7 @@ fn other_shapes_layouts_types_and_autocast_are_left_to_libtorch() {
         &images.narrow(0, 0, 0),
         &images.get(0),
     ] {
-        assert!(convolve(refused, &layer).unwrap().is_none());
+        assert!(convolve(unsupported, &layer).unwrap().is_none());
     }
     let changes: [fn(&mut Layer); 9] = [
         |layer| layer.weight = layer.weight.narrow(2, 0, 1),
@@ -210,23 +219,23 @@ fn other_shapes_layouts_types_and_autocast_are_left_to_libtorch() {
         |layer| (layer.groups, layer.weight) = (2, layer.weight.narrow(1, 0, 16)),
     ];
     for (index, change) in changes.iter().enumerate() {
-        let (_, mut layer) = leaves(CASES[0], Kind::Float);
+        let (_, mut layer) = leaf_tensors(CASES[0], Kind::Float);
         change(&mut layer);
         assert!(convolve(&images, &layer).unwrap().is_none(), "{index}");
     }
-    let _guard = Autocast::new(crate::Processor::Cpu, crate::CastTo::Bf16).unwrap();
+    let _guard = Autocast::new(crate::DeviceType::Cpu, crate::AutocastDtype::Bf16).unwrap();
     assert!(convolve(&images, &layer).unwrap().is_none());
 }
 
 #[test]
-fn threads_change_no_bit() {
+fn results_are_bitwise_equal_for_any_thread_count() {
     for case in cases() {
         let [one, three] = [1, 3].map(|threads| {
             tch::set_num_threads(threads);
-            found(case)
+            kernel_results(case)
         });
         tch::set_num_threads(1);
-        // The last is libtorch's sum.
+        // Skip the bias gradient, which libtorch sums.
         assert!(one[..3] == three[..3], "{case:?}");
     }
 }

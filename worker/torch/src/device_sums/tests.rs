@@ -1,4 +1,4 @@
-//! The calls are the same on any device, so these tests make them on the CPU.
+//! Tests of `DeviceSums`. It makes the same libtorch calls on any device, so they run on the CPU.
 
 use tch::{Device, Kind};
 
@@ -13,7 +13,7 @@ const SHARDS: usize = 3;
 
 struct Network {
     parameters: Vec<Tensor>,
-    places: Vec<Tensor>,
+    views: Vec<Tensor>,
     floats: FlatBuffer,
 }
 
@@ -22,25 +22,26 @@ impl Network {
         let floats = FlatBuffer::zeros(ELEMENTS, Kind::Float);
         let parameter =
             |shape| Tensor::zeros(shape, (Kind::Float, Device::Cpu)).set_requires_grad(true);
-        let mut places = Vec::new();
+        let mut views = Vec::new();
         for (index, (shape, offset)) in SHAPES.iter().zip(OFFSETS).enumerate() {
-            // One lies otherwise than its gradient.
+            // Give one view a different layout than its gradient.
             let strides = if index == 1 { [1, 17] } else { [shape[1], 1] };
-            places.push(floats.view(offset, shape, &strides));
+            views.push(floats.view(offset, shape, &strides));
         }
         Self {
             parameters: SHAPES.map(parameter).into(),
-            places,
+            views,
             floats,
         }
     }
 
-    /// Gradients of all sizes and signs, halves among them. In each shard one parameter gets none.
+    /// Produces gradients of varied magnitude and sign, including rounding ties. In each shard, one
+    /// parameter gets no gradient.
     fn backward(&self, shard: usize) {
         for (index, parameter) in self.parameters.iter().enumerate() {
-            let value = |at: usize| {
-                let mixed = (at * 31 + index * 7 + shard * 3 + 1).wrapping_mul(2_654_435_761);
-                ((mixed >> 16 & 0xffff) as f32 - 32_768.0) / 64.0 * [1.0, 1e-3, 300.0][at % 3]
+            let value = |element: usize| {
+                let mixed = (element * 31 + index * 7 + shard * 3 + 1).wrapping_mul(2_654_435_761);
+                ((mixed >> 16 & 0xffff) as f32 - 32_768.0) / 64.0 * [1.0, 1e-3, 300.0][element % 3]
             };
             let values: Vec<f32> = (0..parameter.numel()).map(value).collect();
             if index != shard {
@@ -50,9 +51,10 @@ impl Network {
         }
     }
 
-    /// Two steps, so that the second finds used memory; the last shard is added in two parts.
+    /// Runs two steps, so that the second starts from dirty memory. The last shard is added in two
+    /// parts.
     fn sum(&self, integers: Option<&FlatBuffer>) -> DeviceSums {
-        let sums = DeviceSums::attach(&self.parameters, &self.places, &self.floats, integers);
+        let sums = DeviceSums::attach(&self.parameters, &self.views, &self.floats, integers);
         let sums = sums.unwrap();
         for _ in 0..2 {
             sums.begin(integers.map_or(&[], |_| &EXPONENTS));
@@ -72,7 +74,7 @@ impl Network {
     }
 }
 
-fn largest(sums: &DeviceSums) -> Vec<i32> {
+fn max_magnitudes(sums: &DeviceSums) -> Vec<i32> {
     let Magnitudes { values, parameters } = sums.magnitudes().unwrap().unwrap();
     let values = Vec::<f32>::try_from(values).unwrap();
     let mut largest = vec![0; SHAPES.len()];
@@ -83,9 +85,9 @@ fn largest(sums: &DeviceSums) -> Vec<i32> {
 }
 
 #[test]
-fn integers_are_those_of_gradients_that_are_taken_one_by_one() {
+fn integer_sums_match_fixed_sums() {
     let host = Network::new();
-    let mut expected = FixedSums::attach(&host.parameters, &host.places, &host.floats).unwrap();
+    let mut expected = FixedSums::attach(&host.parameters, &host.views, &host.floats).unwrap();
     expected.begin(&EXPONENTS, 7e8);
     (0..SHARDS).for_each(|shard| host.backward(shard));
     let mut magnitudes = vec![0; SHAPES.len()];
@@ -95,30 +97,33 @@ fn integers_are_those_of_gradients_that_are_taken_one_by_one() {
     let sums = device.sum(Some(&integers));
     let bits = host.floats().into_iter().map(f32::to_bits);
     let bits: Vec<i32> = bits.map(u32::cast_signed).collect();
-    integers.read(0..ELEMENTS, |found: &[i32]| assert_eq!(found, bits));
-    assert_eq!(largest(&sums), magnitudes);
+    integers.read(0..ELEMENTS, |actual: &[i32]| assert_eq!(actual, bits));
+    assert_eq!(max_magnitudes(&sums), magnitudes);
     expected.to_floats().unwrap();
     sums.to_floats(0..4).unwrap();
     assert_eq!(device.floats(), host.floats());
 }
 
 #[test]
-fn floats_are_those_that_autograd_adds() {
+fn float_sums_match_autograd() {
     let host = Network::new();
-    for (parameter, place) in host.parameters.iter().zip(&host.places) {
-        set_gradient(parameter, place).unwrap();
+    for (parameter, view) in host.parameters.iter().zip(&host.views) {
+        set_gradient(parameter, view).unwrap();
     }
     (0..SHARDS).for_each(|shard| host.backward(shard));
     let device = Network::new();
     let sums = device.sum(None);
     assert_eq!(device.floats(), host.floats());
-    let magnitude = |place: &Tensor| place.abs().max().double_value(&[]) as f32;
-    let bits = |place| magnitude(place).to_bits().cast_signed();
-    assert_eq!(largest(&sums), Vec::from_iter(host.places.iter().map(bits)));
+    let magnitude = |view: &Tensor| view.abs().max().double_value(&[]) as f32;
+    let bits = |view| magnitude(view).to_bits().cast_signed();
+    assert_eq!(
+        max_magnitudes(&sums),
+        Vec::from_iter(host.views.iter().map(bits))
+    );
 }
 
 #[test]
-fn gradient_that_is_not_finite_is_above_all_magnitudes() {
+fn non_finite_gradient_has_largest_magnitude() {
     for value in [f32::NAN, -f32::NAN, f32::NEG_INFINITY] {
         for integers in [None, Some(&FlatBuffer::zeros(ELEMENTS, Kind::Int))] {
             let network = Network::new();
@@ -128,7 +133,7 @@ fn gradient_that_is_not_finite_is_above_all_magnitudes() {
             loss.backward();
             sums.add(0..4, true).unwrap();
             let infinite = f32::INFINITY.to_bits().cast_signed();
-            assert!(largest(&sums)[0] >= infinite, "{value}");
+            assert!(max_magnitudes(&sums)[0] >= infinite, "{value}");
         }
     }
 }

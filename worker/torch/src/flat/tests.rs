@@ -3,23 +3,23 @@ use convoy_gpu_stand_in::rerun_with_gpu;
 use super::*;
 
 #[test]
-fn memory_is_read_written_and_exchanged_alike_wherever_it_lies() {
+fn read_write_and_swap_work_on_cpu_and_gpu() {
     if rerun_with_gpu() {
         return;
     }
-    for processor in [Processor::Cpu, Processor::Gpu] {
-        let mut one = FlatBuffer::zeros_on(processor, 6, Kind::Float);
-        one.write(1..4, |values: &mut [f32]| {
+    for device_type in [DeviceType::Cpu, DeviceType::Gpu] {
+        let mut buffer = FlatBuffer::zeros_on(device_type, 6, Kind::Float);
+        buffer.write(1..4, |values: &mut [f32]| {
             values.copy_from_slice(&[1.0, 2.0, 3.0])
         });
-        one.with_f32(|values| values[5] = 7.0);
-        let other = FlatBuffer::zeros_on(processor, 6, Kind::Float);
-        one.exchange(&other);
+        buffer.with_f32(|values| values[5] = 7.0);
+        let other = FlatBuffer::zeros_on(device_type, 6, Kind::Float);
+        buffer.swap(&other);
         other.read(0..6, |values: &[f32]| {
             assert_eq!(values, [0.0, 1.0, 2.0, 3.0, 0.0, 7.0])
         });
-        one.read(2..4, |values: &[f32]| assert_eq!(values, [0.0; 2]));
-        let mut counts = FlatBuffer::zeros_on(processor, 2, Kind::Int64);
+        buffer.read(2..4, |values: &[f32]| assert_eq!(values, [0.0; 2]));
+        let mut counts = FlatBuffer::zeros_on(device_type, 2, Kind::Int64);
         counts.write(0..2, |values: &mut [i64]| values.fill(i64::MIN));
         counts.clear();
         counts.read(0..2, |values: &[i64]| assert_eq!(values, [0; 2]));
@@ -27,19 +27,19 @@ fn memory_is_read_written_and_exchanged_alike_wherever_it_lies() {
 }
 
 #[test]
-fn memory_without_values_is_read_and_written_as_empty() {
+fn empty_buffer_can_be_read_and_written() {
     if rerun_with_gpu() {
         return;
     }
-    for processor in [Processor::Cpu, Processor::Gpu] {
-        let mut none = FlatBuffer::zeros_on(processor, 0, Kind::Float);
-        none.with_f32(|values| assert!(values.is_empty()));
-        none.read(0..0, |values: &[f32]| assert!(values.is_empty()));
-        none.write(0..0, |values: &mut [f32]| assert!(values.is_empty()));
-        let region = none.region(0..0);
+    for device_type in [DeviceType::Cpu, DeviceType::Gpu] {
+        let mut empty = FlatBuffer::zeros_on(device_type, 0, Kind::Float);
+        empty.with_f32(|values| assert!(values.is_empty()));
+        empty.read(0..0, |values: &[f32]| assert!(values.is_empty()));
+        empty.write(0..0, |values: &mut [f32]| assert!(values.is_empty()));
+        let region = empty.region(0..0);
         region.lend();
         assert!(region.is_empty());
-        if processor == Processor::Cpu {
+        if device_type == DeviceType::Cpu {
             region.with_elements(|elements| assert!(matches!(elements, Elements::F32([]))));
         }
         region.take_back();
@@ -65,7 +65,7 @@ fn views_and_regions_share_the_memory() {
 }
 
 #[test]
-fn borrower_of_an_integer_region_finds_the_bits_of_floats() {
+fn integer_region_exposes_float_bits() {
     let mut buffer = FlatBuffer::zeros(4, Kind::Float);
     buffer.with_f32(|values| values.copy_from_slice(&[1.0, 2.0, 3.0, 4.0]));
     let region = buffer.integer_region(1..3);
@@ -83,7 +83,7 @@ fn borrower_of_an_integer_region_finds_the_bits_of_floats() {
 
 #[test]
 #[should_panic(expected = "1 regions of a flat buffer are lent")]
-fn the_owner_keeps_off_while_a_region_is_lent() {
+fn owner_access_panics_while_a_region_is_lent() {
     let buffer = FlatBuffer::zeros(4, Kind::Int64);
     buffer.region(0..2).lend();
     let _ = buffer.tensor();
@@ -91,7 +91,7 @@ fn the_owner_keeps_off_while_a_region_is_lent() {
 
 #[test]
 #[should_panic(expected = "not lent")]
-fn a_region_at_home_is_not_the_borrowers() {
+fn borrower_access_panics_unless_the_region_is_lent() {
     FlatBuffer::zeros(4, Kind::Int64)
         .region(0..2)
         .with_elements(|_| ());
@@ -112,16 +112,16 @@ fn memory_outlives_its_buffer_while_a_region_is_held() {
 }
 
 #[test]
-fn memory_on_two_gpus_is_read_and_written_as_one() {
+fn buffer_across_two_gpus_is_read_and_written_as_one() {
     if rerun_with_gpu() {
         return;
     }
-    let mut one = FlatBuffer::zeros_across(Processor::Gpu, &[(1, 3), (0, 4)], Kind::Float);
-    one.write(1..6, |values: &mut [f32]| {
+    let mut buffer = FlatBuffer::zeros_across(DeviceType::Gpu, &[(1, 3), (0, 4)], Kind::Float);
+    buffer.write(1..6, |values: &mut [f32]| {
         values.copy_from_slice(&[1., 2., 3., 4., 5.])
     });
-    let other = one.zeros_like();
-    one.exchange(&other);
+    let other = buffer.zeros_like();
+    buffer.swap(&other);
     other.read(2..7, |values: &[f32]| {
         assert_eq!(values, [2., 3., 4., 5., 0.])
     });

@@ -1,4 +1,4 @@
-//! Beside libtorch's own operations, in f32 and in double precision.
+//! Compares the fused BatchNorm kernels with libtorch's unfused operations, in f32 and f64.
 
 use tch::{Device, Kind};
 
@@ -8,16 +8,17 @@ use crate::Autocast;
 const MOMENTUM: f64 = 0.1;
 const EPSILON: f64 = 1e-5;
 
+/// The operations that follow BatchNorm.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Tail {
-    Nothing,
+enum Epilogue {
+    Identity,
     Silu,
     Relu,
     AddRelu,
     PoolRelu,
 }
 
-/// Values, gradients of x, weight, bias and residual, running statistics.
+/// The output; the gradients of x, weight, bias and residual (if used); the running statistics.
 type Results = Vec<Tensor>;
 
 struct Case {
@@ -25,12 +26,12 @@ struct Case {
     residual: Tensor,
     weight: Tensor,
     bias: Tensor,
-    /// What is added to the scores for the loss, of the shape of the values.
-    direction: Option<Tensor>,
+    /// The gradient of the loss with respect to the output; noise if `None`.
+    grad_output: Option<Tensor>,
     is_training: bool,
 }
 
-/// Even from -1 to 1, and different for each salt.
+/// Deterministic values, uniform in -1..1 and different for each salt.
 fn noise(shape: &[i64], salt: f64) -> Tensor {
     let count: i64 = shape.iter().product();
     let index = Tensor::arange(count, (Kind::Double, Device::Cpu)) + salt * 1_000.0;
@@ -38,7 +39,6 @@ fn noise(shape: &[i64], salt: f64) -> Tensor {
     ((&values - values.floor()) * 2.0 - 1.0).reshape(shape)
 }
 
-/// A copy whose channels lie side by side.
 fn channels_last(values: &Tensor) -> Tensor {
     values
         .permute([0, 2, 3, 1])
@@ -53,13 +53,13 @@ impl Case {
             residual: noise(&shape, 2.0),
             weight: noise(&[shape[1]], 3.0) + 0.3,
             bias: noise(&[shape[1]], 4.0) * 0.3,
-            direction: None,
+            grad_output: None,
             is_training: true,
         }
     }
 
-    /// Leaves of this type; the two of four dimensions channels last.
-    fn leaves(&self, kind: Kind) -> [Tensor; 4] {
+    /// Returns `[x, weight, bias, residual]` as autograd leaves; the 4-D ones are channels-last.
+    fn leaf_tensors(&self, kind: Kind) -> [Tensor; 4] {
         let leaf = |values: &Tensor| values.to_kind(kind).detach().set_requires_grad(true);
         let images = |values: &Tensor| leaf(&channels_last(values));
         [
@@ -70,8 +70,8 @@ impl Case {
         ]
     }
 
-    fn results(&self, tail: Tail, kind: Kind, fused: bool) -> Results {
-        let [x, weight, bias, residual] = self.leaves(kind);
+    fn results(&self, epilogue: Epilogue, kind: Kind, fused: bool) -> Results {
+        let [x, weight, bias, residual] = self.leaf_tensors(kind);
         let channels = self.weight.numel() as i64;
         let running_mean = noise(&[channels], 5.0).to_kind(kind);
         let running_var = (noise(&[channels], 6.0) + 2.0).to_kind(kind);
@@ -85,19 +85,19 @@ impl Case {
             is_training: self.is_training,
         };
         let out = if fused {
-            run(&x, norm, &residual, tail).unwrap().unwrap()
+            run_fused(&x, norm, &residual, epilogue).unwrap().unwrap()
         } else {
-            plain(&x, norm, &residual, tail)
+            run_unfused(&x, norm, &residual, epilogue)
         };
-        let direction = match &self.direction {
+        let grad_output = match &self.grad_output {
             None => noise(&out.size(), 7.0),
-            Some(direction) => direction.shallow_clone(),
+            Some(grad_output) => grad_output.shallow_clone(),
         };
-        (&out * channels_last(&direction.to_kind(kind)))
+        (&out * channels_last(&grad_output.to_kind(kind)))
             .sum(kind)
             .backward();
         let mut results = vec![out.detach(), x.grad(), weight.grad(), bias.grad()];
-        if tail == Tail::AddRelu {
+        if epilogue == Epilogue::AddRelu {
             results.push(residual.grad());
         }
         results.extend([running_mean, running_var]);
@@ -105,22 +105,22 @@ impl Case {
     }
 }
 
-fn run(
+fn run_fused(
     x: &Tensor,
     norm: BatchNorm<'_>,
     residual: &Tensor,
-    tail: Tail,
+    epilogue: Epilogue,
 ) -> Result<Option<Tensor>, TorchError> {
-    match tail {
-        Tail::Nothing => normalise(x, norm, None, Activation::None),
-        Tail::Silu => normalise(x, norm, None, Activation::Silu),
-        Tail::Relu => normalise(x, norm, None, Activation::Relu),
-        Tail::AddRelu => normalise(x, norm, Some(residual), Activation::Relu),
-        Tail::PoolRelu => norm_pool_relu(x, norm),
+    match epilogue {
+        Epilogue::Identity => normalise(x, norm, None, Activation::None),
+        Epilogue::Silu => normalise(x, norm, None, Activation::Silu),
+        Epilogue::Relu => normalise(x, norm, None, Activation::Relu),
+        Epilogue::AddRelu => normalise(x, norm, Some(residual), Activation::Relu),
+        Epilogue::PoolRelu => norm_pool_relu(x, norm),
     }
 }
 
-fn plain(x: &Tensor, norm: BatchNorm<'_>, residual: &Tensor, tail: Tail) -> Tensor {
+fn run_unfused(x: &Tensor, norm: BatchNorm<'_>, residual: &Tensor, epilogue: Epilogue) -> Tensor {
     let y = x.batch_norm(
         Some(norm.weight),
         Some(norm.bias),
@@ -131,32 +131,33 @@ fn plain(x: &Tensor, norm: BatchNorm<'_>, residual: &Tensor, tail: Tail) -> Tens
         norm.epsilon,
         false,
     );
-    match tail {
-        Tail::Nothing => y,
-        Tail::Silu => y.silu(),
-        Tail::Relu => y.relu(),
-        Tail::AddRelu => (y + residual).relu(),
-        Tail::PoolRelu => y.max_pool2d([2, 2], [2, 2], [0, 0], [1, 1], false).relu(),
+    match epilogue {
+        Epilogue::Identity => y,
+        Epilogue::Silu => y.silu(),
+        Epilogue::Relu => y.relu(),
+        Epilogue::AddRelu => (y + residual).relu(),
+        Epilogue::PoolRelu => y.max_pool2d([2, 2], [2, 2], [0, 0], [1, 1], false).relu(),
     }
 }
 
-/// The largest difference, as a share of the largest value.
-fn difference(found: &Tensor, expected: &Tensor) -> f64 {
-    assert_eq!(found.size(), expected.size());
-    let (found, expected) = (found.to_kind(Kind::Double), expected.to_kind(Kind::Double));
+/// The largest difference, relative to the largest expected value.
+fn relative_error(actual: &Tensor, expected: &Tensor) -> f64 {
+    assert_eq!(actual.size(), expected.size());
+    let (actual, expected) = (actual.to_kind(Kind::Double), expected.to_kind(Kind::Double));
     let largest = expected.abs().max().double_value(&[]).max(1e-3);
-    (found - expected).abs().max().double_value(&[]) / largest
+    (actual - expected).abs().max().double_value(&[]) / largest
 }
 
-const TAILS: [Tail; 5] = [
-    Tail::Nothing,
-    Tail::Silu,
-    Tail::Relu,
-    Tail::AddRelu,
-    Tail::PoolRelu,
+const EPILOGUES: [Epilogue; 5] = [
+    Epilogue::Identity,
+    Epilogue::Silu,
+    Epilogue::Relu,
+    Epilogue::AddRelu,
+    Epilogue::PoolRelu,
 ];
 
-/// Batches of one and of several; channels around the widths of registers; odd sides; blocks that are not full.
+/// Covers batches of one and several images, channel counts near the SIMD widths, odd sizes and
+/// partial blocks.
 const SHAPES: [[i64; 4]; 12] = [
     [1, 1, 2, 2],
     [3, 1, 5, 4],
@@ -173,24 +174,24 @@ const SHAPES: [[i64; 4]; 12] = [
 ];
 
 #[test]
-fn values_gradients_and_running_statistics_are_those_of_double_precision() {
+fn outputs_gradients_and_running_statistics_match_double_precision() {
     for shape in SHAPES {
-        for (tail, is_training) in TAILS
+        for (epilogue, is_training) in EPILOGUES
             .into_iter()
-            .flat_map(|tail| [(tail, true), (tail, false)])
+            .flat_map(|epilogue| [(epilogue, true), (epilogue, false)])
         {
             let case = Case {
                 is_training,
                 ..Case::new(shape)
             };
-            let found = case.results(tail, Kind::Float, true);
-            let exact = case.results(tail, Kind::Double, false);
-            assert_eq!(found.len(), exact.len());
-            for (index, (found, exact)) in found.iter().zip(&exact).enumerate() {
-                let off = difference(found, exact);
+            let actual = case.results(epilogue, Kind::Float, true);
+            let exact = case.results(epilogue, Kind::Double, false);
+            assert_eq!(actual.len(), exact.len());
+            for (index, (actual, exact)) in actual.iter().zip(&exact).enumerate() {
+                let error = relative_error(actual, exact);
                 assert!(
-                    off < 2e-5,
-                    "{shape:?} {tail:?}, training {is_training}: result {index} is off by {off}"
+                    error < 2e-5,
+                    "{shape:?} {epilogue:?}, training {is_training}: result {index} is off by {error}"
                 );
             }
         }
@@ -200,109 +201,116 @@ fn values_gradients_and_running_statistics_are_those_of_double_precision() {
 #[test]
 fn statistics_are_at_least_as_precise_as_those_of_libtorch() {
     let mut case = Case::new([64, 32, 28, 28]);
-    // A mean of many deviations costs single precision its digits.
+    // A mean far larger than the standard deviation loses precision in f32.
     case.x = case.x * 0.01 + 3.0;
-    for tail in TAILS {
-        let exact = case.results(tail, Kind::Double, false);
-        let [fused, libtorchs] = [true, false].map(|fused| case.results(tail, Kind::Float, fused));
+    for epilogue in EPILOGUES {
+        let exact = case.results(epilogue, Kind::Double, false);
+        let [fused, unfused] =
+            [true, false].map(|fused| case.results(epilogue, Kind::Float, fused));
         for index in [exact.len() - 2, exact.len() - 1] {
-            let [ours, theirs] =
-                [&fused, &libtorchs].map(|results| difference(&results[index], &exact[index]));
+            let [fused_error, unfused_error] =
+                [&fused, &unfused].map(|results| relative_error(&results[index], &exact[index]));
             assert!(
-                ours <= theirs.max(1e-7),
-                "{tail:?}, {index}: {ours} > {theirs}"
+                fused_error <= unfused_error.max(1e-7),
+                "{epilogue:?}, {index}: {fused_error} > {unfused_error}"
             );
         }
     }
 }
 
-/// A derivative of the unfused operations in double precision is right; here it is compared with what values do.
+/// The finite differences use the unfused operations in double precision.
 #[test]
-fn gradients_say_how_values_change() {
+fn gradients_match_finite_differences() {
     const STEP: f64 = 1e-6;
-    for tail in TAILS {
+    for epilogue in EPILOGUES {
         let case = Case::new([2, 3, 5, 4]);
-        let gradient = &case.results(tail, Kind::Float, true)[1];
+        let gradient = &case.results(epilogue, Kind::Float, true)[1];
         for index in [[0, 0, 0, 0], [1, 2, 3, 1], [0, 1, 4, 3], [1, 0, 1, 2]] {
             let loss = |sign: f64| {
                 let shifted = Case {
                     x: case.x.copy(),
                     ..Case::new([2, 3, 5, 4])
                 };
-                let mut place = shifted
+                let mut element = shifted
                     .x
                     .get(index[0])
                     .get(index[1])
                     .get(index[2])
                     .get(index[3]);
-                let _ = place.f_add_scalar_(sign * STEP).unwrap();
-                let out = &shifted.results(tail, Kind::Double, false)[0];
+                let _ = element.f_add_scalar_(sign * STEP).unwrap();
+                let out = &shifted.results(epilogue, Kind::Double, false)[0];
                 (out * noise(&out.size(), 7.0))
                     .sum(Kind::Double)
                     .double_value(&[])
             };
             let expected = (loss(1.0) - loss(-1.0)) / (2.0 * STEP);
-            let found = gradient.double_value(&index);
+            let actual = gradient.double_value(&index);
             assert!(
-                (found - expected).abs() < 1e-4,
-                "{tail:?} at {index:?}: {found}, not {expected}"
+                (actual - expected).abs() < 1e-4,
+                "{epilogue:?} at {index:?}: {actual}, not {expected}"
             );
         }
     }
 }
 
 #[test]
-fn silu_is_right_far_from_zero() {
+fn silu_is_accurate_far_from_zero() {
     let mut case = Case::new([2, 19, 9, 9]);
     case.weight *= 100.0;
-    let found = case.results(Tail::Silu, Kind::Float, true);
-    let exact = case.results(Tail::Silu, Kind::Double, false);
-    for (found, exact) in found.iter().zip(&exact) {
-        assert!(difference(found, exact) < 2e-5);
+    let actual = case.results(Epilogue::Silu, Kind::Float, true);
+    let exact = case.results(Epilogue::Silu, Kind::Double, false);
+    for (actual, exact) in actual.iter().zip(&exact) {
+        assert!(relative_error(actual, exact) < 2e-5);
     }
 }
 
 #[test]
-fn the_first_of_equal_values_gets_the_gradient() {
+fn max_pool_routes_gradient_to_the_first_of_equal_values() {
     let mut case = Case::new([4, 17, 6, 6]);
     case.x = (case.x * 0.7).round();
     case.weight = case.weight.abs() + 0.5;
-    let found = case.results(Tail::PoolRelu, Kind::Float, true);
-    let expected = case.results(Tail::PoolRelu, Kind::Float, false);
-    for (found, expected) in found.iter().zip(&expected) {
-        assert!(difference(found, expected) < 2e-6);
+    let actual = case.results(Epilogue::PoolRelu, Kind::Float, true);
+    let expected = case.results(Epilogue::PoolRelu, Kind::Float, false);
+    for (actual, expected) in actual.iter().zip(&expected) {
+        assert!(relative_error(actual, expected) < 2e-6);
     }
 }
 
 #[test]
-fn a_value_that_is_no_number_stays_visible_wherever_it_comes_in() {
-    for tail in TAILS {
+fn non_finite_inputs_and_gradients_propagate() {
+    for epilogue in EPILOGUES {
         for value in [f64::NAN, f64::INFINITY] {
             let case = Case::new([2, 17, 5, 5]);
-            let mut place = case.x.get(1).get(16).get(4).get(4);
-            let _ = place.f_fill_(value).unwrap();
-            let results = case.results(tail, Kind::Float, true);
-            let bad = |tensor: &Tensor| {
+            let mut element = case.x.get(1).get(16).get(4).get(4);
+            let _ = element.f_fill_(value).unwrap();
+            let results = case.results(epilogue, Kind::Float, true);
+            let count_non_finite = |tensor: &Tensor| {
                 f64::try_from(tensor.isfinite().logical_not().sum(Kind::Float)).unwrap()
             };
-            assert!(bad(&results[0]) > 0.0, "{tail:?}: values");
-            assert!(bad(&results[2]) > 0.0, "{tail:?}: gradient of weights");
-            assert!(bad(&results[1]) > 0.0, "{tail:?}: gradient of x");
+            assert!(count_non_finite(&results[0]) > 0.0, "{epilogue:?}: values");
+            assert!(
+                count_non_finite(&results[2]) > 0.0,
+                "{epilogue:?}: gradient of weights"
+            );
+            assert!(
+                count_non_finite(&results[1]) > 0.0,
+                "{epilogue:?}: gradient of x"
+            );
         }
         let mut case = Case::new([2, 17, 6, 6]);
-        let side = if tail == Tail::PoolRelu { 3 } else { 6 };
-        case.direction = Some(noise(&[2, 17, side, side], 7.0) * f64::NAN);
-        let results = case.results(tail, Kind::Float, true);
+        let side = if epilogue == Epilogue::PoolRelu { 3 } else { 6 };
+        case.grad_output = Some(noise(&[2, 17, side, side], 7.0) * f64::NAN);
+        let results = case.results(epilogue, Kind::Float, true);
         let sum = results[3].sum(Kind::Float).double_value(&[]);
-        assert!(sum.is_nan(), "{tail:?}: a gradient that is no number");
+        assert!(sum.is_nan(), "{epilogue:?}: a gradient that is no number");
     }
 }
 
 #[test]
-fn a_gradient_of_another_layout_is_taken() {
-    for tail in TAILS {
+fn output_gradient_may_have_another_layout() {
+    for epilogue in EPILOGUES {
         let case = Case::new([3, 5, 6, 4]);
-        let [x, weight, bias, residual] = case.leaves(Kind::Float);
+        let [x, weight, bias, residual] = case.leaf_tensors(Kind::Float);
         let [mean, var] = [0.0, 1.0].map(|v| Tensor::full([5], v, (Kind::Float, Device::Cpu)));
         let norm = BatchNorm {
             weight: &weight,
@@ -313,20 +321,20 @@ fn a_gradient_of_another_layout_is_taken() {
             epsilon: EPSILON,
             is_training: true,
         };
-        let out = run(&x, norm, &residual, tail).unwrap().unwrap();
-        let direction = noise(&out.size(), 7.0).to_kind(Kind::Float);
-        (out.flatten(1, -1) * direction.flatten(1, -1))
+        let out = run_fused(&x, norm, &residual, epilogue).unwrap().unwrap();
+        let grad_output = noise(&out.size(), 7.0).to_kind(Kind::Float);
+        (out.flatten(1, -1) * grad_output.flatten(1, -1))
             .sum(Kind::Float)
             .backward();
-        let expected = case.results(tail, Kind::Float, true);
+        let expected = case.results(epilogue, Kind::Float, true);
         assert_eq!(x.grad(), expected[1]);
     }
 }
 
 #[test]
-fn other_layouts_types_and_autocast_are_left_to_libtorch() {
+fn unsupported_layouts_types_and_autocast_fall_back_to_libtorch() {
     let case = Case::new([2, 3, 6, 4]);
-    let [x, weight, bias, residual] = case.leaves(Kind::Float);
+    let [x, weight, bias, residual] = case.leaf_tensors(Kind::Float);
     let running = Tensor::zeros([3], (Kind::Float, Device::Cpu));
     let norm = BatchNorm {
         weight: &weight,
@@ -338,39 +346,56 @@ fn other_layouts_types_and_autocast_are_left_to_libtorch() {
         is_training: true,
     };
     let row_major = x.contiguous();
-    let every_other = x.slice(3, 0, 4, 2);
-    for refused in [
+    let strided = x.slice(3, 0, 4, 2);
+    for unsupported in [
         &row_major,
-        &every_other,
+        &strided,
         &x.to_kind(Kind::Double),
         &x.to_kind(Kind::BFloat16),
         &x.narrow(0, 0, 0),
         &x.get(0),
     ] {
-        for tail in TAILS {
-            assert!(run(refused, norm, &residual, tail).unwrap().is_none());
+        for epilogue in EPILOGUES {
+            assert!(
+                run_fused(unsupported, norm, &residual, epilogue)
+                    .unwrap()
+                    .is_none()
+            );
         }
     }
-    assert!(run(&x, norm, &row_major, Tail::AddRelu).unwrap().is_none());
+    assert!(
+        run_fused(&x, norm, &row_major, Epilogue::AddRelu)
+            .unwrap()
+            .is_none()
+    );
     assert!(norm_pool_relu(&x.narrow(2, 0, 1), norm).unwrap().is_none());
     {
-        let _guard = Autocast::new(crate::Processor::Cpu, crate::CastTo::Bf16).unwrap();
-        assert!(run(&x, norm, &residual, Tail::Relu).unwrap().is_none());
+        let _guard = Autocast::new(crate::DeviceType::Cpu, crate::AutocastDtype::Bf16).unwrap();
+        assert!(
+            run_fused(&x, norm, &residual, Epilogue::Relu)
+                .unwrap()
+                .is_none()
+        );
     }
     assert_eq!(running, running.zeros_like(), "refusing changes nothing");
-    assert!(run(&x, norm, &residual, Tail::Relu).unwrap().is_some());
+    assert!(
+        run_fused(&x, norm, &residual, Epilogue::Relu)
+            .unwrap()
+            .is_some()
+    );
 }
 
 #[test]
-fn threads_change_no_bit() {
+fn results_are_bitwise_equal_for_any_thread_count() {
     let case = Case::new([9, 33, 13, 12]);
-    for tail in TAILS {
+    for epilogue in EPILOGUES {
         let [one, three] = [1, 3].map(|threads| {
             tch::set_num_threads(threads);
-            case.results(tail, Kind::Float, true)
+            case.results(epilogue, Kind::Float, true)
         });
         tch::set_num_threads(1);
-        // The first four or five are ours; those of the loss are libtorch's, element by element.
-        assert_eq!(one, three, "{tail:?}");
+        // Our kernels compute the first four or five results; libtorch's part, the gradient of the
+        // loss, is element-wise.
+        assert_eq!(one, three, "{epilogue:?}");
     }
 }

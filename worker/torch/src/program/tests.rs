@@ -1,28 +1,28 @@
 use tch::{Device, Kind, Tensor};
 
-use super::Value::{Bool, Device as There, Float, Integer, List, None, Ref, Text};
+use super::Value::{Bool, Device as TorchDevice, Float, Integer, List, None, Ref, Text};
 use super::*;
 
 fn vector(values: &[f32]) -> Tensor {
     Tensor::from_slice(values)
 }
 
-fn values_of(tensor: &Tensor) -> Vec<f32> {
+fn to_vec(tensor: &Tensor) -> Vec<f32> {
     Vec::<f32>::try_from(tensor.to_kind(Kind::Float).flatten(0, -1)).unwrap()
 }
 
-/// Made with `images` in place 0 and `weight` in place 1.
+/// Builds a program that takes the images as input 0 and has `weight` bound to input 1.
 fn program(weight: &Tensor, calls: &[(&str, Vec<Value>)]) -> Program {
     let mut program = Program::new(2).unwrap();
-    program.hold(1, weight, false).unwrap();
+    program.bind(1, weight, false).unwrap();
     for (name, values) in calls {
-        program.call(name, values, &[]).unwrap();
+        program.push_call(name, values, &[]).unwrap();
     }
     program
 }
 
 #[test]
-fn calls_are_seen_by_autograd_and_can_be_made_in_parts() {
+fn calls_are_recorded_by_autograd_and_can_run_in_parts() {
     let weight = vector(&[2.0, 3.0]).set_requires_grad(true);
     let calls = [
         ("aten::mul.Tensor", vec![Ref(0), Ref(1)]),
@@ -32,9 +32,9 @@ fn calls_are_seen_by_autograd_and_can_be_made_in_parts() {
     let program = program(&weight, &calls);
     let images = vector(&[10.0, 20.0]);
     let whole = program.run(0..3, [(0, &images)], 4).unwrap();
-    assert_eq!(values_of(&whole), [20.5, 60.5, 20.5, 60.5]);
+    assert_eq!(to_vec(&whole), [20.5, 60.5, 20.5, 60.5]);
     whole.sum(Kind::Float).backward();
-    assert_eq!(values_of(&weight.grad()), [20.0, 40.0]);
+    assert_eq!(to_vec(&weight.grad()), [20.0, 40.0]);
 
     let half = program.run(0..1, [(0, &images)], 2).unwrap();
     let rest = program.run(1..3, [(2, &half)], 4).unwrap();
@@ -42,19 +42,21 @@ fn calls_are_seen_by_autograd_and_can_be_made_in_parts() {
 }
 
 #[test]
-fn tensors_are_made_where_the_images_are_after_these_are_gone() {
+fn new_tensors_use_the_input_device_after_the_input_is_freed() {
     let mut program = Program::new(1).unwrap();
-    program.call("aten::neg", &[Ref(0)], &[0]).unwrap();
-    let values = [Integer(2), None, None, There, None];
-    program.call("aten::arange", &values, &[]).unwrap();
+    program.push_call("aten::neg", &[Ref(0)], &[0]).unwrap();
+    let values = [Integer(2), None, None, TorchDevice, None];
+    program.push_call("aten::arange", &values, &[]).unwrap();
     let sum = [Ref(1), Ref(2), Integer(1)];
-    program.call("aten::add.Tensor", &sum, &[1, 2]).unwrap();
-    let found = program.run(0..3, [(0, &vector(&[5.0, 5.0]))], 3).unwrap();
-    assert_eq!(values_of(&found), [-5.0, -4.0]);
+    program
+        .push_call("aten::add.Tensor", &sum, &[1, 2])
+        .unwrap();
+    let actual = program.run(0..3, [(0, &vector(&[5.0, 5.0]))], 3).unwrap();
+    assert_eq!(to_vec(&actual), [-5.0, -4.0]);
 }
 
 #[test]
-fn sizes_are_computed_with_the_rules_of_python() {
+fn size_arithmetic_follows_python_semantics() {
     let calls = [
         ("aten::sym_size.int", vec![Ref(0), Integer(0)]),
         ("number::mul", vec![Ref(2), Integer(-7)]),
@@ -68,7 +70,7 @@ fn sizes_are_computed_with_the_rules_of_python() {
                 Ref(4),
                 Integer(6),
                 None,
-                There,
+                TorchDevice,
                 Bool(false),
             ],
         ),
@@ -77,12 +79,12 @@ fn sizes_are_computed_with_the_rules_of_python() {
     ];
     let program = program(&vector(&[]), &calls);
     // -21 // 4 = -6, -21 % 4 = 3, -21 / 4 = -5.25
-    let found = program.run(0..8, [(0, &vector(&[0.0; 3]))], 9).unwrap();
-    assert_eq!(values_of(&found), [-4956.0; 3]);
+    let actual = program.run(0..8, [(0, &vector(&[0.0; 3]))], 9).unwrap();
+    assert_eq!(to_vec(&actual), [-4956.0; 3]);
 }
 
 #[test]
-fn gradients_are_off_where_the_network_turned_them_off_and_on_again_after_an_error() {
+fn grad_mode_follows_the_network_and_is_restored_after_an_error() {
     let weight = vector(&[1.0]).set_requires_grad(true);
     let calls = [
         ("grad::enable", vec![Bool(false)]),
@@ -106,26 +108,28 @@ fn gradients_are_off_where_the_network_turned_them_off_and_on_again_after_an_err
         "{error}"
     );
     assert!((&weight * 2.0).requires_grad(), "on again");
-    program.call("grad::enable", &[Bool(true)], &[]).unwrap();
     program
-        .call("aten::mul.Tensor", &[Ref(1), Ref(0)], &[])
+        .push_call("grad::enable", &[Bool(true)], &[])
+        .unwrap();
+    program
+        .push_call("aten::mul.Tensor", &[Ref(1), Ref(0)], &[])
         .unwrap();
     let evaluated = tch::no_grad(|| program.run(3..5, [(0, &images)], 6).unwrap());
     assert!(!evaluated.requires_grad(), "not within an evaluation");
 }
 
 #[test]
-fn random_draws_are_told() {
+fn rng_use_is_detected() {
     let drop = vec![Ref(0), Float(0.5), Bool(true)];
-    assert!(program(&vector(&[]), &[("aten::dropout", drop)]).draws());
+    assert!(program(&vector(&[]), &[("aten::dropout", drop)]).uses_rng());
     let gelu = vec![Ref(0), Text("tanh".to_owned())];
-    assert!(!program(&vector(&[]), &[("aten::gelu", gelu)]).draws());
+    assert!(!program(&vector(&[]), &[("aten::gelu", gelu)]).uses_rng());
 }
 
 #[test]
-fn calls_that_do_not_fit_an_operator_are_refused_by_its_name() {
+fn invalid_call_error_names_the_operator() {
     let mut program = Program::new(1).unwrap();
-    let refused = [
+    let cases = [
         ("aten::no_such_thing", vec![], "no such operator"),
         ("aten::relu", vec![], "takes more values"),
         ("autocast::enable", vec![Ref(0)], "takes true or false"),
@@ -133,13 +137,13 @@ fn calls_that_do_not_fit_an_operator_are_refused_by_its_name() {
         ("aten::relu", vec![Ref(1)], "made later"),
         ("aten::relu", vec![List(vec![Ref(0)])], ""),
     ];
-    for (name, values, reason) in refused {
-        let added = program.call(name, &values, &[]);
-        let ran = added.and_then(|()| {
+    for (name, values, reason) in cases {
+        let added = program.push_call(name, &values, &[]);
+        let result = added.and_then(|()| {
             let images = Tensor::zeros([1], (Kind::Float, Device::Cpu));
             program.run(0..1, [(0, &images)], 1).map(drop)
         });
-        let message = ran.unwrap_err().to_string();
+        let message = result.unwrap_err().to_string();
         assert!(
             message.contains(name) && message.contains(reason),
             "{message}"

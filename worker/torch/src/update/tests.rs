@@ -1,4 +1,4 @@
-//! Numbers in this file come from PyTorch 2.11:
+//! Tests of the fused optimizer updates. The expected values come from PyTorch 2.11:
 //!
 //! ```python
 //! def gradient(t):
@@ -31,17 +31,17 @@ fn gradient(t: i32) -> Vec<f32> {
         .collect()
 }
 
-fn fill(buffer: &mut FlatBuffer, with: &[f32]) {
-    buffer.with_f32(|values| values.copy_from_slice(with));
+fn fill(buffer: &mut FlatBuffer, source: &[f32]) {
+    buffer.with_f32(|values| values.copy_from_slice(source));
 }
 
-struct Memory {
+struct Buffers {
     parameters: FlatBuffer,
     gradients: FlatBuffer,
     states: Vec<FlatBuffer>,
 }
 
-impl Memory {
+impl Buffers {
     fn new(states: usize) -> Self {
         let zeros = || FlatBuffer::zeros(7, Kind::Float);
         let mut parameters = zeros();
@@ -53,29 +53,29 @@ impl Memory {
         }
     }
 
-    fn update(&self, runs: &[Range<usize>]) -> FusedUpdate {
+    fn update(&self, ranges: &[Range<usize>]) -> FusedUpdate {
         let states: Vec<&FlatBuffer> = self.states.iter().collect();
-        FusedUpdate::new(&self.parameters, &self.gradients, &states, runs).unwrap()
+        FusedUpdate::new(&self.parameters, &self.gradients, &states, ranges).unwrap()
     }
 
     #[track_caller]
     fn check(&self, expected: [f32; 7]) {
-        let found = Vec::<f32>::try_from(self.parameters.tensor()).unwrap();
-        for (found, expected) in found.iter().zip(expected) {
+        let actual = Vec::<f32>::try_from(self.parameters.tensor()).unwrap();
+        for (actual, expected) in actual.iter().zip(expected) {
             assert!(
-                (found - expected).abs() <= 2e-7 * expected.abs().max(0.1),
-                "{found} instead of {expected}"
+                (actual - expected).abs() <= 2e-7 * expected.abs().max(0.1),
+                "{actual} instead of {expected}"
             );
         }
     }
 }
 
-fn sgd(momentum: f64, nesterov: bool, runs: &[Range<usize>], divisor: f64) -> Memory {
-    let mut memory = Memory::new(usize::from(momentum > 0.0));
-    let mut update = memory.update(runs);
+fn sgd(momentum: f64, nesterov: bool, ranges: &[Range<usize>], divisor: f64) -> Buffers {
+    let mut buffers = Buffers::new(usize::from(momentum > 0.0));
+    let mut update = buffers.update(ranges);
     for t in 0..4 {
         let scaled: Vec<f32> = gradient(t).iter().map(|g| g * divisor as f32).collect();
-        fill(&mut memory.gradients, &scaled);
+        fill(&mut buffers.gradients, &scaled);
         let step = SgdStep {
             learning_rate: 0.1,
             momentum,
@@ -85,10 +85,10 @@ fn sgd(momentum: f64, nesterov: bool, runs: &[Range<usize>], divisor: f64) -> Me
         };
         update.sgd(step).unwrap();
     }
-    memory
+    buffers
 }
 
-const MOMENTUM: [f32; 7] = [
+const EXPECTED_WITH_MOMENTUM: [f32; 7] = [
     0.474_075_44,
     -0.269_620_57,
     0.083_448_49,
@@ -103,7 +103,7 @@ const MOMENTUM: [f32; 7] = [
     clippy::single_range_in_vec_init,
     reason = "one run over everything is what is meant"
 )]
-fn sgd_is_pytorchs() {
+fn sgd_matches_pytorch() {
     let plain = [
         0.347_853_06,
         -0.343_085_47,
@@ -123,22 +123,22 @@ fn sgd_is_pytorchs() {
         0.542_635,
     ];
     sgd(0.0, false, &[0..7], 1.0).check(plain);
-    sgd(0.9, false, &[0..7], 1.0).check(MOMENTUM);
+    sgd(0.9, false, &[0..7], 1.0).check(EXPECTED_WITH_MOMENTUM);
     sgd(0.9, true, &[0..7], 1.0).check(nesterov);
 }
 
 #[test]
-fn runs_and_a_divisor_change_nothing_of_what_is_computed() {
-    sgd(0.9, false, &[0..3, 3..7], 1.0).check(MOMENTUM);
-    sgd(0.9, false, &[0..3, 3..7], 4.0).check(MOMENTUM);
+fn split_ranges_and_gradient_divisor_give_the_same_result() {
+    sgd(0.9, false, &[0..3, 3..7], 1.0).check(EXPECTED_WITH_MOMENTUM);
+    sgd(0.9, false, &[0..3, 3..7], 4.0).check(EXPECTED_WITH_MOMENTUM);
 }
 
 #[test]
-fn what_lies_between_runs_is_left_alone() {
-    let memory = sgd(0.9, false, &[0..3, 5..7], 1.0);
-    let mut expected = MOMENTUM;
+fn elements_between_ranges_are_untouched() {
+    let buffers = sgd(0.9, false, &[0..3, 5..7], 1.0);
+    let mut expected = EXPECTED_WITH_MOMENTUM;
     expected[3..5].copy_from_slice(&PARAMETERS[3..5]);
-    memory.check(expected);
+    buffers.check(expected);
 }
 
 #[test]
@@ -146,13 +146,13 @@ fn what_lies_between_runs_is_left_alone() {
     clippy::single_range_in_vec_init,
     reason = "one run over everything is what is meant"
 )]
-fn adamw_is_pytorchs() {
+fn adamw_matches_pytorch() {
     for divisor in [1.0, 8.0] {
-        let mut memory = Memory::new(2);
-        let mut update = memory.update(&[0..7]);
+        let mut buffers = Buffers::new(2);
+        let mut update = buffers.update(&[0..7]);
         for t in 0..4 {
             let scaled: Vec<f32> = gradient(t).iter().map(|g| g * divisor as f32).collect();
-            fill(&mut memory.gradients, &scaled);
+            fill(&mut buffers.gradients, &scaled);
             let step = AdamWStep {
                 learning_rate: 0.01,
                 betas: [0.9, 0.95],
@@ -163,7 +163,7 @@ fn adamw_is_pytorchs() {
             };
             update.adamw(step).unwrap();
         }
-        memory.check([
+        buffers.check([
             0.505_449_2,
             -0.241_842_9,
             0.128_592_04,
@@ -180,20 +180,21 @@ fn adamw_is_pytorchs() {
     clippy::single_range_in_vec_init,
     reason = "one run over everything is what is meant"
 )]
-fn wrong_memory_is_an_error_and_no_crash() {
+fn mismatched_buffers_are_an_error() {
     let floats = |n| FlatBuffer::zeros(n, Kind::Float);
-    let refused = |gradients: &FlatBuffer, states: &[&FlatBuffer], runs: &[Range<usize>]| {
-        FusedUpdate::new(&floats(4), gradients, states, runs)
-            .unwrap_err()
-            .to_string()
-    };
-    assert!(refused(&floats(3), &[], &[0..3]).contains("FlatBuffer(3 x F32)"));
+    let error_message =
+        |gradients: &FlatBuffer, states: &[&FlatBuffer], ranges: &[Range<usize>]| {
+            FusedUpdate::new(&floats(4), gradients, states, ranges)
+                .unwrap_err()
+                .to_string()
+        };
+    assert!(error_message(&floats(3), &[], &[0..3]).contains("FlatBuffer(3 x F32)"));
     let integers = FlatBuffer::zeros(4, Kind::Int64);
-    assert!(refused(&floats(4), &[&integers], &[0..4]).contains("x I64)"));
-    assert!(refused(&floats(4), &[], &[2..5]).contains("2..5 of 4 elements"));
-    assert!(refused(&floats(4), &[], &[]).contains("0 runs"));
+    assert!(error_message(&floats(4), &[&integers], &[0..4]).contains("x I64)"));
+    assert!(error_message(&floats(4), &[], &[2..5]).contains("2..5 of 4 elements"));
+    assert!(error_message(&floats(4), &[], &[]).contains("0 runs"));
 
-    let memory = Memory::new(1);
+    let buffers = Buffers::new(1);
     let step = SgdStep {
         learning_rate: 0.1,
         momentum: 0.0,
@@ -201,7 +202,7 @@ fn wrong_memory_is_an_error_and_no_crash() {
         weight_decay: 0.0,
         gradient_divisor: 1.0,
     };
-    let error = memory.update(&[0..7]).sgd(step).unwrap_err().to_string();
+    let error = buffers.update(&[0..7]).sgd(step).unwrap_err().to_string();
     assert!(error.contains("0 values per parameter, not 1"), "{error}");
 }
 
@@ -211,10 +212,10 @@ fn wrong_memory_is_an_error_and_no_crash() {
     clippy::single_range_in_vec_init,
     reason = "one run over everything is what is meant"
 )]
-fn an_update_keeps_off_while_a_region_is_lent() {
-    let memory = Memory::new(0);
-    let mut update = memory.update(&[0..7]);
-    memory.gradients.region(0..2).lend();
+fn update_panics_while_a_region_is_lent() {
+    let buffers = Buffers::new(0);
+    let mut update = buffers.update(&[0..7]);
+    buffers.gradients.region(0..2).lend();
     let step = SgdStep {
         learning_rate: 0.1,
         momentum: 0.0,

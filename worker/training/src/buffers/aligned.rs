@@ -5,7 +5,7 @@
 //! a copy instead, and the layout of the state stays what it is. So do those of later stages, since the
 //! state of all buffers lies on the first GPU.
 
-use convoy_torch::{FlatBuffer, Processor, upload};
+use convoy_torch::{DeviceType, FlatBuffer, upload};
 use tch::{Kind, TchError, Tensor};
 
 /// 16 bytes of f32.
@@ -24,7 +24,7 @@ pub(super) struct Aligned {
 
 impl Aligned {
     /// For buffers of these lengths on these stages; none if the packed ones serve.
-    pub(super) fn new(lengths: &[usize], stages: &[usize], processor: Processor) -> Option<Self> {
+    pub(super) fn new(lengths: &[usize], stages: &[usize], processor: DeviceType) -> Option<Self> {
         let (_, before_last) = lengths.split_last()?;
         let last_stage = *stages.iter().max()?;
         if last_stage == 0 && before_last.iter().all(|one| one.is_multiple_of(ALIGNMENT)) {
@@ -95,8 +95,8 @@ mod tests {
 
     #[test]
     fn buffers_after_an_odd_one_are_aligned_and_copied_both_ways() {
-        assert!(Aligned::new(&[8, 4, 3], &[0; 3], Processor::Cpu).is_none());
-        let mut aligned = Aligned::new(&[3, 1, 4], &[0; 3], Processor::Cpu).unwrap();
+        assert!(Aligned::new(&[8, 4, 3], &[0; 3], DeviceType::Cpu).is_none());
+        let mut aligned = Aligned::new(&[3, 1, 4], &[0; 3], DeviceType::Cpu).unwrap();
         assert_eq!(aligned.offsets, [0, 4, 8]);
         let mut packed = FlatBuffer::zeros(8, Kind::Float);
         packed.with_f32(|values| values.copy_from_slice(&[1., 2., 3., 4., 5., 6., 7., 8.]));

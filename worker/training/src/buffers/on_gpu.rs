@@ -1,6 +1,6 @@
 //! The sum of buffers by libtorch's operations, with the bits that the host computes.
 
-use convoy_torch::{Processor, upload};
+use convoy_torch::{DeviceType, upload};
 use tch::{Kind, TchError, Tensor};
 
 use super::{FRACTION_BITS, LARGEST_SUM};
@@ -18,7 +18,7 @@ pub(super) struct DeviceSum {
 }
 
 impl DeviceSum {
-    pub(super) fn new(processor: Processor) -> Self {
+    pub(super) fn new(processor: DeviceType) -> Self {
         Self {
             smallest_unit: upload(processor, &[power_of_two(-FRACTION_BITS)]),
             units: None,

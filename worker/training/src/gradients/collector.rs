@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use convoy_torch::{DeviceSums, FlatBuffer, Magnitudes, Processor, TorchError};
+use convoy_torch::{DeviceSums, DeviceType, FlatBuffer, Magnitudes, TorchError};
 use tch::Tensor;
 
 use crate::buckets::{BucketLayout, within};
@@ -125,7 +125,7 @@ impl Collector {
             if let Some(Magnitudes { values, parameters }) = sums.magnitudes()? {
                 all.push(
                     values
-                        .f_to_device(Processor::Gpu.device())
+                        .f_to_device(DeviceType::Gpu.device())
                         .map_err(failure)?,
                 );
                 indexes.extend(

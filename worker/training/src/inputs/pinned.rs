@@ -4,16 +4,16 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_data::{Batch, ImageShape, PinnedCopy};
-use convoy_torch::{Pinned, TorchError};
+use convoy_torch::{PinnedBuffer, TorchError};
 
 use super::stored::crop_indexes;
 
 pub(super) struct PinnedBatch {
     /// Bytes if the batch has stored images, else floats.
-    pub(super) images: Pinned,
-    pub(super) crop_indexes: Option<Pinned>,
-    pub(super) labels: Pinned,
-    pub(super) fields: Vec<Pinned>,
+    pub(super) images: PinnedBuffer,
+    pub(super) crop_indexes: Option<PinnedBuffer>,
+    pub(super) labels: PinnedBuffer,
+    pub(super) fields: Vec<PinnedBuffer>,
 }
 
 /// The [`PinBatch`](convoy_data::PinBatch) of a trainer on a GPU.
@@ -50,17 +50,20 @@ fn lock(copy: &PinnedCopy) -> Option<MutexGuard<'_, PinnedBatch>> {
 impl PinnedBatch {
     fn new(batch: &Batch, shape: ImageShape) -> Self {
         let (images, crop_indexes) = match &batch.stored {
-            Some(stored) => (Pinned::new(&stored.pixels), crop_indexes(stored, shape)),
-            None => (Pinned::new(&batch.images), None),
+            Some(stored) => (
+                PinnedBuffer::new(&stored.pixels),
+                crop_indexes(stored, shape),
+            ),
+            None => (PinnedBuffer::new(&batch.images), None),
         };
         Self {
             images,
-            crop_indexes: crop_indexes.as_deref().map(Pinned::new),
-            labels: Pinned::new(&batch.labels),
+            crop_indexes: crop_indexes.as_deref().map(PinnedBuffer::new),
+            labels: PinnedBuffer::new(&batch.labels),
             fields: batch
                 .fields
                 .iter()
-                .map(|values| Pinned::new(values))
+                .map(|values| PinnedBuffer::new(values))
                 .collect(),
         }
     }
@@ -71,6 +74,6 @@ impl PinnedBatch {
         images
             .filter(|_| with_images)
             .chain(targets)
-            .try_for_each(Pinned::prefetch)
+            .try_for_each(PinnedBuffer::prefetch)
     }
 }

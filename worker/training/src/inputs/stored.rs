@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use convoy_common::spec::MemoryFormat;
 use convoy_data::{ImageShape, StoredImages};
-use convoy_torch::{Processor, upload};
+use convoy_torch::{DeviceType, upload};
 use tch::{Kind, TchError, Tensor};
 
 use super::signed;
@@ -27,8 +27,8 @@ impl Tables {
         let offsets: Vec<i32> = offsets.map(|offset| offset as i32).collect();
         Self {
             source: Arc::clone(&stored.tables),
-            values: upload(Processor::Gpu, &stored.tables),
-            offsets: upload(Processor::Gpu, &offsets),
+            values: upload(DeviceType::Gpu, &stored.tables),
+            offsets: upload(DeviceType::Gpu, &offsets),
         }
     }
 
@@ -147,8 +147,8 @@ mod tests {
             transform.store(&pixels, StepIndex(3), position, &mut stored);
         }
         let tables = Tables::new(&stored);
-        let pixels = upload(Processor::Gpu, &stored.pixels);
-        let indexes = crop_indexes(&stored, SHAPE).map(|indexes| upload(Processor::Gpu, &indexes));
+        let pixels = upload(DeviceType::Gpu, &stored.pixels);
+        let indexes = crop_indexes(&stored, SHAPE).map(|indexes| upload(DeviceType::Gpu, &indexes));
         let images = tables
             .images(&pixels, indexes.as_ref(), [40, 3, 7, 5], format)
             .unwrap();

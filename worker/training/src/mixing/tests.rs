@@ -22,7 +22,7 @@ fn numbered(images: i64) -> Tensor {
 
 fn mixed(augment: AugmentSpec, step: u64, images: i64) -> (Option<Mixed>, Tensor) {
     let batch = numbered(images);
-    let mixing = Mixing::new(augment, 5, Processor::Cpu);
+    let mixing = Mixing::new(augment, 5, DeviceType::Cpu);
     let mixed = mixing.apply(&request(step, images as u64), &batch);
     (mixed.unwrap(), batch)
 }

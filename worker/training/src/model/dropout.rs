@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use convoy_common::ids::{ShardIndex, StepIndex};
 use convoy_common::order::{SplitMix64, hash_u64, mix};
-use convoy_torch::{FlatBuffer, Processor};
+use convoy_torch::{DeviceType, FlatBuffer};
 use tch::{Kind, TchError, Tensor};
 
 use super::Pass;
@@ -53,9 +53,9 @@ impl Dropout {
             // Micro-batches differ by a sample, and the largest need not come first.
             let values_per_sample = features.size().last().map_or(0, |values| *values as usize);
             let processor = if features.device().is_cuda() {
-                Processor::Gpu
+                DeviceType::Gpu
             } else {
-                Processor::Cpu
+                DeviceType::Cpu
             };
             *memory = FlatBuffer::zeros_on(processor, count + values_per_sample, Kind::Float);
         }

@@ -37,7 +37,7 @@ impl Graph {
                     .buffers
                     .iter()
                     .any(|one| Some(&one.name) == name.as_ref());
-                program.hold(index, tensor, is_buffer)?;
+                program.bind(index, tensor, is_buffer)?;
             }
         }
         for (call, done) in computation.calls.iter().zip(computation.last_uses()) {
@@ -45,7 +45,7 @@ impl Graph {
                 AUXILIARY => NOTHING,
                 operator => operator,
             };
-            program.call(operator, &call.values, &done)?;
+            program.push_call(operator, &call.values, &done)?;
         }
         let arguments = computation.runtime_inputs();
         Ok(Self {
@@ -115,7 +115,7 @@ impl Graph {
     }
 
     pub(super) fn recompute(&mut self, calls: Range<usize>) -> Result<(), TorchError> {
-        self.draws_in_backward = self.program.draws();
+        self.draws_in_backward = self.program.uses_rng();
         self.program.recompute(calls)
     }
 
@@ -147,7 +147,7 @@ impl Graph {
     /// Has `run` draw from the seed of the pass, in a stream of its own for each `part`.
     pub(super) fn seeded<T>(&self, pass: Pass, part: u64, run: impl FnOnce() -> T) -> T {
         let _generator = match pass {
-            Pass::Training { seed } if self.program.draws() => {
+            Pass::Training { seed } if self.program.uses_rng() => {
                 let generator = GENERATOR.lock().unwrap_or_else(PoisonError::into_inner);
                 tch::manual_seed(mix(seed ^ part).cast_signed());
                 Some(generator)

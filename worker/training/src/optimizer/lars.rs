@@ -84,7 +84,7 @@ pub(super) fn update_on_gpu(
         Ok::<_, TchError>((pairs.f_select(1, 0)?, pairs.f_select(1, 1)?))
     };
     let (parameter, gradient) = columns(Tensor::f_stack(&lengths, 0)?)?;
-    let (decay, rate) = columns(upload(memories[0].processor(), &settings).f_to_device(device)?)?;
+    let (decay, rate) = columns(upload(memories[0].device_type(), &settings).f_to_device(device)?)?;
     let gradient = gradient.f_mul_scalar(step.gradient_factor)?;
     let rate = parameter
         .f_mul_scalar(step.trust_coefficient)?

@@ -53,7 +53,7 @@ pub(super) fn clip_on_gpu(
     let parts = within(gradients.ranges(), first.range.start..last.range.end);
     let parts =
         Vec::from_iter(parts.map(|part| gradients.view(part.start, &[part.len() as i64], &[1])));
-    let home = gradients.processor().device();
+    let home = gradients.device_type().device();
     let lengths = parts.iter().map(|part| length(part)?.f_to_device(home));
     let mut norm = match lengths.collect::<Result<Vec<_>, _>>()?.as_slice() {
         [only] => only.shallow_clone(),

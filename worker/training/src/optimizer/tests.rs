@@ -30,7 +30,7 @@
 
 use convoy_common::schedule::Curve;
 use convoy_gpu_stand_in::rerun_with_gpu;
-use convoy_torch::Processor;
+use convoy_torch::DeviceType;
 use tch::Kind;
 
 use super::*;
@@ -61,7 +61,7 @@ fn gradients(buffer: &mut FlatBuffer, t: u64) {
 /// Four updates from where the script starts: the weight, then the bias.
 fn run(spec: OptimizerSpec) -> Vec<f32> {
     let [here, on_gpu] =
-        [Processor::Cpu, Processor::Gpu].map(|processor| run_on(processor, spec.clone()));
+        [DeviceType::Cpu, DeviceType::Gpu].map(|processor| run_on(processor, spec.clone()));
     for (here, on_gpu) in here.iter().zip(on_gpu) {
         assert!(
             (here - on_gpu).abs() <= 1e-6 * here.abs(),
@@ -71,7 +71,7 @@ fn run(spec: OptimizerSpec) -> Vec<f32> {
     here
 }
 
-fn run_on(processor: Processor, spec: OptimizerSpec) -> Vec<f32> {
+fn run_on(processor: DeviceType, spec: OptimizerSpec) -> Vec<f32> {
     let mut parameters = FlatBuffer::zeros_on(processor, ELEMENTS, Kind::Float);
     let mut gradient = parameters.zeros_like();
     fill(&mut parameters, WEIGHT.into_iter(), BIAS);

@@ -6,7 +6,7 @@ use convoy_common::order::{SplitMix64, mix};
 use convoy_common::partition::MIN_SHARD_SAMPLES;
 use convoy_common::spec::Precision;
 use convoy_data::{AlignedFloats, Batch, BatchRequest, Split};
-use convoy_torch::{FlatBuffer, forget_casts};
+use convoy_torch::{FlatBuffer, clear_autocast_cache};
 use tch::Tensor;
 use twox_hash::XxHash3_128;
 
@@ -70,10 +70,10 @@ impl Trainer {
         let weights = draws(WEIGHTS).map(|weight| weight * WEIGHT_RANGE);
         fill(&mut self.parameters.values, weights);
         fill(&mut self.buffers.live, std::iter::repeat(1.0));
-        forget_casts()?;
+        clear_autocast_cache()?;
         let made = compute(self);
         backup.restore(&[&self.parameters.values, &self.buffers.live])?;
-        forget_casts()?;
+        clear_autocast_cache()?;
         made.map(|digest| self.with_stages(digest))
     }
 

@@ -24,7 +24,7 @@ fn network(folder: &std::path::Path, change: impl Fn(&mut Value)) -> ModelSpec {
 
 fn on_gpu(model: &ModelSpec, shape: ImageShape) -> TrainerSpec {
     TrainerSpec {
-        processor: Processor::Gpu,
+        processor: DeviceType::Gpu,
         ..trainer_spec(model.clone(), shape, sgd(LEARNING_RATE), SEED)
     }
 }
@@ -150,7 +150,7 @@ fn fields_of_tasks_are_uploaded_without_waiting() {
     let task = convoy_common::task::Task::classifier([1, 8, 8], 4);
     let values = crate::fields::fixed(&task, 3);
     let counts = counts_of(|| {
-        let fields = Fields::of(&task, &values, Processor::Gpu.device()).unwrap();
+        let fields = Fields::of(&task, &values, DeviceType::Gpu.device()).unwrap();
         assert!(fields.targets[0].device().is_cuda());
     });
     assert_eq!(counts.synchronisations, 0);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 
 use convoy_gpu_stand_in::driver::run_kernel;
-use convoy_torch::{Elements, Number, Region};
+use convoy_torch::{ElementType, Elements, Region};
 
 use crate::{Operation, ReduceError, ReduceTag, Reducer, Reduction};
 
@@ -115,10 +115,10 @@ fn with_elements(region: &Region, visit: impl FnOnce(Elements<'_>)) {
     let Some((_, address)) = region.gpu_address() else {
         return region.with_elements(visit);
     };
-    match region.number() {
-        Number::F32 => run_kernel(address, region.len(), |all| visit(Elements::F32(all))),
-        Number::I32 => run_kernel(address, region.len(), |all| visit(Elements::I32(all))),
-        Number::I64 => run_kernel(address, region.len(), |all| visit(Elements::I64(all))),
+    match region.dtype() {
+        ElementType::F32 => run_kernel(address, region.len(), |all| visit(Elements::F32(all))),
+        ElementType::I32 => run_kernel(address, region.len(), |all| visit(Elements::I32(all))),
+        ElementType::I64 => run_kernel(address, region.len(), |all| visit(Elements::I64(all))),
     }
 }
 

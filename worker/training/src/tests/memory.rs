@@ -79,7 +79,7 @@ fn on_gpus(
     recompute: bool,
 ) -> TrainerSpec {
     TrainerSpec {
-        processor: Processor::Gpu,
+        processor: DeviceType::Gpu,
         memory: MemorySpec {
             stages,
             recompute,
@@ -121,9 +121,9 @@ fn any_cuts_leave_the_same_bits_in_every_precision_on_cpus_and_gpus() {
     }
     let (_folder, model) = tangled();
     for (processor, precision) in [
-        (Processor::Cpu, Precision::F32),
-        (Processor::Cpu, Precision::Bf16),
-        (Processor::Gpu, Precision::Bf16),
+        (DeviceType::Cpu, Precision::F32),
+        (DeviceType::Cpu, Precision::Bf16),
+        (DeviceType::Gpu, Precision::Bf16),
     ] {
         let spec = TrainerSpec {
             processor,

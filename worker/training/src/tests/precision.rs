@@ -10,17 +10,17 @@ use crate::model::Pass;
 
 #[test]
 fn attack_in_f16_moves_images_whose_gradients_are_tiny() {
-    check_attack(Processor::Cpu);
+    check_attack(DeviceType::Cpu);
 }
 
 #[test]
 fn attack_in_f16_moves_images_whose_gradients_are_tiny_on_a_gpu() {
     if !rerun_with_gpu() {
-        check_attack(Processor::Gpu);
+        check_attack(DeviceType::Gpu);
     }
 }
 
-fn check_attack(processor: Processor) {
+fn check_attack(processor: DeviceType) {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let mut trainer = Trainer::new(TrainerSpec {
@@ -49,13 +49,13 @@ fn check_attack(processor: Processor) {
 
 #[test]
 fn regions_without_autocast_stay_in_f32_when_fused_and_split() {
-    check_regions(Processor::Cpu);
+    check_regions(DeviceType::Cpu);
 }
 
 #[test]
 fn regions_without_autocast_stay_in_f32_when_fused_and_split_on_a_gpu() {
     if !rerun_with_gpu() {
-        check_regions(Processor::Gpu);
+        check_regions(DeviceType::Gpu);
     }
 }
 
@@ -98,7 +98,7 @@ fn calls_with_regions(is_training: bool, autocast: [bool; 2]) -> Value {
     ])
 }
 
-fn check_regions(processor: Processor) {
+fn check_regions(processor: DeviceType) {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let batch = batches(&spec, &splits, &[ShardIndex(0)], 1)

@@ -4,7 +4,7 @@ use convoy_gpu_stand_in::rerun_with_gpu;
 
 use super::*;
 
-fn on(processor: Processor) -> impl Fn(ImageShape, Reproducibility) -> TrainerSpec {
+fn on(processor: DeviceType) -> impl Fn(ImageShape, Reproducibility) -> TrainerSpec {
     move |shape, reproducibility| {
         let model = ModelSpec {
             dropout: 0.2,
@@ -31,7 +31,7 @@ fn training_is_the_same_to_the_last_bit_however_the_processor_is_asked() {
     }
     for reproducibility in BOTH {
         for world in [1, 2] {
-            let [here, on_gpu] = [Processor::Cpu, Processor::Gpu].map(|processor| {
+            let [here, on_gpu] = [DeviceType::Cpu, DeviceType::Gpu].map(|processor| {
                 let spec = on(processor);
                 train(|shape| spec(shape, reproducibility), world, 7)
             });
@@ -58,7 +58,7 @@ fn step_that_is_not_finite_is_noticed_where_nobody_waits_for_the_processor() {
     let (spec, splits) = data(folder.path());
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     for reproducibility in BOTH {
-        let spec_of = on(Processor::Gpu);
+        let spec_of = on(DeviceType::Gpu);
         let mut trainer = Trainer::new(spec_of(splits.train.shape(), reproducibility)).unwrap();
         let mut source = Spoiled {
             inner: batches_in(Layout::Nchw, &spec, &splits, &owned, 1),
@@ -80,7 +80,7 @@ fn canary_and_handover_work_on_copies_where_the_host_has_no_part_in_memory() {
     let folder = tempfile::tempdir().unwrap();
     let (_, splits) = data(folder.path());
     let shape = splits.train.shape();
-    let [mut here, mut on_gpu] = [Processor::Cpu, Processor::Gpu]
+    let [mut here, mut on_gpu] = [DeviceType::Cpu, DeviceType::Gpu]
         .map(|processor| Trainer::new(on(processor)(shape, Reproducibility::Bitwise)).unwrap());
     assert_eq!(here.canary(9).unwrap(), on_gpu.canary(9).unwrap());
     let before = on_gpu.state_digest();

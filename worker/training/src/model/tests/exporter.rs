@@ -5,7 +5,7 @@ use std::path::Path;
 use convoy_common::spec::{ModelName, ModelSpec};
 use convoy_data::ImageShape;
 use convoy_network::{BuiltInNetwork, StateEntry, python_source};
-use convoy_torch::{Autocast, CastTo, Processor};
+use convoy_torch::{Autocast, AutocastDtype, DeviceType};
 use tch::Kind;
 
 use super::noise;
@@ -158,7 +158,7 @@ fn region_without_autocast_is_exported_and_one_with_it_is_refused() {
     let model = build(&spec, shape, 0).unwrap();
     let (images, pass) = (noise(&[2, 1, 28, 28], Kind::Float), Pass::Evaluation);
     let expected = model.backbone(&images, pass).unwrap();
-    let _autocast = Autocast::new(Processor::Cpu, CastTo::Bf16).unwrap();
+    let _autocast = Autocast::new(DeviceType::Cpu, AutocastDtype::Bf16).unwrap();
     let features = model.backbone(&images, pass).unwrap();
     assert!(features.kind() == Kind::Float && features.equal(&expected));
     assert_eq!(

@@ -1,4 +1,5 @@
-//! What the GPU stand-in must catch and count. Other tests on it prove nothing without these.
+//! Checks that the GPU stand-in (a fake GPU that computes on the CPU) detects misuse and counts
+//! operations. All other tests on the stand-in rely on this.
 
 use convoy_gpu_stand_in::driver::hold_in_collective;
 use convoy_gpu_stand_in::{StandIn, counts_of, rerun_on, rerun_with_gpu};
@@ -7,9 +8,9 @@ use tch::Kind;
 use super::*;
 use crate::GpuClock;
 
-/// How the process of a test ends after its fault.
+/// How the test's process exits after the fault.
 #[derive(PartialEq)]
-enum End {
+enum Exit {
     Killed,
     Passed,
 }
@@ -23,18 +24,18 @@ fn on_gpu() -> Tensor {
 }
 
 fn pinned() -> Tensor {
-    host_memory(&ones(Device::Cpu), 4, Processor::Gpu).zero_()
+    host_memory(&ones(Device::Cpu), 4, DeviceType::Gpu).zero_()
 }
 
-/// Runs `test` in a process of its own, which must report `fault` and `end`.
-fn assert_caught(fault: &str, end: End, test: impl FnOnce()) {
+/// Runs `test` in a child process, which must report `fault` and terminate as `exit` specifies.
+fn assert_caught(fault: &str, exit: Exit, test: impl FnOnce()) {
     let Some(rerun) = rerun_on(StandIn::new()) else {
         return test();
     };
     assert!(rerun.faults.contains(fault), "{rerun:?}");
     assert_eq!(
         rerun.status.code(),
-        (end == End::Passed).then_some(0),
+        (exit == Exit::Passed).then_some(0),
         "{rerun:?}"
     );
 }
@@ -48,23 +49,23 @@ fn assert_passes_on(stand_in: StandIn, test: impl FnOnce()) {
 
 #[test]
 fn host_read_of_device_memory_is_caught() {
-    assert_caught("the host touches device memory", End::Killed, || {
+    assert_caught("the host touches device memory", Exit::Killed, || {
         let tensor = on_gpu();
-        // SAFETY: none, on purpose: the read ends this process, which runs nothing else.
+        // SAFETY: deliberately unsound. The read kills this process, which runs nothing else.
         unsafe { tensor.data_ptr().cast::<f32>().read_volatile() };
     });
 }
 
 #[test]
 fn call_with_tensors_of_several_devices_is_caught() {
-    assert_caught("cuda:0 and cpu", End::Passed, || {
+    assert_caught("cuda:0 and cpu", Exit::Passed, || {
         let index = Tensor::from_slice(&[1i64]);
-        for refused in [
+        for result in [
             on_gpu().f_add(&ones(Device::Cpu)),
             on_gpu().f_add(&ones(Device::Cuda(1))),
             on_gpu().f_index_select(0, &index),
         ] {
-            let error = refused.unwrap_err().to_string();
+            let error = result.unwrap_err().to_string();
             assert!(error.contains("on the same device"), "{error}");
         }
         let with_host_scalar = on_gpu() + Tensor::from(1f32);
@@ -74,17 +75,17 @@ fn call_with_tensors_of_several_devices_is_caught() {
 
 #[test]
 fn pinned_memory_that_is_reused_during_its_upload_is_caught() {
-    assert_caught("pinned memory was changed", End::Killed, || {
+    assert_caught("pinned memory was changed", Exit::Killed, || {
         let mut source = pinned();
-        copy_ahead(&on_gpu(), &source);
+        copy_async(&on_gpu(), &source);
         let _ = source.fill_(2.0);
-        Processor::Gpu.finish(1).unwrap();
+        DeviceType::Gpu.synchronize(1).unwrap();
     });
 }
 
 #[test]
 fn write_during_a_collective_is_caught() {
-    assert_caught("touches memory during a collective", End::Killed, || {
+    assert_caught("touches memory during a collective", Exit::Killed, || {
         let mut tensor = on_gpu();
         hold_in_collective(tensor.data_ptr().addr() as u64, 16);
         let _ = tensor.zero_();
@@ -93,27 +94,27 @@ fn write_during_a_collective_is_caught() {
 
 #[test]
 fn free_during_a_collective_is_caught() {
-    assert_caught("freed during a collective", End::Killed, || {
+    assert_caught("freed during a collective", Exit::Killed, || {
         let tensor = on_gpu();
         hold_in_collective(tensor.data_ptr().addr() as u64, 16);
     });
 }
 
 #[test]
-fn new_memory_downloads_and_clocks_are_undefined_until_their_time() {
+fn uninitialized_memory_is_nan_and_downloads_and_clocks_need_a_sync() {
     if rerun_with_gpu() {
         return;
     }
     let unwritten = Tensor::empty([4], (Kind::Float, Device::Cuda(0)));
     assert!(unwritten.double_value(&[0]).is_nan());
     let (target, mut clock) = (pinned(), GpuClock::new(1).unwrap());
-    copy_ahead(&target, &on_gpu());
+    copy_async(&target, &on_gpu());
     clock.mark(0).unwrap();
     assert!(target.double_value(&[0]).is_nan());
-    assert!(clock.between(0, 0).is_err());
-    Processor::Gpu.finish(1).unwrap();
+    assert!(clock.elapsed(0, 0).is_err());
+    DeviceType::Gpu.synchronize(1).unwrap();
     assert_eq!(target.double_value(&[0]), 1.0);
-    assert!(clock.between(0, 0).is_ok());
+    assert!(clock.elapsed(0, 0).is_ok());
 }
 
 #[test]
@@ -124,15 +125,15 @@ fn calls_synchronisations_and_bytes_are_counted() {
     let (mut a, b) = (on_gpu(), on_gpu());
     let check = |expected: [u64; 3], work: &mut dyn FnMut()| {
         let counts = counts_of(work);
-        let found = [counts.calls, counts.synchronisations, counts.bytes_moved];
-        assert_eq!(found, expected, "{counts:?}");
+        let actual = [counts.calls, counts.synchronisations, counts.bytes_moved];
+        assert_eq!(actual, expected, "{counts:?}");
     };
     check([0, 0, 0], &mut || drop(a.view([2, 2]).tr()));
     check([1, 0, 48], &mut || drop(&a + &b));
     check([1, 0, 48], &mut || drop(a.g_add_(&b)));
     check([1, 0, 16], &mut || drop(a.zero_()));
     check([1, 1, 32], &mut || drop(a.to(Device::Cpu)));
-    check([1, 0, 32], &mut || copy_ahead(&a, &pinned()));
+    check([1, 0, 32], &mut || copy_async(&a, &pinned()));
 }
 
 #[test]
@@ -140,10 +141,10 @@ fn memory_is_limited_and_free_again_after_a_drop() {
     assert_passes_on(StandIn::new().memory_bytes(3 << 20), || {
         let two_mebibytes = || Tensor::f_zeros([2 << 20], (Kind::Uint8, Device::Cuda(0)));
         let first = two_mebibytes().unwrap();
-        for refused in [two_mebibytes(), first.f_add(&first)] {
-            let error = refused.unwrap_err().to_string();
-            let words = "CUDA out of memory. Tried to allocate 2.00 MiB. GPU 0 has a total";
-            assert!(error.contains(words), "{error}");
+        for result in [two_mebibytes(), first.f_add(&first)] {
+            let error = result.unwrap_err().to_string();
+            let expected = "CUDA out of memory. Tried to allocate 2.00 MiB. GPU 0 has a total";
+            assert!(error.contains(expected), "{error}");
         }
         drop(first);
         assert!(two_mebibytes().is_ok());
@@ -162,7 +163,7 @@ fn named_operators_jitter_or_lack_their_kernel() {
 }
 
 #[test]
-fn recurrent_cells_have_the_results_and_gradients_of_the_cpus() {
+fn recurrent_cells_match_cpu_results_and_gradients() {
     if rerun_with_gpu() {
         return;
     }
