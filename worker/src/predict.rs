@@ -122,7 +122,7 @@ impl<'a> Predictor<'a> {
             model.prefer_channels_last()?;
         }
         let is_whole = model
-            .start
+            .starting_weights
             .iter()
             .all(|start| start.fit.new_layers.is_none());
         ensure!(
@@ -130,7 +130,7 @@ impl<'a> Predictor<'a> {
             "{} lacks weights of its last layer",
             file.display()
         );
-        let custom = MetricSums::of(&model, processor)
+        let custom = MetricSums::for_model(&model, processor)
             .filter(|_| arguments.evaluate && arguments.exchange.is_none());
         check(arguments, &model, custom.is_some())?;
         Ok(Self {

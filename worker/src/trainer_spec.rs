@@ -32,7 +32,7 @@ pub(crate) fn trainer_spec(
         1
     };
     TrainerSpec {
-        processor,
+        device_type: processor,
         augment: spec.data.augment.clone(),
         model,
         shape: batches.shape,
@@ -41,7 +41,7 @@ pub(crate) fn trainer_spec(
         reproducibility: training.reproducibility,
         data_shards: spec.data_shards(),
         memory_format: training.memory_format,
-        loss: LossFunction::of(training),
+        loss: LossFunction::from_spec(training),
         class_names: Vec::new(),
         class_weights: training.class_weights.clone(),
         optimizer: spec.optimizer.clone(),

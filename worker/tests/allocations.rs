@@ -147,7 +147,7 @@ fn trainer_spec(
         ..OptimizerSpec::new(OptimizerName::Sgd, 0.05)
     };
     TrainerSpec {
-        processor: DeviceType::Cpu,
+        device_type: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model: model.clone(),
         shape: splits.train.shape(),

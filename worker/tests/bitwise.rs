@@ -85,7 +85,7 @@ fn small_cnn() -> Job {
 
 fn trainer_spec(job: &Job, splits: &Splits) -> TrainerSpec {
     TrainerSpec {
-        processor: DeviceType::Cpu,
+        device_type: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model: job.model.clone(),
         shape: splits.train.shape(),

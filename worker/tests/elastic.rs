@@ -96,7 +96,7 @@ impl Bench {
             ..OptimizerSpec::new(OptimizerName::Sgd, 0.05)
         };
         let spec = TrainerSpec {
-            processor: DeviceType::Cpu,
+            device_type: DeviceType::Cpu,
             augment: AugmentSpec::default(),
             model: self.model.clone(),
             shape: self.splits.train.shape(),
@@ -533,10 +533,10 @@ fn newcomer_to_a_job_that_may_end_early_learns_the_best_evaluation() {
     let bench = Bench::new();
     let mut members = [bench.ahead(FATAL), bench.member(SEED + 1)];
     for member in &mut members {
-        member.trainer.keep_best_evaluation();
+        member.trainer.track_best_evaluation();
     }
-    members[0].trainer.evaluated(7);
-    members[0].trainer.evaluated(5);
+    members[0].trainer.record_evaluation(7);
+    members[0].trainer.record_evaluation(5);
     for handed in hand_over_all(&mut members, &[Fate::None; 2], &handover(0, &[1])) {
         handed.unwrap();
     }

@@ -136,7 +136,7 @@ impl Config {
 
     fn trainer(&self) -> TrainerSpec {
         TrainerSpec {
-            processor: self.processor(),
+            device_type: self.processor(),
             augment: AugmentSpec::default(),
             model: self.model.clone(),
             shape: self.shape(),

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use convoy_common::order::SplitMix64;
 use convoy_common::trained::PredictReply;
 use convoy_output::eprint_line;
-use convoy_training::model::{ModelError, StartError};
+use convoy_training::model::{ModelError, StartingWeightsError};
 
 use super::{PredictArguments, Predictor};
 use crate::line;
@@ -30,7 +30,10 @@ pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
 
 /// A model is loaded as starting weights, whose error names `model.init`.
 pub(super) fn load_error(error: ModelError) -> anyhow::Error {
-    match matches!(error, ModelError::Start(StartError::NotFinite { .. })) {
+    match matches!(
+        error,
+        ModelError::StartingWeights(StartingWeightsError::NotFinite { .. })
+    ) {
         true => Diverged.into(),
         false => error.into(),
     }

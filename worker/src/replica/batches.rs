@@ -56,7 +56,7 @@ fn makers(loaded: &Loaded) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>
         true => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
     };
     let mut pin: Option<PinBatch> = None;
-    if loaded.trainer.processor().is_gpu() {
+    if loaded.trainer.device_type().is_gpu() {
         pin = Some(convoy_training::pin_batch);
         (changed, plain) = (changed.defer_to_gpu(), plain.defer_to_gpu());
     }
@@ -82,7 +82,7 @@ fn data_threads(loaded: &Loaded) -> usize {
         matches!(spec.data.files, DataFiles::Images(_)) || spec.data.augment.needs_pipeline();
     match spec.training.data_threads {
         Some(threads) => threads as usize,
-        None if is_costly && loaded.trainer.processor().is_gpu() => {
+        None if is_costly && loaded.trainer.device_type().is_gpu() => {
             let cpus =
                 convoy_process::cpus_per_slot(1).saturating_mul(spec.training.gpus_per_worker());
             // One CPU is left to the thread that launches kernels.

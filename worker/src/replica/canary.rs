@@ -34,7 +34,7 @@ pub(crate) struct NumericsClass {
 
 /// Computes the canary. With `"fast"` too: updates are each member's own, and must leave all with the same weights.
 pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, TrainingError> {
-    let gpu = loaded.trainer.processor().is_gpu().then(describe_gpu);
+    let gpu = loaded.trainer.device_type().is_gpu().then(describe_gpu);
     numerics_class_on(loaded, gpu)
 }
 
@@ -104,7 +104,7 @@ fn compute(
         // With the job's own kernels: fused attention needs less memory, and cuDNN's search for
         // the fastest convolutions is over before a group waits for this worker.
         (Reproducibility::Fast, Some(model)) => {
-            let mut canary = trainer.update_canary(samples)?;
+            let mut canary = trainer.optimizer_canary(samples)?;
             // The order in which norms are summed depends on the model, and two updates rarely show it.
             let hash = model
                 .bytes()

@@ -139,7 +139,7 @@ impl Training {
         let benchmark = Benchmark {
             joined,
             next: &self.next,
-            processor: self.loaded.trainer.processor(),
+            processor: self.loaded.trainer.device_type(),
         };
         Ok(benchmark.run(wanted)?)
     }
@@ -232,7 +232,7 @@ impl Training {
         };
         let is_disputed = matches!(
             error,
-            Interruption::Training(TrainingError::Disputed { .. })
+            Interruption::Training(TrainingError::ResultMismatch { .. })
         );
         if is_disputed && joined.ring.needs_confirmation() {
             // The others must learn of the dispute too, from the sum that they still receive.

@@ -25,7 +25,7 @@ impl GroupVersion {
     /// How many of [`Trainer::metric_names`] such a group measures and hands over.
     pub(super) fn metric_count(self, trainer: &Trainer) -> usize {
         match self < Self::STANDARD_METRICS && trainer.task().is_classifier {
-            true => trainer.custom_metrics(),
+            true => trainer.custom_metric_count(),
             false => trainer.metric_names().len(),
         }
     }

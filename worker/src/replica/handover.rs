@@ -130,13 +130,13 @@ pub(crate) fn hand_over(
         return Ok(handed);
     };
     if let Err(error) = copy(group, handover, &regions) {
-        trainer.put_state_back(&backup)?;
+        trainer.restore_backup(&backup)?;
         return Err(error.into());
     }
     trainer.adopt_state(counts)?;
     let found = trainer.state_digest();
     if found != handed.state_digest {
-        trainer.put_state_back(&backup)?;
+        trainer.restore_backup(&backup)?;
         return Err(HandoverError::Damaged {
             step: handed.place.step,
             source_rank: handover.source,

@@ -188,7 +188,7 @@ pub(super) fn trainer(
     }
     let mut trainer = Trainer::new(trainer_spec)?;
     if let Some(epochs) = spec.model.freeze_epochs {
-        trainer.thaw_at(StepIndex(u64::from(epochs) * course.steps_per_epoch));
+        trainer.unfreeze_at(StepIndex(u64::from(epochs) * course.steps_per_epoch));
     }
     if let Some(epsilon) = spec.training.adversarial_epsilon {
         let (mean, std) =
@@ -196,7 +196,7 @@ pub(super) fn trainer(
         trainer.train_adversarially(epsilon, &mean, &std)?;
     }
     if course.patience.is_some() {
-        trainer.keep_best_evaluation();
+        trainer.track_best_evaluation();
     }
     tell_start(&trainer);
     Ok(trainer)

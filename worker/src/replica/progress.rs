@@ -195,7 +195,7 @@ mod tests {
             skipped,
             runs: 1,
             writers: 0,
-            held: 0,
+            next_generation_sum: 0,
         }
     }
 

@@ -7,7 +7,7 @@ use convoy_collective::{
     Ticket,
 };
 use convoy_torch::{ElementType, Region};
-use convoy_training::{Operation, ReduceError, ReduceTag, Reducer, Reduction};
+use convoy_training::{ReduceError, ReduceOperation, ReduceTag, Reducer, Reduction};
 
 /// Reduces a trainer's regions over the members of a group.
 pub(crate) struct GroupReducer {
@@ -23,8 +23,8 @@ impl GroupReducer {
         let reduction = |Reduction { region, operation }: &Reduction| {
             let buffer: Arc<dyn SharedBuffer> = Arc::new(Lent(Arc::clone(region)));
             let op = match operation {
-                Operation::Sum => ReduceOp::Sum,
-                Operation::Max => ReduceOp::Max,
+                ReduceOperation::Sum => ReduceOp::Sum,
+                ReduceOperation::Max => ReduceOp::Max,
             };
             (buffer, op)
         };

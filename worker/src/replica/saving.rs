@@ -112,9 +112,9 @@ impl Saving {
         self.share = keeping.slice_of(rank, world);
         if let (Writer::Idle(copy), Some((rank, world))) = (&mut self.writer, self.share) {
             let mut copy = std::mem::take(copy);
-            let values = trainer.slice_values(rank, world);
+            let values = trainer.slice_len(rank, world);
             self.writer = Writer::Preparing(spawn(move || {
-                copy.make_room(values);
+                copy.reserve(values);
                 copy
             })?);
         }
@@ -236,7 +236,7 @@ impl Saving {
 fn description(loaded: &Loaded) -> BTreeMap<String, String> {
     let model = loaded.trained_model();
     let mut description = model.as_ref().map(describe).unwrap_or_default();
-    let own = loaded.trainer.own_network();
+    let own = loaded.trainer.custom_network_json();
     description.extend(own.map(|json| (NETWORK_KEY.to_owned(), json.to_owned())));
     description
 }

@@ -48,7 +48,7 @@ impl Interruption {
             Self::Joining(error) => error.is_of_the_group(),
             Self::Training(error) => matches!(
                 error,
-                TrainingError::Reduce(_) | TrainingError::Disputed { .. }
+                TrainingError::Reduce(_) | TrainingError::ResultMismatch { .. }
             ),
             Self::Saving(error) => matches!(error, SavingError::Interrupted(_)),
         }
@@ -182,7 +182,7 @@ impl Training {
         let plan = &self.loaded.plan;
         let batch = plan.batch(step.0 % plan.steps());
         let held = self.next.held();
-        self.loaded.trainer.set_held(held);
+        self.loaded.trainer.set_next_generation(held);
         self.loaded.trainer.set_writing(self.saving.is_writing());
         let report = self.loaded.trainer.step(
             self.tag(Phase::Train),
@@ -201,7 +201,7 @@ impl Training {
             step = step.0,
             "step completed"
         );
-        if all_ready_to_switch(held, report.held, members) {
+        if all_ready_to_switch(held, report.next_generation_sum, members) {
             self.decide_to_switch();
         }
         let (completed, took) = (self.completed(), self.stopwatch.lap());
@@ -245,7 +245,7 @@ impl Training {
         let mut counts = self.loaded.trainer.evaluate(tag, count, batches)?;
         let trainer = &mut self.loaded.trainer;
         let (names, count) = (trainer.metric_names(), joined.version.metric_count(trainer));
-        let standard = &names[trainer.custom_metrics()..count];
+        let standard = &names[trainer.custom_metric_count()..count];
         if !standard.is_empty() {
             let mut tally = std::mem::take(&mut trainer.prediction_counts().tally);
             tally.all_reduce(counts.samples as usize, |own| self.sum(own, joined))?;
@@ -329,7 +329,7 @@ impl Training {
         let score = self.loaded.best.score(&metrics);
         self.loaded
             .trainer
-            .evaluated(score.unwrap_or(end.decisive().correct));
+            .record_evaluation(score.unwrap_or(end.decisive().correct));
         self.digest = None;
         self.agenda
             .on_evaluated(self.loaded.trainer.best_evaluation());

@@ -1,7 +1,9 @@
-//! What it costs the training thread to copy the state for a checkpoint and to compute its digest, for a ResNet-18 with momentum:
-//! `cargo run --release -p convoy-training --example state -- [ROUNDS] [FILE]`; every time that was measured goes to FILE as JSON.
+//! Benchmarks how long the training thread takes to copy the state for a checkpoint and to compute
+//! its digest, for a ResNet-18 with momentum. Run `cargo run --release -p convoy-training --example
+//! state -- [ROUNDS] [FILE]`; FILE receives all timings as JSON.
 //!
-//! Each copy comes after a training step, so that caches are as they are in a job, and is then written by a thread as a job's is.
+//! As in a real job, each copy follows a training step (so caches are realistic) and is written by
+//! a background thread.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -27,27 +29,27 @@ use convoy_training::{LossFunction, ReduceTag, SliceCopy, Trainer, TrainerSpec, 
 const SAMPLES: u32 = 4096;
 const BATCH: u64 = 8;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Milliseconds by what was measured.
-type Times = BTreeMap<String, Vec<f64>>;
+/// Milliseconds per round, by label.
+type Timings = BTreeMap<String, Vec<f64>>;
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxError> {
     let mut arguments = std::env::args().skip(1);
     let rounds: u64 = arguments.next().map_or(Ok(15), |text| text.parse())?;
     tch::set_num_threads(1);
     let folder = tempfile::tempdir()?;
-    let mut times = Times::new();
+    let mut times = Timings::new();
     for format in [MemoryFormat::ChannelsLast, MemoryFormat::Contiguous] {
         for world in [1, 2, 4] {
             measure(format, world, rounds, folder.path(), &mut times)?;
         }
     }
     println!("ResNet-18 with momentum, {rounds} rounds, ms        median   longest");
-    for (what, times) in &mut times {
+    for (label, times) in &mut times {
         times.sort_unstable_by(f64::total_cmp);
         let [median, longest] = [times.len() / 2, times.len() - 1].map(|index| times[index]);
-        println!("{what:50}{median:9.1} {longest:9.1}");
+        println!("{label:50}{median:9.1} {longest:9.1}");
     }
     if let Some(file) = arguments.next() {
         std::fs::write(file, serde_json::to_vec(&times)?)?;
@@ -60,35 +62,35 @@ fn measure(
     world: u32,
     rounds: u64,
     folder: &Path,
-    times: &mut Times,
-) -> Result<(), Failure> {
+    times: &mut Timings,
+) -> Result<(), BoxError> {
     let data = write_cifar10_dataset(&folder.join("data"), SAMPLES, 100, 10, 1)?;
     let splits = open(&data, Some(10))?;
     let mut trainer = Trainer::new(resnet18(format, &splits))?;
     let mut batches = batches(format, &splits, &data.mean, &data.std)?;
     let mut copy = SliceCopy::default();
-    copy.make_room(trainer.slice_values(Rank(0), world));
-    let mut writer = std::thread::spawn(|| Ok::<_, Failure>(copy));
+    copy.reserve(trainer.slice_len(Rank(0), world));
+    let mut writer = std::thread::spawn(|| Ok::<_, BoxError>(copy));
     for step in (0..rounds).map(StepIndex) {
         trainer.step(tag(step), 1, BATCH, &mut batches)?;
         let mut copy = writer.join().map_err(|_| "the writer panicked")??;
-        let mut add = |what: &str, since: Instant| {
+        let mut record = |label: &str, since: Instant| {
             let milliseconds = since.elapsed().as_secs_f64() * 1e3;
-            let times = times.entry(format!("{format:?}, {what}")).or_default();
+            let times = times.entry(format!("{format:?}, {label}")).or_default();
             times.push(milliseconds);
         };
         let start = Instant::now();
         trainer.copy_slice(Rank(0), world, &mut copy);
-        add(&format!("copy for the slice of one of {world}"), start);
+        record(&format!("copy for the slice of one of {world}"), start);
         if world == 1 {
             let start = Instant::now();
             black_box(trainer.state_digest());
-            add("digest in place", start);
+            record("digest in place", start);
             let start = Instant::now();
             let snapshot = black_box(trainer.snapshot()?);
-            add("snapshot in fresh memory", start);
+            record("snapshot in fresh memory", start);
             black_box(snapshot.state_sha256());
-            add("snapshot and its SHA-256", start);
+            record("snapshot and its SHA-256", start);
         }
         let path = folder.join(format!("{format:?}-{world}-{step}"));
         writer = std::thread::spawn(move || {
@@ -100,7 +102,7 @@ fn measure(
     Ok(())
 }
 
-fn write(folder: &Path, step: StepIndex, world: u32, copy: &mut SliceCopy) -> Result<(), Failure> {
+fn write(folder: &Path, step: StepIndex, world: u32, copy: &mut SliceCopy) -> Result<(), BoxError> {
     let identity = SliceIdentity {
         job: JobId::try_from("measured".to_owned())?,
         step,
@@ -121,7 +123,7 @@ fn resnet18(memory_format: MemoryFormat, splits: &Splits) -> TrainerSpec {
         ..OptimizerSpec::new(OptimizerName::Sgd, 1e-4)
     };
     TrainerSpec {
-        processor: DeviceType::Cpu,
+        device_type: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model: ModelSpec {
             stem: Stem::Cifar,
@@ -153,7 +155,7 @@ fn batches(
     splits: &Splits,
     mean: &[f32],
     std: &[f32],
-) -> Result<Pipeline, Failure> {
+) -> Result<Pipeline, BoxError> {
     let transform =
         Transform::evaluation(splits.train.shape(), mean, std)?.with_layout(layout(format));
     let plan = EpochPlan::new(u64::from(SAMPLES), BATCH, 1)?;

@@ -1,8 +1,8 @@
-//! Counts right answers.
+//! Counts a classifier's correct top-1 predictions.
 
 use tch::{TchError, Tensor};
 
-/// Counts without a tensor of its own; its memory is used again.
+/// Counts on the host in a reused buffer, without allocating tensors.
 #[derive(Debug)]
 pub(crate) struct Accuracy {
     classes: usize,
@@ -10,7 +10,7 @@ pub(crate) struct Accuracy {
 }
 
 impl Accuracy {
-    /// Of networks that tell so many classes apart, at least 1.
+    /// `classes` is raised to at least 1.
     pub(crate) fn new(classes: u32) -> Self {
         Self {
             classes: classes.max(1) as usize,
@@ -18,31 +18,37 @@ impl Accuracy {
         }
     }
 
-    /// How many samples have their highest score at their label: `scores` is `[n, classes]` in f32, `labels` has `n` values.
+    /// Counts the samples whose label has the highest score. `scores` is `[n, classes]` in f32, and
+    /// `labels` has `n` values.
     ///
-    /// Of equal scores the first counts. A score that is no number is never the highest.
-    pub(crate) fn correct(&mut self, scores: &Tensor, labels: &[i64]) -> Result<u64, TchError> {
+    /// Ties go to the first class. NaN is never the highest score.
+    pub(crate) fn count_correct(
+        &mut self,
+        scores: &Tensor,
+        labels: &[i64],
+    ) -> Result<u64, TchError> {
         let elements = labels.len() * self.classes;
         if self.scores.len() < elements {
-            // Micro-batches differ by a sample, and the largest need not come first.
+            // Reserve an extra row: micro-batches differ by one sample, and the largest may come
+            // later.
             self.scores.resize(elements + self.classes, 0.0);
         }
         scores.f_copy_data(&mut self.scores, elements)?;
-        Ok(self.count(&self.scores, labels))
+        Ok(self.count_correct_rows(&self.scores, labels))
     }
 
-    /// The same for scores that are on the host, row by row.
-    pub(crate) fn count(&self, scores: &[f32], labels: &[i64]) -> u64 {
-        let answers = scores.chunks_exact(self.classes).zip(labels);
-        let right = |(scores, label): &(&[f32], &i64)| {
-            highest(scores).is_some_and(|class| i64::try_from(class) == Ok(**label))
+    /// Like [`Accuracy::count_correct`], for row-major scores on the host.
+    pub(crate) fn count_correct_rows(&self, scores: &[f32], labels: &[i64]) -> u64 {
+        let rows = scores.chunks_exact(self.classes).zip(labels);
+        let is_correct = |(scores, label): &(&[f32], &i64)| {
+            argmax(scores).is_some_and(|class| i64::try_from(class) == Ok(**label))
         };
-        answers.filter(right).count() as u64
+        rows.filter(is_correct).count() as u64
     }
 }
 
-/// The class with the highest score; none where no score is a number.
-pub(crate) fn highest(scores: &[f32]) -> Option<usize> {
+/// The class with the highest score; `None` if all scores are NaN.
+pub(crate) fn argmax(scores: &[f32]) -> Option<usize> {
     let numbers = scores
         .iter()
         .enumerate()
@@ -58,14 +64,17 @@ mod tests {
     fn check(scores: &[f32], classes: u32, labels: &[i64], expected: u64) {
         let tensor = Tensor::from_slice(scores).view([-1, i64::from(classes)]);
         let mut accuracy = Accuracy::new(classes);
-        assert_eq!(accuracy.correct(&tensor, labels).unwrap(), expected);
-        // Columns that lie side by side are read in the same order.
+        assert_eq!(accuracy.count_correct(&tensor, labels).unwrap(), expected);
+        // A column-major tensor gives the same result.
         let transposed = tensor.transpose(0, 1).contiguous().transpose(0, 1);
-        assert_eq!(accuracy.correct(&transposed, labels).unwrap(), expected);
+        assert_eq!(
+            accuracy.count_correct(&transposed, labels).unwrap(),
+            expected
+        );
     }
 
     #[test]
-    fn highest_score_is_the_answer() {
+    fn highest_score_is_the_prediction() {
         let scores = [0.1, 0.9, 0.0, 3.0, -1.0, 2.0];
         check(&scores, 3, &[1, 0], 2);
         check(&scores, 3, &[1, 2], 1);
@@ -73,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn first_of_equal_scores_counts() {
+    fn ties_go_to_the_first_class_and_nan_never_wins() {
         check(&[1.0, 1.0], 2, &[0], 1);
         check(&[1.0, 1.0], 2, &[1], 0);
         check(&[f32::NAN, 1.0], 2, &[1], 1);

@@ -1,8 +1,9 @@
-//! Adversarial training by the fast gradient sign method (Goodfellow et al., "Explaining and Harnessing Adversarial Examples", 2015).
+//! Adversarial training by the fast gradient sign method (Goodfellow et al., "Explaining and
+//! Harnessing Adversarial Examples", 2015).
 
 use tch::{Device, TchError, Tensor};
 
-/// How far images are changed, in normalised values by channel.
+/// The perturbation size and the valid pixel range, per channel and in normalised units.
 pub(crate) struct Adversary {
     step: Tensor,
     black: Tensor,
@@ -10,7 +11,7 @@ pub(crate) struct Adversary {
 }
 
 impl Adversary {
-    /// `epsilon` is a share of the range from black to white.
+    /// `epsilon` is a fraction of the range from black to white.
     pub(crate) fn new(
         epsilon: f64,
         mean: &[f32],
@@ -34,13 +35,14 @@ impl Adversary {
         })
     }
 
-    /// The images, each value moved to where their loss rises. No parameter gets a gradient by it.
+    /// Returns the images with each value moved in the direction that increases `loss`. Does not
+    /// affect parameter gradients.
     pub(crate) fn attack(&self, images: &Tensor, loss: &Tensor) -> Result<Tensor, TchError> {
         let gradients = Tensor::f_run_backward(&[loss], &[images], false, false)?;
-        let moved = images
+        let perturbed = images
             .f_detach()?
             .f_addcmul(&gradients[0].f_sign()?, &self.step)?;
-        moved.f_clamp_tensor(Some(&self.black), Some(&self.white))
+        perturbed.f_clamp_tensor(Some(&self.black), Some(&self.white))
     }
 }
 
@@ -55,9 +57,9 @@ mod tests {
             .view([1, 1, 1, 4])
             .set_requires_grad(true);
         let loss = (&images * Tensor::from_slice(&[3.0_f32, -0.1, 1.0, -1.0])).sum(None);
-        let moved = adversary.attack(&images, &loss).unwrap();
+        let perturbed = adversary.attack(&images, &loss).unwrap();
         assert_eq!(
-            Vec::<f32>::try_from(moved.view(-1)).unwrap(),
+            Vec::<f32>::try_from(perturbed.view(-1)).unwrap(),
             [0.5, -0.5, 2.0, -2.0]
         );
     }

@@ -1,10 +1,10 @@
-//! What steps and evaluations need of the data pipeline.
+//! The interface through which training steps and evaluations read from the data pipeline.
 
 use convoy_data::{Batch, Pipeline};
 
 use crate::error::TrainingError;
 
-/// Where batches come from, in the order in which the steps take them.
+/// Supplies batches in the order in which steps consume them.
 pub trait BatchSource {
     /// The next batch.
     ///
@@ -15,7 +15,7 @@ pub trait BatchSource {
     /// Calls `visit` with the next batch if that is ready, without taking it.
     fn peek(&self, _visit: &mut dyn FnMut(&Batch)) {}
 
-    /// Gives a batch's memory back for later ones.
+    /// Returns a batch's memory for reuse.
     fn recycle(&mut self, batch: Batch);
 }
 

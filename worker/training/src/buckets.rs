@@ -1,40 +1,45 @@
-//! Where each parameter lies in the flat memory, and which parts of it are reduced together.
+//! Assigns each parameter an offset in the flat buffer, and groups parameters into buckets whose
+//! gradients are all-reduced together.
 //!
-//! The layout depends on the model and its stages alone. Parameters are laid out stage by stage and in reverse, which is about the order in which backward finishes
-//! their gradients. As in PyTorch's DDP a bucket ends with the parameter that fills it, and the first is small, so that the
-//! communication starts soon. Later ones hold 4 MiB where a ring over TCP reduces them: it is at its full speed from 1 MiB on, and what
-//! the last bucket holds, of the layers next to the input, is what backward cannot hide. On one GPU they hold 25 MiB as in DDP; stages are short of memory, and have 4 MiB.
+//! The layout depends only on the model and its stages (one stage per device). Parameters are laid
+//! out by stage and in reverse, roughly the order in which the backward pass produces their
+//! gradients. As in PyTorch's DDP, a bucket ends with the parameter that fills it, and the first
+//! bucket is small so that communication starts early.
+//!
+//! Later buckets hold 4 MiB for the TCP ring, which reaches full speed at 1 MiB: the last bucket,
+//! with the layers nearest the input, can't overlap with the backward pass. They hold 25 MiB on a
+//! single GPU, as in DDP, and 4 MiB with several stages, where memory is tight.
 
 use std::ops::Range;
 
-/// Elements that parameters are aligned to: 64 bytes, a cache line and the widest vector.
+/// Parameter alignment in elements: 64 bytes, a cache line and the widest SIMD vector.
 const ALIGNMENT: usize = 16;
 /// 1 MiB of f32.
 const FIRST_BUCKET_ELEMENTS: usize = 1 << 18;
 /// 4 MiB of f32.
-pub(crate) const RING_BUCKET: usize = 4 << 18;
+pub(crate) const RING_BUCKET_ELEMENTS: usize = 4 << 18;
 /// 25 MiB of f32.
-pub(crate) const GPU_BUCKET: usize = 25 << 18;
+pub(crate) const GPU_BUCKET_ELEMENTS: usize = 25 << 18;
 
-/// The layout of one model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BucketLayout {
     /// Where each parameter starts, in elements, by its index in the model.
     pub offsets: Vec<usize>,
     /// The bucket of each parameter, by its index in the model.
     pub bucket_of: Vec<usize>,
-    /// The part of the flat memory that each bucket covers; together they tile it.
+    /// The element range of each bucket; together they tile the flat buffer.
     pub buckets: Vec<Range<usize>>,
-    /// Length of the flat memory in elements, padding included.
+    /// Length of the flat buffer in elements, including padding.
     pub elements: usize,
-    /// The indexes of the parameters, stage by stage. Memory has them in reverse.
+    /// Parameter indexes sorted by stage. The buffer stores them in reverse.
     pub order: Vec<usize>,
-    /// The part of `order` that each stage has.
+    /// Each stage's range within `order`.
     pub stages: Vec<Range<usize>>,
 }
 
 impl BucketLayout {
-    /// Lays out parameters with these numbers of elements on these stages, in buckets of so many. Where each lies does not depend on the buckets.
+    /// Computes the layout from each parameter's size and stage. The offsets do not depend on
+    /// `bucket_elements`.
     pub(crate) fn new(
         parameter_elements: &[usize],
         stage_of: &[usize],
@@ -43,13 +48,13 @@ impl BucketLayout {
         let mut order = Vec::from_iter(0..parameter_elements.len());
         order.sort_by_key(|index| stage_of[*index]);
         let start = |stage: usize| order.partition_point(|index| stage_of[*index] < stage);
-        let last = stage_of.iter().max().copied().unwrap_or(0);
+        let last_stage = stage_of.iter().max().copied().unwrap_or(0);
         let mut layout = Self {
             offsets: vec![0; order.len()],
             bucket_of: vec![0; order.len()],
             buckets: Vec::new(),
             elements: 0,
-            stages: (0..=last)
+            stages: (0..=last_stage)
                 .map(|stage| start(stage)..start(stage + 1))
                 .collect(),
             order: order.clone(),
@@ -58,8 +63,8 @@ impl BucketLayout {
         for (position, &index) in order.iter().enumerate().rev() {
             layout.offsets[index] = layout.elements;
             layout.bucket_of[index] = layout.buckets.len();
-            // The offset of one without elements must still lie on its device.
-            let elements = parameter_elements[index].max(usize::from(last > 0));
+            // An empty parameter still needs an offset on its own device.
+            let elements = parameter_elements[index].max(usize::from(last_stage > 0));
             layout.elements += elements.next_multiple_of(ALIGNMENT);
             let limit = if layout.buckets.is_empty() {
                 FIRST_BUCKET_ELEMENTS
@@ -67,6 +72,7 @@ impl BucketLayout {
                 bucket_elements
             };
             let length = layout.elements - bucket_start;
+            // Close the bucket when it is full or its stage ends.
             if length >= limit || length > 0 && position == layout.stages[stage_of[index]].start {
                 layout.buckets.push(bucket_start..layout.elements);
                 bucket_start = layout.elements;
@@ -75,7 +81,7 @@ impl BucketLayout {
         layout
     }
 
-    /// The part of the flat memory that holds this part of [`BucketLayout::order`].
+    /// The element range that holds these positions of [`BucketLayout::order`].
     pub(crate) fn span(&self, positions: &Range<usize>) -> Range<usize> {
         let end_of = |position: usize| match position.checked_sub(1) {
             Some(before) => self.offsets[self.order[before]],
@@ -84,7 +90,7 @@ impl BucketLayout {
         end_of(positions.end)..end_of(positions.start)
     }
 
-    /// The stage and the length of each device's piece, in the order of memory.
+    /// `(stage, length)` of each device's piece, in buffer order.
     pub(crate) fn pieces(&self) -> Vec<(usize, usize)> {
         let stages = self.stages.iter().enumerate().rev();
         stages
@@ -92,15 +98,15 @@ impl BucketLayout {
             .collect()
     }
 
-    /// Which part of [`BucketLayout::order`] each bucket holds.
-    pub(crate) fn parameters(&self) -> Vec<Range<usize>> {
+    /// Each bucket's range within [`BucketLayout::order`].
+    pub(crate) fn parameter_ranges(&self) -> Vec<Range<usize>> {
         let mut end = self.bucket_of.len();
-        let own = self.parameters_per_bucket().into_iter().map(|count| {
+        let ranges = self.parameters_per_bucket().into_iter().map(|count| {
             let start = end - count as usize;
             end = start;
             start..start + count as usize
         });
-        own.collect()
+        ranges.collect()
     }
 
     /// How many parameters each bucket waits for.
@@ -113,8 +119,8 @@ impl BucketLayout {
     }
 }
 
-/// What lies within `bounds` of each range, if anything does.
-pub(crate) fn within(
+/// Intersects each range with `bounds`, and drops empty results.
+pub(crate) fn clip_ranges(
     ranges: impl IntoIterator<Item = Range<usize>>,
     bounds: Range<usize>,
 ) -> impl Iterator<Item = Range<usize>> {
@@ -131,23 +137,23 @@ mod tests {
 
     #[test]
     fn the_last_parameters_share_the_first_small_bucket() {
-        let layout = BucketLayout::new(&[300_000, 200_000, 100_000], &[0; 3], RING_BUCKET);
+        let layout = BucketLayout::new(&[300_000, 200_000, 100_000], &[0; 3], RING_BUCKET_ELEMENTS);
         assert_eq!(layout.bucket_of, [1, 0, 0]);
         assert_eq!(layout.offsets, [300_000, 100_000, 0]);
         assert_eq!(layout.parameters_per_bucket(), [2, 1]);
     }
 
     #[test]
-    fn a_large_parameter_ends_its_bucket_and_waits_for_none_below_it() {
-        let layout = BucketLayout::new(&[1_000, 800_000, 3_000], &[0; 3], RING_BUCKET);
+    fn large_parameter_closes_its_bucket() {
+        let layout = BucketLayout::new(&[1_000, 800_000, 3_000], &[0; 3], RING_BUCKET_ELEMENTS);
         assert_eq!(layout.bucket_of, [1, 0, 0]);
-        let layout = BucketLayout::new(&[10, 30_000_000, 10], &[0; 3], RING_BUCKET);
+        let layout = BucketLayout::new(&[10, 30_000_000, 10], &[0; 3], RING_BUCKET_ELEMENTS);
         assert_eq!(layout.bucket_of, [1, 0, 0]);
     }
 
     #[test]
     fn each_stage_has_a_piece_of_memory_and_no_bucket_spans_two() {
-        let layout = BucketLayout::new(&[16, 32, 0, 48], &[1, 0, 1, 0], RING_BUCKET);
+        let layout = BucketLayout::new(&[16, 32, 0, 48], &[1, 0, 1, 0], RING_BUCKET_ELEMENTS);
         assert_eq!(layout.order, [1, 3, 0, 2]);
         assert_eq!(layout.offsets, [16, 80, 0, 32]);
         assert_eq!(layout.pieces(), [(1, 32), (0, 80)]);
@@ -157,17 +163,17 @@ mod tests {
     proptest! {
         #[test]
         fn buckets_tile_the_memory_and_parameters_never_overlap(sizes in prop::collection::vec(1usize..900_000, 0..40)) {
-            let layout = BucketLayout::new(&sizes, &[0; 40], RING_BUCKET);
-            prop_assert_eq!(&layout.offsets, &BucketLayout::new(&sizes, &[0; 40], GPU_BUCKET).offsets);
+            let layout = BucketLayout::new(&sizes, &[0; 40], RING_BUCKET_ELEMENTS);
+            prop_assert_eq!(&layout.offsets, &BucketLayout::new(&sizes, &[0; 40], GPU_BUCKET_ELEMENTS).offsets);
             let mut end = 0;
             for bucket in &layout.buckets {
                 prop_assert_eq!(bucket.start, end);
                 end = bucket.end;
             }
             prop_assert_eq!(end, layout.elements);
-            let mut places: Vec<_> = layout.offsets.iter().zip(&sizes).map(|(o, s)| (*o, *o + *s)).collect();
-            places.sort_unstable();
-            prop_assert!(places.windows(2).all(|pair| pair[0].1 <= pair[1].0));
+            let mut spans: Vec<_> = layout.offsets.iter().zip(&sizes).map(|(o, s)| (*o, *o + *s)).collect();
+            spans.sort_unstable();
+            prop_assert!(spans.windows(2).all(|pair| pair[0].1 <= pair[1].0));
             for (index, offset) in layout.offsets.iter().enumerate() {
                 let bucket = &layout.buckets[layout.bucket_of[index]];
                 prop_assert!(offset % ALIGNMENT == 0 && bucket.start <= *offset && offset + sizes[index] <= bucket.end);

@@ -1,7 +1,8 @@
-//! BatchNorm's running statistics.
+//! Keeps the model's buffers (BatchNorm's running statistics) identical on all workers.
 //!
-//! Every shard of a step starts from the same values; what the step leaves is the mean of what the shards made of them, weighted by
-//! samples. The mean is a sum of integers, so that it is the same for any members.
+//! Every data shard of a step starts from the same values. The new values are the mean of the
+//! shards' results, weighted by sample count. The mean is summed in fixed point, so it does not
+//! depend on which workers compute it.
 
 mod aligned;
 mod on_gpu;
@@ -10,53 +11,57 @@ use convoy_common::spec::MemoryFormat;
 use convoy_torch::{DeviceType, FlatBuffer};
 use tch::{Kind, TchError, Tensor};
 
-use self::aligned::Aligned;
-use self::on_gpu::DeviceSum;
+use self::aligned::AlignedBuffers;
+use self::on_gpu::DeviceBufferSum;
 use crate::error::TrainingError;
 use crate::memory_format::strides;
 use crate::model::NamedTensor;
 use crate::scales::power_of_two;
 use crate::state::move_into;
 
-/// Bits behind the point where a value was below 1: far below what BatchNorm adds to a variance (1e-5), so that no small change is
-/// lost, step after step. Where it was larger, its leading bit is as many above the last.
+/// Fractional bits for values below 1. This resolution is far finer than BatchNorm's epsilon
+/// (1e-5), so small changes are not lost step after step. Larger values keep this many bits below
+/// their leading bit.
 const FRACTION_BITS: i32 = 40;
 
-/// Half of an i64's range, so that rounded shares can't add up to more than it holds. What would be more, a value that grew by a factor
-/// of four million in one step, is clamped.
-const LARGEST_SUM: f64 = (1u64 << 62) as f64;
+/// Half the range of an i64, so that the rounded terms can't overflow. Larger terms are clamped,
+/// which takes a value that grows by a factor of four million in one step.
+const MAX_SUM: f64 = (1u64 << 62) as f64;
 
-/// The buffers of a model.
-pub(crate) struct FlatBuffers {
-    /// The present values. The layers read and write them, or else `aligned`.
+/// A model's buffers, packed into flat memory.
+pub(crate) struct ModelBuffers {
+    /// The current values. Layers use them directly, unless there is an `aligned` copy.
     pub(crate) live: FlatBuffer,
-    /// As they were when the step began.
+    /// The values at the start of the step.
     start: FlatBuffer,
-    /// The weighted sum so far, each value in units of its own; reduced over all members.
+    /// The weighted fixed-point sum so far, with a separate scale per value. All-reduced across
+    /// members.
     pub(crate) sum: FlatBuffer,
-    on_gpu: Option<DeviceSum>,
-    aligned: Option<Aligned>,
+    device_sum: Option<DeviceBufferSum>,
+    aligned: Option<AlignedBuffers>,
 }
 
-impl FlatBuffers {
-    pub(crate) fn adopt(
+impl ModelBuffers {
+    pub(crate) fn flatten(
         buffers: &mut [NamedTensor],
-        processor: DeviceType,
+        device_type: DeviceType,
     ) -> Result<Self, TrainingError> {
         let lengths: Vec<usize> = buffers.iter().map(|b| b.tensor.numel()).collect();
         let elements = lengths.iter().sum();
-        let live = FlatBuffer::zeros_on(processor, elements, Kind::Float);
-        let on_gpu = processor.is_gpu().then(|| DeviceSum::new(processor));
+        let live = FlatBuffer::zeros_on(device_type, elements, Kind::Float);
+        let device_sum = device_type
+            .is_gpu()
+            .then(|| DeviceBufferSum::new(device_type));
         let stages = Vec::from_iter(buffers.iter().map(|buffer| buffer.stage));
-        let aligned = on_gpu
+        let aligned = device_sum
             .as_ref()
-            .and_then(|_| Aligned::new(&lengths, &stages, processor));
+            .and_then(|_| AlignedBuffers::new(&lengths, &stages, device_type));
         let mut offset = 0;
         for (index, buffer) in buffers.iter_mut().enumerate() {
             let shape = buffer.tensor.size();
             let strides = strides(MemoryFormat::Contiguous, &shape);
             move_into(&mut buffer.tensor, &live.view(offset, &shape, &strides))?;
-            if let Some(Aligned {
+            if let Some(AlignedBuffers {
                 memory, offsets, ..
             }) = &aligned
             {
@@ -70,8 +75,8 @@ impl FlatBuffers {
         Ok(Self {
             start: live.zeros_like(),
             live,
-            sum: FlatBuffer::zeros_on(processor, elements, Kind::Int64),
-            on_gpu,
+            sum: FlatBuffer::zeros_on(device_type, elements, Kind::Int64),
+            device_sum,
             aligned,
         })
     }
@@ -82,50 +87,51 @@ impl FlatBuffers {
         aligned.map_or(Ok(()), |aligned| aligned.load(&self.live))
     }
 
-    /// To be called after a forward pass that may have changed them.
+    /// To be called after a forward pass that may have changed the buffers.
     pub(crate) fn after_pass(&self) -> Result<(), TchError> {
         let aligned = self.aligned.as_ref();
         aligned.map_or(Ok(()), |aligned| aligned.store(&self.live))
     }
 
-    /// The present values are those that shards start from.
+    /// Saves the current values as the starting point of every shard.
     pub(crate) fn begin_step(&mut self) -> Result<(), TchError> {
         self.clear_sum();
         copy(&self.live, &self.start)
     }
 
-    /// The step is computed anew, from where it began.
-    pub(crate) fn begin_again(&mut self) -> Result<(), TchError> {
+    /// Resets to the start of the step, so that it can be recomputed.
+    pub(crate) fn restart_step(&mut self) -> Result<(), TchError> {
         self.clear_sum();
         self.restore()
     }
 
     fn clear_sum(&mut self) {
-        match &mut self.on_gpu {
+        match &mut self.device_sum {
             Some(sum) => sum.begin(),
             None => self.sum.clear(),
         }
     }
 
-    /// Puts back the values from before the step.
+    /// Restores the values from the start of the step.
     pub(crate) fn restore(&self) -> Result<(), TchError> {
         copy(&self.start, &self.live)
     }
 
-    /// Adds what a shard with this share of the step's samples made of them. Whether all of it is finite.
+    /// Adds the current values to the sum, weighted by the shard's `share` of the step's samples.
+    /// Returns whether all of them are finite.
     pub(crate) fn accumulate(&mut self, share: f64) -> bool {
         let Self {
             live, start, sum, ..
         } = self;
-        let most = share * LARGEST_SUM;
+        let limit = share * MAX_SUM;
         let mut finite = true;
         live.with_f32(|live| {
             start.with_f32(|start| {
                 sum.with_i64(|sum| {
                     for ((sum, live), start) in sum.iter_mut().zip(live).zip(start) {
                         finite &= live.is_finite();
-                        let units = f64::from(*live) * share * units_of_one(*start);
-                        *sum += units.clamp(-most, most).round_ties_even() as i64;
+                        let units = f64::from(*live) * share * fixed_point_scale(*start);
+                        *sum += units.clamp(-limit, limit).round_ties_even() as i64;
                     }
                 });
             });
@@ -133,10 +139,10 @@ impl FlatBuffers {
         finite
     }
 
-    /// As [`FlatBuffers::accumulate`] on a GPU, which is not waited for. Returns the largest absolute
-    /// value, if there are buffers.
+    /// Like [`ModelBuffers::accumulate`], but on a GPU and without synchronizing. Returns the
+    /// largest absolute value, if there are buffers.
     pub(crate) fn accumulate_on_gpu(&mut self, share: f64) -> Result<Option<Tensor>, TchError> {
-        let Some(sum) = self.on_gpu.as_mut().filter(|_| !self.live.is_empty()) else {
+        let Some(sum) = self.device_sum.as_mut().filter(|_| !self.live.is_empty()) else {
             return Ok(None);
         };
         sum.add(
@@ -148,10 +154,10 @@ impl FlatBuffers {
             .map(Some)
     }
 
-    /// Makes the reduced sum the new values.
-    pub(crate) fn adopt_sum(&mut self) -> Result<(), TchError> {
-        if let Some(sum) = &self.on_gpu {
-            return sum.adopt(self.sum.tensor(), self.live.tensor());
+    /// Replaces the current values with the all-reduced sum.
+    pub(crate) fn apply_sum(&mut self) -> Result<(), TchError> {
+        if let Some(sum) = &self.device_sum {
+            return sum.write_values(self.sum.tensor(), self.live.tensor());
         }
         let Self {
             live, start, sum, ..
@@ -160,7 +166,7 @@ impl FlatBuffers {
             start.with_f32(|start| {
                 sum.with_i64(|sum| {
                     for ((live, sum), start) in live.iter_mut().zip(sum).zip(start) {
-                        *live = (*sum as f64 / units_of_one(*start)) as f32;
+                        *live = (*sum as f64 / fixed_point_scale(*start)) as f32;
                     }
                 });
             });
@@ -169,8 +175,9 @@ impl FlatBuffers {
     }
 }
 
-/// How many units 1.0 is, for a value that was `start`: known to all members, who hold the same.
-fn units_of_one(start: f32) -> f64 {
+/// The fixed-point representation of 1.0 for a value that began the step at `start`. All members
+/// hold the same `start`, so they agree on it.
+fn fixed_point_scale(start: f32) -> f64 {
     let bits = f64::from(start).abs().to_bits();
     let exponent = (bits >> 52) as i32 - 1023;
     power_of_two(FRACTION_BITS - exponent.max(0))
@@ -186,33 +193,33 @@ mod tests {
 
     use super::*;
 
-    const BOTH: [DeviceType; 2] = [DeviceType::Cpu, DeviceType::Gpu];
+    const DEVICE_TYPES: [DeviceType; 2] = [DeviceType::Cpu, DeviceType::Gpu];
 
-    fn buffers(start: &[f32], processor: DeviceType) -> FlatBuffers {
+    fn buffers(start: &[f32], device_type: DeviceType) -> ModelBuffers {
         let named = NamedTensor::new("running".to_owned(), Tensor::from_slice(start));
-        let mut buffers = FlatBuffers::adopt(&mut [named], processor).unwrap();
+        let mut buffers = ModelBuffers::flatten(&mut [named], device_type).unwrap();
         buffers.begin_step().unwrap();
         buffers
     }
 
-    /// What shards with these shares and values leave.
+    /// The buffer values after a step whose shards are given as `(share, values)`.
     fn mean(start: &[f32], shards: &[(f64, Vec<f32>)]) -> Vec<f32> {
-        let [here, on_gpu] = BOTH.map(|processor| {
-            let mut buffers = buffers(start, processor);
+        let [on_cpu, on_gpu] = DEVICE_TYPES.map(|device_type| {
+            let mut buffers = buffers(start, device_type);
             for (share, values) in shards {
                 buffers.restore().unwrap();
                 buffers.live.with_f32(|live| live.copy_from_slice(values));
-                assert!(is_finite(&mut buffers, *share));
+                assert!(accumulate(&mut buffers, *share));
             }
-            buffers.adopt_sum().unwrap();
+            buffers.apply_sum().unwrap();
             buffers.live.with_f32(|live| live.to_vec())
         });
-        assert_eq!(here, on_gpu);
-        here
+        assert_eq!(on_cpu, on_gpu);
+        on_cpu
     }
 
-    /// What `accumulate` says.
-    fn is_finite(buffers: &mut FlatBuffers, share: f64) -> bool {
+    /// Accumulates on either device type, and returns whether all values are finite.
+    fn accumulate(buffers: &mut ModelBuffers, share: f64) -> bool {
         match buffers.accumulate_on_gpu(share).unwrap() {
             Some(largest) => largest.double_value(&[]).is_finite(),
             None => buffers.accumulate(share),
@@ -238,19 +245,19 @@ mod tests {
                     .sum::<f64>() as f32
             })
             .collect();
-        let found = mean(&start, &shards);
-        for (found, expected) in found.iter().zip(&expected) {
+        let actual = mean(&start, &shards);
+        for (actual, expected) in actual.iter().zip(&expected) {
             assert!(
-                (found - expected).abs() <= 1e-6 * expected.abs().max(1e-3),
-                "{found} {expected}"
+                (actual - expected).abs() <= 1e-6 * expected.abs().max(1e-3),
+                "{actual} {expected}"
             );
         }
         let [a, b, c] = shards;
-        assert_eq!(mean(&start, &[c, a, b]), found);
+        assert_eq!(mean(&start, &[c, a, b]), actual);
     }
 
     #[test]
-    fn small_variance_goes_on_moving() {
+    fn small_variance_keeps_converging() {
         if rerun_with_gpu() {
             return;
         }
@@ -264,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn leap_is_clamped_and_made_in_a_few_steps() {
+    fn huge_jump_is_clamped_and_completes_in_a_few_steps() {
         if rerun_with_gpu() {
             return;
         }
@@ -276,15 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_finite_is_told() {
+    fn non_finite_values_are_reported() {
         if rerun_with_gpu() {
             return;
         }
         for value in [f32::NAN, f32::INFINITY] {
-            for processor in BOTH {
-                let mut buffers = buffers(&[0.0, 1.0], processor);
+            for device_type in DEVICE_TYPES {
+                let mut buffers = buffers(&[0.0, 1.0], device_type);
                 buffers.live.with_f32(|live| live[1] = value);
-                assert!(!is_finite(&mut buffers, 0.5));
+                assert!(!accumulate(&mut buffers, 0.5));
             }
         }
     }

@@ -1,52 +1,52 @@
-//! What members count in a step or an evaluation.
+//! The counters that a group's members all-reduce at the end of each step or evaluation.
 
 use convoy_common::ids::Generation;
 use convoy_data::Batch;
 use tch::{TchError, Tensor};
 
-/// See [`Counts::to_control`].
+/// The length of the control vector; see [`Counts::to_control`].
 pub(crate) const CONTROL_ELEMENTS: usize = 8;
 
-/// Losses are summed in fixed point, so that the sum is the same in any order: 2^-20 is below what a display shows, and
-/// 2^43 samples with a loss of 1 fit.
-pub(crate) const LOSS_ONE: f64 = 1_048_576.0;
-/// A larger loss of one micro-batch is clamped, to keep the sum of all within i64.
-pub(crate) const LOSS_LIMIT: f64 = 1e9;
+/// A loss of 1.0 in fixed point, which makes the sum independent of order. The resolution of 2^-20
+/// is finer than any display, and 2^43 samples with a loss of 1 fit.
+pub(crate) const LOSS_FIXED_ONE: f64 = 1_048_576.0;
+/// Each micro-batch's loss is clamped to this, to keep the total within i64.
+pub(crate) const MAX_LOSS: f64 = 1e9;
 
-/// Skipped samples are summed above this bit of the word that counts writers, since older workers
-/// expect [`CONTROL_ELEMENTS`] words. They read all of that word as writers.
+/// Skipped samples share a word with `writers`, from this bit up, because older workers expect
+/// exactly [`CONTROL_ELEMENTS`] words. Those workers read the whole word as `writers`.
 const SKIPPED_SHIFT: u32 = 24;
 
-/// What a member counts, and after the reduction what all did.
+/// One member's counters or, after the all-reduce, the group's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) samples: u64,
     pub(crate) hash_sum: u64,
     pub(crate) correct: u64,
     loss_fixed: i64,
-    /// Micro-batches that left something that is not finite: their loss or a buffer.
+    /// Micro-batches that produced a non-finite loss or buffer.
     pub(crate) not_finite: u64,
-    /// Members that still write a checkpoint.
+    /// Members that are still writing a checkpoint.
     pub(crate) writers: u64,
-    /// Broken samples; 0 unless [`crate::Trainer::count_skipped_samples`].
+    /// Corrupt samples; 0 unless enabled with [`crate::Trainer::count_skipped_samples`].
     pub(crate) skipped_samples: u64,
-    /// Parts of a comparison between two members; see [`crate::Trainer::set_comparison`].
+    /// Sums to 0 if two cross-checking members agree; see [`crate::Trainer::set_comparison`].
     pub(crate) comparison: u64,
-    /// The number of the next generation, of each member that holds it.
-    pub(crate) held: u64,
+    /// The next generation's number, summed over the members that are ready to switch to it.
+    pub(crate) next_generation_sum: u64,
 }
 
 impl Counts {
-    /// A member's, before its first micro-batch.
-    pub(crate) fn of_member(is_writing: bool, held: Generation) -> Self {
+    /// A member's counters before its first micro-batch.
+    pub(crate) fn for_member(is_writing: bool, next_generation: Generation) -> Self {
         Self {
             writers: u64::from(is_writing),
-            held: held.0,
+            next_generation_sum: next_generation.0,
             ..Self::default()
         }
     }
 
-    /// Adds a micro-batch with so many right answers and this summed loss.
+    /// Adds a micro-batch, given its number of correct predictions and its summed loss.
     pub(crate) fn add(
         &mut self,
         batch: &Batch,
@@ -62,7 +62,7 @@ impl Counts {
     pub(crate) fn add_loss(&mut self, loss_sum: f64) {
         if loss_sum.is_finite() {
             self.loss_fixed +=
-                (loss_sum.clamp(-LOSS_LIMIT, LOSS_LIMIT) * LOSS_ONE).round_ties_even() as i64;
+                (loss_sum.clamp(-MAX_LOSS, MAX_LOSS) * LOSS_FIXED_ONE).round_ties_even() as i64;
         } else {
             self.not_finite += 1;
         }
@@ -72,11 +72,11 @@ impl Counts {
         if self.not_finite > 0 {
             f64::NAN
         } else {
-            self.loss_fixed as f64 / LOSS_ONE / self.samples.max(1) as f64
+            self.loss_fixed as f64 / LOSS_FIXED_ONE / self.samples.max(1) as f64
         }
     }
 
-    /// As they are reduced: by addition.
+    /// Packs the counters into the control vector, which is all-reduced by addition.
     pub(crate) fn to_control(self) -> [i64; CONTROL_ELEMENTS] {
         let bits = u64::cast_signed;
         [
@@ -86,7 +86,7 @@ impl Counts {
             self.loss_fixed,
             bits(self.not_finite),
             bits(self.writers | self.skipped_samples << SKIPPED_SHIFT),
-            bits(self.held),
+            bits(self.next_generation_sum),
             bits(self.comparison),
         ]
     }
@@ -101,7 +101,7 @@ impl Counts {
             not_finite: bits(4),
             writers: bits(5) % (1 << SKIPPED_SHIFT),
             skipped_samples: bits(5) >> SKIPPED_SHIFT,
-            held: bits(6),
+            next_generation_sum: bits(6),
             comparison: bits(7),
         }
     }

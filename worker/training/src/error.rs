@@ -1,4 +1,4 @@
-//! Why training can't go on.
+//! The error type of this crate.
 
 use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_data::DataError;
@@ -10,7 +10,7 @@ use crate::reduce::ReduceError;
 use crate::snapshot::RestoreError;
 use crate::state::Accounting;
 
-/// Training can't go on.
+/// An error that stops training.
 #[derive(Debug, thiserror::Error)]
 pub enum TrainingError {
     /// The dataset could not be read.
@@ -22,52 +22,46 @@ pub enum TrainingError {
     /// The model could not be built.
     #[error(transparent)]
     Model(#[from] ModelError),
-    /// The model does not fit the worker's devices; with the keys that help.
+    /// The model does not fit the worker's devices. The message names the spec keys that help.
     #[error("{0}")]
     Memory(String),
-    /// libtorch refused an operation.
+    /// A tch operation failed.
     #[error("libtorch could not {operation}: {source}")]
     Torch {
-        /// What was tried.
+        /// The failed operation, as a verb phrase.
         operation: &'static str,
-        /// libtorch's words.
         source: TchError,
     },
-    /// libtorch refused a call of ours.
+    /// A call through `convoy_torch` failed.
     #[error(transparent)]
     Library(TorchError),
-    /// A snapshot is not one of this job.
+    /// A snapshot does not match this job.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The group broke.
+    /// An all-reduce failed because the group broke.
     #[error(transparent)]
     Reduce(#[from] ReduceError),
-    /// Two members made different things of the same data.
+    /// Two members computed different results from the same data.
     #[error(
         "two workers made different things of a data shard of step {step}: nothing of the step was written"
     )]
-    Disputed {
-        /// The step.
-        step: StepIndex,
-    },
-    /// The same step has other gradients each time.
+    ResultMismatch { step: StepIndex },
+    /// Recomputing the step gives different gradients each time.
     #[error(
         "the gradients of step {step} outgrew the scales that were measured from them, {runs} times one after the other: the same \
          batches give other gradients each time, so that this job can't be trained with training.reproducibility = \"bitwise\""
     )]
-    Unsettled {
-        /// The step.
+    NondeterministicGradients {
         step: StepIndex,
-        /// How often it was computed.
+        /// How many times the step was computed.
         runs: u32,
     },
-    /// Some sample was missed or taken twice.
+    /// A sample was missed or used twice in an epoch.
     #[error(
         "the accounting of epoch {epoch} is off: {} samples with hash sum {:016x} were trained on, the dataset has {} with {:016x}; \
          this is an error in Convoy, please report it with the job spec", found.samples, found.hash_sum, expected.samples, expected.hash_sum
     )]
     Accounting {
-        /// The epoch.
         epoch: EpochIndex,
         /// What was trained on.
         found: Accounting,

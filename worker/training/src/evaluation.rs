@@ -1,4 +1,4 @@
-//! The evaluation.
+//! Evaluates the model on this worker's batches and all-reduces the results across the group.
 
 use convoy_data::{Batch, NO_LABEL};
 use convoy_torch::{DeviceType, clear_autocast_cache};
@@ -7,23 +7,23 @@ use tch::{TchError, Tensor};
 use crate::batch_source::BatchSource;
 use crate::counts::Counts;
 use crate::error::TrainingError;
-use crate::forward::{Computed, Given};
+use crate::forward::{ForwardInputs, ForwardOutput};
 use crate::metrics::MetricSums;
 use crate::model::{Model, Pass};
 use crate::predictions::PredictionCounts;
 use crate::reduce::ReduceTag;
 use crate::trainer::{EvaluationCounts, Trainer};
 
-/// What is added up besides the usual counts.
+/// What an evaluation accumulates in addition to [`Counts`].
 pub(crate) struct EvaluationSums {
     pub(crate) metrics: Option<MetricSums>,
     predictions: PredictionCounts,
 }
 
 impl EvaluationSums {
-    pub(crate) fn new(model: &Model, processor: DeviceType) -> Self {
+    pub(crate) fn new(model: &Model, device_type: DeviceType) -> Self {
         Self {
-            metrics: MetricSums::of(model, processor),
+            metrics: MetricSums::for_model(model, device_type),
             predictions: PredictionCounts::new(&model.task),
         }
     }
@@ -33,81 +33,83 @@ impl EvaluationSums {
         self.metrics.as_mut().map_or(Ok(()), MetricSums::clear)
     }
 
-    /// Adds a micro-batch. A classifier's custom metrics see images with a label only.
+    /// Adds a micro-batch. A classifier's custom metrics only see labelled images.
     fn add(
         &mut self,
         model: &Model,
         batch: &Batch,
-        given: &Given,
+        inputs: &ForwardInputs,
         scores: &Tensor,
     ) -> Result<(), TchError> {
-        let labels = &given.labels;
+        let labels = &inputs.labels;
         self.predictions.add(batch, &model.predictions(scores)?)?;
         let Some(metrics) = &mut self.metrics else {
             return Ok(());
         };
-        let own = if model.task.is_classifier && batch.labels.contains(&NO_LABEL) {
+        let sums = if model.task.is_classifier && batch.labels.contains(&NO_LABEL) {
             let labelled = labels.f_ge(0)?.f_nonzero()?.f_squeeze_dim(1)?;
-            let [scores, labels] = [scores, labels].map(|all| all.f_index_select(0, &labelled));
+            let [scores, labels] =
+                [scores, labels].map(|tensor| tensor.f_index_select(0, &labelled));
             model.metric_sums(&scores?, &[labels?])
         } else {
-            model.metric_sums(scores, given.targets())
+            model.metric_sums(scores, inputs.targets())
         };
-        own.map_or(Ok(()), |own| metrics.add(&own?))
+        sums.map_or(Ok(()), |sums| metrics.add(&sums?))
     }
 }
 
 impl Trainer {
-    /// Counts right answers over `batches` micro-batches, and adds up what all members counted.
+    /// Evaluates `batches` micro-batches and sums the counts over all members.
     ///
     /// # Errors
-    /// If a batch can't be had, libtorch fails or the group breaks.
+    /// If a batch can't be read, libtorch fails or the group breaks.
     pub fn evaluate(
         &mut self,
         tag: ReduceTag,
         batches: usize,
         source: &mut dyn BatchSource,
     ) -> Result<EvaluationCounts, TrainingError> {
-        self.enter(tag.step);
+        self.enter_step(tag.step);
         self.gate.begin(tag);
-        self.begin_counts();
-        self.evaluated.clear(&self.model).map_err(failure)?;
-        self.exchange_average()?;
-        let counted = self.count_all(batches, source);
-        self.exchange_average()?;
-        self.submit_counts(counted?, self.metrics_reduction())?;
+        self.reset_readback();
+        self.evaluation_sums
+            .clear(&self.model)
+            .map_err(torch_error)?;
+        self.swap_average()?;
+        let result = self.evaluate_batches(batches, source);
+        self.swap_average()?;
+        self.submit_counts(result?, self.metrics_reduction())?;
         self.gate.finish()?;
-        let all = self.reduced_counts();
+        let totals = self.reduced_counts();
         Ok(EvaluationCounts {
-            samples: all.samples,
-            correct: all.correct,
-            loss: all.mean_loss(),
+            samples: totals.samples,
+            correct: totals.correct,
+            loss: totals.mean_loss(),
             metrics: self
-                .evaluated
+                .evaluation_sums
                 .metrics
                 .as_ref()
                 .map_or(Vec::new(), MetricSums::values),
         })
     }
 
-    /// Of the network's custom metrics, then of its standard ones.
+    /// The names of the network's custom metrics, followed by its standard ones.
     #[must_use]
     pub fn metric_names(&self) -> Vec<String> {
         self.model.metric_names.clone()
     }
 
-    /// How many of them are custom.
     #[must_use]
-    pub fn custom_metrics(&self) -> usize {
+    pub fn custom_metric_count(&self) -> usize {
         self.model.metrics.len()
     }
 
-    /// What this member counted of the predictions in the newest evaluation.
+    /// This member's prediction counts from the latest evaluation.
     pub fn prediction_counts(&mut self) -> &mut PredictionCounts {
-        &mut self.evaluated.predictions
+        &mut self.evaluation_sums.predictions
     }
 
-    fn count_all(
+    fn evaluate_batches(
         &mut self,
         batches: usize,
         source: &mut dyn BatchSource,
@@ -116,38 +118,42 @@ impl Trainer {
         for _ in 0..batches {
             self.gate.check()?;
             let batch = source.next_batch()?;
-            let counted = tch::no_grad(|| self.evaluate_batch(&batch, &mut counts));
+            let result = tch::no_grad(|| self.evaluate_batch(&batch, &mut counts));
             source.recycle(batch);
-            counted?;
+            result?;
             if self.readback.is_full() {
                 self.read_back(&mut counts)?;
             }
         }
         self.read_back(&mut counts)?;
-        self.evaluated.predictions.flush().map_err(failure)?;
+        self.evaluation_sums
+            .predictions
+            .flush()
+            .map_err(torch_error)?;
         Ok(counts)
     }
 
-    /// Has the network compute with the average of the weights if the job keeps one; the same again undoes it.
-    fn exchange_average(&mut self) -> Result<(), TrainingError> {
+    /// Swaps in the averaged weights, if the job keeps them. A second call swaps them back.
+    fn swap_average(&mut self) -> Result<(), TrainingError> {
         if let Some(average) = &self.average {
-            average.exchange(&self.parameters.values, &self.buffers.live);
+            average.swap(&self.parameters.values, &self.buffers.live);
             clear_autocast_cache()?;
         }
         Ok(())
     }
 
     fn evaluate_batch(&mut self, batch: &Batch, counts: &mut Counts) -> Result<(), TrainingError> {
-        let given = self.given(batch, Pass::Evaluation)?;
-        let Computed { outputs, loss } = self.forward(batch, &given, Pass::Evaluation)?;
-        self.evaluated
-            .add(&self.model, batch, &given, &outputs)
-            .map_err(failure)?;
-        self.count(batch, &outputs, &loss, counts).map_err(failure)
+        let inputs = self.prepare_inputs(batch, Pass::Evaluation)?;
+        let ForwardOutput { outputs, loss } = self.forward(batch, &inputs, Pass::Evaluation)?;
+        self.evaluation_sums
+            .add(&self.model, batch, &inputs, &outputs)
+            .map_err(torch_error)?;
+        self.count_batch(batch, &outputs, &loss, counts)
+            .map_err(torch_error)
     }
 }
 
-fn failure(source: TchError) -> TrainingError {
+fn torch_error(source: TchError) -> TrainingError {
     TrainingError::Torch {
         operation: "evaluate a batch",
         source,

@@ -1,8 +1,9 @@
-//! What a frozen backbone makes of images that are the same in every epoch: computed once.
+//! Caches a frozen backbone's features for images that are the same in every epoch.
 //!
-//! **Invariant:** the features of an image have the same bits whatever batch asks for it first. A CPU
-//! computes each image alone. A GPU computes batches of one size, and only after a trial has shown
-//! that neither an image's position in the batch nor its neighbours change a bit.
+//! **Invariant:** an image's features are bitwise the same whichever batch first requests them. A
+//! CPU computes each image separately. A GPU computes batches of a fixed size, and only after a
+//! probe has shown that features depend neither on an image's position in the batch nor on its
+//! neighbours.
 
 use std::collections::HashMap;
 
@@ -16,126 +17,129 @@ use tch::{Kind, TchError, Tensor};
 use crate::error::TrainingError;
 use crate::memory_format::image_strides;
 use crate::model::Pass;
-use crate::readback::Reading;
+use crate::readback::ReadbackKind;
 use crate::trainer::Trainer;
 use crate::trainer_spec::TrainerSpec;
 
-/// 1 GiB of main memory: ResNet-18 makes 512 features of an image, which is half a million images.
+/// 1 GiB of host memory: half a million images at ResNet-18's 512 features each.
 const MAX_VALUES: usize = 1 << 28;
 
-/// Features by sample.
-pub(crate) struct Features {
-    known: HashMap<(Split, u64), Vec<f32>>,
-    values: usize,
-    /// That of the newest batch.
+/// Backbone features, keyed by split and sample index.
+pub(crate) struct FeatureCache {
+    entries: HashMap<(Split, u64), Vec<f32>>,
+    stored_values: usize,
+    /// The feature shape of the latest batch.
     shape: Vec<i64>,
-    /// Whether training images are never changed at random; test images never are.
-    has_training: bool,
-    /// How many images a GPU computes at once; 0 unless it has passed the trial.
-    gpu_batch: usize,
+    /// True if training images are not augmented. Test images never are.
+    caches_train_split: bool,
+    /// 0 until the GPU has passed the batch-invariance probe.
+    gpu_batch_size: usize,
     max_values: usize,
 }
 
-impl Features {
-    /// None where the backbone learns.
-    pub(crate) fn of(spec: &TrainerSpec) -> Option<Self> {
+impl FeatureCache {
+    /// Returns `None` unless the backbone is frozen.
+    pub(crate) fn from_spec(spec: &TrainerSpec) -> Option<Self> {
         (spec.model.freeze == Freeze::Backbone).then(|| Self {
-            known: HashMap::new(),
-            values: 0,
+            entries: HashMap::new(),
+            stored_values: 0,
             shape: Vec::new(),
-            has_training: spec.augment == AugmentSpec::default(),
-            gpu_batch: 0,
+            caches_train_split: spec.augment == AugmentSpec::default(),
+            gpu_batch_size: 0,
             max_values: MAX_VALUES,
         })
     }
 
-    /// Other weights are there.
-    pub(crate) fn forget(&mut self) {
-        self.known.clear();
-        self.values = 0;
+    /// Must be called when the weights change.
+    pub(crate) fn clear(&mut self) {
+        self.entries.clear();
+        self.stored_values = 0;
     }
 
-    /// Whether the images of this batch are the same whenever they come.
-    fn keep(&self, batch: &Batch) -> bool {
-        let are_fixed = match batch.request.split {
-            Split::Train => self.has_training,
+    /// Whether this batch's images are the same in every epoch.
+    fn is_cacheable(&self, batch: &Batch) -> bool {
+        let is_unaugmented = match batch.request.split {
+            Split::Train => self.caches_train_split,
             Split::Test | Split::Validation => true,
         };
-        are_fixed && batch.samples.len() == batch.len()
+        is_unaugmented && batch.samples.len() == batch.len()
     }
 
-    pub(crate) fn has_all(&self, batch: &Batch) -> bool {
-        let is_known = |sample: &u64| self.known.contains_key(&(batch.request.split, *sample));
-        batch.samples.iter().all(is_known)
+    pub(crate) fn contains_all(&self, batch: &Batch) -> bool {
+        let is_cached = |sample: &u64| self.entries.contains_key(&(batch.request.split, *sample));
+        batch.samples.iter().all(is_cached)
     }
 
-    /// Keeps the features of these samples, one row for each, as far as there is capacity.
+    /// Caches one row of features per sample, while capacity lasts.
     pub(crate) fn store(&mut self, split: Split, samples: &[u64], rows: &[f32]) {
         let width = (rows.len() / samples.len().max(1)).max(1);
         for (sample, row) in samples.iter().zip(rows.chunks_exact(width)) {
-            if self.has_capacity(width) && !self.known.contains_key(&(split, *sample)) {
-                self.values += width;
-                self.known.insert((split, *sample), row.to_vec());
+            if self.has_capacity(width) && !self.entries.contains_key(&(split, *sample)) {
+                self.stored_values += width;
+                self.entries.insert((split, *sample), row.to_vec());
             }
         }
     }
 
     fn has_capacity(&self, values: usize) -> bool {
-        self.values + values <= self.max_values
+        self.stored_values + values <= self.max_values
     }
 
-    /// Those of a batch on a CPU; `compute` makes them of the images that are new.
-    fn of_batch(
+    /// Returns a batch's features on a CPU, calling `compute` for each uncached image.
+    fn get_or_compute(
         &mut self,
         batch: &Batch,
         images: &Tensor,
         compute: impl Fn(&Tensor) -> Result<Tensor, TchError>,
     ) -> Result<Tensor, TchError> {
-        let (mut all, mut shape) = (Vec::new(), self.shape.clone());
-        for (place, sample) in (0..).zip(&batch.samples) {
+        let (mut values, mut shape) = (Vec::new(), self.shape.clone());
+        for (index, sample) in (0..).zip(&batch.samples) {
             let sample = (batch.request.split, *sample);
-            if let Some(known) = self.known.get(&sample) {
-                all.extend_from_slice(known);
+            if let Some(cached) = self.entries.get(&sample) {
+                values.extend_from_slice(cached);
                 continue;
             }
-            let features = compute(&images.f_narrow(0, place, 1)?)?;
+            let features = compute(&images.f_narrow(0, index, 1)?)?;
             shape = features.size();
             let features = features.f_to_kind(Kind::Float)?.f_flatten(0, -1)?;
             let features = Vec::<f32>::try_from(features)?;
-            all.extend_from_slice(&features);
+            values.extend_from_slice(&features);
             self.store(sample.0, &[sample.1], &features);
         }
-        // As many for each image.
+        // All images have the same feature shape.
         shape[0] = batch.samples.len() as i64;
-        let features = Tensor::f_from_slice(&all)?.f_view(shape.as_slice())?;
+        let features = Tensor::f_from_slice(&values)?.f_view(shape.as_slice())?;
         self.shape = shape;
         Ok(features)
     }
 }
 
 impl Trainer {
-    /// Has a GPU keep the features of a frozen backbone, for micro-batches of up to `samples`, if
-    /// they pass the trial. All workers of a job must give the same number.
+    /// Enables the feature cache on a GPU for micro-batches of up to `samples`, if the frozen
+    /// backbone passes the batch-invariance probe. All workers of a job must pass the same
+    /// `samples`.
     ///
     /// # Errors
     /// If libtorch fails.
     pub fn cache_features(&mut self, samples: usize) -> Result<(), TrainingError> {
-        if self.features.is_none() || !self.processor.is_gpu() {
+        if self.features.is_none() || !self.device_type.is_gpu() {
             return Ok(());
         }
-        self.enter(StepIndex(0));
+        self.enter_step(StepIndex(0));
         let _autocast = self.autocast()?;
-        let passed = self.trial(samples).map_err(|source| TrainingError::Torch {
-            operation: "try the frozen backbone",
-            source,
-        })?;
+        let passed = self
+            .is_batch_invariant(samples)
+            .map_err(|source| TrainingError::Torch {
+                operation: "try the frozen backbone",
+                source,
+            })?;
         match &mut self.features {
-            Some(features) if passed => features.gpu_batch = samples,
+            Some(features) if passed => features.gpu_batch_size = samples,
             Some(_) | None => tracing::info!(
                 "the features of an image depend on its batch on this GPU, so they are not cached"
             ),
         }
-        self.forget_computed()
+        self.invalidate_caches()
     }
 
     /// Whether [`Trainer::cache_features`] turned the cache on.
@@ -143,32 +147,32 @@ impl Trainer {
     pub fn caches_features_on_gpu(&self) -> bool {
         self.features
             .as_ref()
-            .is_some_and(|features| features.gpu_batch > 0)
+            .is_some_and(|features| features.gpu_batch_size > 0)
     }
 
-    /// Whether random images have the same features in a batch that is shifted by one.
-    fn trial(&self, samples: usize) -> Result<bool, TchError> {
+    /// Checks that random images keep their features when the batch is shifted by one.
+    fn is_batch_invariant(&self, samples: usize) -> Result<bool, TchError> {
         let image = self.inputs.shape;
-        let mut draws = SplitMix64::new(0);
-        let pixels = std::iter::repeat_with(|| (draws.draw() >> 56) as f32 / 64.0 - 2.0);
+        let mut rng = SplitMix64::new(0);
+        let pixels = std::iter::repeat_with(|| (rng.draw() >> 56) as f32 / 64.0 - 2.0);
         let pixels: Vec<f32> = pixels.take((samples + 1) * image.values()).collect();
         let shape = [samples, image.channels, image.height, image.width].map(|side| side as i64);
         let strides = image_strides(self.parameters.format, shape);
         self.buffers.before_pass()?;
-        let features = |first: usize, shared: i64| {
+        let features = |first: usize, overlap_start: i64| {
             let pixels = &pixels[first * image.values()..][..samples * image.values()];
-            let images = upload(self.processor, pixels).f_as_strided(shape, strides, 0)?;
+            let images = upload(self.device_type, pixels).f_as_strided(shape, strides, 0)?;
             let features = self.model.backbone(&images, Pass::Evaluation)?;
-            features.f_narrow(0, shared, shape[0] - 1)
+            features.f_narrow(0, overlap_start, shape[0] - 1)
         };
         features(0, 1)?.f_equal(&features(1, 0)?)
     }
 
     /// The cache, if this batch uses it.
-    pub(crate) fn features_for(&self, batch: &Batch) -> Option<&Features> {
+    pub(crate) fn feature_cache_for(&self, batch: &Batch) -> Option<&FeatureCache> {
         self.features.as_ref().filter(|features| {
-            let fits = !self.processor.is_gpu() || batch.len() <= features.gpu_batch;
-            self.model.is_frozen && features.keep(batch) && fits
+            let fits = !self.device_type.is_gpu() || batch.len() <= features.gpu_batch_size;
+            self.model.is_frozen && features.is_cacheable(batch) && fits
         })
     }
 
@@ -179,27 +183,31 @@ impl Trainer {
         images: &Tensor,
         pass: Pass,
     ) -> Option<Result<Tensor, TchError>> {
-        self.features_for(batch)?;
+        self.feature_cache_for(batch)?;
         let (features, model) = (self.features.as_mut()?, &self.model);
         let compute = |images: &Tensor| model.backbone(images, pass);
-        if !self.processor.is_gpu() {
-            return Some(features.of_batch(batch, images, compute));
+        if !self.device_type.is_gpu() {
+            return Some(features.get_or_compute(batch, images, compute));
         }
         let split = batch.request.split;
-        let rows = if features.has_all(batch) {
+        let rows = if features.contains_all(batch) {
             let rows = batch.samples.iter();
-            let rows = rows.flat_map(|sample| &features.known[&(split, *sample)]);
-            Ok(upload(self.processor, &Vec::from_iter(rows.copied())))
+            let rows = rows.flat_map(|sample| &features.entries[&(split, *sample)]);
+            Ok(upload(self.device_type, &Vec::from_iter(rows.copied())))
         } else {
-            let computed = padded(images, features.gpu_batch).and_then(|all| compute(&all));
-            computed.and_then(|all| {
-                features.shape = all.size();
-                // A copy, since they may be a view of inputs that the next micro-batch overwrites.
-                let own = all.f_narrow(0, 0, batch.len() as i64)?;
-                let rows = own.f_to_dtype(Kind::Float, false, true)?.f_reshape([-1])?;
+            let computed =
+                padded(images, features.gpu_batch_size).and_then(|full_batch| compute(&full_batch));
+            computed.and_then(|full_batch| {
+                features.shape = full_batch.size();
+                // Copy, since the features may be a view of inputs that the next micro-batch
+                // overwrites.
+                let unpadded = full_batch.f_narrow(0, 0, batch.len() as i64)?;
+                let rows = unpadded
+                    .f_to_dtype(Kind::Float, false, true)?
+                    .f_reshape([-1])?;
                 if features.has_capacity(rows.numel() / batch.len()) {
-                    let reading = Reading::Features(split, batch.samples.clone());
-                    self.readback.push(reading, &rows)?;
+                    let readback_kind = ReadbackKind::Features(split, batch.samples.clone());
+                    self.readback.push(readback_kind, &rows)?;
                 }
                 Ok(rows)
             })
@@ -211,17 +219,17 @@ impl Trainer {
     }
 }
 
-/// The images and then zeros, `samples` in all.
+/// Pads the batch with zeros to `samples` images.
 fn padded(images: &Tensor, samples: usize) -> Result<Tensor, TchError> {
     let mut shape = images.size();
-    let own = std::mem::replace(&mut shape[0], samples as i64);
-    if own == shape[0] {
+    let image_count = std::mem::replace(&mut shape[0], samples as i64);
+    if image_count == shape[0] {
         return Ok(images.shallow_clone());
     }
-    let all = Tensor::f_empty_strided(shape, images.stride(), (Kind::Float, images.device()))?
+    let result = Tensor::f_empty_strided(shape, images.stride(), (Kind::Float, images.device()))?
         .f_zero_()?;
-    all.f_narrow(0, 0, own)?.f_copy_(images)?;
-    Ok(all)
+    result.f_narrow(0, 0, image_count)?.f_copy_(images)?;
+    Ok(result)
 }
 
 #[cfg(test)]
@@ -230,20 +238,20 @@ mod tests {
     use crate::tests::labelled_batch;
 
     #[test]
-    fn cache_takes_each_sample_once_and_stops_at_its_limit() {
-        let mut features = Features {
-            known: HashMap::new(),
-            values: 0,
+    fn cache_stores_each_sample_once_and_stops_at_its_limit() {
+        let mut features = FeatureCache {
+            entries: HashMap::new(),
+            stored_values: 0,
             shape: Vec::new(),
-            has_training: true,
-            gpu_batch: 0,
+            caches_train_split: true,
+            gpu_batch_size: 0,
             max_values: 5,
         };
         features.store(Split::Train, &[0], &[1.0, 2.0]);
         features.store(Split::Train, &[0, 1, 2], &[1.0, 2.0, 3.0, 4.0, 5.0, 6.0]);
-        assert_eq!(features.values, 4);
-        assert_eq!(features.known[&(Split::Train, 1)], [3.0, 4.0]);
-        assert!(features.has_all(&labelled_batch(&[0; 2])));
-        assert!(!features.has_all(&labelled_batch(&[0; 3])));
+        assert_eq!(features.stored_values, 4);
+        assert_eq!(features.entries[&(Split::Train, 1)], [3.0, 4.0]);
+        assert!(features.contains_all(&labelled_batch(&[0; 2])));
+        assert!(!features.contains_all(&labelled_batch(&[0; 3])));
     }
 }

@@ -1,33 +1,40 @@
-//! Named inputs and targets as tensors.
+//! Converts a task's fields (its named inputs and targets) to tensors.
 
 use convoy_common::task::{BOX_VALUES, Field, FieldKind, Task};
 use convoy_torch::{DeviceType, upload};
 use tch::{Device, TchError, Tensor};
 
-/// Those of a micro-batch.
+/// The fields of one micro-batch.
 pub(crate) struct Fields {
     pub(crate) inputs: Vec<Tensor>,
     pub(crate) targets: Vec<Tensor>,
 }
 
 impl Fields {
-    /// Of [`Batch::fields`](convoy_data::Batch::fields); targets may be left out.
-    pub(crate) fn of(task: &Task, values: &[Vec<f32>], device: Device) -> Result<Self, TchError> {
-        let processor = match device.is_cuda() {
+    /// Converts [`Batch::fields`](convoy_data::Batch::fields). The targets may be omitted.
+    pub(crate) fn from_values(
+        task: &Task,
+        values: &[Vec<f32>],
+        device: Device,
+    ) -> Result<Self, TchError> {
+        let device_type = match device.is_cuda() {
             true => DeviceType::Gpu,
             false => DeviceType::Cpu,
         };
-        Self::from_flat(task, values.iter().map(|values| upload(processor, values)))
+        Self::from_flat(
+            task,
+            values.iter().map(|values| upload(device_type, values)),
+        )
     }
 
-    /// The same from tensors of one dimension.
+    /// Reshapes one 1-D tensor per field.
     pub(crate) fn from_flat(
         task: &Task,
         values: impl IntoIterator<Item = Tensor>,
     ) -> Result<Self, TchError> {
         let tensor = |(Field { kind, .. }, values): (&Field, Tensor)| {
-            let sides = task.shape(kind).into_iter().map(|side| side as i64);
-            let shape: Vec<i64> = [-1].into_iter().chain(sides).collect();
+            let dims = task.shape(kind).into_iter().map(|dim| dim as i64);
+            let shape: Vec<i64> = [-1].into_iter().chain(dims).collect();
             let floats = values.f_view(shape.as_slice())?;
             if kind.is_integer() {
                 floats.f_to_kind(tch::Kind::Int64)
@@ -45,8 +52,8 @@ impl Fields {
     }
 }
 
-/// Values that any network of this task takes, the same everywhere.
-pub(crate) fn fixed(task: &Task, samples: usize) -> Vec<Vec<f32>> {
+/// Deterministic field values that any network for `task` accepts.
+pub(crate) fn dummy_values(task: &Task, samples: usize) -> Vec<Vec<f32>> {
     let [_, height, width] = task.images;
     let value = |kind: &FieldKind, index: usize| match kind {
         FieldKind::Class | FieldKind::Mask { .. } => index % task.classes as usize,

@@ -1,4 +1,4 @@
-//! From a micro-batch to the network's outputs and their loss.
+//! The forward pass: from a micro-batch to the network's outputs and loss.
 
 use convoy_common::spec::Precision;
 use convoy_data::Batch;
@@ -9,22 +9,22 @@ use crate::adversary::Adversary;
 use crate::batch_source::BatchSource;
 use crate::error::TrainingError;
 use crate::fields::Fields;
-use crate::loss::evaluation_sum;
-use crate::mixing::Mixed;
+use crate::loss::evaluation_loss;
+use crate::mixing::MixRatio;
 use crate::model::Pass;
 use crate::trainer::Trainer;
 
 /// A micro-batch as tensors.
-pub(crate) struct Given {
-    /// Undefined if their features are cached on a GPU.
+pub(crate) struct ForwardInputs {
+    /// Undefined on a GPU if the features of all images are cached.
     pub(crate) images: Tensor,
     pub(crate) labels: Tensor,
     fields: Fields,
-    mixed: Option<Mixed>,
+    mixed: Option<MixRatio>,
 }
 
-impl Given {
-    /// The task's targets. A batch without fields has one: its labels.
+impl ForwardInputs {
+    /// The task's targets. For a batch without fields, the labels are the only target.
     pub(crate) fn targets(&self) -> &[Tensor] {
         match self.fields.targets.as_slice() {
             [] => std::slice::from_ref(&self.labels),
@@ -33,16 +33,16 @@ impl Given {
     }
 }
 
-/// What became of it.
-pub(crate) struct Computed {
-    /// In f32; of a classifier, the scores of the classes.
+pub(crate) struct ForwardOutput {
+    /// In f32. For a classifier, these are the class scores.
     pub(crate) outputs: Tensor,
     /// The sum over the samples.
     pub(crate) loss: Tensor,
 }
 
 impl Trainer {
-    /// From now on each step trains on adversarial images; `mean` and `std` are those of their normalisation.
+    /// Makes all later steps train on adversarial images. `mean` and `std` are the images'
+    /// normalisation constants.
     ///
     /// # Errors
     /// If libtorch fails.
@@ -52,16 +52,17 @@ impl Trainer {
         mean: &[f32],
         std: &[f32],
     ) -> Result<(), TrainingError> {
-        self.adversary =
-            Some(Adversary::new(epsilon, mean, std, self.processor.device()).map_err(failure)?);
+        self.adversary = Some(
+            Adversary::new(epsilon, mean, std, self.device_type.device()).map_err(torch_error)?,
+        );
         Ok(())
     }
 
-    /// Begins to upload the next step's first batch, before the host waits for the GPU. For all
-    /// other batches the host is ahead of the GPU anyway.
+    /// Starts uploading the next step's first batch, before the host waits for the GPU. For all
+    /// other batches the host runs ahead of the GPU anyway.
     pub(crate) fn prefetch(&self, source: &dyn BatchSource) {
-        if self.processor.is_gpu() {
-            // The source is locked during the visit, and CUDA's calls may block.
+        if self.device_type.is_gpu() {
+            // Upload outside the callback: `peek` locks the source, and CUDA calls may block.
             let mut next = None;
             source.peek(&mut |batch| next = Some((batch.pinned.clone(), self.needs_images(batch))));
             if let Some((Some(pinned), with_images)) = next {
@@ -70,105 +71,113 @@ impl Trainer {
         }
     }
 
-    /// False if the features of all of them are cached.
+    /// False if the features of all images in the batch are cached.
     fn needs_images(&self, batch: &Batch) -> bool {
         !self
-            .features_for(batch)
-            .is_some_and(|features| features.has_all(batch))
+            .feature_cache_for(batch)
+            .is_some_and(|features| features.contains_all(batch))
     }
 
-    /// What a pass is computed from.
-    pub(crate) fn given(&mut self, batch: &Batch, pass: Pass) -> Result<Given, TrainingError> {
-        let tensors = self.inputs.fill(batch, self.needs_images(batch))?;
-        let mut given = Given {
+    /// Converts a batch to tensors, and applies mixup or CutMix when training.
+    pub(crate) fn prepare_inputs(
+        &mut self,
+        batch: &Batch,
+        pass: Pass,
+    ) -> Result<ForwardInputs, TrainingError> {
+        let tensors = self.inputs.load(batch, self.needs_images(batch))?;
+        let mut inputs = ForwardInputs {
             images: tensors.images,
             labels: tensors.labels,
-            fields: Fields::from_flat(self.task(), tensors.fields).map_err(failure)?,
+            fields: Fields::from_flat(self.task(), tensors.fields).map_err(torch_error)?,
             mixed: None,
         };
-        if pass.is_training() && given.images.defined() {
-            given.mixed = self
+        if pass.is_training() && inputs.images.defined() {
+            inputs.mixed = self
                 .mixing
-                .apply(&batch.request, &given.images)
-                .map_err(failure)?;
+                .apply(&batch.request, &inputs.images)
+                .map_err(torch_error)?;
         }
-        Ok(given)
+        Ok(inputs)
     }
 
     /// A forward pass in the job's precision, and its loss in f32.
     pub(crate) fn forward(
         &mut self,
         batch: &Batch,
-        given: &Given,
+        inputs: &ForwardInputs,
         pass: Pass,
-    ) -> Result<Computed, TrainingError> {
-        self.buffers.before_pass().map_err(failure)?;
+    ) -> Result<ForwardOutput, TrainingError> {
+        self.buffers.before_pass().map_err(torch_error)?;
         let autocast = self.autocast()?;
-        let features = self.cached_features(batch, &given.images, pass);
+        let features = self.cached_features(batch, &inputs.images, pass);
         let model = &self.model;
         let outputs = match features {
             Some(features) => features.and_then(|features| model.head(features, &[], pass)),
-            None => model.forward(&given.images, &given.fields.inputs, pass),
+            None => model.forward(&inputs.images, &inputs.fields.inputs, pass),
         };
         drop(autocast);
         let outputs = outputs
             .and_then(|outputs| outputs.f_to_kind(Kind::Float))
-            .map_err(failure)?;
+            .map_err(torch_error)?;
         let loss = match pass {
             // Comparable between jobs, whatever loss they minimise.
-            Pass::Evaluation if model.task.is_classifier => evaluation_sum(&outputs, &given.labels),
+            Pass::Evaluation if model.task.is_classifier => {
+                evaluation_loss(&outputs, &inputs.labels)
+            }
             Pass::Evaluation | Pass::Training { .. } => {
-                let (targets, mixed) = (given.targets(), given.mixed);
-                self.loss.total(Some(model), &outputs, targets, mixed)
+                let (targets, mix_ratio) = (inputs.targets(), inputs.mixed);
+                self.loss.total(Some(model), &outputs, targets, mix_ratio)
             }
         };
         if pass.is_training() {
-            self.buffers.after_pass().map_err(failure)?;
+            self.buffers.after_pass().map_err(torch_error)?;
         }
-        Ok(Computed {
-            loss: loss.map_err(failure)?,
-            outputs: model.without_auxiliary(outputs).map_err(failure)?,
+        Ok(ForwardOutput {
+            loss: loss.map_err(torch_error)?,
+            outputs: model.without_auxiliary(outputs).map_err(torch_error)?,
         })
     }
 
-    /// While it lives, the network computes in the job's precision.
+    /// Returns a guard under which the network computes in the job's precision.
     pub(crate) fn autocast(&self) -> Result<Option<Autocast>, TrainingError> {
         let autocast = match self.precision {
             Precision::F32 | Precision::Tf32 => None,
-            Precision::Bf16 => Some(Autocast::new(self.processor, AutocastDtype::Bf16)?),
-            Precision::F16 => Some(Autocast::new(self.processor, AutocastDtype::F16)?),
+            Precision::Bf16 => Some(Autocast::new(self.device_type, AutocastDtype::Bf16)?),
+            Precision::F16 => Some(Autocast::new(self.device_type, AutocastDtype::F16)?),
         };
         Ok(autocast)
     }
 
-    /// A first pass that leaves nothing but other images, where training is adversarial. The pass
-    /// that trains divides its loss by `divisor`.
-    pub(crate) fn attack(
+    /// In adversarial training, runs an extra pass whose only effect is to replace the images with
+    /// perturbed ones. `divisor` is what the training pass divides its loss by.
+    pub(crate) fn perturb_images(
         &mut self,
         batch: &Batch,
-        given: &mut Given,
+        inputs: &mut ForwardInputs,
         pass: Pass,
         divisor: f64,
     ) -> Result<(), TrainingError> {
         if self.adversary.is_none() {
             return Ok(());
         }
-        given.images = given.images.detach().set_requires_grad(true);
-        let Computed { loss, .. } = self.forward(batch, given, pass)?;
+        inputs.images = inputs.images.detach().set_requires_grad(true);
+        let ForwardOutput { loss, .. } = self.forward(batch, inputs, pass)?;
         // Without the loss scale, small gradients of images become 0 in f16.
         let loss = match self.precision == Precision::F16 {
-            true => loss.f_div_scalar(divisor).map_err(failure)?,
+            true => loss.f_div_scalar(divisor).map_err(torch_error)?,
             false => loss,
         };
         if let Some(adversary) = &self.adversary {
             let _generator = self.model.lock_generator();
-            given.images = adversary.attack(&given.images, &loss).map_err(failure)?;
+            inputs.images = adversary
+                .attack(&inputs.images, &loss)
+                .map_err(torch_error)?;
         }
-        self.buffers.restore().map_err(failure)
+        self.buffers.restore().map_err(torch_error)
     }
 }
 
-fn failure(source: TchError) -> TrainingError {
+fn torch_error(source: TchError) -> TrainingError {
     TrainingError::Torch {
         operation: "run the network",
         source,

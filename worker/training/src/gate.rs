@@ -1,15 +1,16 @@
-//! Sends each gradient bucket on its way as soon as backward has filled it.
+//! Submits each gradient bucket for all-reduce as soon as the backward pass has filled it.
 //!
-//! The hooks of [`convoy_torch::GradientHooks`] call [`BucketGate::filled`] for each parameter. During the backward of a worker's last
-//! shard the gate is open: a bucket whose parameters are all in is submitted, in the order of the layout, so that all
-//! members submit in the same order whatever the order of their backward.
+//! [`convoy_torch::GradientHooks`] call [`BucketGate::on_gradient_ready`] for each parameter. The
+//! gate is open during the backward pass of a worker's last data shard. Complete buckets are
+//! submitted in layout order, so all members submit in the same order, however their gradients
+//! arrive.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_torch::{GradientHooks, Region, TorchError};
 
-use crate::gradients::Collector;
+use crate::gradients::GradientCollector;
 use crate::model::NamedTensor;
 use crate::reduce::{ReduceError, ReduceTag, Reducer, Reduction};
 
@@ -18,59 +19,61 @@ pub(crate) struct BucketGate {
     parameters_per_bucket: Vec<u32>,
     reductions: Vec<Reduction>,
     /// On a GPU, adds the gradients of a filled bucket to the sums that are reduced.
-    collector: Option<Arc<Collector>>,
-    open: AtomicBool,
-    missing: Vec<AtomicU32>,
+    collector: Option<Arc<GradientCollector>>,
+    is_open: AtomicBool,
+    /// Per bucket, how many gradients have not arrived yet.
+    missing_gradients: Vec<AtomicU32>,
     submission: Mutex<Submission>,
 }
 
-/// What was submitted in the running step.
+/// The submission state of the current step.
 struct Submission {
     reducer: Arc<dyn Reducer>,
     tag: ReduceTag,
     /// The first bucket that was not submitted yet.
-    next: usize,
+    next_bucket: usize,
     /// The regions that were submitted.
     pending: Vec<usize>,
     failure: Option<ReduceError>,
     /// Whether filled buckets are submitted, or only added to the sums.
-    sends: bool,
+    should_submit: bool,
 }
 
 impl BucketGate {
-    /// A gate for the first `parameters_per_bucket.len()` of `reductions`; the rest is submitted by [`BucketGate::submit`].
+    /// The first `parameters_per_bucket.len()` reductions are gradient buckets. The caller submits
+    /// the rest with [`BucketGate::submit`].
     pub(crate) fn new(
         bucket_of: Vec<usize>,
         parameters_per_bucket: Vec<u32>,
         reductions: Vec<Reduction>,
-        collector: Option<Arc<Collector>>,
+        collector: Option<Arc<GradientCollector>>,
     ) -> Self {
-        let missing = parameters_per_bucket
+        let missing_gradients = parameters_per_bucket
             .iter()
             .map(|_| AtomicU32::new(0))
             .collect();
         let pending = Vec::with_capacity(reductions.len());
         let submission = Submission {
-            reducer: crate::reduce::alone(),
-            tag: no_tag(),
-            next: 0,
+            reducer: crate::reduce::noop_reducer(),
+            tag: placeholder_tag(),
+            next_bucket: 0,
             pending,
             failure: None,
-            sends: true,
+            should_submit: true,
         };
         Self {
             bucket_of,
             parameters_per_bucket,
             reductions,
             collector,
-            open: AtomicBool::new(false),
-            missing,
+            is_open: AtomicBool::new(false),
+            missing_gradients,
             submission: Mutex::new(submission),
         }
     }
 
-    /// Has it told of each parameter's gradient as soon as that is there.
-    pub(crate) fn hook(
+    /// Registers hooks that notify the gate when each parameter's gradient is ready.
+    pub(crate) fn register_hooks(
         self: &Arc<Self>,
         parameters: &[NamedTensor],
     ) -> Result<GradientHooks, TorchError> {
@@ -79,16 +82,15 @@ impl BucketGate {
             .map(|p| p.tensor.shallow_clone())
             .collect();
         let gate = Arc::clone(self);
-        GradientHooks::register(&handles, move |parameter| gate.filled(parameter))
+        GradientHooks::register(&handles, move |parameter| gate.on_gradient_ready(parameter))
     }
 
     pub(crate) fn reductions(&self) -> &[Reduction] {
         &self.reductions
     }
 
-    /// How many gradient buckets there are.
-    pub(crate) fn buckets(&self) -> usize {
-        self.missing.len()
+    pub(crate) fn bucket_count(&self) -> usize {
+        self.missing_gradients.len()
     }
 
     /// From now on reductions go through `reducer`.
@@ -106,63 +108,66 @@ impl BucketGate {
         self.submission().reducer.needs_confirmation()
     }
 
-    /// Begins the reductions of one operation.
+    /// Resets the gate for a new step or evaluation.
     pub(crate) fn begin(&self, tag: ReduceTag) {
         let mut submission = self.submission();
         submission.tag = tag;
-        submission.next = 0;
+        submission.next_bucket = 0;
         submission.pending.clear();
         submission.failure = None;
     }
 
-    /// Opens the gate for the next backward.
+    /// Opens the gate for the next backward pass.
     pub(crate) fn open(&self) {
-        self.open_for(true);
+        self.open_with(true);
     }
 
-    /// Opens it for a shard that is not the last: each filled bucket is only added to the sums, so
-    /// that its gradients need not wait in memory.
-    pub(crate) fn open_to_add(&self) {
-        self.open_for(false);
+    /// Opens the gate for a shard other than the last. Filled buckets are only added to the sums,
+    /// which frees their gradients early.
+    pub(crate) fn open_to_accumulate(&self) {
+        self.open_with(false);
     }
 
-    fn open_for(&self, sends: bool) {
+    fn open_with(&self, should_submit: bool) {
         let mut submission = self.submission();
-        (submission.next, submission.sends) = (0, sends);
-        for (missing, parameters) in self.missing.iter().zip(&self.parameters_per_bucket) {
-            missing.store(*parameters, Ordering::Relaxed);
+        (submission.next_bucket, submission.should_submit) = (0, should_submit);
+        for (missing_gradients, parameters) in self
+            .missing_gradients
+            .iter()
+            .zip(&self.parameters_per_bucket)
+        {
+            missing_gradients.store(*parameters, Ordering::Relaxed);
         }
-        self.open.store(true, Ordering::Release);
+        self.is_open.store(true, Ordering::Release);
     }
 
-    /// The gradient of `parameter` is complete for this backward.
-    pub(crate) fn filled(&self, parameter: usize) {
-        if !self.open.load(Ordering::Acquire) {
+    pub(crate) fn on_gradient_ready(&self, parameter: usize) {
+        if !self.is_open.load(Ordering::Acquire) {
             return;
         }
         let bucket = self.bucket_of[parameter];
-        if self.missing[bucket].fetch_sub(1, Ordering::AcqRel) == 1 {
+        if self.missing_gradients[bucket].fetch_sub(1, Ordering::AcqRel) == 1 {
             self.submit_filled(&mut self.submission());
         }
     }
 
-    /// Closes the gate after backward. A parameter that took no part in the loss leaves its bucket waiting: it is submitted here,
-    /// since every member completes all buckets of a step.
+    /// Closes the gate after the backward pass. Submits any bucket that still waits for a parameter
+    /// unused in the loss, since every member must reduce all buckets.
     pub(crate) fn close(&self) {
-        self.open.store(false, Ordering::Release);
-        for missing in &self.missing {
-            missing.store(0, Ordering::Relaxed);
+        self.is_open.store(false, Ordering::Release);
+        for missing_gradients in &self.missing_gradients {
+            missing_gradients.store(0, Ordering::Relaxed);
         }
         self.submit_filled(&mut self.submission());
     }
 
-    /// Submits what is no gradient bucket.
+    /// Submits a reduction that is not a gradient bucket.
     pub(crate) fn submit(&self, region: usize) {
         self.submission()
             .send(region, &self.reductions[region].region);
     }
 
-    /// Waits for everything that was submitted and takes the regions back, also when the group broke.
+    /// Waits for all submitted reductions and takes their regions back, even if the group broke.
     pub(crate) fn finish(&self) -> Result<(), ReduceError> {
         let mut submission = self.submission();
         let mut failure = submission.failure.take();
@@ -177,15 +182,15 @@ impl BucketGate {
     }
 
     fn submit_filled(&self, submission: &mut Submission) {
-        while submission.next < self.missing.len()
-            && self.missing[submission.next].load(Ordering::Acquire) == 0
+        while submission.next_bucket < self.missing_gradients.len()
+            && self.missing_gradients[submission.next_bucket].load(Ordering::Acquire) == 0
         {
-            let bucket = submission.next;
-            submission.next += 1;
+            let bucket = submission.next_bucket;
+            submission.next_bucket += 1;
             if let Some(collector) = &self.collector {
-                collector.take(bucket, submission.sends);
+                collector.accumulate_bucket(bucket, submission.should_submit);
             }
-            if submission.sends {
+            if submission.should_submit {
                 submission.send(bucket, &self.reductions[bucket].region);
             }
         }
@@ -214,7 +219,7 @@ impl Submission {
     }
 }
 
-fn no_tag() -> ReduceTag {
+fn placeholder_tag() -> ReduceTag {
     use convoy_common::ids::{Generation, Phase, StepIndex};
     ReduceTag {
         generation: Generation(0),
@@ -251,7 +256,8 @@ mod tests {
         }
     }
 
-    /// Parameters 0 and 1 in bucket 1, 2 and 3 in bucket 0, and a region that is no bucket.
+    /// A gate with parameters 0 and 1 in bucket 1, 2 and 3 in bucket 0, and one region that is not
+    /// a bucket.
     fn gate() -> (BucketGate, Arc<Recorder>) {
         let memory = FlatBuffer::zeros(12, Kind::Float);
         let region = |i: usize| Reduction::sum(memory.region(4 * i..4 * i + 4));
@@ -259,24 +265,24 @@ mod tests {
         let gate = BucketGate::new(vec![1, 1, 0, 0], vec![2, 2], reductions, None);
         let recorder = Arc::new(Recorder::default());
         gate.connect(Arc::clone(&recorder) as Arc<dyn Reducer>);
-        gate.begin(no_tag());
+        gate.begin(placeholder_tag());
         (gate, recorder)
     }
 
     #[test]
-    fn bucket_leaves_while_backward_goes_on() {
+    fn bucket_is_submitted_during_backward() {
         let (gate, recorder) = gate();
         gate.open();
-        gate.filled(3);
+        gate.on_gradient_ready(3);
         assert_eq!(recorder.submitted(), [0_usize; 0]);
-        gate.filled(2);
+        gate.on_gradient_ready(2);
         assert_eq!(
             recorder.submitted(),
             [0],
             "before the first layers have a gradient"
         );
-        gate.filled(1);
-        gate.filled(0);
+        gate.on_gradient_ready(1);
+        gate.on_gradient_ready(0);
         assert_eq!(recorder.submitted(), [0, 1]);
         gate.close();
         gate.submit(2);
@@ -285,28 +291,28 @@ mod tests {
     }
 
     #[test]
-    fn buckets_leave_in_the_order_of_the_layout_whatever_fills_first() {
+    fn buckets_are_submitted_in_layout_order() {
         let (gate, recorder) = gate();
         gate.open();
-        gate.filled(0);
-        gate.filled(1);
+        gate.on_gradient_ready(0);
+        gate.on_gradient_ready(1);
         assert_eq!(
             recorder.submitted(),
             [0_usize; 0],
             "bucket 1 waits for bucket 0"
         );
-        gate.filled(2);
-        gate.filled(3);
+        gate.on_gradient_ready(2);
+        gate.on_gradient_ready(3);
         assert_eq!(recorder.submitted(), [0, 1]);
     }
 
     #[test]
     fn only_the_last_shard_sends_buckets() {
         let (gate, recorder) = gate();
-        (0..4).for_each(|parameter| gate.filled(parameter));
+        (0..4).for_each(|parameter| gate.on_gradient_ready(parameter));
         assert_eq!(recorder.submitted(), [0_usize; 0], "closed");
         gate.open();
-        gate.filled(2);
+        gate.on_gradient_ready(2);
         gate.close();
         assert_eq!(
             recorder.submitted(),

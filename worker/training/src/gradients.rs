@@ -1,13 +1,15 @@
-//! From the gradients of shards to the one sum that the update takes.
+//! Sums the gradients of all data shards for the optimizer update.
 //!
-//! With `"bitwise"` they are added as integers of 32 bits, which gives the same sum in any order and sends no more bytes. A hook takes each gradient
-//! where backward made it, in the place of autograd's own accumulation: one pass adds `round(g * 2^s)` and finds the largest magnitude. `s` follows
-//! from the magnitudes of recent steps ([`crate::scales`]), which are part of the state. If one has outgrown its scale, all members compute the step
-//! again with scales that fit; the first step of a job always needs it. With `"fast"` gradients stay floats.
+//! In `"fast"` mode gradients stay floats. In `"bitwise"` mode they are added as 32-bit integers,
+//! which makes the sum independent of order at no extra traffic. A hook replaces autograd's
+//! accumulation: one pass adds `round(g * 2^s)` and finds the largest magnitude. `s` is derived
+//! from the magnitudes of recent steps ([`crate::scales`]), which are part of the state. If a
+//! gradient overflows its scale, all members recompute the step with new scales. This always
+//! happens in a job's first step.
 //!
-//! On a GPU the [`Collector`] takes both kinds from backward, and only those of the last layer while
-//! the backbone is frozen. It measures floats too, so that the host need not wait for the device a
-//! second time to learn whether their reduced sum is finite.
+//! On a GPU the [`GradientCollector`] accumulates in both modes, and only for the last layer while
+//! the backbone is frozen. It also measures float gradients, so that the host can tell whether
+//! their reduced sum is finite without a second synchronization.
 
 mod collector;
 mod fixed;
@@ -19,112 +21,113 @@ use convoy_common::spec::Reproducibility;
 use convoy_torch::{DeviceType, FixedSums, FlatBuffer, TorchError, set_gradient};
 use tch::{Kind, Tensor};
 
-use crate::buckets::within;
+use crate::buckets::clip_ranges;
 use crate::model::NamedTensor;
 use crate::reduce::Reduction;
 use crate::scales::Scales;
 use crate::state::FlatParameters;
 
-pub(crate) use collector::Collector;
-use fixed::{FixedGradients, Sums, magnitude};
+pub(crate) use collector::GradientCollector;
+use fixed::{Accumulator, FixedGradients, magnitude};
 
 /// How gradients are added up.
 pub(crate) enum GradientSums {
-    /// By autograd and the ring, as floats: the last bits depend on the members.
+    /// Floats, summed by autograd and the ring. The last bits depend on the group's members.
     Floats,
-    /// The same on a GPU.
+    /// Floats, summed on a GPU.
     DeviceFloats {
-        collector: Arc<Collector>,
+        collector: Arc<GradientCollector>,
         scales: Scales,
-        /// The bits of the largest magnitude in each parameter's own sum, then reduced.
+        /// Per parameter, the f32 bits of the largest magnitude in the local sum; all-reduced
+        /// afterwards.
         measured: FlatBuffer,
     },
-    /// The same bits in any order.
+    /// Fixed-point integers, whose sum is independent of order.
     Integers(FixedGradients),
 }
 
-/// What the reduced magnitudes of a step say of its gradients.
+/// Whether a step's gradients are usable, judged from all-reduced values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// They are what they should be.
-    Good,
-    /// Some are no numbers, or infinite.
+pub(crate) enum GradientStatus {
+    Valid,
+    /// Some gradients are NaN or infinite.
     NotFinite,
-    /// Some were beyond the limit: they must be computed again, with scales that fit them.
-    Outgrown,
+    /// Some gradients exceeded the fixed-point limit. The step must be recomputed with new scales.
+    ScaleOverflow,
 }
 
 impl GradientSums {
-    /// Gradients of these parameters, in a job of so many shards.
     pub(crate) fn new(
         reproducibility: Reproducibility,
         data_shards: u32,
         named: &[NamedTensor],
         flat: &FlatParameters,
-        processor: DeviceType,
+        device_type: DeviceType,
     ) -> Result<Self, TorchError> {
-        let place = |(index, named): (usize, &NamedTensor)| {
+        let view = |(index, named): (usize, &NamedTensor)| {
             flat.view(&flat.gradients, index, &named.tensor.size())
         };
-        let places: Vec<Tensor> = named.iter().enumerate().map(place).collect();
+        let views: Vec<Tensor> = named.iter().enumerate().map(view).collect();
         let measured = FlatBuffer::zeros(named.len(), Kind::Int);
-        let sums = match (reproducibility, processor.is_gpu()) {
+        let accumulator = match (reproducibility, device_type.is_gpu()) {
             (Reproducibility::Fast, false) => {
-                for (named, place) in named.iter().zip(&places) {
-                    set_gradient(&named.tensor, place)?;
+                for (named, view) in named.iter().zip(&views) {
+                    set_gradient(&named.tensor, view)?;
                 }
                 return Ok(Self::Floats);
             }
             (Reproducibility::Fast, true) => {
                 return Ok(Self::DeviceFloats {
-                    collector: Arc::new(Collector::new(named, &places, flat, None)?),
+                    collector: Arc::new(GradientCollector::new(named, &views, flat, None)?),
                     scales: Scales::new(data_shards),
                     measured,
                 });
             }
             (Reproducibility::Bitwise, false) => {
                 let parameters: Vec<_> = named.iter().map(|n| n.tensor.shallow_clone()).collect();
-                Sums::AsTheyCome(FixedSums::attach(&parameters, &places, &flat.gradients)?)
+                Accumulator::PerParameter(FixedSums::attach(&parameters, &views, &flat.gradients)?)
             }
             (Reproducibility::Bitwise, true) => {
-                let memory = FlatBuffer::zeros_across(processor, &flat.layout.pieces(), Kind::Int);
-                let collector = Arc::new(Collector::new(named, &places, flat, Some(&memory))?);
-                Sums::ByBucket { collector, memory }
+                let memory =
+                    FlatBuffer::zeros_across(device_type, &flat.layout.pieces(), Kind::Int);
+                let collector =
+                    Arc::new(GradientCollector::new(named, &views, flat, Some(&memory))?);
+                Accumulator::PerBucket { collector, memory }
             }
         };
         Ok(Self::Integers(FixedGradients::new(
-            sums,
+            accumulator,
             measured,
             data_shards,
         )))
     }
 
-    /// On a GPU, what has to take a bucket before it is reduced.
-    pub(crate) fn collector(&self) -> Option<&Arc<Collector>> {
+    /// On a GPU, the collector that must accumulate each bucket before it is reduced.
+    pub(crate) fn collector(&self) -> Option<&Arc<GradientCollector>> {
         match self {
             Self::DeviceFloats { collector, .. }
             | Self::Integers(FixedGradients {
-                sums: Sums::ByBucket { collector, .. },
+                sums: Accumulator::PerBucket { collector, .. },
                 ..
             }) => Some(collector),
             Self::Floats | Self::Integers(_) => None,
         }
     }
 
-    /// The buckets of gradients as they are reduced.
-    pub(crate) fn buckets(&self, flat: &FlatParameters) -> Vec<Reduction> {
+    /// One reduction per gradient bucket.
+    pub(crate) fn bucket_reductions(&self, flat: &FlatParameters) -> Vec<Reduction> {
         let buckets = flat.layout.buckets.iter();
         buckets
             .map(|range| self.reduction(flat, range.clone()))
             .collect()
     }
 
-    /// What a GPU reduces instead while the backbone is frozen.
-    pub(crate) fn head(&self, flat: &FlatParameters) -> Vec<Reduction> {
+    /// The reductions that replace the buckets on a GPU while the backbone is frozen.
+    pub(crate) fn head_reductions(&self, flat: &FlatParameters) -> Vec<Reduction> {
         let head = self
             .collector()
             .map_or(0..0, |collector| collector.head_elements());
-        let parts = within(flat.gradients.ranges(), head);
+        let parts = clip_ranges(flat.gradients.ranges(), head);
         parts.map(|part| self.reduction(flat, part)).collect()
     }
 
@@ -132,14 +135,14 @@ impl GradientSums {
         Reduction::sum(match self {
             Self::Floats | Self::DeviceFloats { .. } => flat.gradients.region(range),
             Self::Integers(fixed) => match &fixed.sums {
-                Sums::AsTheyCome(_) => flat.gradients.integer_region(range),
-                Sums::ByBucket { memory, .. } => memory.region(range),
+                Accumulator::PerParameter(_) => flat.gradients.integer_region(range),
+                Accumulator::PerBucket { memory, .. } => memory.region(range),
             },
         })
     }
 
-    /// What is reduced beside them, on the host.
-    pub(crate) fn magnitudes(&self) -> Option<Reduction> {
+    /// The max-reduction of the gradient magnitudes, which are in host memory.
+    pub(crate) fn magnitudes_reduction(&self) -> Option<Reduction> {
         match self {
             Self::Floats => None,
             Self::DeviceFloats { measured, .. }
@@ -149,7 +152,8 @@ impl GradientSums {
         }
     }
 
-    /// Takes in what a GPU measured in this step: see [`Collector::magnitudes`].
+    /// Stores the magnitudes that a GPU measured in this step; see
+    /// [`GradientCollector::magnitudes`].
     pub(crate) fn set_magnitudes(&mut self, parameters: Vec<usize>, values: &[f32]) {
         let (Self::DeviceFloats { measured, .. } | Self::Integers(FixedGradients { measured, .. })) =
             self
@@ -159,49 +163,50 @@ impl GradientSums {
         measured.with_i32(|measured| {
             measured.fill(0);
             for (index, value) in parameters.into_iter().zip(values) {
-                // As integers they are in the order of the numbers, with NaN above them all.
+                // The bits of non-negative floats sort like their values, with NaN above all.
                 measured[index] = measured[index].max(value.abs().to_bits().cast_signed());
             }
         });
     }
 
-    /// Begins the sums of a step, whose gradients are multiplied by `factor`; `again` if they outgrew their scales.
+    /// Resets the sums for a step whose gradients are multiplied by the loss scale `factor`.
+    /// `is_retry` means that the step is being recomputed after an overflow.
     pub(crate) fn begin(
         &mut self,
         memory: &mut FlatBuffer,
-        again: bool,
+        is_retry: bool,
         factor: f64,
         is_frozen: bool,
     ) {
         match self {
             Self::Floats => memory.clear(),
             Self::DeviceFloats { collector, .. } => collector.begin(&[], is_frozen),
-            Self::Integers(fixed) => fixed.begin(again, factor as f32, is_frozen),
+            Self::Integers(fixed) => fixed.begin(is_retry, factor as f32, is_frozen),
         }
     }
 
-    /// After a step that failed. An aborted collective may leave any values in a GPU's memory, also
-    /// between the parameters, where no later step writes.
+    /// Cleans up after a failed step. An aborted collective may leave garbage in GPU memory,
+    /// including the padding between parameters, which no later step overwrites.
     pub(crate) fn discard(&mut self, floats: &mut FlatBuffer) {
         match self {
             Self::DeviceFloats { .. } => floats.clear(),
             Self::Integers(FixedGradients {
-                sums: Sums::ByBucket { memory, .. },
+                sums: Accumulator::PerBucket { memory, .. },
                 ..
             }) => memory.clear(),
             Self::Floats | Self::Integers(_) => {}
         }
     }
 
-    /// A shard whose buckets are not sent one by one is through backward: its gradients are part of
-    /// the sums.
-    pub(crate) fn take_shard(&self, is_last: bool) {
+    /// Adds a shard's gradients to the sums after its backward pass. For shards that are not
+    /// accumulated bucket by bucket.
+    pub(crate) fn accumulate_shard(&self, is_last: bool) {
         if let Some(collector) = self.collector() {
-            collector.take_all(is_last);
+            collector.accumulate_all(is_last);
         }
     }
 
-    /// The last own shard is through backward.
+    /// Called after the backward pass of this worker's last shard.
     pub(crate) fn complete(&mut self) {
         match self {
             Self::Floats | Self::DeviceFloats { .. } => {}
@@ -209,48 +214,50 @@ impl GradientSums {
         }
     }
 
-    /// What went wrong while backward ran, and could not be told there.
+    /// Returns an error that occurred in a backward hook, which could not return it itself.
     pub(crate) fn check(&self) -> Result<(), TorchError> {
         self.collector()
             .map_or(Ok(()), |collector| collector.check())
     }
 
-    /// What has been reduced.
-    pub(crate) fn verdict(&mut self, memory: &mut FlatBuffer) -> Verdict {
+    /// Checks the gradients after the all-reduce.
+    pub(crate) fn status(&mut self, memory: &mut FlatBuffer) -> GradientStatus {
         let finite = match self {
-            Self::Integers(fixed) => return fixed.verdict(),
+            Self::Integers(fixed) => return fixed.status(),
             // There are no more members than shards; twice the magnitude allows for rounding.
             Self::DeviceFloats {
                 scales, measured, ..
             } => measured.with_i32(|measured| {
-                let has_sum = |bits: &i32| scales.have_a_sum(2.0 * magnitude(*bits));
-                measured.iter().all(has_sum)
+                let sum_is_finite = |bits: &i32| scales.sum_is_finite(2.0 * magnitude(*bits));
+                measured.iter().all(sum_is_finite)
             }),
             Self::Floats => memory.with_f32(|values| all_finite(values)),
         };
         if finite {
-            Verdict::Good
+            GradientStatus::Valid
         } else {
-            Verdict::NotFinite
+            GradientStatus::NotFinite
         }
     }
 
-    /// Makes what was reduced, and is good, the gradients of the update, in place; `factor` as when it began.
-    pub(crate) fn settle(&mut self, factor: f64) -> Result<(), TorchError> {
+    /// Converts valid, reduced sums to float gradients in place. `factor` is the one passed to
+    /// `begin`.
+    pub(crate) fn finalize(&mut self, factor: f64) -> Result<(), TorchError> {
         match self {
             Self::Floats | Self::DeviceFloats { .. } => Ok(()),
-            Self::Integers(fixed) => fixed.settle(factor as f32),
+            Self::Integers(fixed) => fixed.finalize(factor as f32),
         }
     }
 
-    /// The bytes of the own sums, as they are reduced, piece by piece.
+    /// Visits the raw bytes of the local sums, chunk by chunk, in the form in which they are
+    /// reduced.
     pub(crate) fn read(&self, gradients: &FlatBuffer, mut visit: impl FnMut(&[u8])) {
         let collector = self.collector();
-        let summed = collector.map_or(0..gradients.len(), |own| own.trained_elements());
-        for range in within(gradients.chunks(), summed) {
+        let summed = collector.map_or(0..gradients.len(), |active| active.trained_elements());
+        for range in clip_ranges(gradients.chunks(), summed) {
             match self {
                 Self::Integers(FixedGradients {
-                    sums: Sums::ByBucket { memory, .. },
+                    sums: Accumulator::PerBucket { memory, .. },
                     ..
                 }) => memory.read(range, |sums: &[i32]| visit(bytemuck::cast_slice(sums))),
                 Self::Floats | Self::DeviceFloats { .. } | Self::Integers(_) => {
@@ -261,7 +268,7 @@ impl GradientSums {
     }
 }
 
-/// Looks at whole blocks without a branch in between, which compiles to vector instructions.
+/// Checks whole blocks without branching, so that the loop vectorizes.
 fn all_finite(values: &[f32]) -> bool {
     const BLOCK: usize = 4096;
     values.chunks(BLOCK).all(|block| {

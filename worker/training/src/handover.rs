@@ -1,10 +1,11 @@
-//! The replicated state on its way to another member.
+//! The trainer's side of a handover, which transfers the replicated training state from one member
+//! to another.
 //!
-//! Who holds the state lends its live memory, nothing is copied on that side. Who receives it does so into its own, after it has
-//! made a [`StateBackup`]: a sender that dies halfway leaves the receiver what it was.
+//! The sender lends its live buffers without copying. The receiver writes directly into its own,
+//! after taking a [`StateBackup`], so that it can roll back if the sender dies halfway.
 //!
-//! **Invariant:** the memories of two trainers of one job have the same lengths in the same order; they follow from model, optimizer,
-//! reproducibility and stages alone.
+//! **Invariant:** all trainers of a job have state buffers of the same lengths in the same order.
+//! These depend only on model, optimizer, reproducibility and stages.
 
 use std::sync::Arc;
 
@@ -17,64 +18,65 @@ use crate::gradients::GradientSums;
 use crate::state::Accounting;
 use crate::trainer::Trainer;
 
-/// What belongs to the replicated state beside its floats.
+/// The scalar part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateCounts {
     /// Optimizer updates that were applied.
     pub updates: u64,
-    /// The samples of the running epoch.
+    /// The samples consumed in the current epoch.
     pub accounting: Accounting,
     /// See [`Trainer::best_evaluation`].
     pub best: BestEvaluation,
-    /// What the loss is multiplied by, in its own form; 0 where it is not.
+    /// The encoded loss scale; 0 if the loss is not scaled.
     pub loss_scale: u64,
 }
 
-/// What a replica held before it received another state.
+/// A replica's state from before a handover.
 pub struct StateBackup {
     values: Backup,
     counts: StateCounts,
 }
 
 impl Trainer {
-    /// The memory of everything that members hold alike, to be lent. While it is lent the trainer can't be used.
+    /// Regions that cover all replicated buffers. The trainer can't be used while they are lent.
     #[must_use]
     pub fn state_regions(&self) -> Vec<Arc<Region>> {
-        let memories = self.state_memories().into_iter();
-        let regions = memories.flat_map(|memory| memory.ranges().map(|range| memory.region(range)));
+        let buffers = self.state_buffers().into_iter();
+        let regions = buffers.flat_map(|buffer| buffer.ranges().map(|range| buffer.region(range)));
         regions.collect()
     }
 
-    /// What belongs to the state beside that.
+    /// The part of the state that is not in [`Trainer::state_regions`].
     #[must_use]
     pub fn state_counts(&self) -> StateCounts {
         StateCounts {
             updates: self.updates,
             accounting: self.accounting,
             best: self.best_evaluation(),
-            loss_scale: self.loss_scale.number().unwrap_or_default(),
+            loss_scale: self.loss_scale.encode().unwrap_or_default(),
         }
     }
 
-    /// To be made before [`Trainer::state_regions`] are written.
+    /// Must be called before [`Trainer::state_regions`] are overwritten.
     #[must_use]
     pub fn back_up_state(&self) -> StateBackup {
         StateBackup {
-            values: Backup::new(&self.state_memories()),
+            values: Backup::new(&self.state_buffers()),
             counts: self.state_counts(),
         }
     }
 
-    /// Makes the replica what it was when it made the backup.
+    /// Rolls the replica back to `backup`.
     ///
     /// # Errors
     /// If libtorch fails.
-    pub fn put_state_back(&mut self, backup: &StateBackup) -> Result<(), TrainingError> {
-        backup.values.restore(&self.state_memories())?;
+    pub fn restore_backup(&mut self, backup: &StateBackup) -> Result<(), TrainingError> {
+        backup.values.restore(&self.state_buffers())?;
         self.adopt_state(backup.counts)
     }
 
-    /// [`Trainer::state_regions`] now hold the state that has these counts.
+    /// Completes a handover: call it with the sender's `counts` once [`Trainer::state_regions`] are
+    /// filled.
     ///
     /// # Errors
     /// If libtorch fails.
@@ -88,20 +90,20 @@ impl Trainer {
         self.updates = updates;
         self.accounting = accounting;
         self.best = self.best.map(|_| best);
-        self.loss_scale.set(loss_scale);
-        self.forget_computed()
+        self.loss_scale.restore(loss_scale);
+        self.invalidate_caches()
     }
 
-    fn state_memories(&self) -> Vec<&FlatBuffer> {
-        let mut memories = vec![&self.parameters.values, &self.buffers.live];
+    fn state_buffers(&self) -> Vec<&FlatBuffer> {
+        let mut buffers = vec![&self.parameters.values, &self.buffers.live];
         if let Some(average) = &self.average {
-            memories.extend([&average.parameters, &average.buffers]);
+            buffers.extend([&average.parameters, &average.buffers]);
         }
-        memories.extend(self.optimizer.states().map(|(_, memory)| memory));
+        buffers.extend(self.optimizer.states().map(|(_, buffer)| buffer));
         if let GradientSums::Integers(fixed) = &self.gradients {
-            memories.push(&fixed.magnitudes);
+            buffers.push(&fixed.magnitudes);
         }
-        memories.retain(|memory| !memory.is_empty());
-        memories
+        buffers.retain(|buffer| !buffer.is_empty());
+        buffers
     }
 }

@@ -1,4 +1,4 @@
-//! The tensors that a micro-batch enters the network in.
+//! Converts micro-batches from the data pipeline to tensors on the training device.
 
 mod pinned;
 mod stored;
@@ -11,11 +11,11 @@ use tch::{Kind, Tensor};
 pub use self::pinned::pin_batch;
 pub(crate) use self::pinned::prefetch;
 use self::pinned::{PinnedBatch, with_pinned};
-use self::stored::Tables;
+use self::stored::LookupTables;
 use crate::error::TrainingError;
 use crate::memory_format::image_strides;
 
-/// How a pipeline must lay out the images of batches for a trainer of this memory format.
+/// The image layout that the data pipeline must produce for this memory format.
 #[must_use]
 pub fn layout(format: MemoryFormat) -> Layout {
     match format {
@@ -24,34 +24,34 @@ pub fn layout(format: MemoryFormat) -> Layout {
     }
 }
 
-/// A micro-batch where it is computed.
+/// A micro-batch on the training device.
 pub(crate) struct BatchTensors {
     /// `[n, channels, height, width]` in the memory format.
     pub(crate) images: Tensor,
-    /// `[n]`.
+    /// Shape `[n]`.
     pub(crate) labels: Tensor,
-    /// [`Batch::fields`], each in one dimension.
+    /// [`Batch::fields`], each as a 1-D tensor.
     pub(crate) fields: Vec<Tensor>,
 }
 
-/// Makes tensors of micro-batches. A CPU uses the same memory for each, so the graph that was
-/// computed from one must be gone before the next.
-pub(crate) struct Inputs {
+/// Creates the tensors of micro-batches. A CPU reuses the same memory for each batch, so the
+/// autograd graph of one must be dropped before the next is loaded.
+pub(crate) struct InputBuffers {
     pub(crate) shape: ImageShape,
     format: MemoryFormat,
-    processor: DeviceType,
+    device_type: DeviceType,
     images: FlatBuffer,
     labels: FlatBuffer,
-    /// Those of the latest batch of stored images.
-    tables: Option<Tables>,
+    /// The normalisation tables of the latest batch of raw (`stored`) images.
+    tables: Option<LookupTables>,
 }
 
-impl Inputs {
-    pub(crate) fn new(shape: ImageShape, format: MemoryFormat, processor: DeviceType) -> Self {
+impl InputBuffers {
+    pub(crate) fn new(shape: ImageShape, format: MemoryFormat, device_type: DeviceType) -> Self {
         Self {
             shape,
             format,
-            processor,
+            device_type,
             images: FlatBuffer::zeros(0, Kind::Float),
             labels: FlatBuffer::zeros(0, Kind::Int64),
             tables: None,
@@ -61,15 +61,15 @@ impl Inputs {
     /// On a GPU the images stay undefined unless `with_images`.
     ///
     /// # Panics
-    /// If the batch was laid out otherwise: an error of the caller.
-    pub(crate) fn fill(
+    /// If the batch's layout does not match the memory format.
+    pub(crate) fn load(
         &mut self,
         batch: &Batch,
         with_images: bool,
     ) -> Result<BatchTensors, TrainingError> {
         assert_eq!(batch.layout, layout(self.format), "layout of a batch");
-        if !self.processor.is_gpu() {
-            return Ok(self.copy(batch));
+        if !self.device_type.is_gpu() {
+            return Ok(self.load_on_cpu(batch));
         }
         with_pinned(batch, self.shape, |pinned| {
             Ok(BatchTensors {
@@ -101,18 +101,18 @@ impl Inputs {
             .as_mut()
             .map(PinnedBuffer::upload)
             .transpose()?;
-        self.tables.take_if(|tables| !tables.are_those_of(stored));
-        let tables = self.tables.get_or_insert_with(|| Tables::new(stored));
-        let images = tables.images(&values, indexes.as_ref(), shape, self.format);
+        self.tables.take_if(|tables| !tables.matches(stored));
+        let tables = self.tables.get_or_insert_with(|| LookupTables::new(stored));
+        let images = tables.transform(&values, indexes.as_ref(), shape, self.format);
         images.map_err(|source| TrainingError::Torch {
             operation: "normalise images",
             source,
         })
     }
 
-    fn copy(&mut self, batch: &Batch) -> BatchTensors {
+    fn load_on_cpu(&mut self, batch: &Batch) -> BatchTensors {
         if self.labels.len() < batch.len() {
-            // Micro-batches differ by a sample, and the largest need not come first.
+            // Reserve an extra sample: micro-batches differ by one, and the largest may come later.
             let samples = batch.len() + 1;
             self.images = FlatBuffer::zeros(samples * self.shape.values(), Kind::Float);
             self.labels = FlatBuffer::zeros(samples, Kind::Int64);
@@ -136,10 +136,10 @@ impl Inputs {
 
     fn batch_shape(&self, batch: &Batch) -> [i64; 4] {
         let image = self.shape;
-        [batch.len(), image.channels, image.height, image.width].map(signed)
+        [batch.len(), image.channels, image.height, image.width].map(to_i64)
     }
 }
 
-fn signed(number: usize) -> i64 {
+fn to_i64(number: usize) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -1,10 +1,12 @@
-//! What a worker computes: models, the training step, evaluation, and the state that checkpoints keep.
+//! A worker's computation: models, the training step, evaluation, and the state saved in
+//! checkpoints.
 //!
-//! A [`Trainer`] owns one replica. It reduces through the [`Reducer`] it is given and knows no collective;
-//! which step comes next is decided by the job's [course](convoy_common::course).
+//! A [`Trainer`] owns one replica of the model. It all-reduces through the [`Reducer`] it is given
+//! and depends on no particular collective. [`convoy_common::course`] decides which step comes
+//! next.
 //!
-//! **Invariant:** no parameter is written before every reduced value of its step has arrived, and what is then written follows from
-//! reduced values alone.
+//! **Invariant:** no parameter is written before every reduced value of its step has arrived, and
+//! the update depends only on reduced values.
 
 mod accuracy;
 mod adversary;
@@ -52,7 +54,7 @@ pub use loss::LossFunction;
 pub use memory::{MemorySpec, estimate_memory};
 pub use metrics::MetricSums;
 pub use predictions::PredictionCounts;
-pub use reduce::{Operation, ReduceError, ReduceTag, Reducer, Reduction, alone};
+pub use reduce::{ReduceError, ReduceOperation, ReduceTag, Reducer, Reduction, noop_reducer};
 pub use snapshot::{HostTensor, RestoreError, SliceContent, SliceCopy, Snapshot};
 pub use state::Accounting;
 pub use times::StepTimes;

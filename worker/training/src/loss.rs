@@ -1,17 +1,17 @@
-//! The loss as a sum over samples.
+//! Classification losses, computed as sums over the samples of a micro-batch.
 
 use convoy_common::spec::{LossName, TrainingSpec};
 use convoy_data::NO_LABEL;
 use tch::{Device, Kind, Reduction, TchError, Tensor};
 
-use crate::mixing::Mixed;
+use crate::mixing::MixRatio;
 use crate::model::Model;
 use crate::trainer_spec::TrainerSpec;
 
-/// Of a label that a network is sure of.
-const LEAST_DOUBT: f64 = 1e-7;
+/// The lower bound of `1 - p` in the focal loss.
+const MIN_ERROR_PROBABILITY: f64 = 1e-7;
 
-/// What is summed up for each sample, from its scores `[classes]` (f32) and its label (i64).
+/// The per-sample loss, computed from scores `[classes]` (f32) and a label (i64).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum LossFunction {
     /// As `torch.nn.CrossEntropyLoss`.
@@ -19,7 +19,8 @@ pub enum LossFunction {
         /// Share of the target probability spread over all classes.
         label_smoothing: f64,
     },
-    /// Cross-entropy times `(1 - p)^gamma`, where `p` is the probability that the network gives the label (Lin et al., 2017).
+    /// Cross-entropy times `(1 - p)^gamma`, where `p` is the probability that the network gives the
+    /// label (Lin et al., 2017).
     Focal {
         /// 0 is cross-entropy.
         gamma: f64,
@@ -32,9 +33,8 @@ pub enum LossFunction {
 }
 
 impl LossFunction {
-    /// As a job spec says it.
     #[must_use]
-    pub fn of(spec: &TrainingSpec) -> Self {
+    pub fn from_spec(spec: &TrainingSpec) -> Self {
         match spec.loss {
             LossName::CrossEntropy => Self::CrossEntropy {
                 label_smoothing: spec.label_smoothing,
@@ -49,21 +49,22 @@ impl LossFunction {
 
 /// The sum of a [`LossFunction`] over samples.
 ///
-/// The step divides the sum by the samples of its whole batch. PyTorch's mean over weighted samples divides by the sum of their
-/// weights instead, which depends on the labels of all shards; with weights of mean 1 over the dataset the two agree on average.
+/// The step divides the sum by the samples of its whole batch. PyTorch's mean over weighted samples
+/// divides by the sum of their weights instead, which depends on the labels of all shards; with
+/// weights of mean 1 over the dataset the two agree on average.
 pub(crate) struct Loss {
     function: LossFunction,
-    /// One weight per class. With label smoothing each class's part of the target has its own weight, as in PyTorch.
+    /// One weight per class. With label smoothing each class's part of the target has its own
+    /// weight, as in PyTorch.
     class_weights: Option<Tensor>,
 }
 
 impl Loss {
-    /// What a job minimises.
-    pub(crate) fn of(spec: &TrainerSpec) -> Result<Self, TchError> {
-        Self::new(spec.loss, &spec.class_weights, spec.processor.device())
+    pub(crate) fn from_spec(spec: &TrainerSpec) -> Result<Self, TchError> {
+        Self::new(spec.loss, &spec.class_weights, spec.device_type.device())
     }
 
-    /// No `class_weights` weigh all classes alike.
+    /// Empty `class_weights` weight all classes equally.
     fn new(
         function: LossFunction,
         class_weights: &[f32],
@@ -80,31 +81,31 @@ impl Loss {
         })
     }
 
-    /// The model's own loss, or else the spec's on the first target. Where images were mixed, both
-    /// labels count by their shares.
+    /// Computes the model's custom loss if it has one, otherwise the spec's loss on the first
+    /// target. For mixed images, the losses of both labels are weighted by the mixing ratio.
     pub(crate) fn total(
         &self,
         model: Option<&Model>,
         outputs: &Tensor,
         targets: &[Tensor],
-        mixed: Option<Mixed>,
+        mix_ratio: Option<MixRatio>,
     ) -> Result<Tensor, TchError> {
         let sum = |targets: &[Tensor]| {
-            let own = model.and_then(|model| model.loss(outputs, targets));
-            own.unwrap_or_else(|| self.sum(outputs, &targets[0]))
+            let loss = model.and_then(|model| model.loss(outputs, targets));
+            loss.unwrap_or_else(|| self.sum(outputs, &targets[0]))
         };
-        let own = sum(targets)?;
-        let Some(Mixed { own: share }) = mixed else {
-            return Ok(own);
+        let loss = sum(targets)?;
+        let Some(MixRatio { lambda: share }) = mix_ratio else {
+            return Ok(loss);
         };
-        let others = sum(&[targets[0].f_flip([0])?])?;
-        own.f_mul_scalar(share)?
-            .f_add(&others.f_mul_scalar(1.0 - share)?)
+        let partner_loss = sum(&[targets[0].f_flip([0])?])?;
+        loss.f_mul_scalar(share)?
+            .f_add(&partner_loss.f_mul_scalar(1.0 - share)?)
     }
 
     fn sum(&self, scores: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
         let weights = self.class_weights.as_ref();
-        let each = match self.function {
+        let per_sample = match self.function {
             LossFunction::CrossEntropy { label_smoothing } => {
                 let sum = Reduction::Sum;
                 return scores.f_cross_entropy_loss(
@@ -116,34 +117,39 @@ impl Loss {
                 );
             }
             LossFunction::Focal { gamma } => {
-                let entropy = entropy_of_each(scores, labels)?;
-                let right = entropy.f_neg()?.f_exp()?;
-                // A root has no slope at 0.
-                let wrong = right.f_neg()?.f_add_scalar(1.0)?.f_clamp_min(LEAST_DOUBT)?;
-                wrong.f_pow_tensor_scalar(gamma)?.f_mul(&entropy)?
+                let entropy = per_sample_cross_entropy(scores, labels)?;
+                let p_correct = entropy.f_neg()?.f_exp()?;
+                // Clamp, because for `gamma < 1` the power is not differentiable at 0.
+                let p_wrong = p_correct
+                    .f_neg()?
+                    .f_add_scalar(1.0)?
+                    .f_clamp_min(MIN_ERROR_PROBABILITY)?;
+                p_wrong.f_pow_tensor_scalar(gamma)?.f_mul(&entropy)?
             }
             LossFunction::Generalized { q } => {
-                let entropy = entropy_of_each(scores, labels)?;
+                let entropy = per_sample_cross_entropy(scores, labels)?;
                 let power = entropy.f_mul_scalar(-q)?.f_exp()?;
                 power.f_neg()?.f_add_scalar(1.0)?.f_div_scalar(q)?
             }
         };
-        let each = match weights {
-            // Samples without a label have no loss, whatever its weight.
-            Some(weights) => each.f_mul(&weights.f_index_select(0, &labels.f_clamp_min(0)?)?)?,
-            None => each,
+        let per_sample = match weights {
+            // Unlabelled samples have zero loss, so they may use the weight of class 0.
+            Some(weights) => {
+                per_sample.f_mul(&weights.f_index_select(0, &labels.f_clamp_min(0)?)?)?
+            }
+            None => per_sample,
         };
-        each.f_sum(Kind::Float)
+        per_sample.f_sum(Kind::Float)
     }
 }
 
 /// Cross-entropy of each sample; 0 without a label.
-fn entropy_of_each(scores: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
+fn per_sample_cross_entropy(scores: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
     scores.f_cross_entropy_loss(labels, None::<&Tensor>, Reduction::None, NO_LABEL, 0.0)
 }
 
-/// What evaluation reports: without smoothing and weights, comparable between jobs.
-pub(crate) fn evaluation_sum(scores: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
+/// Summed cross-entropy without smoothing or class weights, so that it is comparable between jobs.
+pub(crate) fn evaluation_loss(scores: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
     scores.f_cross_entropy_loss(labels, None::<&Tensor>, Reduction::Sum, NO_LABEL, 0.0)
 }
 
@@ -165,7 +171,7 @@ mod tests {
     ///     print(torch.nn.functional.cross_entropy(s, y, weight, reduction="sum", label_smoothing=smoothing).item())
     /// ```
     #[test]
-    fn sums_are_pytorchs() {
+    fn cross_entropy_matches_pytorch() {
         let weights = [0.5, 1.0, 3.0];
         let expected = [
             (&[][..], 0.0, EXPECTED[0]),
@@ -180,13 +186,13 @@ mod tests {
             };
             let loss = Loss::new(function, class_weights, Device::Cpu).unwrap();
             let sum = loss.total(None, &scores(), &[labels.copy()], None).unwrap();
-            let found = sum.double_value(&[]);
+            let actual = sum.double_value(&[]);
             assert!(
-                (found - expected).abs() < 1e-6,
-                "{found} instead of {expected}"
+                (actual - expected).abs() < 1e-6,
+                "{actual} instead of {expected}"
             );
         }
-        let evaluated = evaluation_sum(&scores(), &labels).unwrap();
+        let evaluated = evaluation_loss(&scores(), &labels).unwrap();
         assert!((evaluated.double_value(&[]) - EXPECTED[0]).abs() < 1e-6);
     }
 
@@ -195,7 +201,7 @@ mod tests {
     /// ((1 - p) ** 2 * -p.log()).sum(), ((1 - p) ** 2 * -p.log() * v).sum(), ((1 - p ** 0.7) / 0.7).sum(), ((1 - p ** 0.7) / 0.7 * v).sum()
     /// ```
     #[test]
-    fn losses_for_rare_classes_and_wrong_labels_are_their_papers() {
+    fn focal_and_generalized_losses_match_their_formulas() {
         let weights = [0.5, 1.0, 3.0];
         let focal = LossFunction::Focal { gamma: 2.0 };
         let generalized = LossFunction::Generalized { q: 0.7 };
@@ -212,13 +218,16 @@ mod tests {
                 let sum = loss.total(None, &scores, &[Tensor::from_slice(labels)], None);
                 let sum = sum.unwrap();
                 sum.backward();
-                let slope = Vec::<f32>::try_from(scores.grad().flatten(0, -1)).unwrap();
-                (sum.double_value(&[]), slope)
+                let gradient = Vec::<f32>::try_from(scores.grad().flatten(0, -1)).unwrap();
+                (sum.double_value(&[]), gradient)
             };
-            let (found, _) = sum(&[0, 2]);
-            assert!((found - expected).abs() < 1e-6, "{function:?}: {found}");
-            let (one, _) = sum(&[0, NO_LABEL]);
-            assert!(one < found && one > 0.0, "{function:?}");
+            let (actual, _) = sum(&[0, 2]);
+            assert!((actual - expected).abs() < 1e-6, "{function:?}: {actual}");
+            let (single_label_loss, _) = sum(&[0, NO_LABEL]);
+            assert!(
+                single_label_loss < actual && single_label_loss > 0.0,
+                "{function:?}"
+            );
             assert_eq!(sum(&[NO_LABEL; 2]), (0.0, vec![0.0; 6]), "{function:?}");
         }
     }

@@ -1,38 +1,39 @@
-//! What the loss is multiplied by where gradients are half floats, which end below 6e-8 and above 65,504 (Micikevicius and others, "Mixed
-//! Precision Training", 2018, section 3.2).
+//! Dynamic loss scaling for f16 gradients, whose range is only 6e-8 to 65,504 (Micikevicius et al.,
+//! "Mixed Precision Training", 2018, section 3.2).
 //!
-//! Always a power of two, so that it changes no bit of a gradient that half floats can hold. Gradients that it makes infinite are computed
-//! again with a smaller one, from the same samples: no step is lost to it.
+//! The scale is a power of two, so it adds no rounding to gradients within that range. If gradients
+//! overflow, the step is recomputed from the same samples with a smaller scale, instead of being
+//! skipped.
 
-/// Steps without trouble after which a larger one is tried, as `torch.amp.GradScaler` does.
-const PATIENCE: u64 = 2_000;
-const FIRST: u32 = 16;
-const LARGEST: u32 = 24;
+/// The scale doubles after this many steps without overflow, as in `torch.amp.GradScaler`.
+const GROWTH_INTERVAL: u64 = 2_000;
+const INITIAL_EXPONENT: u32 = 16;
+const MAX_EXPONENT: u32 = 24;
 
-/// Part of the replicated state.
+/// The factor by which the loss is multiplied. Part of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LossScale {
-    /// Of two; none where gradients are not half floats.
+    /// The scale is `2^exponent`; `None` unless gradients are f16.
     exponent: Option<u32>,
-    /// Steps since it was changed.
+    /// Steps since the scale last changed.
     steps: u64,
 }
 
 impl LossScale {
-    pub(crate) fn new(is_needed: bool) -> Self {
+    pub(crate) fn new(is_enabled: bool) -> Self {
         Self {
-            exponent: is_needed.then_some(FIRST),
+            exponent: is_enabled.then_some(INITIAL_EXPONENT),
             steps: 0,
         }
     }
 
-    /// The factor.
     pub(crate) fn factor(self) -> f64 {
         self.exponent
             .map_or(1.0, |exponent| f64::from(1u32 << exponent))
     }
 
-    /// A quarter of it; none if it is no cause of what went wrong.
+    /// A quarter of the scale; `None` if scaling is off or already at 1, and so can't have caused
+    /// the overflow.
     pub(crate) fn lowered(self) -> Option<Self> {
         let exponent = self.exponent.filter(|exponent| *exponent > 0)?;
         Some(Self {
@@ -41,11 +42,11 @@ impl LossScale {
         })
     }
 
-    /// What it is after a step that was applied.
+    /// The scale after a successfully applied step.
     pub(crate) fn after_step(self) -> Self {
         match self.exponent {
-            Some(exponent) if self.steps + 1 >= PATIENCE => Self {
-                exponent: Some((exponent + 1).min(LARGEST)),
+            Some(exponent) if self.steps + 1 >= GROWTH_INTERVAL => Self {
+                exponent: Some((exponent + 1).min(MAX_EXPONENT)),
                 steps: 0,
             },
             Some(_) => Self {
@@ -56,18 +57,18 @@ impl LossScale {
         }
     }
 
-    /// As one number; none where there is nothing to say.
-    pub(crate) fn number(self) -> Option<u64> {
+    /// Packs exponent and step count into one integer; `None` if scaling is off.
+    pub(crate) fn encode(self) -> Option<u64> {
         self.exponent
             .map(|exponent| u64::from(exponent) << 32 | self.steps)
     }
 
-    /// Back from [`LossScale::number`].
-    pub(crate) fn set(&mut self, number: u64) {
+    /// The inverse of [`LossScale::encode`].
+    pub(crate) fn restore(&mut self, encoded: u64) {
         if self.exponent.is_some() {
-            let exponent = u32::try_from(number >> 32).unwrap_or(LARGEST);
-            self.exponent = Some(exponent.min(LARGEST));
-            self.steps = number & u64::from(u32::MAX);
+            let exponent = u32::try_from(encoded >> 32).unwrap_or(MAX_EXPONENT);
+            self.exponent = Some(exponent.min(MAX_EXPONENT));
+            self.steps = encoded & u64::from(u32::MAX);
         }
     }
 }
@@ -77,27 +78,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scale_falls_when_it_is_too_large_and_rises_with_patience() {
+    fn scale_falls_on_overflow_and_grows_after_the_interval() {
         let first = LossScale::new(true);
         assert_eq!(first.factor(), 65_536.0);
         let mut lower = first.lowered().unwrap();
         assert_eq!(lower.factor(), 16_384.0);
-        for _ in 0..PATIENCE {
+        for _ in 0..GROWTH_INTERVAL {
             lower = lower.after_step();
         }
         assert_eq!(lower.factor(), 32_768.0);
-        let least = std::iter::successors(Some(first), |scale| scale.lowered()).last();
-        assert_eq!(least.unwrap().factor(), 1.0, "then it is not the cause");
+        let smallest = std::iter::successors(Some(first), |scale| scale.lowered()).last();
+        assert_eq!(smallest.unwrap().factor(), 1.0, "then it is not the cause");
     }
 
     #[test]
-    fn scale_survives_as_a_number_and_is_none_for_wide_floats() {
+    fn scale_round_trips_and_is_disabled_without_f16() {
         let scale = LossScale::new(true).after_step().after_step();
         let mut other = LossScale::new(true);
-        other.set(scale.number().unwrap());
+        other.restore(scale.encode().unwrap());
         assert_eq!(other, scale);
-        let wide = LossScale::new(false);
-        assert_eq!((wide.factor(), wide.number()), (1.0, None));
-        assert!(wide.lowered().is_none());
+        let disabled = LossScale::new(false);
+        assert_eq!((disabled.factor(), disabled.encode()), (1.0, None));
+        assert!(disabled.lowered().is_none());
     }
 }

@@ -1,5 +1,6 @@
-//! How much memory a step needs, and what gives it more: activations that are computed twice, and
-//! stages on several GPUs. All follows from one traced forward pass on the CPU.
+//! Estimates the memory that a step needs, and plans how to fit a large network: by recomputing
+//! activations in the backward pass, and by splitting it into stages on several GPUs. Everything is
+//! derived from one traced forward pass on the CPU.
 
 mod activations;
 mod advice;
@@ -19,17 +20,17 @@ use crate::memory_format::image_strides;
 use crate::model::{Model, TracedPass};
 use crate::trainer_spec::TrainerSpec;
 
-/// The fewest that BatchNorm takes.
+/// The smallest batch that BatchNorm accepts.
 const TRACED_SAMPLES: usize = 2;
 
-/// What a worker has and uses for a large network.
+/// A worker's memory budget and memory-saving settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemorySpec {
-    /// `training.recompute`.
+    /// Whether activations are recomputed in the backward pass (`training.recompute`).
     pub recompute: bool,
     /// One for each device; 1 on a CPU.
     pub stages: usize,
-    /// Of the largest data shard.
+    /// The sample count of the largest data shard.
     pub shard_samples: usize,
     /// The memory of one device, if that is known.
     pub device_bytes: Option<u64>,
@@ -46,32 +47,33 @@ impl Default for MemorySpec {
     }
 }
 
-/// What is known of a network's needs, for any [`MemorySpec`].
-struct Needs<'s> {
+/// A network's traced memory use, from which a plan for any [`MemorySpec`] can be made.
+struct MemoryProfile<'s> {
     spec: &'s TrainerSpec,
     weights: Weights,
     pass: TracedPass,
-    /// Of the images, fields and outputs of the traced pass.
+    /// The size of the images, fields and outputs of the traced pass.
     batch_bytes: u64,
 }
 
-/// Where everything lies for one [`MemorySpec`].
-struct Arrangement {
+/// The stages and recomputed segments chosen for one [`MemorySpec`].
+struct MemoryPlan {
     /// The first call of each stage but the first.
     boundaries: Vec<usize>,
-    /// The calls that are computed twice.
+    /// The call ranges that the backward pass recomputes.
     segments: Vec<Range<usize>>,
     devices: Vec<DeviceMemory>,
 }
 
-/// What a worker of this job would need. It takes no GPU, and the weights once in main memory.
+/// Estimates the memory of one worker of this job. Needs no GPU, only one copy of the weights in
+/// host memory.
 ///
 /// # Errors
 /// If the network can't be built or run.
 pub fn estimate_memory(spec: &TrainerSpec) -> Result<MemoryEstimate, TrainingError> {
-    let needs = Needs::trace(&spec.build_model()?, spec)?;
-    let (shortage, devices) = match needs.arrange(spec.memory) {
-        Ok(Arrangement { devices, .. }) => (needs.shortage(&devices), devices),
+    let profile = MemoryProfile::trace(&spec.build_model()?, spec)?;
+    let (shortage, devices) = match profile.plan(spec.memory) {
+        Ok(MemoryPlan { devices, .. }) => (profile.shortage(&devices), devices),
         Err(TrainingError::Memory(message)) => {
             let is_certain = true;
             (
@@ -91,36 +93,40 @@ pub fn estimate_memory(spec: &TrainerSpec) -> Result<MemoryEstimate, TrainingErr
     })
 }
 
-/// Gives each tensor of a model on the CPU its stage, and chooses what is computed twice.
-pub(crate) fn arrange(model: &mut Model, spec: &TrainerSpec) -> Result<(), TrainingError> {
+/// Assigns each tensor of `model`, which is still on the CPU, to a stage, and selects the segments
+/// to recompute.
+pub(crate) fn apply_memory_plan(
+    model: &mut Model,
+    spec: &TrainerSpec,
+) -> Result<(), TrainingError> {
     let memory = spec.memory;
     let is_too_large = |device: &DeviceMemory| {
-        let lasting = device.weights + device.optimizer + device.gradients;
-        memory.device_bytes.is_some_and(|bytes| lasting > bytes)
+        let persistent = device.weights + device.optimizer + device.gradients;
+        memory.device_bytes.is_some_and(|bytes| persistent > bytes)
     };
-    let all = Weights::new(model).on_stages(&[], spec);
-    if memory.stages == 1 && !memory.recompute && !all.iter().any(is_too_large) {
+    let single_device = Weights::new(model).memory_by_stage(&[], spec);
+    if memory.stages == 1 && !memory.recompute && !single_device.iter().any(is_too_large) {
         return Ok(());
     }
-    let needs = Needs::trace(model, spec)?;
-    let arrangement = needs.arrange(memory)?;
-    let shortage = needs.shortage(&arrangement.devices);
-    if let Some(shortage) = shortage.filter(|_| arrangement.devices.iter().any(is_too_large)) {
+    let profile = MemoryProfile::trace(model, spec)?;
+    let memory_plan = profile.plan(memory)?;
+    let shortage = profile.shortage(&memory_plan.devices);
+    if let Some(shortage) = shortage.filter(|_| memory_plan.devices.iter().any(is_too_large)) {
         return Err(TrainingError::Memory(shortage.message));
     }
-    for (stage, device) in arrangement.devices.iter().enumerate() {
+    for (stage, device) in memory_plan.devices.iter().enumerate() {
         tracing::info!(stage, memory = %device, "estimated");
     }
-    let stage = |name: &str| needs.weights.stage(name, &arrangement.boundaries);
+    let stage = |name: &str| profile.weights.stage(name, &memory_plan.boundaries);
     model.registry.assign_stages(stage);
-    Ok(model.recompute(&arrangement.segments)?)
+    Ok(model.recompute(&memory_plan.segments)?)
 }
 
-impl<'s> Needs<'s> {
+impl<'s> MemoryProfile<'s> {
     fn trace(model: &Model, spec: &'s TrainerSpec) -> Result<Self, TrainingError> {
-        let traced = || -> Result<_, TchError> {
+        let run_trace = || -> Result<_, TchError> {
             // In channels_last a CPU would use kernels that a GPU does not have.
-            let format = match spec.processor.is_gpu() {
+            let format = match spec.device_type.is_gpu() {
                 true => MemoryFormat::Contiguous,
                 false => spec.memory_format,
             };
@@ -129,16 +135,20 @@ impl<'s> Needs<'s> {
             let (shape, options) = (shape.map(|side| side as i64), (Kind::Float, Device::Cpu));
             let images =
                 Tensor::f_empty_strided(shape, image_strides(format, shape), options)?.f_zero_()?;
-            let values = fields::fixed(&model.task, TRACED_SAMPLES);
-            let Fields { inputs, targets } = Fields::of(&model.task, &values, Device::Cpu)?;
+            let values = fields::dummy_values(&model.task, TRACED_SAMPLES);
+            let Fields { inputs, targets } =
+                Fields::from_values(&model.task, &values, Device::Cpu)?;
             let stays_frozen =
                 spec.model.freeze == Freeze::Backbone && spec.model.freeze_epochs.is_none();
             let _no_grad = stays_frozen.then(tch::no_grad_guard);
             let pass = model.trace(&images, &inputs, &targets)?;
-            let given = [&images].into_iter().chain(&inputs).chain(&targets);
-            Ok((given.map(bytes_of).sum::<u64>() + pass.output_bytes, pass))
+            let batch_tensors = [&images].into_iter().chain(&inputs).chain(&targets);
+            Ok((
+                batch_tensors.map(tensor_bytes).sum::<u64>() + pass.output_bytes,
+                pass,
+            ))
         };
-        let (batch_bytes, pass) = traced().map_err(|source| TrainingError::Torch {
+        let (batch_bytes, pass) = run_trace().map_err(|source| TrainingError::Torch {
             operation: "run the network",
             source,
         })?;
@@ -150,40 +160,41 @@ impl<'s> Needs<'s> {
         })
     }
 
-    fn arrange(&self, memory: MemorySpec) -> Result<Arrangement, TrainingError> {
-        let batch = memory.shard_samples as f64 / TRACED_SAMPLES as f64;
-        let scale = if self.spec.casts() {
-            batch / 2.0
+    fn plan(&self, memory: MemorySpec) -> Result<MemoryPlan, TrainingError> {
+        let batch_scale = memory.shard_samples as f64 / TRACED_SAMPLES as f64;
+        let scale = if self.spec.uses_autocast() {
+            batch_scale / 2.0
         } else {
-            batch
+            batch_scale
         };
         let mut activations = Activations::new(&self.pass.network, scale);
         let loss = match &self.pass.loss {
-            Some(loss) => Activations::new(loss, batch).whole_peak(),
-            // Of cross-entropy: the logarithms of the probabilities, and two gradients.
-            None => (3.0 * batch * self.pass.output_bytes as f64) as u64,
+            Some(loss) => Activations::new(loss, batch_scale).peak_without_recompute(),
+            // Cross-entropy needs the log-probabilities and two gradients.
+            None => (3.0 * batch_scale * self.pass.output_bytes as f64) as u64,
         };
-        let mut on_first = (batch * self.batch_bytes as f64) as u64;
+        let mut first_device_bytes = (batch_scale * self.batch_bytes as f64) as u64;
         match memory.stages {
             1 => activations.add_to_end(loss),
-            _ => on_first += loss,
+            _ => first_device_bytes += loss,
         }
         let boundaries = self.weights.boundaries(&activations, memory, self.spec)?;
-        let mut devices = self.weights.on_stages(&boundaries, self.spec);
+        let mut devices = self.weights.memory_by_stage(&boundaries, self.spec);
         let starts = [0].into_iter().chain(boundaries.iter().copied());
-        let ends = boundaries.iter().copied().chain([activations.calls()]);
+        let ends = boundaries.iter().copied().chain([activations.call_count()]);
         let mut segments = Vec::new();
         for (device, calls) in devices.iter_mut().zip(starts.zip(ends)) {
             let plan = activations.plan(calls.0..calls.1, memory.recompute);
             segments.extend(plan.segments);
             let peak = match memory.stages {
-                // Gradients that wait to be added take the place of activations as backward goes on.
+                // During the backward pass, pending gradients reuse the memory of freed
+                // activations.
                 1 => device.activations.max(plan.peak),
                 _ => device.activations + plan.peak,
             };
-            device.activations = peak + std::mem::take(&mut on_first);
+            device.activations = peak + std::mem::take(&mut first_device_bytes);
         }
-        Ok(Arrangement {
+        Ok(MemoryPlan {
             boundaries,
             segments,
             devices,
@@ -192,41 +203,45 @@ impl<'s> Needs<'s> {
 }
 
 impl TrainerSpec {
-    fn casts(&self) -> bool {
+    fn uses_autocast(&self) -> bool {
         match self.precision {
             Precision::F32 | Precision::Tf32 => false,
             Precision::Bf16 | Precision::F16 => true,
         }
     }
 
-    /// What so many bytes of parameters take in training, without the activations.
-    fn memory_of_parameters(&self, bytes: u64) -> DeviceMemory {
+    /// The training memory for `bytes` of parameters. Its `activations` are only the pending
+    /// gradients.
+    fn parameter_memory(&self, bytes: u64) -> DeviceMemory {
         let states = match self.optimizer.name {
             OptimizerName::Sgd => u64::from(self.optimizer.momentum > 0.0),
             OptimizerName::AdamW => 2,
             OptimizerName::Lars => 1,
         };
-        // A GPU keeps each gradient of a shard until its end, and makes integers in memory of their own.
+        // A GPU holds a shard's gradients until the shard ends, and needs separate memory for their
+        // integers.
         let sums = 1 + u64::from(
-            self.processor.is_gpu() && self.reproducibility == Reproducibility::Bitwise,
+            self.device_type.is_gpu() && self.reproducibility == Reproducibility::Bitwise,
         );
-        let waiting = if self.processor.is_gpu() { sums } else { 0 };
+        let pending_copies = if self.device_type.is_gpu() { sums } else { 0 };
         DeviceMemory {
-            weights: bytes + if self.casts() { bytes / 2 } else { 0 },
+            weights: bytes + if self.uses_autocast() { bytes / 2 } else { 0 },
             optimizer: (states + u64::from(self.optimizer.ema_decay.is_some())) * bytes,
             gradients: sums * bytes,
-            activations: waiting * bytes,
+            activations: pending_copies * bytes,
         }
     }
 }
 
-pub(crate) fn bytes_of(tensor: &Tensor) -> u64 {
+pub(crate) fn tensor_bytes(tensor: &Tensor) -> u64 {
     (tensor.numel() * tensor.kind().elt_size_in_bytes()) as u64
 }
 
-/// At most `count` of `candidates`, which are ascending: of each run of them the cheapest.
-fn thinned(candidates: &[usize], count: usize, cost: impl Fn(usize) -> u64) -> Vec<usize> {
+/// Reduces the ascending `candidates` to at most `count`, by keeping the cheapest of each
+/// consecutive run.
+fn thin_out(candidates: &[usize], count: usize, cost: impl Fn(usize) -> u64) -> Vec<usize> {
     let runs = candidates.chunks(candidates.len().div_ceil(count).max(1));
-    let cheapest = runs.filter_map(|run| run.iter().copied().min_by_key(|one| cost(*one)));
+    let cheapest =
+        runs.filter_map(|run| run.iter().copied().min_by_key(|candidate| cost(*candidate)));
     cheapest.collect()
 }

@@ -1,18 +1,19 @@
-//! In which order the values of images and convolution weights lie in memory.
+//! Strides and element order of images and convolution weights in the two memory formats,
+//! contiguous and channels-last.
 
 use convoy_common::spec::MemoryFormat;
 use tch::{TchError, Tensor};
 
-/// The strides, in elements, of a dense tensor of `shape` in this format. Only tensors of four dimensions, images and convolution
-/// weights, differ from row-major order (`torch.channels_last`).
+/// The strides, in elements, of a dense tensor of `shape` in this format. Only tensors of four
+/// dimensions, images and convolution weights, differ from row-major order (`torch.channels_last`).
 pub(crate) fn strides(format: MemoryFormat, shape: &[i64]) -> Vec<i64> {
     match *shape {
         [n, c, h, w] => image_strides(format, [n, c, h, w]).to_vec(),
-        _ => row_major(shape),
+        _ => row_major_strides(shape),
     }
 }
 
-/// A tensor of four dimensions with the same values, in [`MemoryFormat::ChannelsLast`].
+/// Converts a 4-D tensor to [`MemoryFormat::ChannelsLast`].
 pub(crate) fn channels_last(tensor: &Tensor) -> Result<Tensor, TchError> {
     tensor
         .f_permute([0, 2, 3, 1])?
@@ -20,28 +21,27 @@ pub(crate) fn channels_last(tensor: &Tensor) -> Result<Tensor, TchError> {
         .f_permute([0, 3, 1, 2])
 }
 
-/// How the values of a dense tensor lie in memory.
+/// The order of a dense tensor's elements in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
-    /// The last dimension's side by side.
+pub(crate) enum ElementOrder {
     RowMajor,
-    /// The channels of a pixel side by side.
+    /// Channels-last: the channels of each pixel are adjacent.
     Interleaved(Interleaving),
 }
 
-/// What the two formats change places in: the blocks of a tensor, each the pixels of an image, or of a filter's kernel.
+/// The shape of a block (one image or one filter). Converting between the formats transposes each
+/// block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Interleaving {
-    /// Values of a pixel; at least 2.
+    /// Channels per pixel; at least 2.
     pub(crate) channels: usize,
-    /// Pixels of a block; at least 2.
+    /// Pixels per block; at least 2.
     pub(crate) pixels: usize,
 }
 
-impl Order {
-    /// That of a tensor of `shape` in this format.
-    pub(crate) fn of(format: MemoryFormat, shape: &[usize]) -> Self {
-        match (format, Interleaving::of(shape)) {
+impl ElementOrder {
+    pub(crate) fn new(format: MemoryFormat, shape: &[usize]) -> Self {
+        match (format, Interleaving::from_shape(shape)) {
             (MemoryFormat::ChannelsLast, Some(interleaving)) => Self::Interleaved(interleaving),
             (MemoryFormat::ChannelsLast, None) | (MemoryFormat::Contiguous, _) => Self::RowMajor,
         }
@@ -49,8 +49,8 @@ impl Order {
 }
 
 impl Interleaving {
-    /// None of shapes whose values lie in the same order in both formats.
-    pub(crate) fn of(shape: &[usize]) -> Option<Self> {
+    /// Returns `None` for shapes that have the same element order in both formats.
+    pub(crate) fn from_shape(shape: &[usize]) -> Option<Self> {
         let &[_, channels, height, width] = shape else {
             return None;
         };
@@ -58,24 +58,23 @@ impl Interleaving {
         (channels > 1 && pixels > 1).then_some(Self { channels, pixels })
     }
 
-    /// Values of a block.
-    pub(crate) fn block(self) -> usize {
+    pub(crate) fn block_len(self) -> usize {
         self.channels * self.pixels
     }
 }
 
-/// Writes a matrix, whose rows have so many values, column by column to `into`.
-pub(crate) fn transpose(matrix: &[f32], columns: usize, into: &mut [f32]) {
+/// Writes the transpose of the row-major `matrix` to `out`.
+pub(crate) fn transpose(matrix: &[f32], columns: usize, out: &mut [f32]) {
     let rows = matrix.len() / columns;
-    for (column, values) in into.chunks_exact_mut(rows).enumerate() {
-        let found = matrix[column..].iter().step_by(columns);
-        for (value, found) in values.iter_mut().zip(found) {
-            *value = *found;
+    for (column, values) in out.chunks_exact_mut(rows).enumerate() {
+        let source = matrix[column..].iter().step_by(columns);
+        for (value, source) in values.iter_mut().zip(source) {
+            *value = *source;
         }
     }
 }
 
-/// As [`strides`], of images `[n, channels, height, width]`.
+/// [`strides`] for images of shape `[n, channels, height, width]`.
 pub(crate) fn image_strides(format: MemoryFormat, shape: [i64; 4]) -> [i64; 4] {
     let [_, channels, height, width] = shape;
     let image = channels * height * width;
@@ -85,8 +84,7 @@ pub(crate) fn image_strides(format: MemoryFormat, shape: [i64; 4]) -> [i64; 4] {
     }
 }
 
-/// The strides of a dense tensor whose last dimension lies side by side.
-pub(crate) fn row_major(shape: &[i64]) -> Vec<i64> {
+pub(crate) fn row_major_strides(shape: &[i64]) -> Vec<i64> {
     let mut strides = vec![1; shape.len()];
     for axis in (1..shape.len()).rev() {
         strides[axis - 1] = strides[axis] * shape[axis];
@@ -99,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn channels_lie_side_by_side_in_channels_last() {
+    fn channels_are_adjacent_in_channels_last() {
         assert_eq!(
             strides(MemoryFormat::ChannelsLast, &[2, 3, 4, 5]),
             [60, 1, 15, 3]
@@ -121,18 +119,18 @@ mod tests {
 
     #[test]
     fn block_of_pixels_is_transposed_to_row_major_order_and_back() {
-        let order = Order::of(MemoryFormat::ChannelsLast, &[2, 3, 2, 2]);
-        let Order::Interleaved(Interleaving { channels, pixels }) = order else {
+        let order = ElementOrder::new(MemoryFormat::ChannelsLast, &[2, 3, 2, 2]);
+        let ElementOrder::Interleaved(Interleaving { channels, pixels }) = order else {
             panic!("images lie interleaved");
         };
         assert_eq!((channels, pixels), (3, 4));
         let block: Vec<f32> = (0..12).map(|value| value as f32).collect();
-        let mut found = vec![0.0; 12];
-        transpose(&block, channels, &mut found);
+        let mut actual = vec![0.0; 12];
+        transpose(&block, channels, &mut actual);
         let expected = [0, 3, 6, 9, 1, 4, 7, 10, 2, 5, 8, 11].map(|value| value as f32);
-        assert_eq!(found, expected);
+        assert_eq!(actual, expected);
         let mut back = vec![0.0; 12];
-        transpose(&found, pixels, &mut back);
+        transpose(&actual, pixels, &mut back);
         assert_eq!(back, block);
     }
 
@@ -140,7 +138,11 @@ mod tests {
     fn tensors_with_one_channel_or_one_pixel_are_in_row_major_order_in_both_formats() {
         for format in [MemoryFormat::ChannelsLast, MemoryFormat::Contiguous] {
             for shape in [vec![8, 1, 3, 3], vec![8, 4, 1, 1], vec![5, 7], vec![]] {
-                assert_eq!(Order::of(format, &shape), Order::RowMajor, "{shape:?}");
+                assert_eq!(
+                    ElementOrder::new(format, &shape),
+                    ElementOrder::RowMajor,
+                    "{shape:?}"
+                );
             }
         }
     }

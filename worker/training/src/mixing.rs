@@ -1,7 +1,8 @@
-//! Random changes to whole micro-batches, where they are computed with: rectangles that are erased, and images that are mixed with others
-//! of their data shard.
+//! Augmentations applied to whole micro-batches on the training device: random erasing, and mixup
+//! and CutMix within a data shard.
 //!
-//! What happens follows from the job's seed, the step and the shard or position, so that it is the same whoever computes the shard.
+//! The random choices depend only on the job's seed, the step, and the shard or sample position, so
+//! every worker would make the same ones.
 
 use std::ops::Range;
 
@@ -12,33 +13,32 @@ use convoy_data::BatchRequest;
 use convoy_torch::{DeviceType, upload};
 use tch::{Kind, TchError, Tensor};
 
-/// Keep the draws apart from each other and from whatever else is drawn from the job's seed; the values mean nothing.
-const MIXING: u64 = 0x452b_81a7_3c0e_96fd;
-/// See [`MIXING`].
-const ERASING: u64 = 0x9d3f_14c6_e870_b25a;
+/// Arbitrary salts that separate these random streams from each other and from other uses of the
+/// job's seed.
+const MIXING_SALT: u64 = 0x452b_81a7_3c0e_96fd;
+const ERASING_SALT: u64 = 0x9d3f_14c6_e870_b25a;
 
-/// Shares of an image that a rectangle covers, and the ratios of its sides: torchvision's `RandomErasing`.
-const AREAS: Range<f64> = 0.02..0.33;
-/// See [`AREAS`].
-const RATIOS: Range<f64> = 0.3..3.3;
-/// A rectangle that does not fit is drawn again, and left out after so many times.
-const TRIES: u32 = 10;
+/// The fraction of an image that an erased rectangle covers, as in torchvision's `RandomErasing`.
+const ERASE_AREAS: Range<f64> = 0.02..0.33;
+/// Also as in `RandomErasing`.
+const ERASE_ASPECT_RATIOS: Range<f64> = 0.3..3.3;
+/// A rectangle that does not fit is drawn again; after this many attempts nothing is erased.
+const MAX_ERASE_ATTEMPTS: u32 = 10;
 
-/// What a job has done to its training images beside crops and flips.
+/// Applies a job's erasing, mixup and CutMix settings.
 pub(crate) struct Mixing {
     augment: AugmentSpec,
     seed: u64,
-    processor: DeviceType,
+    device_type: DeviceType,
 }
 
-/// How the labels of a micro-batch count after its images were mixed.
+/// How to weight the two labels of each mixed image.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Mixed {
-    /// What is left of each image; the rest comes from the image at the same distance from the batch's other end.
-    pub(crate) own: f64,
+pub(crate) struct MixRatio {
+    /// The share of the original image. The rest comes from its partner in the reversed batch.
+    pub(crate) lambda: f64,
 }
 
-/// Rows and columns of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rectangle {
     rows: Range<i64>,
@@ -46,88 +46,96 @@ struct Rectangle {
 }
 
 impl Mixing {
-    pub(crate) fn new(augment: AugmentSpec, seed: u64, processor: DeviceType) -> Self {
+    pub(crate) fn new(augment: AugmentSpec, seed: u64, device_type: DeviceType) -> Self {
         Self {
             augment,
             seed,
-            processor,
+            device_type,
         }
     }
 
-    /// Changes the images `[n, channels, height, width]` of a micro-batch in place. None where each keeps its label to itself.
+    /// Augments the images `[n, channels, height, width]` in place. Returns `None` if they were not
+    /// mixed.
     pub(crate) fn apply(
         &self,
         request: &BatchRequest,
         images: &Tensor,
-    ) -> Result<Option<Mixed>, TchError> {
+    ) -> Result<Option<MixRatio>, TchError> {
         self.erase(request, images)?;
         let AugmentSpec { mixup, cutmix, .. } = self.augment;
-        let mut draws = shard_draws(self.seed, request.step, request.shard);
+        let mut rng = shard_rng(self.seed, request.step, request.shard);
         // Always drawn, so that one setting never changes what another draws.
-        let is_first = fraction(&mut draws) < 0.5;
-        let own = match (mixup > 0.0, cutmix > 0.0) {
+        let prefers_mixup = random_fraction(&mut rng) < 0.5;
+        let lambda = match (mixup > 0.0, cutmix > 0.0) {
             (false, false) => return Ok(None),
-            (true, false) => mix_up(images, beta(mixup, &mut draws))?,
-            (true, true) if is_first => mix_up(images, beta(mixup, &mut draws))?,
+            (true, false) => mix_up(images, beta(mixup, &mut rng))?,
+            (true, true) if prefers_mixup => mix_up(images, beta(mixup, &mut rng))?,
             (_, true) => {
-                let share = beta(cutmix, &mut draws);
-                cut_mix(images, share, &mut draws)?
+                let share = beta(cutmix, &mut rng);
+                cut_mix(images, share, &mut rng)?
             }
         };
-        Ok(Some(Mixed { own }))
+        Ok(Some(MixRatio { lambda }))
     }
 
     fn erase(&self, request: &BatchRequest, images: &Tensor) -> Result<(), TchError> {
         if self.augment.erase <= 0.0 {
             return Ok(());
         }
-        let (height, width) = sides(images);
-        // An empty one erases nothing.
+        let (height, width) = image_size(images);
+        // Four bounds per image; an empty rectangle erases nothing.
         let corners: Vec<i64> = request
             .positions
             .clone()
             .flat_map(|position| {
-                let mut draws = position_draws(self.seed, request.step, position);
-                let is_erased = fraction(&mut draws) < self.augment.erase;
-                let drawn = is_erased.then(|| rectangle(height, width, &mut draws));
-                drawn
+                let mut rng = position_rng(self.seed, request.step, position);
+                let is_erased = random_fraction(&mut rng) < self.augment.erase;
+                let region = is_erased.then(|| random_rectangle(height, width, &mut rng));
+                region
                     .flatten()
                     .map_or([0; 4], |Rectangle { rows, columns }| {
                         [rows.start, rows.end, columns.start, columns.end]
                     })
             })
             .collect();
-        let corners = upload(self.processor, &corners).f_view([-1, 4, 1, 1])?;
+        let corners = upload(self.device_type, &corners).f_view([-1, 4, 1, 1])?;
         let corner = |index: i64| corners.select(1, index).unsqueeze(1);
-        let within = |length: i64, shape: [i64; 4], first: i64| {
-            let places = Tensor::f_arange(length, (Kind::Int64, images.device()))?.f_view(shape)?;
-            places
+        let axis_mask = |length: i64, shape: [i64; 4], first: i64| {
+            let coordinates =
+                Tensor::f_arange(length, (Kind::Int64, images.device()))?.f_view(shape)?;
+            coordinates
                 .f_ge_tensor(&corner(first))?
-                .f_logical_and(&places.f_lt_tensor(&corner(first + 1))?)
+                .f_logical_and(&coordinates.f_lt_tensor(&corner(first + 1))?)
         };
-        let erased =
-            within(height, [1, 1, -1, 1], 0)?.f_logical_and(&within(width, [1, 1, 1, -1], 2)?)?;
+        let erased = axis_mask(height, [1, 1, -1, 1], 0)?.f_logical_and(&axis_mask(
+            width,
+            [1, 1, 1, -1],
+            2,
+        )?)?;
         // Zero is the mean colour.
         let _ = images.shallow_clone().f_masked_fill_(&erased, 0.0)?;
         Ok(())
     }
 }
 
-/// Zhang and others, "mixup: Beyond Empirical Risk Minimization", 2018.
-fn mix_up(images: &Tensor, own: f64) -> Result<f64, TchError> {
-    let others = images.f_flip([0])?.f_mul_scalar_(1.0 - own)?;
+/// Zhang et al., "mixup: Beyond Empirical Risk Minimization", 2018.
+fn mix_up(images: &Tensor, lambda: f64) -> Result<f64, TchError> {
+    let partners = images.f_flip([0])?.f_mul_scalar_(1.0 - lambda)?;
     let mut images = images.shallow_clone();
-    let _ = images.f_mul_scalar_(own)?.f_add_(&others)?;
-    Ok(own)
+    let _ = images.f_mul_scalar_(lambda)?.f_add_(&partners)?;
+    Ok(lambda)
 }
 
-/// Yun and others, "CutMix: Regularization Strategy to Train Strong Classifiers", 2019: a rectangle of the other image, cut where it leaves
-/// this one.
-fn cut_mix(images: &Tensor, own: f64, draws: &mut SplitMix64) -> Result<f64, TchError> {
-    let (height, width) = sides(images);
-    let side = libm::sqrt(1.0 - own);
+/// Pastes a rectangle of the partner image, clipped at the borders, and returns the actual `lambda`
+/// (Yun et al., "CutMix: Regularization Strategy to Train Strong Classifiers", 2019).
+fn cut_mix(images: &Tensor, lambda: f64, rng: &mut SplitMix64) -> Result<f64, TchError> {
+    let (height, width) = image_size(images);
+    let side = libm::sqrt(1.0 - lambda);
     let mut part = |length: i64| {
-        let (middle, half) = (below(length, draws), (length as f64 * side / 2.0) as i64);
+        let (middle, half) = (
+            random_below(length, rng),
+            (length as f64 * side / 2.0) as i64,
+        );
         (middle - half).max(0)..(middle + half).min(length)
     };
     let (rows, columns) = (part(height), part(width));
@@ -141,58 +149,59 @@ fn cut_mix(images: &Tensor, own: f64, draws: &mut SplitMix64) -> Result<f64, Tch
     Ok(1.0 - cut as f64 / (height * width) as f64)
 }
 
-fn sides(images: &Tensor) -> (i64, i64) {
+fn image_size(images: &Tensor) -> (i64, i64) {
     let size = images.size();
     (size[2], size[3])
 }
 
-fn shard_draws(seed: u64, step: StepIndex, shard: ShardIndex) -> SplitMix64 {
-    let keyed = mix(seed.wrapping_add(MIXING));
+fn shard_rng(seed: u64, step: StepIndex, shard: ShardIndex) -> SplitMix64 {
+    let keyed = mix(seed.wrapping_add(MIXING_SALT));
     SplitMix64::new(mix(keyed ^ hash_u64(step.0)) ^ u64::from(shard.0))
 }
 
-fn position_draws(seed: u64, step: StepIndex, position: u64) -> SplitMix64 {
-    let keyed = mix(seed.wrapping_add(ERASING));
+fn position_rng(seed: u64, step: StepIndex, position: u64) -> SplitMix64 {
+    let keyed = mix(seed.wrapping_add(ERASING_SALT));
     SplitMix64::new(hash_u64(
         hash_u64(keyed.wrapping_add(step.0)).wrapping_add(position),
     ))
 }
 
-/// Evenly from 0 to below 1, in steps of 2^-53.
-fn fraction(draws: &mut SplitMix64) -> f64 {
+/// Uniform in `[0, 1)`, in steps of 2^-53.
+fn random_fraction(rng: &mut SplitMix64) -> f64 {
     const STEPS: f64 = 9_007_199_254_740_992.0;
-    (draws.draw() >> 11) as f64 / STEPS
+    (rng.draw() >> 11) as f64 / STEPS
 }
 
-fn within(range: &Range<f64>, draws: &mut SplitMix64) -> f64 {
-    range.start + fraction(draws) * (range.end - range.start)
+fn random_in(range: &Range<f64>, rng: &mut SplitMix64) -> f64 {
+    range.start + random_fraction(rng) * (range.end - range.start)
 }
 
-/// A whole number from 0 to below `bound`.
-fn below(bound: i64, draws: &mut SplitMix64) -> i64 {
-    (fraction(draws) * bound as f64) as i64
+/// An integer in `0..bound`.
+fn random_below(bound: i64, rng: &mut SplitMix64) -> i64 {
+    (random_fraction(rng) * bound as f64) as i64
 }
 
-/// A share from Beta(a, a) with `a` from above 0 to 1, by Jöhnk's method (Devroye, "Non-Uniform Random Variate Generation", 1986, IX.3.5).
-fn beta(a: f64, draws: &mut SplitMix64) -> f64 {
+/// Samples Beta(a, a) for `0 < a <= 1` by Jöhnk's method (Devroye, "Non-Uniform Random Variate
+/// Generation", 1986, IX.3.5).
+fn beta(a: f64, rng: &mut SplitMix64) -> f64 {
     loop {
-        let [x, y] = [0; 2].map(|_| libm::pow(fraction(draws), 1.0 / a));
+        let [x, y] = [0; 2].map(|_| libm::pow(random_fraction(rng), 1.0 / a));
         if x + y > 0.0 && x + y <= 1.0 {
             return x / (x + y);
         }
     }
 }
 
-fn rectangle(height: i64, width: i64, draws: &mut SplitMix64) -> Option<Rectangle> {
-    let ratios = libm::log(RATIOS.start)..libm::log(RATIOS.end);
-    (0..TRIES).find_map(|_| {
-        let area = (height * width) as f64 * within(&AREAS, draws);
-        let ratio = libm::exp(within(&ratios, draws));
+fn random_rectangle(height: i64, width: i64, rng: &mut SplitMix64) -> Option<Rectangle> {
+    let ratios = libm::log(ERASE_ASPECT_RATIOS.start)..libm::log(ERASE_ASPECT_RATIOS.end);
+    (0..MAX_ERASE_ATTEMPTS).find_map(|_| {
+        let area = (height * width) as f64 * random_in(&ERASE_AREAS, rng);
+        let ratio = libm::exp(random_in(&ratios, rng));
         let rows = libm::round(libm::sqrt(area * ratio)) as i64;
         let columns = libm::round(libm::sqrt(area / ratio)) as i64;
         (rows < height && columns < width).then(|| {
-            let top = below(height - rows + 1, draws);
-            let left = below(width - columns + 1, draws);
+            let top = random_below(height - rows + 1, rng);
+            let left = random_below(width - columns + 1, rng);
             Rectangle {
                 rows: top..top + rows,
                 columns: left..left + columns,

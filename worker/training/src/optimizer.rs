@@ -1,7 +1,8 @@
-//! From reduced gradients to new parameters, over flat memory.
+//! The optimizers (SGD, AdamW, LARS), which update the flat parameter buffer from the all-reduced
+//! gradients.
 //!
-//! Everything here is computed from reduced data and from the number of applied updates alone, so that all members get the
-//! same bits.
+//! Updates depend only on reduced data and the number of applied updates, so all members compute
+//! bitwise equal results.
 
 mod lars;
 mod norm;
@@ -16,33 +17,33 @@ use convoy_torch::{AdamWStep, FlatBuffer, FusedUpdate, SgdStep, TorchError};
 use tch::TchError;
 
 use self::lars::LarsStep;
+use self::segments::GroupSettings;
 pub(crate) use self::segments::Segment;
-use self::segments::Treatment;
-use crate::buckets::within;
+use crate::buckets::clip_ranges;
 
-/// PyTorch's `clip_grad_norm_` adds it to the divisor.
+/// Added to the norm, as in PyTorch's `clip_grad_norm_`.
 const CLIP_EPSILON: f64 = 1e-6;
 
-/// An optimizer and its state, which lies in flat memory like the parameters'.
+/// An optimizer and its state, which has the same flat layout as the parameters.
 pub(crate) struct Optimizer {
     spec: OptimizerSpec,
     schedule: Schedule,
     segments: Vec<Segment>,
-    /// Those of the last layer.
+    /// The segments of the last layer.
     head: Vec<Segment>,
     /// Before this step only the last layer is updated.
     frozen_until: StepIndex,
-    method: Method,
+    algorithm: Algorithm,
 }
 
-enum Method {
+enum Algorithm {
     Sgd {
-        groups: Vec<Group>,
+        groups: Vec<ParamGroup>,
         /// Present if there is momentum.
         velocity: Option<FlatBuffer>,
     },
     AdamW {
-        groups: Vec<Group>,
+        groups: Vec<ParamGroup>,
         /// Running means of the gradients and of their squares.
         means: FlatBuffer,
         squares: FlatBuffer,
@@ -52,9 +53,9 @@ enum Method {
     },
 }
 
-/// Parameters on one device that are updated alike.
-struct Group {
-    treatment: Treatment,
+/// Parameters on one device that share their settings.
+struct ParamGroup {
+    settings: GroupSettings,
     update: FusedUpdate,
 }
 
@@ -68,7 +69,7 @@ pub(crate) struct UpdateTime {
 }
 
 impl Optimizer {
-    /// An optimizer of `parameters`, whose `segments` are in the order of memory; `gradients` has the same layout.
+    /// `segments` must be in buffer order, and `gradients` must have the layout of `parameters`.
     pub(crate) fn new(
         spec: OptimizerSpec,
         schedule: Schedule,
@@ -77,37 +78,37 @@ impl Optimizer {
         segments: Vec<Segment>,
     ) -> Result<Self, TorchError> {
         let state = || parameters.zeros_like();
-        let groups = |states: &[&FlatBuffer]| -> Result<Vec<Group>, TorchError> {
+        let groups = |states: &[&FlatBuffer]| -> Result<Vec<ParamGroup>, TorchError> {
             let mut groups = Vec::new();
-            for (treatment, runs) in segments::groups(&spec, &segments, parameters.len()) {
+            for (settings, ranges) in segments::groups(&spec, &segments, parameters.len()) {
                 let by_device = parameters
                     .ranges()
-                    .map(|piece| Vec::from_iter(within(runs.clone(), piece)));
-                for runs in by_device.filter(|runs| !runs.is_empty()) {
-                    let update = FusedUpdate::new(parameters, gradients, states, &runs)?;
-                    groups.push(Group { treatment, update });
+                    .map(|piece| Vec::from_iter(clip_ranges(ranges.clone(), piece)));
+                for ranges in by_device.filter(|ranges| !ranges.is_empty()) {
+                    let update = FusedUpdate::new(parameters, gradients, states, &ranges)?;
+                    groups.push(ParamGroup { settings, update });
                 }
             }
             Ok(groups)
         };
-        let method = match spec.name {
+        let algorithm = match spec.name {
             OptimizerName::Sgd => {
                 let velocity = (spec.momentum > 0.0).then(state);
                 let states: Vec<&FlatBuffer> = velocity.iter().collect();
-                Method::Sgd {
+                Algorithm::Sgd {
                     groups: groups(&states)?,
                     velocity,
                 }
             }
             OptimizerName::AdamW => {
                 let (means, squares) = (state(), state());
-                Method::AdamW {
+                Algorithm::AdamW {
                     groups: groups(&[&means, &squares])?,
                     means,
                     squares,
                 }
             }
-            OptimizerName::Lars => Method::Lars { velocity: state() },
+            OptimizerName::Lars => Algorithm::Lars { velocity: state() },
         };
         let head = segments.iter().filter(|segment| segment.is_head);
         Ok(Self {
@@ -116,20 +117,21 @@ impl Optimizer {
             head: head.cloned().collect(),
             segments,
             frozen_until: StepIndex(0),
-            method,
+            algorithm,
         })
     }
 
-    /// Has only the last layer updated before this step.
+    /// Restricts updates to the last layer before `step`.
     pub(crate) fn freeze_until(&mut self, step: StepIndex) {
         self.frozen_until = step;
     }
 
-    /// One update from gradients that were multiplied by `factor`. They may be scaled in place.
+    /// Applies one update from gradients that were multiplied by `loss_scale`. May rescale them in
+    /// place.
     pub(crate) fn update(
         &mut self,
         time: UpdateTime,
-        factor: f64,
+        loss_scale: f64,
         parameters: &mut FlatBuffer,
         gradients: &mut FlatBuffer,
     ) -> Result<(), TorchError> {
@@ -140,99 +142,104 @@ impl Optimizer {
         } else {
             &self.segments
         };
-        let is_trained = |group: &&mut Group| !is_frozen || group.treatment.is_head;
-        let gradient_divisor = self.divisor(gradients, segments, factor)?;
-        match &mut self.method {
-            Method::Sgd { groups, .. } => {
+        let is_trained = |group: &&mut ParamGroup| !is_frozen || group.settings.is_head;
+        let gradient_divisor = self.gradient_divisor(gradients, segments, loss_scale)?;
+        match &mut self.algorithm {
+            Algorithm::Sgd { groups, .. } => {
                 groups.iter_mut().filter(is_trained).try_for_each(|group| {
                     group.update.sgd(SgdStep {
-                        learning_rate: learning_rate * group.treatment.rate_factor,
+                        learning_rate: learning_rate * group.settings.rate_factor,
                         momentum: self.spec.momentum,
                         nesterov: self.spec.nesterov,
-                        weight_decay: group.treatment.weight_decay,
+                        weight_decay: group.settings.weight_decay,
                         gradient_divisor,
                     })
                 })
             }
-            Method::AdamW { groups, .. } => {
+            Algorithm::AdamW { groups, .. } => {
                 groups.iter_mut().filter(is_trained).try_for_each(|group| {
-                    // Means of what was frozen begin later.
-                    let steps = match group.treatment.is_head {
+                    // The backbone's moments start when it is unfrozen, so its bias correction
+                    // counts from there.
+                    let steps = match group.settings.is_head {
                         true => u64::MAX,
                         false => time.step - self.frozen_until.0,
                     };
                     group.update.adamw(AdamWStep {
-                        learning_rate: learning_rate * group.treatment.rate_factor,
+                        learning_rate: learning_rate * group.settings.rate_factor,
                         betas: self.spec.betas(),
                         eps: self.spec.eps(),
-                        weight_decay: group.treatment.weight_decay,
+                        weight_decay: group.settings.weight_decay,
                         count: time.updates.min(steps) + 1,
                         gradient_divisor,
                     })
                 })
             }
-            Method::Lars { velocity } => {
+            Algorithm::Lars { velocity } => {
                 let step = LarsStep {
                     learning_rate,
                     momentum: self.spec.momentum,
                     trust_coefficient: self.spec.trust_coefficient(),
                     gradient_factor: 1.0 / gradient_divisor,
                 };
-                let treatment = |segment: &Segment| Treatment::of(&self.spec, segment);
+                let settings = |segment: &Segment| GroupSettings::from_spec(&self.spec, segment);
                 if parameters.device_type().is_gpu() {
-                    let memories = [&*parameters, &*gradients, &*velocity];
+                    let buffers = [&*parameters, &*gradients, &*velocity];
                     for piece in parameters.ranges() {
-                        let before = |end| segments.partition_point(|one| one.range.start < end);
-                        let own = &segments[before(piece.start)..before(piece.end)];
-                        lars::update_on_gpu(step, own, treatment, memories).map_err(refused)?;
+                        let count_before =
+                            |end| segments.partition_point(|other| other.range.start < end);
+                        let on_device =
+                            &segments[count_before(piece.start)..count_before(piece.end)];
+                        lars::update_on_gpu(step, on_device, settings, buffers)
+                            .map_err(update_error)?;
                     }
                     return Ok(());
                 }
-                lars::update(step, segments, treatment, parameters, gradients, velocity);
+                lars::update(step, segments, settings, parameters, gradients, velocity);
                 Ok(())
             }
         }
     }
 
-    /// What gradients that were multiplied by `factor` are still to be divided by, to be
-    /// unscaled and short enough.
-    fn divisor(
+    /// Returns the divisor that unscales and clips the gradients. When clipping on a GPU, this
+    /// divides them itself and returns 1.
+    fn gradient_divisor(
         &self,
         gradients: &FlatBuffer,
         segments: &[Segment],
-        factor: f64,
+        loss_scale: f64,
     ) -> Result<f64, TorchError> {
         let Some(limit) = self.spec.clip_norm else {
-            return Ok(factor);
+            return Ok(loss_scale);
         };
         if gradients.device_type().is_gpu() {
-            norm::clip_on_gpu(gradients, segments, factor, limit).map_err(refused)?;
+            norm::clip_on_gpu(gradients, segments, loss_scale, limit).map_err(update_error)?;
             return Ok(1.0);
         }
-        Ok(factor * clip_divisor(norm::global(gradients, segments) / factor, limit))
+        Ok(loss_scale * clip_divisor(norm::global_norm(gradients, segments) / loss_scale, limit))
     }
 
-    /// Name and memory of each value that the optimizer keeps per parameter; PyTorch's names where it has them.
+    /// The name and buffer of each per-parameter state, with PyTorch's names where it has them.
     pub(crate) fn states(&self) -> impl Iterator<Item = (&'static str, &FlatBuffer)> {
-        let states = match &self.method {
-            Method::Sgd { velocity, .. } => [velocity.as_ref().map(|v| ("momentum", v)), None],
-            Method::AdamW { means, squares, .. } => {
+        let states = match &self.algorithm {
+            Algorithm::Sgd { velocity, .. } => [velocity.as_ref().map(|v| ("momentum", v)), None],
+            Algorithm::AdamW { means, squares, .. } => {
                 [Some(("exp_avg", means)), Some(("exp_avg_sq", squares))]
             }
-            Method::Lars { velocity } => [Some(("momentum", velocity)), None],
+            Algorithm::Lars { velocity } => [Some(("momentum", velocity)), None],
         };
         states.into_iter().flatten()
     }
 }
 
-fn refused(error: TchError) -> TorchError {
+fn update_error(error: TchError) -> TorchError {
     TorchError {
         operation: "update the parameters",
         message: error.to_string(),
     }
 }
 
-/// What gradients of this norm are divided by: the inverse of the factor of `torch.nn.utils.clip_grad_norm_`.
+/// The divisor that clips gradients of this norm: the inverse of the factor in
+/// `torch.nn.utils.clip_grad_norm_`.
 fn clip_divisor(norm: f64, limit: f64) -> f64 {
     ((norm + CLIP_EPSILON) / limit).max(1.0)
 }

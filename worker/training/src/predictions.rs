@@ -1,35 +1,35 @@
-//! Counts the predictions of an evaluation on the host. They are read from the device in large
-//! parts, so that it does not wait for the host after each micro-batch.
+//! Tallies an evaluation's predictions on the host. They are downloaded in large chunks, so that
+//! the device does not wait for the host after each micro-batch.
 
 use convoy_common::task::Task;
 use convoy_data::Batch;
 use convoy_metrics::MetricAccumulator;
 use tch::{Device, Kind, TchError, Tensor};
 
-use crate::accuracy::highest;
+use crate::accuracy::argmax;
 
-/// The confusion matrix grows with the square: that of as many classes has 8 MB.
+/// The confusion matrix is quadratic in the classes, and takes 8 MB at this limit.
 const MAX_CONFUSION_CLASSES: usize = 1_000;
-/// Predictions and targets that are held before they are counted: 16 MB.
+/// Up to 16 MB of predictions and targets are buffered before counting.
 const MAX_PENDING_VALUES: usize = 1 << 22;
 
-/// What one member counted of the predictions of an evaluation.
+/// One member's prediction counts for an evaluation.
 pub struct PredictionCounts {
     /// For the standard metrics.
     pub tally: MetricAccumulator,
     /// A row for each true class, a column for each predicted one. Empty unless the network is a
     /// classifier of at most 1,000 classes.
     pub confusions: Vec<i64>,
-    /// In place of that matrix, for a classifier of more classes: for each sample its cell in the
-    /// matrix, from 1. It is 0 for samples of other members, and ends with this member's last.
+    /// Replaces `confusions` for a classifier with more classes: each sample's 1-based cell index
+    /// in the matrix, or 0 for other members' samples. Ends at this member's last sample.
     pub cells: Option<Vec<i64>>,
     classes: usize,
-    pending: Vec<Pending>,
+    pending: Vec<PendingBatch>,
     pending_values: usize,
 }
 
 /// A micro-batch that is not counted yet.
-struct Pending {
+struct PendingBatch {
     samples: Vec<u64>,
     predictions: Tensor,
     fields: Vec<Vec<f32>>,
@@ -49,16 +49,17 @@ impl PredictionCounts {
         }
     }
 
-    /// `predictions` has a row for each sample, one after the other.
+    /// `predictions` holds one row per sample, flattened.
     pub(crate) fn add(&mut self, batch: &Batch, predictions: &Tensor) -> Result<(), TchError> {
         let fields = match batch.fields.as_slice() {
             [] => vec![batch.labels.iter().map(|label| *label as f32).collect()],
             fields => fields.to_vec(),
         };
         self.pending_values += predictions.numel() + fields.iter().map(Vec::len).sum::<usize>();
-        self.pending.push(Pending {
+        self.pending.push(PendingBatch {
             samples: batch.samples.clone(),
-            // A copy, since they may be a view of inputs that the next micro-batch overwrites.
+            // Copy, since the predictions may be a view of inputs that the next micro-batch
+            // overwrites.
             predictions: predictions.f_to_dtype(Kind::Float, false, true)?,
             fields,
         });
@@ -68,7 +69,7 @@ impl PredictionCounts {
         Ok(())
     }
 
-    /// Counts all that is pending.
+    /// Downloads and counts all pending batches.
     pub(crate) fn flush(&mut self) -> Result<(), TchError> {
         let pending = std::mem::take(&mut self.pending);
         self.pending_values = 0;
@@ -88,13 +89,13 @@ impl PredictionCounts {
     }
 
     /// Images without a label don't count.
-    fn add_confusions(&mut self, scores: &[f32], batch: &Pending) {
+    fn add_confusions(&mut self, scores: &[f32], batch: &PendingBatch) {
         if self.confusions.is_empty() && self.cells.is_none() {
             return;
         }
-        let answers = scores.chunks_exact(self.classes).zip(&batch.fields[0]);
-        for (index, (scores, label)) in answers.enumerate().filter(|(_, one)| *one.1 >= 0.0) {
-            let cell = *label as usize * self.classes + highest(scores).unwrap_or(0);
+        let rows = scores.chunks_exact(self.classes).zip(&batch.fields[0]);
+        for (index, (scores, label)) in rows.enumerate().filter(|(_, pair)| *pair.1 >= 0.0) {
+            let cell = *label as usize * self.classes + argmax(scores).unwrap_or(0);
             match (&mut self.cells, batch.samples.get(index)) {
                 (None, _) => self.confusions[cell] += 1,
                 (Some(cells), Some(&sample)) => {
@@ -115,7 +116,7 @@ mod tests {
     use crate::tests::labelled_batch;
 
     #[test]
-    fn answers_are_counted_by_class() {
+    fn predictions_are_counted_by_class() {
         let mut counts = PredictionCounts::new(&Task::classifier([1, 8, 8], 3));
         let scores = Tensor::from_slice(&[0.1_f32, 0.9, 0.0, 3.0, -1.0, 2.0, 0.0, 1.0, 0.0]);
         for labels in [[1, 2, 2], [1, 2, 2], [NO_LABEL; 3]] {
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_many_classes_are_kept_by_sample() {
+    fn predictions_for_many_classes_are_stored_per_sample() {
         let mut counts = PredictionCounts::new(&Task::classifier([1, 8, 8], 1_001));
         let mut scores = vec![0.0_f32; 3 * 1_001];
         (scores[1_000], scores[2 * 1_001 + 7]) = (1.0, 1.0);

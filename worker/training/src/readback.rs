@@ -1,5 +1,5 @@
-//! What the host needs of a GPU's results. They stay on the device until the worker has queued all
-//! its shards, and then come in one copy: the only time in a step that the host waits for the GPU.
+//! Batches the GPU results that the host needs. They stay on the device until the worker has queued
+//! all its shards, and are then downloaded in one copy: the only synchronization in a step.
 
 use convoy_data::Split;
 use tch::{Device, Kind, TchError, Tensor};
@@ -8,11 +8,11 @@ use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::trainer::Trainer;
 
-/// An evaluation reads its results when they are as many: 16 MB.
+/// An evaluation downloads its results once this many are pending: 16 MB.
 const MAX_PENDING_VALUES: usize = 1 << 22;
 
 /// What the values of a tensor mean.
-pub(crate) enum Reading {
+pub(crate) enum ReadbackKind {
     /// A classifier's scores for samples with these labels.
     Scores(Vec<i64>),
     /// The summed loss of a micro-batch.
@@ -28,26 +28,26 @@ pub(crate) enum Reading {
 /// Results that were not read yet.
 #[derive(Default)]
 pub(crate) struct Readback {
-    readings: Vec<Reading>,
+    kinds: Vec<ReadbackKind>,
     tensors: Vec<Tensor>,
-    values: usize,
+    value_count: usize,
 }
 
 impl Readback {
-    /// Nobody may write to `tensor` until it is read.
-    pub(crate) fn push(&mut self, reading: Reading, tensor: &Tensor) -> Result<(), TchError> {
+    /// `tensor` must not be modified until it has been read back.
+    pub(crate) fn push(&mut self, kind: ReadbackKind, tensor: &Tensor) -> Result<(), TchError> {
         let tensor = tensor.f_detach()?.f_to_kind(Kind::Float)?.f_reshape([-1])?;
-        self.values += tensor.numel();
-        self.readings.push(reading);
+        self.value_count += tensor.numel();
+        self.kinds.push(kind);
         self.tensors.push(tensor);
         Ok(())
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.values >= MAX_PENDING_VALUES
+        self.value_count >= MAX_PENDING_VALUES
     }
 
-    /// The values of all tensors, one after the other.
+    /// Returns the values of all tensors, concatenated.
     fn download(&self) -> Result<Vec<f32>, TchError> {
         if self.tensors.is_empty() {
             return Ok(Vec::new());
@@ -57,33 +57,38 @@ impl Readback {
 }
 
 impl Trainer {
-    /// After the last own shard: reads the magnitudes of the gradients with all else.
-    pub(crate) fn read_step(&mut self, counts: &mut Counts) -> Result<(), TrainingError> {
+    /// After this worker's last shard, reads back the gradient magnitudes along with all pending
+    /// results.
+    pub(crate) fn read_back_step(&mut self, counts: &mut Counts) -> Result<(), TrainingError> {
         if let Some(collector) = self.gradients.collector()
             && let Some((values, parameters)) = collector.magnitudes()?
         {
-            let reading = Reading::GradientMagnitudes(parameters);
-            self.readback.push(reading, &values).map_err(failure)?;
+            let kind = ReadbackKind::GradientMagnitudes(parameters);
+            self.readback.push(kind, &values).map_err(torch_error)?;
         }
         self.read_back(counts)
     }
 
-    /// Waits for the GPU, and takes in what is pending. On a CPU nothing is.
+    /// Waits for the GPU and processes the pending results. On a CPU there are none.
     pub(crate) fn read_back(&mut self, counts: &mut Counts) -> Result<(), TrainingError> {
         let pending = std::mem::take(&mut self.readback);
-        let all = pending.download().map_err(failure)?;
+        let all = pending.download().map_err(torch_error)?;
         let mut rest = all.as_slice();
-        for (reading, tensor) in pending.readings.into_iter().zip(&pending.tensors) {
+        for (kind, tensor) in pending.kinds.into_iter().zip(&pending.tensors) {
             let values;
             (values, rest) = rest.split_at(tensor.numel());
-            match reading {
-                Reading::Scores(labels) => counts.correct += self.accuracy.count(values, &labels),
-                Reading::Loss => counts.add_loss(f64::from(values[0])),
-                Reading::BufferMagnitude => counts.not_finite += u64::from(!values[0].is_finite()),
-                Reading::GradientMagnitudes(parameters) => {
+            match kind {
+                ReadbackKind::Scores(labels) => {
+                    counts.correct += self.accuracy.count_correct_rows(values, &labels)
+                }
+                ReadbackKind::Loss => counts.add_loss(f64::from(values[0])),
+                ReadbackKind::BufferMagnitude => {
+                    counts.not_finite += u64::from(!values[0].is_finite())
+                }
+                ReadbackKind::GradientMagnitudes(parameters) => {
                     self.gradients.set_magnitudes(parameters, values);
                 }
-                Reading::Features(split, samples) => {
+                ReadbackKind::Features(split, samples) => {
                     if let Some(features) = &mut self.features {
                         features.store(split, &samples, values);
                     }
@@ -94,7 +99,7 @@ impl Trainer {
     }
 }
 
-fn failure(source: TchError) -> TrainingError {
+fn torch_error(source: TchError) -> TrainingError {
     TrainingError::Torch {
         operation: "read results from the GPU",
         source,

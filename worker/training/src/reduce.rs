@@ -1,11 +1,13 @@
-//! What the step needs of a collective: values of all members made one, early started and late awaited.
+//! The asynchronous all-reduce interface that the training step uses: reductions are submitted
+//! early and awaited late.
 
 use std::sync::Arc;
 
 use convoy_common::ids::{Generation, Phase, StepIndex};
 use convoy_torch::Region;
 
-/// Which operation of the job a reduction is; members that disagree must not add their values up.
+/// Identifies the step or evaluation that a reduction belongs to. Members with different tags must
+/// not combine their values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReduceTag {
     /// The running generation.
@@ -21,45 +23,44 @@ pub struct ReduceTag {
 #[error("{0}")]
 pub struct ReduceError(pub String);
 
-/// How the values of two members become one.
+/// How the members' values are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    /// Addition.
+pub enum ReduceOperation {
     Sum,
-    /// The larger one.
     Max,
 }
 
-/// Memory that is reduced, and how.
+/// A region to all-reduce, and the operation to use.
 #[derive(Clone, Debug)]
 pub struct Reduction {
-    /// The memory.
     pub region: Arc<Region>,
-    /// What is done with it.
-    pub operation: Operation,
+    pub operation: ReduceOperation,
 }
 
 impl Reduction {
     pub(crate) fn sum(region: Arc<Region>) -> Self {
-        let operation = Operation::Sum;
+        let operation = ReduceOperation::Sum;
         Self { region, operation }
     }
 
     pub(crate) fn max(region: Arc<Region>) -> Self {
-        let operation = Operation::Max;
+        let operation = ReduceOperation::Max;
         Self { region, operation }
     }
 }
 
-/// Reduces regions over all members. They are known by their place in the list that [`crate::Trainer::reductions`] gives.
+/// All-reduces regions across a group's members. A region is identified by its index in
+/// [`crate::Trainer::reductions`].
 pub trait Reducer: Send + Sync {
-    /// Starts the reduction of a region that was lent; every member submits the same regions in the same order.
+    /// Starts the reduction of a region that was lent; every member submits the same regions in the
+    /// same order.
     ///
     /// # Errors
     /// If the group is broken.
     fn submit(&self, region: usize, tag: ReduceTag) -> Result<(), ReduceError>;
 
-    /// Waits until the result is in a region that was submitted. Whatever it returns, the region is no longer touched.
+    /// Waits until a submitted region holds the result. After this returns, even with an error, the
+    /// reducer no longer touches the region.
     ///
     /// # Errors
     /// If the group broke or was aborted.
@@ -71,21 +72,21 @@ pub trait Reducer: Send + Sync {
         false
     }
 
-    /// Whether the group still stands, as far as is known here. Asked several times in a step, so that a worker that is to
-    /// leave its group does not compute the rest of the step for nothing.
+    /// Checks that the group is intact, as far as this worker knows. Called several times per step,
+    /// so that a worker that must leave its group does not finish the step in vain.
     ///
     /// # Errors
-    /// If it broke or was aborted.
+    /// If the group broke or was aborted.
     fn check(&self) -> Result<(), ReduceError> {
         Ok(())
     }
 }
 
-/// A worker alone: everything is reduced as it stands.
+/// For a single worker, whose values are already the result.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Alone;
+pub(crate) struct NoopReducer;
 
-impl Reducer for Alone {
+impl Reducer for NoopReducer {
     fn submit(&self, _region: usize, _tag: ReduceTag) -> Result<(), ReduceError> {
         Ok(())
     }
@@ -97,6 +98,6 @@ impl Reducer for Alone {
 
 /// The reducer of a worker that has no peers.
 #[must_use]
-pub fn alone() -> Arc<dyn Reducer> {
-    Arc::new(Alone)
+pub fn noop_reducer() -> Arc<dyn Reducer> {
+    Arc::new(NoopReducer)
 }

@@ -1,7 +1,8 @@
-//! What all members hold alike: its digest, copies of it, and the way back.
+//! Takes and restores snapshots of the replicated training state: the weights, optimizer state and
+//! counters that are identical on all members.
 
 mod digest;
-mod places;
+mod items;
 mod slice_copy;
 
 use std::collections::BTreeMap;
@@ -10,8 +11,9 @@ use convoy_checkpoint::{Dtype, MODEL_PREFIX, TensorView, weights_sha256};
 use convoy_common::timeline::BestEvaluation;
 use tch::{Kind, TchError, Tensor};
 
-use self::places::{
-    BEST_SCORE, EPOCH_HASH_SUM, EPOCH_SAMPLES, EVALUATIONS_SINCE, LOSS_SCALE, Place, UPDATES, View,
+use self::items::{
+    BEST_SCORE, EPOCH_HASH_SUM, EPOCH_SAMPLES, EVALUATIONS_SINCE, FlatView, LOSS_SCALE, StateItem,
+    UPDATES,
 };
 use crate::error::TrainingError;
 use crate::state::Accounting;
@@ -22,18 +24,17 @@ pub use self::slice_copy::{SliceContent, SliceCopy};
 /// A copy of one tensor on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostTensor {
-    /// `model.<name>`, `trained.<name>`, `optimizer.<what>.<name>` or `state.<what>`; see [`Trainer::snapshot`].
+    /// `model.<name>`, `trained.<name>`, `optimizer.<state>.<name>` or `state.<key>`; see
+    /// [`Trainer::snapshot`].
     pub name: String,
-    /// Element type.
     pub dtype: Dtype,
-    /// Dimensions.
     pub shape: Vec<usize>,
     /// Little-endian values, row-major.
     pub bytes: Vec<u8>,
 }
 
 impl HostTensor {
-    /// As the checkpoint crate takes it.
+    /// Borrows the tensor in the form that the checkpoint crate takes.
     #[must_use]
     pub fn view(&self) -> TensorView<'_> {
         TensorView {
@@ -53,7 +54,7 @@ impl HostTensor {
         }
     }
 
-    fn copy_of(name: String, view: &View<'_>, scratch: &mut Vec<f32>) -> Self {
+    fn from_view(name: String, view: &FlatView<'_>, scratch: &mut Vec<f32>) -> Self {
         let mut bytes = Vec::with_capacity(view.len() * size_of::<f32>());
         view.read_row_major(scratch, |values| {
             bytes.extend_from_slice(bytemuck::cast_slice(values));
@@ -70,12 +71,12 @@ impl HostTensor {
 /// A copy of the whole replicated state, in an order that is the same on every member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The tensors.
     pub tensors: Vec<HostTensor>,
 }
 
 impl Snapshot {
-    /// SHA-256 over the model's tensors by their own names, as in an exported file: equal exactly where the weights are.
+    /// SHA-256 of the model's tensors, named as in an exported file. Equal exactly if the weights
+    /// are.
     #[must_use]
     pub fn weights_sha256(&self) -> [u8; 32] {
         let model = self.tensors.iter().filter_map(|tensor| {
@@ -88,7 +89,7 @@ impl Snapshot {
         weights_sha256(model)
     }
 
-    /// SHA-256 over everything: equal exactly where the replicated state is.
+    /// SHA-256 of the whole replicated state.
     #[must_use]
     pub fn state_sha256(&self) -> [u8; 32] {
         weights_sha256(self.tensors.iter().map(HostTensor::view))
@@ -98,70 +99,54 @@ impl Snapshot {
 /// A snapshot that doesn't fit the job's model, optimizer and reproducibility.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// Something is not in it.
+    /// A required tensor is missing.
     #[error(
         "the state to restore lacks {name}, which this job's model, optimizer and reproducibility need"
     )]
-    Missing {
-        /// Name of the tensor.
-        name: String,
-    },
-    /// Something else is in it.
+    Missing { name: String },
+    /// The snapshot has an unexpected tensor.
     #[error(
         "the state to restore holds {name}, which this job's model, optimizer and reproducibility don't have"
     )]
-    Unknown {
-        /// Name of the tensor.
-        name: String,
-    },
-    /// A name is there twice.
+    Unknown { name: String },
+    /// A tensor name occurs twice.
     #[error("the state to restore holds {name} twice")]
-    Twice {
-        /// Name of the tensor.
-        name: String,
-    },
+    Duplicate { name: String },
     /// Type, shape or length differs.
     #[error("{name} in the state to restore is {found}, this job has {expected}")]
-    Kind {
-        /// Name of the tensor.
+    Mismatch {
         name: String,
-        /// What it is.
         found: String,
-        /// What it must be.
         expected: String,
     },
-    /// The network is another one.
+    /// A constant differs, so the snapshot is from a different network.
     #[error(
         "{name} in the state to restore has other values than model.file, and nothing changes it: name the file that the job began with"
     )]
-    Constant {
-        /// Name of the tensor.
-        name: String,
-    },
-    /// A layer counted other steps than the optimizer.
+    ConstantMismatch { name: String },
+    /// A layer's step counter differs from the optimizer's update count.
     #[error("{name} in the state to restore is {found}, but the optimizer made {updates} updates")]
-    Counter {
-        /// Name of the counter.
+    CounterMismatch {
         name: String,
-        /// Its value.
         found: u64,
-        /// `state.updates`.
+        /// The value of `state.updates`.
         updates: u64,
     },
 }
 
 impl Trainer {
-    /// A copy of the whole replicated state. `model.<name>` are the weights that evaluation uses and `export` writes. If the job
-    /// keeps an average of the weights they are the average, and the weights that the steps update are `trained.<name>`.
+    /// A copy of the whole replicated state. `model.<name>` are the weights that evaluation uses
+    /// and `export` writes. If the job keeps an average of the weights they are the average, and
+    /// the weights that the steps update are `trained.<name>`.
     ///
     /// # Errors
     /// None at present.
     pub fn snapshot(&self) -> Result<Snapshot, TrainingError> {
         let mut scratch = Vec::new();
-        let copy = |(name, place)| match place {
-            Place::Floats(view) => HostTensor::copy_of(name, &view, &mut scratch),
-            Place::Count(value) => HostTensor::integer(name, value),
-            Place::Constant(stored) => HostTensor {
+        let copy = |(name, item)| match item {
+            StateItem::Floats(view) => HostTensor::from_view(name, &view, &mut scratch),
+            StateItem::Count(value) => HostTensor::integer(name, value),
+            StateItem::Constant(stored) => HostTensor {
                 name,
                 dtype: stored.dtype,
                 shape: stored.shape.clone(),
@@ -169,12 +154,12 @@ impl Trainer {
             },
         };
         Ok(Snapshot {
-            tensors: self.places().into_iter().map(copy).collect(),
+            tensors: self.state_items().into_iter().map(copy).collect(),
         })
     }
 
-    /// Makes the replica what it was when the snapshot was taken, by a trainer of the same job. Nothing is changed unless all
-    /// of it fits.
+    /// Restores a snapshot taken by any trainer of the same job. Changes nothing unless the whole
+    /// snapshot matches.
     ///
     /// # Errors
     /// If a name, type or shape differs from this job's, or if libtorch fails.
@@ -182,23 +167,23 @@ impl Trainer {
         self.restore_from(snapshot.tensors.iter().map(HostTensor::view))
     }
 
-    /// As [`Trainer::restore`], from tensors that lie elsewhere.
+    /// Like [`Trainer::restore`], from borrowed tensors.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Trainer::restore`].
     pub fn restore_from<'s>(
         &mut self,
         state: impl Iterator<Item = TensorView<'s>>,
     ) -> Result<(), TrainingError> {
-        let places = self.places();
-        let tensors = matched(&places, state)?;
-        let count = |name: &str| tensors.get(name).map_or(0, number);
+        let items = self.state_items();
+        let tensors = validate_tensors(&items, state)?;
+        let count = |name: &str| tensors.get(name).map_or(0, read_count);
         let updates = count(UPDATES);
         for counter in &self.model.registry.step_counters {
             let name = format!("{MODEL_PREFIX}{counter}");
             let found = count(&name);
             if found != updates {
-                return Err(RestoreError::Counter {
+                return Err(RestoreError::CounterMismatch {
                     name,
                     found,
                     updates,
@@ -206,16 +191,16 @@ impl Trainer {
                 .into());
             }
         }
-        for (name, place) in &places {
-            if let (Place::Floats(view), Some(tensor)) = (place, tensors.get(name.as_str())) {
+        for (name, item) in &items {
+            if let (StateItem::Floats(view), Some(tensor)) = (item, tensors.get(name.as_str())) {
                 write(&view.tensor(), tensor).map_err(|source| TrainingError::Torch {
                     operation: "restore the state",
                     source,
                 })?;
             }
         }
-        self.forget_computed()?;
-        self.loss_scale.set(count(LOSS_SCALE));
+        self.invalidate_caches()?;
+        self.loss_scale.restore(count(LOSS_SCALE));
         self.updates = updates;
         self.accounting = Accounting {
             samples: count(EPOCH_SAMPLES),
@@ -229,26 +214,26 @@ impl Trainer {
     }
 }
 
-/// The tensors of a snapshot by name, once it is known that they are what belongs into `places`.
-fn matched<'s>(
-    places: &[(String, Place<'_>)],
+/// Checks that the snapshot's tensors match `items` exactly, and returns them by name.
+fn validate_tensors<'s>(
+    items: &[(String, StateItem<'_>)],
     state: impl Iterator<Item = TensorView<'s>>,
 ) -> Result<BTreeMap<&'s str, TensorView<'s>>, RestoreError> {
     let mut tensors = BTreeMap::new();
     for tensor in state {
         if tensors.insert(tensor.name, tensor).is_some() {
             let name = tensor.name.to_owned();
-            return Err(RestoreError::Twice { name });
+            return Err(RestoreError::Duplicate { name });
         }
     }
     let mut unknown = tensors.clone();
-    for (name, place) in places {
+    for (name, item) in items {
         let Some(tensor) = unknown.remove(name.as_str()) else {
             return Err(RestoreError::Missing { name: name.clone() });
         };
-        check_kind(&tensor, place)?;
-        if matches!(place, Place::Constant(stored) if stored.bytes != tensor.bytes) {
-            return Err(RestoreError::Constant { name: name.clone() });
+        check_type_and_shape(&tensor, item)?;
+        if matches!(item, StateItem::Constant(stored) if stored.bytes != tensor.bytes) {
+            return Err(RestoreError::ConstantMismatch { name: name.clone() });
         }
     }
     match unknown.pop_first() {
@@ -259,12 +244,12 @@ fn matched<'s>(
     }
 }
 
-fn check_kind(tensor: &TensorView<'_>, place: &Place<'_>) -> Result<(), RestoreError> {
-    let (dtype, shape, bytes) = (place.dtype(), place.shape(), place.bytes());
+fn check_type_and_shape(tensor: &TensorView<'_>, item: &StateItem<'_>) -> Result<(), RestoreError> {
+    let (dtype, shape, bytes) = (item.dtype(), item.shape(), item.bytes());
     if tensor.dtype == dtype && tensor.shape == shape && tensor.bytes.len() == bytes {
         return Ok(());
     }
-    Err(RestoreError::Kind {
+    Err(RestoreError::Mismatch {
         name: tensor.name.to_owned(),
         found: format!(
             "{} {:?} in {} bytes",
@@ -282,8 +267,8 @@ fn write(memory: &Tensor, tensor: &TensorView<'_>) -> Result<(), TchError> {
     memory.shallow_clone().f_copy_(&values)
 }
 
-/// The value of a count; its length was checked.
-fn number(tensor: &TensorView<'_>) -> u64 {
+/// The tensor's length must already have been checked.
+fn read_count(tensor: &TensorView<'_>) -> u64 {
     let mut bytes = [0; size_of::<u64>()];
     bytes.copy_from_slice(tensor.bytes);
     u64::from_le_bytes(bytes)

@@ -1,16 +1,17 @@
-//! What all members hold alike: parameters and accounting; buffers have a file of their own.
+//! Two parts of the state that is replicated on all members: the flat parameters, and the epoch's
+//! sample accounting. Model buffers are in [`crate::buffers`].
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::spec::MemoryFormat;
 use convoy_torch::{DeviceType, FlatBuffer, TorchError};
 use tch::{Kind, Tensor};
 
-use crate::buckets::{BucketLayout, GPU_BUCKET, RING_BUCKET};
+use crate::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
 use crate::error::TrainingError;
 use crate::memory_format::strides;
 use crate::model::NamedTensor;
 
-/// Parameters and their gradients, each as views into one flat memory.
+/// The parameters and their gradients, each stored in one flat buffer.
 pub(crate) struct FlatParameters {
     pub(crate) layout: BucketLayout,
     pub(crate) values: FlatBuffer,
@@ -19,23 +20,23 @@ pub(crate) struct FlatParameters {
 }
 
 impl FlatParameters {
-    /// Moves the parameters into flat memory where they are computed with, and makes room for their gradients.
-    pub(crate) fn adopt(
+    /// Moves the parameters into a flat buffer on their devices, and allocates their gradients.
+    pub(crate) fn flatten(
         parameters: &mut [NamedTensor],
         format: MemoryFormat,
-        processor: DeviceType,
+        device_type: DeviceType,
     ) -> Result<Self, TrainingError> {
         let elements: Vec<usize> = parameters.iter().map(|p| p.tensor.numel()).collect();
-        let stages = Vec::from_iter(parameters.iter().map(|one| one.stage));
-        let bucket = if processor.is_gpu() && stages.iter().all(|stage| *stage == 0) {
-            GPU_BUCKET
+        let stages = Vec::from_iter(parameters.iter().map(|parameter| parameter.stage));
+        let bucket_elements = if device_type.is_gpu() && stages.iter().all(|stage| *stage == 0) {
+            GPU_BUCKET_ELEMENTS
         } else {
-            RING_BUCKET
+            RING_BUCKET_ELEMENTS
         };
-        let layout = BucketLayout::new(&elements, &stages, bucket);
+        let layout = BucketLayout::new(&elements, &stages, bucket_elements);
         let flat = Self {
-            values: FlatBuffer::zeros_across(processor, &layout.pieces(), Kind::Float),
-            gradients: FlatBuffer::zeros_across(processor, &layout.pieces(), Kind::Float),
+            values: FlatBuffer::zeros_across(device_type, &layout.pieces(), Kind::Float),
+            gradients: FlatBuffer::zeros_across(device_type, &layout.pieces(), Kind::Float),
             layout,
             format,
         };
@@ -46,30 +47,29 @@ impl FlatParameters {
         Ok(flat)
     }
 
-    /// The part of `memory`, laid out as the parameters are, that belongs to parameter `index` of this shape.
+    /// The view of parameter `index` within `memory`, which has the parameters' layout.
     pub(crate) fn view(&self, memory: &FlatBuffer, index: usize, shape: &[i64]) -> Tensor {
         let strides = strides(self.format, shape);
         memory.view(self.layout.offsets[index], shape, &strides)
     }
 }
 
-/// Copies the values of `tensor` to `place` and makes it a view of that.
-pub(crate) fn move_into(tensor: &mut Tensor, place: &Tensor) -> Result<(), TrainingError> {
-    let torch = |source| TrainingError::Torch {
+/// Copies `tensor` into `target` and makes it share that memory.
+pub(crate) fn move_into(tensor: &mut Tensor, target: &Tensor) -> Result<(), TrainingError> {
+    let torch_error = |source| TrainingError::Torch {
         operation: "lay out the model",
         source,
     };
-    let mut place = place.shallow_clone();
-    tch::no_grad(|| place.f_copy_(&tensor.detach())).map_err(torch)?;
-    tensor.f_set_data(&place).map_err(torch)
+    let mut target = target.shallow_clone();
+    tch::no_grad(|| target.f_copy_(&tensor.detach())).map_err(torch_error)?;
+    tensor.f_set_data(&target).map_err(torch_error)
 }
 
-/// Which samples entered the running epoch, over all members.
+/// The samples that all members have consumed in the current epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Accounting {
-    /// How many.
     pub samples: u64,
-    /// The wrapping sum of [`convoy_common::order::sample_hash`] over them.
+    /// The wrapping sum of their [`convoy_common::order::sample_hash`].
     pub hash_sum: u64,
 }
 

@@ -1,15 +1,17 @@
 //! The training step.
 //!
-//! A worker computes its data shards one after the other, each from the buffers of the step's start, with random draws that follow from seed, step
-//! and shard. During the last shard's backward a bucket of gradients is reduced as soon as it is complete, while backward goes on. Buffers follow,
-//! averaged over the shards by their samples, and then a few integers: samples, hash sum of their indexes, correct answers, the loss, and how many
-//! losses and buffers are not finite. At an epoch's end these sums must equal the dataset's own.
+//! A worker computes its data shards in sequence. Each starts from the model buffers as they were
+//! when the step began, with randomness derived from seed, step and shard. During the last shard's
+//! backward pass, each gradient bucket is all-reduced as soon as it is complete. Then the buffers
+//! are averaged over the shards, weighted by samples. Last come a few counters: samples, the hash
+//! sum of their indexes, correct predictions, the loss, and non-finite losses and buffers. At the
+//! end of an epoch, sample count and hash sum must equal the dataset's.
 //!
-//! A GPU's gradients and buffers are reduced on the device. The host waits for it once, after the
-//! last shard ([`crate::readback`]), while NCCL sums the last gradients. The integers follow, by
-//! NCCL too.
+//! On a GPU, gradients and buffers are reduced on the device. The host synchronizes once, after the
+//! last shard ([`crate::readback`]), while NCCL sums the last gradients. NCCL then reduces the
+//! counters too.
 
-mod alone;
+mod canary;
 mod counting;
 
 use convoy_data::Batch;
@@ -19,8 +21,8 @@ use tch::TchError;
 use crate::batch_source::BatchSource;
 use crate::counts::Counts;
 use crate::error::TrainingError;
-use crate::forward::Computed;
-use crate::gradients::Verdict;
+use crate::forward::ForwardOutput;
+use crate::gradients::GradientStatus;
 use crate::loss_scale::LossScale;
 use crate::model::{Pass, dropout_seed};
 use crate::optimizer::UpdateTime;
@@ -29,13 +31,14 @@ use crate::state::FlatParameters;
 use crate::times::{ShardMark, Stopwatch};
 use crate::trainer::{StepReport, Trainer};
 
-/// A step whose gradients outgrew their scales is computed once more, with scales that were measured from the same gradients. The
-/// first step of a job begins so; more would mean that the same batches give other gradients each time.
+/// If gradients overflow their fixed-point scales, as in a job's first step, the step is rerun with
+/// scales measured from those gradients. Needing more runs than this means that the gradients are
+/// nondeterministic.
 const MAX_RUNS: u32 = 3;
 
-/// Which step, and the own part of it.
+/// Identifies a step and this member's share of it.
 #[derive(Clone, Copy)]
-struct Part {
+struct StepWork {
     tag: ReduceTag,
     /// Shards of this member.
     shards: usize,
@@ -43,46 +46,49 @@ struct Part {
     batch_samples: u64,
 }
 
-/// The batches of a step's own shards: kept until its outcome is known, because it may be computed again.
+/// The batches of this member's shards. They are kept until the step's outcome is known, because it
+/// may be rerun.
 struct StepBatches<'a> {
     source: &'a mut dyn BatchSource,
-    taken: Vec<Batch>,
+    fetched: Vec<Batch>,
 }
 
 impl StepBatches<'_> {
-    fn of_shard(&mut self, shard: usize) -> Result<&Batch, TrainingError> {
-        if shard == self.taken.len() {
-            self.taken.push(self.source.next_batch()?);
+    fn get_or_fetch(&mut self, shard: usize) -> Result<&Batch, TrainingError> {
+        if shard == self.fetched.len() {
+            self.fetched.push(self.source.next_batch()?);
         }
-        Ok(&self.taken[shard])
+        Ok(&self.fetched[shard])
     }
 
-    /// Recycles all; what is left is memory for the next step's.
+    /// Recycles all batches and returns the empty vector for reuse.
     fn recycle(mut self) -> Vec<Batch> {
-        for batch in self.taken.drain(..) {
+        for batch in self.fetched.drain(..) {
             self.source.recycle(batch);
         }
-        self.taken
+        self.fetched
     }
 }
 
-/// What all members know of a step once everything was reduced.
-struct Outcome {
+/// The result of a step after all reductions; the same on every member.
+struct StepOutcome {
     counts: Counts,
     skipped: bool,
     runs: u32,
-    /// With which the gradients are as they are.
+    /// The loss scale with which the gradients were computed.
     scale: LossScale,
 }
 
 impl Trainer {
-    /// One optimizer update on one global batch of `batch_samples` samples, of which this member computes `shards` shards.
+    /// One optimizer update on one global batch of `batch_samples` samples, of which this member
+    /// computes `shards` shards.
     ///
     /// # Errors
-    /// If a batch can't be had, libtorch fails or the group breaks. The state then is that from before the step.
+    /// If a batch can't be read, libtorch fails or the group breaks. The state is then as before
+    /// the step.
     ///
     /// # Panics
-    /// If these are more shards than the job has, for which sums of integers have no room: an error of the caller.
+    /// If `shards` exceeds the job's data shards, which could overflow the integer sums.
     pub fn step(
         &mut self,
         tag: ReduceTag,
@@ -95,180 +101,186 @@ impl Trainer {
             "{shards} shards in a job of {}",
             self.data_shards
         );
-        let mut watch = Stopwatch::start();
-        self.enter(tag.step);
-        let part = Part {
+        let mut stopwatch = Stopwatch::start();
+        self.enter_step(tag.step);
+        let work = StepWork {
             tag,
             shards,
             batch_samples,
         };
-        let taken = std::mem::take(&mut self.batches);
-        let mut batches = StepBatches { source, taken };
-        let outcome = self.decide(part, &mut batches, &mut watch);
+        let fetched = std::mem::take(&mut self.batches);
+        let mut batches = StepBatches { source, fetched };
+        let outcome = self.compute_outcome(work, &mut batches, &mut stopwatch);
         self.batches = batches.recycle();
         self.comparison = 0;
         if outcome.is_err() {
-            // What the last own shard made of them is no state of the job.
+            // Discard what this member's shards left in gradients and buffers.
             self.gradients.discard(&mut self.parameters.gradients);
-            self.buffers.restore().map_err(step_failure)?;
+            self.buffers.restore().map_err(step_error)?;
         }
         let report = self.apply(tag, &outcome?)?;
-        watch.lap(|times| &mut times.update);
+        stopwatch.lap(|times| &mut times.update);
         self.times = match &mut self.clock {
-            Some(clock) => watch.times().on_gpu(clock.read()?),
-            None => watch.times(),
+            Some(clock) => stopwatch.times().with_gpu_times(clock.read()?),
+            None => stopwatch.times(),
         };
         Ok(report)
     }
 
-    /// Computes and reduces the step until it is known what becomes of it. Nothing that members hold alike is changed.
-    fn decide(
+    /// Computes and reduces the step, rerunning it after an overflow. Does not change the
+    /// replicated state.
+    fn compute_outcome(
         &mut self,
-        part: Part,
+        work: StepWork,
         batches: &mut StepBatches<'_>,
-        watch: &mut Stopwatch,
-    ) -> Result<Outcome, TrainingError> {
-        let (mut scale, mut most_runs) = (self.loss_scale, MAX_RUNS);
+        stopwatch: &mut Stopwatch,
+    ) -> Result<StepOutcome, TrainingError> {
+        let (mut scale, mut max_runs) = (self.loss_scale, MAX_RUNS);
         for runs in 1.. {
-            self.begin(runs > 1, scale).map_err(step_failure)?;
-            self.gate.begin(part.tag);
-            let computed = self.compute(part, scale, batches, watch);
-            // Who waits from here on waits for others, and says so. Without an error, the GPU was
-            // waited for already.
-            let own = computed
+            self.begin_run(runs > 1, scale).map_err(step_error)?;
+            self.gate.begin(work.tag);
+            let computed = self.compute_shards(work, scale, batches, stopwatch);
+            // Drain the GPU first, so that any wait reported from here on is a wait for other
+            // members. On success the readback has already done so.
+            let synchronized = computed
                 .is_err()
-                .then(|| self.processor.synchronize(self.stages()));
+                .then(|| self.device_type.synchronize(self.stages()));
             let reduced = self.gate.finish();
-            watch.lap(|times| &mut times.reduction);
+            stopwatch.lap(|times| &mut times.reduction);
             computed?;
-            own.transpose()?;
+            synchronized.transpose()?;
             reduced?;
             let counts = self.reduced_counts();
-            // From reduced data only: all members decide alike.
+            // Use only reduced data from here on, so that all members decide the same.
             if counts.comparison != 0 {
-                let step = part.tag.step;
-                return Err(TrainingError::Disputed { step });
+                let step = work.tag.step;
+                return Err(TrainingError::ResultMismatch { step });
             }
             let gradients = &mut self.parameters.gradients;
-            let verdict = self.gradients.verdict(gradients);
-            let is_scales = verdict == Verdict::NotFinite && counts.not_finite == 0;
-            if let Some(lower) = scale.lowered().filter(|_| is_scales) {
-                // Their magnitudes say nothing, so that they are measured and then computed.
-                (scale, most_runs) = (lower, runs + 2);
+            let status = self.gradients.status(gradients);
+            let may_be_loss_scale_overflow =
+                status == GradientStatus::NotFinite && counts.not_finite == 0;
+            if let Some(lower) = scale.lowered().filter(|_| may_be_loss_scale_overflow) {
+                // The measured magnitudes are useless, so allow one run to measure and one to
+                // compute.
+                (scale, max_runs) = (lower, runs + 2);
                 continue;
             }
-            let skipped = match verdict {
-                Verdict::NotFinite => true,
-                Verdict::Good | Verdict::Outgrown if counts.not_finite > 0 => true,
-                Verdict::Outgrown if runs < most_runs => {
+            let skipped = match status {
+                GradientStatus::NotFinite => true,
+                GradientStatus::Valid | GradientStatus::ScaleOverflow if counts.not_finite > 0 => {
+                    true
+                }
+                GradientStatus::ScaleOverflow if runs < max_runs => {
                     tracing::debug!(
-                        step = part.tag.step.0,
+                        step = work.tag.step.0,
                         "gradients outgrew their scales: the step is computed again"
                     );
                     continue;
                 }
-                Verdict::Outgrown => break,
-                Verdict::Good => false,
+                GradientStatus::ScaleOverflow => break,
+                GradientStatus::Valid => false,
             };
-            return Ok(Outcome {
+            return Ok(StepOutcome {
                 counts,
                 skipped,
                 runs,
                 scale,
             });
         }
-        Err(TrainingError::Unsettled {
-            step: part.tag.step,
-            runs: most_runs,
+        Err(TrainingError::NondeterministicGradients {
+            step: work.tag.step,
+            runs: max_runs,
         })
     }
 
-    fn begin(&mut self, again: bool, scale: LossScale) -> Result<(), TchError> {
+    fn begin_run(&mut self, is_retry: bool, scale: LossScale) -> Result<(), TchError> {
         let memory = &mut self.parameters.gradients;
         self.gradients
-            .begin(memory, again, scale.factor(), self.model.is_frozen);
+            .begin(memory, is_retry, scale.factor(), self.model.is_frozen);
         if let Some(clock) = &mut self.clock {
-            clock.begin();
+            clock.reset();
         }
-        self.begin_counts();
-        if again {
-            self.buffers.begin_again()
+        self.reset_readback();
+        if is_retry {
+            self.buffers.restart_step()
         } else {
             self.buffers.begin_step()
         }
     }
 
-    /// Forward and backward of all own shards; the buckets go on their way during the last one.
-    fn compute(
+    /// Runs the forward and backward passes of this member's shards, and submits all reductions.
+    /// Gradient buckets are submitted during the last shard.
+    fn compute_shards(
         &mut self,
-        part: Part,
+        work: StepWork,
         scale: LossScale,
         batches: &mut StepBatches<'_>,
-        watch: &mut Stopwatch,
+        stopwatch: &mut Stopwatch,
     ) -> Result<(), TrainingError> {
-        let mut counts = Counts::of_member(self.is_writing, self.held);
+        let mut counts = Counts::for_member(self.is_writing, self.next_generation);
         counts.comparison = self.comparison;
-        for shard in 0..part.shards {
-            watch.lap(|times| &mut times.forward);
-            let batch = batches.of_shard(shard)?;
-            watch.lap(|times| &mut times.data);
+        for shard in 0..work.shards {
+            stopwatch.lap(|times| &mut times.forward);
+            let batch = batches.get_or_fetch(shard)?;
+            stopwatch.lap(|times| &mut times.data);
             if shard > 0 {
-                self.buffers.restore().map_err(step_failure)?;
+                self.buffers.restore().map_err(step_error)?;
             }
             self.gate.check()?;
-            let last = shard + 1 == part.shards;
-            self.shard(batch, (part, scale), last, &mut counts, watch)?;
+            let is_last = shard + 1 == work.shards;
+            self.compute_shard(batch, (work, scale), is_last, &mut counts, stopwatch)?;
         }
         match self
             .magnitudes_reduction()
             .filter(|_| self.sums_head_only())
         {
-            // They end the list.
-            Some(before) => {
-                (before + 1..self.reductions().len()).for_each(|head| self.gate.submit(head))
+            // The head's reductions follow the magnitudes, at the end of the list.
+            Some(magnitudes) => {
+                (magnitudes + 1..self.reductions().len()).for_each(|head| self.gate.submit(head))
             }
             None => self.gate.submit(self.buffers_reduction()),
         }
         self.prefetch(batches.source);
-        self.read_step(&mut counts)?;
+        self.read_back_step(&mut counts)?;
         Ok(self.submit_counts(counts, self.magnitudes_reduction())?)
     }
 
-    /// One shard, from the state in which the step began. The loss is the sum over the shard's samples divided by the samples of the
-    /// whole step, so that the gradient of the step is the plain sum over the shards.
-    fn shard(
+    /// Computes one shard from the state at the start of the step. Its summed loss is divided by
+    /// the sample count of the whole step, so the step's gradient is the plain sum over shards.
+    fn compute_shard(
         &mut self,
         batch: &Batch,
         (
-            Part {
+            StepWork {
                 tag, batch_samples, ..
             },
             scale,
-        ): (Part, LossScale),
-        last: bool,
+        ): (StepWork, LossScale),
+        is_last: bool,
         counts: &mut Counts,
-        watch: &mut Stopwatch,
+        stopwatch: &mut Stopwatch,
     ) -> Result<(), TrainingError> {
-        self.mark(ShardMark::Begins)?;
+        self.mark(ShardMark::Start)?;
         if self.stages() > 1 {
             backward_on_this_thread();
         }
         let seed = dropout_seed(self.seed, tag.step, batch.request.shard);
         let pass = Pass::Training { seed };
         let divisor = batch_samples as f64 / scale.factor();
-        let mut given = self.given(batch, pass)?;
-        self.attack(batch, &mut given, pass, divisor)?;
-        let Computed { outputs, loss } = self.forward(batch, &given, pass)?;
-        let scaled = loss.f_div_scalar(divisor).map_err(step_failure)?;
-        self.mark(ShardMark::HasLoss)?;
-        watch.lap(|times| &mut times.forward);
+        let mut inputs = self.prepare_inputs(batch, pass)?;
+        self.perturb_images(batch, &mut inputs, pass, divisor)?;
+        let ForwardOutput { outputs, loss } = self.forward(batch, &inputs, pass)?;
+        let scaled = loss.f_div_scalar(divisor).map_err(step_error)?;
+        self.mark(ShardMark::ForwardDone)?;
+        stopwatch.lap(|times| &mut times.forward);
         self.gate.check()?;
-        let sends_buckets = last && !self.sums_head_only();
+        let sends_buckets = is_last && !self.sums_head_only();
         let adds_buckets = self.stages() > 1 && !self.sums_head_only();
         if sends_buckets {
             self.gate.open();
         } else if adds_buckets {
-            self.gate.open_to_add();
+            self.gate.open_to_accumulate();
         }
         let generator = self.model.lock_generator();
         let backward = scaled.f_backward();
@@ -279,17 +291,17 @@ impl Trainer {
         } else if adds_buckets {
             self.gate.close();
         } else {
-            self.gradients.take_shard(last);
+            self.gradients.accumulate_shard(is_last);
         }
-        backward.map_err(step_failure)?;
+        backward.map_err(step_error)?;
         self.gradients.check()?;
         counts.hash_sum = counts.hash_sum.wrapping_add(batch.sample_hash_sum);
         let share = batch.len() as f64 / batch_samples as f64;
-        let kept = self.keep_buffers(share, counts);
-        let counted = kept.and_then(|()| self.count(batch, &outputs, &loss, counts));
-        watch.lap(|times| &mut times.backward);
-        counted.map_err(step_failure)?;
-        self.mark(ShardMark::IsDone)
+        let accumulated = self.accumulate_buffers(share, counts);
+        let counted = accumulated.and_then(|()| self.count_batch(batch, &outputs, &loss, counts));
+        stopwatch.lap(|times| &mut times.backward);
+        counted.map_err(step_error)?;
+        self.mark(ShardMark::BackwardDone)
     }
 
     fn mark(&mut self, mark: ShardMark) -> Result<(), TrainingError> {
@@ -297,35 +309,40 @@ impl Trainer {
         Ok(clock.map_or(Ok(()), |clock| clock.mark(mark))?)
     }
 
-    /// Whether the step leaves the buffers and all gradients but the last layer's out of its sums.
-    /// CPUs reduce them all the same, since workers of older builds do.
+    /// Whether the step sums only the last layer's gradients, and no buffers. CPUs always reduce
+    /// everything, for compatibility with older workers.
     fn sums_head_only(&self) -> bool {
-        self.model.is_frozen && self.processor.is_gpu()
+        self.model.is_frozen && self.device_type.is_gpu()
     }
 
-    /// Everything of the step has arrived, and all members know its outcome: now, and only now, write.
-    fn apply(&mut self, tag: ReduceTag, outcome: &Outcome) -> Result<StepReport, TrainingError> {
-        let torch = |source| TrainingError::Torch {
+    /// Updates the replicated state. Must only be called once all reductions of the step are
+    /// complete.
+    fn apply(
+        &mut self,
+        tag: ReduceTag,
+        outcome: &StepOutcome,
+    ) -> Result<StepReport, TrainingError> {
+        let torch_error = |source| TrainingError::Torch {
             operation: "apply a training step",
             source,
         };
-        let Outcome {
+        let StepOutcome {
             counts,
             skipped,
             runs,
             scale,
         } = *outcome;
         if skipped {
-            // Not for the scale of its loss: smaller ones were tried.
-            self.buffers.restore().map_err(torch)?;
+            // Keep the loss scale: smaller ones were tried, so it was not the cause.
+            self.buffers.restore().map_err(torch_error)?;
         } else {
             self.loss_scale = scale.after_step();
-            self.gradients.settle(scale.factor())?;
-            // There are some in the backbone only.
+            self.gradients.finalize(scale.factor())?;
+            // Only the backbone has buffers, so they don't change while it is frozen.
             if self.model.is_frozen {
-                self.buffers.restore().map_err(torch)?;
+                self.buffers.restore().map_err(torch_error)?;
             } else {
-                self.buffers.adopt_sum().map_err(torch)?;
+                self.buffers.apply_sum().map_err(torch_error)?;
             }
             let time = UpdateTime {
                 step: tag.step.0,
@@ -338,8 +355,8 @@ impl Trainer {
                 .update(time, scale.factor(), values, gradients)?;
             if let Some(average) = &mut self.average {
                 average
-                    .add(self.updates, values, &self.buffers.live)
-                    .map_err(torch)?;
+                    .update(self.updates, values, &self.buffers.live)
+                    .map_err(torch_error)?;
             }
             self.updates += 1;
         }
@@ -352,12 +369,12 @@ impl Trainer {
             skipped,
             runs,
             writers: counts.writers,
-            held: counts.held,
+            next_generation_sum: counts.next_generation_sum,
         })
     }
 }
 
-fn step_failure(source: TchError) -> TrainingError {
+fn step_error(source: TchError) -> TrainingError {
     TrainingError::Torch {
         operation: "compute a training step",
         source,

@@ -1,6 +1,8 @@
-//! Replicas trained together on real files, reduced by the simplest group there can be.
+//! Trainer tests and their shared fixtures. Replicas train on real data files and all-reduce
+//! through an in-process group.
 
-mod alone;
+mod canary;
+mod devices;
 mod exported;
 mod fixed_point;
 mod formats;
@@ -9,7 +11,6 @@ mod group;
 mod memory;
 mod modules;
 mod precision;
-mod processors;
 pub(crate) mod python;
 mod restore;
 mod slices;
@@ -31,7 +32,7 @@ use convoy_data::{
 
 use convoy_torch::DeviceType;
 
-use self::group::{Seat, Table};
+use self::group::{ThreadGroup, ThreadReducer};
 use crate::{
     Accounting, BatchSource, EvaluationCounts, ReduceTag, Snapshot, StepReport, Trainer,
     TrainerSpec, TrainingError,
@@ -43,7 +44,7 @@ const GLOBAL_BATCH: u64 = 40;
 const DATA_SHARDS: u32 = 4;
 const SEED: u64 = 7;
 const LEARNING_RATE: f64 = 0.05;
-const BOTH: [Reproducibility; 2] = [Reproducibility::Fast, Reproducibility::Bitwise];
+const BOTH_MODES: [Reproducibility; 2] = [Reproducibility::Fast, Reproducibility::Bitwise];
 
 fn data(folder: &std::path::Path) -> (DataSpec, Splits) {
     let files =
@@ -82,8 +83,11 @@ fn trainer_with(splits: &Splits, optimizer: OptimizerSpec, seed: u64) -> Trainer
     build(small_cnn(), splits.train.shape(), optimizer, seed)
 }
 
-/// A replica of any model.
-pub(crate) fn trainer_of(model: ModelSpec, shape: ImageShape, learning_rate: f64) -> Trainer {
+pub(crate) fn trainer_for_model(
+    model: ModelSpec,
+    shape: ImageShape,
+    learning_rate: f64,
+) -> Trainer {
     build(model, shape, sgd(learning_rate), SEED)
 }
 
@@ -103,7 +107,7 @@ fn trainer_spec(
     seed: u64,
 ) -> TrainerSpec {
     TrainerSpec {
-        processor: DeviceType::Cpu,
+        device_type: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model,
         shape,
@@ -135,10 +139,10 @@ fn plan() -> EpochPlan {
 }
 
 fn batches(spec: &DataSpec, splits: &Splits, owned: &[ShardIndex], epochs: u32) -> Pipeline {
-    batches_in(Layout::Nhwc, spec, splits, owned, epochs)
+    batches_with_layout(Layout::Nhwc, spec, splits, owned, epochs)
 }
 
-fn batches_in(
+fn batches_with_layout(
     layout: Layout,
     spec: &DataSpec,
     splits: &Splits,
@@ -179,7 +183,8 @@ fn tag(step: u64) -> ReduceTag {
     }
 }
 
-/// Trains `steps` steps with `world` members on threads of their own; each one's state and reports.
+/// Trains `steps` steps with `world` members, one thread each. Returns each member's final state
+/// and reports.
 fn train(
     trainer_spec: impl Fn(ImageShape) -> TrainerSpec,
     world: u32,
@@ -187,17 +192,21 @@ fn train(
 ) -> Vec<(Snapshot, Vec<StepReport>)> {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
-    let table = Arc::new(Table::default());
+    let group = Arc::new(ThreadGroup::default());
     let member = |rank: u32| {
-        let (table, spec, splits) = (Arc::clone(&table), spec.clone(), splits.clone());
+        let (group, spec, splits) = (Arc::clone(&group), spec.clone(), splits.clone());
         let trainer_spec = trainer_spec(splits.train.shape());
         let layout = crate::inputs::layout(trainer_spec.memory_format);
         move || {
             let mut trainer = Trainer::new(trainer_spec).unwrap();
-            trainer.connect(Arc::new(Seat::new(&table, world, trainer.reductions())));
+            trainer.connect(Arc::new(ThreadReducer::new(
+                &group,
+                world,
+                trainer.reductions(),
+            )));
             let owned = owned_shards(DATA_SHARDS, world, Rank(rank));
             let epochs = u32::try_from(steps.div_ceil(plan().steps())).unwrap();
-            let mut source = batches_in(layout, &spec, &splits, &owned, epochs);
+            let mut source = batches_with_layout(layout, &spec, &splits, &owned, epochs);
             let mut reports = Vec::new();
             for step in 0..steps {
                 let batch = plan().batch(step % plan().steps());
@@ -207,11 +216,11 @@ fn train(
                         .unwrap(),
                 );
                 if (step + 1).is_multiple_of(plan().steps()) {
-                    let whole = Accounting {
+                    let full_epoch = Accounting {
                         samples: u64::from(SAMPLES),
                         hash_sum: dataset_hash_sum(u64::from(SAMPLES)),
                     };
-                    trainer.check_epoch(EpochIndex(0), whole).unwrap();
+                    trainer.check_epoch(EpochIndex(0), full_epoch).unwrap();
                     trainer.begin_epoch();
                 }
             }
@@ -227,7 +236,7 @@ fn train(
         .collect()
 }
 
-fn largest_difference(one: &Snapshot, other: &Snapshot) -> f32 {
+fn largest_difference(left: &Snapshot, right: &Snapshot) -> f32 {
     let floats = |snapshot: &Snapshot| -> Vec<f32> {
         let model = snapshot
             .tensors
@@ -242,14 +251,14 @@ fn largest_difference(one: &Snapshot, other: &Snapshot) -> f32 {
             })
             .collect()
     };
-    floats(one)
+    floats(left)
         .iter()
-        .zip(floats(other))
+        .zip(floats(right))
         .map(|(a, b)| (a - b).abs())
         .fold(0.0, f32::max)
 }
 
-/// Without images.
+/// A batch with labels but no images.
 pub(crate) fn labelled_batch(labels: &[i64]) -> convoy_data::Batch {
     convoy_data::Batch {
         request: convoy_data::BatchRequest {
@@ -272,13 +281,13 @@ pub(crate) fn labelled_batch(labels: &[i64]) -> convoy_data::Batch {
 }
 
 #[test]
-fn two_members_learn_what_one_does_and_hold_the_same_bytes() {
+fn two_members_match_one_member_and_each_other() {
     check_two_members(&small_cnn(), LEARNING_RATE, 2 * plan().steps());
 }
 
 #[test]
-fn two_members_with_a_resnet_learn_what_one_does_and_hold_the_same_bytes() {
-    // Small, because a ResNet that learns fast makes much of every rounding.
+fn two_resnet_members_match_one_member_and_each_other() {
+    // A small learning rate, because a ResNet that learns fast amplifies rounding differences.
     check_two_members(&resnet18(), 0.001, 2);
 }
 
@@ -289,20 +298,20 @@ fn check_two_members(model: &ModelSpec, learning_rate: f64, steps: u64) {
             ..trainer_spec(model.clone(), shape, sgd(learning_rate), SEED)
         }
     };
-    let [fast, bitwise] = BOTH.map(|reproducibility| {
-        let alone = train(spec(reproducibility), 1, steps).remove(0);
+    let [fast, bitwise] = BOTH_MODES.map(|reproducibility| {
+        let single = train(spec(reproducibility), 1, steps).remove(0);
         let pair = train(spec(reproducibility), 2, steps);
         assert_eq!(pair[0].0, pair[1].0, "both hold the same state");
         assert_eq!(pair[0].1, pair[1].1, "both report the same numbers");
-        let difference = largest_difference(&alone.0, &pair[0].0);
+        let difference = largest_difference(&single.0, &pair[0].0);
         assert!(
             difference < 1e-4,
             "one member and two differ by {difference}"
         );
         if reproducibility == Reproducibility::Bitwise {
-            assert_eq!(alone, pair[0], "for bitwise there is no difference at all");
+            assert_eq!(single, pair[0], "for bitwise there is no difference at all");
         }
-        alone
+        single
     });
     let difference = largest_difference(&fast.0, &bitwise.0);
     assert!(
@@ -324,7 +333,7 @@ fn training_lowers_the_loss() {
     );
 }
 
-/// Over the whole test split, in micro-batches of this size.
+/// Evaluates the whole test split in micro-batches of the given size.
 fn evaluate(
     trainer: &mut Trainer,
     (spec, splits): &(DataSpec, Splits),
@@ -336,7 +345,7 @@ fn evaluate(
     let transform = Transform::evaluation(splits.test.shape(), &spec.mean, &spec.std)
         .unwrap()
         .with_layout(Layout::Nhwc);
-    let number = requests.len();
+    let batch_count = requests.len();
     let mut source = Pipeline::start(
         Arc::clone(&splits.test),
         transform,
@@ -350,7 +359,7 @@ fn evaluate(
         phase: Phase::Evaluate,
         ..tag(0)
     };
-    trainer.evaluate(tag, number, &mut source).unwrap()
+    trainer.evaluate(tag, batch_count, &mut source).unwrap()
 }
 
 #[test]
@@ -368,19 +377,19 @@ fn evaluation_counts_every_test_sample_once_whatever_the_micro_batches() {
     );
 }
 
-/// Passes batches on and spoils one of them.
-struct Spoiled {
+/// Passes on `countdown` batches unchanged, then puts an infinite pixel into the next one.
+struct CorruptingSource {
     inner: Pipeline,
-    batch: u32,
+    countdown: u32,
 }
 
-impl BatchSource for Spoiled {
+impl BatchSource for CorruptingSource {
     fn next_batch(&mut self) -> Result<convoy_data::Batch, TrainingError> {
         let mut batch = self.inner.next_batch()?;
-        if self.batch == 0 {
+        if self.countdown == 0 {
             batch.images[0] = f32::INFINITY;
         }
-        self.batch = self.batch.wrapping_sub(1);
+        self.countdown = self.countdown.wrapping_sub(1);
         Ok(batch)
     }
 
@@ -390,8 +399,8 @@ impl BatchSource for Spoiled {
 }
 
 #[test]
-fn a_step_that_is_not_finite_is_consumed_and_changes_nothing() {
-    BOTH.into_iter().for_each(check_not_finite);
+fn non_finite_step_consumes_its_samples_without_an_update() {
+    BOTH_MODES.into_iter().for_each(check_not_finite);
 }
 
 fn check_not_finite(reproducibility: Reproducibility) {
@@ -407,22 +416,22 @@ fn check_not_finite(reproducibility: Reproducibility) {
     })
     .unwrap();
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
-    let mut source = Spoiled {
+    let mut source = CorruptingSource {
         inner: batches(&spec, &splits, &owned, 1),
-        batch: DATA_SHARDS,
+        countdown: DATA_SHARDS,
     };
     trainer
         .step(tag(0), owned.len(), GLOBAL_BATCH, &mut source)
         .unwrap();
-    // Everything but the accounting of the epoch, which goes on.
-    let kept = |trainer: &Trainer| {
+    // The epoch's accounting advances even in a skipped step.
+    let state_without_accounting = |trainer: &Trainer| {
         let mut state = trainer.snapshot().unwrap();
         state
             .tensors
             .retain(|tensor| !tensor.name.starts_with("state.epoch"));
         state
     };
-    let before = kept(&trainer);
+    let before = state_without_accounting(&trainer);
 
     let report = trainer
         .step(tag(1), owned.len(), GLOBAL_BATCH, &mut source)
@@ -431,13 +440,16 @@ fn check_not_finite(reproducibility: Reproducibility) {
         report.skipped && report.samples == GLOBAL_BATCH,
         "{report:?}"
     );
-    assert_eq!(kept(&trainer), before);
+    assert_eq!(state_without_accounting(&trainer), before);
 
     let report = trainer
         .step(tag(2), owned.len(), GLOBAL_BATCH, &mut source)
         .unwrap();
     assert!(!report.skipped);
-    assert_ne!(kept(&trainer).weights_sha256(), before.weights_sha256());
+    assert_ne!(
+        state_without_accounting(&trainer).weights_sha256(),
+        before.weights_sha256()
+    );
 }
 
 #[test]
@@ -446,7 +458,7 @@ fn a_broken_group_changes_no_state_and_leaves_the_trainer_usable() {
     let (spec, splits) = data(folder.path());
     let mut trainer = trainer(&splits);
     let before = trainer.snapshot().unwrap();
-    trainer.connect(Arc::new(Seat::broken_at(0, trainer.reductions())));
+    trainer.connect(Arc::new(ThreadReducer::broken_at(0, trainer.reductions())));
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     let error = trainer
         .step(
@@ -484,12 +496,12 @@ fn an_epoch_that_missed_samples_is_an_error_with_both_numbers() {
             &mut batches(&spec, &splits, &owned, 1),
         )
         .unwrap();
-    let whole = Accounting {
+    let full_epoch = Accounting {
         samples: u64::from(SAMPLES),
         hash_sum: dataset_hash_sum(u64::from(SAMPLES)),
     };
     let error = trainer
-        .check_epoch(EpochIndex(0), whole)
+        .check_epoch(EpochIndex(0), full_epoch)
         .unwrap_err()
         .to_string();
     assert!(
@@ -501,15 +513,15 @@ fn an_epoch_that_missed_samples_is_an_error_with_both_numbers() {
 }
 
 #[test]
-fn weights_start_as_pytorch_draws_them_and_from_the_seed_alone() {
+fn initialization_matches_pytorch_and_depends_only_on_the_seed() {
     let folder = tempfile::tempdir().unwrap();
     let (_, splits) = data(folder.path());
-    let (one, again) = (
+    let (first, second) = (
         trainer(&splits).snapshot().unwrap(),
         trainer(&splits).snapshot().unwrap(),
     );
-    assert_eq!(one, again);
-    let conv2 = one
+    assert_eq!(first, second);
+    let conv2 = first
         .tensors
         .iter()
         .find(|t| t.name == "model.conv2.weight")

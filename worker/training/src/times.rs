@@ -1,22 +1,24 @@
-//! Where the time of a step goes.
+//! Measures how long each phase of a training step takes.
 
 use std::ops::AddAssign;
 use std::time::{Duration, Instant};
 
 use convoy_torch::{DeviceType, GpuClock, TorchError};
 
-/// Wall time of one step by part; together all of it.
+/// The wall time of one step by phase. The phases add up to the whole step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StepTimes {
     /// Waiting for batches that were not ready.
     pub data: Duration,
-    /// Clearing gradients, putting buffers back, copying images in, the network and the loss.
+    /// Clearing gradients, restoring buffers, copying images, and computing the network and the
+    /// loss.
     pub forward: Duration,
-    /// Backward, with the reductions that go on meanwhile; adding up the buffers of the shards, and counting right answers.
+    /// The backward pass with its overlapped reductions, summing the buffers, and counting correct
+    /// predictions.
     pub backward: Duration,
-    /// Waiting for the reductions that backward did not hide.
+    /// Waiting for the reductions that did not overlap with the backward pass.
     pub reduction: Duration,
-    /// From reduced gradients to new parameters.
+    /// The optimizer update.
     pub update: Duration,
 }
 
@@ -30,77 +32,78 @@ impl AddAssign for StepTimes {
     }
 }
 
-/// Shards of a step that are timed; those of a worker with more take as long.
-const TIMED_SHARDS: usize = 64;
+/// Only this many shards per step are timed; the rest is extrapolated.
+const MAX_TIMED_SHARDS: usize = 64;
 
-/// How long a GPU computes the own shards of a step: the host only sees how long it takes to tell it.
+/// Times a worker's shards on the GPU, since the host only sees how long it takes to queue the
+/// work.
 pub(crate) struct ShardClock {
     clock: GpuClock,
     shards: usize,
 }
 
-/// When a shard is how far.
+/// The points in a shard at which the GPU's time is recorded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ShardMark {
-    Begins,
-    HasLoss,
-    IsDone,
+    Start,
+    ForwardDone,
+    BackwardDone,
 }
 
 impl ShardClock {
-    /// None where the host sees it all.
-    pub(crate) fn of(processor: DeviceType) -> Result<Option<Self>, TorchError> {
-        match processor {
+    /// Returns `None` for a CPU, which the host can time directly.
+    pub(crate) fn for_device(device_type: DeviceType) -> Result<Option<Self>, TorchError> {
+        match device_type {
             DeviceType::Cpu => Ok(None),
             DeviceType::Gpu => {
-                let clock = GpuClock::new(TIMED_SHARDS * 3)?;
+                let clock = GpuClock::new(MAX_TIMED_SHARDS * 3)?;
                 Ok(Some(Self { clock, shards: 0 }))
             }
         }
     }
 
-    /// A step begins.
-    pub(crate) fn begin(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.shards = 0;
     }
 
     pub(crate) fn mark(&mut self, mark: ShardMark) -> Result<(), TorchError> {
-        if self.shards < TIMED_SHARDS {
+        if self.shards < MAX_TIMED_SHARDS {
             self.clock.mark(self.shards * 3 + mark as usize)?;
         }
-        self.shards += usize::from(matches!(mark, ShardMark::IsDone));
+        self.shards += usize::from(matches!(mark, ShardMark::BackwardDone));
         Ok(())
     }
 
-    /// Forward and backward of all shards, once the GPU is through with them.
+    /// The total `[forward, backward]` time of all shards. The GPU must have finished them.
     pub(crate) fn read(&mut self) -> Result<[Duration; 2], TorchError> {
-        let timed = self.shards.min(TIMED_SHARDS);
-        let mut parts = [Duration::ZERO; 2];
+        let timed = self.shards.min(MAX_TIMED_SHARDS);
+        let mut phases = [Duration::ZERO; 2];
         for shard in 0..timed {
-            for (part, took) in parts.iter_mut().enumerate() {
-                let first = shard * 3 + part;
-                *took += self.clock.elapsed(first, first + 1)?;
+            for (phase, elapsed) in phases.iter_mut().enumerate() {
+                let first = shard * 3 + phase;
+                *elapsed += self.clock.elapsed(first, first + 1)?;
             }
         }
-        let all = self.shards as f64 / timed.max(1) as f64;
-        Ok(parts.map(|took| took.mul_f64(all)))
+        let extrapolation = self.shards as f64 / timed.max(1) as f64;
+        Ok(phases.map(|elapsed| elapsed.mul_f64(extrapolation)))
     }
 }
 
 impl StepTimes {
-    /// The same where a GPU took so long for forward and backward: what is left of the step until its sums were there is reduction.
-    pub(crate) fn on_gpu(self, [forward, backward]: [Duration; 2]) -> Self {
-        let computed = self.forward + self.backward + self.reduction;
+    /// Substitutes the GPU's forward and backward times. The remaining time until the sums arrived
+    /// counts as reduction.
+    pub(crate) fn with_gpu_times(self, [forward, backward]: [Duration; 2]) -> Self {
+        let total = self.forward + self.backward + self.reduction;
         Self {
             forward,
             backward,
-            reduction: computed.saturating_sub(forward + backward),
+            reduction: total.saturating_sub(forward + backward),
             ..self
         }
     }
 }
 
-/// Gives each moment of a step to one part of it.
+/// Attributes all of a step's wall time to its phases.
 pub(crate) struct Stopwatch {
     times: StepTimes,
     since: Instant,
@@ -114,10 +117,10 @@ impl Stopwatch {
         }
     }
 
-    /// What passed since the last call belongs to the part that `part` names.
-    pub(crate) fn lap(&mut self, part: impl FnOnce(&mut StepTimes) -> &mut Duration) {
+    /// Adds the time since the previous lap to the field that `phase` selects.
+    pub(crate) fn lap(&mut self, phase: impl FnOnce(&mut StepTimes) -> &mut Duration) {
         let now = Instant::now();
-        *part(&mut self.times) += now - self.since;
+        *phase(&mut self.times) += now - self.since;
         self.since = now;
     }
 
@@ -131,32 +134,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_gpu_took_is_no_waiting_for_others() {
+    fn gpu_compute_time_is_not_counted_as_reduction() {
         let ms = Duration::from_millis;
-        let told = StepTimes {
+        let host_times = StepTimes {
             data: ms(1),
             forward: ms(2),
             backward: ms(3),
             reduction: ms(95),
             update: ms(1),
         };
-        let took = told.on_gpu([ms(30), ms(60)]);
-        assert_eq!((took.forward, took.backward), (ms(30), ms(60)));
-        assert_eq!((took.reduction, took.data), (ms(10), ms(1)));
-        assert_eq!(told.on_gpu([ms(90), ms(60)]).reduction, ms(0));
+        let elapsed = host_times.with_gpu_times([ms(30), ms(60)]);
+        assert_eq!((elapsed.forward, elapsed.backward), (ms(30), ms(60)));
+        assert_eq!((elapsed.reduction, elapsed.data), (ms(10), ms(1)));
+        assert_eq!(host_times.with_gpu_times([ms(90), ms(60)]).reduction, ms(0));
     }
 
     #[test]
-    fn every_moment_belongs_to_one_part() {
-        let began = Instant::now();
-        let mut watch = Stopwatch {
+    fn laps_add_up_to_the_elapsed_time() {
+        let start = Instant::now();
+        let mut stopwatch = Stopwatch {
             times: StepTimes::default(),
-            since: began,
+            since: start,
         };
-        watch.lap(|times| &mut times.data);
-        watch.lap(|times| &mut times.forward);
-        watch.lap(|times| &mut times.data);
-        let StepTimes { data, forward, .. } = watch.times();
-        assert_eq!(data + forward, watch.since - began);
+        stopwatch.lap(|times| &mut times.data);
+        stopwatch.lap(|times| &mut times.forward);
+        stopwatch.lap(|times| &mut times.data);
+        let StepTimes { data, forward, .. } = stopwatch.times();
+        assert_eq!(data + forward, stopwatch.since - start);
     }
 }

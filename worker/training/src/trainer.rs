@@ -1,4 +1,5 @@
-//! One replica: its model, its optimizer, its place in the group.
+//! [`Trainer`]: one replica of a job's model and optimizer, and its connection to the group of
+//! workers that train together (the *members*).
 
 use std::sync::Arc;
 
@@ -12,15 +13,15 @@ use tch::{Kind, TchError};
 
 use crate::accuracy::Accuracy;
 use crate::adversary::Adversary;
-use crate::average::Average;
-use crate::buffers::FlatBuffers;
+use crate::average::WeightAverage;
+use crate::buffers::ModelBuffers;
 use crate::counts::CONTROL_ELEMENTS;
 use crate::error::TrainingError;
 use crate::evaluation::EvaluationSums;
-use crate::features::Features;
+use crate::features::FeatureCache;
 use crate::gate::BucketGate;
 use crate::gradients::GradientSums;
-use crate::inputs::Inputs;
+use crate::inputs::InputBuffers;
 use crate::loss::Loss;
 use crate::loss_scale::LossScale;
 use crate::metrics::MetricSums;
@@ -33,60 +34,59 @@ use crate::state::{Accounting, FlatParameters};
 use crate::times::{ShardClock, StepTimes};
 use crate::trainer_spec::TrainerSpec;
 
-/// What a step did, over all members.
+/// The result of a step, summed over all members.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct StepReport {
-    /// Samples of the step.
     pub samples: u64,
-    /// Samples whose class was the one with the highest score; none for a network with a task.
+    /// Correct top-1 predictions; `None` unless the network is a classifier.
     pub correct: Option<u64>,
     /// Mean loss per sample.
     pub loss: f64,
     /// The gradients were not finite: the samples are consumed, nothing else changed.
     pub skipped: bool,
-    /// How often it was computed: once, or once more where gradients outgrew the scales with which they become integers.
+    /// How many times the step was computed: more than once if gradients overflowed their scales.
     pub runs: u32,
-    /// Members that were still writing a checkpoint when it began ([`Trainer::set_writing`]).
+    /// Members that were still writing a checkpoint when the step began ([`Trainer::set_writing`]).
     pub writers: u64,
-    /// The sum of what members said with [`Trainer::set_held`].
-    pub held: u64,
+    /// The sum of the members' values from [`Trainer::set_next_generation`].
+    pub next_generation_sum: u64,
 }
 
 /// Exact counts of an evaluation, over all members.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EvaluationCounts {
-    /// Samples seen.
     pub samples: u64,
-    /// Samples whose class was the one with the highest score.
+    /// Correct top-1 predictions.
     pub correct: u64,
-    /// Mean per sample: cross-entropy without label smoothing, or the loss of a network with a task.
+    /// Mean per sample: cross-entropy without label smoothing for a classifier, otherwise the
+    /// task's loss.
     pub loss: f64,
-    /// Values of the network's own metrics ([`Trainer::metric_names`]).
+    /// Values of the network's custom metrics ([`Trainer::metric_names`]).
     pub metrics: Vec<f64>,
 }
 
 /// One replica of the job's state, and the step that advances it.
 pub struct Trainer {
-    pub(crate) processor: DeviceType,
+    pub(crate) device_type: DeviceType,
     pub(crate) model: Model,
     /// Before this step only the last layer is trained.
     frozen_until: StepIndex,
     pub(crate) parameters: FlatParameters,
     pub(crate) gradients: GradientSums,
-    pub(crate) buffers: FlatBuffers,
+    pub(crate) buffers: ModelBuffers,
     pub(crate) optimizer: Optimizer,
-    /// The reduced numbers of a step or evaluation; see `Counts::to_control`.
+    /// The all-reduced counters of a step or evaluation; see `Counts::to_control`.
     pub(crate) control: FlatBuffer,
     pub(crate) gate: Arc<BucketGate>,
     pub(crate) accounting: Accounting,
-    /// Where the job may end early.
+    /// Present if the job uses early stopping.
     pub(crate) best: Option<BestEvaluation>,
     /// Optimizer updates that were applied.
     pub(crate) updates: u64,
-    pub(crate) inputs: Inputs,
-    /// Memory for the batches of a step; empty between two.
+    pub(crate) inputs: InputBuffers,
+    /// A reused vector for a step's batches; empty between steps.
     pub(crate) batches: Vec<Batch>,
-    /// Determines what dropout leaves out.
+    /// The job's seed, from which dropout masks are derived.
     pub(crate) seed: u64,
     pub(crate) data_shards: usize,
     pub(crate) precision: Precision,
@@ -94,43 +94,43 @@ pub struct Trainer {
     pub(crate) loss_scale: LossScale,
     pub(crate) mixing: Mixing,
     pub(crate) adversary: Option<Adversary>,
-    /// Of a GPU, whose times the host does not see.
+    /// Present on a GPU, which the host can't time directly.
     pub(crate) clock: Option<ShardClock>,
     /// Present if evaluation and export use an average of the weights.
-    pub(crate) average: Option<Average>,
+    pub(crate) average: Option<WeightAverage>,
     pub(crate) accuracy: Accuracy,
     /// Present if the backbone is frozen at first.
-    pub(crate) features: Option<Features>,
-    /// Of the newest evaluation.
-    pub(crate) evaluated: EvaluationSums,
+    pub(crate) features: Option<FeatureCache>,
+    /// The sums of the latest evaluation.
+    pub(crate) evaluation_sums: EvaluationSums,
     /// Results that are still on a GPU.
     pub(crate) readback: Readback,
-    /// Whether this member still writes a checkpoint.
+    /// Whether this member is still writing a checkpoint.
     pub(crate) is_writing: bool,
     pub(crate) counts_skipped: bool,
-    /// This member's part of a comparison in the next step.
+    /// See [`Trainer::set_comparison`].
     pub(crate) comparison: u64,
-    /// The next generation, once this member holds it.
-    pub(crate) held: Generation,
-    /// Of the newest step.
+    /// The generation that this member is ready to switch to; 0 for none.
+    pub(crate) next_generation: Generation,
+    /// The timings of the latest step.
     pub(crate) times: StepTimes,
-    /// They own what they call.
+    /// Keeps the gradient hooks and their callback alive.
     _hooks: GradientHooks,
 }
 
-/// With the reductions in the order that [`Trainer::reductions`] tells.
-fn gate(
+/// Builds the gate with its reductions in the order documented at [`Trainer::reductions`].
+fn build_gate(
     parameters: &FlatParameters,
     gradients: &GradientSums,
-    buffers: &FlatBuffers,
-    (control, evaluated): (&FlatBuffer, &EvaluationSums),
+    buffers: &ModelBuffers,
+    (control, evaluation_sums): (&FlatBuffer, &EvaluationSums),
 ) -> BucketGate {
-    let mut reductions = gradients.buckets(parameters);
+    let mut reductions = gradients.bucket_reductions(parameters);
     reductions.push(Reduction::sum(buffers.sum.region(0..buffers.sum.len())));
     reductions.push(Reduction::sum(control.region(0..control.len())));
-    reductions.extend(evaluated.metrics.as_ref().map(MetricSums::reduction));
-    reductions.extend(gradients.magnitudes());
-    reductions.extend(gradients.head(parameters));
+    reductions.extend(evaluation_sums.metrics.as_ref().map(MetricSums::reduction));
+    reductions.extend(gradients.magnitudes_reduction());
+    reductions.extend(gradients.head_reductions(parameters));
     BucketGate::new(
         parameters.layout.bucket_of.clone(),
         parameters.layout.parameters_per_bucket(),
@@ -139,7 +139,7 @@ fn gate(
     )
 }
 
-fn preparation(source: TchError) -> TrainingError {
+fn setup_error(source: TchError) -> TrainingError {
     TrainingError::Torch {
         operation: "prepare training",
         source,
@@ -147,35 +147,36 @@ fn preparation(source: TchError) -> TrainingError {
 }
 
 impl Trainer {
-    /// Builds the model from its seed. The replica is alone until [`Trainer::connect`].
+    /// Builds the model from its seed. The replica has no peers until [`Trainer::connect`].
     ///
     /// # Errors
     /// If the images don't fit the model or libtorch fails.
     pub fn new(spec: TrainerSpec) -> Result<Self, TrainingError> {
-        let (mut model, processor) = (spec.arranged_model()?, spec.processor);
+        let (mut model, device_type) = (spec.build_staged_model()?, spec.device_type);
         let named = &mut model.registry.parameters;
-        let parameters = FlatParameters::adopt(named, spec.memory_format, processor)?;
-        let buffers = FlatBuffers::adopt(&mut model.registry.buffers, processor)?;
+        let parameters = FlatParameters::flatten(named, spec.memory_format, device_type)?;
+        let buffers = ModelBuffers::flatten(&mut model.registry.buffers, device_type)?;
         let control = FlatBuffer::zeros(CONTROL_ELEMENTS, Kind::Int64);
-        let evaluated = EvaluationSums::new(&model, processor);
+        let evaluation_sums = EvaluationSums::new(&model, device_type);
         let named = &model.registry.parameters;
         let (reproducibility, shards) = (spec.reproducibility, spec.data_shards);
-        let gradients = GradientSums::new(reproducibility, shards, named, &parameters, processor)?;
-        let counts = (&control, &evaluated);
-        let gate = Arc::new(gate(&parameters, &gradients, &buffers, counts));
-        let hooks = gate.hook(named)?;
-        let average = Average::start(&spec.optimizer, &parameters.values, &buffers.live);
+        let gradients =
+            GradientSums::new(reproducibility, shards, named, &parameters, device_type)?;
+        let counts = (&control, &evaluation_sums);
+        let gate = Arc::new(build_gate(&parameters, &gradients, &buffers, counts));
+        let hooks = gate.register_hooks(named)?;
+        let average = WeightAverage::from_spec(&spec.optimizer, &parameters.values, &buffers.live);
         let optimizer = Optimizer::new(
             spec.optimizer.clone(),
             spec.schedule.clone(),
             &parameters.values,
             &parameters.gradients,
-            Segment::of_model(&model.registry.parameters, &parameters.layout),
+            Segment::from_parameters(&model.registry.parameters, &parameters.layout),
         )?;
         let mut trainer = Self {
-            features: Features::of(&spec),
+            features: FeatureCache::from_spec(&spec),
             frozen_until: StepIndex(0),
-            processor,
+            device_type,
             model,
             parameters,
             gradients,
@@ -186,93 +187,93 @@ impl Trainer {
             accounting: Accounting::default(),
             best: None,
             updates: 0,
-            inputs: Inputs::new(spec.shape, spec.memory_format, processor),
+            inputs: InputBuffers::new(spec.shape, spec.memory_format, device_type),
             batches: Vec::new(),
             seed: spec.seed,
             data_shards: spec.data_shards as usize,
             precision: spec.precision,
-            loss: Loss::of(&spec).map_err(preparation)?,
+            loss: Loss::from_spec(&spec).map_err(setup_error)?,
             loss_scale: LossScale::new(spec.precision == Precision::F16),
-            mixing: Mixing::new(spec.augment, spec.seed, processor),
+            mixing: Mixing::new(spec.augment, spec.seed, device_type),
             adversary: None,
-            clock: ShardClock::of(processor)?,
-            average: average.map_err(preparation)?,
+            clock: ShardClock::for_device(device_type)?,
+            average: average.map_err(setup_error)?,
             accuracy: Accuracy::new(spec.model.outputs()),
-            evaluated,
+            evaluation_sums,
             readback: Readback::default(),
             is_writing: false,
             counts_skipped: false,
             comparison: 0,
-            held: Generation::default(),
+            next_generation: Generation::default(),
             times: StepTimes::default(),
             _hooks: hooks,
         };
         if spec.model.freeze == Freeze::Backbone {
-            trainer.thaw_at(StepIndex(u64::MAX));
+            trainer.unfreeze_at(StepIndex(u64::MAX));
         }
         Ok(trainer)
     }
 
-    /// Has only the last layer trained before this step, and everything from it on.
-    pub fn thaw_at(&mut self, step: StepIndex) {
+    /// Trains only the last layer before `step`, and the whole network from `step` on.
+    pub fn unfreeze_at(&mut self, step: StepIndex) {
         self.frozen_until = step;
         self.optimizer.freeze_until(step);
     }
 
-    /// A step in which as much is trained as ever.
-    pub(crate) fn most_trained(&self) -> StepIndex {
+    /// A step that trains every parameter that the job ever trains.
+    pub(crate) fn representative_step(&self) -> StepIndex {
         match self.frozen_until {
             StepIndex(u64::MAX) => StepIndex(0),
-            thawed => thawed,
+            unfrozen => unfrozen,
         }
     }
 
-    /// What is computed next belongs to this step.
-    pub(crate) fn enter(&mut self, step: StepIndex) {
+    /// Freezes or unfreezes the backbone for `step`.
+    pub(crate) fn enter_step(&mut self, step: StepIndex) {
         self.model.is_frozen = step < self.frozen_until;
-        if let Some(features) = self.features.as_mut().filter(|_| !self.model.is_frozen) {
-            features.forget();
+        if let Some(feature_cache) = self.features.as_mut().filter(|_| !self.model.is_frozen) {
+            feature_cache.clear();
         }
     }
 
-    /// What it computes with.
     #[must_use]
-    pub fn processor(&self) -> DeviceType {
-        self.processor
+    pub fn device_type(&self) -> DeviceType {
+        self.device_type
     }
 
-    /// On how many devices.
+    /// The number of devices across which the network is split.
     #[must_use]
     pub fn stages(&self) -> usize {
         self.parameters.layout.stages.len()
     }
 
-    /// What the weights started from, if not from the seed.
+    /// The source of the initial weights, unless they came from the seed.
     #[must_use]
     pub fn starting_weights(&self) -> Option<&StartingWeights> {
-        self.model.start.as_ref()
+        self.model.starting_weights.as_ref()
     }
 
-    /// What the file of a network of the user's own says of it, to be stored with its weights.
+    /// The description of a user-defined network, to be stored with its weights.
     #[must_use]
-    pub fn own_network(&self) -> Option<&str> {
-        self.model.json.as_deref()
+    pub fn custom_network_json(&self) -> Option<&str> {
+        self.model.description_json.as_deref()
     }
 
-    /// What the network takes and learns.
+    /// The network's inputs and targets.
     #[must_use]
     pub fn task(&self) -> &Task {
         &self.model.task
     }
 
-    /// Where the time of the newest complete step went.
+    /// The timings of the latest complete step.
     #[must_use]
     pub fn times(&self) -> StepTimes {
         self.times
     }
 
-    /// What a [`Reducer`] reduces: gradient buckets, then buffers, then counts, then the network's own metrics, then the magnitudes of gradients that are
-    /// integers or on a GPU, and there last the head's gradients alone, stage by stage.
+    /// The regions that a [`Reducer`] reduces, in this order: gradient buckets, buffers, counts,
+    /// custom metrics (if any), gradient magnitudes (in fixed point or on a GPU), and the head's
+    /// gradients by stage (on a GPU).
     #[must_use]
     pub fn reductions(&self) -> &[Reduction] {
         self.gate.reductions()
@@ -285,38 +286,41 @@ impl Trainer {
 
     /// Leaves the group.
     pub fn disconnect(&self) {
-        self.gate.connect(crate::reduce::alone());
+        self.gate.connect(crate::reduce::noop_reducer());
     }
 
-    /// Whether this member still writes a checkpoint: the reports of steps tell all members how many do, so that they decide alike.
+    /// Sets whether this member is still writing a checkpoint. Step reports carry the count over
+    /// all members, so that they all decide the same.
     pub fn set_writing(&mut self, is_writing: bool) {
         self.is_writing = is_writing;
     }
 
-    /// This member's part of a comparison: where those of all members do not add up to 0 (modulo 2^64), nobody writes anything of the next
-    /// step, which ends as [`TrainingError::Disputed`] for all.
+    /// Sets this member's term of a cross-check in the next step. Unless all members' terms sum to
+    /// 0 (modulo 2^64), no member applies the step, and it fails with
+    /// [`TrainingError::ResultMismatch`].
     pub fn set_comparison(&mut self, part: u64) {
         self.comparison = part;
     }
 
-    /// Which generation this member could switch to, 0 for none: the reports of steps carry the sum over all members, so that they decide
-    /// alike.
-    pub fn set_held(&mut self, held: Generation) {
-        self.held = held;
+    /// Sets the generation that this member is ready to switch to; 0 for none. Step reports carry
+    /// the sum over all members, so that they all decide the same.
+    pub fn set_next_generation(&mut self, next_generation: Generation) {
+        self.next_generation = next_generation;
     }
 
-    /// What was computed from earlier weights is worth nothing.
-    pub(crate) fn forget_computed(&mut self) -> Result<(), TrainingError> {
-        if let Some(features) = &mut self.features {
-            features.forget();
+    /// Drops the cached features and autocast copies, which are stale once the weights are
+    /// replaced.
+    pub(crate) fn invalidate_caches(&mut self) -> Result<(), TrainingError> {
+        if let Some(feature_cache) = &mut self.features {
+            feature_cache.clear();
         }
         Ok(clear_autocast_cache()?)
     }
 
-    /// Checks that the epoch, which is complete, took every sample exactly once.
+    /// Checks that the completed epoch consumed every sample exactly once.
     ///
     /// # Errors
-    /// If it did not.
+    /// If the sample count or hash sum differs from `expected`.
     pub fn check_epoch(
         &self,
         epoch: EpochIndex,
@@ -325,51 +329,52 @@ impl Trainer {
         self.accounting.check(epoch, expected)
     }
 
-    /// What the epoch took so far.
+    /// The samples consumed so far in this epoch.
     #[must_use]
     pub fn accounting(&self) -> &Accounting {
         &self.accounting
     }
 
-    /// From now on the best evaluation is part of the state, since the job may end early.
-    pub fn keep_best_evaluation(&mut self) {
+    /// Makes the best evaluation part of the state, for early stopping.
+    pub fn track_best_evaluation(&mut self) {
         self.best = Some(BestEvaluation::default());
     }
 
-    /// The best evaluation; unknown, and of no account, where all epochs are trained.
+    /// The best evaluation so far; the default value without early stopping.
     #[must_use]
     pub fn best_evaluation(&self) -> BestEvaluation {
         self.best.unwrap_or_default()
     }
 
-    /// The epoch is evaluated; the higher the score, the better.
-    pub fn evaluated(&mut self, score: u64) {
+    /// Records an epoch's evaluation score; higher is better.
+    pub fn record_evaluation(&mut self, score: u64) {
         if let Some(best) = &mut self.best {
             best.record(score);
         }
     }
 
-    /// Begins the accounting of the next epoch; returns what this one took.
+    /// Resets the accounting for the next epoch, and returns that of the finished one.
     pub fn begin_epoch(&mut self) -> Accounting {
         std::mem::take(&mut self.accounting)
     }
 
     pub(crate) fn buffers_reduction(&self) -> usize {
-        self.gate.buckets()
+        self.gate.bucket_count()
     }
 
     pub(crate) fn control_reduction(&self) -> usize {
-        self.gate.buckets() + 1
+        self.gate.bucket_count() + 1
     }
 
-    /// Only evaluations need it.
+    /// The index of the custom metrics in [`Trainer::reductions`]. Only evaluations submit them.
     pub(crate) fn metrics_reduction(&self) -> Option<usize> {
-        let place = self.gate.buckets() + 2;
-        self.evaluated.metrics.as_ref().map(|_| place)
+        let index = self.gate.bucket_count() + 2;
+        self.evaluation_sums.metrics.as_ref().map(|_| index)
     }
 
     pub(crate) fn magnitudes_reduction(&self) -> Option<usize> {
-        let place = self.gate.buckets() + 2 + usize::from(self.evaluated.metrics.is_some());
-        (place < self.reductions().len()).then_some(place)
+        let index =
+            self.gate.bucket_count() + 2 + usize::from(self.evaluation_sums.metrics.is_some());
+        (index < self.reductions().len()).then_some(index)
     }
 }

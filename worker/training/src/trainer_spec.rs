@@ -1,4 +1,4 @@
-//! What a replica is made from.
+//! The configuration of a trainer, and the construction of its model.
 
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{
@@ -9,50 +9,47 @@ use convoy_torch::DeviceType;
 
 use crate::error::TrainingError;
 use crate::loss::LossFunction;
-use crate::memory::{MemorySpec, arrange};
+use crate::memory::{MemorySpec, apply_memory_plan};
 use crate::model::{self, Model, ModelError};
 
-/// What a replica is made from.
+/// Everything needed to create a [`Trainer`](crate::Trainer).
 #[derive(Clone, Debug)]
 pub struct TrainerSpec {
-    /// What computes.
-    pub processor: DeviceType,
-    /// The network.
+    pub device_type: DeviceType,
     pub model: ModelSpec,
-    /// The dataset's images.
+    /// The shape of the dataset's images.
     pub shape: ImageShape,
-    /// Determines the initial weights, and what dropout leaves out.
+    /// Seeds the initial weights and dropout.
     pub seed: u64,
     /// Number format of forward and backward.
     pub precision: Precision,
-    /// Whether gradients are summed as integers, so that their sum is the same for any members.
+    /// Whether gradients are summed as integers, which makes the sum independent of the members.
     pub reproducibility: Reproducibility,
     /// Shards of a step over all members; a step may have fewer, never more.
     pub data_shards: u32,
-    /// Random changes to training images, of which crops and flips are the pipeline's.
+    /// Augmentation of training images. The data pipeline handles the crops and flips.
     pub augment: AugmentSpec,
     /// Order of images and convolution weights in memory.
     pub memory_format: MemoryFormat,
-    /// What is minimised.
     pub loss: LossFunction,
-    /// Weight of each class in the training loss; none weigh all alike.
+    /// The weight of each class in the training loss; empty for equal weights.
     pub class_weights: Vec<f32>,
-    /// Of the data, if they name their classes; the last layer of `model.init` is matched to them.
+    /// The dataset's class names, if any. The last layer of `model.init` is matched to them.
     pub class_names: Vec<String>,
-    /// How gradients become updates.
     pub optimizer: OptimizerSpec,
     /// The learning rate of each step.
     pub schedule: Schedule,
-    /// What makes room for a large network.
+    /// The settings that fit a large network into memory.
     pub memory: MemorySpec,
 }
 
 impl TrainerSpec {
-    /// The model with its stages and cuts. What no step changes lies where it computes.
-    pub(crate) fn arranged_model(&self) -> Result<Model, TrainingError> {
+    /// Builds the model, plans its stages and recomputed segments, and moves its constants to their
+    /// devices.
+    pub(crate) fn build_staged_model(&self) -> Result<Model, TrainingError> {
         let mut model = self.build_model()?;
-        arrange(&mut model, self)?;
-        let device = |stage| self.processor.device_at(stage);
+        apply_memory_plan(&mut model, self)?;
+        let device = |stage| self.device_type.device_at(stage);
         model
             .registry
             .move_constants(device)
@@ -60,27 +57,32 @@ impl TrainerSpec {
         Ok(model)
     }
 
-    /// The model, if all that is said of its last layer and its loss can be done. It lies on the CPU.
+    /// Builds the model on the CPU, and checks that it supports the spec's last-layer and loss
+    /// settings.
     pub(crate) fn build_model(&self) -> Result<Model, ModelError> {
         let names = Some(self.class_names.as_slice());
         let model = model::build_for_classes(&self.model, self.shape, self.seed, names)?;
-        let asks_for_last =
+        let needs_head =
             self.model.freeze == Freeze::Backbone || self.optimizer.head_learning_rate.is_some();
-        let has_last = model.registry.parameters.iter().any(|one| one.is_head);
+        let has_head = model
+            .registry
+            .parameters
+            .iter()
+            .any(|parameter| parameter.is_head);
+        if let Some(path) = self.model.file.as_ref().filter(|_| needs_head && !has_head) {
+            return Err(ModelError::NoLastLayer { path: path.clone() });
+        }
+        let default_loss = LossFunction::CrossEntropy {
+            label_smoothing: 0.0,
+        };
+        let spec_sets_loss = self.loss != default_loss || !self.class_weights.is_empty();
+        let has_loss = model.has_loss();
         if let Some(path) = self
             .model
             .file
             .as_ref()
-            .filter(|_| asks_for_last && !has_last)
+            .filter(|_| spec_sets_loss && has_loss)
         {
-            return Err(ModelError::NoLastLayer { path: path.clone() });
-        }
-        let usual = LossFunction::CrossEntropy {
-            label_smoothing: 0.0,
-        };
-        let says_loss = self.loss != usual || !self.class_weights.is_empty();
-        let has_loss = model.has_loss();
-        if let Some(path) = self.model.file.as_ref().filter(|_| says_loss && has_loss) {
             return Err(convoy_network::conflicting_loss_error(path).into());
         }
         Ok(model)

@@ -24,7 +24,7 @@ fn trainer() -> Trainer {
         ..OptimizerSpec::new(OptimizerName::Sgd, 0.1)
     };
     Trainer::new(TrainerSpec {
-        processor: DeviceType::Cpu,
+        device_type: DeviceType::Cpu,
         augment: AugmentSpec::default(),
         model: ModelSpec::new(ModelName::SmallCnn, 4),
         shape: ImageShape {

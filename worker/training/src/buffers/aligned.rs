@@ -1,9 +1,9 @@
 //! Aligned copies of buffers, for the layers of a network on a GPU.
 //!
-//! The state packs its buffers, so after a BatchNorm of 3 channels the next one begins at an odd
-//! address. cuDNN loads 16 bytes at once, and may fault on that. The layers of such a network use
-//! a copy instead, and the layout of the state stays what it is. So do those of later stages, since the
-//! state of all buffers lies on the first GPU.
+//! The training state packs its buffers, so the buffer after a 3-channel BatchNorm is misaligned.
+//! cuDNN loads 16 bytes at once and may fault on that. The layers of such a network use an aligned
+//! copy, so that the state's layout need not change. Networks with several stages also use a copy,
+//! because all packed buffers are on the first GPU.
 
 use convoy_torch::{DeviceType, FlatBuffer, upload};
 use tch::{Kind, TchError, Tensor};
@@ -11,10 +11,10 @@ use tch::{Kind, TchError, Tensor};
 /// 16 bytes of f32.
 const ALIGNMENT: usize = 4;
 
-/// The copy, and how it maps to the packed buffers.
-pub(super) struct Aligned {
+/// The aligned copy, and its mapping to the packed buffers.
+pub(super) struct AlignedBuffers {
     pub(super) memory: FlatBuffer,
-    /// Where each buffer begins in it.
+    /// The offset of each buffer in `memory`.
     pub(super) offsets: Vec<usize>,
     /// The packed index of each value of the copy; 0 for padding.
     from_packed: Tensor,
@@ -22,12 +22,17 @@ pub(super) struct Aligned {
     from_aligned: Tensor,
 }
 
-impl Aligned {
-    /// For buffers of these lengths on these stages; none if the packed ones serve.
-    pub(super) fn new(lengths: &[usize], stages: &[usize], processor: DeviceType) -> Option<Self> {
+impl AlignedBuffers {
+    /// Takes each buffer's length and stage. Returns `None` if the packed buffers can be used
+    /// directly.
+    pub(super) fn new(
+        lengths: &[usize],
+        stages: &[usize],
+        device_type: DeviceType,
+    ) -> Option<Self> {
         let (_, before_last) = lengths.split_last()?;
         let last_stage = *stages.iter().max()?;
-        if last_stage == 0 && before_last.iter().all(|one| one.is_multiple_of(ALIGNMENT)) {
+        if last_stage == 0 && before_last.iter().all(|len| len.is_multiple_of(ALIGNMENT)) {
             return None;
         }
         let (mut offsets, mut pieces) = (vec![0; lengths.len()], Vec::new());
@@ -50,10 +55,10 @@ impl Aligned {
             pieces.push((stage, from_packed.len() - start));
         }
         Some(Self {
-            memory: FlatBuffer::zeros_across(processor, &pieces, Kind::Float),
+            memory: FlatBuffer::zeros_across(device_type, &pieces, Kind::Float),
             offsets,
-            from_packed: upload(processor, &from_packed),
-            from_aligned: upload(processor, &from_aligned),
+            from_packed: upload(device_type, &from_packed),
+            from_aligned: upload(device_type, &from_aligned),
         })
     }
 
@@ -94,9 +99,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buffers_after_an_odd_one_are_aligned_and_copied_both_ways() {
-        assert!(Aligned::new(&[8, 4, 3], &[0; 3], DeviceType::Cpu).is_none());
-        let mut aligned = Aligned::new(&[3, 1, 4], &[0; 3], DeviceType::Cpu).unwrap();
+    fn misaligned_buffers_are_aligned_and_copied_both_ways() {
+        assert!(AlignedBuffers::new(&[8, 4, 3], &[0; 3], DeviceType::Cpu).is_none());
+        let mut aligned = AlignedBuffers::new(&[3, 1, 4], &[0; 3], DeviceType::Cpu).unwrap();
         assert_eq!(aligned.offsets, [0, 4, 8]);
         let mut packed = FlatBuffer::zeros(8, Kind::Float);
         packed.with_f32(|values| values.copy_from_slice(&[1., 2., 3., 4., 5., 6., 7., 8.]));

@@ -1,26 +1,28 @@
-//! The sum of buffers by libtorch's operations, with the bits that the host computes.
+//! Sums model buffers in fixed point on a GPU, with results bitwise equal to the host code in the
+//! parent module.
 
 use convoy_torch::{DeviceType, upload};
 use tch::{Kind, TchError, Tensor};
 
-use super::{FRACTION_BITS, LARGEST_SUM};
+use super::{FRACTION_BITS, MAX_SUM};
 use crate::scales::power_of_two;
 
-/// Of an f32. Alone they are the largest power of two that is not above its absolute value.
-const EXPONENT_BITS: i64 = 0x7f80_0000;
+/// The exponent mask of an f32. Masking a value gives the largest power of two not above its
+/// absolute value.
+const EXPONENT_MASK: i64 = 0x7f80_0000;
 
-/// The sum of one step.
-pub(super) struct DeviceSum {
+/// The fixed-point scales of the current step.
+pub(super) struct DeviceBufferSum {
     /// The unit of values below 2, in f64.
     smallest_unit: Tensor,
-    /// What 1 stands for in each sum; none before the first shard.
+    /// The float value of one integer unit, per element; `None` before the first shard.
     units: Option<Tensor>,
 }
 
-impl DeviceSum {
-    pub(super) fn new(processor: DeviceType) -> Self {
+impl DeviceBufferSum {
+    pub(super) fn new(device_type: DeviceType) -> Self {
         Self {
-            smallest_unit: upload(processor, &[power_of_two(-FRACTION_BITS)]),
+            smallest_unit: upload(device_type, &[power_of_two(-FRACTION_BITS)]),
             units: None,
         }
     }
@@ -40,16 +42,16 @@ impl DeviceSum {
             Some(units) => units,
             None => start
                 .f_view_dtype(Kind::Int)?
-                .f_bitwise_and(EXPONENT_BITS)?
+                .f_bitwise_and(EXPONENT_MASK)?
                 .f_view_dtype(Kind::Float)?
                 .f_mul(&self.smallest_unit)?
                 .f_clamp_min_(power_of_two(-FRACTION_BITS))?,
         };
-        let most = share * LARGEST_SUM;
+        let limit = share * MAX_SUM;
         let rounded = live
             .f_div(self.units.insert(units))?
             .f_mul_scalar_(share)?
-            .f_clamp_(-most, most)?
+            .f_clamp_(-limit, limit)?
             .f_round_()?;
         let mut sum = sum.shallow_clone();
         if is_first {
@@ -58,8 +60,8 @@ impl DeviceSum {
         sum.f_add_(&rounded.f_to_kind(Kind::Int64)?).map(drop)
     }
 
-    /// Writes the values that `sum` stands for to `live`.
-    pub(super) fn adopt(&self, sum: &Tensor, live: &Tensor) -> Result<(), TchError> {
+    /// Converts `sum` to floats and writes them to `live`.
+    pub(super) fn write_values(&self, sum: &Tensor, live: &Tensor) -> Result<(), TchError> {
         let units = self.units.as_ref();
         units.map_or(Ok(()), |units| sum.f_mul_out(live, units).map(drop))
     }

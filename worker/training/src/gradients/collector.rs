@@ -1,4 +1,4 @@
-//! Adds up the gradients of shards on a GPU, on whichever thread has computed them.
+//! Accumulates the gradients of data shards on a GPU, on whichever thread computed them.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,40 +6,40 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use convoy_torch::{DeviceSums, DeviceType, FlatBuffer, Magnitudes, TorchError};
 use tch::Tensor;
 
-use crate::buckets::{BucketLayout, within};
+use crate::buckets::{BucketLayout, clip_ranges};
 use crate::error::TrainingError;
 use crate::model::NamedTensor;
 use crate::state::FlatParameters;
 
-/// Takes gradients from backward, by bucket or all at once.
-pub(crate) struct Collector {
-    /// For each stage, with its part of `order`.
+/// Adds the gradients of a backward pass to the sums, by bucket or all at once.
+pub(crate) struct GradientCollector {
+    /// Each stage's range within `order`, and its sums.
     stages: Vec<(Range<usize>, DeviceSums)>,
-    /// See [`BucketLayout::order`]; all ranges of parameters here are parts of it.
+    /// See [`BucketLayout::order`]. All parameter ranges in this file index into it.
     order: Vec<usize>,
     /// The parameters of each bucket.
     buckets: Vec<Range<usize>>,
-    all: Part,
-    head: Part,
-    step: Mutex<Step>,
+    all: ParameterSpan,
+    head: ParameterSpan,
+    step: Mutex<StepState>,
 }
 
-/// Parameters that follow on each other.
-struct Part {
+/// Consecutive parameters.
+struct ParameterSpan {
     parameters: Range<usize>,
-    /// Their part of flat memory.
+    /// Their element range in the flat buffer.
     elements: Range<usize>,
 }
 
 #[derive(Default)]
-struct Step {
-    /// Only the last layer has sums.
+struct StepState {
+    /// If set, only the last layer's gradients are summed.
     is_frozen: bool,
-    /// The first one: backward has no way to carry it.
+    /// The first error, stored because backward hooks can't return one.
     failure: Option<TorchError>,
 }
 
-impl Part {
+impl ParameterSpan {
     fn new(parameters: Range<usize>, layout: &BucketLayout) -> Self {
         Self {
             elements: layout.span(&parameters),
@@ -48,11 +48,11 @@ impl Part {
     }
 }
 
-impl Collector {
+impl GradientCollector {
     /// See [`DeviceSums::attach`].
     pub(super) fn new(
         named: &[NamedTensor],
-        places: &[Tensor],
+        views: &[Tensor],
         flat: &FlatParameters,
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
@@ -63,16 +63,16 @@ impl Collector {
             .unwrap_or(0);
         let last = order.iter().rposition(|index| named[*index].is_head);
         let attach = |stage: &Range<usize>| -> Result<_, TorchError> {
-            let own = order[stage.clone()].iter();
-            let (parameters, places): (Vec<_>, Vec<_>) = own
+            let indexes = order[stage.clone()].iter();
+            let (parameters, views): (Vec<_>, Vec<_>) = indexes
                 .map(|index| {
                     (
                         named[*index].tensor.shallow_clone(),
-                        places[*index].shallow_clone(),
+                        views[*index].shallow_clone(),
                     )
                 })
                 .unzip();
-            let sums = DeviceSums::attach(&parameters, &places, &flat.gradients, integers)?;
+            let sums = DeviceSums::attach(&parameters, &views, &flat.gradients, integers)?;
             Ok((stage.clone(), sums))
         };
         Ok(Self {
@@ -83,69 +83,69 @@ impl Collector {
                 .map(attach)
                 .collect::<Result<_, _>>()?,
             order: order.clone(),
-            buckets: flat.layout.parameters(),
-            all: Part::new(0..named.len(), &flat.layout),
-            head: Part::new(first..last.map_or(0, |last| last + 1), &flat.layout),
+            buckets: flat.layout.parameter_ranges(),
+            all: ParameterSpan::new(0..named.len(), &flat.layout),
+            head: ParameterSpan::new(first..last.map_or(0, |last| last + 1), &flat.layout),
             step: Mutex::default(),
         })
     }
 
     pub(super) fn begin(&self, exponents: &[i32], is_frozen: bool) {
-        *self.step() = Step {
+        *self.step() = StepState {
             is_frozen,
             failure: None,
         };
         for (stage, sums) in &self.stages {
-            let own = self.order[stage.clone()].iter();
+            let indexes = self.order[stage.clone()].iter();
             sums.begin(&Vec::from_iter(
-                own.filter_map(|index| exponents.get(*index).copied()),
+                indexes.filter_map(|index| exponents.get(*index).copied()),
             ));
         }
     }
 
-    /// All parameters of the bucket have their gradient of this shard.
-    pub(crate) fn take(&self, bucket: usize, is_last: bool) {
+    /// Called once all parameters of the bucket have their gradient for this shard.
+    pub(crate) fn accumulate_bucket(&self, bucket: usize, is_last: bool) {
         self.add(self.buckets[bucket].clone(), is_last);
     }
 
-    /// A shard's backward pass is over.
-    pub(super) fn take_all(&self, is_last: bool) {
-        self.add(self.trained().parameters.clone(), is_last);
+    /// Called after a shard's backward pass.
+    pub(super) fn accumulate_all(&self, is_last: bool) {
+        self.add(self.trained_span().parameters.clone(), is_last);
     }
 
-    /// See [`DeviceSums::magnitudes`]: the values on the first device, and the index of the parameter
-    /// that each belongs to.
+    /// See [`DeviceSums::magnitudes`]: the values on the first device, and the index of the
+    /// parameter that each belongs to.
     pub(crate) fn magnitudes(&self) -> Result<Option<(Tensor, Vec<usize>)>, TrainingError> {
-        let failure = |source| TrainingError::Torch {
+        let torch_error = |source| TrainingError::Torch {
             operation: "gather the magnitudes of gradients",
             source,
         };
-        let (mut all, mut indexes) = (Vec::new(), Vec::new());
+        let (mut tensors, mut indexes) = (Vec::new(), Vec::new());
         for (stage, sums) in &self.stages {
             if let Some(Magnitudes { values, parameters }) = sums.magnitudes()? {
-                all.push(
+                tensors.push(
                     values
                         .f_to_device(DeviceType::Gpu.device())
-                        .map_err(failure)?,
+                        .map_err(torch_error)?,
                 );
                 indexes.extend(
                     parameters
                         .into_iter()
                         .flatten()
-                        .map(|own| self.order[stage.start + own]),
+                        .map(|position| self.order[stage.start + position]),
                 );
             }
         }
-        let values = match all.len() {
-            0 | 1 => all.pop(),
-            _ => Some(Tensor::f_cat(&all, 0).map_err(failure)?),
+        let values = match tensors.len() {
+            0 | 1 => tensors.pop(),
+            _ => Some(Tensor::f_cat(&tensors, 0).map_err(torch_error)?),
         };
         Ok(values.map(|values| (values, indexes)))
     }
 
     pub(super) fn to_floats(&self) -> Result<(), TorchError> {
-        let mut parts = self.by_stage(self.trained().parameters.clone());
-        parts.try_for_each(|(sums, own)| sums.to_floats(own))
+        let mut parts = self.by_stage(self.trained_span().parameters.clone());
+        parts.try_for_each(|(sums, local_range)| sums.to_floats(local_range))
     }
 
     pub(super) fn check(&self) -> Result<(), TorchError> {
@@ -159,10 +159,10 @@ impl Collector {
 
     /// The part of flat memory that holds sums of this step.
     pub(super) fn trained_elements(&self) -> Range<usize> {
-        self.trained().elements.clone()
+        self.trained_span().elements.clone()
     }
 
-    fn trained(&self) -> &Part {
+    fn trained_span(&self) -> &ParameterSpan {
         match self.step().is_frozen {
             true => &self.head,
             false => &self.all,
@@ -170,25 +170,28 @@ impl Collector {
     }
 
     fn add(&self, parameters: Range<usize>, is_last: bool) {
-        for (sums, own) in self.by_stage(parameters) {
-            if let Err(error) = sums.add(own, is_last) {
+        for (sums, local_range) in self.by_stage(parameters) {
+            if let Err(error) = sums.add(local_range, is_last) {
                 self.step().failure.get_or_insert(error);
             }
         }
     }
 
-    /// What each stage has of these parameters, counted from its first.
+    /// Splits `parameters` by stage. The returned ranges are relative to each stage's start.
     fn by_stage(
         &self,
         parameters: Range<usize>,
     ) -> impl Iterator<Item = (&DeviceSums, Range<usize>)> {
         self.stages.iter().filter_map(move |(stage, sums)| {
-            let own = within([parameters.clone()], stage.clone()).next()?;
-            Some((sums, own.start - stage.start..own.end - stage.start))
+            let local_range = clip_ranges([parameters.clone()], stage.clone()).next()?;
+            Some((
+                sums,
+                local_range.start - stage.start..local_range.end - stage.start,
+            ))
         })
     }
 
-    fn step(&self) -> MutexGuard<'_, Step> {
+    fn step(&self) -> MutexGuard<'_, StepState> {
         self.step.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,48 +1,51 @@
-//! Sums of gradients as integers, and the scales that make them.
+//! Fixed-point gradient sums for `"bitwise"` mode, and the per-parameter scales that convert floats
+//! to integers.
 
 use std::sync::Arc;
 
 use convoy_torch::{FixedSums, FlatBuffer, TorchError};
 use tch::Kind;
 
-use super::{Collector, Verdict};
-use crate::scales::{Scales, remembered};
+use super::{GradientCollector, GradientStatus};
+use crate::scales::{Scales, running_magnitude};
 
-/// Gradients as integers. A sum of integers is the same in any order, so that neither the members nor their number nor who owns
-/// which shard can change a bit of it.
+/// Gradients in fixed point. Integer sums are independent of order, so the result depends neither
+/// on the group's members nor on which of them owns which shard.
 pub(crate) struct FixedGradients {
-    pub(super) sums: Sums,
+    pub(super) sums: Accumulator,
     scales: Scales,
-    /// Of the running step, by parameter.
+    /// Each parameter's scale in the current step, as a power of two.
     exponents: Vec<i32>,
-    /// Whether there was a step to take the exponents from.
+    /// Whether the exponents come from measured magnitudes; false in a job's first run.
     has_scales: bool,
-    /// The [`remembered`] magnitude of each parameter's gradients, over all shards; infinite before the first step.
-    /// Part of the replicated state.
+    /// Each parameter's [`running_magnitude`] over all shards; infinite before the first step. Part
+    /// of the replicated state.
     pub(crate) magnitudes: FlatBuffer,
-    /// The bits of those of the running step; at home over the own shards, then reduced.
+    /// The f32 bits of the current step's magnitudes: first over this worker's shards, then
+    /// all-reduced.
     pub(super) measured: FlatBuffer,
 }
 
-/// Who makes integers of gradients.
-pub(super) enum Sums {
-    /// Each gradient is taken as backward makes it; the sums lie in the place of the gradients.
-    AsTheyCome(FixedSums),
-    /// Many gradients are taken at once: few operations of many values, as GPUs like them.
-    ByBucket {
-        collector: Arc<Collector>,
-        /// The sums.
+/// How gradients are converted to integers and summed.
+pub(super) enum Accumulator {
+    /// On a CPU: each gradient as the backward pass produces it. The sums are stored in the
+    /// gradient buffer.
+    PerParameter(FixedSums),
+    /// On a GPU: many gradients at once, since few large operations are faster there.
+    PerBucket {
+        collector: Arc<GradientCollector>,
+        /// Holds the integer sums.
         memory: FlatBuffer,
     },
 }
 
 impl FixedGradients {
-    pub(super) fn new(sums: Sums, measured: FlatBuffer, data_shards: u32) -> Self {
+    pub(super) fn new(accumulator: Accumulator, measured: FlatBuffer, data_shards: u32) -> Self {
         let parameters = measured.len();
         let mut magnitudes = FlatBuffer::zeros(parameters, Kind::Float);
         magnitudes.with_f32(|values| values.fill(f32::INFINITY));
         Self {
-            sums,
+            sums: accumulator,
             scales: Scales::new(data_shards),
             exponents: vec![0; parameters],
             has_scales: false,
@@ -51,44 +54,44 @@ impl FixedGradients {
         }
     }
 
-    pub(super) fn begin(&mut self, again: bool, factor: f32, is_frozen: bool) {
+    pub(super) fn begin(&mut self, is_retry: bool, factor: f32, is_frozen: bool) {
         let (scales, exponents) = (self.scales, &mut self.exponents);
         let all = 0..exponents.len();
-        self.has_scales = if again {
+        self.has_scales = if is_retry {
             self.measured.read(all, |measured: &[i32]| {
                 let magnitudes = measured.iter().map(|bits| magnitude(*bits));
-                scale(scales, exponents, magnitudes)
+                set_exponents(scales, exponents, magnitudes)
             })
         } else {
             self.magnitudes.read(all, |magnitudes: &[f32]| {
                 let magnitudes = magnitudes.iter().map(|magnitude| magnitude * factor);
-                scale(scales, exponents, magnitudes)
+                set_exponents(scales, exponents, magnitudes)
             })
         };
         let limit = self.scales.limit();
         match &mut self.sums {
-            Sums::AsTheyCome(sums) => sums.begin(&self.exponents, limit),
-            Sums::ByBucket { collector, .. } => collector.begin(&self.exponents, is_frozen),
+            Accumulator::PerParameter(sums) => sums.begin(&self.exponents, limit),
+            Accumulator::PerBucket { collector, .. } => collector.begin(&self.exponents, is_frozen),
         }
     }
 
     pub(super) fn complete(&mut self) {
         match &mut self.sums {
-            Sums::AsTheyCome(sums) => {
+            Accumulator::PerParameter(sums) => {
                 sums.complete();
                 self.measured.with_i32(|measured| sums.magnitudes(measured));
             }
-            // Buckets are taken as they are filled, and measured with that.
-            Sums::ByBucket { .. } => {}
+            // Each bucket was accumulated and measured when it filled.
+            Accumulator::PerBucket { .. } => {}
         }
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(super) fn status(&self) -> GradientStatus {
         let (scales, exponents) = (self.scales, &self.exponents);
         let all = 0..exponents.len();
         let (finite, fits) = self.measured.read(all, |measured: &[i32]| {
             let magnitudes = || measured.iter().map(|bits| magnitude(*bits));
-            let finite = magnitudes().all(|magnitude| scales.have_a_sum(magnitude));
+            let finite = magnitudes().all(|magnitude| scales.sum_is_finite(magnitude));
             let mut pairs = magnitudes().zip(exponents);
             (
                 finite,
@@ -96,24 +99,24 @@ impl FixedGradients {
             )
         });
         match (finite, fits && self.has_scales) {
-            (false, _) => Verdict::NotFinite,
-            (true, false) => Verdict::Outgrown,
-            (true, true) => Verdict::Good,
+            (false, _) => GradientStatus::NotFinite,
+            (true, false) => GradientStatus::ScaleOverflow,
+            (true, true) => GradientStatus::Valid,
         }
     }
 
-    pub(super) fn settle(&mut self, factor: f32) -> Result<(), TorchError> {
+    pub(super) fn finalize(&mut self, factor: f32) -> Result<(), TorchError> {
         match &mut self.sums {
-            Sums::AsTheyCome(sums) => sums.to_floats()?,
-            Sums::ByBucket { collector, .. } => collector.to_floats()?,
+            Accumulator::PerParameter(sums) => sums.to_floats()?,
+            Accumulator::PerBucket { collector, .. } => collector.to_floats()?,
         }
         let (magnitudes, measured) = (&mut self.magnitudes, &self.measured);
         magnitudes.with_f32(|magnitudes| {
             measured.read(0..measured.len(), |measured: &[i32]| {
-                let newest = || measured.iter().map(|bits| magnitude(*bits) / factor);
-                let largest = newest().fold(0.0, f32::max);
-                for (known, newest) in magnitudes.iter_mut().zip(newest()) {
-                    *known = remembered(*known, newest, largest);
+                let latest = || measured.iter().map(|bits| magnitude(*bits) / factor);
+                let largest = latest().fold(0.0, f32::max);
+                for (running, latest) in magnitudes.iter_mut().zip(latest()) {
+                    *running = running_magnitude(*running, latest, largest);
                 }
             });
         });
@@ -125,8 +128,12 @@ pub(super) fn magnitude(bits: i32) -> f32 {
     f32::from_bits(bits.cast_unsigned())
 }
 
-/// Sets exponents for these magnitudes; whether there are some, all of them finite.
-fn scale(scales: Scales, exponents: &mut [i32], magnitudes: impl Iterator<Item = f32>) -> bool {
+/// Sets `exponents` to suit `magnitudes`. Returns whether all magnitudes are finite.
+fn set_exponents(
+    scales: Scales,
+    exponents: &mut [i32],
+    magnitudes: impl Iterator<Item = f32>,
+) -> bool {
     let mut finite = true;
     for (exponent, magnitude) in exponents.iter_mut().zip(magnitudes) {
         if magnitude.is_finite() {

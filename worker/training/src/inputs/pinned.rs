@@ -1,5 +1,5 @@
-//! A batch on its way to a GPU: a data thread pins it, and the step uploads it on another stream
-//! while the batch before it is computed.
+//! Overlaps batch uploads with computation: a data thread copies each batch to pinned memory, and
+//! the step uploads it on a separate stream while the GPU computes the previous batch.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -9,20 +9,20 @@ use convoy_torch::{PinnedBuffer, TorchError};
 use super::stored::crop_indexes;
 
 pub(super) struct PinnedBatch {
-    /// Bytes if the batch has stored images, else floats.
+    /// Bytes if the batch has raw (`stored`) images, otherwise floats.
     pub(super) images: PinnedBuffer,
     pub(super) crop_indexes: Option<PinnedBuffer>,
     pub(super) labels: PinnedBuffer,
     pub(super) fields: Vec<PinnedBuffer>,
 }
 
-/// The [`PinBatch`](convoy_data::PinBatch) of a trainer on a GPU.
+/// The [`PinBatch`](convoy_data::PinBatch) callback for training on a GPU.
 #[must_use]
 pub fn pin_batch(batch: &Batch, shape: ImageShape) -> PinnedCopy {
     Arc::new(Mutex::new(PinnedBatch::new(batch, shape)))
 }
 
-/// Calls `visit` with the pinned copy of a batch, which is made now if it has none.
+/// Calls `visit` with the batch's pinned copy, or with a new one if it has none.
 pub(super) fn with_pinned<R>(
     batch: &Batch,
     shape: ImageShape,
@@ -34,10 +34,10 @@ pub(super) fn with_pinned<R>(
     }
 }
 
-/// Begins the uploads of a batch that is computed later.
+/// Starts uploading a batch that will be computed later.
 pub(crate) fn prefetch(copy: &PinnedCopy, with_images: bool) {
     if let Some(mut copy) = lock(copy) {
-        // The step that needs them tries again, and reports the error.
+        // On failure, the step that needs the batch retries and reports the error.
         let _ = copy.prefetch(with_images);
     }
 }

@@ -1,4 +1,4 @@
-//! Crops, mirrors and normalises images where they are computed with: a few operations for a whole micro-batch.
+//! Crops, flips and normalises raw 8-bit images on the GPU, in a few operations per micro-batch.
 
 use std::sync::Arc;
 
@@ -7,23 +7,22 @@ use convoy_data::{ImageShape, StoredImages};
 use convoy_torch::{DeviceType, upload};
 use tch::{Kind, TchError, Tensor};
 
-use super::signed;
+use super::to_i64;
 use crate::memory_format::image_strides;
 
-/// Values that a byte can have.
-const BYTES: usize = 256;
+const BYTE_VALUES: usize = 256;
 
-/// The float that each byte becomes, on the device.
-pub(super) struct Tables {
+/// Per-channel tables on the GPU that map each byte to its normalised float.
+pub(super) struct LookupTables {
     source: Arc<[f32]>,
     values: Tensor,
     /// Where the table of each channel begins.
     offsets: Tensor,
 }
 
-impl Tables {
+impl LookupTables {
     pub(super) fn new(stored: &StoredImages) -> Self {
-        let offsets = (0..stored.tables.len()).step_by(BYTES);
+        let offsets = (0..stored.tables.len()).step_by(BYTE_VALUES);
         let offsets: Vec<i32> = offsets.map(|offset| offset as i32).collect();
         Self {
             source: Arc::clone(&stored.tables),
@@ -32,12 +31,12 @@ impl Tables {
         }
     }
 
-    pub(super) fn are_those_of(&self, stored: &StoredImages) -> bool {
+    pub(super) fn matches(&self, stored: &StoredImages) -> bool {
         self.source == stored.tables
     }
 
-    /// The images as `[n, channels, height, width]`.
-    pub(super) fn images(
+    /// Returns the cropped and normalised images as `[n, channels, height, width]`.
+    pub(super) fn transform(
         &self,
         pixels: &Tensor,
         crop_indexes: Option<&Tensor>,
@@ -49,24 +48,25 @@ impl Tables {
         let offsets = self.offsets.f_view([-1, 1, 1])?;
         let entries = Tensor::f_empty_strided(shape, strides, (Kind::Int, pixels.device()))?;
         let entries = if let Some(crop_indexes) = crop_indexes {
-            let (moved, is_inside) = moved(&pixels, crop_indexes, shape)?;
-            offsets.f_addcmul_out(&entries, &moved, &is_inside)?
+            let (cropped, is_inside) = crop_and_flip(&pixels, crop_indexes, shape)?;
+            offsets.f_addcmul_out(&entries, &cropped, &is_inside)?
         } else {
             offsets.f_add_out(&entries, &pixels)?
         };
-        let entries = entries.f_as_strided([signed(entries.numel())], [1], 0)?;
+        let entries = entries.f_as_strided([to_i64(entries.numel())], [1], 0)?;
         let values = self.values.f_index_select(0, &entries)?;
         values.f_as_strided(shape, strides, 0)
     }
 }
 
-/// For each image the source of each row and column after its placement; then in the same order
-/// whether that lies within the image. None if no image is moved.
+/// Builds gather indexes for the crops and flips. The first half holds, per image, the source index
+/// of each row and column; the second half flags whether that source is inside the image. `None` if
+/// no image is shifted or flipped.
 pub(super) fn crop_indexes(stored: &StoredImages, image: ImageShape) -> Option<Vec<i64>> {
     if stored.placements.iter().all(|number| *number == 0) {
         return None;
     }
-    let [height, width] = [image.height, image.width].map(signed);
+    let [height, width] = [image.height, image.width].map(to_i64);
     let (mut sources, mut inside) = (Vec::new(), Vec::new());
     for &[down, right, mirrored] in stored.placements.as_chunks().0 {
         let rows = (0..height).map(|row| (row + down, height));
@@ -83,20 +83,20 @@ pub(super) fn crop_indexes(stored: &StoredImages, image: ImageShape) -> Option<V
     Some(sources)
 }
 
-/// The pixels after their placements, and whether each of them comes from within its image.
-fn moved(
+/// Returns the shifted and flipped pixels, and a mask of those whose source is inside the image.
+fn crop_and_flip(
     pixels: &Tensor,
     crop_indexes: &Tensor,
     shape: [i64; 4],
 ) -> Result<(Tensor, Tensor), TchError> {
-    let [images, _, height, width] = shape;
-    let lines = crop_indexes.f_view([2, images, 1, 1, height + width])?;
+    let [batch_size, _, height, width] = shape;
+    let lines = crop_indexes.f_view([2, batch_size, 1, 1, height + width])?;
     let rows = lines.f_narrow(4, 0, height)?.f_transpose(3, 4)?;
     let columns = lines.f_narrow(4, height, width)?;
-    let moved = pixels
+    let cropped = pixels
         .f_gather(2, &rows.f_get(0)?.f_expand(shape, false)?, false)?
         .f_gather(3, &columns.f_get(0)?.f_expand(shape, false)?, false)?;
-    Ok((moved, rows.f_get(1)?.f_logical_and(&columns.f_get(1)?)?))
+    Ok((cropped, rows.f_get(1)?.f_logical_and(&columns.f_get(1)?)?))
 }
 
 #[cfg(test)]
@@ -116,16 +116,16 @@ mod tests {
     };
 
     #[test]
-    fn images_have_the_bits_that_the_host_makes_of_them() {
+    fn gpu_transform_is_bitwise_equal_to_host_transform() {
         if rerun_with_gpu() {
             return;
         }
-        let moved = AugmentSpec {
+        let with_crops = AugmentSpec {
             crop_padding: 4,
             flip: true,
             ..AugmentSpec::default()
         };
-        for augment in [moved, AugmentSpec::default()] {
+        for augment in [with_crops, AugmentSpec::default()] {
             check(&augment, MemoryFormat::ChannelsLast);
             check(&augment, MemoryFormat::Contiguous);
         }
@@ -146,15 +146,15 @@ mod tests {
             expected.extend(image);
             transform.store(&pixels, StepIndex(3), position, &mut stored);
         }
-        let tables = Tables::new(&stored);
+        let tables = LookupTables::new(&stored);
         let pixels = upload(DeviceType::Gpu, &stored.pixels);
         let indexes = crop_indexes(&stored, SHAPE).map(|indexes| upload(DeviceType::Gpu, &indexes));
         let images = tables
-            .images(&pixels, indexes.as_ref(), [40, 3, 7, 5], format)
+            .transform(&pixels, indexes.as_ref(), [40, 3, 7, 5], format)
             .unwrap();
         assert_eq!(images.size(), [40, 3, 7, 5]);
         assert_eq!(images.stride(), image_strides(format, [40, 3, 7, 5]));
-        let found = Vec::<f32>::try_from(images.as_strided([40 * 105], [1], 0)).unwrap();
-        assert_eq!(found, expected);
+        let actual = Vec::<f32>::try_from(images.as_strided([40 * 105], [1], 0)).unwrap();
+        assert_eq!(actual, expected);
     }
 }

@@ -1,24 +1,26 @@
-//! Cuts a network into stages of about equal memory.
+//! Splits a network into stages of about equal memory, one per GPU.
 //!
-//! A stage begins with a call that is the first to read some parameters. Each tensor lies on the
-//! stage of the first call that reads it, and so do all that are ever read together with it.
+//! A stage starts at a call that is the first to read some parameter. Each tensor is placed on the
+//! stage of the first call that reads it, along with all tensors that are ever read together with
+//! it.
 
 use std::collections::BTreeMap;
 
 use convoy_common::memory::DeviceMemory;
 
 use super::activations::Activations;
-use super::{MemorySpec, bytes_of, thinned};
-use crate::buckets::RING_BUCKET;
+use super::{MemorySpec, tensor_bytes, thin_out};
+use crate::buckets::RING_BUCKET_ELEMENTS;
 use crate::error::TrainingError;
 use crate::model::Model;
 use crate::trainer_spec::TrainerSpec;
 
-/// Choosing takes their square.
+/// The search is quadratic in the number of candidate boundaries.
 const MAX_BOUNDARIES: usize = 512;
-/// About what is left of the activations when they are computed twice.
+/// Recomputation shrinks the activations by about this factor.
 const RECOMPUTED_DIVISOR: u64 = 3;
-/// The first device has the values of buffers, those of the step's start, and their sums in i64.
+/// The first device holds the buffers' current values, their values at the start of the step, and
+/// their i64 sums.
 const BUFFER_COPIES: u64 = 4;
 
 /// The tensors of a network, by name.
@@ -28,7 +30,7 @@ pub(super) struct Weights(BTreeMap<String, Weight>);
 struct Weight {
     role: Role,
     bytes: u64,
-    /// In training, of it or of a tensor that belongs with it; 0 if there is none.
+    /// The first training call that reads this tensor or one read together with it; 0 if none.
     first_call: usize,
 }
 
@@ -45,15 +47,15 @@ impl Weights {
         let parameters = registry
             .parameters
             .iter()
-            .map(|one| (&one.name, &one.tensor, Role::Parameter));
+            .map(|entry| (&entry.name, &entry.tensor, Role::Parameter));
         let buffers = registry
             .buffers
             .iter()
-            .map(|one| (&one.name, &one.tensor, Role::Buffer));
+            .map(|entry| (&entry.name, &entry.tensor, Role::Buffer));
         let constants = registry
             .constants
             .iter()
-            .map(|one| (&one.stored.name, &one.tensor, Role::Constant));
+            .map(|entry| (&entry.stored.name, &entry.tensor, Role::Constant));
         let first_calls = first_calls(model);
         let weights = parameters
             .chain(buffers)
@@ -61,7 +63,7 @@ impl Weights {
             .map(|(name, tensor, role)| {
                 let weight = Weight {
                     role,
-                    bytes: bytes_of(tensor),
+                    bytes: tensor_bytes(tensor),
                     first_call: first_calls.get(name.as_str()).copied().unwrap_or(0),
                 };
                 (name.clone(), weight)
@@ -75,22 +77,27 @@ impl Weights {
             .map_or(0, |weight| weight.stage(boundaries))
     }
 
-    /// Of the activations, these have only the gradients that wait to be added.
-    pub(super) fn on_stages(&self, boundaries: &[usize], spec: &TrainerSpec) -> Vec<DeviceMemory> {
+    /// Each stage's memory. `activations` includes only the pending gradients.
+    pub(super) fn memory_by_stage(
+        &self,
+        boundaries: &[usize],
+        spec: &TrainerSpec,
+    ) -> Vec<DeviceMemory> {
         let mut devices = vec![DeviceMemory::default(); boundaries.len() + 1];
         let bucket = spec
-            .memory_of_parameters((RING_BUCKET * size_of::<f32>()) as u64)
+            .parameter_memory((RING_BUCKET_ELEMENTS * size_of::<f32>()) as u64)
             .activations;
         for weight in self.0.values() {
-            let (device, own) = (&mut devices[weight.stage(boundaries)], weight.memory(spec));
-            device.weights += own.weights;
-            device.optimizer += own.optimizer;
-            device.gradients += own.gradients;
+            let (device, usage) = (&mut devices[weight.stage(boundaries)], weight.memory(spec));
+            device.weights += usage.weights;
+            device.optimizer += usage.optimizer;
+            device.gradients += usage.gradients;
             device.activations = match boundaries {
-                [] => device.activations + own.activations,
-                // Stages add their gradients bucket by bucket, and each parameter may end one.
+                [] => device.activations + usage.activations,
+                // Stages accumulate gradients bucket by bucket, and any parameter may be the last
+                // of a bucket.
                 _ if weight.role == Role::Parameter => {
-                    device.activations.max(own.activations + bucket)
+                    device.activations.max(usage.activations + bucket)
                 }
                 _ => device.activations,
             };
@@ -101,7 +108,7 @@ impl Weights {
         devices
     }
 
-    /// The first call of each stage but the first, so that the largest stage is as small as it can be.
+    /// Chooses the first call of each stage but the first, minimizing the largest stage.
     pub(super) fn boundaries(
         &self,
         activations: &Activations,
@@ -116,14 +123,15 @@ impl Weights {
         layers.sort_unstable();
         layers.dedup();
         let later = layers.into_iter().skip(1);
-        let possible = Vec::from_iter(later.filter(|call| !activations.has_views_before(*call)));
-        let possible = thinned(&possible, MAX_BOUNDARIES, |call| {
+        let candidates =
+            Vec::from_iter(later.filter(|call| !activations.has_aliases_before(*call)));
+        let candidates = thin_out(&candidates, MAX_BOUNDARIES, |call| {
             activations.bytes_before(call)
         });
-        if possible.len() + 1 < memory.stages {
+        if candidates.len() + 1 < memory.stages {
             return Err(TrainingError::Memory(format!(
                 "the network can be cut into at most {} stages, not {}: lower training.gpus_per_worker",
-                possible.len() + 1,
+                candidates.len() + 1,
                 memory.stages
             )));
         }
@@ -134,17 +142,17 @@ impl Weights {
         };
         let mut costs = Vec::from_iter(
             activations
-                .saved(0)
+                .saved_bytes(0)
                 .into_iter()
                 .map(|bytes| bytes / divisor),
         );
         for weight in self.0.values() {
             if let Some(cost) = costs.get_mut(weight.first_call) {
-                let own = weight.memory(spec);
-                *cost += own.total() - own.activations;
+                let usage = weight.memory(spec);
+                *cost += usage.total() - usage.activations;
             }
         }
-        Ok(balanced(&costs, &possible, memory.stages))
+        Ok(balanced_partition(&costs, &candidates, memory.stages))
     }
 }
 
@@ -155,7 +163,7 @@ impl Weight {
 
     fn memory(&self, spec: &TrainerSpec) -> DeviceMemory {
         match self.role {
-            Role::Parameter => spec.memory_of_parameters(self.bytes),
+            Role::Parameter => spec.parameter_memory(self.bytes),
             Role::Buffer | Role::Constant => DeviceMemory {
                 weights: self.bytes,
                 ..DeviceMemory::default()
@@ -164,7 +172,8 @@ impl Weight {
     }
 }
 
-/// See [`Weight::first_call`].
+/// Computes [`Weight::first_call`], propagating the earliest call among tensors that are read
+/// together.
 fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
     let graphs = model.weights_by_call();
     let mut firsts = BTreeMap::new();
@@ -193,11 +202,12 @@ fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
     }
 }
 
-/// Of the `possible` boundaries, those that leave `parts` parts with the least largest sum of costs.
-fn balanced(costs: &[u64], possible: &[usize], parts: usize) -> Vec<usize> {
-    let ends = [possible, &[costs.len()]].concat();
+/// Picks boundaries from `candidates` that split `costs` into `parts` parts, minimizing the largest
+/// part's sum.
+fn balanced_partition(costs: &[u64], candidates: &[usize], parts: usize) -> Vec<usize> {
+    let ends = [candidates, &[costs.len()]].concat();
     let sums = Vec::from_iter(ends.iter().map(|end| costs[..*end].iter().sum::<u64>()));
-    // For each end, the best way to cut what lies before it into the parts so far.
+    // Per end: the best split of the prefix into the parts so far, as `(largest sum, cuts)`.
     let mut best = Vec::from_iter(sums.iter().map(|sum| Some((*sum, Vec::new()))));
     for _ in 1..parts {
         best = Vec::from_iter((0..ends.len()).map(|end| {
@@ -221,9 +231,12 @@ mod tests {
     #[test]
     fn largest_part_is_as_small_as_the_boundaries_allow_and_none_is_empty() {
         let costs = [1, 1, 1, 1, 4, 8];
-        assert_eq!(balanced(&costs, &[1, 2, 3, 4, 5], 1), [0_usize; 0]);
-        assert_eq!(balanced(&costs, &[1, 2, 3, 4, 5], 2), [5]);
-        assert_eq!(balanced(&costs, &[1, 4], 2), [4]);
-        assert_eq!(balanced(&costs, &[1, 4], 3), [1, 4]);
+        assert_eq!(
+            balanced_partition(&costs, &[1, 2, 3, 4, 5], 1),
+            [0_usize; 0]
+        );
+        assert_eq!(balanced_partition(&costs, &[1, 2, 3, 4, 5], 2), [5]);
+        assert_eq!(balanced_partition(&costs, &[1, 4], 2), [4]);
+        assert_eq!(balanced_partition(&costs, &[1, 4], 3), [1, 4]);
     }
 }

@@ -1,5 +1,5 @@
-//! Dropout (Srivastava and others, 2014) with draws of its own: libtorch's generator is one for a whole process, and what it gives
-//! depends on what was drawn before.
+//! Dropout (Srivastava et al., 2014) with its own seeded random stream. libtorch's generator is
+//! process-wide, so its output depends on what was drawn before.
 
 use std::cell::RefCell;
 
@@ -10,70 +10,70 @@ use tch::{Kind, TchError, Tensor};
 
 use super::Pass;
 
-/// Keeps the draws apart from whatever else is drawn from the job's seed; the value means nothing.
-const DROPOUT: u64 = 0x6a09_e667_f3bc_c908;
+/// An arbitrary salt that separates this stream from other uses of the job's seed.
+const DROPOUT_SALT: u64 = 0x6a09_e667_f3bc_c908;
 
-/// The seed of a shard's draws in one step: the same on whichever worker computes it.
-pub(crate) fn seed(job: u64, step: StepIndex, shard: ShardIndex) -> u64 {
-    let keyed = mix(job.wrapping_add(DROPOUT));
+/// The dropout seed of a shard in one step. It is the same on every worker.
+pub(crate) fn seed(job_seed: u64, step: StepIndex, shard: ShardIndex) -> u64 {
+    let keyed = mix(job_seed.wrapping_add(DROPOUT_SALT));
     mix(keyed ^ hash_u64(step.0)) ^ u64::from(shard.0)
 }
 
-/// Leaves out values at random.
 pub(super) struct Dropout {
     rate: f64,
-    /// Factors of the newest micro-batch: backward needs them, until the next forward.
-    factors: RefCell<FlatBuffer>,
+    /// The latest micro-batch's mask. The backward pass needs it, so it is kept until the next
+    /// forward pass.
+    mask: RefCell<FlatBuffer>,
 }
 
 impl Dropout {
-    /// Leaves out this share of the values, 0 or more and less than 1.
+    /// `rate` is the fraction of values to drop, in `[0, 1)`.
     pub(super) fn new(rate: f64) -> Self {
         Self {
             rate,
-            factors: RefCell::new(FlatBuffer::zeros(0, Kind::Float)),
+            mask: RefCell::new(FlatBuffer::zeros(0, Kind::Float)),
         }
     }
 
-    /// In training, `features` of shape `[n, k]` with some of them 0 and the others scaled up, so that their mean stays; else as
-    /// they are.
+    /// In training, zeroes random elements of `features` (`[n, k]`) and scales up the rest to
+    /// preserve the mean. Does nothing in evaluation.
     pub(super) fn forward(&self, features: Tensor, pass: Pass) -> Result<Tensor, TchError> {
         match pass {
             Pass::Training { seed } if self.rate > 0.0 => {
-                features.f_mul(&self.draw(&features, seed))
+                features.f_mul(&self.draw_mask(&features, seed))
             }
             Pass::Training { .. } | Pass::Evaluation => Ok(features),
         }
     }
 
-    fn draw(&self, features: &Tensor, seed: u64) -> Tensor {
+    fn draw_mask(&self, features: &Tensor, seed: u64) -> Tensor {
         let count = features.numel();
-        let mut memory = self.factors.borrow_mut();
+        let mut memory = self.mask.borrow_mut();
         if memory.len() < count {
-            // Micro-batches differ by a sample, and the largest need not come first.
+            // Reserve an extra sample: micro-batches differ by one, and the largest may come later.
             let values_per_sample = features.size().last().map_or(0, |values| *values as usize);
-            let processor = if features.device().is_cuda() {
+            let device_type = if features.device().is_cuda() {
                 DeviceType::Gpu
             } else {
                 DeviceType::Cpu
             };
-            *memory = FlatBuffer::zeros_on(processor, count + values_per_sample, Kind::Float);
+            *memory = FlatBuffer::zeros_on(device_type, count + values_per_sample, Kind::Float);
         }
-        let kept = (1.0 / (1.0 - self.rate)) as f32;
-        // Below it a draw of 32 bits leaves out.
-        let bound = (self.rate * 4_294_967_296.0) as u64;
-        let factor = |draw: u64| if draw < bound { 0.0 } else { kept };
+        let keep_scale = (1.0 / (1.0 - self.rate)) as f32;
+        // A value is dropped if its 32-bit draw is below this.
+        let threshold = (self.rate * 4_294_967_296.0) as u64;
+        let factor = |draw: u64| if draw < threshold { 0.0 } else { keep_scale };
         memory.write(0..count, |factors: &mut [f32]| {
-            let mut pairs = SplitMix64::new(seed);
+            let mut rng = SplitMix64::new(seed);
             for pair in factors.chunks_mut(2) {
-                let both = pairs.draw();
-                for (value, draw) in pair.iter_mut().zip([both & 0xffff_ffff, both >> 32]) {
+                let bits = rng.draw();
+                for (value, draw) in pair.iter_mut().zip([bits & 0xffff_ffff, bits >> 32]) {
                     *value = factor(draw);
                 }
             }
         });
         let size = features.size();
-        memory.view(0, &size, &crate::memory_format::row_major(&size))
+        memory.view(0, &size, &crate::memory_format::row_major_strides(&size))
     }
 }
 
@@ -93,12 +93,16 @@ mod tests {
     }
 
     #[test]
-    fn share_is_left_out_and_the_rest_scaled_up() {
+    fn drops_values_at_the_rate_and_scales_up_the_rest() {
         let pass = Pass::Training { seed: 3 };
         for rate in [0.1, 0.5, 0.9] {
             let values = dropped(rate, pass);
-            let kept = (1.0 / (1.0 - rate)) as f32;
-            assert!(values.iter().all(|value| *value == 0.0 || *value == kept));
+            let keep_scale = (1.0 / (1.0 - rate)) as f32;
+            assert!(
+                values
+                    .iter()
+                    .all(|value| *value == 0.0 || *value == keep_scale)
+            );
             let share =
                 values.iter().filter(|value| **value == 0.0).count() as f64 / values.len() as f64;
             assert!((share - rate).abs() < 0.02, "{share} instead of {rate}");
@@ -106,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn evaluation_and_a_rate_of_zero_leave_all_as_it_is() {
+    fn evaluation_and_zero_rate_are_the_identity() {
         assert_eq!(dropped(0.5, Pass::Evaluation), vec![1.0; 101 * 64]);
         assert_eq!(
             dropped(0.0, Pass::Training { seed: 3 }),
@@ -115,25 +119,25 @@ mod tests {
     }
 
     #[test]
-    fn draws_follow_from_job_step_and_shard() {
+    fn mask_is_determined_by_job_step_and_shard() {
         let seeds = [(1, 0, 0), (2, 0, 0), (1, 1, 0), (1, 0, 1)]
-            .map(|(job, step, shard)| seed(job, StepIndex(step), ShardIndex(shard)));
-        let draws = seeds.map(|seed| dropped(0.5, Pass::Training { seed }));
-        for (index, one) in draws.iter().enumerate() {
-            assert_eq!(*one, dropped(0.5, Pass::Training { seed: seeds[index] }));
-            for other in &draws[index + 1..] {
-                let same = one.iter().zip(other).filter(|(a, b)| a == b).count();
+            .map(|(job_seed, step, shard)| seed(job_seed, StepIndex(step), ShardIndex(shard)));
+        let masks = seeds.map(|seed| dropped(0.5, Pass::Training { seed }));
+        for (index, mask) in masks.iter().enumerate() {
+            assert_eq!(*mask, dropped(0.5, Pass::Training { seed: seeds[index] }));
+            for other in &masks[index + 1..] {
+                let same = mask.iter().zip(other).filter(|(a, b)| a == b).count();
                 assert!(
-                    same.abs_diff(one.len() / 2) < 300,
+                    same.abs_diff(mask.len() / 2) < 300,
                     "{same} of {} are the same",
-                    one.len()
+                    mask.len()
                 );
             }
         }
     }
 
     #[test]
-    fn gradient_passes_where_values_did() {
+    fn gradient_uses_the_same_mask() {
         let leaf = features().set_requires_grad(true);
         let pass = Pass::Training { seed: 9 };
         let out = Dropout::new(0.3)

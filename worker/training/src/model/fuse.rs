@@ -1,16 +1,17 @@
-//! Replaces calls by Convoy's own CPU kernels, whose results differ from libtorch's by rounding.
+//! A graph pass that replaces ATen calls with Convoy's own CPU kernels, whose results differ from
+//! libtorch's only by rounding.
 //!
-//! BatchNorm becomes one function with what follows it: ReLU, SiLU, a sum and ReLU, or max-pooling
-//! and ReLU. Convolutions go to `worker/torch/shim/convolution.cpp`. Whether a kernel takes a call
-//! depends on its tensors, never on the number of threads; the others fall back to libtorch.
-//! Another choice changes bits, and so needs another `NUMERICS_VERSION`.
+//! BatchNorm is fused with what follows it: ReLU, SiLU, an addition and ReLU, or max-pooling and
+//! ReLU. Convolutions go to `worker/torch/shim/convolution.cpp`. Whether a kernel handles a call
+//! depends on its tensors, never on the thread count; other calls fall back to libtorch. Changing
+//! these rules changes results, and so needs a new `NUMERICS_VERSION`.
 
 use convoy_network::{Call, Computation, Value};
 use convoy_torch::Activation;
 
-/// In the place of a call whose work another one does now: places keep their numbers.
-pub(super) const NOTHING: &str = "convoy::nothing";
-// What these take is in `worker/torch/shim/fused.h`.
+/// Replaces a call that was fused into another, so that value indexes stay the same.
+pub(super) const NO_OP: &str = "convoy::nothing";
+// The arguments of these operators are documented in `worker/torch/shim/fused.h`.
 const NORM: &str = "convoy::norm";
 const NORM_POOL_RELU: &str = "convoy::norm_pool_relu";
 const CONVOLVE: &str = "convoy::convolve";
@@ -24,33 +25,34 @@ pub(super) enum Kernels {
     Libtorch,
 }
 
-/// The same computation with `kernels`.
-pub(super) fn fused(computation: &Computation, kernels: Kernels) -> Computation {
+/// Returns an equivalent computation that uses `kernels`.
+pub(super) fn fuse(computation: &Computation, kernels: Kernels) -> Computation {
     let mut fused = computation.clone();
     if kernels != Kernels::Convoy {
         return fused;
     }
-    let uses = uses(computation);
+    let uses = use_counts(computation);
     for (index, call) in computation.calls.iter().enumerate() {
-        if let Some(own) = convolution(call) {
-            fused.calls[index] = own;
+        if let Some(fused_call) = convolution_call(call) {
+            fused.calls[index] = fused_call;
         } else if is_norm(call) {
-            fused.calls[index] = norm_with(call, Value::None, Activation::None);
-        } else if let Some((own, replaced)) = activated_norm(computation, &uses, call)
-            && can_wait(computation, &own, &replaced, index)
+            fused.calls[index] = fused_norm(call, Value::None, Activation::None);
+        } else if let Some((fused_call, replaced)) =
+            fuse_norm_and_activation(computation, &uses, call)
+            && can_defer(computation, &fused_call, &replaced, index)
         {
-            fused.calls[index] = own;
+            fused.calls[index] = fused_call;
             for index in replaced {
-                fused.calls[index] = own_call(NOTHING, Vec::new());
+                fused.calls[index] = new_call(NO_OP, Vec::new());
             }
         }
     }
     fused
 }
 
-/// One call for an activation and the BatchNorm before it, and the indexes of the earlier calls
-/// that it replaces.
-fn activated_norm(
+/// If `call` is an activation that follows a BatchNorm, returns the fused call and the indexes of
+/// the earlier calls that it replaces.
+fn fuse_norm_and_activation(
     computation: &Computation,
     uses: &[usize],
     call: &Call,
@@ -60,81 +62,96 @@ fn activated_norm(
         "aten::silu" | "aten::silu_" => Activation::Silu,
         _ => return None,
     };
-    // The call that makes a value which nothing else reads.
-    let maker = |value: &Value| {
-        let &Value::Ref(place) = value else {
+    // The call that produces a value, if the value has only one reader.
+    let single_use_producer = |value: &Value| {
+        let &Value::Ref(value_index) = value else {
             return None;
         };
-        let index = place.checked_sub(computation.inputs.len())?;
-        (uses[place] == 1).then_some((index, &computation.calls[index]))
+        let index = value_index.checked_sub(computation.inputs.len())?;
+        (uses[value_index] == 1).then_some((index, &computation.calls[index]))
     };
-    let (last, before) = maker(call.values.first()?)?;
-    if is_norm(before) {
-        return Some((norm_with(before, Value::None, activation), vec![last]));
+    let (last, producer) = single_use_producer(call.values.first()?)?;
+    if is_norm(producer) {
+        return Some((fused_norm(producer, Value::None, activation), vec![last]));
     }
     if activation != Activation::Relu {
         return None;
     }
-    let norm = |argument: usize| maker(&before.values[argument]).filter(|(_, call)| is_norm(call));
-    if is_halving_pool(before) {
+    let norm = |argument: usize| {
+        single_use_producer(&producer.values[argument]).filter(|(_, call)| is_norm(call))
+    };
+    if is_halving_pool(producer) {
         let (first, norm) = norm(0)?;
         return Some((
-            own_call(NORM_POOL_RELU, norm.values.clone()),
+            new_call(NORM_POOL_RELU, norm.values.clone()),
             vec![first, last],
         ));
     }
-    // Of a sum, the first part that is normalised goes in. One in place must write to that part.
-    let parts = if before.is_in_place() { 1 } else { 2 };
-    let own = (0..parts).find(|own| is_sum(before) && norm(*own).is_some())?;
-    let ((first, norm), added) = (norm(own)?, before.values[1 - own].clone());
-    Some((norm_with(norm, added, activation), vec![first, last]))
+    // For an addition, fuse the first operand that is a BatchNorm. An in-place addition must write
+    // to that operand.
+    let operands = if producer.is_in_place() { 1 } else { 2 };
+    let operand =
+        (0..operands).find(|operand| is_tensor_add(producer) && norm(*operand).is_some())?;
+    let ((first, norm), residual) = (norm(operand)?, producer.values[1 - operand].clone());
+    Some((fused_norm(norm, residual, activation), vec![first, last]))
 }
 
-/// Whether the `replaced` calls compute the same as part of `own` at `index`: no call on the way
-/// switches gradients or autocast, or may write to what they read.
-fn can_wait(computation: &Computation, own: &Call, replaced: &[usize], index: usize) -> bool {
+/// Whether the `replaced` calls can be deferred into `fused_call` at `index`: no call in between
+/// may toggle grad mode or autocast, or write to their inputs.
+fn can_defer(
+    computation: &Computation,
+    fused_call: &Call,
+    replaced: &[usize],
+    index: usize,
+) -> bool {
     let is_other_buffer = |value: &Value| {
-        let is_named = |place: usize| computation.inputs.get(place).is_some_and(Option::is_some);
-        matches!(value, Value::Ref(place) if is_named(*place)) && !own.values.contains(value)
+        let is_named = |value_index: usize| {
+            computation
+                .inputs
+                .get(value_index)
+                .is_some_and(Option::is_some)
+        };
+        matches!(value, Value::Ref(value_index) if is_named(*value_index))
+            && !fused_call.values.contains(value)
     };
     let is_harmless = |call: &Call| match call.aten_name() {
         None => call.operator.starts_with("number::"),
         Some("batch_norm") => is_norm(call) && is_other_buffer(&call.values[3]),
-        // Such as the counter of a BatchNorm layer in a shortcut.
+        // Writes to unrelated buffers are fine, such as the counter of a shortcut's BatchNorm.
         Some(_) => !call.is_in_place() || call.values.first().is_some_and(is_other_buffer),
     };
     let mut between = (replaced[0]..index).filter(|other| !replaced.contains(other));
     between.all(|other| is_harmless(&computation.calls[other]))
 }
 
-fn norm_with(norm: &Call, added: Value, activation: Activation) -> Call {
-    let more = [added, Value::Integer(activation as i64)];
-    own_call(NORM, norm.values.iter().cloned().chain(more).collect())
+fn fused_norm(norm: &Call, residual: Value, activation: Activation) -> Call {
+    let extra = [residual, Value::Integer(activation as i64)];
+    new_call(NORM, norm.values.iter().cloned().chain(extra).collect())
 }
 
-fn own_call(operator: &str, values: Vec<Value>) -> Call {
+fn new_call(operator: &str, values: Vec<Value>) -> Call {
     let operator = operator.to_owned();
     Call { operator, values }
 }
 
-/// How often each place is read.
-fn uses(computation: &Computation) -> Vec<usize> {
+/// How often each value is read.
+fn use_counts(computation: &Computation) -> Vec<usize> {
     let mut uses = vec![0; computation.result_index(computation.calls.len())];
     for call in &computation.calls {
-        call.for_each_ref(|place| uses[place] += 1);
+        call.for_each_ref(|value_index| uses[value_index] += 1);
     }
     uses[computation.output] += 1;
     uses
 }
 
-/// With weights and running statistics.
+/// Whether `call` is a BatchNorm with weights and running statistics.
 fn is_norm(call: &Call) -> bool {
     let is_tensor = |value| matches!(value, &Value::Ref(_));
     let has_all = call.values.len() == 9 && call.values[..5].iter().all(is_tensor);
     call.operator == "aten::batch_norm" && has_all
 }
 
-fn is_sum(call: &Call) -> bool {
+fn is_tensor_add(call: &Call) -> bool {
     let is_add = ["aten::add.Tensor", "aten::add_.Tensor"].contains(&call.operator.as_str());
     is_add
         && matches!(
@@ -143,7 +160,7 @@ fn is_sum(call: &Call) -> bool {
         )
 }
 
-/// Over windows of 2x2 that don't overlap.
+/// Whether `call` is max-pooling over non-overlapping 2x2 windows.
 fn is_halving_pool(call: &Call) -> bool {
     let halving = [pair(2), pair(2), pair(0), pair(1), Value::Bool(false)];
     call.operator == "aten::max_pool2d" && call.values.get(1..) == Some(&halving)
@@ -154,7 +171,7 @@ fn pair(number: i64) -> Value {
 }
 
 /// Our call for a convolution whose stride, padding and dilation are the same in both directions.
-fn convolution(call: &Call) -> Option<Call> {
+fn convolution_call(call: &Call) -> Option<Call> {
     let [x, weight, bias, stride, padding, dilation, groups] = call.values.as_slice() else {
         return None;
     };
@@ -165,21 +182,21 @@ fn convolution(call: &Call) -> Option<Call> {
         x,
         weight,
         bias,
-        both(stride)?,
-        both(padding)?,
-        both(dilation)?,
+        equal_pair_value(stride)?,
+        equal_pair_value(padding)?,
+        equal_pair_value(dilation)?,
         groups,
     ];
-    Some(own_call(CONVOLVE, values.map(Value::clone).into()))
+    Some(new_call(CONVOLVE, values.map(Value::clone).into()))
 }
 
-/// The number of a pair of equal ones.
-fn both(pair: &Value) -> Option<&Value> {
+/// Returns `n` if `pair` is the integer list `[n, n]`.
+fn equal_pair_value(pair: &Value) -> Option<&Value> {
     let Value::List(sides) = pair else {
         return None;
     };
     match sides.as_slice() {
-        [down @ Value::Integer(_), right] if down == right => Some(down),
+        [vertical @ Value::Integer(_), horizontal] if vertical == horizontal => Some(vertical),
         _ => None,
     }
 }
@@ -205,11 +222,11 @@ mod tests {
             "output": 11,
         });
         let computation = serde_json::from_value(computation).unwrap();
-        fused(&computation, Kernels::Convoy).calls[3].operator == NORM
+        fuse(&computation, Kernels::Convoy).calls[3].operator == NORM
     }
 
     #[test]
-    fn norm_is_not_moved_past_a_switch_or_a_write_to_what_it_reads() {
+    fn norm_is_not_deferred_past_a_mode_switch_or_a_write_to_its_inputs() {
         let sum = json!(["aten::add_.Tensor", {"at": 7}, {"at": 1}]);
         let count = json!(["aten::add_.Tensor", {"at": 6}, 1, 1]);
         assert!(is_fused(&count, &sum));

@@ -1,4 +1,5 @@
-//! One computation of a network, bound to its tensors and run by libtorch.
+//! One graph of a network (training, evaluation, loss and so on), bound to the network's tensors
+//! and run by libtorch.
 
 use std::ops::Range;
 use std::sync::PoisonError;
@@ -8,18 +9,18 @@ use convoy_network::{AUXILIARY, BackboneSplit, Computation, NetworkDescription};
 use convoy_torch::{Program, TorchError};
 use tch::{TchError, Tensor};
 
-use super::fuse::NOTHING;
+use super::fuse::NO_OP;
 use super::registry::Registry;
 use super::{GENERATOR, Pass, Trace};
 
-/// A list of calls that can be run whole, or before and after the last layer.
+/// A list of calls that can be run whole, or in two parts split before the last layer.
 pub(super) struct Graph {
     program: Program,
-    /// The indexes of the arguments: images and named inputs, or outputs and targets.
+    /// The value indexes of the arguments: images and named inputs, or outputs and targets.
     arguments: Vec<usize>,
     computation: Computation,
-    /// Whether some of its random calls may be made twice.
-    pub(super) draws_in_backward: bool,
+    /// Whether the backward pass may recompute random calls.
+    pub(super) uses_rng_in_backward: bool,
     /// Where the last layer begins; without one, the whole graph counts as the head.
     pub(super) split: Option<BackboneSplit>,
 }
@@ -36,61 +37,61 @@ impl Graph {
                 let is_buffer = registry
                     .buffers
                     .iter()
-                    .any(|one| Some(&one.name) == name.as_ref());
+                    .any(|buffer| Some(&buffer.name) == name.as_ref());
                 program.bind(index, tensor, is_buffer)?;
             }
         }
-        for (call, done) in computation.calls.iter().zip(computation.last_uses()) {
+        for (call, last_uses) in computation.calls.iter().zip(computation.last_uses()) {
             let operator = match call.operator.as_str() {
-                AUXILIARY => NOTHING,
+                AUXILIARY => NO_OP,
                 operator => operator,
             };
-            program.push_call(operator, &call.values, &done)?;
+            program.push_call(operator, &call.values, &last_uses)?;
         }
         let arguments = computation.runtime_inputs();
         Ok(Self {
             program,
             computation: computation.clone(),
-            draws_in_backward: false,
+            uses_rng_in_backward: false,
             split: BackboneSplit::find(network, computation).filter(|_| arguments.len() == 1),
             arguments,
         })
     }
 
-    /// All calls; random ones draw from libtorch's generator as it is.
-    pub(super) fn run(&self, first: &Tensor, others: &[Tensor]) -> Result<Tensor, TchError> {
-        let tensors = [first].into_iter().chain(others);
+    /// Runs all calls. Random calls use libtorch's generator without reseeding it.
+    pub(super) fn run(&self, first: &Tensor, rest: &[Tensor]) -> Result<Tensor, TchError> {
+        let tensors = [first].into_iter().chain(rest);
         let arguments = self.arguments.iter().copied().zip(tensors);
         let Computation { calls, output, .. } = &self.computation;
         let output = self.program.run(0..calls.len(), arguments, *output);
-        output.map_err(torch_failure)
+        output.map_err(to_tch_error)
     }
 
-    /// As [`Graph::run`], without a backward pass to come.
+    /// Like [`Graph::run`], but records a memory trace and saves nothing for the backward pass.
     pub(super) fn trace(
         &self,
         first: &Tensor,
-        others: &[Tensor],
+        rest: &[Tensor],
     ) -> Result<(Tensor, Trace), TchError> {
         let computation = &self.computation;
         let arguments = self
             .arguments
             .iter()
             .copied()
-            .zip([first].into_iter().chain(others));
+            .zip([first].into_iter().chain(rest));
         let (output, events) = self
             .program
             .trace(arguments, computation.output)
-            .map_err(torch_failure)?;
+            .map_err(to_tch_error)?;
         let inputs = computation.inputs.len();
         let mut last_reads =
             Vec::from_iter(std::iter::repeat_n(0, inputs).chain(0..computation.calls.len()));
         let mut reads_batch = Vec::from_iter(computation.inputs.iter().map(Option::is_none));
         for (index, call) in computation.calls.iter().enumerate() {
             let mut reads = false;
-            call.for_each_ref(|place| {
-                last_reads[place] = index;
-                reads |= reads_batch[place];
+            call.for_each_ref(|value_index| {
+                last_reads[value_index] = index;
+                reads |= reads_batch[value_index];
             });
             reads_batch.push(reads);
         }
@@ -108,20 +109,26 @@ impl Graph {
         let Computation { inputs, calls, .. } = &self.computation;
         let names = calls.iter().map(|call| {
             let mut names = Vec::new();
-            call.for_each_ref(|place| names.extend(inputs.get(place).and_then(Option::as_deref)));
+            call.for_each_ref(|value_index| {
+                names.extend(inputs.get(value_index).and_then(Option::as_deref))
+            });
             names
         });
         names.collect()
     }
 
     pub(super) fn recompute(&mut self, calls: Range<usize>) -> Result<(), TorchError> {
-        self.draws_in_backward = self.program.uses_rng();
+        self.uses_rng_in_backward = self.program.uses_rng();
         self.program.recompute(calls)
     }
 
-    /// The calls before `split`.
-    pub(super) fn before(&self, split: BackboneSplit, images: &Tensor) -> Result<Tensor, TchError> {
-        self.part(
+    /// Runs the calls before `split`.
+    pub(super) fn run_before(
+        &self,
+        split: BackboneSplit,
+        images: &Tensor,
+    ) -> Result<Tensor, TchError> {
+        self.run_range(
             0..split.first_call,
             self.arguments[0],
             images,
@@ -129,14 +136,14 @@ impl Graph {
         )
     }
 
-    /// The calls from `split` on, given what [`Graph::before`] returned.
-    pub(super) fn after(
+    /// Runs the calls from `split` on, given the result of [`Graph::run_before`].
+    pub(super) fn run_after(
         &self,
         split: BackboneSplit,
         features: &Tensor,
     ) -> Result<Tensor, TchError> {
         let calls = split.first_call..self.computation.calls.len();
-        self.part(
+        self.run_range(
             calls,
             split.features_index,
             features,
@@ -144,12 +151,12 @@ impl Graph {
         )
     }
 
-    /// Has `run` draw from the seed of the pass, in a stream of its own for each `part`.
-    pub(super) fn seeded<T>(&self, pass: Pass, part: u64, run: impl FnOnce() -> T) -> T {
+    /// Calls `run` with libtorch's generator seeded from the pass's seed and `stream`.
+    pub(super) fn with_seed<T>(&self, pass: Pass, stream: u64, run: impl FnOnce() -> T) -> T {
         let _generator = match pass {
             Pass::Training { seed } if self.program.uses_rng() => {
                 let generator = GENERATOR.lock().unwrap_or_else(PoisonError::into_inner);
-                tch::manual_seed(mix(seed ^ part).cast_signed());
+                tch::manual_seed(mix(seed ^ stream).cast_signed());
                 Some(generator)
             }
             Pass::Training { .. } | Pass::Evaluation => None,
@@ -157,7 +164,7 @@ impl Graph {
         run()
     }
 
-    fn part(
+    fn run_range(
         &self,
         calls: Range<usize>,
         input: usize,
@@ -165,10 +172,10 @@ impl Graph {
         output: usize,
     ) -> Result<Tensor, TchError> {
         let output = self.program.run(calls, [(input, tensor)], output);
-        output.map_err(torch_failure)
+        output.map_err(to_tch_error)
     }
 }
 
-fn torch_failure(error: TorchError) -> TchError {
+fn to_tch_error(error: TorchError) -> TchError {
     TchError::Torch(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! What a trained model says: predictions, and where in an image it found its answer.
+//! Inference with a trained model: predictions, and Grad-CAM heat maps that explain them.
 
 use tch::{Kind, TchError, Tensor};
 
@@ -7,20 +7,21 @@ use crate::fields::Fields;
 use crate::memory_format::channels_last;
 use crate::metrics::MetricSums;
 
-/// What a model makes of a batch.
+/// A model's predictions for a batch.
 #[derive(Debug, Default)]
 pub struct Inference {
     /// A row of [`Task::predictions`](convoy_common::task::Task::predictions) for each image.
     pub rows: Vec<f32>,
-    /// The images whose outputs are not finite, which a row of class indexes does not show.
+    /// The images with non-finite outputs, which rows of class indexes would not reveal.
     pub not_finite: Vec<usize>,
 }
 
 impl Model {
-    /// `fields` holds the named inputs, and then the targets if `metrics` is to count the samples.
+    /// Predicts a batch. `fields` holds the named inputs, followed by the targets if `metrics` is
+    /// given.
     ///
     /// # Errors
-    /// If libtorch refuses the shapes.
+    /// If libtorch rejects the shapes.
     pub fn predict(
         &self,
         images: &Tensor,
@@ -34,28 +35,31 @@ impl Model {
         {
             metrics.add(&sums?)?;
         }
-        // A maximum keeps NaN, and allows logits that are masked with minus infinity.
+        // Check the maximum: it propagates NaN, but tolerates logits masked with minus infinity.
         let by_image = outputs.f_unsqueeze(-1)?.f_flatten(1, -1)?;
         let maxima = Vec::<f32>::try_from(by_image.f_amax([1].as_slice(), false)?)?;
         Ok(Inference {
             rows: Vec::try_from(self.predictions(&outputs)?)?,
-            not_finite: Vec::from_iter((0..maxima.len()).filter(|at| !maxima[*at].is_finite())),
+            not_finite: Vec::from_iter(
+                (0..maxima.len()).filter(|index| !maxima[*index].is_finite()),
+            ),
         })
     }
 
-    /// The outputs that [`Model::predict`] makes its rows of, one sample after the other.
+    /// The raw outputs from which [`Model::predict`] derives its rows, flattened by sample.
     ///
     /// # Errors
-    /// If libtorch refuses the shapes.
+    /// If libtorch rejects the shapes.
     pub fn outputs(&self, images: &Tensor, fields: &[Vec<f32>]) -> Result<Vec<f32>, TchError> {
         let _no_grad = tch::no_grad_guard();
         Vec::try_from(self.infer(images, fields)?.0.f_flatten(0, -1)?)
     }
 
-    /// From now on it predicts in the memory format that is fastest on CPUs, if that changes no result.
+    /// Switches inference to channels-last, the fastest format on CPUs, unless that would change
+    /// results.
     ///
     /// # Errors
-    /// If there is no memory for that.
+    /// If allocation fails.
     pub fn prefer_channels_last(&mut self) -> Result<(), TchError> {
         self.predicts_channels_last = self.allows_channels_last;
         match self.predicts_channels_last {
@@ -64,13 +68,13 @@ impl Model {
         }
     }
 
-    /// Outputs and targets.
+    /// Returns `(outputs, targets)`.
     fn infer(
         &self,
         images: &Tensor,
         fields: &[Vec<f32>],
     ) -> Result<(Tensor, Vec<Tensor>), TchError> {
-        let Fields { inputs, targets } = Fields::of(&self.task, fields, images.device())?;
+        let Fields { inputs, targets } = Fields::from_values(&self.task, fields, images.device())?;
         let images = match self.predicts_channels_last {
             true => channels_last(images)?,
             false => images.shallow_clone(),
@@ -78,9 +82,9 @@ impl Model {
         Ok((self.forward(&images, &inputs, Pass::Evaluation)?, targets))
     }
 
-    /// The rows of predictions, one after the other, on the device of `outputs`.
+    /// The flattened prediction rows, on the device of `outputs`.
     pub(crate) fn predictions(&self, outputs: &Tensor) -> Result<Tensor, TchError> {
-        let width: usize = self.task.predictions.iter().map(|one| one.values).sum();
+        let width: usize = self.task.predictions.iter().map(|field| field.values).sum();
         let rows = match &self.prediction {
             _ if width == 0 => return outputs.f_new_empty([0], (Kind::Float, outputs.device())),
             Some(prediction) => prediction.run(outputs, &[])?,
@@ -90,10 +94,11 @@ impl Model {
         rows.f_reshape([samples * width as i64])
     }
 
-    /// Grad-CAM (Selvaraju et al., 2017) for the likeliest class of one image: from 0 to 1 for each pixel. None of a network without feature maps.
+    /// Computes Grad-CAM (Selvaraju et al., 2017) for the top class of one image: a value from 0 to
+    /// 1 per pixel. Returns `None` if the network has no feature maps.
     ///
     /// # Errors
-    /// If libtorch refuses the shapes.
+    /// If libtorch rejects the shapes.
     pub fn explain(&self, image: &Tensor) -> Result<Option<Vec<f32>>, TchError> {
         let Some((maps, scores)) = self.feature_maps(image)? else {
             return Ok(None);
@@ -110,25 +115,25 @@ impl Model {
         Vec::try_from(heat.f_flatten(0, -1)?).map(Some)
     }
 
-    /// The last feature maps of more than one pixel, or else of one, and the scores as a function
-    /// of them.
+    /// Returns the last feature maps larger than 1x1 (or else 1x1 maps), and the scores computed
+    /// from them with autograd.
     fn feature_maps(&self, image: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError> {
-        let mut found = None;
+        let mut selected = None;
         for &split in &self.poolings {
-            let maps = tch::no_grad(|| self.evaluation.before(split, image))?;
+            let maps = tch::no_grad(|| self.evaluation.run_before(split, image))?;
             if let [_, _, rows, columns] = maps.size()[..] {
-                found = Some((split, maps));
+                selected = Some((split, maps));
                 if rows * columns > 1 {
                     break;
                 }
             }
         }
-        let Some((split, maps)) = found else {
+        let Some((split, maps)) = selected else {
             return Ok(None);
         };
         let maps = maps.f_detach()?.f_set_requires_grad(true)?;
         // A copy, since calls may change their arguments in place.
-        let scores = self.evaluation.after(split, &maps.f_mul_scalar(1.0)?)?;
+        let scores = self.evaluation.run_after(split, &maps.f_mul_scalar(1.0)?)?;
         Ok(Some((maps, scores)))
     }
 }

@@ -1,5 +1,5 @@
-//! From `[model]` of a job spec to a [`Model`]. Built-in and exported networks differ only in where
-//! their description and their first weights come from.
+//! Builds a [`Model`] from `[model]` in a job spec. Built-in and exported networks differ only in
+//! where their description and initial weights come from.
 
 use std::path::Path;
 use std::sync::PoisonError;
@@ -12,13 +12,14 @@ use convoy_network::{
 use tch::{Device, Kind, TchError, Tensor};
 
 use super::dropout::Dropout;
-use super::fuse::{Kernels, fused};
+use super::fuse::{Kernels, fuse};
 use super::graph::Graph;
-use super::registry::{Registry, tensor_of};
-use super::{GENERATOR, Model, ModelError, signed, starting_weights};
+use super::registry::{Registry, to_tensor};
+use super::{GENERATOR, Model, ModelError, starting_weights, to_i64};
 
-/// Builds the network for images of `shape`, initialised from `seed` or its file, and then from
-/// `spec.init`: equal on every worker of one kind that reads the same files.
+/// Builds the network for images of `shape`. Weights come from `seed` or the network's file, and
+/// are then overridden by `spec.init`. Workers on the same kind of hardware that read the same
+/// files get identical weights.
 ///
 /// # Errors
 /// If the network does not fit the images, or the weights don't fit the network.
@@ -26,7 +27,7 @@ pub fn build(spec: &ModelSpec, shape: ImageShape, seed: u64) -> Result<Model, Mo
     build_for_classes(spec, shape, seed, None)
 }
 
-/// With `class_names`, the last layer of `spec.init` is matched to them.
+/// Like [`build`], but matches the last layer of `spec.init` to `class_names`, if given.
 pub(crate) fn build_for_classes(
     spec: &ModelSpec,
     shape: ImageShape,
@@ -43,7 +44,7 @@ pub(crate) fn build_for_classes(
         }
         NetworkSource::File(path) => from_file(spec, path, images, Kernels::Convoy)?,
     };
-    model.start = starting_weights::load(&model.registry, spec, images, class_names)?;
+    model.starting_weights = starting_weights::load(&model.registry, spec, images, class_names)?;
     Ok(model)
 }
 
@@ -59,15 +60,15 @@ pub(super) fn from_file(
     for tensor in file.network.state.clone() {
         let name = tensor.name;
         match tensor.role {
-            TensorRole::Counter => registry.step_counter(name),
-            TensorRole::Parameter => registry.parameter(&name, tensor_of(&file.read(&name)?)?),
-            TensorRole::Buffer => registry.buffer(&name, tensor_of(&file.read(&name)?)?),
-            TensorRole::Constant => registry.constant(file.read(&name)?)?,
+            TensorRole::Counter => registry.add_step_counter(name),
+            TensorRole::Parameter => registry.add_parameter(&name, to_tensor(&file.read(&name)?)?),
+            TensorRole::Buffer => registry.add_buffer(&name, to_tensor(&file.read(&name)?)?),
+            TensorRole::Constant => registry.add_constant(file.read(&name)?)?,
         }
     }
     let mut model = Model::new(spec, &file.network, registry, kernels)?;
     model.check_metrics(path)?;
-    model.json = Some(file.json);
+    model.description_json = Some(file.json);
     Ok(model)
 }
 
@@ -76,18 +77,20 @@ fn initialise(built_in: &BuiltInNetwork, seed: u64) -> Result<Registry, TchError
     // The generator takes a signed number; every pattern of bits is a seed.
     tch::manual_seed(seed.cast_signed());
     let mut registry = Registry::default();
-    for new in &built_in.tensors {
-        let shape: Vec<i64> = new.shape.iter().copied().map(signed).collect();
+    for declared in &built_in.tensors {
+        let shape: Vec<i64> = declared.shape.iter().copied().map(to_i64).collect();
         let mut tensor = Tensor::f_empty(shape, (Kind::Float, Device::Cpu))?;
-        let _ = match new.init {
+        let _ = match declared.init {
             Init::Constant(value) => tensor.f_fill_(value),
             Init::Uniform(bound) => tensor.f_uniform_(-bound, bound),
             Init::Normal(deviation) => tensor.f_normal_(0.0, deviation),
         }?;
-        match new.role {
-            TensorRole::Counter => registry.step_counter(new.name.clone()),
-            TensorRole::Parameter => registry.parameter(&new.name, tensor),
-            TensorRole::Buffer | TensorRole::Constant => registry.buffer(&new.name, tensor),
+        match declared.role {
+            TensorRole::Counter => registry.add_step_counter(declared.name.clone()),
+            TensorRole::Parameter => registry.add_parameter(&declared.name, tensor),
+            TensorRole::Buffer | TensorRole::Constant => {
+                registry.add_buffer(&declared.name, tensor)
+            }
         }
     }
     Ok(registry)
@@ -109,11 +112,8 @@ impl Model {
         let frozen = spec
             .freeze_batch_norm
             .then(|| network.training.with_frozen_batch_norm());
-        let training = graph(&fused(
-            frozen.as_ref().unwrap_or(&network.training),
-            kernels,
-        ))?;
-        let evaluation = graph(&fused(&network.evaluation, kernels))?;
+        let training = graph(&fuse(frozen.as_ref().unwrap_or(&network.training), kernels))?;
+        let evaluation = graph(&fuse(&network.evaluation, kernels))?;
         let custom = network.metrics.as_ref();
         let loss = network.loss.as_ref().map(graph).transpose()?;
         let prediction = network.prediction.as_ref().map(graph).transpose()?;
@@ -139,8 +139,8 @@ impl Model {
             dropout: Dropout::new(spec.dropout),
             is_frozen: spec.freeze == Freeze::Backbone,
             registry,
-            start: None,
-            json: None,
+            starting_weights: None,
+            description_json: None,
         })
     }
 
@@ -154,15 +154,15 @@ impl Model {
         else {
             return Ok(());
         };
-        let rows = signed(self.metrics.iter().map(|metric| metric.rows).sum());
+        let rows = to_i64(self.metrics.iter().map(|metric| metric.rows).sum());
         let shape = [2, i64::from(self.task.classes)];
         let scores = Tensor::f_zeros(shape, (Kind::Float, Device::Cpu))?;
-        let found = sums.run(&scores, &[Tensor::f_from_slice(&[0_i64, 1])?]);
-        let found = found.map_err(|error| ModelError::Operator {
+        let result = sums.run(&scores, &[Tensor::f_from_slice(&[0_i64, 1])?]);
+        let result = result.map_err(|error| ModelError::Operator {
             path: path.to_path_buf(),
             reason: error.to_string(),
         })?;
-        match (found.size(), found.kind()) {
+        match (result.size(), result.kind()) {
             (shape, Kind::Double) if shape == [rows, 2] => Ok(()),
             (shape, kind) => Err(ModelError::Metrics {
                 path: path.to_path_buf(),

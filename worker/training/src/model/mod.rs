@@ -28,22 +28,21 @@ pub use inference::Inference;
 pub use load::build;
 pub(crate) use load::build_for_classes;
 pub use registry::{NamedTensor, Registry, StateEntry};
-pub use starting_weights::{StartError, StartingWeights};
+pub use starting_weights::{StartingWeights, StartingWeightsError};
 pub(crate) use trace::{Trace, TracedPass};
 
-/// libtorch draws from one generator per process; whoever seeds it must not be disturbed before it has drawn.
+/// Guards libtorch's process-wide random generator. Hold it from seeding until the last draw.
 static GENERATOR: Mutex<()> = Mutex::new(());
 
 /// What a forward pass is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pass {
-    /// A micro-batch to learn from: BatchNorm uses the batch's own statistics and updates its running ones, dropout leaves out what
-    /// the draws from this seed say.
+    /// BatchNorm uses batch statistics and updates its running ones; dropout is seeded with `seed`.
     Training {
         /// Different for every micro-batch of a job.
         seed: u64,
     },
-    /// Scores that depend on each image alone.
+    /// Each image's outputs are independent of the rest of the batch.
     Evaluation,
 }
 
@@ -58,45 +57,47 @@ impl Pass {
 
 /// A network and the tensors it consists of.
 pub struct Model {
-    /// What it takes and learns.
+    /// The network's inputs and targets.
     pub task: Task,
     training: Graph,
     evaluation: Graph,
-    /// Whether more columns follow a classifier's scores in training.
+    /// Whether, in training, auxiliary columns follow a classifier's scores.
     has_auxiliary_outputs: bool,
-    /// Unless [`convoy_network::Description::writes_through_reshape`].
+    /// False if [`convoy_network::NetworkDescription::writes_through_reshape`].
     allows_channels_last: bool,
     /// See [`Model::prefer_channels_last`].
     predicts_channels_last: bool,
-    /// From outputs and targets to the sum of its own loss over the samples.
+    /// The custom loss: maps outputs and targets to the loss summed over the samples.
     loss: Option<Graph>,
-    /// From outputs to rows of [`Task::predictions`]; without it the outputs are those rows.
+    /// Maps outputs to rows of [`Task::predictions`]. If `None`, the outputs are the rows.
     prediction: Option<Graph>,
-    /// From outputs and targets to the rows of `metrics`: a sum and its divisor, in f64.
+    /// Maps outputs and targets to the rows of `metrics`, each a numerator and a denominator in
+    /// f64.
     metric_sums: Option<Graph>,
-    /// Its custom metrics.
+    /// The network's custom metrics.
     pub(crate) metrics: Vec<Metric>,
     /// See [`convoy_network::Description::metric_names`].
     pub(crate) metric_names: Vec<String>,
-    /// Where feature maps may end in `evaluation`, the last first.
+    /// The points in `evaluation` where feature maps may end, last first.
     poolings: Vec<BackboneSplit>,
     /// `model.dropout`, before the last layer.
     dropout: Dropout,
-    /// Whether only its last layer is trained now.
+    /// Whether the backbone is currently frozen, so that only the last layer is trained.
     pub(crate) is_frozen: bool,
-    /// Its parameters and buffers by name.
+    /// The parameters and buffers by name.
     pub registry: Registry,
-    /// What `model.init` gave it.
-    pub start: Option<StartingWeights>,
+    /// The weights loaded from `model.init`, if any.
+    pub starting_weights: Option<StartingWeights>,
     /// The description of an exported network, which checkpoints carry.
-    pub(crate) json: Option<String>,
+    pub(crate) description_json: Option<String>,
 }
 
 impl Model {
-    /// The outputs for `images` of shape `[n, channels, height, width]` and the task's named inputs.
+    /// The outputs for `images` of shape `[n, channels, height, width]` and the task's named
+    /// inputs.
     ///
     /// # Errors
-    /// If libtorch refuses the shapes.
+    /// If libtorch rejects the shapes.
     pub fn forward(
         &self,
         images: &Tensor,
@@ -109,10 +110,13 @@ impl Model {
         if pass.is_training() || !is_single(images) || outputs.as_ref().is_ok_and(is_single) {
             return outputs;
         }
-        // Networks are traced on several samples, and some can't take a single one.
-        let twice = |tensor| Tensor::f_cat(&[tensor, tensor], 0);
-        let inputs = inputs.iter().map(twice).collect::<Result<Vec<_>, _>>()?;
-        run(&twice(images)?, &inputs)?.f_narrow(0, 0, 1)
+        // Networks are traced on several samples and some fail on a single one, so duplicate it.
+        let duplicate = |tensor| Tensor::f_cat(&[tensor, tensor], 0);
+        let inputs = inputs
+            .iter()
+            .map(duplicate)
+            .collect::<Result<Vec<_>, _>>()?;
+        run(&duplicate(images)?, &inputs)?.f_narrow(0, 0, 1)
     }
 
     /// `outputs` without the columns that only the loss takes.
@@ -125,7 +129,7 @@ impl Model {
         }
     }
 
-    /// The input of the last layer. A frozen backbone computes it as in evaluation.
+    /// Computes the input of the last layer. A frozen backbone runs in evaluation mode.
     pub(crate) fn backbone(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
         let _no_grad = self.is_frozen.then(tch::no_grad_guard);
         let pass = match self.is_frozen {
@@ -134,12 +138,12 @@ impl Model {
         };
         let graph = self.graph(pass);
         match graph.split {
-            Some(split) => graph.seeded(pass, 0, || graph.before(split, images)),
+            Some(split) => graph.with_seed(pass, 0, || graph.run_before(split, images)),
             None => Ok(images.shallow_clone()),
         }
     }
 
-    /// The outputs for what [`Model::backbone`] returned.
+    /// Computes the outputs from the result of [`Model::backbone`].
     pub(crate) fn head(
         &self,
         features: Tensor,
@@ -147,8 +151,8 @@ impl Model {
         pass: Pass,
     ) -> Result<Tensor, TchError> {
         let (graph, features) = (self.graph(pass), self.dropout.forward(features, pass)?);
-        graph.seeded(pass, 1, || match graph.split {
-            Some(split) => graph.after(split, &features),
+        graph.with_seed(pass, 1, || match graph.split {
+            Some(split) => graph.run_after(split, &features),
             None => graph.run(&features, inputs),
         })
     }
@@ -157,7 +161,7 @@ impl Model {
         self.loss.is_some()
     }
 
-    /// The sum of the network's own loss over the samples, if it has one.
+    /// The network's custom loss summed over the samples, if it has one.
     pub(crate) fn loss(
         &self,
         outputs: &Tensor,
@@ -166,7 +170,7 @@ impl Model {
         Some(self.loss.as_ref()?.run(outputs, targets))
     }
 
-    /// A row for each row of the custom metrics, if it has any: a sum and its divisor, in f64.
+    /// The rows of the custom metrics, if any: each a numerator and a denominator in f64.
     pub(crate) fn metric_sums(
         &self,
         outputs: &Tensor,
@@ -183,7 +187,7 @@ impl Model {
     }
 }
 
-/// A model that can't be built.
+/// Why a model can't be built.
 #[derive(Debug, thiserror::Error)]
 pub enum ModelError {
     /// The images don't fit the network.
@@ -192,44 +196,39 @@ pub enum ModelError {
     /// The file of `model.file` can't be used.
     #[error("model.file: {0}")]
     Network(#[from] NetworkError),
-    /// An operator in it is not what libtorch has.
+    /// libtorch can't run an operator in the network file.
     #[error("model.file: {} can't be run here: {reason}", path.display())]
     Operator {
-        /// The file.
         path: PathBuf,
-        /// libtorch's words.
+        /// libtorch's error message.
         reason: String,
     },
-    /// Its metrics are not what evaluations add up.
+    /// The network's custom metrics return the wrong shape or type.
     #[error(
         "model.file: metrics of {} give {found} instead of [{rows}, 2] in Double; write it again with `convoy model export`",
         path.display()
     )]
     Metrics {
-        /// The file.
         path: PathBuf,
-        /// Shape and type of what they give.
+        /// The actual shape and type.
         found: String,
-        /// How many rows they should have.
+        /// The expected number of rows.
         rows: i64,
     },
-    /// Its last layer is to be treated otherwise, and is not known.
+    /// The spec treats the last layer specially, but that layer can't be identified.
     #[error(
         "model.file: {} has no single last layer, or takes named inputs: leave model.freeze and optimizer.head_learning_rate out, or end the network with one torch.nn.Linear",
         path.display()
     )]
-    NoLastLayer {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The weights of `model.init` can't be started from.
+    NoLastLayer { path: PathBuf },
+    /// The weights of `model.init` can't be loaded.
     #[error(transparent)]
-    Start(#[from] StartError),
-    /// libtorch refused.
+    StartingWeights(#[from] StartingWeightsError),
+    /// A libtorch operation failed.
     #[error("libtorch could not build the model: {0}")]
     Torch(#[from] TchError),
 }
 
-fn signed(n: usize) -> i64 {
+fn to_i64(n: usize) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,4 @@
-//! The tensors of a network by name.
+//! A network's parameters, buffers and constants by name, like PyTorch's `state_dict()`.
 
 use convoy_checkpoint::{Dtype, OwnedTensor};
 use tch::{Device, Kind, TchError, Tensor};
@@ -8,18 +8,17 @@ use crate::memory_format::channels_last;
 /// A parameter or buffer.
 #[derive(Debug)]
 pub struct NamedTensor {
-    /// As `state_dict()` of PyTorch names it.
+    /// The key in PyTorch's `state_dict()`.
     pub name: String,
-    /// The tensor; a handle that shares it with the layer.
+    /// A handle shared with the layer.
     pub tensor: Tensor,
     /// Part of the last layer, which is always trained.
     pub is_head: bool,
-    /// The ordinal of the device that computes with it.
+    /// The ordinal of the device that holds the tensor.
     pub(crate) stage: usize,
 }
 
 impl NamedTensor {
-    /// One that training changes.
     pub(crate) fn new(name: String, tensor: Tensor) -> Self {
         Self {
             name,
@@ -30,17 +29,17 @@ impl NamedTensor {
     }
 }
 
-/// A tensor of a network of the user's own that nothing changes.
+/// An immutable tensor of a user-defined network.
 #[derive(Debug)]
 pub struct Constant {
-    /// A handle that shares it with the network.
+    /// A handle shared with the network.
     pub(crate) tensor: Tensor,
-    /// As checkpoints have it.
+    /// The form in which checkpoints store it.
     pub(crate) stored: OwnedTensor,
     stage: usize,
 }
 
-/// Where the entries of a `state_dict()` are kept, by index.
+/// A `state_dict()` entry, as an index into one of the registry's lists.
 #[derive(Clone, Copy, Debug)]
 enum Entry {
     Parameter(usize),
@@ -51,33 +50,33 @@ enum Entry {
 /// One entry of a network's `state_dict()`.
 #[derive(Clone, Copy, Debug)]
 pub struct StateEntry<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// Its tensor; `None` for a counter of training steps, a scalar of 64-bit integers.
+    /// `None` for a step counter, which is an i64 scalar.
     pub tensor: Option<&'a Tensor>,
 }
 
-/// Parameters and buffers in the order in which the layers were made.
+/// Parameters and buffers in the order in which the layers were created.
 #[derive(Debug, Default)]
 pub struct Registry {
-    /// What is trained.
     pub parameters: Vec<NamedTensor>,
-    /// What training steps record, such as BatchNorm's running statistics.
+    /// State that forward passes update, such as BatchNorm's running statistics.
     pub buffers: Vec<NamedTensor>,
-    /// Integer buffers that count training steps: `num_batches_tracked` of each BatchNorm. All hold the same number.
+    /// Integer buffers that count training steps: `num_batches_tracked` of each BatchNorm. All hold
+    /// the same number.
     pub step_counters: Vec<String>,
-    /// What nothing changes, in no `state()`.
+    /// Not included in [`Registry::state`].
     pub constants: Vec<Constant>,
-    /// All others as they were made.
+    /// All entries except constants, in creation order.
     order: Vec<Entry>,
 }
 
 impl Registry {
-    /// Every entry in PyTorch's order: layer by layer as they were made, of a BatchNorm first the parameters.
+    /// Every entry in PyTorch's order: layers in creation order, with a BatchNorm's parameters
+    /// before its buffers.
     pub fn state(&self) -> impl Iterator<Item = StateEntry<'_>> {
         self.order.iter().map(|entry| match *entry {
-            Entry::Parameter(index) => StateEntry::of(&self.parameters[index]),
-            Entry::Buffer(index) => StateEntry::of(&self.buffers[index]),
+            Entry::Parameter(index) => StateEntry::from_named(&self.parameters[index]),
+            Entry::Buffer(index) => StateEntry::from_named(&self.buffers[index]),
             Entry::StepCounter(index) => StateEntry {
                 name: &self.step_counters[index],
                 tensor: None,
@@ -85,28 +84,28 @@ impl Registry {
         })
     }
 
-    /// The layer of this name is the last one.
+    /// Marks the parameters of `layer` as the head (the last layer).
     pub(crate) fn mark_head(&mut self, layer: &str) {
         for named in &mut self.parameters {
-            let own = named.name.strip_prefix(layer);
-            named.is_head = own.is_some_and(|rest| rest.starts_with('.'));
+            let suffix = named.name.strip_prefix(layer);
+            named.is_head = suffix.is_some_and(|rest| rest.starts_with('.'));
         }
     }
 
-    pub(crate) fn parameter(&mut self, name: &str, tensor: Tensor) {
+    pub(crate) fn add_parameter(&mut self, name: &str, tensor: Tensor) {
         let tensor = tensor.set_requires_grad(true);
         self.order.push(Entry::Parameter(self.parameters.len()));
         self.parameters
             .push(NamedTensor::new(name.to_owned(), tensor));
     }
 
-    pub(crate) fn buffer(&mut self, name: &str, tensor: Tensor) {
+    pub(crate) fn add_buffer(&mut self, name: &str, tensor: Tensor) {
         self.order.push(Entry::Buffer(self.buffers.len()));
         self.buffers.push(NamedTensor::new(name.to_owned(), tensor));
     }
 
-    pub(crate) fn constant(&mut self, stored: OwnedTensor) -> Result<(), TchError> {
-        let tensor = tensor_of(&stored)?;
+    pub(crate) fn add_constant(&mut self, stored: OwnedTensor) -> Result<(), TchError> {
+        let tensor = to_tensor(&stored)?;
         self.constants.push(Constant {
             tensor,
             stored,
@@ -115,22 +114,22 @@ impl Registry {
         Ok(())
     }
 
-    /// Moves all tensors, for a model that is not trained: a trainer lays them out itself.
+    /// Moves all tensors to `device`. For inference only: a trainer lays them out itself.
     ///
     /// # Errors
     /// If the device has no memory for them.
     pub fn move_to(&mut self, device: Device) -> Result<(), TchError> {
         for NamedTensor { tensor, .. } in self.parameters.iter_mut().chain(&mut self.buffers) {
-            let there = tensor.f_detach()?.f_to_device(device)?;
-            tensor.f_set_data(&there)?;
+            let moved = tensor.f_detach()?.f_to_device(device)?;
+            tensor.f_set_data(&moved)?;
         }
         self.move_constants(|_| device)
     }
 
-    /// Puts the channels of convolution weights side by side, for a model that is not trained.
+    /// Converts convolution weights to channels-last. For inference only.
     ///
     /// # Errors
-    /// If there is no memory for that.
+    /// If allocation fails.
     pub fn to_channels_last(&mut self) -> Result<(), TchError> {
         let parameters = self.parameters.iter_mut().map(|named| &mut named.tensor);
         for tensor in parameters.filter(|tensor| tensor.dim() == 4) {
@@ -140,7 +139,7 @@ impl Registry {
         Ok(())
     }
 
-    /// `stage` takes the name of a tensor.
+    /// `stage` maps a tensor's name to its stage.
     pub(crate) fn assign_stages(&mut self, stage: impl Fn(&str) -> usize) {
         for named in self.parameters.iter_mut().chain(&mut self.buffers) {
             named.stage = stage(&named.name);
@@ -150,30 +149,31 @@ impl Registry {
         }
     }
 
-    /// Has constants lie on the `device` of their stage.
+    /// Moves each constant to the `device` of its stage.
     pub(crate) fn move_constants(
         &mut self,
         device: impl Fn(usize) -> Device,
     ) -> Result<(), TchError> {
         for Constant { tensor, stage, .. } in &mut self.constants {
-            let there = tensor.f_to_device(device(*stage))?;
-            tensor.f_set_data(&there)?;
+            let moved = tensor.f_to_device(device(*stage))?;
+            tensor.f_set_data(&moved)?;
         }
         Ok(())
     }
 
-    /// The tensor of this name, but for counters.
+    /// Looks up a parameter, buffer or constant. Step counters have no tensor.
     pub(crate) fn tensor(&self, name: &str) -> Option<&Tensor> {
         let named = self.parameters.iter().chain(&self.buffers);
         let constants = self.constants.iter();
-        let constants = constants.map(|one| (&one.stored.name, &one.tensor));
-        let mut all = named.map(|one| (&one.name, &one.tensor)).chain(constants);
-        all.find(|(found, _)| *found == name)
+        let constants = constants.map(|entry| (&entry.stored.name, &entry.tensor));
+        let mut all = named
+            .map(|entry| (&entry.name, &entry.tensor))
+            .chain(constants);
+        all.find(|(candidate, _)| *candidate == name)
             .map(|(_, tensor)| tensor)
     }
 
-    /// A buffer that counts training steps.
-    pub(crate) fn step_counter(&mut self, name: String) {
+    pub(crate) fn add_step_counter(&mut self, name: String) {
         self.order
             .push(Entry::StepCounter(self.step_counters.len()));
         self.step_counters.push(name);
@@ -181,7 +181,7 @@ impl Registry {
 }
 
 impl<'a> StateEntry<'a> {
-    fn of(named: &'a NamedTensor) -> Self {
+    fn from_named(named: &'a NamedTensor) -> Self {
         Self {
             name: &named.name,
             tensor: Some(&named.tensor),
@@ -189,9 +189,9 @@ impl<'a> StateEntry<'a> {
     }
 }
 
-/// A tensor of a file, in its own type.
-pub(super) fn tensor_of(stored: &OwnedTensor) -> Result<Tensor, TchError> {
-    let shape: Vec<i64> = stored.shape.iter().copied().map(super::signed).collect();
+/// Converts a tensor read from a file, keeping its element type.
+pub(super) fn to_tensor(stored: &OwnedTensor) -> Result<Tensor, TchError> {
+    let shape: Vec<i64> = stored.shape.iter().copied().map(super::to_i64).collect();
     let kind = match stored.dtype {
         Dtype::Bool => Kind::Bool,
         Dtype::U8 => Kind::Uint8,

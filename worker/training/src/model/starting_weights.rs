@@ -1,7 +1,7 @@
-//! `model.init`: weights from a file in the place of drawn ones.
+//! Loads `model.init`: weights from a file that replace the random initialization.
 //!
-//! What is taken from it is decided by [`Fit`], from names, types and shapes. **Invariant:** nothing is written before the whole file is
-//! known to fit.
+//! [`WeightMapping`] decides from names, types and shapes which tensors are used. **Invariant:**
+//! nothing is written before the whole file is known to fit.
 
 use std::path::PathBuf;
 
@@ -10,82 +10,82 @@ use convoy_common::spec::{HubAddress, ModelSpec, WeightsSource};
 use convoy_network::{NetworkError, WeightMapping};
 use tch::{Kind, TchError, Tensor};
 
-use super::registry::{Registry, tensor_of};
+use super::registry::{Registry, to_tensor};
 
-/// What a model started from.
+/// The source of a model's initial weights.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartingWeights {
-    /// The file.
     pub file: PathBuf,
-    /// What was taken from it.
+    /// Which of the file's tensors were used.
     pub fit: WeightMapping,
 }
 
-/// Weights that a model can't start from.
+/// Why `model.init` can't be loaded.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Whoever loads the job downloads the file first.
+pub enum StartingWeightsError {
+    /// A file on the Hub must be downloaded before the model is built.
     #[error("model.init: {0} was not downloaded")]
-    NotHere(HubAddress),
-    /// The file can't be read or is no safetensors file.
+    NotDownloaded(HubAddress),
+    /// The file can't be read or is not a safetensors file.
     #[error("model.init: {0}")]
     File(#[from] CheckpointError),
-    /// The file is of another network.
+    /// The file belongs to a different network.
     #[error("model.init: {0}")]
-    Misfit(#[from] NetworkError),
+    Mismatch(#[from] NetworkError),
     /// A weight is infinite or not a number.
     #[error(
         "model.init: {} holds values in {tensor} that are not finite: training that begins so cannot recover; take another file",
         file.display()
     )]
-    NotFinite {
-        /// The file.
-        file: PathBuf,
-        /// The tensor.
-        tensor: String,
-    },
-    /// libtorch refused.
+    NotFinite { file: PathBuf, tensor: String },
+    /// A libtorch operation failed.
     #[error("libtorch could not take over the weights of model.init: {0}")]
     Torch(#[from] TchError),
 }
 
-/// Replaces what `registry` holds by the weights of `model.init`, if the spec names any.
+/// Overwrites the tensors in `registry` with the weights of `model.init`, if the spec sets it.
 pub(super) fn load(
     registry: &Registry,
     spec: &ModelSpec,
     images: [usize; 3],
     class_names: Option<&[String]>,
-) -> Result<Option<StartingWeights>, StartError> {
+) -> Result<Option<StartingWeights>, StartingWeightsError> {
     let path = match &spec.init {
         None => return Ok(None),
         Some(WeightsSource::File(path)) => path.clone(),
-        Some(WeightsSource::Hub(address)) => return Err(StartError::NotHere(address.clone())),
+        Some(WeightsSource::Hub(address)) => {
+            return Err(StartingWeightsError::NotDownloaded(address.clone()));
+        }
     };
     let mut file = WeightsFile::open(&path)?;
-    let mut fit = WeightMapping::new(spec, images, &file)?;
+    let mut weight_mapping = WeightMapping::new(spec, images, &file)?;
     if let Some(names) = class_names {
-        fit.match_classes(&file, names);
+        weight_mapping.match_classes(&file, names);
     }
     for named in registry.parameters.iter().chain(&registry.buffers) {
-        let Some(source) = fit.sources.get(&named.name) else {
+        let Some(source) = weight_mapping.sources.get(&named.name) else {
             continue;
         };
-        let mut values = tensor_of(&file.read(&source.name)?)?.f_to_kind(Kind::Float)?;
+        let mut values = to_tensor(&file.read(&source.name)?)?.f_to_kind(Kind::Float)?;
         if source.sums_channels {
             values = values.f_sum_dim_intlist([1i64].as_slice(), true, Kind::Float)?;
         }
         if !all_finite(&values)? {
-            return Err(StartError::NotFinite {
+            return Err(StartingWeightsError::NotFinite {
                 file: path,
                 tensor: source.name.clone(),
             });
         }
-        tch::no_grad(|| copy(&values, source.rows.as_deref(), &named.tensor))?;
+        tch::no_grad(|| copy_rows(&values, source.rows.as_deref(), &named.tensor))?;
     }
-    Ok(Some(StartingWeights { file: path, fit }))
+    Ok(Some(StartingWeights {
+        file: path,
+        fit: weight_mapping,
+    }))
 }
 
-fn copy(values: &Tensor, rows: Option<&[Option<i64>]>, to: &Tensor) -> Result<(), TchError> {
+/// Copies all of `values` or, given `rows`, source row `rows[i]` to row `i` where that is set.
+fn copy_rows(values: &Tensor, rows: Option<&[Option<i64>]>, to: &Tensor) -> Result<(), TchError> {
     let Some(rows) = rows else {
         return to.shallow_clone().f_copy_(values);
     };

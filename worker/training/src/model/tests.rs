@@ -1,4 +1,4 @@
-//! Networks by themselves.
+//! Tests of building and running networks, without a group of workers.
 
 mod built_in_tasks;
 mod exported;
@@ -13,13 +13,14 @@ use tch::{Device, Kind};
 
 use super::*;
 
-const COLOUR: ImageShape = ImageShape {
+const RGB_SHAPE: ImageShape = ImageShape {
     channels: 3,
     height: 32,
     width: 32,
 };
 
-/// Values from 0 to 1 that look random. libtorch's generator stays untouched: another test may be drawing weights from it.
+/// Pseudo-random values in 0..1. Avoids libtorch's generator, which another test may be using for
+/// weights.
 pub(super) fn noise(shape: &[i64], kind: Kind) -> Tensor {
     let count: i64 = shape.iter().product();
     let index = Tensor::arange(count, (Kind::Double, Device::Cpu));
@@ -35,26 +36,26 @@ fn cifar(name: ModelName, classes: u32) -> ModelSpec {
 }
 
 #[test]
-fn resnets_start_as_torchvision_draws_them_and_from_the_seed_alone() {
+fn resnet_initialization_matches_torchvision_and_depends_only_on_the_seed() {
     let spec = ModelSpec::new(ModelName::Resnet50, 10);
-    let models = [1, 1, 2].map(|seed| build(&spec, COLOUR, seed).unwrap());
+    let models = [1, 1, 2].map(|seed| build(&spec, RGB_SHAPE, seed).unwrap());
     let tensor = |model: &Model, name: &str| {
         let mut state = model.registry.state();
         let entry = state.find(|entry| entry.name == name).unwrap();
         entry.tensor.unwrap().shallow_clone()
     };
-    // Deviation sqrt(2 / (outputs * side^2)) whatever the inputs.
+    // The standard deviation is sqrt(2 / fan_out), whatever the number of input channels.
     for (name, fan_out) in [
         ("conv1.weight", 64.0 * 49.0),
         ("layer2.1.conv2.weight", 128.0 * 9.0),
         ("layer4.0.downsample.0.weight", 2048.0),
     ] {
         let values = tensor(&models[0], name);
-        let found = values.std(true).double_value(&[]);
+        let actual = values.std(true).double_value(&[]);
         let expected = (2.0f64 / fan_out).sqrt();
         assert!(
-            (found / expected - 1.0).abs() < 0.03,
-            "{name}: {found}, not {expected}"
+            (actual / expected - 1.0).abs() < 0.03,
+            "{name}: {actual}, not {expected}"
         );
         assert_eq!(values, tensor(&models[1], name));
         assert_ne!(values, tensor(&models[2], name));
@@ -87,7 +88,7 @@ fn resnets_take_images_of_any_size_and_channels() {
             cifar(ModelName::Resnet50, 7),
         ] {
             let model = build(&spec, shape, 1).unwrap();
-            let dimensions = [2, shape.channels, shape.height, shape.width].map(signed);
+            let dimensions = [2, shape.channels, shape.height, shape.width].map(to_i64);
             let images = noise(&dimensions, Kind::Float);
             for pass in [Pass::Training { seed: 0 }, Pass::Evaluation] {
                 let scores = tch::no_grad(|| model.forward(&images, &[], pass)).unwrap();
@@ -99,7 +100,7 @@ fn resnets_take_images_of_any_size_and_channels() {
 }
 
 #[test]
-fn images_that_small_cnn_cannot_halve_twice_are_refused() {
+fn small_cnn_rejects_images_smaller_than_4x4() {
     let shape = ImageShape {
         channels: 1,
         height: 3,
@@ -115,7 +116,7 @@ fn images_that_small_cnn_cannot_halve_twice_are_refused() {
     );
 }
 
-/// Images and convolutions laid out channels last; everything else as it is.
+/// Converts 4-D tensors to channels-last and returns others unchanged.
 fn channels_last(tensor: &Tensor) -> Tensor {
     if tensor.dim() != 4 {
         return tensor.shallow_clone();
@@ -124,10 +125,10 @@ fn channels_last(tensor: &Tensor) -> Tensor {
     moved.permute([0, 3, 1, 2])
 }
 
-/// Scores, and the gradient of the first convolution. In f64, since a ReLU that a rounding switches changes f32 gradients by
-/// a percent.
+/// Returns the scores and the first convolution's gradient. Uses f64, because a ReLU flipped by
+/// rounding changes f32 gradients by a percent.
 fn compute(spec: &ModelSpec, images: &Tensor, lay_out: impl Fn(&Tensor) -> Tensor) -> [Tensor; 2] {
-    let mut model = build(spec, COLOUR, 1).unwrap();
+    let mut model = build(spec, RGB_SHAPE, 1).unwrap();
     let Registry {
         parameters,
         buffers,
@@ -146,17 +147,17 @@ fn compute(spec: &ModelSpec, images: &Tensor, lay_out: impl Fn(&Tensor) -> Tenso
 }
 
 #[test]
-fn networks_compute_the_same_channels_last() {
+fn channels_last_gives_the_same_results() {
     for spec in [
         ModelSpec::new(ModelName::SmallCnn, 5),
         cifar(ModelName::Resnet18, 5),
         ModelSpec::new(ModelName::Resnet50, 5),
     ] {
         let images = noise(&[4, 3, 32, 32], Kind::Double);
-        let usual = compute(&spec, &images, Tensor::shallow_clone);
-        let last = compute(&spec, &images, channels_last);
-        for (one, other) in usual.iter().zip(&last) {
-            let difference = ((one - other).norm() / one.norm()).double_value(&[]);
+        let contiguous = compute(&spec, &images, Tensor::shallow_clone);
+        let interleaved = compute(&spec, &images, channels_last);
+        for (expected, actual) in contiguous.iter().zip(&interleaved) {
+            let difference = ((expected - actual).norm() / expected.norm()).double_value(&[]);
             assert!(difference < 1e-6, "{:?}: {difference}", spec.name);
         }
     }

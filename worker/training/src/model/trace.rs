@@ -1,4 +1,4 @@
-//! What a network's calls read, make and save, for planning its memory.
+//! Traces which tensors a network's calls read, create and save, for memory planning.
 
 use std::ops::Range;
 use std::sync::{MutexGuard, PoisonError};
@@ -8,21 +8,22 @@ use tch::{Kind, TchError, Tensor};
 
 use super::graph::Graph;
 use super::{GENERATOR, Model, Pass};
-use crate::memory::bytes_of;
+use crate::memory::tensor_bytes;
 
 /// One run of a graph.
 pub(crate) struct Trace {
     pub(crate) events: Vec<TraceEvent>,
-    /// By call: the last one that reads its result; the number of calls for the output.
+    /// Per call, the last call that reads its result. For the graph's output this is the number of
+    /// calls.
     pub(crate) last_reads: Vec<usize>,
-    /// By call: whether its result depends on the batch, and not on the weights alone.
+    /// Per call, whether its result depends on the batch and not only on the weights.
     pub(crate) reads_batch: Vec<bool>,
 }
 
 /// A forward pass in training.
 pub(crate) struct TracedPass {
     pub(crate) network: Trace,
-    /// If the network has its own.
+    /// The trace of the custom loss, if any.
     pub(crate) loss: Option<Trace>,
     pub(crate) output_bytes: u64,
 }
@@ -35,12 +36,12 @@ impl Model {
         inputs: &[Tensor],
         targets: &[Tensor],
     ) -> Result<TracedPass, TchError> {
-        let buffers = self.registry.buffers.iter().map(|one| &one.tensor);
+        let buffers = self.registry.buffers.iter().map(|named| &named.tensor);
         let before = Vec::from_iter(buffers.clone().map(Tensor::copy));
         let pass = Pass::Training { seed: 0 };
         let (outputs, network) = self
             .training
-            .seeded(pass, 0, || self.training.trace(images, inputs))?;
+            .with_seed(pass, 0, || self.training.trace(images, inputs))?;
         let outputs = outputs.f_to_kind(Kind::Float)?;
         // A classifier's batch has no fields.
         let labels = [Tensor::f_zeros(
@@ -63,11 +64,12 @@ impl Model {
         Ok(TracedPass {
             network,
             loss: loss.map(|(_, trace)| trace),
-            output_bytes: bytes_of(&outputs),
+            output_bytes: tensor_bytes(&outputs),
         })
     }
 
-    /// For each graph, that of training first, the names of the tensors that each call reads.
+    /// The names of the tensors that are read, by graph and then by call. The training graph comes
+    /// first.
     pub(crate) fn weights_by_call(&self) -> Vec<Vec<Vec<&str>>> {
         let optional = [&self.loss, &self.prediction, &self.metric_sums]
             .into_iter()
@@ -78,16 +80,16 @@ impl Model {
         graphs.map(Graph::weights_by_call).collect()
     }
 
-    /// From now on backward computes the activations of these calls again.
+    /// Makes the backward pass recompute the activations of `segments`.
     pub(crate) fn recompute(&mut self, segments: &[Range<usize>]) -> Result<(), TorchError> {
         segments
             .iter()
             .try_for_each(|calls| self.training.recompute(calls.clone()))
     }
 
-    /// To be held during backward, which may draw the forward pass's random numbers again.
+    /// Hold this during the backward pass, which may redraw the forward pass's random numbers.
     pub(crate) fn lock_generator(&self) -> Option<MutexGuard<'static, ()>> {
         let lock = || GENERATOR.lock().unwrap_or_else(PoisonError::into_inner);
-        self.training.draws_in_backward.then(lock)
+        self.training.uses_rng_in_backward.then(lock)
     }
 }

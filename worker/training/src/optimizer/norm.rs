@@ -1,16 +1,18 @@
-//! Lengths of gradients and parameters, the same bits on every machine.
+//! L2 norms of gradients and parameters, for clipping and LARS. The CPU results are bitwise equal
+//! on every machine.
 
 use convoy_torch::FlatBuffer;
 use tch::{Kind, TchError, Tensor};
 
 use super::{CLIP_EPSILON, Segment};
-use crate::buckets::within;
+use crate::buckets::clip_ranges;
 
-/// Sums that are kept at once: enough for the widest vectors, and part of the result's definition.
+/// The number of partial sums: enough for the widest SIMD vectors. Changing it changes results.
 const LANES: usize = 16;
 
-/// The square of the 2-norm of `values`: squares are added in f64, by position modulo 16, then the 16 sums from first to last. No
-/// square of an f32 overflows an f64, so that the sum is finite exactly where all values are.
+/// The squared L2 norm of `values`. Squares are added in f64 by index modulo 16, and then the 16
+/// sums in order. No squared f32 overflows an f64, so the result is finite exactly if all values
+/// are.
 pub(super) fn sum_of_squares(values: &[f32]) -> f64 {
     let mut lanes = [0.0f64; LANES];
     let (chunks, rest) = values.as_chunks::<LANES>();
@@ -28,8 +30,8 @@ fn add_squares(lanes: &mut [f64; LANES], values: &[f32]) {
     }
 }
 
-/// The 2-norm over all parameters, added up in the order of memory.
-pub(super) fn global(gradients: &FlatBuffer, segments: &[Segment]) -> f64 {
+/// The L2 norm over all parameters, summed in buffer order.
+pub(super) fn global_norm(gradients: &FlatBuffer, segments: &[Segment]) -> f64 {
     gradients.read(0..gradients.len(), |values: &[f32]| {
         let squares = segments
             .iter()
@@ -38,8 +40,8 @@ pub(super) fn global(gradients: &FlatBuffer, segments: &[Segment]) -> f64 {
     })
 }
 
-/// Divides gradients by `factor`, or by more if their norm would then be above `limit`, without
-/// waiting for the GPU. The norm is libtorch's: the same bits on GPUs of one kind.
+/// Divides the gradients by `factor`, or by more if their norm would still exceed `limit`, without
+/// synchronizing. Uses libtorch's norm, which is bitwise equal on GPUs of the same kind.
 pub(super) fn clip_on_gpu(
     gradients: &FlatBuffer,
     segments: &[Segment],
@@ -49,15 +51,17 @@ pub(super) fn clip_on_gpu(
     let (Some(first), Some(last)) = (segments.first(), segments.last()) else {
         return Ok(());
     };
-    // Between parameters there are zeros.
-    let parts = within(gradients.ranges(), first.range.start..last.range.end);
+    // The padding between parameters is zero, so it can be included.
+    let parts = clip_ranges(gradients.ranges(), first.range.start..last.range.end);
     let parts =
         Vec::from_iter(parts.map(|part| gradients.view(part.start, &[part.len() as i64], &[1])));
-    let home = gradients.device_type().device();
-    let lengths = parts.iter().map(|part| length(part)?.f_to_device(home));
-    let mut norm = match lengths.collect::<Result<Vec<_>, _>>()?.as_slice() {
+    let first_device = gradients.device_type().device();
+    let norms = parts
+        .iter()
+        .map(|part| l2_norm(part)?.f_to_device(first_device));
+    let mut norm = match norms.collect::<Result<Vec<_>, _>>()?.as_slice() {
         [only] => only.shallow_clone(),
-        several => length(&Tensor::f_stack(several, 0)?)?,
+        several => l2_norm(&Tensor::f_stack(several, 0)?)?,
     };
     let divisor = norm
         .f_add_scalar_(CLIP_EPSILON * factor)?
@@ -71,7 +75,7 @@ pub(super) fn clip_on_gpu(
 }
 
 /// The 2-norm of f32 values, added up in f64.
-pub(super) fn length(values: &Tensor) -> Result<Tensor, TchError> {
+pub(super) fn l2_norm(values: &Tensor) -> Result<Tensor, TchError> {
     values.f_norm_scalaropt_dtype(2.0, Kind::Double)
 }
 
@@ -80,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn squares_add_up_with_and_without_a_rest() {
+    fn sum_of_squares_handles_a_remainder_and_empty_input() {
         let values: Vec<f32> = (1..=37).map(|v| v as f32).collect();
         let expected = f64::from(37 * 38 * 75 / 6);
         assert!((sum_of_squares(&values) - expected).abs() < 1e-9);
@@ -88,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn large_values_do_not_overflow_and_what_is_not_finite_shows() {
+    fn large_values_do_not_overflow_and_non_finite_values_propagate() {
         assert!(sum_of_squares(&[f32::MAX; 100]).is_finite());
         assert!(!sum_of_squares(&[1.0, f32::NEG_INFINITY]).is_finite());
         assert!(sum_of_squares(&[f32::NAN, 1.0]).is_nan());

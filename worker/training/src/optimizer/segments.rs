@@ -1,4 +1,5 @@
-//! Which part of the flat memory is which parameter, and which parts are updated alike.
+//! Locates each parameter in the flat buffer, and groups the parameters that share optimizer
+//! settings.
 
 use std::ops::Range;
 
@@ -7,7 +8,7 @@ use convoy_common::spec::OptimizerSpec;
 use crate::buckets::BucketLayout;
 use crate::model::NamedTensor;
 
-/// Where one parameter lies.
+/// One parameter's range in the flat buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub(crate) range: Range<usize>,
@@ -18,8 +19,8 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// All parameters of a model, in the order in which they lie in memory.
-    pub(crate) fn of_model(parameters: &[NamedTensor], layout: &BucketLayout) -> Vec<Self> {
+    /// The segments of all parameters, in buffer order.
+    pub(crate) fn from_parameters(parameters: &[NamedTensor], layout: &BucketLayout) -> Vec<Self> {
         let mut segments: Vec<Self> = parameters
             .iter()
             .zip(&layout.offsets)
@@ -34,17 +35,17 @@ impl Segment {
     }
 }
 
-/// How a parameter is updated.
+/// The optimizer settings that vary between parameters.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Treatment {
+pub(super) struct GroupSettings {
     pub(super) weight_decay: f64,
-    /// The learning rate is multiplied by it.
+    /// Multiplies the learning rate.
     pub(super) rate_factor: f64,
     pub(super) is_head: bool,
 }
 
-impl Treatment {
-    pub(super) fn of(spec: &OptimizerSpec, segment: &Segment) -> Self {
+impl GroupSettings {
+    pub(super) fn from_spec(spec: &OptimizerSpec, segment: &Segment) -> Self {
         let decays = !segment.norm_or_bias || spec.decay_norm_and_bias;
         Self {
             weight_decay: if decays { spec.weight_decay } else { 0.0 },
@@ -58,29 +59,31 @@ impl Treatment {
     }
 }
 
-/// Each treatment there is, with the parts of the memory of `elements` values that get it. Parameters that lie side by side
-/// share a part; the padding between two parameters is zeros, and stays zeros under every update.
+/// Groups a buffer of `elements` values into ranges by settings. Adjacent parameters merge into one
+/// range, including their padding, which is zero and stays zero under every update.
 pub(super) fn groups(
     spec: &OptimizerSpec,
     segments: &[Segment],
     elements: usize,
-) -> Vec<(Treatment, Vec<Range<usize>>)> {
-    let mut groups: Vec<(Treatment, Vec<Range<usize>>)> = Vec::new();
+) -> Vec<(GroupSettings, Vec<Range<usize>>)> {
+    let mut groups: Vec<(GroupSettings, Vec<Range<usize>>)> = Vec::new();
     let ends = segments
         .iter()
         .skip(1)
         .map(|next| next.range.start)
         .chain([elements]);
     for (segment, end) in segments.iter().zip(ends) {
-        let treatment = Treatment::of(spec, segment);
-        let run = segment.range.start..end;
-        let group = groups.iter_mut().find(|(known, _)| *known == treatment);
+        let settings = GroupSettings::from_spec(spec, segment);
+        let range = segment.range.start..end;
+        let group = groups
+            .iter_mut()
+            .find(|(existing, _)| *existing == settings);
         match group {
-            Some((_, runs)) => match runs.last_mut() {
-                Some(last) if last.end == run.start => last.end = run.end,
-                Some(_) | None => runs.push(run),
+            Some((_, ranges)) => match ranges.last_mut() {
+                Some(last) if last.end == range.start => last.end = range.end,
+                Some(_) | None => ranges.push(range),
             },
-            None => groups.push((treatment, vec![run])),
+            None => groups.push((settings, vec![range])),
         }
     }
     groups
@@ -115,40 +118,40 @@ mod tests {
         .to_vec()
     }
 
-    /// Weight decays with their parts.
+    /// Each group's weight decay and ranges.
     fn decays(spec: &OptimizerSpec) -> Vec<(f64, Vec<Range<usize>>)> {
         let groups = groups(spec, &segments(), 80).into_iter();
         groups
-            .map(|(treatment, runs)| (treatment.weight_decay, runs))
+            .map(|(settings, ranges)| (settings.weight_decay, ranges))
             .collect()
     }
 
     #[test]
-    fn last_layer_has_a_part_and_a_learning_rate_of_its_own() {
+    fn last_layer_has_its_own_group_and_learning_rate() {
         let mut segments = segments();
         segments[3].is_head = true;
         let spec = OptimizerSpec {
             head_learning_rate: Some(0.4),
             ..spec(0.1, true)
         };
-        let found: Vec<_> = groups(&spec, &segments, 80)
+        let actual: Vec<_> = groups(&spec, &segments, 80)
             .into_iter()
-            .map(|(treatment, runs)| (treatment.rate_factor, treatment.is_head, runs))
+            .map(|(settings, ranges)| (settings.rate_factor, settings.is_head, ranges))
             .collect();
         let parts = [0..64, 64..80].map(|part| vec![part]);
         let [others, head] = parts;
-        assert_eq!(found, [(1.0, false, others), (4.0, true, head)]);
+        assert_eq!(actual, [(1.0, false, others), (4.0, true, head)]);
     }
 
     #[test]
-    fn one_decay_is_one_run_over_everything() {
+    fn uniform_decay_gives_one_range() {
         let whole = |decay: f64| vec![(decay, vec![Range { start: 0, end: 80 }])];
         assert_eq!(decays(&spec(0.1, true)), whole(0.1));
         assert_eq!(decays(&spec(0.0, false)), whole(0.0));
     }
 
     #[test]
-    fn norms_and_biases_side_by_side_share_a_run_without_decay() {
+    fn adjacent_norms_and_biases_share_a_range_without_decay() {
         let expected = vec![
             (0.0, vec![0..32, 64..80]),
             (0.1, vec![Range { start: 32, end: 64 }]),

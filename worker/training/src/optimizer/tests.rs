@@ -1,4 +1,4 @@
-//! Numbers in this file come from PyTorch 2.11, for a weight of two dimensions and a bias:
+//! Tests of the optimizers on a 2-D weight and a bias. The expected values come from PyTorch 2.11:
 //!
 //! ```python
 //! W0 = [0.5, -0.25, 0.125, 1.0, -2.0, 0.0625]; B0 = [0.75, -0.5, 0.25]
@@ -37,7 +37,7 @@ use super::*;
 
 const WEIGHT: [f32; 6] = [0.5, -0.25, 0.125, 1.0, -2.0, 0.0625];
 const BIAS: [f32; 3] = [0.75, -0.5, 0.25];
-/// Where the bias lies; what is between is padding.
+/// The elements between weight and bias are padding.
 const BIAS_OFFSET: usize = 16;
 const ELEMENTS: usize = 32;
 
@@ -48,7 +48,7 @@ fn fill(buffer: &mut FlatBuffer, weight: impl Iterator<Item = f32>, bias: [f32; 
     });
 }
 
-fn gradients(buffer: &mut FlatBuffer, t: u64) {
+fn fill_gradients(buffer: &mut FlatBuffer, t: u64) {
     let s = (1.0 + t as f64) * if t.is_multiple_of(2) { 1.0 } else { -1.0 };
     let weight = (0..6).map(|i| ((f64::from(i) - 2.5) * 0.3 * s + f64::from(i * i) * 0.01) as f32);
     fill(
@@ -58,21 +58,21 @@ fn gradients(buffer: &mut FlatBuffer, t: u64) {
     );
 }
 
-/// Four updates from where the script starts: the weight, then the bias.
+/// Runs the script's four updates on CPU and GPU, and returns the weight followed by the bias.
 fn run(spec: OptimizerSpec) -> Vec<f32> {
-    let [here, on_gpu] =
-        [DeviceType::Cpu, DeviceType::Gpu].map(|processor| run_on(processor, spec.clone()));
-    for (here, on_gpu) in here.iter().zip(on_gpu) {
+    let [on_cpu, on_gpu] =
+        [DeviceType::Cpu, DeviceType::Gpu].map(|device_type| run_on(device_type, spec.clone()));
+    for (on_cpu, on_gpu) in on_cpu.iter().zip(on_gpu) {
         assert!(
-            (here - on_gpu).abs() <= 1e-6 * here.abs(),
-            "{here} and {on_gpu}"
+            (on_cpu - on_gpu).abs() <= 1e-6 * on_cpu.abs(),
+            "{on_cpu} and {on_gpu}"
         );
     }
-    here
+    on_cpu
 }
 
-fn run_on(processor: DeviceType, spec: OptimizerSpec) -> Vec<f32> {
-    let mut parameters = FlatBuffer::zeros_on(processor, ELEMENTS, Kind::Float);
+fn run_on(device_type: DeviceType, spec: OptimizerSpec) -> Vec<f32> {
+    let mut parameters = FlatBuffer::zeros_on(device_type, ELEMENTS, Kind::Float);
     let mut gradient = parameters.zeros_like();
     fill(&mut parameters, WEIGHT.into_iter(), BIAS);
     let segments = [(0..6, false), (BIAS_OFFSET..BIAS_OFFSET + 3, true)]
@@ -89,7 +89,7 @@ fn run_on(processor: DeviceType, spec: OptimizerSpec) -> Vec<f32> {
     };
     let mut optimizer = Optimizer::new(spec, schedule, &parameters, &gradient, segments).unwrap();
     for t in 0..4 {
-        gradients(&mut gradient, t);
+        fill_gradients(&mut gradient, t);
         // Steps that were skipped count for the schedule, not for the optimizer.
         let time = UpdateTime {
             step: t + 7,
@@ -109,10 +109,10 @@ fn run_on(processor: DeviceType, spec: OptimizerSpec) -> Vec<f32> {
 
 #[track_caller]
 fn check(spec: OptimizerSpec, expected: [f64; 9]) {
-    for (found, expected) in run(spec).into_iter().map(f64::from).zip(expected) {
+    for (actual, expected) in run(spec).into_iter().map(f64::from).zip(expected) {
         assert!(
-            (found - expected).abs() <= 3e-7 * expected.abs().max(0.2),
-            "{found} instead of {expected}"
+            (actual - expected).abs() <= 3e-7 * expected.abs().max(0.2),
+            "{actual} instead of {expected}"
         );
     }
 }
@@ -136,7 +136,7 @@ fn lars() -> OptimizerSpec {
 }
 
 #[test]
-fn everything_decays_unless_told_otherwise() {
+fn weight_decay_applies_to_biases_unless_disabled() {
     if rerun_with_gpu() {
         return;
     }
@@ -198,7 +198,7 @@ fn gradients_are_clipped_by_their_norm_over_all_parameters() {
 }
 
 #[test]
-fn a_limit_that_is_not_reached_changes_no_bit() {
+fn clipping_has_no_effect_below_the_limit() {
     if rerun_with_gpu() {
         return;
     }
@@ -274,7 +274,7 @@ fn lars_follows_the_paper() {
 }
 
 #[test]
-fn clipping_divides_by_what_pytorch_multiplies_with() {
+fn clip_divisor_is_the_inverse_of_pytorchs_factor() {
     assert!((clip_divisor(0.5, 1.0) - 1.0).abs() < f64::EPSILON);
     assert!((clip_divisor(4.0, 2.0) - 2.000_000_5).abs() < 1e-12);
 }

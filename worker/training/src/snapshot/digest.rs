@@ -1,30 +1,35 @@
-//! The digest by which members know that they hold the same.
+//! The digest that members compare to verify that they hold the same training state.
 
 use convoy_checkpoint::Dtype;
 use convoy_common::digest::StateDigest;
 use twox_hash::XxHash3_128;
 
 use super::Snapshot;
-use super::places::{Place, interleaved};
-use crate::memory_format::Order;
+use super::items::{StateItem, visit_interleaved};
+use crate::memory_format::ElementOrder;
 use crate::trainer::Trainer;
 
 impl Trainer {
-    /// The digest of the whole replicated state, computed where it lies. Equal to that of a [`Trainer::snapshot`], and
-    /// independent of the memory format.
+    /// The digest of the whole replicated state, computed without taking a snapshot. Equal to that
+    /// of a [`Trainer::snapshot`], and independent of the memory format.
     #[must_use]
     pub fn state_digest(&self) -> StateDigest {
         let mut hasher = StateHasher::default();
         let mut scratch = Vec::new();
-        for (name, place) in self.places() {
-            hasher.tensor(&name, place.dtype(), place.shape());
-            match place {
-                Place::Floats(view) => view.read_interleaved(&mut scratch, |values| {
-                    hasher.elements(bytemuck::cast_slice(values));
+        for (name, item) in self.state_items() {
+            hasher.write_header(&name, item.dtype(), item.shape());
+            match item {
+                StateItem::Floats(view) => view.read_interleaved(&mut scratch, |values| {
+                    hasher.write_elements(bytemuck::cast_slice(values));
                 }),
-                Place::Count(value) => hasher.elements(&value.to_le_bytes()),
-                Place::Constant(stored) => {
-                    hasher.stored(stored.dtype, &stored.shape, &stored.bytes, &mut scratch);
+                StateItem::Count(value) => hasher.write_elements(&value.to_le_bytes()),
+                StateItem::Constant(stored) => {
+                    hasher.write_row_major(
+                        stored.dtype,
+                        &stored.shape,
+                        &stored.bytes,
+                        &mut scratch,
+                    );
                 }
             }
         }
@@ -33,14 +38,14 @@ impl Trainer {
 }
 
 impl Snapshot {
-    /// As [`Trainer::state_digest`] of the trainer that this is a snapshot of.
+    /// Equal to the [`Trainer::state_digest`] of the trainer that took this snapshot.
     #[must_use]
     pub fn digest(&self) -> StateDigest {
         let mut hasher = StateHasher::default();
         let mut scratch = Vec::new();
         for tensor in &self.tensors {
-            hasher.tensor(&tensor.name, tensor.dtype, &tensor.shape);
-            hasher.stored(tensor.dtype, &tensor.shape, &tensor.bytes, &mut scratch);
+            hasher.write_header(&tensor.name, tensor.dtype, &tensor.shape);
+            hasher.write_row_major(tensor.dtype, &tensor.shape, &tensor.bytes, &mut scratch);
         }
         hasher.finish()
     }
@@ -51,13 +56,14 @@ fn floats(bytes: &[u8]) -> impl Iterator<Item = f32> {
     values.iter().copied().map(f32::from_le_bytes)
 }
 
-/// xxh3-128 over the concatenation, for each tensor in the order of snapshots, of
-/// 1. the length of the name in bytes, the name (UTF-8);
-/// 2. the length of the name of the element type, that name as safetensors spells it (`F32`, `I64`);
-/// 3. the number of dimensions and the length of each;
-/// 4. the elements: row-major; of tensors with four dimensions in the order of channels_last, in which they lie by default.
+/// xxh3-128 over the following, for each tensor in snapshot order:
+/// 1. the length of the name in bytes, then the name (UTF-8);
+/// 2. the same for the element type as safetensors spells it (`F32`, `I64`);
+/// 3. the number of dimensions, then the size of each;
+/// 4. the elements: channels-last (the default format) for 4-D tensors, otherwise row-major.
 ///
-/// All numbers are u64, little endian. The digest's bytes are those of the algorithm's canonical form, most significant first.
+/// All numbers are u64, little endian. The digest's bytes are those of the algorithm's canonical
+/// form, most significant first.
 struct StateHasher(XxHash3_128);
 
 impl Default for StateHasher {
@@ -67,33 +73,39 @@ impl Default for StateHasher {
 }
 
 impl StateHasher {
-    fn tensor(&mut self, name: &str, dtype: Dtype, shape: &[usize]) {
+    fn write_header(&mut self, name: &str, dtype: Dtype, shape: &[usize]) {
         for text in [name, dtype.name()] {
-            self.number(text.len());
+            self.write_u64(text.len());
             self.0.write(text.as_bytes());
         }
-        self.number(shape.len());
+        self.write_u64(shape.len());
         for length in shape {
-            self.number(*length);
+            self.write_u64(*length);
         }
     }
 
-    /// Elements in row-major order.
-    fn stored(&mut self, dtype: Dtype, shape: &[usize], bytes: &[u8], scratch: &mut Vec<f32>) {
+    /// Hashes elements given in row-major order, reordering 4-D f32 tensors to channels-last.
+    fn write_row_major(
+        &mut self,
+        dtype: Dtype,
+        shape: &[usize],
+        bytes: &[u8],
+        scratch: &mut Vec<f32>,
+    ) {
         if dtype == Dtype::F32 {
             let values: Vec<f32> = floats(bytes).collect();
-            let hash = |values: &[f32]| self.elements(bytemuck::cast_slice(values));
-            interleaved(&values, Order::RowMajor, shape, scratch, hash);
+            let hash = |values: &[f32]| self.write_elements(bytemuck::cast_slice(values));
+            visit_interleaved(&values, ElementOrder::RowMajor, shape, scratch, hash);
         } else {
-            self.elements(bytes);
+            self.write_elements(bytes);
         }
     }
 
-    fn elements(&mut self, bytes: &[u8]) {
+    fn write_elements(&mut self, bytes: &[u8]) {
         self.0.write(bytes);
     }
 
-    fn number(&mut self, number: usize) {
+    fn write_u64(&mut self, number: usize) {
         self.0.write(&(number as u64).to_le_bytes());
     }
 
@@ -125,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn digest_is_what_its_description_says() {
+    fn digest_matches_its_documented_format() {
         let mut bytes = Vec::new();
         for (name, dtype, shape, elements) in [
             (
@@ -148,7 +160,8 @@ mod tests {
         assert_eq!(snapshot().digest(), StateDigest(expected));
     }
 
-    /// Known values of the algorithm's specification (xxHash 0.8, `sanity_test.c`): an empty input, seed 0.
+    /// Known values of the algorithm's specification (xxHash 0.8, `sanity_test.c`): an empty input,
+    /// seed 0.
     #[test]
     fn the_algorithm_is_xxh3_128() {
         assert_eq!(

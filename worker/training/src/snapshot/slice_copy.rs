@@ -1,75 +1,81 @@
-//! Copies for checkpoints: taken quickly where training waits for them, put in order where nobody does.
+//! Copies a rank's slice (its part of a checkpoint) out of the trainer. Training waits only for a
+//! plain copy; reordering and hashing happen later, in the background.
 
 use std::ops::Range;
 
 use convoy_checkpoint::{Dtype, MODEL_PREFIX, Spool, TensorView, assign_to_ranks, weights_sha256};
 use convoy_common::ids::Rank;
 
-use super::places::Place;
-use crate::memory_format::{Order, transpose};
+use super::items::StateItem;
+use crate::memory_format::{ElementOrder, transpose};
 use crate::trainer::Trainer;
 
-/// One rank's part of a checkpoint: a copy of the tensors that it writes, and of the model's, whose digest every rank reports. Its
-/// memory is used again from one copy to the next, because fresh memory costs more than the copying.
+/// A copy of the tensors that one rank writes, plus all model tensors, whose digest every rank
+/// reports. The memory is reused between checkpoints, because allocating it costs more than the
+/// copy.
 #[derive(Debug, Default)]
 pub struct SliceCopy {
-    /// Of all tensors, one after the other, each as it lies in the trainer until [`SliceCopy::content`] put it in order.
+    /// All float tensors concatenated. Each is in the trainer's layout until [`SliceCopy::content`]
+    /// reorders it.
     values: Spool,
-    tensors: Vec<Copied>,
+    tensors: Vec<CopiedTensor>,
 }
 
 /// What a [`SliceCopy`] holds.
 #[derive(Clone, Debug)]
 pub struct SliceContent<'c> {
-    /// What belongs into the slice.
+    /// The tensors to write to the slice.
     pub tensors: Vec<TensorView<'c>>,
-    /// As `Snapshot::weights_sha256`, of the whole model.
+    /// The same as `Snapshot::weights_sha256`; covers the whole model.
     pub weights_sha256: [u8; 32],
 }
 
 #[derive(Debug)]
-struct Copied {
+struct CopiedTensor {
     name: String,
     shape: Vec<usize>,
     values: Values,
-    /// Whether it belongs into the slice; else it is there for the digest.
+    /// If false, the tensor was copied only for the digest.
     in_slice: bool,
 }
 
 #[derive(Debug)]
 enum Values {
-    Floats { range: Range<usize>, order: Order },
+    Floats {
+        range: Range<usize>,
+        order: ElementOrder,
+    },
     Count([u8; 8]),
     Constant(Dtype, Vec<u8>),
 }
 
-/// Which tensors a rank copies.
-struct Share<'t> {
+/// A state item that a rank copies.
+struct SelectedItem<'t> {
     name: String,
-    place: Place<'t>,
+    item: StateItem<'t>,
     in_slice: bool,
 }
 
 impl Trainer {
-    /// Copies what `rank` of `world` contributes to a checkpoint of the present state. Takes as long as the copying, if `copy` has
-    /// the room ([`SliceCopy::make_room`]).
+    /// Copies the contribution of `rank` (of `world` ranks) to a checkpoint of the current state.
+    /// Call [`SliceCopy::reserve`] in advance to avoid a slow allocation here.
     ///
     /// # Panics
-    /// If `world` is 0: an error of the caller.
+    /// If `world` is 0.
     pub fn copy_slice(&self, rank: Rank, world: u32, copy: &mut SliceCopy) {
         copy.tensors.clear();
-        copy.make_room(self.slice_values(rank, world));
-        let mut begin = 0;
-        for Share {
+        copy.reserve(self.slice_len(rank, world));
+        let mut offset = 0;
+        for SelectedItem {
             name,
-            place,
+            item,
             in_slice,
-        } in self.share(rank, world)
+        } in self.select_items(rank, world)
         {
-            let values = match &place {
-                Place::Floats(view) => {
-                    let range = begin..begin + view.len();
-                    begin = range.end;
+            let values = match &item {
+                StateItem::Floats(view) => {
+                    let range = offset..offset + view.len();
+                    offset = range.end;
                     copy.values.write(|all| {
                         let target = &mut bytemuck::cast_slice_mut(all)[range.clone()];
                         view.read(|values| target.copy_from_slice(values));
@@ -79,66 +85,67 @@ impl Trainer {
                         order: view.order(),
                     }
                 }
-                Place::Count(value) => Values::Count(value.to_le_bytes()),
-                Place::Constant(stored) => Values::Constant(stored.dtype, stored.bytes.clone()),
+                StateItem::Count(value) => Values::Count(value.to_le_bytes()),
+                StateItem::Constant(stored) => Values::Constant(stored.dtype, stored.bytes.clone()),
             };
-            copy.tensors.push(Copied {
+            copy.tensors.push(CopiedTensor {
                 name,
-                shape: place.shape().to_vec(),
+                shape: item.shape().to_vec(),
                 values,
                 in_slice,
             });
         }
     }
 
-    /// How many values `rank` of `world` copies: what [`SliceCopy::make_room`] is to be told before the first copy is due.
+    /// How many floats `rank` copies. Pass this to [`SliceCopy::reserve`] before the first
+    /// checkpoint.
     ///
     /// # Panics
     /// As [`Trainer::copy_slice`].
     #[must_use]
-    pub fn slice_values(&self, rank: Rank, world: u32) -> usize {
-        let share = self.share(rank, world).into_iter();
-        let values = |share: Share<'_>| match share.place {
-            Place::Floats(view) => view.len(),
-            Place::Count(_) | Place::Constant(_) => 0,
+    pub fn slice_len(&self, rank: Rank, world: u32) -> usize {
+        let selected = self.select_items(rank, world).into_iter();
+        let values = |selected: SelectedItem<'_>| match selected.item {
+            StateItem::Floats(view) => view.len(),
+            StateItem::Count(_) | StateItem::Constant(_) => 0,
         };
-        share.map(values).sum()
+        selected.map(values).sum()
     }
 
-    fn share(&self, rank: Rank, world: u32) -> Vec<Share<'_>> {
-        let places = self.places();
-        let sizes: Vec<usize> = places.iter().map(|(_, place)| place.bytes()).collect();
+    fn select_items(&self, rank: Rank, world: u32) -> Vec<SelectedItem<'_>> {
+        let items = self.state_items();
+        let sizes: Vec<usize> = items.iter().map(|(_, item)| item.bytes()).collect();
         let owners = assign_to_ranks(&sizes, world);
-        let mut share = Vec::with_capacity(places.len());
-        for ((name, place), owner) in places.into_iter().zip(owners) {
+        let mut selected = Vec::with_capacity(items.len());
+        for ((name, item), owner) in items.into_iter().zip(owners) {
             let in_slice = owner == rank;
             if in_slice || name.starts_with(MODEL_PREFIX) {
-                share.push(Share {
+                selected.push(SelectedItem {
                     name,
-                    place,
+                    item,
                     in_slice,
                 });
             }
         }
-        share
+        selected
     }
 }
 
 impl SliceCopy {
-    /// Takes memory for so many values from the system and touches it.
-    pub fn make_room(&mut self, values: usize) {
+    /// Allocates memory for `values` floats and faults in its pages.
+    pub fn reserve(&mut self, values: usize) {
         if self.values.bytes().len() < values * size_of::<f32>() {
-            // First, so that the two are never there together.
+            // Free the old memory first, so that both are never allocated at once.
             self.values = Spool::default();
             self.values = Spool::new(values * size_of::<f32>());
             self.values.write(|bytes| bytes.fill(0));
         }
     }
 
-    /// Puts what was copied in row-major order and computes the digest of the weights.
+    /// Reorders the copied tensors to row-major and computes the digest of the weights.
     #[must_use]
     pub fn content(&mut self) -> SliceContent<'_> {
-        self.put_in_order();
+        self.reorder_to_row_major();
         let tensors = self.tensors.iter();
         let in_slice = tensors.clone().filter(|tensor| tensor.in_slice);
         let model = tensors.filter_map(|tensor| {
@@ -154,28 +161,28 @@ impl SliceCopy {
         }
     }
 
-    fn put_in_order(&mut self) {
+    fn reorder_to_row_major(&mut self) {
         let mut transposed = Vec::new();
         for tensor in &mut self.tensors {
             let Values::Floats { range, order } = &mut tensor.values else {
                 continue;
             };
-            let Order::Interleaved(found) = *order else {
+            let ElementOrder::Interleaved(interleaving) = *order else {
                 continue;
             };
-            transposed.resize(found.block(), 0.0);
+            transposed.resize(interleaving.block_len(), 0.0);
             self.values.write(|all| {
                 let values: &mut [f32] = &mut bytemuck::cast_slice_mut(all)[range.clone()];
-                for block in values.chunks_exact_mut(found.block()) {
-                    transpose(block, found.channels, &mut transposed);
+                for block in values.chunks_exact_mut(interleaving.block_len()) {
+                    transpose(block, interleaving.channels, &mut transposed);
                     block.copy_from_slice(&transposed);
                 }
             });
-            *order = Order::RowMajor;
+            *order = ElementOrder::RowMajor;
         }
     }
 
-    fn view<'c>(&'c self, tensor: &'c Copied) -> TensorView<'c> {
+    fn view<'c>(&'c self, tensor: &'c CopiedTensor) -> TensorView<'c> {
         let (dtype, bytes) = match &tensor.values {
             Values::Floats { range, .. } => {
                 let values: &[f32] = bytemuck::cast_slice(self.values.bytes());

@@ -1,11 +1,11 @@
-//! What steps and evaluations count of their micro-batches: at once on a CPU, on a GPU when its
-//! results are read.
+//! Updates and all-reduces the counters of a step or evaluation. A CPU counts each micro-batch at
+//! once; a GPU defers that until its results are read back.
 
 use convoy_data::Batch;
 use tch::{TchError, Tensor};
 
 use crate::counts::{CONTROL_ELEMENTS, Counts};
-use crate::readback::{Readback, Reading};
+use crate::readback::{Readback, ReadbackKind};
 use crate::reduce::ReduceError;
 use crate::trainer::Trainer;
 
@@ -16,32 +16,38 @@ impl Trainer {
         self.counts_skipped = is_on;
     }
 
-    /// Broken samples of the newest step or evaluation, over all members, if they are counted.
+    /// The corrupt samples that all members skipped in the latest step or evaluation, if counting
+    /// is on.
     #[must_use]
     pub fn skipped_samples(&self) -> Option<u64> {
         let skipped = || self.reduced_counts().skipped_samples;
         self.counts_skipped.then(skipped)
     }
 
-    /// Drops what an operation that was cut off left unread.
-    pub(crate) fn begin_counts(&mut self) {
+    /// Drops results left unread by an interrupted step or evaluation.
+    pub(crate) fn reset_readback(&mut self) {
         self.readback = Readback::default();
     }
 
-    /// What the shard made of BatchNorm's statistics.
-    pub(super) fn keep_buffers(&mut self, share: f64, counts: &mut Counts) -> Result<(), TchError> {
-        if !self.processor.is_gpu() {
+    /// Adds the shard's BatchNorm statistics to the step's weighted sum.
+    pub(super) fn accumulate_buffers(
+        &mut self,
+        share: f64,
+        counts: &mut Counts,
+    ) -> Result<(), TchError> {
+        if !self.device_type.is_gpu() {
             counts.not_finite += u64::from(!self.buffers.accumulate(share));
         } else if !self.sums_head_only()
             && let Some(largest) = self.buffers.accumulate_on_gpu(share)?
         {
-            self.readback.push(Reading::BufferMagnitude, &largest)?;
+            self.readback
+                .push(ReadbackKind::BufferMagnitude, &largest)?;
         }
         Ok(())
     }
 
-    /// Counts the right answers and the loss of a micro-batch.
-    pub(crate) fn count(
+    /// Counts the correct predictions and the loss of a micro-batch.
+    pub(crate) fn count_batch(
         &mut self,
         batch: &Batch,
         scores: &Tensor,
@@ -51,17 +57,17 @@ impl Trainer {
         if self.counts_skipped {
             counts.skipped_samples += batch.skipped;
         }
-        let classifies = self.task().is_classifier;
-        if self.processor.is_gpu() {
+        let is_classifier = self.task().is_classifier;
+        if self.device_type.is_gpu() {
             counts.samples += batch.len() as u64;
-            if classifies {
+            if is_classifier {
                 self.readback
-                    .push(Reading::Scores(batch.labels.clone()), scores)?;
+                    .push(ReadbackKind::Scores(batch.labels.clone()), scores)?;
             }
-            return self.readback.push(Reading::Loss, loss);
+            return self.readback.push(ReadbackKind::Loss, loss);
         }
-        let correct = if classifies {
-            self.accuracy.correct(scores, &batch.labels)?
+        let correct = if is_classifier {
+            self.accuracy.count_correct(scores, &batch.labels)?
         } else {
             0
         };
@@ -84,8 +90,9 @@ impl Trainer {
             self.gate.finish()?;
             self.gate.submit(self.control_reduction());
         } else {
-            if self.processor.is_gpu() {
-                // Or others would get this member's counts even if it aborts NCCL's part.
+            if self.device_type.is_gpu() {
+                // Wait first, or other members would get these counts even if this one aborts its
+                // NCCL reductions.
                 self.gate.finish()?;
             }
             self.gate.submit(self.control_reduction());

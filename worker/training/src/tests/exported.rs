@@ -1,11 +1,11 @@
-//! Networks of the user's own learn as the built-in ones do.
+//! Checks that user-defined (exported) networks train like the built-in ones.
 
 use convoy_common::spec::Freeze;
 
 use super::*;
 
-/// For the images of [`data`], and the folder that its file is gone with.
-fn own_network() -> (tempfile::TempDir, ModelSpec) {
+/// Writes a network for the images of [`data`] to a temporary folder.
+fn custom_network() -> (tempfile::TempDir, ModelSpec) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("net.graph");
     convoy_network::example::write(&path, [1, 12, 12], 4).unwrap();
@@ -13,14 +13,14 @@ fn own_network() -> (tempfile::TempDir, ModelSpec) {
 }
 
 #[test]
-fn two_members_with_a_network_of_the_users_own_learn_what_one_does_and_hold_the_same_bytes() {
-    let (_folder, model) = own_network();
+fn two_custom_network_members_match_one_member_and_each_other() {
+    let (_folder, model) = custom_network();
     check_two_members(&model, LEARNING_RATE, 2 * plan().steps());
 }
 
 #[test]
-fn its_state_is_restored_whole_and_only_where_nothing_else_differs() {
-    let (_folder, model) = own_network();
+fn state_is_restored_only_if_constants_match() {
+    let (_folder, model) = custom_network();
     let spec = |shape| trainer_spec(model.clone(), shape, sgd(LEARNING_RATE), SEED);
     let trained = train(spec, 1, plan().steps()).remove(0).0;
     let shape = ImageShape {
@@ -35,14 +35,17 @@ fn its_state_is_restored_whole_and_only_where_nothing_else_differs() {
     assert_eq!(other.state_digest(), trained.digest());
     let mut foreign = trained;
     let mut tensors = foreign.tensors.iter_mut();
-    tensors.find(|one| one.name == "model.order").unwrap().bytes[0] ^= 1;
-    let refused = other.restore(&foreign).unwrap_err().to_string();
-    assert!(refused.contains("model.order in the state"), "{refused}");
+    tensors
+        .find(|tensor| tensor.name == "model.order")
+        .unwrap()
+        .bytes[0] ^= 1;
+    let error = other.restore(&foreign).unwrap_err().to_string();
+    assert!(error.contains("model.order in the state"), "{error}");
 }
 
 #[test]
-fn its_backbone_can_be_frozen() {
-    let (_folder, model) = own_network();
+fn backbone_can_be_frozen() {
+    let (_folder, model) = custom_network();
     let model = ModelSpec {
         freeze: Freeze::Backbone,
         ..model
@@ -59,9 +62,9 @@ fn its_backbone_can_be_frozen() {
 }
 
 #[test]
-fn its_own_loss_takes_the_place_of_what_the_spec_says_and_both_are_refused() {
+fn custom_loss_replaces_the_default_and_conflicts_with_a_spec_loss() {
     let images = [1, 12, 12];
-    let (folder, model) = own_network();
+    let (folder, model) = custom_network();
     let path = folder.path().join("loss.graph");
     let mut description = convoy_network::example::description(images, 4);
     description["loss"] = serde_json::json!({
@@ -70,34 +73,37 @@ fn its_own_loss_takes_the_place_of_what_the_spec_says_and_both_are_refused() {
         "output": 2,
     });
     convoy_network::example::write_with_description(&path, &description.to_string(), 1, 4).unwrap();
-    let own = ModelSpec::from_file(path, 4);
-    let usual = crate::LossFunction::CrossEntropy {
+    let with_custom_loss = ModelSpec::from_file(path, 4);
+    let default_loss = crate::LossFunction::CrossEntropy {
         label_smoothing: 0.0,
     };
     let train = |model: &ModelSpec| {
         let spec = |shape| TrainerSpec {
-            loss: usual,
+            loss: default_loss,
             ..trainer_spec(model.clone(), shape, sgd(LEARNING_RATE), SEED)
         };
         train(spec, 1, plan().steps()).remove(0)
     };
-    assert!(train(&own) == train(&model), "it is the same function");
+    assert!(
+        train(&with_custom_loss) == train(&model),
+        "it is the same function"
+    );
     let shape = ImageShape {
         channels: images[0],
         height: images[1],
         width: images[2],
     };
-    let smoothed = trainer_spec(own, shape, sgd(LEARNING_RATE), SEED);
-    let refused = Trainer::new(smoothed).err().unwrap().to_string();
-    assert!(refused.contains("has a loss of its own"), "{refused}");
+    let smoothed = trainer_spec(with_custom_loss, shape, sgd(LEARNING_RATE), SEED);
+    let error = Trainer::new(smoothed).err().unwrap().to_string();
+    assert!(error.contains("has a loss of its own"), "{error}");
 }
 
 #[test]
-fn its_own_metrics_are_the_same_for_any_micro_batches_and_after_a_step() {
-    let (_folder, model) = own_network();
+fn custom_metrics_are_independent_of_micro_batch_size_and_earlier_steps() {
+    let (_folder, model) = custom_network();
     let folder = tempfile::tempdir().unwrap();
     let data = data(folder.path());
-    let mut trainer = trainer_of(model, data.1.train.shape(), LEARNING_RATE);
+    let mut trainer = trainer_for_model(model, data.1.train.shape(), LEARNING_RATE);
     assert_eq!(trainer.metric_names(), ["error", "confidence", "f1"]);
     let first = evaluate(&mut trainer, &data, 7);
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
@@ -109,17 +115,17 @@ fn its_own_metrics_are_the_same_for_any_micro_batches_and_after_a_step() {
         .unwrap();
     trainer.restore(&state).unwrap();
     let second = evaluate(&mut trainer, &data, 50);
-    let wrong = 1.0 - first.correct as f64 / first.samples as f64;
-    assert!((first.metrics[0] - wrong).abs() < 1e-9, "{first:?}");
+    let error_rate = 1.0 - first.correct as f64 / first.samples as f64;
+    assert!((first.metrics[0] - error_rate).abs() < 1e-9, "{first:?}");
     assert!((0.25..1.0).contains(&first.metrics[1]), "{first:?}");
-    for (one, other) in first.metrics.iter().zip(&second.metrics) {
-        assert!((one - other).abs() < 1e-5, "{first:?}, {second:?}");
+    for (a, b) in first.metrics.iter().zip(&second.metrics) {
+        assert!((a - b).abs() < 1e-5, "{first:?}, {second:?}");
     }
 }
 
 #[test]
-fn grad_cam_marks_the_only_thing_in_an_image() {
-    let (_folder, model) = own_network();
+fn grad_cam_highlights_the_only_bright_pixel() {
+    let (_folder, model) = custom_network();
     let model = crate::model::build(
         &model,
         ImageShape {
@@ -137,8 +143,8 @@ fn grad_cam_marks_the_only_thing_in_an_image() {
         .unwrap()
         .unwrap();
     assert!(heat.contains(&1.0));
-    for (place, heat) in heat.into_iter().enumerate() {
-        let is_near = (2..=4).contains(&(place / 12)) && (7..=9).contains(&(place % 12));
-        assert!(is_near || heat == 0.0, "{place}: {heat}");
+    for (index, heat) in heat.into_iter().enumerate() {
+        let is_near = (2..=4).contains(&(index / 12)) && (7..=9).contains(&(index % 12));
+        assert!(is_near || heat == 0.0, "{index}: {heat}");
     }
 }

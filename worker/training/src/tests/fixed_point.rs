@@ -1,4 +1,5 @@
-//! Gradients as integers: when a step is computed again, and what that changes.
+//! Tests of fixed-point gradients: when a step is recomputed with new scales, and how that affects
+//! the result.
 
 use super::*;
 
@@ -10,8 +11,8 @@ fn spec(shape: ImageShape) -> TrainerSpec {
     trainer_spec(model, shape, sgd(LEARNING_RATE), SEED)
 }
 
-/// Takes `steps` steps alone, from the first batch of the job on.
-fn steps(trainer: &mut Trainer, steps: u64, data: &(DataSpec, Splits)) -> Vec<StepReport> {
+/// Runs `steps` steps on a single member, starting at the job's first batch.
+fn run_steps(trainer: &mut Trainer, steps: u64, data: &(DataSpec, Splits)) -> Vec<StepReport> {
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     let mut source = batches(&data.0, &data.1, &owned, 1);
     let step = |step| {
@@ -21,8 +22,8 @@ fn steps(trainer: &mut Trainer, steps: u64, data: &(DataSpec, Splits)) -> Vec<St
     (0..steps).map(step).collect()
 }
 
-/// Makes a trainer believe that its gradients were so much larger than they were.
-fn misjudge(trainer: &mut Trainer, factor: f32) {
+/// Multiplies the trainer's stored gradient magnitudes by `factor`.
+fn scale_magnitudes(trainer: &mut Trainer, factor: f32) {
     let mut state = trainer.snapshot().unwrap();
     let magnitudes = state
         .tensors
@@ -40,7 +41,7 @@ fn first_step_is_computed_twice_and_the_others_once() {
     let folder = tempfile::tempdir().unwrap();
     let data = data(folder.path());
     let mut trainer = Trainer::new(spec(data.1.train.shape())).unwrap();
-    let runs: Vec<u32> = steps(&mut trainer, 5, &data)
+    let runs: Vec<u32> = run_steps(&mut trainer, 5, &data)
         .iter()
         .map(|r| r.runs)
         .collect();
@@ -48,51 +49,52 @@ fn first_step_is_computed_twice_and_the_others_once() {
 }
 
 #[test]
-fn step_whose_gradients_outgrow_their_scales_is_what_it_is_with_scales_that_fit() {
+fn step_recomputed_after_overflow_matches_one_with_correct_scales() {
     let folder = tempfile::tempdir().unwrap();
     let data = data(folder.path());
-    let mut fitting = Trainer::new(spec(data.1.train.shape())).unwrap();
-    let first = steps(&mut fitting, 1, &data).remove(0);
+    let mut reference = Trainer::new(spec(data.1.train.shape())).unwrap();
+    let first = run_steps(&mut reference, 1, &data).remove(0);
     let start = Trainer::new(spec(data.1.train.shape())).unwrap().snapshot();
 
-    // The state before the first step, with magnitudes as they are after it; a hundredth of them is far too small.
-    let mut misjudged = Trainer::new(spec(data.1.train.shape())).unwrap();
-    let known = fitting.snapshot().unwrap();
+    // Combine the initial state with the magnitudes from after the first step, then make those 100
+    // times too small.
+    let mut miscalibrated = Trainer::new(spec(data.1.train.shape())).unwrap();
+    let expected = reference.snapshot().unwrap();
     let mut state = start.unwrap();
     for tensor in &mut state.tensors {
         if tensor.name == "state.magnitudes" {
-            let known = known
+            let expected = expected
                 .tensors
                 .iter()
                 .find(|t| t.name == tensor.name)
                 .unwrap();
-            tensor.bytes.clone_from(&known.bytes);
+            tensor.bytes.clone_from(&expected.bytes);
         }
     }
-    misjudged.restore(&state).unwrap();
-    misjudge(&mut misjudged, 0.01);
-    let again = steps(&mut misjudged, 1, &data).remove(0);
-    assert_eq!((first, first.runs), (again, 2));
-    assert_eq!(misjudged.snapshot().unwrap(), known);
+    miscalibrated.restore(&state).unwrap();
+    scale_magnitudes(&mut miscalibrated, 0.01);
+    let retried = run_steps(&mut miscalibrated, 1, &data).remove(0);
+    assert_eq!((first, first.runs), (retried, 2));
+    assert_eq!(miscalibrated.snapshot().unwrap(), expected);
 
-    // With magnitudes that fit, once is enough, and nothing else differs.
-    misjudged.restore(&state).unwrap();
-    let once = steps(&mut misjudged, 1, &data).remove(0);
+    // With correct magnitudes one run is enough, and the result is the same.
+    miscalibrated.restore(&state).unwrap();
+    let once = run_steps(&mut miscalibrated, 1, &data).remove(0);
     assert_eq!(once, StepReport { runs: 1, ..first });
-    assert_eq!(misjudged.snapshot().unwrap(), known);
+    assert_eq!(miscalibrated.snapshot().unwrap(), expected);
 }
 
 #[test]
-fn scales_of_the_step_before_change_a_gradient_by_rounding_only() {
+fn coarser_scales_change_gradients_only_by_rounding() {
     let folder = tempfile::tempdir().unwrap();
     let data = data(folder.path());
     let trained = |factor| {
         let mut trainer = Trainer::new(spec(data.1.train.shape())).unwrap();
-        steps(&mut trainer, 1, &data);
-        misjudge(&mut trainer, factor);
-        steps(&mut trainer, 1, &data);
+        run_steps(&mut trainer, 1, &data);
+        scale_magnitudes(&mut trainer, factor);
+        run_steps(&mut trainer, 1, &data);
         let mut state = trainer.snapshot().unwrap();
-        // They remember the misjudgement.
+        // The magnitudes still reflect `factor`, so exclude them.
         state.tensors.retain(|t| t.name != "state.magnitudes");
         state
     };
@@ -102,10 +104,10 @@ fn scales_of_the_step_before_change_a_gradient_by_rounding_only() {
 }
 
 #[test]
-fn state_of_a_fast_job_is_none_of_a_bitwise_one() {
+fn fast_state_cannot_be_restored_into_a_bitwise_job() {
     let folder = tempfile::tempdir().unwrap();
     let data = data(folder.path());
-    let [fast, bitwise] = BOTH.map(|reproducibility| {
+    let [fast, bitwise] = BOTH_MODES.map(|reproducibility| {
         let spec = TrainerSpec {
             reproducibility,
             ..spec(data.1.train.shape())

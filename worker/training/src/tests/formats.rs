@@ -1,11 +1,12 @@
-//! Number and memory formats, and what lies in which bucket.
+//! Tests of precisions, memory formats and the layout of gradient buckets.
 
 use super::*;
 
 const STEPS: u64 = 12;
 
-/// Trains alone in these formats, with an evaluation in the middle; the state before and after, and the losses.
-fn trained(memory_format: MemoryFormat, precision: Precision) -> (Snapshot, Snapshot, Vec<f64>) {
+/// Trains a single member, with an evaluation halfway. Returns the initial state, the final state
+/// and the losses.
+fn train_with(memory_format: MemoryFormat, precision: Precision) -> (Snapshot, Snapshot, Vec<f64>) {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let mut trainer = Trainer::new(TrainerSpec {
@@ -16,7 +17,7 @@ fn trained(memory_format: MemoryFormat, precision: Precision) -> (Snapshot, Snap
     .unwrap();
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     let layout = crate::layout(memory_format);
-    let mut source = batches_in(layout, &spec, &splits, &owned, 3);
+    let mut source = batches_with_layout(layout, &spec, &splits, &owned, 3);
     let before = trainer.snapshot().unwrap();
     let mut losses = Vec::new();
     for step in 0..STEPS {
@@ -51,18 +52,22 @@ fn evaluate(trainer: &mut Trainer, spec: &DataSpec, splits: &Splits, layout: Lay
 
 #[test]
 fn memory_formats_start_from_the_same_bytes_and_learn_the_same() {
-    let (last_before, last_after, _) = trained(MemoryFormat::ChannelsLast, Precision::F32);
-    let (before, after, _) = trained(MemoryFormat::Contiguous, Precision::F32);
-    assert_eq!(last_before, before, "checkpoints are row-major in both");
-    let difference = largest_difference(&last_after, &after);
+    let (channels_last_before, channels_last_after, _) =
+        train_with(MemoryFormat::ChannelsLast, Precision::F32);
+    let (before, after, _) = train_with(MemoryFormat::Contiguous, Precision::F32);
+    assert_eq!(
+        channels_last_before, before,
+        "checkpoints are row-major in both"
+    );
+    let difference = largest_difference(&channels_last_after, &after);
     assert!(difference < 1e-3, "the formats differ by {difference}");
 }
 
 #[test]
-fn bfloat16_learns_what_f32_does_within_its_rounding() {
+fn bfloat16_losses_track_f32() {
     for format in [MemoryFormat::ChannelsLast, MemoryFormat::Contiguous] {
-        let (_, _, full) = trained(format, Precision::F32);
-        let (_, _, half) = trained(format, Precision::Bf16);
+        let (_, _, full) = train_with(format, Precision::F32);
+        let (_, _, half) = train_with(format, Precision::Bf16);
         assert_ne!(full, half, "{format:?}: nothing was computed in bfloat16");
         for (step, (full, half)) in full.iter().zip(&half).enumerate() {
             let difference = (full - half).abs() / full;
@@ -76,7 +81,7 @@ fn bfloat16_learns_what_f32_does_within_its_rounding() {
 }
 
 #[test]
-fn most_of_the_gradient_leaves_before_the_first_layers_have_theirs() {
+fn last_bucket_holds_a_small_fraction_of_the_gradients() {
     let shape = ImageShape {
         channels: 3,
         height: 32,
@@ -84,15 +89,19 @@ fn most_of_the_gradient_leaves_before_the_first_layers_have_theirs() {
     };
     for model in [small_cnn(), resnet18()] {
         let trainer = build(model.clone(), shape, sgd(LEARNING_RATE), SEED);
-        let buckets = &trainer.reductions()[..trainer.gate.buckets()];
-        let all: usize = buckets.iter().map(|bucket| bucket.region.len()).sum();
+        let buckets = &trainer.reductions()[..trainer.gate.bucket_count()];
+        let total: usize = buckets.iter().map(|bucket| bucket.region.len()).sum();
         let last = buckets[buckets.len() - 1].region.len();
-        assert!(last * 5 < all, "{:?}: {last} of {all} elements", model.name);
+        assert!(
+            last * 5 < total,
+            "{:?}: {last} of {total} elements",
+            model.name
+        );
     }
 }
 
 #[test]
-fn digest_is_of_the_values_wherever_they_lie() {
+fn digest_is_independent_of_the_memory_format() {
     let folder = tempfile::tempdir().unwrap();
     let (_, splits) = data(folder.path());
     for model in [small_cnn(), resnet18()] {

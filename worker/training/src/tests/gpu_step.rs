@@ -1,4 +1,5 @@
-//! What the step does on a GPU alone, on the stand-in.
+//! Tests of the GPU-specific parts of the training step, on the GPU stand-in (a fake GPU that
+//! computes on the CPU).
 
 use std::collections::VecDeque;
 
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::fields::Fields;
 
-/// Its last layer's bias has an odd length.
+/// Gives the last layer's bias an odd length.
 const CLASSES: u32 = 5;
 
 /// The example network after `change` to its description, for the images of [`data`].
@@ -22,15 +23,15 @@ fn network(folder: &std::path::Path, change: impl Fn(&mut Value)) -> ModelSpec {
     ModelSpec::from_file(path, CLASSES)
 }
 
-fn on_gpu(model: &ModelSpec, shape: ImageShape) -> TrainerSpec {
+fn gpu_spec(model: &ModelSpec, shape: ImageShape) -> TrainerSpec {
     TrainerSpec {
-        processor: DeviceType::Gpu,
+        device_type: DeviceType::Gpu,
         ..trainer_spec(model.clone(), shape, sgd(LEARNING_RATE), SEED)
     }
 }
 
 #[test]
-fn buffers_after_an_odd_one_are_aligned_and_train_as_they_do_before_it() {
+fn odd_length_buffer_affects_neither_alignment_nor_results() {
     if rerun_with_gpu() {
         return;
     }
@@ -43,14 +44,12 @@ fn buffers_after_an_odd_one_are_aligned_and_train_as_they_do_before_it() {
             state.insert(index, json!({"name": "fc.bias", "role": "buffer"}));
         });
         let (_, splits) = data(folder.path());
-        let trainer = Trainer::new(on_gpu(&model, splits.train.shape())).unwrap();
+        let trainer = Trainer::new(gpu_spec(&model, splits.train.shape())).unwrap();
         for buffer in &trainer.model.registry.buffers {
             assert_eq!(buffer.tensor.data_ptr().addr() % 16, 0, "{}", buffer.name);
         }
-        let (mut state, _) = train(|shape| on_gpu(&model, shape), 1, 3).remove(0);
-        state
-            .tensors
-            .sort_by(|one, other| one.name.cmp(&other.name));
+        let (mut state, _) = train(|shape| gpu_spec(&model, shape), 1, 3).remove(0);
+        state.tensors.sort_by(|a, b| a.name.cmp(&b.name));
         state
     });
     assert_eq!(odd_first, odd_last);
@@ -61,11 +60,11 @@ fn features_are_not_cached_if_they_depend_on_the_batch() {
     if rerun_with_gpu() {
         return;
     }
-    for depends in [false, true] {
+    for depends_on_batch in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let model = network(folder.path(), |network| {
-            if depends {
-                // In the place of the ReLU.
+            if depends_on_batch {
+                // Replace the ReLU with a softmax across the batch.
                 network["evaluation"]["calls"][2] =
                     json!(["aten::softmax.int", {"at": 11}, 0, null]);
             }
@@ -75,26 +74,29 @@ fn features_are_not_cached_if_they_depend_on_the_batch() {
             ..model
         };
         let (spec, splits) = data(folder.path());
-        let mut trainer = Trainer::new(on_gpu(&model, splits.train.shape())).unwrap();
+        let mut trainer = Trainer::new(gpu_spec(&model, splits.train.shape())).unwrap();
         trainer.cache_features(16).unwrap();
         let batch = batches(&spec, &splits, &[ShardIndex(0)], 1)
             .next_batch()
             .unwrap();
         let first = trainer.shard_digest(tag(0), &batch, GLOBAL_BATCH).unwrap();
-        let again = counts_of(|| {
+        let second_run = counts_of(|| {
             assert_eq!(
                 trainer.shard_digest(tag(0), &batch, GLOBAL_BATCH).unwrap(),
                 first
             );
         });
-        assert_eq!(again.by_operator.contains_key("convolution"), depends);
+        assert_eq!(
+            second_run.by_operator.contains_key("convolution"),
+            depends_on_batch
+        );
     }
 }
 
 /// Batches that another thread has pinned.
-struct Ready(VecDeque<convoy_data::Batch>);
+struct PinnedBatches(VecDeque<convoy_data::Batch>);
 
-impl BatchSource for Ready {
+impl BatchSource for PinnedBatches {
     fn next_batch(&mut self) -> Result<convoy_data::Batch, crate::TrainingError> {
         Ok(self.0.pop_front().unwrap())
     }
@@ -107,7 +109,7 @@ impl BatchSource for Ready {
 }
 
 #[test]
-fn batch_is_uploaded_during_the_step_before_its_own() {
+fn batch_is_prefetched_during_the_previous_step() {
     if rerun_with_gpu() {
         return;
     }
@@ -121,12 +123,12 @@ fn batch_is_uploaded_during_the_step_before_its_own() {
         pinned: Some(crate::pin_batch(&batch, shape)),
         ..batch.clone()
     };
-    let mut source = Ready(
+    let mut source = PinnedBatches(
         std::thread::spawn(|| (0..2).map(pin).collect())
             .join()
             .unwrap(),
     );
-    let mut spec = on_gpu(&small_cnn(), shape);
+    let mut spec = gpu_spec(&small_cnn(), shape);
     // In this mode no step is computed twice.
     spec.reproducibility = Reproducibility::Fast;
     let mut trainer = Trainer::new(spec).unwrap();
@@ -138,34 +140,34 @@ fn batch_is_uploaded_during_the_step_before_its_own() {
         });
         counts.background_uploads
     });
-    // Images and labels of both batches.
+    // The first step uploads the images and labels of both batches.
     assert_eq!(uploads, [4, 0]);
 }
 
 #[test]
-fn fields_of_tasks_are_uploaded_without_waiting() {
+fn task_fields_are_uploaded_without_synchronizing() {
     if rerun_with_gpu() {
         return;
     }
     let task = convoy_common::task::Task::classifier([1, 8, 8], 4);
-    let values = crate::fields::fixed(&task, 3);
+    let values = crate::fields::dummy_values(&task, 3);
     let counts = counts_of(|| {
-        let fields = Fields::of(&task, &values, DeviceType::Gpu.device()).unwrap();
+        let fields = Fields::from_values(&task, &values, DeviceType::Gpu.device()).unwrap();
         assert!(fields.targets[0].device().is_cuda());
     });
     assert_eq!(counts.synchronisations, 0);
 }
 
 #[test]
-fn what_a_broken_group_leaves_between_gradients_does_not_reach_the_next_step() {
+fn garbage_in_gradient_padding_is_cleared_after_a_failed_step() {
     if rerun_with_gpu() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
-    let [disturbed, undisturbed] = [true, false].map(|breaks| {
-        let mut trainer_spec = on_gpu(&small_cnn(), splits.train.shape());
+    let [after_failure, reference] = [true, false].map(|breaks| {
+        let mut trainer_spec = gpu_spec(&small_cnn(), splits.train.shape());
         trainer_spec.reproducibility = Reproducibility::Fast;
         trainer_spec.optimizer.clip_norm = Some(0.1);
         let mut trainer = Trainer::new(trainer_spec).unwrap();
@@ -176,19 +178,19 @@ fn what_a_broken_group_leaves_between_gradients_does_not_reach_the_next_step() {
         if breaks {
             let gradients = &mut trainer.parameters.gradients;
             gradients.with_f32(|values| values.fill(f32::NAN));
-            trainer.connect(Arc::new(Broken));
+            trainer.connect(Arc::new(FailingReducer));
             step(&mut trainer).unwrap_err();
             trainer.disconnect();
         }
         step(&mut trainer).unwrap();
         trainer.state_digest()
     });
-    assert_eq!(disturbed, undisturbed);
+    assert_eq!(after_failure, reference);
 }
 
-struct Broken;
+struct FailingReducer;
 
-impl crate::Reducer for Broken {
+impl crate::Reducer for FailingReducer {
     fn submit(&self, _region: usize, _tag: ReduceTag) -> Result<(), crate::ReduceError> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The simplest group there can be: members on threads add values up under a lock.
+//! A minimal all-reduce for tests: members are threads that add their values under a lock.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
@@ -6,9 +6,9 @@ use std::sync::{Arc, Condvar, Mutex};
 use convoy_gpu_stand_in::driver::run_kernel;
 use convoy_torch::{ElementType, Elements, Region};
 
-use crate::{Operation, ReduceError, ReduceTag, Reducer, Reduction};
+use crate::{ReduceError, ReduceOperation, ReduceTag, Reducer, Reduction};
 
-/// What members brought so far to one reduction.
+/// The members' contributions to one reduction so far.
 #[derive(Default)]
 struct Sum {
     members: u32,
@@ -16,27 +16,27 @@ struct Sum {
     integers: Vec<i64>,
 }
 
-/// Reductions by region and number.
+/// State shared by the members: the sums, keyed by region and submission count.
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct ThreadGroup {
     sums: Mutex<BTreeMap<(usize, u64), Sum>>,
     arrived: Condvar,
 }
 
-/// A member's place at the table.
-pub(super) struct Seat {
-    table: Arc<Table>,
+/// One member's handle to a [`ThreadGroup`].
+pub(super) struct ThreadReducer {
+    group: Arc<ThreadGroup>,
     world: u32,
     reductions: Vec<Reduction>,
-    /// How often each region was submitted, and in which step the last time.
+    /// The submission count of each region, and the step of the latest submission.
     submitted: Mutex<(Vec<u64>, u64)>,
     broken_at: Option<u64>,
 }
 
-impl Seat {
-    pub(super) fn new(table: &Arc<Table>, world: u32, reductions: &[Reduction]) -> Self {
+impl ThreadReducer {
+    pub(super) fn new(group: &Arc<ThreadGroup>, world: u32, reductions: &[Reduction]) -> Self {
         Self {
-            table: Arc::clone(table),
+            group: Arc::clone(group),
             world,
             reductions: reductions.to_vec(),
             submitted: Mutex::new((vec![0; reductions.len()], 0)),
@@ -44,7 +44,7 @@ impl Seat {
         }
     }
 
-    /// A group that breaks in this step.
+    /// A single-member group whose reductions fail in `step`.
     pub(super) fn broken_at(step: u64, reductions: &[Reduction]) -> Self {
         Self {
             broken_at: Some(step),
@@ -53,12 +53,12 @@ impl Seat {
     }
 }
 
-impl Reducer for Seat {
+impl Reducer for ThreadReducer {
     fn submit(&self, region: usize, tag: ReduceTag) -> Result<(), ReduceError> {
         let mut submitted = self.submitted.lock().unwrap();
         submitted.1 = tag.step.0;
         submitted.0[region] += 1;
-        let mut sums = self.table.sums.lock().unwrap();
+        let mut sums = self.group.sums.lock().unwrap();
         let sum = sums.entry((region, submitted.0[region])).or_default();
         sum.members += 1;
         let Reduction { region, operation } = &self.reductions[region];
@@ -74,22 +74,22 @@ impl Reducer for Seat {
             }
             Elements::I64(values) => sum.add(*operation, values.iter().copied()),
         });
-        self.table.arrived.notify_all();
+        self.group.arrived.notify_all();
         Ok(())
     }
 
     fn wait(&self, region: usize) -> Result<(), ReduceError> {
-        let (number, step) = {
+        let (sequence, step) = {
             let submitted = self.submitted.lock().unwrap();
             (submitted.0[region], submitted.1)
         };
         if self.broken_at == Some(step) {
             return Err(ReduceError("rank 1 is gone".to_owned()));
         }
-        let key = (region, number);
-        let sums = self.table.sums.lock().unwrap();
+        let key = (region, sequence);
+        let sums = self.group.sums.lock().unwrap();
         let incomplete = |sums: &mut BTreeMap<_, Sum>| sums[&key].members < self.world;
-        let sums = self.table.arrived.wait_while(sums, incomplete).unwrap();
+        let sums = self.group.arrived.wait_while(sums, incomplete).unwrap();
         let Sum {
             floats, integers, ..
         } = &sums[&key];
@@ -110,26 +110,32 @@ impl Reducer for Seat {
     }
 }
 
-/// Wherever they lie.
+/// Visits a region's values, on the host or on the GPU stand-in.
 fn with_elements(region: &Region, visit: impl FnOnce(Elements<'_>)) {
     let Some((_, address)) = region.gpu_address() else {
         return region.with_elements(visit);
     };
     match region.dtype() {
-        ElementType::F32 => run_kernel(address, region.len(), |all| visit(Elements::F32(all))),
-        ElementType::I32 => run_kernel(address, region.len(), |all| visit(Elements::I32(all))),
-        ElementType::I64 => run_kernel(address, region.len(), |all| visit(Elements::I64(all))),
+        ElementType::F32 => {
+            run_kernel(address, region.len(), |values| visit(Elements::F32(values)))
+        }
+        ElementType::I32 => {
+            run_kernel(address, region.len(), |values| visit(Elements::I32(values)))
+        }
+        ElementType::I64 => {
+            run_kernel(address, region.len(), |values| visit(Elements::I64(values)))
+        }
     }
 }
 
 impl Sum {
-    fn add(&mut self, operation: Operation, values: impl ExactSizeIterator<Item = i64>) {
+    fn add(&mut self, operation: ReduceOperation, values: impl ExactSizeIterator<Item = i64>) {
         self.integers.resize(values.len(), 0);
         for (sum, value) in self.integers.iter_mut().zip(values) {
             *sum = match operation {
-                Operation::Sum => sum.wrapping_add(value),
-                // Only of what is not negative.
-                Operation::Max => value.max(*sum),
+                ReduceOperation::Sum => sum.wrapping_add(value),
+                // Starts from 0, so it is only correct for non-negative values.
+                ReduceOperation::Max => value.max(*sum),
             };
         }
     }

@@ -1,4 +1,5 @@
-//! Activations that are computed twice and stages on several GPUs change no bit.
+//! Checks that recomputing activations and splitting a network across GPUs give bitwise equal
+//! results, and tests the memory estimates.
 
 use convoy_common::spec::Freeze;
 use convoy_gpu_stand_in::rerun_with_gpu;
@@ -12,15 +13,15 @@ const SHAPE: ImageShape = ImageShape {
     height: 12,
     width: 12,
 };
-const TANGLED_CALLS: usize = 17;
+const TRICKY_CALLS: usize = 17;
 
-/// The example network with all that a cut can get wrong: BatchNorm and weights that are used
-/// twice, dropout, values that are read much later, and writes in place, also through a view.
-fn tangled() -> (tempfile::TempDir, ModelSpec) {
-    let at = |place: usize| json!({ "at": place });
+/// The example network with everything that makes it hard to cut: reused BatchNorm and weights,
+/// dropout, long-lived values, and in-place writes, including through a view.
+fn tricky_network() -> (tempfile::TempDir, ModelSpec) {
+    let at = |value_index: usize| json!({ "at": value_index });
     let number = |text: &str| json!({ "float": text });
     let mut network = convoy_network::example::description([1, 12, 12], 4);
-    for (graph, learns) in [("training", true), ("evaluation", false)] {
+    for (graph, is_training) in [("training", true), ("evaluation", false)] {
         let norm = |x| {
             json!([
                 "aten::batch_norm",
@@ -29,13 +30,13 @@ fn tangled() -> (tempfile::TempDir, ModelSpec) {
                 at(3),
                 at(4),
                 at(5),
-                learns,
+                is_training,
                 number("0.1"),
                 number("1e-05"),
                 true
             ])
         };
-        let calls: [_; TANGLED_CALLS] = [
+        let calls: [_; TRICKY_CALLS] = [
             json!([
                 "aten::conv2d",
                 at(0),
@@ -48,7 +49,7 @@ fn tangled() -> (tempfile::TempDir, ModelSpec) {
             ]),
             norm(10),
             json!(["aten::relu_", at(11)]),
-            json!(["aten::dropout", at(12), number("0.3"), learns]),
+            json!(["aten::dropout", at(12), number("0.3"), is_training]),
             json!(["aten::mul.Tensor", at(13), at(6)]),
             json!(["aten::slice.Tensor", at(14), 1, 0, 4, 1]),
             json!(["aten::mul_.Scalar", at(15), 2]),
@@ -56,7 +57,7 @@ fn tangled() -> (tempfile::TempDir, ModelSpec) {
             json!(["aten::tanh", at(17)]),
             json!(["aten::mean.dim", at(18), [2, 3], false, null]),
             json!(["aten::linear", at(19), at(8), at(9)]),
-            json!(["aten::dropout", at(20), number("0.2"), learns]),
+            json!(["aten::dropout", at(20), number("0.2"), is_training]),
             json!(["aten::matmul", at(21), at(8)]),
             json!(["aten::add.Tensor", at(22), at(19), 1]),
             norm(23),
@@ -64,7 +65,7 @@ fn tangled() -> (tempfile::TempDir, ModelSpec) {
             json!(["aten::linear", at(25), at(8), at(9)]),
         ];
         (network[graph]["calls"], network[graph]["output"]) =
-            (json!(calls), json!(9 + TANGLED_CALLS));
+            (json!(calls), json!(9 + TRICKY_CALLS));
     }
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("net.graph");
@@ -72,14 +73,14 @@ fn tangled() -> (tempfile::TempDir, ModelSpec) {
     (folder, ModelSpec::from_file(path, 4))
 }
 
-fn on_gpus(
+fn gpu_spec(
     model: &ModelSpec,
     optimizer: &OptimizerSpec,
     stages: usize,
     recompute: bool,
 ) -> TrainerSpec {
     TrainerSpec {
-        processor: DeviceType::Gpu,
+        device_type: DeviceType::Gpu,
         memory: MemorySpec {
             stages,
             recompute,
@@ -89,8 +90,7 @@ fn on_gpus(
     }
 }
 
-/// The state after two steps.
-fn trained(spec: TrainerSpec, prepare: impl FnOnce(&mut Trainer)) -> Snapshot {
+fn state_after_two_steps(spec: TrainerSpec, prepare: impl FnOnce(&mut Trainer)) -> Snapshot {
     let folder = tempfile::tempdir().unwrap();
     let (data_spec, splits) = data(folder.path());
     let mut trainer = Trainer::new(spec).unwrap();
@@ -107,48 +107,48 @@ fn trained(spec: TrainerSpec, prepare: impl FnOnce(&mut Trainer)) -> Snapshot {
     trainer.snapshot().unwrap()
 }
 
-fn assert_same(found: &Snapshot, expected: &Snapshot, case: &str) {
-    assert_eq!(found.tensors.len(), expected.tensors.len(), "{case}");
-    for (found, expected) in found.tensors.iter().zip(&expected.tensors) {
-        assert!(found == expected, "{case}: {}", expected.name);
+fn assert_same(actual: &Snapshot, expected: &Snapshot, case: &str) {
+    assert_eq!(actual.tensors.len(), expected.tensors.len(), "{case}");
+    for (actual, expected) in actual.tensors.iter().zip(&expected.tensors) {
+        assert!(actual == expected, "{case}: {}", expected.name);
     }
 }
 
 #[test]
-fn any_cuts_leave_the_same_bits_in_every_precision_on_cpus_and_gpus() {
+fn any_recomputed_segments_give_identical_results_on_cpus_and_gpus() {
     if rerun_with_gpu() {
         return;
     }
-    let (_folder, model) = tangled();
-    for (processor, precision) in [
+    let (_folder, model) = tricky_network();
+    for (device_type, precision) in [
         (DeviceType::Cpu, Precision::F32),
         (DeviceType::Cpu, Precision::Bf16),
         (DeviceType::Gpu, Precision::Bf16),
     ] {
         let spec = TrainerSpec {
-            processor,
+            device_type,
             precision,
             ..trainer_spec(model.clone(), SHAPE, sgd(LEARNING_RATE), SEED)
         };
-        let expected = trained(spec.clone(), |_| ());
-        for length in [1, 2, 3, 6, TANGLED_CALLS] {
-            let starts = (0..TANGLED_CALLS).step_by(length);
+        let expected = state_after_two_steps(spec.clone(), |_| ());
+        for length in [1, 2, 3, 6, TRICKY_CALLS] {
+            let starts = (0..TRICKY_CALLS).step_by(length);
             let segments =
-                Vec::from_iter(starts.map(|start| start..TANGLED_CALLS.min(start + length)));
-            let found = trained(spec.clone(), |trainer| {
+                Vec::from_iter(starts.map(|start| start..TRICKY_CALLS.min(start + length)));
+            let actual = state_after_two_steps(spec.clone(), |trainer| {
                 trainer.model.recompute(&segments).unwrap()
             });
             assert_same(
-                &found,
+                &actual,
                 &expected,
-                &format!("{processor:?}, {precision:?}, every {length}"),
+                &format!("{device_type:?}, {precision:?}, every {length}"),
             );
         }
     }
 }
 
 #[test]
-fn chosen_cuts_leave_the_same_bits_also_in_adversarial_training() {
+fn planned_recomputation_gives_identical_results_in_adversarial_training() {
     let plain = trainer_spec(resnet18(), SHAPE, sgd(LEARNING_RATE), SEED);
     let mut recomputing = plain.clone();
     recomputing.memory.recompute = true;
@@ -158,25 +158,25 @@ fn chosen_cuts_leave_the_same_bits_also_in_adversarial_training() {
     let attack =
         |trainer: &mut Trainer| trainer.train_adversarially(0.03, &[0.25], &[0.25]).unwrap();
     assert_same(
-        &trained(recomputing, attack),
-        &trained(plain, attack),
+        &state_after_two_steps(recomputing, attack),
+        &state_after_two_steps(plain, attack),
         "ResNet-18",
     );
 }
 
 #[test]
-fn stages_end_with_the_state_of_one_gpu_with_every_optimizer() {
+fn multiple_stages_match_one_gpu_with_every_optimizer() {
     if rerun_with_gpu() {
         return;
     }
-    let (_folder, tangled) = tangled();
+    let (_folder, tricky) = tricky_network();
     let frozen = ModelSpec {
         freeze: Freeze::Backbone,
         ..small_cnn()
     };
     for (model, name, precision) in [
-        (&tangled, OptimizerName::AdamW, Precision::Bf16),
-        (&tangled, OptimizerName::Lars, Precision::F32),
+        (&tricky, OptimizerName::AdamW, Precision::Bf16),
+        (&tricky, OptimizerName::Lars, Precision::F32),
         (&small_cnn(), OptimizerName::Sgd, Precision::F32),
         (&frozen, OptimizerName::AdamW, Precision::F32),
     ] {
@@ -188,9 +188,9 @@ fn stages_end_with_the_state_of_one_gpu_with_every_optimizer() {
         let state = |stages, recompute| {
             let spec = TrainerSpec {
                 precision,
-                ..on_gpus(model, &optimizer, stages, recompute)
+                ..gpu_spec(model, &optimizer, stages, recompute)
             };
-            trained(spec, |trainer| assert_eq!(trainer.stages(), stages))
+            state_after_two_steps(spec, |trainer| assert_eq!(trainer.stages(), stages))
         };
         let expected = state(1, false);
         assert_same(&state(2, false), &expected, &format!("{name:?} on 2"));
@@ -203,7 +203,7 @@ fn state_of_two_stages_is_restored_on_three() {
     if rerun_with_gpu() {
         return;
     }
-    let spec = |stages| on_gpus(&small_cnn(), &sgd(LEARNING_RATE), stages, false);
+    let spec = |stages| gpu_spec(&small_cnn(), &sgd(LEARNING_RATE), stages, false);
     let state = train(|_| spec(2), 2, 2).remove(0).0;
     let mut other = Trainer::new(spec(3)).unwrap();
     other.restore(&state).unwrap();
@@ -211,9 +211,9 @@ fn state_of_two_stages_is_restored_on_three() {
 }
 
 #[test]
-fn shortage_names_the_keys_with_which_the_job_fits() {
+fn shortage_suggests_settings_that_fit() {
     let shortage = |device_bytes, shard_samples| {
-        let mut spec = on_gpus(
+        let mut spec = gpu_spec(
             &resnet18(),
             &OptimizerSpec::new(OptimizerName::AdamW, 0.01),
             1,
@@ -236,12 +236,12 @@ fn shortage_names_the_keys_with_which_the_job_fits() {
 }
 
 #[test]
-fn network_with_too_few_layers_for_its_stages_is_refused() {
-    let (_folder, model) = tangled();
-    let estimate = estimate_memory(&on_gpus(&model, &sgd(0.1), 4, false)).unwrap();
-    let refused = estimate.shortage.unwrap();
+fn network_with_fewer_layers_than_stages_is_rejected() {
+    let (_folder, model) = tricky_network();
+    let estimate = estimate_memory(&gpu_spec(&model, &sgd(0.1), 4, false)).unwrap();
+    let shortage = estimate.shortage.unwrap();
     assert!(
-        refused.is_certain && refused.message.contains("at most 3 stages, not 4"),
-        "{refused:?}"
+        shortage.is_certain && shortage.message.contains("at most 3 stages, not 4"),
+        "{shortage:?}"
     );
 }

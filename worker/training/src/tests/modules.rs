@@ -1,4 +1,5 @@
-//! The modules of `testdata/modules.py` train as in PyTorch, or are refused with their line.
+//! Checks that each module in `testdata/modules.py` either trains as in PyTorch, or is rejected by
+//! the exporter with the offending line.
 
 use convoy_common::task::FieldKind;
 use convoy_network::{NetworkFile, TensorRole};
@@ -27,15 +28,16 @@ fn export_class(folder: &TempDir, name: &str, classes: u32) -> Result<NetworkFil
     )
 }
 
-fn exported(name: &str, classes: u32) -> (TempDir, ModelSpec) {
+fn export_model(name: &str, classes: u32) -> (TempDir, ModelSpec) {
     let folder = tempfile::tempdir().unwrap();
     export_class(&folder, name, classes).unwrap();
     let model = ModelSpec::from_file(folder.path().join("net.graph"), classes);
     (folder, model)
 }
 
-/// After some steps of 4 data shards, which must be the same for one member and for three.
-fn trained(model: &ModelSpec) -> (Snapshot, Vec<StepReport>) {
+/// Trains for a few steps of 4 data shards, and checks that one member and three reach the same
+/// state.
+fn train_and_compare(model: &ModelSpec) -> (Snapshot, Vec<StepReport>) {
     let spec = |shape| TrainerSpec {
         loss: crate::LossFunction::CrossEntropy {
             label_smoothing: 0.0,
@@ -48,16 +50,20 @@ fn trained(model: &ModelSpec) -> (Snapshot, Vec<StepReport>) {
 }
 
 fn floats(state: &Snapshot, name: &str) -> Vec<f32> {
-    let tensor = state.tensors.iter().find(|one| one.name == name).unwrap();
+    let tensor = state
+        .tensors
+        .iter()
+        .find(|entry| entry.name == name)
+        .unwrap();
     bytemuck::pod_collect_to_vec(&tensor.bytes)
 }
 
 #[test]
-fn modules_that_would_train_otherwise_are_refused_with_their_line() {
+fn modules_that_would_train_differently_are_rejected_with_their_line() {
     if !has_torch() {
         return;
     }
-    let (folder, mut refused, mut wrong) = (tempfile::tempdir().unwrap(), 0, Vec::new());
+    let (folder, mut rejected, mut failures) = (tempfile::tempdir().unwrap(), 0, Vec::new());
     for class in MODULES.split("\nclass ").skip(1) {
         let name = class.split('(').next().unwrap();
         let docstring = class.split("\"\"\"").nth(1).unwrap();
@@ -67,28 +73,33 @@ fn modules_that_would_train_otherwise_are_refused_with_their_line() {
         let line = class.lines().find(|line| line.ends_with("# here"));
         let error = export_class(&folder, name, 4).err().unwrap_or_default();
         if !error.contains(reason) || !error.contains(line.unwrap_or_default().trim()) {
-            wrong.push(format!("{name}: {error}"));
+            failures.push(format!("{name}: {error}"));
         }
-        refused += 1;
+        rejected += 1;
     }
-    assert!(refused > 0 && wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(
+        rejected > 0 && failures.is_empty(),
+        "{}",
+        failures.join("\n")
+    );
 }
 
 #[test]
-fn mean_loss_and_auxiliary_outputs_train_as_the_sum_does() {
+fn mean_loss_and_auxiliary_outputs_train_like_a_summed_loss() {
     if !has_torch() {
         return;
     }
-    let (_folder, model) = exported("SumLoss", 4);
-    let (expected, expected_reports) = trained(&model);
+    let (_folder, model) = export_model("SumLoss", 4);
+    let (expected, expected_reports) = train_and_compare(&model);
     for name in ["MeanLoss", "Auxiliary"] {
-        let (folder, model) = exported(name, 4);
-        let (found, reports) = trained(&model);
-        let [found, expected] = [&found, &expected].map(|one| floats(one, "model.conv.weight"));
-        let is_close = |(one, other): (&f32, &f32)| (one - other).abs() < 1e-6;
-        assert!(found.iter().zip(&expected).all(is_close), "{name}");
-        for (found, expected) in reports.iter().zip(&expected_reports) {
-            assert_eq!(found.correct, expected.correct, "{name}");
+        let (folder, model) = export_model(name, 4);
+        let (actual, reports) = train_and_compare(&model);
+        let [actual, expected] =
+            [&actual, &expected].map(|value| floats(value, "model.conv.weight"));
+        let is_close = |(value, other): (&f32, &f32)| (value - other).abs() < 1e-6;
+        assert!(actual.iter().zip(&expected).all(is_close), "{name}");
+        for (actual, expected) in reports.iter().zip(&expected_reports) {
+            assert_eq!(actual.correct, expected.correct, "{name}");
         }
         if name == "MeanLoss" {
             let mut trainer = Trainer::new(TrainerSpec {
@@ -106,12 +117,12 @@ fn mean_loss_and_auxiliary_outputs_train_as_the_sum_does() {
 }
 
 #[test]
-fn counter_and_teacher_advance_once_a_step_with_any_members() {
+fn counter_and_teacher_advance_once_per_step_for_any_group_size() {
     if !has_torch() {
         return;
     }
-    let (_folder, model) = exported("CounterAndTeacher", 4);
-    let (state, _) = trained(&model);
+    let (_folder, model) = export_model("CounterAndTeacher", 4);
+    let (state, _) = train_and_compare(&model);
     assert_eq!(floats(&state, "model.ticks"), [STEPS as f32]);
     let spec = |shape| trainer_spec(model.clone(), shape, sgd(LEARNING_RATE), SEED);
     let [before, after] = [STEPS - 1, STEPS].map(|steps| train(spec, 1, steps).remove(0).0);
@@ -120,21 +131,21 @@ fn counter_and_teacher_advance_once_a_step_with_any_members() {
     let pairs = floats(&before, teacher)
         .into_iter()
         .zip(floats(&before, student));
-    for ((old, followed), new) in pairs.zip(floats(&after, teacher)) {
-        assert!((old.midpoint(followed) - new).abs() < 1e-7);
+    for ((old, student_weight), new) in pairs.zip(floats(&after, teacher)) {
+        assert!((old.midpoint(student_weight) - new).abs() < 1e-7);
     }
 }
 
 #[test]
-fn parameters_without_a_gradient_are_constants_that_no_weight_decay_shrinks() {
+fn parameters_without_a_gradient_are_not_exported_as_trainable() {
     if has_torch() {
         let file = export_class(&tempfile::tempdir().unwrap(), "FrozenByNoGrad", 4).unwrap();
         let trained = file
             .network
             .state
             .iter()
-            .filter(|one| one.role == TensorRole::Parameter);
-        let names = Vec::from_iter(trained.map(|one| one.name.as_str()));
+            .filter(|entry| entry.role == TensorRole::Parameter);
+        let names = Vec::from_iter(trained.map(|entry| entry.name.as_str()));
         assert_eq!(names, ["head.weight", "head.bias"]);
     }
 }
@@ -142,28 +153,28 @@ fn parameters_without_a_gradient_are_constants_that_no_weight_decay_shrinks() {
 #[test]
 fn state_and_hooks_that_change_no_result_are_accepted() {
     if has_torch() {
-        let (_folder, model) = exported("Harmless", 4);
-        trained(&model);
+        let (_folder, model) = export_model("Harmless", 4);
+        train_and_compare(&model);
     }
 }
 
 #[test]
-fn one_logit_is_two_classes_with_binary_cross_entropy_also_for_one_image() {
+fn single_logit_is_a_binary_classifier_even_for_one_image() {
     if !has_torch() {
         return;
     }
-    let (_folder, model) = exported("OneLogit", 2);
+    let (_folder, model) = export_model("OneLogit", 2);
     let model = crate::model::build(&model, SHAPE, 0).unwrap();
     let image = Tensor::ones([1, 1, 12, 12], (Kind::Float, Device::Cpu));
     let scores = model.forward(&image, &[], Pass::Evaluation).unwrap();
     assert_eq!(scores.size(), [1, 2]);
     for label in [0_i64, 1] {
         let labels = [Tensor::from_slice(&[label])];
-        let own = model.loss(&scores, &labels).unwrap().unwrap();
-        let expected = crate::loss::evaluation_sum(&scores, &labels[0]).unwrap();
+        let actual = model.loss(&scores, &labels).unwrap().unwrap();
+        let expected = crate::loss::evaluation_loss(&scores, &labels[0]).unwrap();
         assert!(
-            own.allclose(&expected, 1e-5, 0.0, false),
-            "{own} {expected}"
+            actual.allclose(&expected, 1e-5, 0.0, false),
+            "{actual} {expected}"
         );
     }
 }
@@ -184,8 +195,11 @@ fn network_of_16_channels_has_a_mean_and_deviation_for_each() {
         let text = "from torch import nn\nmodel = nn.Sequential(nn.Conv2d(16, 3, 4), nn.Flatten())";
         let folder = tempfile::tempdir().unwrap();
         let file = export(folder.path(), text, &["--size=4", "--channels=16"]).unwrap();
-        let preparation = file.network.preparation;
-        assert_eq!((preparation.mean.len(), preparation.std.len()), (16, 16));
+        let preprocessing = file.network.preparation;
+        assert_eq!(
+            (preprocessing.mean.len(), preprocessing.std.len()),
+            (16, 16)
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! What must not be lost to 16 bits, on a CPU and on the stand-in for a GPU.
+//! Tests of computations that must keep their precision in 16-bit training, on a CPU and on the GPU
+//! stand-in.
 
 use convoy_common::spec::Freeze;
 use convoy_gpu_stand_in::rerun_with_gpu;
@@ -9,24 +10,24 @@ use super::*;
 use crate::model::Pass;
 
 #[test]
-fn attack_in_f16_moves_images_whose_gradients_are_tiny() {
+fn f16_attack_perturbs_images_with_tiny_gradients() {
     check_attack(DeviceType::Cpu);
 }
 
 #[test]
-fn attack_in_f16_moves_images_whose_gradients_are_tiny_on_a_gpu() {
+fn f16_attack_perturbs_images_with_tiny_gradients_on_a_gpu() {
     if !rerun_with_gpu() {
         check_attack(DeviceType::Gpu);
     }
 }
 
-fn check_attack(processor: DeviceType) {
+fn check_attack(device_type: DeviceType) {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let mut trainer = Trainer::new(TrainerSpec {
         precision: Precision::F16,
         class_weights: vec![1e-6; 4],
-        processor,
+        device_type,
         ..trainer_spec(small_cnn(), splits.train.shape(), sgd(LEARNING_RATE), SEED)
     })
     .unwrap();
@@ -36,14 +37,16 @@ fn check_attack(processor: DeviceType) {
         .next_batch()
         .unwrap();
     let pass = Pass::Training { seed: SEED };
-    let mut moved_share = |divisor: f64| {
-        let mut given = trainer.given(&batch, pass).unwrap();
-        let before = given.images.copy();
-        trainer.attack(&batch, &mut given, pass, divisor).unwrap();
-        let moved = given.images.ne_tensor(&before);
-        moved.mean(tch::Kind::Double).double_value(&[])
+    let mut perturbed_fraction = |divisor: f64| {
+        let mut inputs = trainer.prepare_inputs(&batch, pass).unwrap();
+        let before = inputs.images.copy();
+        trainer
+            .perturb_images(&batch, &mut inputs, pass, divisor)
+            .unwrap();
+        let perturbed = inputs.images.ne_tensor(&before);
+        perturbed.mean(tch::Kind::Double).double_value(&[])
     };
-    let (unscaled, scaled) = (moved_share(1.0), moved_share(40.0 / 65_536.0));
+    let (unscaled, scaled) = (perturbed_fraction(1.0), perturbed_fraction(40.0 / 65_536.0));
     assert!(unscaled < 0.5 && scaled > 0.9, "{unscaled} and {scaled}");
 }
 
@@ -59,8 +62,9 @@ fn regions_without_autocast_stay_in_f32_when_fused_and_split_on_a_gpu() {
     }
 }
 
-/// For the tensors of [`example`]. The first region ends between a BatchNorm and the ReLU that it
-/// is fused with; the second holds the end of the backbone and the last layer.
+/// A graph over the tensors of [`example`] with two autocast regions. The first ends between a
+/// BatchNorm and the ReLU that it would be fused with; the second spans the end of the backbone and
+/// the last layer.
 fn calls_with_regions(is_training: bool, autocast: [bool; 2]) -> Value {
     let at = |index: usize| json!({ "at": index });
     let number = |text: &str| json!({ "float": text });
@@ -98,7 +102,7 @@ fn calls_with_regions(is_training: bool, autocast: [bool; 2]) -> Value {
     ])
 }
 
-fn check_regions(processor: DeviceType) {
+fn check_regions(device_type: DeviceType) {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let batch = batches(&spec, &splits, &[ShardIndex(0)], 1)
@@ -118,20 +122,20 @@ fn check_regions(processor: DeviceType) {
         };
         let mut trainer = Trainer::new(TrainerSpec {
             precision,
-            processor,
+            device_type,
             ..trainer_spec(model, splits.train.shape(), sgd(LEARNING_RATE), SEED)
         })
         .unwrap();
         trainer.cache_features(batch.len()).unwrap();
         let pass = Pass::Training { seed: SEED };
-        let given = trainer.given(&batch, pass).unwrap();
-        trainer.forward(&batch, &given, pass).unwrap().outputs
+        let inputs = trainer.prepare_inputs(&batch, pass).unwrap();
+        trainer.forward(&batch, &inputs, pass).unwrap().outputs
     };
     for freeze in [Freeze::None, Freeze::Backbone] {
         let expected = scores(Precision::F32, freeze, [true, true]);
         for autocast in [[false, false], [false, true], [true, false]] {
-            let found = scores(Precision::Bf16, freeze, autocast);
-            let error = (found - &expected).abs().max().double_value(&[]);
+            let actual = scores(Precision::Bf16, freeze, autocast);
+            let error = (actual - &expected).abs().max().double_value(&[]);
             assert_eq!(
                 error < 2e-6,
                 autocast == [false, false],

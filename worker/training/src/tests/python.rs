@@ -1,4 +1,5 @@
-//! The exporter, in one Python process for all tests: PyTorch takes seconds to start.
+//! Runs the network exporter in one Python process shared by all tests, because PyTorch takes
+//! seconds to start.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -8,10 +9,10 @@ use std::sync::{LazyLock, Mutex};
 
 use convoy_network::NetworkFile;
 
-/// It ends with its input, when the tests do.
+/// The process exits when its stdin closes at the end of the tests.
 struct Server {
     process: Child,
-    answers: BufReader<ChildStdout>,
+    responses: BufReader<ChildStdout>,
 }
 
 static SERVER: LazyLock<Option<Mutex<Server>>> = LazyLock::new(|| start().map(Mutex::new));
@@ -28,12 +29,12 @@ fn start() -> Option<Server> {
         .stdout(Stdio::piped())
         .spawn()
         .ok()?;
-    let (mut answers, mut first) = (BufReader::new(process.stdout.take()?), String::new());
-    answers.read_line(&mut first).ok()?;
-    (first == "ready\n").then_some(Server { process, answers })
+    let (mut responses, mut first_line) = (BufReader::new(process.stdout.take()?), String::new());
+    responses.read_line(&mut first_line).ok()?;
+    (first_line == "ready\n").then_some(Server { process, responses })
 }
 
-/// Reports a skip where there is none. A run that was given a Python fails instead.
+/// Whether PyTorch is available. If not, reports a skip, or fails if `CONVOY_PYTHON` is set.
 pub(crate) fn has_torch() -> bool {
     assert!(SERVER.is_some() || std::env::var_os("CONVOY_PYTHON").is_none());
     if SERVER.is_none() {
@@ -49,24 +50,24 @@ pub(crate) fn export(folder: &Path, text: &str, arguments: &[&str]) -> Result<Ne
     export_source(folder, source.to_str().unwrap(), arguments)
 }
 
-/// The same for a file, or a network of a library.
+/// Like [`export`], where `source` is a file or a library network.
 pub(crate) fn export_source(
     folder: &Path,
     source: &str,
     arguments: &[&str],
 ) -> Result<NetworkFile, String> {
-    let words = [
+    let request = [
         &[folder.to_str().unwrap(), source, "--out=net.graph"],
         arguments,
     ]
     .concat();
     let mut server = SERVER.as_ref().unwrap().lock().unwrap();
     let requests = server.process.stdin.as_mut().unwrap();
-    writeln!(requests, "{}", serde_json::json!(words)).unwrap();
-    let mut answer = String::new();
-    server.answers.read_line(&mut answer).unwrap();
+    writeln!(requests, "{}", serde_json::json!(request)).unwrap();
+    let mut response = String::new();
+    server.responses.read_line(&mut response).unwrap();
     drop(server);
-    match serde_json::from_str::<String>(&answer).unwrap() {
+    match serde_json::from_str::<String>(&response).unwrap() {
         error if error.is_empty() => Ok(NetworkFile::open(&folder.join("net.graph")).unwrap()),
         error => Err(error),
     }

@@ -1,4 +1,4 @@
-//! Snapshots and the way back, for every optimizer.
+//! Tests of snapshot, restore and handover with every optimizer, and of weight averaging.
 
 use convoy_torch::Elements;
 
@@ -31,7 +31,7 @@ fn optimizers() -> Vec<OptimizerSpec> {
     vec![sgd, adamw, lars, averaged]
 }
 
-fn steps(trainer: &mut Trainer, steps: std::ops::Range<u64>, source: &mut Pipeline) {
+fn run_steps(trainer: &mut Trainer, steps: std::ops::Range<u64>, source: &mut Pipeline) {
     for step in steps {
         let report = trainer
             .step(tag(step), DATA_SHARDS as usize, GLOBAL_BATCH, source)
@@ -41,38 +41,39 @@ fn steps(trainer: &mut Trainer, steps: std::ops::Range<u64>, source: &mut Pipeli
 }
 
 #[test]
-fn a_restored_trainer_goes_on_bit_for_bit() {
+fn restored_trainer_continues_bit_for_bit() {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     for optimizer in optimizers() {
-        let mut undisturbed = trainer_with(&splits, optimizer.clone(), SEED);
+        let mut reference = trainer_with(&splits, optimizer.clone(), SEED);
         let mut source = batches(&spec, &splits, &owned, 2);
-        steps(&mut undisturbed, 0..3, &mut source);
-        let saved = undisturbed.snapshot().unwrap();
+        run_steps(&mut reference, 0..3, &mut source);
+        let saved = reference.snapshot().unwrap();
         let mut restored = trainer_with(&splits, optimizer.clone(), SEED + 1);
         assert_ne!(restored.snapshot().unwrap(), saved);
         restored.restore(&saved).unwrap();
         assert_eq!(restored.snapshot().unwrap(), saved, "{optimizer:?}");
 
-        steps(&mut undisturbed, 3..6, &mut source);
+        run_steps(&mut reference, 3..6, &mut source);
         let mut source = batches(&spec, &splits, &owned, 2);
         for _ in 0..3 * DATA_SHARDS {
             let batch = source.next_batch().unwrap();
             BatchSource::recycle(&mut source, batch);
         }
-        steps(&mut restored, 3..6, &mut source);
-        let (one, other) = (
-            undisturbed.snapshot().unwrap(),
-            restored.snapshot().unwrap(),
-        );
-        assert_eq!(one.state_sha256(), other.state_sha256(), "{optimizer:?}");
+        run_steps(&mut restored, 3..6, &mut source);
+        let (expected, actual) = (reference.snapshot().unwrap(), restored.snapshot().unwrap());
         assert_eq!(
-            undisturbed.state_digest(),
+            expected.state_sha256(),
+            actual.state_sha256(),
+            "{optimizer:?}"
+        );
+        assert_eq!(
+            reference.state_digest(),
             restored.state_digest(),
             "{optimizer:?}"
         );
-        assert_ne!(one.weights_sha256(), saved.weights_sha256());
+        assert_ne!(expected.weights_sha256(), saved.weights_sha256());
     }
 }
 
@@ -81,12 +82,12 @@ fn tensor<'s>(snapshot: &'s Snapshot, name: &str) -> &'s HostTensor {
 }
 
 #[test]
-fn a_snapshot_of_another_job_is_refused_and_changes_nothing() {
+fn snapshot_of_another_job_is_rejected_and_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let (_, splits) = data(folder.path());
     let mut trainer = trainer(&splits);
     let before = trainer.snapshot().unwrap();
-    let mut refused = |change: fn(&mut Vec<HostTensor>)| {
+    let mut restore_error = |change: fn(&mut Vec<HostTensor>)| {
         let mut snapshot = trainer_with(&splits, optimizers()[0].clone(), SEED + 1)
             .snapshot()
             .unwrap();
@@ -99,27 +100,27 @@ fn a_snapshot_of_another_job_is_refused_and_changes_nothing() {
     };
     let name = || "optimizer.momentum.fc2.bias".to_owned();
     assert_eq!(
-        refused(|tensors| tensors.retain(|t| t.name != "optimizer.momentum.fc2.bias")),
+        restore_error(|tensors| tensors.retain(|t| t.name != "optimizer.momentum.fc2.bias")),
         RestoreError::Missing { name: name() }
     );
     assert_eq!(
-        refused(|tensors| tensors.push(tensors[0].clone())),
-        RestoreError::Twice {
+        restore_error(|tensors| tensors.push(tensors[0].clone())),
+        RestoreError::Duplicate {
             name: "model.conv1.weight".to_owned()
         }
     );
     assert_eq!(
-        refused(|tensors| {
-            let mut more = tensors[0].clone();
-            more.name = "optimizer.exp_avg.conv1.weight".to_owned();
-            tensors.push(more);
+        restore_error(|tensors| {
+            let mut extra = tensors[0].clone();
+            extra.name = "optimizer.exp_avg.conv1.weight".to_owned();
+            tensors.push(extra);
         }),
         RestoreError::Unknown {
             name: "optimizer.exp_avg.conv1.weight".to_owned()
         }
     );
     assert_eq!(
-        refused(|tensors| {
+        restore_error(|tensors| {
             let bias = tensors.iter_mut().find(|t| t.name == "model.fc2.bias");
             bias.unwrap().shape = vec![2, 2];
         })
@@ -127,11 +128,11 @@ fn a_snapshot_of_another_job_is_refused_and_changes_nothing() {
         "model.fc2.bias in the state to restore is F32 [2, 2] in 16 bytes, this job has F32 [4] in 16 bytes"
     );
     assert_eq!(
-        refused(|tensors| {
+        restore_error(|tensors| {
             let updates = tensors.iter_mut().find(|t| t.name == "state.updates");
             updates.unwrap().bytes = 9u64.to_le_bytes().to_vec();
         }),
-        RestoreError::Counter {
+        RestoreError::CounterMismatch {
             name: "model.bn1.num_batches_tracked".to_owned(),
             found: 0,
             updates: 9
@@ -140,7 +141,7 @@ fn a_snapshot_of_another_job_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn evaluation_and_weights_are_those_of_the_average() {
+fn evaluation_and_export_use_the_averaged_weights() {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
@@ -151,11 +152,11 @@ fn evaluation_and_weights_are_those_of_the_average() {
     };
     let train = |optimizer: &OptimizerSpec| {
         let mut trainer = trainer_with(&splits, optimizer.clone(), SEED);
-        steps(&mut trainer, 0..2, &mut batches(&spec, &splits, &owned, 1));
+        run_steps(&mut trainer, 0..2, &mut batches(&spec, &splits, &owned, 1));
         trainer
     };
-    let (plain, mut kept) = (train(&sgd), train(&averaged));
-    let (trained, average) = (plain.snapshot().unwrap(), kept.snapshot().unwrap());
+    let (plain, mut with_average) = (train(&sgd), train(&averaged));
+    let (trained, average) = (plain.snapshot().unwrap(), with_average.snapshot().unwrap());
     for name in ["conv1.weight", "bn1.running_var"] {
         assert_eq!(
             tensor(&average, &format!("trained.{name}")).bytes,
@@ -165,11 +166,11 @@ fn evaluation_and_weights_are_those_of_the_average() {
     }
     assert_ne!(average.weights_sha256(), trained.weights_sha256());
 
-    // A trainer without average that holds the average's weights evaluates to the same numbers.
-    let mut holder = trainer_with(&splits, sgd, SEED);
+    // A trainer without averaging gives the same evaluation when loaded with the averaged weights.
+    let mut without_average = trainer_with(&splits, sgd, SEED);
     let mut weights = average.clone();
     weights.tensors.retain(|t| !t.name.starts_with("trained."));
-    holder.restore(&weights).unwrap();
+    without_average.restore(&weights).unwrap();
     let evaluate = |trainer: &mut Trainer| {
         let transform = Transform::evaluation(splits.test.shape(), &spec.mean, &spec.std);
         let requests: Vec<_> =
@@ -190,10 +191,10 @@ fn evaluation_and_weights_are_those_of_the_average() {
         };
         trainer.evaluate(tag, count, &mut source).unwrap()
     };
-    let counts = evaluate(&mut kept);
-    assert_eq!(counts, evaluate(&mut holder));
+    let counts = evaluate(&mut with_average);
+    assert_eq!(counts, evaluate(&mut without_average));
     assert_eq!(
-        kept.snapshot().unwrap(),
+        with_average.snapshot().unwrap(),
         average,
         "evaluation leaves everything where it was"
     );
@@ -210,28 +211,29 @@ fn the_average_follows_its_formula() {
     };
     let mut trainer = trainer_with(&splits, averaged, SEED);
     let mut source = batches(&spec, &splits, &owned, 1);
-    let values = |trainer: &Trainer, what: &str| -> Vec<f32> {
+    let values = |trainer: &Trainer, prefix: &str| -> Vec<f32> {
         let snapshot = trainer.snapshot().unwrap();
-        let bytes = &tensor(&snapshot, &format!("{what}.fc2.weight")).bytes;
+        let bytes = &tensor(&snapshot, &format!("{prefix}.fc2.weight")).bytes;
         bytes
             .chunks_exact(4)
             .map(|b| f32::from_le_bytes(b.try_into().unwrap()))
             .collect()
     };
     let mut expected = values(&trainer, "model");
-    // (1 + n) / (10 + n) is 0.1, 2/11, 3/12, ...: the decay of 0.15 is less from the second on.
-    for (step, kept) in [0.1, 0.15, 0.15].into_iter().enumerate() {
-        steps(&mut trainer, step as u64..step as u64 + 1, &mut source);
+    // (1 + n) / (10 + n) is 0.1, 2/11, 3/12, ..., so the decay of 0.15 applies from the second
+    // update on.
+    for (step, decay) in [0.1, 0.15, 0.15].into_iter().enumerate() {
+        run_steps(&mut trainer, step as u64..step as u64 + 1, &mut source);
         for (average, value) in expected.iter_mut().zip(values(&trainer, "trained")) {
-            *average = (f64::from(*average) * kept + f64::from(value) * (1.0 - kept)) as f32;
+            *average = (f64::from(*average) * decay + f64::from(value) * (1.0 - decay)) as f32;
         }
-        for (found, expected) in values(&trainer, "model").iter().zip(&expected) {
-            assert!((found - expected).abs() < 1e-6, "{found} {expected}");
+        for (actual, expected) in values(&trainer, "model").iter().zip(&expected) {
+            assert!((actual - expected).abs() < 1e-6, "{actual} {expected}");
         }
     }
 }
 
-/// Copies what one trainer holds to another, as a collective would.
+/// Copies one trainer's state to another, as a collective would.
 fn hand_over(from: &Trainer, receiver: &mut Trainer) {
     let regions = from
         .state_regions()
@@ -252,36 +254,33 @@ fn hand_over(from: &Trainer, receiver: &mut Trainer) {
 }
 
 #[test]
-fn a_trainer_that_was_handed_the_state_of_another_goes_on_as_that() {
+fn trainer_continues_like_the_sender_after_a_handover() {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     for optimizer in optimizers() {
-        let mut undisturbed = trainer_with(&splits, optimizer.clone(), SEED);
+        let mut reference = trainer_with(&splits, optimizer.clone(), SEED);
         let mut source = batches(&spec, &splits, &owned, 2);
-        steps(&mut undisturbed, 0..3, &mut source);
-        let mut newcomer = trainer_with(&splits, optimizer.clone(), SEED + 1);
-        let fresh = newcomer.snapshot().unwrap();
-        let backup = newcomer.back_up_state();
-        hand_over(&undisturbed, &mut newcomer);
-        assert_eq!(
-            newcomer.snapshot().unwrap(),
-            undisturbed.snapshot().unwrap()
-        );
-        newcomer.put_state_back(&backup).unwrap();
-        assert_eq!(newcomer.snapshot().unwrap(), fresh, "undone");
-        hand_over(&undisturbed, &mut newcomer);
+        run_steps(&mut reference, 0..3, &mut source);
+        let mut joiner = trainer_with(&splits, optimizer.clone(), SEED + 1);
+        let fresh = joiner.snapshot().unwrap();
+        let backup = joiner.back_up_state();
+        hand_over(&reference, &mut joiner);
+        assert_eq!(joiner.snapshot().unwrap(), reference.snapshot().unwrap());
+        joiner.restore_backup(&backup).unwrap();
+        assert_eq!(joiner.snapshot().unwrap(), fresh, "undone");
+        hand_over(&reference, &mut joiner);
 
-        steps(&mut undisturbed, 3..6, &mut source);
+        run_steps(&mut reference, 3..6, &mut source);
         let mut source = batches(&spec, &splits, &owned, 2);
         for _ in 0..3 * DATA_SHARDS {
             let batch = source.next_batch().unwrap();
             BatchSource::recycle(&mut source, batch);
         }
-        steps(&mut newcomer, 3..6, &mut source);
+        run_steps(&mut joiner, 3..6, &mut source);
         assert_eq!(
-            newcomer.snapshot().unwrap(),
-            undisturbed.snapshot().unwrap(),
+            joiner.snapshot().unwrap(),
+            reference.snapshot().unwrap(),
             "{optimizer:?}"
         );
     }

@@ -1,4 +1,4 @@
-//! What ranks copy for a checkpoint.
+//! Tests of the checkpoint slices that each rank copies from its trainer.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::{HostTensor, SliceCopy};
 
 /// Every tensor that the ranks of a group copied into their slices, by name.
 fn slices(trainer: &Trainer, world: u32, copy: &mut SliceCopy) -> BTreeMap<String, HostTensor> {
-    let mut found = BTreeMap::new();
+    let mut tensors = BTreeMap::new();
     for rank in (0..world).map(Rank) {
         trainer.copy_slice(rank, world, copy);
         let content = copy.content();
@@ -24,10 +24,10 @@ fn slices(trainer: &Trainer, world: u32, copy: &mut SliceCopy) -> BTreeMap<Strin
                 shape: tensor.shape.to_vec(),
                 bytes: tensor.bytes.to_vec(),
             };
-            assert!(found.insert(name, copied).is_none(), "in two slices");
+            assert!(tensors.insert(name, copied).is_none(), "in two slices");
         }
     }
-    found
+    tensors
 }
 
 #[test]
@@ -45,7 +45,8 @@ fn slices_of_any_group_add_up_to_the_snapshot_in_both_formats() {
         let all = trainer.snapshot().unwrap().tensors.into_iter();
         let expected: BTreeMap<_, _> = all.map(|tensor| (tensor.name.clone(), tensor)).collect();
         let mut copy = SliceCopy::default();
-        // From large to small slices and back: what an earlier copy left behind is in no later one.
+        // Go from large to small slices and back, to check that no stale data leaks into a later
+        // copy.
         for world in [1, 4, 2, 1] {
             assert_eq!(
                 slices(&trainer, world, &mut copy),
@@ -57,7 +58,7 @@ fn slices_of_any_group_add_up_to_the_snapshot_in_both_formats() {
 }
 
 #[test]
-fn copy_is_of_the_state_as_it_was() {
+fn copy_is_unaffected_by_later_steps() {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
@@ -74,7 +75,7 @@ fn copy_is_of_the_state_as_it_was() {
 }
 
 #[test]
-fn steps_say_how_many_members_still_write_and_what_they_hold() {
+fn step_reports_checkpoint_writers_and_next_generation() {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
@@ -82,20 +83,20 @@ fn steps_say_how_many_members_still_write_and_what_they_hold() {
     let mut source = batches(&spec, &splits, &owned, 1);
     for (step, is_writing) in [(0, true), (1, false)] {
         trainer.set_writing(is_writing);
-        trainer.set_held(Generation(7 * step));
+        trainer.set_next_generation(Generation(7 * step));
         let report = trainer.step(tag(step), owned.len(), GLOBAL_BATCH, &mut source);
         let report = report.unwrap();
         assert_eq!(report.writers, u64::from(is_writing));
-        assert_eq!(report.held, 7 * step);
+        assert_eq!(report.next_generation_sum, 7 * step);
     }
 }
 
 #[test]
-fn room_that_was_made_is_what_a_copy_takes() {
+fn slice_len_matches_the_copied_floats() {
     let folder = tempfile::tempdir().unwrap();
     let (_, splits) = data(folder.path());
     let trainer = trainer(&splits);
-    let whole = trainer.slice_values(Rank(0), 1);
+    let whole = trainer.slice_len(Rank(0), 1);
     let bytes: usize = trainer
         .snapshot()
         .unwrap()
@@ -105,5 +106,5 @@ fn room_that_was_made_is_what_a_copy_takes() {
         .map(|tensor| tensor.bytes.len())
         .sum();
     assert_eq!(whole * size_of::<f32>(), bytes);
-    assert!(trainer.slice_values(Rank(1), 3) < whole);
+    assert!(trainer.slice_len(Rank(1), 3) < whole);
 }

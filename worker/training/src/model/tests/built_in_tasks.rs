@@ -7,9 +7,9 @@ use convoy_common::task::MISSING;
 
 use super::*;
 
-/// Of images of 32x32: one at stride 32, then 2x2 at stride 16, then 4x4 at stride 8.
+/// Detector locations for 32x32 images: one at stride 32, 2x2 at stride 16 and 4x4 at stride 8.
 const LOCATIONS: i64 = 21;
-const EMPTY: [f32; 6] = [0.0, 0.0, 0.0, 0.0, MISSING, 0.0];
+const NO_BOX: [f32; 6] = [0.0, 0.0, 0.0, 0.0, MISSING, 0.0];
 
 fn spec(task: TaskName) -> ModelSpec {
     ModelSpec {
@@ -36,10 +36,10 @@ fn is_zero(tensor: &Tensor) -> bool {
 }
 
 #[test]
-fn detector_fits_its_outputs_to_large_and_tiny_boxes_and_leaves_out_what_is_not_labelled() {
-    let model = build(&spec(TaskName::Detection), COLOUR, 1).unwrap();
+fn detector_loss_fits_large_and_tiny_boxes_and_ignores_unlabelled_regions() {
+    let model = build(&spec(TaskName::Detection), RGB_SHAPE, 1).unwrap();
     let start = Tensor::zeros([1, 6, LOCATIONS], (Kind::Float, Device::Cpu));
-    // The second contains no location.
+    // The second box is too small to contain a location.
     let objects = [
         [2.0, 3.0, 22.0, 30.0, 1.0, 0.0],
         [24.5, 1.0, 27.5, 7.0, 0.0, 0.0],
@@ -50,27 +50,30 @@ fn detector_fits_its_outputs_to_large_and_tiny_boxes_and_leaves_out_what_is_not_
         outputs -= gradient.sign() * (0.1 * (1.0 - f64::from(step) / 300.0));
     }
     let predicted = Vec::<f32>::try_from(model.predictions(&outputs).unwrap()).unwrap();
-    let found = convoy_metrics::detections(&predicted, 2, 0.6);
+    let detections = convoy_metrics::detections(&predicted, 2, 0.6);
     assert!(
-        found[1].score > 0.5 && found.get(2).is_none_or(|third| third.score < 0.1),
-        "{found:?}"
+        detections[1].score > 0.5 && detections.get(2).is_none_or(|third| third.score < 0.1),
+        "{detections:?}"
     );
-    for (one, object) in found.iter().zip(objects) {
-        let mut edges = one.edges.iter().zip(object);
+    for (actual, object) in detections.iter().zip(objects) {
+        let mut edges = actual.edges.iter().zip(object);
         assert!(
-            edges.all(|(one, other)| (one - f64::from(other)).abs() < 1.0),
-            "{found:?}"
+            edges.all(|(actual, expected)| (actual - f64::from(expected)).abs() < 1.0),
+            "{detections:?}"
         );
-        assert_eq!(one.class, object[4] as usize);
+        assert_eq!(actual.class, object[4] as usize);
     }
 
     // 42 scores of 0.5, each with the weight 0.5 squared.
-    let (background, _) = loss(&model, &start, rows([EMPTY; 2]));
+    let (background, _) = loss(&model, &start, rows([NO_BOX; 2]));
     assert!(
         (background - 42.0 * LN_2 / 4.0).abs() < 1e-4,
         "{background}"
     );
-    for unknown in [[[MISSING; 6]; 2], [[0.0, 0.0, 32.0, 32.0, 1.0, 1.0], EMPTY]] {
+    for unknown in [
+        [[MISSING; 6]; 2],
+        [[0.0, 0.0, 32.0, 32.0, 1.0, 1.0], NO_BOX],
+    ] {
         let (value, gradient) = loss(&model, &start, rows(unknown));
         assert!(value == 0.0 && is_zero(&gradient), "{unknown:?}: {value}");
     }
@@ -78,7 +81,7 @@ fn detector_fits_its_outputs_to_large_and_tiny_boxes_and_leaves_out_what_is_not_
 
 #[test]
 fn unet_minimises_cross_entropy_and_dice_of_the_labelled_pixels() {
-    let model = build(&spec(TaskName::Segmentation), COLOUR, 1).unwrap();
+    let model = build(&spec(TaskName::Segmentation), RGB_SHAPE, 1).unwrap();
     let logits = Tensor::zeros([2, 2, 32, 32], (Kind::Float, Device::Cpu));
     let mask = Tensor::full([2, 32, 32], -100, (Kind::Int64, Device::Cpu));
     let (value, gradient) = loss(&model, &logits, mask.copy());
@@ -97,8 +100,8 @@ fn unet_minimises_cross_entropy_and_dice_of_the_labelled_pixels() {
 }
 
 #[test]
-fn multi_label_classifier_leaves_out_unknown_classes() {
-    let model = build(&spec(TaskName::MultiLabel), COLOUR, 1).unwrap();
+fn multi_label_loss_ignores_missing_labels() {
+    let model = build(&spec(TaskName::MultiLabel), RGB_SHAPE, 1).unwrap();
     let logits = Tensor::zeros([2, 2], (Kind::Float, Device::Cpu));
     let (value, gradient) = loss(
         &model,
@@ -113,12 +116,12 @@ fn multi_label_classifier_leaves_out_unknown_classes() {
 }
 
 #[test]
-fn frozen_first_stage_keeps_its_weights_and_statistics_and_the_head_is_all_after_the_resnet() {
+fn frozen_first_stage_is_unchanged_and_layers_after_the_resnet_are_the_head() {
     let spec = ModelSpec {
         freeze: Freeze::FirstStage,
         ..spec(TaskName::Segmentation)
     };
-    let model = build(&spec, COLOUR, 1).unwrap();
+    let model = build(&spec, RGB_SHAPE, 1).unwrap();
     let is_first = |name: &str| {
         ["conv1.", "bn1.", "layer1."]
             .iter()
@@ -143,12 +146,12 @@ fn frozen_first_stage_keeps_its_weights_and_statistics_and_the_head_is_all_after
 }
 
 #[test]
-fn frozen_batch_norm_trains_its_weights_with_the_statistics_of_an_evaluation() {
+fn frozen_batch_norm_trains_its_weights_using_running_statistics() {
     let spec = ModelSpec {
         freeze_batch_norm: true,
         ..spec(TaskName::MultiLabel)
     };
-    let model = build(&spec, COLOUR, 1).unwrap();
+    let model = build(&spec, RGB_SHAPE, 1).unwrap();
     let images = noise(&[2, 3, 32, 32], Kind::Float);
     let passes = [
         Pass::Evaluation,

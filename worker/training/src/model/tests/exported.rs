@@ -1,4 +1,5 @@
-//! Networks of Python's libraries, exported and trained for a step: the same bits as in PyTorch.
+//! Exports networks from torchvision and timm, and checks that one training step is bitwise equal
+//! to PyTorch's.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,9 +11,9 @@ use tch::{Kind, Tensor};
 use super::super::GENERATOR;
 use super::super::fuse::Kernels;
 use super::super::load::from_file;
-use super::super::registry::tensor_of;
+use super::super::registry::to_tensor;
 
-/// One of each family, with the side of its images.
+/// One network of each family, with its image size.
 const NETWORKS: [(&str, usize); 40] = [
     ("torchvision:alexnet", 96),
     ("torchvision:convnext_tiny", 64),
@@ -56,22 +57,22 @@ const NETWORKS: [(&str, usize); 40] = [
     ("timm:xcit_nano_12_p16_224", 224),
 ];
 
-/// Has Python write the network and a step of it; what it says if it could not.
-fn exported(folder: &Path, source: &str, side: usize) -> Result<(), String> {
+/// Runs Python to export the network and record a reference step. The error is Python's stderr.
+fn export_with_step(folder: &Path, source: &str, side: usize) -> Result<(), String> {
     let python = std::env::var_os("CONVOY_PYTHON").map_or_else(|| "python3".into(), PathBuf::from);
-    let ran = Command::new(python)
+    let output = Command::new(python)
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/networks.py"))
         .arg(folder)
         .args([source, &side.to_string()])
         .output()
         .map_err(|error| error.to_string())?;
-    match ran.status.success() {
+    match output.status.success() {
         true => Ok(()),
-        false => Err(String::from_utf8_lossy(&ran.stderr).trim().to_owned()),
+        false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
     }
 }
 
-/// The names of all that differs from PyTorch's step.
+/// The names of the tensors that differ from PyTorch's step.
 fn differences(folder: &Path, side: usize) -> Vec<String> {
     let file = folder.join("net.graph");
     let spec = ModelSpec::from_file(file.clone(), 10);
@@ -79,65 +80,65 @@ fn differences(folder: &Path, side: usize) -> Vec<String> {
     let registry = &network.registry;
     let mut step = WeightsFile::open(&folder.join("step.safetensors")).unwrap();
     let mut expected = |name: &str| {
-        let there = step.tensor(name).is_some();
-        there.then(|| tensor_of(&step.read(name).unwrap()).unwrap())
+        let exists = step.tensor(name).is_some();
+        exists.then(|| to_tensor(&step.read(name).unwrap()).unwrap())
     };
     let images = expected("images").unwrap();
-    let alone = GENERATOR.lock().unwrap();
+    let generator = GENERATOR.lock().unwrap();
     tch::manual_seed(7);
     let scores = network.training.run(&images, &[]);
-    drop(alone);
+    drop(generator);
     let scores = scores.unwrap();
     let weights = expected("weights").unwrap();
     (&scores * weights).sum(Kind::Float).backward();
-    let mut found = Vec::new();
-    let mut compare = |name: String, own: &Tensor, wanted: Option<Tensor>| {
-        let is_same = match wanted {
-            Some(wanted) => own.equal(&wanted),
-            None => !own.defined() || own.count_nonzero_dim_intlist([]).int64_value(&[]) == 0,
+    let mut mismatches = Vec::new();
+    let mut compare = |name: String, actual: &Tensor, reference: Option<Tensor>| {
+        let is_same = match reference {
+            Some(reference) => actual.equal(&reference),
+            None => !actual.defined() || actual.count_nonzero_dim_intlist([]).int64_value(&[]) == 0,
         };
         if !is_same {
-            found.push(name);
+            mismatches.push(name);
         }
     };
     compare("scores".to_owned(), &scores, expected("scores"));
-    for one in &registry.parameters {
-        let gradient = format!("gradient.{}", one.name);
-        let wanted = expected(&gradient);
-        compare(gradient, &one.tensor.grad(), wanted);
+    for named in &registry.parameters {
+        let gradient = format!("gradient.{}", named.name);
+        let reference = expected(&gradient);
+        compare(gradient, &named.tensor.grad(), reference);
     }
-    for one in &registry.buffers {
-        let buffer = format!("buffer.{}", one.name);
-        let wanted = expected(&buffer);
-        compare(buffer, &one.tensor, wanted);
+    for named in &registry.buffers {
+        let buffer = format!("buffer.{}", named.name);
+        let reference = expected(&buffer);
+        compare(buffer, &named.tensor, reference);
     }
-    found
+    mismatches
 }
 
 #[test]
-fn our_own_kernels_give_the_same_up_to_rounding() {
+fn convoy_kernels_match_libtorch_up_to_rounding() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("net.graph");
     convoy_network::example::write(&file, [3, 24, 24], 5).unwrap();
     // Seeded: in about one batch of a hundred, rounding moves an input of a ReLU across zero.
-    let alone = GENERATOR.lock().unwrap();
+    let generator = GENERATOR.lock().unwrap();
     tch::manual_seed(1);
     let images = Tensor::rand([16, 3, 24, 24], (Kind::Float, tch::Device::Cpu));
-    drop(alone);
-    // Channels last.
+    drop(generator);
+    // Convert to channels-last.
     let images = images.permute([0, 2, 3, 1]).contiguous();
     let images = images.permute([0, 3, 1, 2]);
     let [plain, fused] = [Kernels::Libtorch, Kernels::Convoy].map(|kernels| {
         let spec = ModelSpec::from_file(file.clone(), 5);
         let network = from_file(&spec, &file, [3, 24, 24], kernels).unwrap();
         let registry = &network.registry;
-        let alone = GENERATOR.lock().unwrap();
+        let generator = GENERATOR.lock().unwrap();
         tch::manual_seed(7);
         let scores = network.training.run(&images, &[]).unwrap();
-        drop(alone);
+        drop(generator);
         (&scores * &scores).sum(Kind::Float).backward();
-        let gradients = registry.parameters.iter().map(|one| one.tensor.grad());
-        let buffers = registry.buffers.iter().map(|one| one.tensor.copy());
+        let gradients = registry.parameters.iter().map(|named| named.tensor.grad());
+        let buffers = registry.buffers.iter().map(|named| named.tensor.copy());
         [scores.detach()]
             .into_iter()
             .chain(gradients)
@@ -156,25 +157,25 @@ fn our_own_kernels_give_the_same_up_to_rounding() {
 
 #[test]
 #[ignore = "long: some minutes, and a Python with torch, torchvision, timm and safetensors"]
-fn long_networks_of_libraries_give_the_bits_of_pytorch() {
+fn long_library_networks_match_pytorch_bitwise() {
     tch::set_num_threads(1);
-    let chosen = std::env::var("CONVOY_NETWORKS").unwrap_or_default();
+    let filter = std::env::var("CONVOY_NETWORKS").unwrap_or_default();
     let mut failed = Vec::new();
     for (source, side) in NETWORKS {
-        if !source.contains(&chosen) {
+        if !source.contains(&filter) {
             continue;
         }
         let folder = tempfile::tempdir().unwrap();
-        let outcome =
-            exported(folder.path(), source, side).map(|()| differences(folder.path(), side));
+        let outcome = export_with_step(folder.path(), source, side)
+            .map(|()| differences(folder.path(), side));
         match outcome {
-            Ok(found) if found.is_empty() => println!("{source}: the same bits"),
-            Ok(found) => failed.push(format!(
+            Ok(mismatches) if mismatches.is_empty() => println!("{source}: the same bits"),
+            Ok(mismatches) => failed.push(format!(
                 "{source}: {} differ: {:?}",
-                found.len(),
-                &found[..found.len().min(3)]
+                mismatches.len(),
+                &mismatches[..mismatches.len().min(3)]
             )),
-            Err(said) => failed.push(format!("{source}: {said}")),
+            Err(message) => failed.push(format!("{source}: {message}")),
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));

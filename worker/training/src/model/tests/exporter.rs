@@ -1,4 +1,4 @@
-//! The program that writes network files, where there is a Python with PyTorch.
+//! Tests of the Python exporter that writes network files. They are skipped without PyTorch.
 
 use std::path::Path;
 
@@ -41,22 +41,22 @@ def model(classes):
     return Net(classes)
 ";
 
-const USUAL: [&str; 3] = ["--classes=5", "--size=28", "--channels=1"];
+const DEFAULT_ARGS: [&str; 3] = ["--classes=5", "--size=28", "--channels=1"];
 
 #[test]
-fn module_of_a_python_file_is_exported_and_problems_name_its_lines() {
+fn python_module_is_exported_and_errors_name_the_line() {
     if !has_torch() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let file = export(folder.path(), NETWORK, &USUAL).unwrap();
+    let file = export(folder.path(), NETWORK, &DEFAULT_ARGS).unwrap();
     let network = &file.network;
     assert_eq!((network.images, network.classes), ([1, 28, 28], 5));
     assert_eq!(network.head.as_deref(), Some("head"));
     assert_eq!(network.source, "net.py", "no absolute path");
     assert!(network.loss.is_some() && !network.is_trained);
 
-    let refused = [
+    let invalid_edits = [
         (
             "        x = self.body(images)",
             "        x = self.body(images)\n        if x.sum() > 0:\n            x = x + 1",
@@ -83,12 +83,15 @@ fn module_of_a_python_file_is_exported_and_problems_name_its_lines() {
             "draws random numbers in evaluation",
         ),
     ];
-    check_refused(folder.path(), &refused);
-    let said = export(folder.path(), NETWORK, &["--classes=5"]).unwrap_err();
-    assert!(said.contains("takes no images of 3x224x224"), "{said}");
+    assert_rejected(folder.path(), &invalid_edits);
+    let message = export(folder.path(), NETWORK, &["--classes=5"]).unwrap_err();
+    assert!(
+        message.contains("takes no images of 3x224x224"),
+        "{message}"
+    );
 }
 
-/// Lines whose meaning depends on the strides of `x`, unless the exporter mends them.
+/// Code whose meaning depends on the strides of `x`, unless the exporter rewrites it.
 const LAYOUT_DEPENDENT: &str = "\
 x = self.body[0](images).contiguous() * 1
         n = x.shape[0]
@@ -118,15 +121,16 @@ fn exported_network_computes_the_same_in_both_memory_formats() {
     let spec = ModelSpec::from_file(folder.path().join("net.graph"), 5);
     let model = build(&spec, shape, 0).unwrap();
     let channels_last = noise(&[2, 28, 28, 3], Kind::Float).permute([0, 3, 1, 2]);
-    let [expected, found] = [channels_last.contiguous(), channels_last]
+    let [expected, actual] = [channels_last.contiguous(), channels_last]
         .map(|images| model.forward(&images, &[], Pass::Evaluation).unwrap());
     assert!(
-        found.allclose(&expected, 1e-4, 1e-6, false),
-        "{found} {expected}"
+        actual.allclose(&expected, 1e-4, 1e-6, false),
+        "{actual} {expected}"
     );
 }
 
-/// Nested, for a device that the trace does not run on, and with a part without gradients.
+/// Regions that disable autocast: nested, for a device other than the traced one, and containing
+/// `no_grad`.
 const WITHOUT_AUTOCAST: &str = "\
 with torch.autocast('cuda', enabled=False):
             with torch.autocast(images.device.type, enabled=False):
@@ -137,7 +141,7 @@ with torch.autocast('cuda', enabled=False):
             x = x * scale";
 
 #[test]
-fn region_without_autocast_is_exported_and_one_with_it_is_refused() {
+fn disabling_autocast_is_exported_and_enabling_it_is_rejected() {
     if !has_torch() {
         return;
     }
@@ -146,7 +150,7 @@ fn region_without_autocast_is_exported_and_one_with_it_is_refused() {
     export(
         folder.path(),
         &NETWORK.replace(line, WITHOUT_AUTOCAST),
-        &USUAL,
+        &DEFAULT_ARGS,
     )
     .unwrap();
     let shape = ImageShape {
@@ -167,18 +171,18 @@ fn region_without_autocast_is_exported_and_one_with_it_is_refused() {
     );
 
     let enabled = "with torch.autocast('cuda'): x = self.body(images)";
-    check_refused(folder.path(), &[(line, enabled, "only with enabled=False")]);
+    assert_rejected(folder.path(), &[(line, enabled, "only with enabled=False")]);
 }
 
-/// Changes one thing of the file each time: what, to what, and what is said of it.
-fn check_refused(folder: &Path, changes: &[(&str, &str, &str)]) {
+/// For each `(old, new, expected error)`, checks that exporting the edited `NETWORK` fails.
+fn assert_rejected(folder: &Path, changes: &[(&str, &str, &str)]) {
     for (old, new, reason) in changes {
         let text = NETWORK.replace(old, new);
         assert_ne!(text, NETWORK);
-        let said = export(folder, &text, &USUAL).unwrap_err();
+        let message = export(folder, &text, &DEFAULT_ARGS).unwrap_err();
         assert!(
-            said.contains(reason) && !said.contains("Traceback"),
-            "{reason}: {said}"
+            message.contains(reason) && !message.contains("Traceback"),
+            "{reason}: {message}"
         );
     }
 }
@@ -189,9 +193,9 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let file = export(folder.path(), NETWORK, &USUAL).unwrap();
+    let file = export(folder.path(), NETWORK, &DEFAULT_ARGS).unwrap();
     assert_eq!(file.network.metric_names(), ["top2", "share", "f1"]);
-    let refused = [
+    let invalid_edits = [
         (
             "hits.sum()",
             "hits.sum() * len(targets)",
@@ -209,11 +213,11 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
         ),
         ("top2", "loss", "returns loss, which every evaluation has"),
     ];
-    check_refused(folder.path(), &refused);
+    assert_rejected(folder.path(), &invalid_edits);
 }
 
 #[test]
-fn wrong_declarations_of_targets_are_refused_with_the_cure() {
+fn invalid_target_declarations_are_rejected_with_a_hint() {
     if !has_torch() {
         return;
     }
@@ -230,7 +234,7 @@ fn wrong_declarations_of_targets_are_refused_with_the_cure() {
         ),
     ];
     for (declared, reason) in cases {
-        check_refused(
+        assert_rejected(
             tempfile::tempdir().unwrap().path(),
             &[(line, &format!("{line}\n    {declared}"), reason)],
         );
@@ -238,7 +242,7 @@ fn wrong_declarations_of_targets_are_refused_with_the_cure() {
 }
 
 #[test]
-fn python_of_built_in_networks_has_their_tensors() {
+fn generated_python_has_the_tensors_of_the_built_in_network() {
     if !has_torch() {
         return;
     }
@@ -249,16 +253,16 @@ fn python_of_built_in_networks_has_their_tensors() {
         (ModelName::Resnet50, 3, 32),
     ];
     for (name, channels, side) in networks {
-        let (size, taken) = (format!("--size={side}"), format!("--channels={channels}"));
-        let arguments = ["--classes=7", &size, &taken];
+        let (size, channels_flag) = (format!("--size={side}"), format!("--channels={channels}"));
+        let arguments = ["--classes=7", &size, &channels_flag];
         let file = export(folder.path(), &python_source(name), &arguments).unwrap();
-        let own =
+        let built_in =
             BuiltInNetwork::new(name, &ModelSpec::new(name, 7), [channels, side, side]).state();
         let sorted = |mut state: Vec<StateEntry>| {
-            state.sort_by(|one, other| one.name.cmp(&other.name));
+            state.sort_by(|a, b| a.name.cmp(&b.name));
             state
         };
-        assert_eq!(sorted(file.state()), sorted(own), "{name}");
+        assert_eq!(sorted(file.state()), sorted(built_in), "{name}");
     }
 }
 

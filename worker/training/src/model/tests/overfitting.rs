@@ -1,4 +1,5 @@
-//! Gradients of a network, all of them at once: eight images learnt by heart.
+//! Trains on one batch of eight images, to check a network's gradients end to end and the freezing
+//! of its backbone.
 
 use convoy_checkpoint::Dtype;
 use convoy_common::ids::{EpochIndex, Generation, Phase, ShardIndex, StepIndex};
@@ -6,9 +7,9 @@ use convoy_common::spec::{Freeze, ModelName, ModelSpec, OptimizerName, Optimizer
 use convoy_data::{Batch, BatchRequest, ImageShape, Layout, Split};
 use tch::Kind;
 
-use super::super::signed;
+use super::super::to_i64;
 use super::noise;
-use crate::tests::{build, trainer_of};
+use crate::tests::{build, trainer_for_model};
 use crate::{BatchSource, HostTensor, ReduceTag, Trainer, TrainingError};
 
 const IMAGES: usize = 8;
@@ -20,10 +21,9 @@ const SHAPE: ImageShape = ImageShape {
     width: 16,
 };
 
-/// The same batch again and again.
-struct Same(Batch);
+struct RepeatedBatch(Batch);
 
-impl BatchSource for Same {
+impl BatchSource for RepeatedBatch {
     fn next_batch(&mut self) -> Result<Batch, TrainingError> {
         Ok(self.0.clone())
     }
@@ -32,7 +32,7 @@ impl BatchSource for Same {
 }
 
 fn batch() -> Batch {
-    let noise = noise(&[signed(IMAGES * SHAPE.values())], Kind::Float);
+    let noise = noise(&[to_i64(IMAGES * SHAPE.values())], Kind::Float);
     Batch {
         request: BatchRequest {
             split: Split::Train,
@@ -53,21 +53,21 @@ fn batch() -> Batch {
     }
 }
 
-/// First and last loss, and the digest of the whole state afterwards.
-fn learn(name: ModelName) -> (f64, f64, [u8; 32]) {
+/// Returns the first loss, the last loss and the digest of the final state.
+fn overfit(name: ModelName) -> (f64, f64, [u8; 32]) {
     let spec = ModelSpec {
         stem: Stem::Cifar,
         ..ModelSpec::new(name, CLASSES)
     };
-    let mut trainer = trainer_of(spec, SHAPE, 0.01);
+    let mut trainer = trainer_for_model(spec, SHAPE, 0.01);
     let (first, last) = train(&mut trainer);
     let state = trainer.snapshot().unwrap().state_sha256();
     (first, last, state)
 }
 
-/// First and last loss.
+/// Returns the first and the last loss.
 fn train(trainer: &mut Trainer) -> (f64, f64) {
-    let mut source = Same(batch());
+    let mut source = RepeatedBatch(batch());
     let mut losses = Vec::new();
     for step in 0..STEPS {
         let tag = ReduceTag {
@@ -83,10 +83,10 @@ fn train(trainer: &mut Trainer) -> (f64, f64) {
 }
 
 #[test]
-fn a_resnet_learns_eight_images_by_heart_and_always_the_same_way() {
-    let (first, last, state) = learn(ModelName::Resnet18);
+fn resnet_overfits_eight_images_deterministically() {
+    let (first, last, state) = overfit(ModelName::Resnet18);
     assert!(last < 0.5 * first, "from {first} to {last}");
-    assert_eq!(learn(ModelName::Resnet18).2, state);
+    assert_eq!(overfit(ModelName::Resnet18).2, state);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn frozen_backbone_stays_as_it_was_while_the_last_layer_learns() {
             freeze: Freeze::Backbone,
             ..ModelSpec::new(name, CLASSES)
         };
-        let mut trainer = trainer_of(spec, SHAPE, 0.1);
+        let mut trainer = trainer_for_model(spec, SHAPE, 0.1);
         let before = trainer.snapshot().unwrap().tensors;
         let (first, last) = train(&mut trainer);
         assert!(last < first, "from {first} to {last}");
@@ -105,14 +105,14 @@ fn frozen_backbone_stays_as_it_was_while_the_last_layer_learns() {
             false => "model.fc.".to_owned(),
         };
         let after = trainer.snapshot().unwrap().tensors;
-        let values = |tensor: &&HostTensor| {
-            // Counters of steps go on.
+        let is_model_float = |tensor: &&HostTensor| {
+            // Exclude the step counters, which always advance.
             tensor.name.starts_with("model.") && tensor.dtype == Dtype::F32
         };
         for (before, after) in before
             .iter()
-            .filter(values)
-            .zip(after.iter().filter(values))
+            .filter(is_model_float)
+            .zip(after.iter().filter(is_model_float))
         {
             let has_changed = before.bytes != after.bytes;
             assert_eq!(
@@ -126,7 +126,7 @@ fn frozen_backbone_stays_as_it_was_while_the_last_layer_learns() {
 }
 
 #[test]
-fn backbone_learns_from_the_step_at_which_it_thaws() {
+fn backbone_learns_from_the_step_at_which_it_is_unfrozen() {
     let spec = ModelSpec {
         freeze: Freeze::Backbone,
         ..ModelSpec::new(ModelName::Resnet18, CLASSES)
@@ -137,7 +137,7 @@ fn backbone_learns_from_the_step_at_which_it_thaws() {
         OptimizerName::Lars,
     ] {
         let mut trainer = build(spec.clone(), SHAPE, OptimizerSpec::new(name, 0.01), 1);
-        trainer.thaw_at(StepIndex(2));
+        trainer.unfreeze_at(StepIndex(2));
         let mut backbone = Vec::new();
         for step in 0..4 {
             let tag = ReduceTag {
@@ -145,10 +145,12 @@ fn backbone_learns_from_the_step_at_which_it_thaws() {
                 step: StepIndex(step),
                 phase: Phase::Train,
             };
-            let mut source = Same(batch());
+            let mut source = RepeatedBatch(batch());
             trainer.step(tag, 1, IMAGES as u64, &mut source).unwrap();
             let tensors = trainer.snapshot().unwrap().tensors;
-            let first = tensors.iter().find(|one| one.name == "model.conv1.weight");
+            let first = tensors
+                .iter()
+                .find(|tensor| tensor.name == "model.conv1.weight");
             backbone.push(first.unwrap().bytes.clone());
         }
         let has_changed: Vec<bool> = backbone.windows(2).map(|pair| pair[0] != pair[1]).collect();
@@ -157,20 +159,20 @@ fn backbone_learns_from_the_step_at_which_it_thaws() {
 }
 
 #[test]
-fn what_a_frozen_backbone_made_of_an_image_is_not_computed_again() {
+fn frozen_backbone_features_are_cached() {
     let spec = ModelSpec {
         freeze: Freeze::Backbone,
         ..ModelSpec::new(ModelName::Resnet18, CLASSES)
     };
-    let loss_of_last = |images: &[Batch]| {
-        let mut trainer = trainer_of(spec.clone(), SHAPE, 0.01);
+    let last_loss = |images: &[Batch]| {
+        let mut trainer = trainer_for_model(spec.clone(), SHAPE, 0.01);
         let losses = (0..).zip(images).map(|(step, batch)| {
             let tag = ReduceTag {
                 generation: Generation(1),
                 step: StepIndex(step),
                 phase: Phase::Train,
             };
-            let mut source = Same(batch.clone());
+            let mut source = RepeatedBatch(batch.clone());
             trainer
                 .step(tag, 1, IMAGES as u64, &mut source)
                 .unwrap()
@@ -178,15 +180,16 @@ fn what_a_frozen_backbone_made_of_an_image_is_not_computed_again() {
         });
         losses.last().unwrap()
     };
-    let named = Batch {
+    let indexed = Batch {
         samples: (0..IMAGES as u64).collect(),
         ..batch()
     };
+    // The same sample indexes with other pixels: the loss is unchanged only if the cache is used.
     let black = Batch {
         images: vec![0.0; IMAGES * SHAPE.values()].as_slice().into(),
-        ..named.clone()
+        ..indexed.clone()
     };
-    let expected = loss_of_last(&[named.clone(), named.clone()]);
-    let found = loss_of_last(&[named, black]);
-    assert_eq!(found.to_bits(), expected.to_bits());
+    let expected = last_loss(&[indexed.clone(), indexed.clone()]);
+    let actual = last_loss(&[indexed, black]);
+    assert_eq!(actual.to_bits(), expected.to_bits());
 }

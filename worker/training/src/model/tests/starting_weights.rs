@@ -1,4 +1,4 @@
-//! Files that a model starts from, and files that it refuses.
+//! Tests of `model.init`: which weight files a model loads, and which it rejects.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::super::{Model, ModelError, build};
 use crate::snapshot::HostTensor;
-use crate::tests::trainer_of;
+use crate::tests::trainer_for_model;
 
 const SHAPE: ImageShape = ImageShape {
     channels: 1,
@@ -30,17 +30,23 @@ fn small_cnn(classes: u32, init: Option<PathBuf>) -> ModelSpec {
     }
 }
 
-/// Parameters, buffers and counters of a model by their own names.
-fn state_of(spec: &ModelSpec) -> Vec<HostTensor> {
-    let snapshot = trainer_of(spec.clone(), SHAPE, 0.1).snapshot().unwrap();
-    let bare = |tensor: HostTensor| {
+/// A model's parameters, buffers and counters, without the `model.` prefix.
+fn model_state(spec: &ModelSpec) -> Vec<HostTensor> {
+    let snapshot = trainer_for_model(spec.clone(), SHAPE, 0.1)
+        .snapshot()
+        .unwrap();
+    let strip_prefix = |tensor: HostTensor| {
         let name = tensor.name.strip_prefix("model.")?.to_owned();
         Some(HostTensor { name, ..tensor })
     };
-    snapshot.tensors.into_iter().filter_map(bare).collect()
+    snapshot
+        .tensors
+        .into_iter()
+        .filter_map(strip_prefix)
+        .collect()
 }
 
-/// A file of `tensors`, and the folder that it is gone with.
+/// Writes `tensors` to a file in a temporary folder.
 fn write(tensors: &[HostTensor]) -> (TempDir, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let identity = SliceIdentity {
@@ -64,18 +70,18 @@ fn tensor(model: &Model, name: &str) -> Tensor {
     entry.tensor.unwrap().shallow_clone()
 }
 
-fn refused(spec: &ModelSpec) -> String {
+fn build_error(spec: &ModelSpec) -> String {
     let error: ModelError = build(spec, SHAPE, 1).err().unwrap();
     error.to_string()
 }
 
-fn reason(tensors: &[HostTensor]) -> String {
+fn load_error(tensors: &[HostTensor]) -> String {
     let (folder, path) = write(tensors);
-    let text = refused(&small_cnn(CLASSES, Some(path)));
+    let text = build_error(&small_cnn(CLASSES, Some(path)));
     text.replace(&format!("{}/", folder.path().display()), "")
 }
 
-/// As another type, with the values rounded to it.
+/// Rounds the values to another element type.
 fn convert(tensor: &HostTensor, dtype: Dtype, kind: Kind) -> HostTensor {
     let shape: Vec<i64> = tensor.shape.iter().map(|side| *side as i64).collect();
     let values = Tensor::from_data_size(&tensor.bytes, &shape, Kind::Float).to_kind(kind);
@@ -90,44 +96,44 @@ fn convert(tensor: &HostTensor, dtype: Dtype, kind: Kind) -> HostTensor {
 
 #[test]
 fn a_model_starts_from_exported_weights_whatever_its_seed() {
-    let state = state_of(&small_cnn(CLASSES, None));
+    let state = model_state(&small_cnn(CLASSES, None));
     let (_folder, path) = write(&state);
     let spec = small_cnn(CLASSES, Some(path.clone()));
     let model = build(&spec, SHAPE, 12345).unwrap();
-    let start = model.start.unwrap();
+    let start = model.starting_weights.unwrap();
     assert_eq!((start.file, start.fit.sources.len()), (path, 14));
     assert_eq!(start.fit.new_layers, None);
-    assert!(state_of(&spec) == state, "another state");
+    assert!(model_state(&spec) == state, "another state");
 }
 
 #[test]
-fn the_digest_of_ready_tells_other_starting_weights() {
+fn state_digest_detects_different_starting_weights() {
     let digest = |spec: &ModelSpec| {
-        let trainer = trainer_of(spec.clone(), SHAPE, 0.1);
+        let trainer = trainer_for_model(spec.clone(), SHAPE, 0.1);
         trainer.snapshot().unwrap().state_sha256()
     };
-    let mut state = state_of(&small_cnn(CLASSES, None));
-    let (_one, path) = write(&state);
-    let own = digest(&small_cnn(CLASSES, Some(path.clone())));
-    assert_eq!(digest(&small_cnn(CLASSES, Some(path))), own);
-    // One bit of one running statistic.
+    let mut state = model_state(&small_cnn(CLASSES, None));
+    let (_first_folder, path) = write(&state);
+    let original = digest(&small_cnn(CLASSES, Some(path.clone())));
+    assert_eq!(digest(&small_cnn(CLASSES, Some(path))), original);
+    // Flip one bit of a running statistic.
     let last = state.iter_mut().rfind(|t| t.name == "bn2.running_var");
     last.unwrap().bytes[0] ^= 1;
-    let (_other, path) = write(&state);
-    assert_ne!(digest(&small_cnn(CLASSES, Some(path))), own);
+    let (_second_folder, path) = write(&state);
+    assert_ne!(digest(&small_cnn(CLASSES, Some(path))), original);
 }
 
 #[test]
-fn counters_of_batches_may_be_missing() {
-    let mut state = state_of(&small_cnn(CLASSES, None));
+fn batch_counters_may_be_missing() {
+    let mut state = model_state(&small_cnn(CLASSES, None));
     state.retain(|tensor| !tensor.name.ends_with("num_batches_tracked"));
     let (_folder, path) = write(&state);
     build(&small_cnn(CLASSES, Some(path)), SHAPE, 1).unwrap();
 }
 
 #[test]
-fn a_head_for_other_classes_starts_anew_and_the_rest_is_taken() {
-    for (name, layer, taken) in [
+fn head_for_other_classes_is_reinitialized_and_the_rest_is_loaded() {
+    for (name, layer, loaded_count) in [
         (ModelName::SmallCnn, "fc2", 12),
         (ModelName::Resnet18, "fc", 100),
     ] {
@@ -135,18 +141,18 @@ fn a_head_for_other_classes_starts_anew_and_the_rest_is_taken() {
             init: init.map(WeightsSource::File),
             ..ModelSpec::new(name, classes)
         };
-        let (_folder, path) = write(&state_of(&spec(7, None)));
+        let (_folder, path) = write(&model_state(&spec(7, None)));
         let model = build(&spec(CLASSES, Some(path)), SHAPE, 1).unwrap();
-        let start = model.start.as_ref().unwrap();
+        let start = model.starting_weights.as_ref().unwrap();
         let expected = NewLayers::ClassCountDiffers {
             found: 7,
             classes: 4,
         };
         assert_eq!(start.fit.new_layers, Some(expected));
-        assert_eq!(start.fit.sources.len(), taken);
-        let drawn = build(&spec(CLASSES, None), SHAPE, 1).unwrap();
+        assert_eq!(start.fit.sources.len(), loaded_count);
+        let fresh = build(&spec(CLASSES, None), SHAPE, 1).unwrap();
         let head = format!("{layer}.weight");
-        assert_eq!(tensor(&model, &head), tensor(&drawn, &head));
+        assert_eq!(tensor(&model, &head), tensor(&fresh, &head));
     }
 }
 
@@ -157,7 +163,7 @@ fn other_floats_become_f32() {
         (Dtype::Bf16, Kind::BFloat16),
         (Dtype::F64, Kind::Double),
     ] {
-        let mut state = state_of(&small_cnn(CLASSES, None));
+        let mut state = model_state(&small_cnn(CLASSES, None));
         for tensor in &mut state {
             if tensor.dtype == Dtype::F32 {
                 *tensor = convert(tensor, dtype, kind);
@@ -165,50 +171,50 @@ fn other_floats_become_f32() {
         }
         let (_folder, path) = write(&state);
         let model = build(&small_cnn(CLASSES, Some(path)), SHAPE, 5).unwrap();
-        let (found, full) = (
+        let (actual, full) = (
             tensor(&model, "conv2.weight"),
             build(&small_cnn(CLASSES, None), SHAPE, 7).unwrap(),
         );
-        assert_eq!(found.kind(), Kind::Float);
+        assert_eq!(actual.kind(), Kind::Float);
         let expected = tensor(&full, "conv2.weight");
-        assert_eq!(found, expected.to_kind(kind).to_kind(Kind::Float));
+        assert_eq!(actual, expected.to_kind(kind).to_kind(Kind::Float));
     }
 }
 
 #[test]
-fn names_with_a_prefix_are_taken() {
-    let mut state = state_of(&small_cnn(CLASSES, None));
+fn prefixed_names_are_accepted() {
+    let mut state = model_state(&small_cnn(CLASSES, None));
     let plain = state.clone();
     for tensor in &mut state {
         tensor.name.insert_str(0, "module.");
     }
     let (_folder, path) = write(&state);
     let spec = small_cnn(CLASSES, Some(path));
-    assert!(state_of(&spec) == plain, "another state");
+    assert!(model_state(&spec) == plain, "another state");
 }
 
 #[test]
-fn kernels_for_colours_are_added_up_for_grey_images() {
+fn colour_kernels_are_summed_for_grey_images() {
     let colour = ImageShape {
         channels: 3,
         ..SHAPE
     };
-    let saved = trainer_of(small_cnn(CLASSES, None), colour, 0.1);
+    let saved = trainer_for_model(small_cnn(CLASSES, None), colour, 0.1);
     let saved = saved.snapshot().unwrap().tensors.into_iter();
     let saved: Vec<HostTensor> = saved
         .filter(|tensor| tensor.name.starts_with("model."))
         .collect();
     let (_folder, path) = write(&saved);
     let model = build(&small_cnn(CLASSES, Some(path)), SHAPE, 5).unwrap();
-    let whole = build(&small_cnn(CLASSES, None), colour, 7).unwrap();
-    let kernels = tensor(&whole, "conv1.weight");
+    let colour_model = build(&small_cnn(CLASSES, None), colour, 7).unwrap();
+    let kernels = tensor(&colour_model, "conv1.weight");
     let expected = kernels.sum_dim_intlist([1i64].as_slice(), true, Kind::Float);
     assert_eq!(tensor(&model, "conv1.weight"), expected);
 }
 
 #[test]
-fn a_file_of_another_network_is_refused() {
-    let text = reason(&state_of(&ModelSpec::new(ModelName::Resnet18, CLASSES)));
+fn file_of_another_network_is_rejected() {
+    let text = load_error(&model_state(&ModelSpec::new(ModelName::Resnet18, CLASSES)));
     assert!(
         text.starts_with("model.init: slice-g000001-a0.0-r0000-of-0001.safetensors does not fit model.name small_cnn"),
         "{text}"
@@ -216,11 +222,11 @@ fn a_file_of_another_network_is_refused() {
 }
 
 #[test]
-fn weights_that_are_not_finite_are_refused() {
-    let mut state = state_of(&small_cnn(CLASSES, None));
+fn non_finite_weights_are_rejected() {
+    let mut state = model_state(&small_cnn(CLASSES, None));
     let conv2 = state.iter_mut().find(|t| t.name == "conv2.weight").unwrap();
     conv2.bytes[8..12].copy_from_slice(&f32::NAN.to_le_bytes());
-    let text = reason(&state);
+    let text = load_error(&state);
     assert!(
         text.contains("values in conv2.weight that are not finite"),
         "{text}"
@@ -228,15 +234,15 @@ fn weights_that_are_not_finite_are_refused() {
 }
 
 #[test]
-fn a_file_that_is_cut_or_absent_says_so() {
-    let (folder, path) = write(&state_of(&small_cnn(CLASSES, None)));
+fn truncated_or_missing_file_is_reported() {
+    let (folder, path) = write(&model_state(&small_cnn(CLASSES, None)));
     let bytes = fs::read(&path).unwrap();
     fs::write(&path, &bytes[..bytes.len() / 2]).unwrap();
-    let text = refused(&small_cnn(CLASSES, Some(path)));
+    let text = build_error(&small_cnn(CLASSES, Some(path)));
     assert!(
         text.starts_with("model.init: ") && text.contains("is not readable as safetensors"),
         "{text}"
     );
-    let text = refused(&small_cnn(CLASSES, Some(folder.path().join("none"))));
+    let text = build_error(&small_cnn(CLASSES, Some(folder.path().join("none"))));
     assert!(text.contains("none"), "{text}");
 }

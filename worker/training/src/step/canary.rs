@@ -1,4 +1,6 @@
-//! What a replica makes of a micro-batch by itself, to be compared with what others make of it.
+//! Digests of computations that a replica runs locally, without all-reduce. Workers compare them to
+//! verify that their results are bitwise equal: a *canary* uses fixed inputs, a shard digest uses
+//! real data.
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{EpochIndex, Generation, Phase, ShardIndex, StepIndex};
@@ -10,7 +12,7 @@ use convoy_torch::{FlatBuffer, clear_autocast_cache};
 use tch::Tensor;
 use twox_hash::XxHash3_128;
 
-use super::{Part, step_failure};
+use super::{StepWork, step_error};
 use crate::backup::Backup;
 use crate::counts::Counts;
 use crate::error::TrainingError;
@@ -22,42 +24,42 @@ use crate::state::FlatParameters;
 use crate::times::Stopwatch;
 use crate::trainer::Trainer;
 
-/// Seeds of the fixed weights, images and gradients; they mean nothing.
-const WEIGHTS: u64 = 0x243f_6a88_85a3_08d3;
-const IMAGES: u64 = 0x1319_8a2e_0370_7344;
-const GRADIENTS: u64 = 0xa409_3822_299f_31d0;
+/// Arbitrary seeds for the fixed weights, images and gradients.
+const WEIGHTS_SEED: u64 = 0x243f_6a88_85a3_08d3;
+const IMAGES_SEED: u64 = 0x1319_8a2e_0370_7344;
+const GRADIENTS_SEED: u64 = 0xa409_3822_299f_31d0;
 
-/// Weights are drawn from half as much on both sides of 0: small enough that no network overflows.
+/// The width of the fixed weights' range, centred on 0. Small enough that no network overflows.
 const WEIGHT_RANGE: f32 = 0.2;
 
 impl Trainer {
-    /// The digest of what this replica makes of a micro-batch of so many fixed images with fixed weights: it is the same wherever a
-    /// job's results have the same bits. The replica stays what it was. Afterwards memory and kernels are there, so that its
-    /// first step takes no longer than the next.
+    /// Digests the result of a micro-batch of `samples` fixed images with fixed weights. Workers
+    /// that compute bitwise equal results get the same digest. Leaves the state unchanged, and
+    /// warms up memory and kernels so that the first step is not slow.
     ///
     /// # Errors
     /// If libtorch fails.
     pub fn canary(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
-        let mut canary =
-            self.with_fixed_weights(|trainer| trainer.make_of_fixed_images(samples))?;
-        // Older builds attack with the unscaled loss, which fixed images need not show.
+        let mut canary = self.with_fixed_weights(|trainer| trainer.fixed_batch_digest(samples))?;
+        // Older builds perturb images with the unscaled loss. Fixed images may not reveal that, so
+        // force a difference.
         canary.0[13] ^= u8::from(self.adversary.is_some() && self.precision == Precision::F16);
         Ok(canary)
     }
 
-    /// As [`Trainer::canary`], but the digest is that of optimizer updates from fixed gradients,
-    /// and the micro-batch only warms up. It is for `"fast"` on GPUs: there gradients may differ
-    /// from run to run, and members must only apply their sum alike.
+    /// Like [`Trainer::canary`], but digests optimizer updates from fixed gradients; the
+    /// micro-batch is only a warm-up. Used for `"fast"` on GPUs, where gradients may vary between
+    /// runs and members only need to apply their sum identically.
     ///
     /// # Errors
     /// If libtorch fails.
-    pub fn update_canary(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
+    pub fn optimizer_canary(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
         self.with_fixed_weights(|trainer| {
             let (tag, batch) = (trainer.canary_tag(), trainer.fixed_batch(samples));
-            trainer.make_of(tag, &batch, batch.len() as u64, false)?;
-            let backup = Backup::new(&trainer.optimizer_memories());
+            trainer.compute_digest(tag, &batch, batch.len() as u64, false)?;
+            let backup = Backup::new(&trainer.optimizer_buffers());
             let digest = trainer.update_from_fixed_gradients(tag.step);
-            backup.restore(&trainer.optimizer_memories())?;
+            backup.restore(&trainer.optimizer_buffers())?;
             digest
         })
     }
@@ -67,18 +69,19 @@ impl Trainer {
         compute: impl FnOnce(&mut Self) -> Result<StateDigest, TrainingError>,
     ) -> Result<StateDigest, TrainingError> {
         let backup = Backup::new(&[&self.parameters.values, &self.buffers.live]);
-        let weights = draws(WEIGHTS).map(|weight| weight * WEIGHT_RANGE);
+        let weights = random_values(WEIGHTS_SEED).map(|weight| weight * WEIGHT_RANGE);
         fill(&mut self.parameters.values, weights);
         fill(&mut self.buffers.live, std::iter::repeat(1.0));
         clear_autocast_cache()?;
-        let made = compute(self);
+        let result = compute(self);
         backup.restore(&[&self.parameters.values, &self.buffers.live])?;
         clear_autocast_cache()?;
-        made.map(|digest| self.with_stages(digest))
+        result.map(|digest| self.mix_in_stages(digest))
     }
 
-    /// Members that cut the network in other places can't sum their gradients.
-    fn with_stages(&self, mut digest: StateDigest) -> StateDigest {
+    /// Includes the stage boundaries, because members that split the network differently can't sum
+    /// their gradients.
+    fn mix_in_stages(&self, mut digest: StateDigest) -> StateDigest {
         let pieces = self.parameters.layout.pieces();
         let later = pieces.iter().skip(1);
         let cuts = later.fold(0, |hash, (_, elements)| mix(hash ^ *elements as u64));
@@ -88,12 +91,12 @@ impl Trainer {
         digest
     }
 
-    fn optimizer_memories(&self) -> Vec<&FlatBuffer> {
+    fn optimizer_buffers(&self) -> Vec<&FlatBuffer> {
         self.optimizer.states().map(|(_, state)| state).collect()
     }
 
-    /// The digest of what this replica makes of one shard of a step with `batch_samples` samples: of its part of the gradients and
-    /// buffers. The replica stays what it was. In `"bitwise"` it is the same for all members.
+    /// Digests one shard's contribution to the gradients and buffers, in a step of `batch_samples`
+    /// samples. Leaves the state unchanged. In `"bitwise"` mode all members get the same digest.
     ///
     /// # Errors
     /// If libtorch fails or the group broke.
@@ -103,13 +106,13 @@ impl Trainer {
         batch: &Batch,
         batch_samples: u64,
     ) -> Result<StateDigest, TrainingError> {
-        self.make_of(tag, batch, batch_samples, false)
+        self.compute_digest(tag, batch, batch_samples, false)
     }
 
     fn canary_tag(&self) -> ReduceTag {
         ReduceTag {
             generation: Generation(0),
-            step: self.most_trained(),
+            step: self.representative_step(),
             phase: Phase::Train,
         }
     }
@@ -125,14 +128,14 @@ impl Trainer {
         for (_, state) in self.optimizer.states() {
             clear(state)?;
         }
-        // The second update begins with a state, and with a learning rate above 0.
+        // Run two updates, so that the second has non-zero optimizer state and learning rate.
         for updates in 0..2 {
-            fill(gradients, draws(GRADIENTS + updates));
+            fill(gradients, random_values(GRADIENTS_SEED + updates));
             let step = step.0 + updates;
             let time = UpdateTime { step, updates };
             self.optimizer.update(time, 1.0, values, gradients)?;
         }
-        // Norms count on zeros between the parameters.
+        // Norms rely on zero padding between the parameters.
         clear(gradients)?;
         let mut hasher = XxHash3_128::new();
         for memory in self
@@ -150,37 +153,38 @@ impl Trainer {
         Ok(StateDigest(hasher.finish_128().to_be_bytes()))
     }
 
-    fn make_of_fixed_images(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
+    fn fixed_batch_digest(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
         let tag = self.canary_tag();
-        // Scales of integers follow from gradients before: here from those of as few samples as can be.
-        let few = self.fixed_batch(MIN_SHARD_SAMPLES as usize);
-        self.make_of(tag, &few, few.len() as u64, false)?;
+        // Fixed-point scales come from earlier gradients, so first measure them on the smallest
+        // possible batch.
+        let small_batch = self.fixed_batch(MIN_SHARD_SAMPLES as usize);
+        self.compute_digest(tag, &small_batch, small_batch.len() as u64, false)?;
         let batch = self.fixed_batch(samples);
-        self.make_of(tag, &batch, batch.len() as u64, true)
+        self.compute_digest(tag, &batch, batch.len() as u64, true)
     }
 
-    fn make_of(
+    fn compute_digest(
         &mut self,
         tag: ReduceTag,
         batch: &Batch,
         batch_samples: u64,
-        again: bool,
+        is_retry: bool,
     ) -> Result<StateDigest, TrainingError> {
-        self.enter(tag.step);
+        self.enter_step(tag.step);
         let scale = self.loss_scale;
-        self.begin(again, scale).map_err(step_failure)?;
-        let part = Part {
+        self.begin_run(is_retry, scale).map_err(step_error)?;
+        let work = StepWork {
             tag,
             shards: 1,
             batch_samples,
         };
-        let (mut counts, mut watch) = (Counts::default(), Stopwatch::start());
-        // Not the last of a step, so that nothing is reduced.
-        let computed = self.shard(batch, (part, scale), false, &mut counts, &mut watch);
+        let (mut counts, mut stopwatch) = (Counts::default(), Stopwatch::start());
+        // Pass `is_last = false`, so that nothing is reduced.
+        let computed = self.compute_shard(batch, (work, scale), false, &mut counts, &mut stopwatch);
         self.gradients.complete();
-        self.buffers.restore().map_err(step_failure)?;
+        self.buffers.restore().map_err(step_error)?;
         computed?;
-        self.read_step(&mut counts)?;
+        self.read_back_step(&mut counts)?;
         let mut hasher = XxHash3_128::new();
         self.gradients
             .read(&self.parameters.gradients, |sums| hasher.write(sums));
@@ -197,7 +201,8 @@ impl Trainer {
     }
 
     fn fixed_batch(&self, samples: usize) -> Batch {
-        let images = Vec::from_iter(draws(IMAGES).take(samples * self.inputs.shape.values()));
+        let images =
+            Vec::from_iter(random_values(IMAGES_SEED).take(samples * self.inputs.shape.values()));
         let classes = self.task().classes.max(1) as usize;
         Batch {
             request: BatchRequest {
@@ -214,7 +219,7 @@ impl Trainer {
             labels: (0..samples)
                 .map(|sample| (sample % classes) as i64)
                 .collect(),
-            fields: fields::fixed(self.task(), samples),
+            fields: fields::dummy_values(self.task(), samples),
             samples: Vec::new(),
             sample_hash_sum: 0,
             skipped: 0,
@@ -224,13 +229,14 @@ impl Trainer {
 
 fn clear(memory: &FlatBuffer) -> Result<(), TrainingError> {
     let clear = |part: &Tensor| part.shallow_clone().f_zero_().map(drop);
-    memory.tensors().try_for_each(clear).map_err(step_failure)
+    memory.tensors().try_for_each(clear).map_err(step_error)
 }
 
 fn fill(memory: &mut FlatBuffer, mut values: impl Iterator<Item = f32>) {
     for chunk in Vec::from_iter(memory.chunks()) {
-        memory.write(chunk, |room: &mut [f32]| {
-            room.iter_mut()
+        memory.write(chunk, |target: &mut [f32]| {
+            target
+                .iter_mut()
                 .zip(&mut values)
                 .for_each(|(old, new)| *old = new);
         });
@@ -238,7 +244,7 @@ fn fill(memory: &mut FlatBuffer, mut values: impl Iterator<Item = f32>) {
 }
 
 /// Numbers from -0.5 to 0.5, exact in 24 bits, so that they are the same everywhere.
-fn draws(seed: u64) -> impl Iterator<Item = f32> {
+fn random_values(seed: u64) -> impl Iterator<Item = f32> {
     const STEPS: f32 = 16_777_216.0;
     let mut random = SplitMix64::new(seed);
     std::iter::repeat_with(move || (random.draw() >> 40) as f32 / STEPS - 0.5)
