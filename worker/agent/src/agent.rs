@@ -1,11 +1,13 @@
-//! The agent itself: events in, the roster decides, actions out.
+//! The event loop of the agent, which runs a node's worker processes on behalf of the coordinator.
+//! It feeds events to the [`Roster`], which decides what to start and stop, and performs the
+//! resulting actions.
 
-mod answers;
 mod directives;
-mod doors;
-mod offering;
+mod health;
+mod input_reports;
+mod listeners;
 mod recovery;
-mod stock;
+mod reports;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,176 +29,176 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until};
 
 use crate::chaos::{Chaos, Processes};
-use crate::fitness::{Fitness, Withheld};
 use crate::inputs::Inputs;
-use crate::life::{Workplace, live};
-use crate::load::{LOOK_PERIOD, Meter, NodeLoad};
+use crate::load::{Meter, NodeLoad, SAMPLE_PERIOD};
 use crate::members::MemberFile;
+use crate::node_health::{NodeHealth, WithheldSlots};
 use crate::settings::Settings;
-use crate::status::{Board, Seen};
+use crate::status::{AgentStatus, SharedStatus};
+use crate::worker_process::{WorkerContext, run_worker};
 
-pub(crate) use doors::Doors;
-use doors::with_chaos;
-use stock::Stock;
+use input_reports::InputState;
+pub(crate) use listeners::Listeners;
+use listeners::with_chaos;
 
-/// Beyond the workers' grace, how long leaving may take at most: the last reports, and slack.
-const LEAVE_SLACK: Duration = Duration::from_secs(5);
+/// How long shutdown may take beyond the workers' grace period, mainly for the last reports.
+const SHUTDOWN_SLACK: Duration = Duration::from_secs(5);
 
 enum Event {
     Link(LinkEvent<AgentSide>),
-    Started(StartedWorker, Child),
-    Ended(ExitReport),
-    /// A part of a log was read, or could not be. No other takes its place before it is on its way.
+    WorkerStarted(StartedWorker, Child),
+    WorkerExited(ExitReport),
+    /// A log read finished or failed. It holds its permit until the report is queued.
     LogRead {
         report: Report,
-        reading: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     },
-    /// It is time to look how busy the node is.
-    LoadDue,
-    Measured(NodeLoad),
-    /// A checkpoint was copied or a copy deleted, or could not be.
-    Copied(Report),
-    /// A question that took a while has this answer.
-    Answered(Report),
-    /// What the input store holds or does has changed.
-    Inputs(InputReport),
-    /// A worker was started to see whether it can.
-    Tried(Result<(), String>),
+    /// It is time to sample the node's load.
+    LoadTick,
+    LoadMeasured(NodeLoad),
+    /// Copying a checkpoint, or deleting a copy, finished or failed.
+    CopyFinished(Report),
+    /// A slow query finished with this response.
+    QueryFinished(Report),
+    /// The content or activity of the input store changed.
+    InputsChanged(InputReport),
+    /// A trial, which checks that a worker can start on this node, finished.
+    TrialFinished(Result<(), String>),
     DisksChecked(crate::disk::DiskStatus),
-    /// It is to end. The first signal leaves jobs the time to go on without this node's workers, unless it is Ctrl-C.
-    End(ShutdownSignal),
-    Leave(Departure),
+    /// A termination signal arrived; see [`Agent::handle_signal`].
+    Signal(ShutdownSignal),
+    Shutdown(ShutdownCause),
 }
 
-/// Why the agent leaves, and whether that is a failure.
-struct Departure {
+/// Why the agent shuts down, and whether that is a failure.
+struct ShutdownCause {
     reason: String,
     failed: bool,
 }
 
 struct Agent {
-    workplace: Arc<Workplace>,
+    context: Arc<WorkerContext>,
     roster: Roster,
-    /// None where it is not allowed.
+    /// `None` unless chaos tests are allowed.
     chaos: Option<Arc<Chaos>>,
-    /// Of the workers that run.
+    /// The processes of the running workers.
     processes: Processes,
-    /// How to begin the end of each life.
-    stops: BTreeMap<WorkerRef, oneshot::Sender<()>>,
+    /// Dropping a worker's sender stops that worker.
+    stop_senders: BTreeMap<WorkerRef, oneshot::Sender<()>>,
     reporter: Option<Reporter<AgentSide>>,
-    /// What happens to lives and reads of logs.
+    /// Lets background tasks send events to the loop.
     events: mpsc::UnboundedSender<Event>,
-    /// One for each read of a log that may be under way.
+    /// Limits concurrent log reads.
     log_reads: Arc<Semaphore>,
     drain: Drain<Instant>,
     copies: RecentCopies,
-    stock: Stock,
-    departure: Option<Departure>,
+    input_state: InputState,
+    shutdown: Option<ShutdownCause>,
     meter: Meter,
-    fitness: Fitness,
-    /// The slots that the coordinator was told not to use.
-    withheld: Option<Withheld>,
-    /// What the next session begins with.
+    fitness: NodeHealth,
+    /// The slots last reported to the coordinator as unusable.
+    withheld: Option<WithheldSlots>,
+    /// The first message of the next session.
     hello: watch::Sender<v1::AgentHello>,
-    /// What others may see of all this.
-    board: Board,
-    doors: Doors,
-    /// None inside `convoy run`, whose cluster is a new one each time.
+    /// Shared with the metrics endpoint.
+    shared_status: SharedStatus,
+    listeners: Listeners,
+    /// `None` inside `convoy run`, which creates a new cluster each time.
     members: Option<MemberFile>,
 }
 
-/// Runs the agent until one of `ends` or the coordinator ends it, and all its workers have ended. Fails with the reason when
-/// the coordinator refuses it or is gone.
+/// Runs the agent until a signal or the coordinator stops it and all its workers have exited. Fails
+/// if the coordinator rejects the agent or is gone.
 pub(crate) async fn run(
     settings: Settings,
-    ends: mpsc::UnboundedReceiver<ShutdownSignal>,
+    signals: mpsc::UnboundedReceiver<ShutdownSignal>,
 ) -> anyhow::Result<()> {
     let Settings {
         hello,
         slots,
-        reach_limit,
-        drain_limit,
-        workplace,
-        doors,
-        tries_workers,
+        coordinator_timeout,
+        drain_timeout,
+        context,
+        listeners,
+        runs_trials,
         allow_chaos,
     } = settings;
-    let board = Board::new(Seen::new(hello.node_id.clone(), slots));
-    doors.serve_metrics(&board).await?;
-    let (chaos, workplace) = with_chaos(allow_chaos, workplace).await?;
-    let inputs = Inputs::new(Arc::clone(&workplace), hello.node_id.clone().try_into()?);
-    let mut hello = doors.serve_copies(hello, &inputs).await?;
+    let shared_status = SharedStatus::new(AgentStatus::new(hello.node_id.clone(), slots));
+    listeners.serve_metrics(&shared_status).await?;
+    let (chaos, context) = with_chaos(allow_chaos, context).await?;
+    let inputs = Inputs::new(Arc::clone(&context), hello.node_id.clone().try_into()?);
+    let mut hello = listeners.serve_copies(hello, &inputs).await?;
     let (events, inbox) = mpsc::unbounded_channel();
-    let (fitness, withheld) = offering::begin(slots, tries_workers, &mut hello, &board);
-    let members = recovery::load_members(&workplace, &mut hello)?;
-    doors.start_renewal(&workplace.endpoints);
-    let link = Link::start(workplace.endpoints.clone(), hello, reach_limit);
+    let (node_health, withheld) = health::init(slots, runs_trials, &mut hello, &shared_status);
+    let members = recovery::load_members(&context, &mut hello)?;
+    listeners.start_renewal(&context.endpoints);
+    let link = Link::start(context.endpoints.clone(), hello, coordinator_timeout);
     let agent = Agent {
-        workplace,
+        context,
         roster: Roster::new(slots),
         chaos,
         processes: Processes::new(),
-        stops: BTreeMap::new(),
+        stop_senders: BTreeMap::new(),
         reporter: None,
-        meter: meter(events.clone())?,
-        stock: Stock::start(inputs, events.clone()),
-        fitness,
+        meter: start_meter(events.clone())?,
+        input_state: InputState::start(inputs, events.clone()),
+        fitness: node_health,
         withheld,
         hello: link.hello(),
         events,
         log_reads: Arc::new(Semaphore::new(MAX_LOG_READS)),
-        drain: Drain::new(drain_limit, Instant::now()),
+        drain: Drain::new(drain_timeout, Instant::now()),
         copies: RecentCopies::default(),
-        departure: None,
-        board,
-        doors,
+        shutdown: None,
+        shared_status,
+        listeners,
         members,
     };
-    handle_events(agent, link, inbox, ends).await
+    handle_events(agent, link, inbox, signals).await
 }
 
 async fn handle_events(
     mut agent: Agent,
     mut link: Link<AgentSide>,
     mut inbox: mpsc::UnboundedReceiver<Event>,
-    mut ends: mpsc::UnboundedReceiver<ShutdownSignal>,
+    mut signals: mpsc::UnboundedReceiver<ShutdownSignal>,
 ) -> anyhow::Result<()> {
-    let mut loads = load_ticks();
-    agent.begin_trial();
-    let departure = loop {
+    let mut ticks = load_ticks();
+    agent.start_trial();
+    let shutdown = loop {
         let event = tokio::select! {
             Some(event) = inbox.recv() => event,
             event = link.next() => Event::Link(event),
-            _ = loads.tick() => Event::LoadDue,
-            Some(signal) = ends.recv() => Event::End(signal),
-            departure = agent.patience_ends() => Event::Leave(departure),
+            _ = ticks.tick() => Event::LoadTick,
+            Some(signal) = signals.recv() => Event::Signal(signal),
+            shutdown = agent.drain_timeout() => Event::Shutdown(shutdown),
         };
         agent.handle(event).await;
-        agent.leave_if_drained().await;
-        if let Some(departure) = agent.departure.take_if(|_| agent.roster.is_empty()) {
-            break departure;
+        agent.shut_down_if_drained().await;
+        if let Some(shutdown) = agent.shutdown.take_if(|_| agent.roster.is_empty()) {
+            break shutdown;
         }
     };
     link.close().await;
-    anyhow::ensure!(!departure.failed, departure.reason);
+    anyhow::ensure!(!shutdown.failed, shutdown.reason);
     Ok(())
 }
 
 fn load_ticks() -> Interval {
-    let mut ticks = interval_at(Instant::now() + LOOK_PERIOD, LOOK_PERIOD);
+    let mut ticks = interval_at(Instant::now() + SAMPLE_PERIOD, SAMPLE_PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }
 
-/// Its thread tells the agent what it measures, for as long as that receives.
-fn meter(events: mpsc::UnboundedSender<Event>) -> anyhow::Result<Meter> {
-    let tell = move |load| drop(events.send(Event::Measured(load)));
-    Meter::start(tell).context("there is no thread to measure the load")
+/// Starts a thread that sends load measurements to the event loop.
+fn start_meter(events: mpsc::UnboundedSender<Event>) -> anyhow::Result<Meter> {
+    let send = move |load| drop(events.send(Event::LoadMeasured(load)));
+    Meter::start(send).context("there is no thread to measure the load")
 }
 
-/// SIGTERM is also what the kernel sends when the process that started the agent is gone.
-fn signalled(signal: ShutdownSignal) -> Departure {
-    Departure {
+/// The kernel also sends SIGTERM when the agent's parent process exits.
+fn shutdown_for_signal(signal: ShutdownSignal) -> ShutdownCause {
+    ShutdownCause {
         reason: format!("the agent received {signal}"),
         failed: false,
     }
@@ -205,66 +207,70 @@ fn signalled(signal: ShutdownSignal) -> Departure {
 impl Agent {
     async fn handle(&mut self, event: Event) {
         let actions = match event {
-            Event::Link(event) => self.hear(event).await,
-            Event::Started(started, process) => {
+            Event::Link(event) => self.handle_link_event(event).await,
+            Event::WorkerStarted(started, process) => {
                 tracing::info!(worker = %started.worker, pid = started.pid, log = %started.log_path.display(), "started");
-                self.board.note(|seen| seen.workers_started += 1);
+                self.shared_status
+                    .update(|status| status.workers_started += 1);
                 self.processes.insert(started.worker.clone(), process);
                 self.roster.on_started(started)
             }
-            Event::Ended(obituary) => {
-                tracing::info!(worker = %obituary.worker, pid = obituary.pid, how = obituary.description, "ended");
-                self.processes.remove(&obituary.worker);
-                self.board.note(|seen| seen.worker_ended(&obituary));
-                if self.stops.remove(&obituary.worker).is_some() {
-                    self.doubt_after(&obituary);
+            Event::WorkerExited(exit_report) => {
+                tracing::info!(worker = %exit_report.worker, pid = exit_report.pid, how = exit_report.description, "ended");
+                self.processes.remove(&exit_report.worker);
+                self.shared_status
+                    .update(|status| status.record_exit(&exit_report));
+                if self.stop_senders.remove(&exit_report.worker).is_some() {
+                    self.on_unrequested_exit(&exit_report);
                 }
-                self.roster.on_exited(obituary)
+                self.roster.on_exited(exit_report)
             }
-            Event::LogRead { report, reading } => {
+            Event::LogRead { report, permit } => {
                 self.report_log_read(report);
-                drop(reading);
+                drop(permit);
                 Vec::new()
             }
-            Event::LoadDue => {
+            Event::LoadTick => {
                 let pid = |(worker, process): (&WorkerRef, &Child)| (worker.clone(), process.pid());
-                self.meter.look(self.processes.iter().map(pid).collect());
-                self.board.note(|_| ());
-                self.remember_cluster().await;
-                self.begin_disk_check();
-                self.offer_what_is_fit().await;
+                self.meter
+                    .request_sample(self.processes.iter().map(pid).collect());
+                self.shared_status.update(|_| ());
+                self.persist_cluster().await;
+                self.start_disk_check();
+                self.update_withheld_slots().await;
                 Vec::new()
             }
-            Event::Measured(load) => {
-                self.workplace.gpus.note_faults(&load.devices);
-                self.board.note(|seen| seen.load = Some(load.clone()));
+            Event::LoadMeasured(load) => {
+                self.context.gpus.record_faults(&load.devices);
+                self.shared_status
+                    .update(|status| status.load = Some(load.clone()));
                 self.report_load(load);
                 Vec::new()
             }
-            Event::Copied(report) => {
+            Event::CopyFinished(report) => {
                 self.copies.record(&report);
                 self.report(report).await;
                 Vec::new()
             }
-            Event::Answered(report) => {
+            Event::QueryFinished(report) => {
                 self.report(report).await;
                 Vec::new()
             }
-            Event::Inputs(report) => self.inputs_changed(report).await,
-            Event::Tried(found) => {
-                self.tried(found).await;
+            Event::InputsChanged(report) => self.on_inputs_changed(report).await,
+            Event::TrialFinished(result) => {
+                self.on_trial_finished(result).await;
                 Vec::new()
             }
-            Event::DisksChecked(status) => self.disks_checked(status).await,
-            Event::End(signal) => self.end(signal).await,
-            Event::Leave(departure) => self.leave(departure).await,
+            Event::DisksChecked(disk_status) => self.on_disks_checked(disk_status).await,
+            Event::Signal(signal) => self.handle_signal(signal).await,
+            Event::Shutdown(shutdown) => self.start_shutdown(shutdown).await,
         };
         for action in actions {
             self.perform(action).await;
         }
     }
 
-    async fn hear(&mut self, event: LinkEvent<AgentSide>) -> Vec<RosterAction> {
+    async fn handle_link_event(&mut self, event: LinkEvent<AgentSide>) -> Vec<RosterAction> {
         match event {
             LinkEvent::Opened {
                 coordinator,
@@ -273,23 +279,25 @@ impl Agent {
                 tracing::info!(%coordinator, "session opened");
                 self.reporter = Some(reporter);
                 self.drain.session_opened();
-                self.stock.is_asked_for = false;
-                self.stock.inputs.session_opened();
-                self.board.note(|seen| seen.no_session = None);
-                self.report_again().await;
+                self.input_state.leader_accepts_reports = false;
+                self.input_state.inputs.on_session_opened();
+                self.shared_status
+                    .update(|status| status.session_error = None);
+                self.resend_reports().await;
                 self.roster.session_opened()
             }
-            LinkEvent::Directive(directive) => self.obey(directive).await,
+            LinkEvent::Directive(directive) => self.handle_directive(directive).await,
             LinkEvent::Lost { reason } => {
                 tracing::warn!(reason, "session lost, trying again");
                 self.reporter = None;
                 self.drain.session_lost(Instant::now());
-                self.board.note(|seen| seen.session_lost(reason));
+                self.shared_status
+                    .update(|status| status.record_session_loss(reason));
                 Vec::new()
             }
             LinkEvent::Failed { reason } => {
                 self.reporter = None;
-                self.leave(Departure {
+                self.start_shutdown(ShutdownCause {
                     reason,
                     failed: true,
                 })
@@ -298,106 +306,108 @@ impl Agent {
         }
     }
 
-    /// Lets the jobs of this node go on without its workers, which are ended as the coordinator says. Told a second time, leaves
-    /// at once, and so at Ctrl-C.
-    async fn end(&mut self, signal: ShutdownSignal) -> Vec<RosterAction> {
-        let departure = signalled(signal);
-        let may_wait = match signal {
+    /// The first signal starts a drain: the coordinator moves jobs off this node and stops its
+    /// workers. Ctrl-C or a second signal shuts down at once.
+    async fn handle_signal(&mut self, signal: ShutdownSignal) -> Vec<RosterAction> {
+        let shutdown = shutdown_for_signal(signal);
+        let may_drain = match signal {
             ShutdownSignal::Interrupt => false,
             ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
         };
-        if !may_wait || !self.drain.start(&departure.reason, Instant::now()) {
-            return self.leave(departure).await;
+        if !may_drain || !self.drain.start(&shutdown.reason, Instant::now()) {
+            return self.start_shutdown(shutdown).await;
         }
         tracing::info!("waits until the jobs of its workers go on without them");
-        self.board.note(|seen| seen.leaves = Some(departure.reason));
+        self.shared_status
+            .update(|status| status.shutdown_reason = Some(shutdown.reason));
         self.report_leaving().await;
         Vec::new()
     }
 
-    /// Ends when the agent has waited long enough for its workers to leave their jobs.
-    async fn patience_ends(&self) -> Departure {
-        match self.drain.deadline().filter(|_| self.departure.is_none()) {
+    /// Resolves when the drain deadline passes; never if no drain is in progress.
+    async fn drain_timeout(&self) -> ShutdownCause {
+        match self.drain.deadline().filter(|_| self.shutdown.is_none()) {
             None => std::future::pending().await,
             Some(deadline) => sleep_until(deadline).await,
         }
         let reason = self.drain.reason().unwrap_or_default();
-        Departure {
+        ShutdownCause {
             reason: format!("{reason}, and jobs did not go on without this node in time"),
             failed: false,
         }
     }
 
-    /// Nobody works here any more, and the agent was to go then.
-    async fn leave_if_drained(&mut self) {
+    /// Shuts down once a drain has removed all workers.
+    async fn shut_down_if_drained(&mut self) {
         let reason = self.drain.exit_reason(!self.roster.is_empty());
         if let Some(reason) = reason.map(str::to_owned) {
             let failed = false;
-            self.leave(Departure { reason, failed }).await;
+            self.start_shutdown(ShutdownCause { reason, failed }).await;
         }
     }
 
-    async fn leave(&mut self, departure: Departure) -> Vec<RosterAction> {
-        if self.departure.is_some() {
+    async fn start_shutdown(&mut self, shutdown: ShutdownCause) -> Vec<RosterAction> {
+        if self.shutdown.is_some() {
             return Vec::new();
         }
-        tracing::info!(reason = departure.reason, "leaving");
-        self.board
-            .note(|seen| seen.leaves = Some(departure.reason.clone()));
-        if let Err(error) = force_exit_after(self.workplace.stop_grace + LEAVE_SLACK) {
+        tracing::info!(reason = shutdown.reason, "leaving");
+        self.shared_status
+            .update(|status| status.shutdown_reason = Some(shutdown.reason.clone()));
+        if let Err(error) = force_exit_after(self.context.stop_grace + SHUTDOWN_SLACK) {
             tracing::warn!(%error, "the shutdown is not bounded");
         }
         if let Some(chaos) = &self.chaos {
-            // Who stands still could not end in order.
-            chaos.mend().await;
+            // End injected faults, since a paused worker could not exit cleanly.
+            chaos.clear_faults().await;
         }
         if self.drain.reason().is_none() {
-            let reason = departure.reason.clone();
+            let reason = shutdown.reason.clone();
             self.report(Report::Leaving(v1::AgentLeaving { reason }))
                 .await;
         }
-        self.departure = Some(departure);
+        self.shutdown = Some(shutdown);
         self.roster.shut_down()
     }
 
     async fn perform(&mut self, action: RosterAction) {
         match action {
-            RosterAction::Start(assignment) => self.begin_life(assignment),
+            RosterAction::Start(assignment) => self.spawn_worker(assignment),
             RosterAction::Stop(worker) => {
                 tracing::info!(%worker, "stopping");
-                // Dropping is telling.
-                self.stops.remove(&worker);
+                // Dropping the sender is the stop signal.
+                self.stop_senders.remove(&worker);
             }
             RosterAction::ReportStarted(started) => {
                 self.report(self.roster.start_report(&started)).await
             }
-            RosterAction::ReportExited(obituary) => {
-                self.report(self.roster.exit_report(obituary)).await
+            RosterAction::ReportExited(exit_report) => {
+                self.report(self.roster.exit_report(exit_report)).await
             }
         }
     }
 
-    fn begin_life(&mut self, assignment: Assignment) {
+    fn spawn_worker(&mut self, assignment: Assignment) {
         let (stop, stopped) = oneshot::channel();
-        self.stops.insert(assignment.worker.clone(), stop);
-        let workplace = Arc::clone(&self.workplace);
-        let (events, inputs) = (self.events.clone(), Arc::clone(&self.stock.inputs));
+        self.stop_senders.insert(assignment.worker.clone(), stop);
+        let context = Arc::clone(&self.context);
+        let (events, inputs) = (self.events.clone(), Arc::clone(&self.input_state.inputs));
         tokio::spawn(async move {
-            // The agent receives until every life has ended.
-            let tell = |event| drop(events.send(event));
-            let obituary = live(
-                &workplace,
+            // The send can't fail: the loop runs until every worker has exited.
+            let send = |event| drop(events.send(event));
+            let exit_report = run_worker(
+                &context,
                 &inputs,
                 &assignment,
                 stopped,
-                |started, process| tell(Event::Started(started, process)),
+                |started, process| send(Event::WorkerStarted(started, process)),
             )
             .await;
-            if matches!(obituary.cause, ExitCause::NotStarted | ExitCause::Failed) {
-                // First, so that the leader does not blame the job for a bad disk.
-                offering::check_disks(&workplace, &events).await;
+            if matches!(exit_report.cause, ExitCause::NotStarted | ExitCause::Failed) {
+                // Check before reporting the exit, so that the leader does not blame the job for a
+                // bad disk.
+                health::check_disks(&context, &events).await;
             }
-            tell(Event::Ended(obituary));
+            send(Event::WorkerExited(exit_report));
         });
     }
 }

@@ -1,4 +1,5 @@
-//! The command line of the agent, and how it becomes the same configuration as a file.
+//! The agent's command line, and its conversion to the [`AgentConfig`] that a configuration file
+//! would give.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -10,51 +11,55 @@ use convoy_common::config::AgentConfig;
 use convoy_common::ids::{InvalidId, NodeId};
 use convoy_common::limits::MAX_SLOTS;
 
-/// Nobody means to wait longer than an hour.
+/// The upper bound of the timeout flags. Anything above an hour is a mistake.
 const HOUR_MS: u64 = 3_600_000;
-/// See [`HOUR_MS`].
+/// The same bound in seconds.
 const HOUR_S: u64 = 3_600;
 
-/// Starts, watches and ends the workers of one node.
+/// Starts, monitors and stops the workers of one node.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "convoy-agent", version)]
 pub(crate) struct Arguments {
-    /// Configuration of this node, a TOML file; instead of all other flags but --allow-chaos and --check.
-    #[arg(long, value_name = "FILE", conflicts_with_all = FLAGS)]
+    /// TOML configuration file of this node; replaces all other flags except --allow-chaos and
+    /// --check.
+    #[arg(long, value_name = "FILE", conflicts_with_all = CONFIG_FLAGS)]
     config: Option<PathBuf>,
-    /// Check the configuration with its credentials, interface, GPUs and folders, and end.
+    /// Check the configuration, credentials, interface, GPUs and folders, then exit.
     #[arg(long)]
     pub(crate) check: bool,
-    /// Addresses of the coordinators, http://HOST:PORT,http://HOST:PORT; any of them leads to the others.
+    /// Coordinator addresses, http://HOST:PORT,http://HOST:PORT; one is enough to discover the
+    /// others.
     #[arg(long, required_unless_present = "config")]
     coordinator: Option<Endpoints>,
     /// Name of this node, unique in the cluster.
     #[arg(long, value_parser = node_id, required_unless_present = "config")]
     node_id: Option<NodeId>,
-    /// Device slots: how many workers may run here at once; otherwise, with --gpus, one for each GPU.
+    /// How many workers may run on this node at once; with --gpus, defaults to one per GPU.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)), required_unless_present_any = ["config", "gpus"])]
     slots: Option<u32>,
-    /// Have each worker compute on a GPU of its own, of those that CUDA_VISIBLE_DEVICES shows to the agent.
+    /// Give each worker its own GPU, from those in the agent's CUDA_VISIBLE_DEVICES.
     #[arg(long)]
     gpus: bool,
-    /// Folder for specs and logs, one folder per job below it; relative paths of a job that was submitted start here.
+    /// Folder for specs and logs, with a subfolder per job; relative paths in submitted jobs are
+    /// resolved against it.
     #[arg(long, required_unless_present = "config")]
     work_dir: Option<PathBuf>,
-    /// Address at which other nodes reach the workers of this one, and on which they listen.
+    /// Address on which this node's workers listen and other nodes reach them.
     #[arg(long, default_value = "127.0.0.1")]
     advertised_host: IpAddr,
-    /// The worker to run; otherwise convoy-worker beside this binary.
+    /// Worker binary to run; defaults to convoy-worker next to this binary.
     #[arg(long)]
     worker_binary: Option<PathBuf>,
-    /// Milliseconds between SIGTERM and SIGKILL for a worker that is to end: enough to finish a step and leave, short
-    /// enough to wait for at a terminal.
+    /// Milliseconds between SIGTERM and SIGKILL when stopping a worker: long enough to finish a
+    /// step and leave, short enough to wait for at a terminal.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(..=HOUR_MS))]
     stop_grace_ms: u64,
-    /// Seconds that the agent waits at SIGTERM for its workers' jobs to go on without them; then, or told once more, it ends them.
+    /// Seconds to wait after SIGTERM for jobs to continue without this node; after that, or at a
+    /// second signal, its workers are stopped.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(..=HOUR_S))]
     drain_s: u64,
-    /// Milliseconds that the coordinators may be out of reach; then they are taken for gone, and the workers, which would
-    /// train for nobody, are ended. Longer than a restart of a process takes.
+    /// Milliseconds the coordinators may be unreachable before they are considered gone and the
+    /// workers are stopped. Should exceed the time of a process restart.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(..=HOUR_MS))]
     coordinator_timeout_ms: u64,
     /// Folder with the certificate of this node, which `convoy join` writes.
@@ -63,28 +68,31 @@ pub(crate) struct Arguments {
     /// File with the cluster's key, the same on every node.
     #[arg(long, value_name = "FILE")]
     cluster_key: Option<PathBuf>,
-    /// Let everyone in who reaches this node, without a cluster key.
+    /// Accept anyone who can reach this node, without a cluster key.
     #[arg(long)]
     insecure: bool,
-    /// Address and port for Prometheus and for checks of the agent's health.
+    /// Address and port for Prometheus metrics and health checks.
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics_listen: Option<SocketAddr>,
-    /// Let chaos tests kill and pause what runs here, cut this node off, and damage checkpoints and fill disks; as `allow_chaos` of the file.
+    /// Allow chaos tests to kill and pause processes, disconnect this node, corrupt checkpoints and
+    /// fill disks; same as `allow_chaos` in the configuration file.
     #[arg(long)]
     allow_chaos: bool,
-    /// Offer all slots without having tried whether workers can start here: where there is no other node, a job that fails says it best.
+    /// Offer all slots without checking that workers can start; with a single node, the failing job
+    /// gives the clearest error.
     #[arg(long, hide = true)]
     pub(crate) untried: bool,
-    /// Folder from which the relative paths of jobs start, instead of the work folder: that of a spec which lies here.
+    /// Resolve relative paths in jobs against this folder, which holds a local spec, instead of the
+    /// work folder.
     #[arg(long, value_name = "FOLDER", hide = true)]
     pub(crate) specs_from: Option<PathBuf>,
-    /// Process that started this one: the agent ends when it ends.
+    /// Parent process; the agent exits when it does.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
 }
 
-/// What a configuration file says as well.
-const FLAGS: [&str; 14] = [
+/// The flags that a configuration file replaces.
+const CONFIG_FLAGS: [&str; 14] = [
     "coordinator",
     "node_id",
     "slots",
@@ -106,10 +114,11 @@ fn node_id(text: &str) -> Result<NodeId, InvalidId> {
 }
 
 impl Arguments {
-    /// What the file or the flags say, checked; all paths of a file are absolute.
+    /// Returns the validated configuration from the file or the flags. Paths from a file are
+    /// absolute.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// If the configuration is invalid; the error lists every problem.
     pub(crate) fn into_config(self) -> anyhow::Result<AgentConfig> {
         if let Some(path) = &self.config {
             let mut config: AgentConfig = convoy_documents::read(path)?;
@@ -148,7 +157,7 @@ impl Arguments {
             metrics_listen: self.metrics_listen,
             allow_chaos: self.allow_chaos,
         };
-        // Told in the words of flags, before the check tells it in those of a file.
+        // Check these first, so that the error names flags; `config.check` would name file keys.
         config.listen_policy().check(self.advertised_host)?;
         if let Some(metrics) = config.metrics_listen {
             config.listen_policy().check(metrics.ip())?;

@@ -1,16 +1,17 @@
-//! Faults that are caused on purpose on this node, for chaos tests; only where the agent was started with `allow_chaos`.
+//! Injects faults on this node for chaos tests, if the agent was started with `allow_chaos`.
 //!
-//! [`fault`] says what can be done. [`processes`] and [`disks`] do it at once; connections pass through the [`relay`], which holds them
-//! back as [`links`] says. What lasts is undone at its end, at [`Chaos::mend`], and however the agent ends.
+//! [`fault`] defines the faults. [`processes`] and [`disks`] apply theirs directly. Connections
+//! pass through the [`relay`], which delays or blocks them as set in [`links`]. A timed fault is
+//! undone when it expires, at [`Chaos::clear_faults`], or when the agent exits for any reason.
 //!
-//! **Absent:** all of it, relay included, where chaos is not allowed.
+//! **Absent:** without `allow_chaos`, none of this runs, not even the relay.
 
-mod answers;
 mod disks;
 mod fault;
 mod links;
 mod processes;
 mod relay;
+mod responses;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,23 +25,24 @@ use convoy_proto::v1;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
-use crate::life::Workplace;
-use answers::{Answer, Answers};
+use crate::worker_process::WorkerContext;
 use disks::DiskError;
 use fault::{Fault, InvalidFault, LinkFault};
 use processes::ProcessError;
 use relay::Relay;
+use responses::{FaultResponse, ResponseCache};
 
-/// Between an answer and a fault after which nothing can be said. It leaves within a few milliseconds.
-const ANSWER_TIME: Duration = Duration::from_millis(100);
+/// Time for a response to be sent before a fault that silences the agent. Sending takes a few
+/// milliseconds.
+const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 
-/// Faults that last at the same time; more are a mistake.
-const MAX_LASTING: usize = 64;
+/// More simultaneous timed faults than this indicate a mistake.
+const MAX_ACTIVE_FAULTS: usize = 64;
 
-/// Processes of workers that run.
+/// The processes of the running workers.
 pub(crate) type Processes = BTreeMap<WorkerRef, Child>;
 
-/// Why a fault was not caused.
+/// Why a fault was not injected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChaosError {
     #[error(
@@ -49,7 +51,7 @@ pub(crate) enum ChaosError {
     Forbidden,
     #[error(transparent)]
     Invalid(#[from] InvalidFault),
-    #[error("{MAX_LASTING} faults last already: mend it first")]
+    #[error("{MAX_ACTIVE_FAULTS} faults last already: mend it first")]
     TooMany,
     #[error(transparent)]
     Process(#[from] ProcessError),
@@ -59,124 +61,129 @@ pub(crate) enum ChaosError {
     Thread(#[from] JoinError),
 }
 
-/// Causes faults on this node.
+/// Injects faults on this node.
 #[derive(Debug)]
 pub(crate) struct Chaos {
     relay: Arc<Relay>,
-    workplace: Arc<Workplace>,
-    /// Each holds what undoes a fault when it is dropped.
-    lasting: Mutex<JoinSet<()>>,
-    /// Locked while a fault begins, so that one begins after the other: what is mended must have begun.
-    answers: tokio::sync::Mutex<Answers>,
+    context: Arc<WorkerContext>,
+    /// Each task holds a guard that undoes its fault when dropped.
+    active_faults: Mutex<JoinSet<()>>,
+    /// Locked during injection. This serializes faults, so that clearing them can't miss one that
+    /// is still starting.
+    responses: tokio::sync::Mutex<ResponseCache>,
 }
 
 impl Chaos {
-    /// Starts the relay, and leads everything through it that connects this node with others.
-    pub(crate) async fn start(mut workplace: Workplace) -> io::Result<(Arc<Self>, Arc<Workplace>)> {
-        let (relay, address) = Relay::start(&workplace.data_plane).await?;
-        workplace.endpoints = workplace.endpoints.with_relay(address);
-        workplace.data_plane.relay = Some(address);
-        let workplace = Arc::new(workplace);
+    /// Starts the relay, and routes all connections to other nodes through it.
+    pub(crate) async fn start(
+        mut context: WorkerContext,
+    ) -> io::Result<(Arc<Self>, Arc<WorkerContext>)> {
+        let (relay, address) = Relay::start(&context.data_plane).await?;
+        context.endpoints = context.endpoints.with_relay(address);
+        context.data_plane.relay = Some(address);
+        let context = Arc::new(context);
         let chaos = Self {
             relay,
-            workplace: Arc::clone(&workplace),
-            lasting: Mutex::default(),
-            answers: Default::default(),
+            context: Arc::clone(&context),
+            active_faults: Mutex::default(),
+            responses: Default::default(),
         };
         tracing::warn!(relay = %address, "chaos is allowed on this node");
-        Ok((Arc::new(chaos), workplace))
+        Ok((Arc::new(chaos), context))
     }
 
-    /// Causes a fault, once for each key, and tells `answer` what was done, in one sentence.
-    pub(crate) async fn obey(
+    /// Injects a fault at most once per idempotency key, and passes a one-sentence result to
+    /// `respond`.
+    pub(crate) async fn handle_request(
         &self,
         fault: Option<v1::NodeFault>,
         processes: &Processes,
-        answer: impl FnOnce(Answer),
+        respond: impl FnOnce(FaultResponse),
     ) {
-        let mut answers = self.answers.lock().await;
+        let mut responses = self.responses.lock().await;
         let key = fault.as_ref().map_or(0, |fault| fault.key);
-        if let Some(known) = answers.to(key) {
-            return answer(known.clone());
+        if let Some(cached) = responses.get(key) {
+            return respond(cached.clone());
         }
-        let keep_and_answer = |done: Result<String, ChaosError>| {
-            let done = done.map_err(|error| error.to_string());
-            answers.keep(key, &done);
-            answer(done);
+        let cache_and_respond = |result: Result<String, ChaosError>| {
+            let result = result.map_err(|error| error.to_string());
+            responses.insert(key, &result);
+            respond(result);
         };
-        self.cause(fault, processes, keep_and_answer).await;
+        self.inject(fault, processes, cache_and_respond).await;
     }
 
-    /// Where nothing could be told any more, it is told first.
-    async fn cause(
+    /// Responds before injecting if the fault would prevent a response.
+    async fn inject(
         &self,
         fault: Option<v1::NodeFault>,
         processes: &Processes,
-        answer: impl FnOnce(Result<String, ChaosError>),
+        respond: impl FnOnce(Result<String, ChaosError>),
     ) {
         match Fault::parse(fault) {
-            Err(error) => answer(Err(error.into())),
+            Err(error) => respond(Err(error.into())),
             Ok(Fault::KillAgent) => {
-                answer(Ok(format!(
+                respond(Ok(format!(
                     "killed the agent, process {}",
                     std::process::id()
                 )));
-                sleep(ANSWER_TIME).await;
+                sleep(RESPONSE_GRACE).await;
                 force_exit();
             }
             Ok(Fault::Links(links)) if links.coordinators => {
-                answer(Ok(links.to_string()));
-                sleep(ANSWER_TIME).await;
+                respond(Ok(links.to_string()));
+                sleep(RESPONSE_GRACE).await;
                 self.change_links(links);
             }
             Ok(Fault::Links(links)) => {
                 self.change_links(links);
-                answer(Ok(links.to_string()));
+                respond(Ok(links.to_string()));
             }
-            Ok(Fault::KillWorker(worker)) => answer(kill(&worker, processes)),
-            Ok(Fault::PauseWorker { worker, time }) => {
-                answer(self.pause(&worker, processes, time));
+            Ok(Fault::KillWorker(worker)) => respond(kill(&worker, processes)),
+            Ok(Fault::PauseWorker { worker, duration }) => {
+                respond(self.pause(&worker, processes, duration));
             }
             Ok(Fault::DamageCheckpoint { job, step }) => {
-                let damaged =
-                    self.on_disk(job, move |folder, job| disks::damage(folder, job, step));
+                let damaged = self.with_checkpoint_folder(job, move |folder, job| {
+                    disks::damage(folder, job, step)
+                });
                 let damaged = damaged.await;
-                answer(damaged.map(|slice| format!("damaged {}", slice.display())));
+                respond(damaged.map(|slice| format!("damaged {}", slice.display())));
             }
             Ok(Fault::FillDisk {
                 job,
-                time,
+                duration,
                 leave_bytes,
-            }) => answer(self.fill(job, time, leave_bytes).await),
-            Ok(Fault::Mend) => {
+            }) => respond(self.fill_disk(job, duration, leave_bytes).await),
+            Ok(Fault::ClearAll) => {
                 self.undo_all().await;
-                answer(Ok("ended all faults that lasted".to_owned()));
+                respond(Ok("ended all faults that lasted".to_owned()));
             }
         }
     }
 
-    /// Ends all faults that last.
-    pub(crate) async fn mend(&self) {
-        let _turn = self.answers.lock().await;
+    /// Undoes all active faults.
+    pub(crate) async fn clear_faults(&self) {
+        let _guard = self.responses.lock().await;
         self.undo_all().await;
     }
 
     async fn undo_all(&self) {
-        self.relay.change(|links| *links = Default::default());
-        let mut lasting = std::mem::take(&mut *self.lasting());
-        lasting.shutdown().await;
+        self.relay.update_links(|links| *links = Default::default());
+        let mut active_faults = std::mem::take(&mut *self.active_faults());
+        active_faults.shutdown().await;
     }
 }
 
 impl Chaos {
     fn change_links(&self, fault: LinkFault) {
-        let until = Instant::now() + fault.time;
-        self.relay.change(|links| {
+        let until = Instant::now() + fault.duration;
+        self.relay.update_links(|links| {
             if fault.workers {
-                links.workers.worsen(fault.slow, until);
+                links.workers.add_fault(fault.slow, until);
             }
             if fault.coordinators {
-                links.coordinators.worsen(fault.slow, until);
+                links.coordinators.add_fault(fault.slow, until);
             }
         });
     }
@@ -185,73 +192,78 @@ impl Chaos {
         &self,
         worker: &WorkerRef,
         processes: &Processes,
-        time: Duration,
+        duration: Duration,
     ) -> Result<String, ChaosError> {
         let process = processes.get(worker);
-        self.keep(processes::pause(worker, process)?, time)?;
-        Ok(format!("paused {worker}{} for {time:?}", named(process)))
+        self.hold_for(processes::pause(worker, process)?, duration)?;
+        Ok(format!(
+            "paused {worker}{} for {duration:?}",
+            pid_suffix(process)
+        ))
     }
 
-    async fn fill(
+    async fn fill_disk(
         &self,
         job: JobId,
-        time: Duration,
+        duration: Duration,
         leave_bytes: u64,
     ) -> Result<String, ChaosError> {
         let (folder, filler) = self
-            .on_disk(job, move |folder, _| {
+            .with_checkpoint_folder(job, move |folder, _| {
                 let filler = disks::fill(folder, leave_bytes)?;
                 Ok((folder.clone(), filler))
             })
             .await?;
         let (bytes, left) = (filler.bytes, filler.left_bytes);
-        self.keep(filler, time)?;
+        self.hold_for(filler, duration)?;
         Ok(format!(
-            "took {bytes} bytes on the disk of {} for {time:?}, {left} are left",
+            "took {bytes} bytes on the disk of {} for {duration:?}, {left} are left",
             folder.display()
         ))
     }
 
-    /// Does something to the checkpoints of a job, on a thread that may wait for the disk.
-    async fn on_disk<T: Send + 'static>(
+    /// Runs `work` on the job's checkpoint folder, on a blocking thread.
+    async fn with_checkpoint_folder<T: Send + 'static>(
         &self,
         job: JobId,
         work: impl FnOnce(&PathBuf, &JobId) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, ChaosError> {
-        let spec_file = self.workplace.folders.spec_file(&job);
-        let done = spawn_blocking(move || {
-            let folder = disks::checkpoints_of(&job, &spec_file)?;
+        let spec_file = self.context.folders.spec_file(&job);
+        let result = spawn_blocking(move || {
+            let folder = disks::checkpoint_root(&job, &spec_file)?;
             work(&folder, &job)
         });
-        Ok(done.await??)
+        Ok(result.await??)
     }
 
-    /// Drops `fault` after this time, or when all is mended.
-    fn keep(&self, fault: impl Send + 'static, time: Duration) -> Result<(), ChaosError> {
-        let mut lasting = self.lasting();
-        while lasting.try_join_next().is_some() {}
-        if lasting.len() >= MAX_LASTING {
+    /// Drops the guard `fault` after `duration`, or when all faults are cleared.
+    fn hold_for(&self, fault: impl Send + 'static, duration: Duration) -> Result<(), ChaosError> {
+        let mut active_faults = self.active_faults();
+        while active_faults.try_join_next().is_some() {}
+        if active_faults.len() >= MAX_ACTIVE_FAULTS {
             return Err(ChaosError::TooMany);
         }
-        lasting.spawn(async move {
-            sleep(time).await;
+        active_faults.spawn(async move {
+            sleep(duration).await;
             drop(fault);
         });
         Ok(())
     }
 
-    fn lasting(&self) -> std::sync::MutexGuard<'_, JoinSet<()>> {
-        self.lasting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn active_faults(&self) -> std::sync::MutexGuard<'_, JoinSet<()>> {
+        self.active_faults
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 fn kill(worker: &WorkerRef, processes: &Processes) -> Result<String, ChaosError> {
     let process = processes.get(worker);
     processes::signal(worker, process, Signal::KILL)?;
-    Ok(format!("killed {worker}{}", named(process)))
+    Ok(format!("killed {worker}{}", pid_suffix(process)))
 }
 
-fn named(process: Option<&Child>) -> String {
+fn pid_suffix(process: Option<&Child>) -> String {
     process.map_or_else(String::new, |process| {
         format!(", process {}", process.pid())
     })

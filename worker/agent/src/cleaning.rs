@@ -1,5 +1,5 @@
-//! Deletes this node's files of jobs that were removed, or that the coordinators have forgotten,
-//! and uploads that never became a job.
+//! Deletes this node's files of removed jobs and of *forgotten* jobs, which the coordinators no
+//! longer have a record of. Also deletes uploads that never became a job.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,24 +16,24 @@ use convoy_wire::parse_job_id;
 use prost::Message;
 
 use crate::inputs::LEASE;
-use crate::life::Workplace;
+use crate::worker_process::WorkerContext;
 
-/// No further job is begun after this time, so that the client has an answer before it asks again.
-const TIME_SLICE: Duration = Duration::from_secs(1);
+/// No further job is cleaned after this time, so that the client gets a reply before it retries.
+const TIME_BUDGET: Duration = Duration::from_secs(1);
 
-/// No further job is begun once the answer has this size: heartbeats wait behind it.
+/// No further job is cleaned once the reply reaches this size, because heartbeats queue behind it.
 const MAX_REPLY_BYTES: usize = 64 << 10;
 
 /// Job ids in one page of the list of work folders.
 const MAX_LISTED_JOBS: usize = 500;
 
 /// One directive at a time, so that no file is counted twice.
-static TURN: Mutex<()> = Mutex::new(());
+static CLEAN_LOCK: Mutex<()> = Mutex::new(());
 
-/// Carries out a directive, on a thread that may block; what the coordinator is told.
-pub(crate) fn clean(workplace: &Workplace, directive: &v1::Clean) -> Report {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let reply = reply(workplace, directive);
+/// Executes a `Clean` directive and returns the report for the coordinator. Blocks.
+pub(crate) fn clean(context: &WorkerContext, directive: &v1::Clean) -> Report {
+    let _guard = CLEAN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let reply = execute(context, directive);
     Report::Cleaned(v1::Cleaned {
         request: directive.request,
         failure: reply.as_ref().err().map(|error| format!("{error:#}")),
@@ -41,13 +41,13 @@ pub(crate) fn clean(workplace: &Workplace, directive: &v1::Clean) -> Report {
     })
 }
 
-fn reply(workplace: &Workplace, directive: &v1::Clean) -> anyhow::Result<v1::CleanNodeReply> {
+fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1::CleanNodeReply> {
     let options = directive.options.clone().unwrap_or_default();
     let mut reply = v1::CleanNodeReply::default();
     if directive.jobs.is_empty() {
         if let Some(idle) = options.uploads_idle_s.map(Duration::from_secs) {
             reply.uploads = Some(free_uploads(
-                workplace,
+                context,
                 &directive.known_inputs,
                 idle,
                 &options,
@@ -55,7 +55,7 @@ fn reply(workplace: &Workplace, directive: &v1::Clean) -> anyhow::Result<v1::Cle
             return Ok(reply);
         }
         let is_next = |job: &JobId| job.as_str() > options.list_after.as_str();
-        let folders = idle_folders(workplace, &options, is_next)?.into_iter();
+        let folders = idle_folders(context, &options, is_next)?.into_iter();
         let ids: BTreeSet<String> = folders.map(|folder| folder.job.to_string()).collect();
         reply.idle_job_ids = ids.into_iter().take(MAX_LISTED_JOBS).collect();
         return Ok(reply);
@@ -63,15 +63,15 @@ fn reply(workplace: &Workplace, directive: &v1::Clean) -> anyhow::Result<v1::Cle
     let mut forgotten = Vec::new();
     if directive.jobs.iter().any(|job| job.known.is_none()) {
         let is_named = |id: &JobId| directive.jobs.iter().any(|job| job.job_id == id.as_str());
-        forgotten = idle_folders(workplace, &options, is_named)?;
+        forgotten = idle_folders(context, &options, is_named)?;
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     for job in &directive.jobs {
         let mut files = v1::JobFiles {
             job_id: job.job_id.clone(),
             ..v1::JobFiles::default()
         };
-        let plans = plans(workplace, job, &forgotten, options.models);
+        let plans = cleanup_plans(context, job, &forgotten, options.models);
         for plan in plans.unwrap_or_else(|error| {
             files.errors.push(format!("{error:#}"));
             Vec::new()
@@ -79,28 +79,28 @@ fn reply(workplace: &Workplace, directive: &v1::Clean) -> anyhow::Result<v1::Cle
             clean_folders(&plan, options.dry_run, &mut files);
         }
         if let Some(known) = &job.known {
-            match free_inputs(workplace, &known.inputs, options.dry_run) {
+            match free_inputs(context, &known.inputs, options.dry_run) {
                 Ok(group) => files.groups.extend(group),
                 Err(error) => files.errors.push(format!("{error:#}")),
             }
         }
         reply.jobs.push(files);
-        if begun.elapsed() >= TIME_SLICE || reply.encoded_len() >= MAX_REPLY_BYTES {
+        if start.elapsed() >= TIME_BUDGET || reply.encoded_len() >= MAX_REPLY_BYTES {
             break;
         }
     }
     Ok(reply)
 }
 
-/// Frees the inputs that no job has. A complete one may belong to a forgotten job, or to one that
-/// is being submitted.
+/// Frees the inputs that no known job uses. A complete input may belong to a forgotten job, or to
+/// one that is being submitted.
 fn free_uploads(
-    workplace: &Workplace,
+    context: &WorkerContext,
     known: &[Vec<u8>],
     min_idle: Duration,
     options: &v1::CleanOptions,
 ) -> anyhow::Result<v1::JobFiles> {
-    let (store, known) = (&workplace.store, BTreeSet::from_iter(known));
+    let (store, known) = (&context.store, BTreeSet::from_iter(known));
     let (mut abandoned, mut notes) = (Vec::new(), BTreeSet::new());
     let mut ids = store.claimed_inputs();
     ids.retain(|id| !known.contains(&id.0.to_vec()));
@@ -120,27 +120,27 @@ fn free_uploads(
         }
     }
     Ok(v1::JobFiles {
-        groups: Vec::from_iter(free_inputs(workplace, &abandoned, options.dry_run)?),
+        groups: Vec::from_iter(free_inputs(context, &abandoned, options.dry_run)?),
         notes: notes.into_iter().map(str::to_owned).collect(),
         ..v1::JobFiles::default()
     })
 }
 
-/// The store keeps those that are pinned or in use.
+/// Frees `inputs`, except for those that are pinned or in use.
 fn free_inputs(
-    workplace: &Workplace,
+    context: &WorkerContext,
     inputs: &[Vec<u8>],
     dry_run: bool,
 ) -> anyhow::Result<Option<v1::FileGroup>> {
     let ids = inputs
         .iter()
         .map(|id| convoy_common::inputs::Digest::try_from(id.as_slice()));
-    let bytes = workplace
+    let bytes = context
         .store
         .free(&ids.collect::<Result<Vec<_>, _>>()?, dry_run)?;
     Ok((bytes > 0).then(|| v1::FileGroup {
         kind: v1::FileKind::Inputs.into(),
-        folder: workplace.store.folder().display().to_string(),
+        folder: context.store.folder().display().to_string(),
         bytes,
         ..v1::FileGroup::default()
     }))
@@ -156,42 +156,47 @@ fn clean_folders(plan: &CleanupPlan, dry_run: bool, files: &mut v1::JobFiles) {
     files.notes.extend(cleaned.notes);
 }
 
-/// Work folders that may be those of forgotten jobs. `convoy run` looks after its own.
+/// Lists idle work folders, which may belong to forgotten jobs. Skips those of `convoy run`, which
+/// manages them itself.
 fn idle_folders(
-    workplace: &Workplace,
+    context: &WorkerContext,
     options: &v1::CleanOptions,
-    wanted: impl Fn(&JobId) -> bool,
+    filter: impl Fn(&JobId) -> bool,
 ) -> anyhow::Result<Vec<WorkFolder>> {
     let Some(idle) = options.forgotten_idle_s.map(Duration::from_secs) else {
         return Ok(Vec::new());
     };
-    let (work_dir, log_dir) = workplace.folders.roots();
-    let mut folders = WorkFolder::list(work_dir, log_dir, wanted)?;
+    let (work_dir, log_dir) = context.folders.roots();
+    let mut folders = WorkFolder::list(work_dir, log_dir, filter)?;
     folders.retain(|folder| !folder.is_run && folder.is_idle_for(idle));
     Ok(folders)
 }
 
-/// One for a job that the coordinators know; for another, one for each work folder with its id.
-fn plans(
-    workplace: &Workplace,
+/// Returns one plan for a job that the coordinators know, or else one per work folder with the
+/// job's id.
+fn cleanup_plans(
+    context: &WorkerContext,
     job: &v1::JobToClean,
     forgotten: &[WorkFolder],
     models: bool,
 ) -> anyhow::Result<Vec<CleanupPlan>> {
     let id = parse_job_id(&job.job_id)?;
     let Some(known) = &job.known else {
-        let own = forgotten.iter().filter(|folder| folder.job == id);
-        return own.map(|folder| Ok(folder.plan(models, None)?)).collect();
+        let job_folders = forgotten.iter().filter(|folder| folder.job == id);
+        return job_folders
+            .map(|folder| Ok(folder.plan(models, None)?))
+            .collect();
     };
-    let spec = workplace.spec(&known.spec_json)?;
+    let spec = context.spec(&known.spec_json)?;
     let digests = known
         .weights_sha256
         .iter()
         .map(|bytes| Digest::try_from(bytes.as_slice()));
-    let (work_dir, log_dir) = workplace.folders.roots();
+    let (work_dir, log_dir) = context.folders.roots();
     let token = OwnerToken(known.owner_token);
-    // A member's spec may name any folder. Where it was refused, the job has left no trace.
-    let paths = workplace.confinement.paths();
+    // A non-admin's spec may name any folder. If writing there was denied, the job has no files in
+    // it.
+    let path_checker = context.confinement.paths();
     let may_hold_files = |root: &PathBuf| {
         let claim = FolderClaim {
             root,
@@ -202,17 +207,17 @@ fn plans(
         let is_below = |folder: &String| Path::new(folder).starts_with(root);
         known.adopts_logs
             || known.checkpoint_folders.iter().any(is_below)
-            || paths.may_write(root, &[])
+            || path_checker.may_write(root, &[])
             || !matches!(claim.find(), Ok(None))
     };
-    let curves = spec.logging.tensorboard.filter(may_hold_files);
+    let tensorboard_dir = spec.logging.tensorboard.filter(may_hold_files);
     let checkpoints = Some(spec.checkpoints.folder).filter(may_hold_files);
     Ok(vec![CleanupPlan {
         job: id,
         token: Some(token),
         work_dir: work_dir.to_owned(),
         log_dir: log_dir.map(ToOwned::to_owned),
-        tensorboard_dir: curves,
+        tensorboard_dir,
         checkpoints,
         keep: match known.keeps_models {
             true => {

@@ -1,7 +1,7 @@
-//! What the jobs of members may read and write on this node.
+//! Restricts what the jobs of *members* (users who are not admins) may read and write on this node.
 //!
-//! **Invariant:** a path counts by where it leads, after `..` and links. The agent's own files are
-//! closed to members even below a folder of `member_folders`.
+//! **Invariant:** paths are checked after resolving `..` and symlinks. Members can't access the
+//! agent's own files, even under a folder listed in `member_folders`.
 
 mod addresses;
 mod credentials;
@@ -21,9 +21,9 @@ use convoy_common::spec::{JobSpec, WeightsSource, is_remote};
 use convoy_inputs::{EntryKind, FileList, Progress};
 
 pub(crate) use credentials::CredentialFiles;
-pub(crate) use paths::{Paths, is_job_id};
+pub(crate) use paths::{PathChecker, is_job_id};
 
-/// The agent's configuration, as far as it confines members. All paths are absolute.
+/// The agent's settings that confine members. All paths are absolute.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Confinement {
     folders: Vec<PathBuf>,
@@ -33,9 +33,9 @@ pub(crate) struct Confinement {
     private: Vec<PathBuf>,
 }
 
-/// What a member's job may not do here. `key` is that of the spec.
+/// An access that is denied to a job on this node. `key` is the offending spec key.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Denied {
+pub(crate) enum ConfinementError {
     #[error(transparent)]
     Spec(#[from] MemberSpecError),
     #[error(
@@ -57,7 +57,7 @@ pub(crate) enum Denied {
 }
 
 impl Confinement {
-    /// `member_folders` is the key of the configuration, with folders and addresses.
+    /// `member_folders` is the configuration value, which may contain both folders and URLs.
     pub(crate) fn new(
         member_folders: &[PathBuf],
         work_dir: PathBuf,
@@ -70,89 +70,101 @@ impl Confinement {
         };
         for entry in member_folders {
             match entry.to_str().filter(|text| text.contains("://")) {
-                Some(address) => confinement.addresses.push(addresses::prefix(address)?),
+                Some(address) => confinement
+                    .addresses
+                    .push(addresses::parse_prefix(address)?),
                 None => confinement.folders.push(std::path::absolute(entry)?),
             }
         }
         Ok(confinement)
     }
 
-    /// The folders as their links lead at this moment. Blocks, as do all checks.
-    pub(crate) fn paths(&self) -> Paths {
-        Paths::new(self)
+    /// Returns a checker with the folders' symlinks resolved as of now. Blocks, as do all checks.
+    pub(crate) fn paths(&self) -> PathChecker {
+        PathChecker::new(self)
     }
 
-    /// Checks all that a spec with resolved paths names, but for its uploads.
+    /// Checks every location in a spec except for uploaded inputs. The spec's paths must be
+    /// resolved.
     pub(crate) fn check_job(
         &self,
         spec: &JobSpec,
         job: &JobId,
         token: OwnerToken,
-    ) -> Result<(), Denied> {
+    ) -> Result<(), ConfinementError> {
         check_member_spec(spec)?;
         for kind in spec.input_kinds() {
             if !spec.inputs.contains_key(&kind) {
                 self.check_input(spec, kind)?;
             }
         }
-        let paths = self.paths();
+        let path_checker = self.paths();
         let outputs = [
             ("checkpoints.folder", Some(&spec.checkpoints.folder)),
             ("logging.tensorboard", spec.logging.tensorboard.as_ref()),
         ];
-        let usual = Path::new(job.as_str());
-        let own = [
-            usual.to_owned(),
-            Path::new(&fallback_root_name(token)).join(usual),
+        let default_folder = Path::new(job.as_str());
+        let job_folders = [
+            default_folder.to_owned(),
+            Path::new(&fallback_root_name(token)).join(default_folder),
         ];
         for (key, root) in outputs {
-            if let Some(path) = root.filter(|root| !paths.may_write(root, &own)).cloned() {
-                return Err(Denied::Write { key, path });
+            if let Some(path) = root
+                .filter(|root| !path_checker.may_write(root, &job_folders))
+                .cloned()
+            {
+                return Err(ConfinementError::Write { key, path });
             }
         }
         Ok(())
     }
 
-    /// Checks where one input comes from. The files that its tables name are checked by
-    /// [`Confinement::paths`] while it is listed.
-    pub(crate) fn check_input(&self, spec: &JobSpec, kind: InputKind) -> Result<(), Denied> {
+    /// Checks the source of one input. Files referenced by its tables are checked through
+    /// [`Confinement::paths`] when the input is listed.
+    pub(crate) fn check_input(
+        &self,
+        spec: &JobSpec,
+        kind: InputKind,
+    ) -> Result<(), ConfinementError> {
         check_member_spec(spec)?;
-        let (paths, model) = (self.paths(), &spec.model);
+        let (path_checker, model) = (self.paths(), &spec.model);
         let check = |location: &PathBuf| match location.to_str().filter(|_| is_remote(location)) {
-            Some(address) if self.lists(address) => Ok(()),
-            Some(address) => Err(Denied::Address(redacted(address))),
-            None => paths.check_read(location),
+            Some(address) if self.allows_address(address) => Ok(()),
+            Some(address) => Err(ConfinementError::Address(redacted(address))),
+            None => path_checker.check_read(location),
         };
         match (kind, &model.file, &model.init) {
             (InputKind::Data, _, _) => spec.data.files.locations().iter().try_for_each(check),
             (InputKind::Network, Some(path), _) if model.network_sha256().is_none() => {
-                paths.check_read(path)
+                path_checker.check_read(path)
             }
-            (InputKind::Weights, _, Some(WeightsSource::File(path))) => paths.check_read(path),
+            (InputKind::Weights, _, Some(WeightsSource::File(path))) => {
+                path_checker.check_read(path)
+            }
             (InputKind::Network | InputKind::Weights, _, _) => Ok(()),
         }
     }
 
-    /// Checks the files that a list leaves in place, with relative paths starting from `base`: a
-    /// spec can name any list by its digest, and another node may have made it.
+    /// Checks the files of `list` that are read in place; relative paths start at `base`. This is
+    /// needed because a spec can name any list by digest, including one created by another node.
     pub(crate) fn check_list(
         &self,
         list: &FileList,
         base: &Path,
         progress: &Progress,
     ) -> anyhow::Result<()> {
-        let paths = self.paths();
+        let path_checker = self.paths();
         for (_, entry) in list.entries() {
             if let EntryKind::InPlace(_) = entry.kind {
                 progress.advance(0)?;
-                paths.check_read(&list.origin().location(entry.name, base))?;
+                path_checker.check_read(&list.origin().location(entry.name, base))?;
             }
         }
         Ok(())
     }
 
-    /// Hides the node's token from the download of weights on the Hub, unless their repository is
-    /// listed. The spec is not to be checked or passed on afterwards.
+    /// Keeps the node's Hugging Face token from being used to download weights, unless their
+    /// repository is in `member_folders`. Do not check or forward the modified spec.
     pub(crate) fn withhold_hub_token(&self, spec: &mut JobSpec) {
         let Some(WeightsSource::Hub(address)) = &spec.model.init else {
             return;
@@ -160,7 +172,7 @@ impl Confinement {
         let repository = address
             .file()
             .map(|file| format!("hf://{}", file.repository));
-        if repository.is_ok_and(|repository| self.lists(&repository)) {
+        if repository.is_ok_and(|repository| self.allows_address(&repository)) {
             return;
         }
         // An empty variable counts as unset, and an empty file as no token.
@@ -173,7 +185,7 @@ impl Confinement {
         }
     }
 
-    fn lists(&self, address: &str) -> bool {
+    fn allows_address(&self, address: &str) -> bool {
         let mut prefixes = self.addresses.iter();
         prefixes.any(|prefix| addresses::is_within(address, prefix))
     }

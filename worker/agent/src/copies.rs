@@ -1,10 +1,11 @@
-//! Checkpoints go from node to node: agents let each other read those of their nodes, and copy what should not lie on one node alone.
+//! Checkpoint replication. Each agent serves its node's checkpoints and, when the leader asks,
+//! copies checkpoints from other nodes.
 //!
-//! **Invariant:** only committed checkpoints are read, by whoever proves the cluster key, and a copy has a manifest only once all of it is
-//! there and is what the manifest says.
+//! **Invariant:** only committed checkpoints are served, and only to peers that prove the cluster
+//! key. A copy gets its manifest only when it is complete and verified.
 
+mod download;
 mod serving;
-mod taking;
 mod verification;
 
 use std::path::PathBuf;
@@ -23,43 +24,43 @@ use convoy_wire::{parse_attempt, parse_job_id};
 use tokio::sync::Mutex;
 
 use crate::folders::checkpoints_claim;
-use crate::life::Workplace;
+use crate::worker_process::WorkerContext;
 
-pub(crate) use serving::Shelf;
+pub(crate) use serving::CheckpointServer;
 pub(crate) use verification::verify;
 
-/// What is done about copies, one thing after the other: two copies of one checkpoint would be in each other's way.
-/// It holds the folder of the last copy made here, which a new leader may ask for again.
-static TURN: Mutex<Option<PathBuf>> = Mutex::const_new(None);
+/// Serializes operations on copies, since concurrent copies of one checkpoint would conflict. Holds
+/// the folder of the last copy made here, which a new leader may request again.
+static COPY_LOCK: Mutex<Option<PathBuf>> = Mutex::const_new(None);
 
-/// A committed checkpoint, and where it lies on this node if it does.
-struct Wanted {
+/// Identifies a committed checkpoint and its folder on this node, which may not exist.
+struct CheckpointLocation {
     job: JobId,
     generation: Generation,
     attempt: Attempt,
     step: StepIndex,
-    /// The folder above the job's own.
+    /// The parent of the job's checkpoint folder.
     root: PathBuf,
 }
 
-impl Wanted {
+impl CheckpointLocation {
     /// None if `locate` finds no root for the job.
     fn parse(
-        workplace: &Workplace,
-        which: &v1::KeptCheckpoint,
+        context: &WorkerContext,
+        checkpoint: &v1::KeptCheckpoint,
         locate: impl FnOnce(FolderClaim<'_>) -> Result<Option<PathBuf>, FileError>,
     ) -> anyhow::Result<Option<Self>> {
-        let spec = workplace.spec(&which.spec_json)?;
-        let job = parse_job_id(&which.job_id)?;
-        let owner = parse_owner_or_derive(which.owner, &job, &which.spec_json);
+        let spec = context.spec(&checkpoint.spec_json)?;
+        let job = parse_job_id(&checkpoint.job_id)?;
+        let owner = parse_owner_or_derive(checkpoint.owner, &job, &checkpoint.spec_json);
         let Some(root) = locate(checkpoints_claim(&spec.checkpoints.folder, &job, owner))? else {
             return Ok(None);
         };
         Ok(Some(Self {
             job,
-            generation: Generation(which.generation),
-            attempt: parse_attempt(which.attempt.as_ref())?,
-            step: StepIndex(which.step),
+            generation: Generation(checkpoint.generation),
+            attempt: parse_attempt(checkpoint.attempt.as_ref())?,
+            step: StepIndex(checkpoint.step),
             root,
         }))
     }
@@ -68,25 +69,26 @@ impl Wanted {
         checkpoint_folder(&self.root, &self.job, self.step)
     }
 
-    /// Whether a manifest is that of this very checkpoint.
-    fn is_of(&self, manifest: &Manifest) -> bool {
-        let ours = (&self.job, self.step, self.generation, self.attempt);
-        ours == (
-            &manifest.job,
-            manifest.step,
-            manifest.generation,
-            manifest.attempt,
-        )
+    /// Whether `manifest` describes this checkpoint.
+    fn matches(&self, manifest: &Manifest) -> bool {
+        let expected = (&self.job, self.step, self.generation, self.attempt);
+        expected
+            == (
+                &manifest.job,
+                manifest.step,
+                manifest.generation,
+                manifest.attempt,
+            )
     }
 
-    /// Its manifest, if it lies here.
-    fn found(&self) -> Option<Manifest> {
-        let found = read_manifest(&self.folder()).ok();
-        found.filter(|found| self.is_of(found))
+    /// The checkpoint's manifest, if it is on this node.
+    fn local_manifest(&self) -> Option<Manifest> {
+        let manifest = read_manifest(&self.folder()).ok();
+        manifest.filter(|manifest| self.matches(manifest))
     }
 
     async fn is_intact(&self) -> bool {
-        let (folder, Some(manifest)) = (self.folder(), self.found()) else {
+        let (folder, Some(manifest)) = (self.folder(), self.local_manifest()) else {
             return false;
         };
         let verify = move || verification::verify_slices(&folder, &manifest.slices, false);
@@ -94,71 +96,77 @@ impl Wanted {
     }
 }
 
-/// Sees to it that this node keeps a checkpoint; what the coordinator is told.
-pub(crate) async fn keep(workplace: &Workplace, order: v1::KeepCopy) -> Report {
-    let v1::KeepCopy { which, from } = order;
-    let which = which.unwrap_or_default();
-    let (job_id, step) = (&which.job_id, which.step);
+/// Ensures that this node has an intact copy of a checkpoint. Returns the report for the
+/// coordinator.
+pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) -> Report {
+    let v1::KeepCopy {
+        which: checkpoint,
+        from: sources,
+    } = order;
+    let checkpoint = checkpoint.unwrap_or_default();
+    let (job_id, step) = (&checkpoint.job_id, checkpoint.step);
     let mut is_shared = false;
-    let kept = async {
-        let mut last_made = TURN.lock().await;
-        let wanted = Wanted::parse(workplace, &which, |claim| match from.is_empty() {
-            true => claim.find(),
-            false => claim.claim().map(Some),
-        })?;
-        let wanted = wanted.context(
+    let copy = async {
+        let mut last_copied = COPY_LOCK.lock().await;
+        let location =
+            CheckpointLocation::parse(context, &checkpoint, |claim| match sources.is_empty() {
+                true => claim.find(),
+                false => claim.claim().map(Some),
+            })?;
+        let location = location.context(
             "the job has no folder here, and no node that has the checkpoint can be reached",
         )?;
-        if !wanted.is_intact().await {
-            taking::take(workplace, &wanted, from).await?;
-            *last_made = Some(wanted.folder());
+        if !location.is_intact().await {
+            download::download(context, &location, sources).await?;
+            *last_copied = Some(location.folder());
         }
-        is_shared = *last_made != Some(wanted.folder());
-        anyhow::Ok(wanted.folder())
+        is_shared = *last_copied != Some(location.folder());
+        anyhow::Ok(location.folder())
     };
-    let outcome = match kept.await {
+    let outcome = match copy.await {
         Ok(folder) => {
             tracing::info!(job_id, step, is_shared, folder = %folder.display(), "keeps a copy of a checkpoint");
             Outcome::Folder(folder.to_string_lossy().into_owned())
         }
         Err(error) => Outcome::Failure(format!("{error:#}")),
     };
-    copied(which, outcome, is_shared)
+    copy_report(checkpoint, outcome, is_shared)
 }
 
-/// Deletes a copy that is not kept any more; what the coordinator is told.
-pub(crate) fn drop_copy(workplace: &Workplace, which: v1::KeptCheckpoint) -> Report {
-    let (job_id, step) = (&which.job_id, which.step);
+/// Deletes a copy that is no longer retained. Returns the report for the coordinator.
+pub(crate) fn drop_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoint) -> Report {
+    let (job_id, step) = (&checkpoint.job_id, checkpoint.step);
     let deleted = || {
-        let _turn = TURN.blocking_lock();
-        let Some(wanted) = Wanted::parse(workplace, &which, |claim| claim.find())? else {
+        let _guard = COPY_LOCK.blocking_lock();
+        let Some(location) = CheckpointLocation::parse(context, &checkpoint, |claim| claim.find())?
+        else {
             return Ok(());
         };
-        let deleted = match wanted.found() {
-            Some(manifest) => delete(&wanted.root, &manifest),
-            // Whoever should have written it was gone.
+        let deleted = match location.local_manifest() {
+            Some(manifest) => delete(&location.root, &manifest),
+            // The worker that should have written the manifest was gone.
             None => delete_slices(
-                &wanted.root,
-                (&wanted.job, wanted.step),
-                (wanted.generation, wanted.attempt),
+                &location.root,
+                (&location.job, location.step),
+                (location.generation, location.attempt),
             ),
         };
         deleted
             .map(drop)
-            .with_context(|| format!("cannot delete {}", wanted.folder().display()))
+            .with_context(|| format!("cannot delete {}", location.folder().display()))
     };
     if let Err(error) = deleted() {
         tracing::warn!(job_id, step, %error, "a copy of a checkpoint stays");
     }
-    copied(which, Outcome::Deleted(true), false)
+    copy_report(checkpoint, Outcome::Deleted(true), false)
 }
 
-fn copied(which: v1::KeptCheckpoint, outcome: Outcome, is_shared: bool) -> Report {
+fn copy_report(checkpoint: v1::KeptCheckpoint, outcome: Outcome, is_shared: bool) -> Report {
     Report::Copied(v1::Copied {
-        job_id: which.job_id.clone(),
-        step: which.step,
+        job_id: checkpoint.job_id.clone(),
+        step: checkpoint.step,
         outcome: Some(outcome),
-        which: Some(which),
+        which: Some(checkpoint),
         is_shared,
     })
 }

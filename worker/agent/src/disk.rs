@@ -1,4 +1,4 @@
-//! Whether the agent's folders can be written to, and how much room they have.
+//! Checks that the agent's folders are writable and have enough free space.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -9,34 +9,32 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::life::Workplace;
+use crate::worker_process::WorkerContext;
 
 /// A disk with less free space counts as full: specs and logs must still fit.
 const RESERVE_BYTES: u64 = 64_000_000;
 /// On a small disk the reserve is this fraction of it.
 const RESERVE_DIVISOR: u64 = 50;
-/// A disk that takes longer to answer keeps its last status.
+/// If a check takes longer, the previous status is kept.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of the disks of `work_dir`, `log_dir` and `input_dir`.
 #[derive(Debug, Default)]
 pub(crate) struct DiskStatus {
-    /// On the fullest of them.
+    /// Free space on the fullest disk.
     pub(crate) free_bytes: Option<u64>,
-    /// Why no worker can start. It has no changing numbers, as each change is committed.
+    /// Why no worker can start. The text contains no changing numbers, because every change is
+    /// committed to the cluster state.
     pub(crate) problem: Option<String>,
 }
 
-/// None if a disk does not answer in time.
-pub(crate) async fn check(workplace: &Workplace) -> Option<DiskStatus> {
-    // A file server that hangs must not take one thread after another.
+/// Checks all disks. Returns `None` on timeout.
+pub(crate) async fn check(context: &WorkerContext) -> Option<DiskStatus> {
+    // A hung file server must not exhaust the blocking threads.
     static ONE_AT_A_TIME: Semaphore = Semaphore::const_new(1);
-    let mut folders = vec![
-        workplace.work_dir.clone(),
-        workplace.store.folder().to_owned(),
-    ];
-    folders.extend(workplace.log_dir.clone());
-    let checked = async {
+    let mut folders = vec![context.work_dir.clone(), context.store.folder().to_owned()];
+    folders.extend(context.log_dir.clone());
+    let task = async {
         let permit = ONE_AT_A_TIME.acquire().await.ok()?;
         let check = move || {
             let _permit = permit;
@@ -44,15 +42,15 @@ pub(crate) async fn check(workplace: &Workplace) -> Option<DiskStatus> {
         };
         spawn_blocking(check).await.ok()
     };
-    timeout(CHECK_TIMEOUT, checked).await.ok()?
+    timeout(CHECK_TIMEOUT, task).await.ok()?
 }
 
 fn check_folders(folders: &[PathBuf]) -> DiskStatus {
     let mut folders = Vec::from_iter(folders.iter().map(|folder| existing_ancestor(folder)));
     folders.dedup();
-    let checked = folders.iter().try_for_each(|folder| {
-        check_room(folder, 0)?;
-        // Not synced: that would keep a shared file server busy.
+    let result = folders.iter().try_for_each(|folder| {
+        check_free_space(folder, 0)?;
+        // No fsync, which would put load on a shared file server.
         let written = tempfile::tempfile_in(folder).and_then(|mut file| file.write_all(&[0]));
         written.map_err(|error| anyhow!("cannot write to {}: {}", folder.display(), error.kind()))
     });
@@ -61,14 +59,14 @@ fn check_folders(folders: &[PathBuf]) -> DiskStatus {
             .into_iter()
             .filter_map(convoy_files::free_bytes)
             .min(),
-        problem: checked.err().map(|error| error.to_string()),
+        problem: result.err().map(|error| error.to_string()),
     }
 }
 
 /// Fails unless `bytes` fit on the folder's disk without making it full.
-pub(crate) fn check_room(folder: &Path, bytes: u64) -> anyhow::Result<()> {
+pub(crate) fn check_free_space(folder: &Path, bytes: u64) -> anyhow::Result<()> {
     let disk = rustix::fs::statvfs(existing_ancestor(folder));
-    // Some file systems report no size; a write shows whether they have room.
+    // Some file systems report no size; only a write reveals whether they are full.
     let Some(disk) = disk.ok().filter(|disk| disk.f_blocks > 0) else {
         return Ok(());
     };

@@ -1,37 +1,37 @@
-//! Why a worker's process ended, from all that its agent can observe.
+//! Classifies why a worker process exited, from what its agent can observe.
 
 use std::os::unix::process::ExitStatusExt;
 
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_process::{ExitDescription, Signal};
 
-use crate::memory::Excess;
+use crate::memory::MemoryExcess;
 
-/// What is known about the end of a process.
-pub(crate) struct Observed<'a> {
+/// What the agent knows about a process's exit.
+pub(crate) struct ExitEvidence<'a> {
     pub(crate) exit: &'a ExitDescription,
-    /// The agent killed it for this.
-    pub(crate) excess: Option<Excess>,
-    /// The kernel's OOM killer was at work just before.
+    /// Set if the agent killed the process for exceeding its memory limit.
+    pub(crate) excess: Option<MemoryExcess>,
+    /// Whether the kernel's OOM killer ran just before the exit.
     pub(crate) follows_oom_kill: bool,
-    /// Of its log, oldest first.
+    /// The last lines of the process's log, oldest first.
     pub(crate) last_lines: &'a [String],
 }
 
-impl Observed<'_> {
-    /// The cause, and the same in words.
+impl ExitEvidence<'_> {
+    /// Returns the cause and a human-readable description.
     pub(crate) fn explain(&self) -> (ExitCause, String) {
-        let (cause, how) = (self.cause(), &self.exit.message);
+        let (cause, description) = (self.cause(), &self.exit.message);
         if let Some(excess) = self.excess {
-            return (cause, format!("{excess}: {how}"));
+            return (cause, format!("{excess}: {description}"));
         }
-        let why = match cause.memory_limit() {
-            None | Some(MemoryLimit::Agent) => return (cause, how.clone()),
+        let reason = match cause.memory_limit() {
+            None | Some(MemoryLimit::Agent) => return (cause, description.clone()),
             Some(MemoryLimit::Kernel) => "out of memory, ended by the kernel's OOM killer",
             Some(MemoryLimit::Allocation) => "out of memory, an allocation failed",
             Some(MemoryLimit::Gpu) => "out of memory on its GPU",
         };
-        (cause, format!("{why}: {how}"))
+        (cause, format!("{reason}: {description}"))
     }
 
     fn cause(&self) -> ExitCause {
@@ -51,7 +51,8 @@ impl Observed<'_> {
                 ExitCause::OutOfMemory(MemoryLimit::Kernel)
             }
             None if ended_by(Signal::KILL) || ended_by(Signal::TERM) => ExitCause::Killed,
-            // The runtimes of Rust and C++ abort at a failed allocation, and only print why.
+            // The Rust and C++ runtimes abort when an allocation fails, so only the log shows the
+            // reason.
             None if ended_by(Signal::ABORT) => {
                 let mut lines = self.last_lines.iter();
                 let limit = lines.find_map(|line| MemoryLimit::from_error(line));
@@ -69,19 +70,22 @@ mod tests {
     use super::*;
 
     fn cause(wait_status: i32, follows_oom_kill: bool, last_line: &str) -> ExitCause {
-        let observed = Observed {
+        let evidence = ExitEvidence {
             exit: &ExitStatus::from_raw(wait_status).into(),
             excess: None,
             follows_oom_kill,
             last_lines: &[last_line.to_owned()],
         };
-        let (cause, how) = observed.explain();
-        assert_eq!(how.contains("memory"), cause.memory_limit().is_some());
+        let (cause, description) = evidence.explain();
+        assert_eq!(
+            description.contains("memory"),
+            cause.memory_limit().is_some()
+        );
         cause
     }
 
     #[test]
-    fn lack_of_memory_is_told_from_kills_crashes_and_errors() {
+    fn out_of_memory_is_distinguished_from_kills_crashes_and_errors() {
         let memory = ExitCause::OutOfMemory;
         let [kill, term, abort] = [Signal::KILL, Signal::TERM, Signal::ABORT].map(Signal::as_raw);
         assert_eq!(cause(0, true, ""), ExitCause::Completed);
@@ -91,7 +95,7 @@ mod tests {
         assert_eq!(cause(term, true, ""), ExitCause::Killed);
         assert_eq!(cause(kill, true, ""), memory(MemoryLimit::Kernel));
         assert_eq!(cause(abort, false, "assertion failed"), ExitCause::Crashed);
-        let words = "memory allocation of 64 bytes failed";
-        assert_eq!(cause(abort, false, words), memory(MemoryLimit::Allocation));
+        let line = "memory allocation of 64 bytes failed";
+        assert_eq!(cause(abort, false, line), memory(MemoryLimit::Allocation));
     }
 }

@@ -1,6 +1,6 @@
 //! The folders of jobs on this node. No other module builds a path from a job id.
 //!
-//! Which folder belongs to which of several jobs with one id is decided by [`FolderClaim`].
+//! If several jobs have the same id, [`FolderClaim`] decides which folder belongs to which.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,17 +14,18 @@ use convoy_common::spec::JobSpec;
 use convoy_files::FileError;
 use tokio::task::spawn_blocking;
 
-/// Where this agent keeps the files of jobs. Clones share what was claimed.
+/// Where this agent stores job files. Clones share the record of claimed folders.
 #[derive(Clone, Debug)]
 pub(crate) struct Folders {
-    /// Absolute.
+    /// An absolute path.
     work_dir: PathBuf,
-    /// Absolute; without it the logs of a job are below its work folder.
+    /// An absolute path. If unset, a job's logs are stored in its work folder.
     log_dir: Option<PathBuf>,
-    /// `convoy run` makes its job's work folder, and writes into it, before the agent starts.
+    /// Set by `convoy run`, which creates and writes to the job's work folder before the agent
+    /// starts.
     pub(crate) is_prepared: bool,
-    /// Work folders that are not the usual ones, by the id of the job that claimed last.
-    moved: Arc<Mutex<BTreeMap<JobId, PathBuf>>>,
+    /// Work folders that are not at the default path, by job id. The latest claim for an id wins.
+    relocated: Arc<Mutex<BTreeMap<JobId, PathBuf>>>,
 }
 
 /// The folders that a job has claimed; they need not exist yet.
@@ -32,7 +33,7 @@ pub(crate) struct Folders {
 pub(crate) struct JobFolders {
     pub(crate) work: PathBuf,
     pub(crate) logs: PathBuf,
-    /// With the job's own roots for checkpoints and curves.
+    /// The spec, with the claimed roots for checkpoints and TensorBoard files filled in.
     pub(crate) spec: JobSpec,
 }
 
@@ -49,7 +50,7 @@ impl Folders {
             work_dir,
             log_dir,
             is_prepared: false,
-            moved: Arc::default(),
+            relocated: Arc::default(),
         }
     }
 
@@ -61,8 +62,8 @@ impl Folders {
     /// Claims all folders that the job's workers write to, on a thread that may block.
     ///
     /// # Errors
-    /// If one of them fails, so that a folder's owner is unknown.
-    pub(crate) async fn claim_aside(
+    /// If a claim fails, leaving a folder's owner unknown.
+    pub(crate) async fn claim_async(
         &self,
         job: &JobId,
         owner: JobOwner,
@@ -80,16 +81,20 @@ impl Folders {
         owner: JobOwner,
         mut spec: JobSpec,
     ) -> Result<JobFolders, FileError> {
-        // First, as it adopts by the stricter rule where one folder serves for everything.
+        // Claim the checkpoint folder first: if one folder serves all purposes, its stricter
+        // adoption rule must apply.
         let checkpoints = &mut spec.checkpoints.folder;
-        let usual = std::mem::take(checkpoints);
-        let mut claim = checkpoints_claim(&usual, job, owner);
-        if self.is_prepared && usual == self.work_dir {
+        let default_root = std::mem::take(checkpoints);
+        let mut claim = checkpoints_claim(&default_root, job, owner);
+        if self.is_prepared && default_root == self.work_dir {
             claim.adoption = Adoption::Always;
         }
         *checkpoints = claim.claim()?;
-        if *checkpoints != usual {
-            let (taken, own) = (usual.join(job.as_str()), checkpoints.join(job.as_str()));
+        if *checkpoints != default_root {
+            let (taken, own) = (
+                default_root.join(job.as_str()),
+                checkpoints.join(job.as_str()),
+            );
             tracing::warn!(taken = %taken.display(), own = %own.display(), "another job has this id; checkpoints go to a separate folder");
         }
         let work_root = self.logs_claim(&self.work_dir, job, owner).claim()?;
@@ -107,32 +112,32 @@ impl Folders {
             None => logs_root,
         });
         match work_root == self.work_dir {
-            true => self.moved().remove(job),
-            false => self.moved().insert(job.clone(), work.clone()),
+            true => self.relocated().remove(job),
+            false => self.relocated().insert(job.clone(), work.clone()),
         };
         Ok(JobFolders { work, logs, spec })
     }
 
-    /// The folder to read a job's logs from, which need not exist. It is the usual one for a job
-    /// that has claimed none: an agent of an older build may have run it.
+    /// The folder with a job's logs, which need not exist. Falls back to the default path if the
+    /// job has claimed none, since an older agent may have run it.
     ///
     /// # Errors
-    /// As [`Folders::claim_aside`].
+    /// See [`Folders::claim_async`].
     pub(crate) fn logs(&self, job: &JobId, owner: Option<JobOwner>) -> Result<PathBuf, FileError> {
-        let usual = self.log_dir.as_ref().unwrap_or(&self.work_dir);
-        let found = owner.map(|owner| self.logs_claim(usual, job, owner).find());
-        let root = found.transpose()?.flatten();
-        let folder = root.as_ref().unwrap_or(usual).join(job.as_str());
+        let default_root = self.log_dir.as_ref().unwrap_or(&self.work_dir);
+        let claimed_root = owner.map(|owner| self.logs_claim(default_root, job, owner).find());
+        let root = claimed_root.transpose()?.flatten();
+        let folder = root.as_ref().unwrap_or(default_root).join(job.as_str());
         Ok(match self.log_dir {
             Some(_) => folder,
             None => folder.join(LOGS_FOLDER),
         })
     }
 
-    /// The spec that the newest workers of a job with this id have read.
+    /// The spec file read by the most recent workers of a job with this id.
     pub(crate) fn spec_file(&self, job: &JobId) -> PathBuf {
-        let moved = self.moved().get(job).cloned();
-        let work = moved.unwrap_or_else(|| self.work_dir.join(job.as_str()));
+        let relocated = self.relocated().get(job).cloned();
+        let work = relocated.unwrap_or_else(|| self.work_dir.join(job.as_str()));
         work.join(SPEC_FILE)
     }
 
@@ -154,8 +159,10 @@ impl Folders {
         }
     }
 
-    fn moved(&self) -> MutexGuard<'_, BTreeMap<JobId, PathBuf>> {
-        self.moved.lock().unwrap_or_else(PoisonError::into_inner)
+    fn relocated(&self) -> MutexGuard<'_, BTreeMap<JobId, PathBuf>> {
+        self.relocated
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,8 @@
-//! The GPUs of this node, as many as slots.
+//! Discovers this node's GPUs, one per slot, and leases them to workers.
 //!
-//! Workers see their own only: the agent names each in `CUDA_VISIBLE_DEVICES`, by the identifier that no order of devices changes. A GPU that can't be
-//! used is left out while another is free: one that the driver complains about, and one that no worker could use.
+//! A worker sees only its own GPUs: the agent lists them in `CUDA_VISIBLE_DEVICES` by UUID, which
+//! is independent of device order. A GPU is skipped if the driver reports a fault or a trial worker
+//! failed on it.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -15,80 +16,80 @@ use nvml_wrapper::error::NvmlError;
 
 use crate::load::Device;
 
-/// What CUDA reads in every process.
-const VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
+const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 
-/// By what CUDA counts GPUs, unless it is this: the fastest first.
-const ORDER: (&str, &str) = ("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
+/// Without this setting, CUDA numbers GPUs fastest first.
+const DEVICE_ORDER: (&str, &str) = ("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
 
-/// How NCCL tells hosts apart.
+/// The variable by which NCCL identifies a host.
 const NCCL_HOST: &str = "NCCL_HOSTID";
 
 /// The GPUs that workers may use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gpus {
-    /// In the order of slots; none where workers compute on processors.
+    /// In slot order. Empty if workers run on CPUs.
     all: Vec<Gpu>,
-    /// As the driver names the first of them.
+    /// The driver's name for the first GPU.
     model: Option<String>,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// By place in `Gpus::all`.
+    /// The leased GPUs, as indexes into `Gpus::all`.
     used: Vec<usize>,
-    /// Why the driver says that it can't be used, by its number of the GPU.
+    /// Faults reported by the driver, by the driver's device index.
     faults: BTreeMap<u32, String>,
-    /// Why the worker that tried last could not use it, by place.
+    /// The errors of failed trials, by index into `Gpus::all`.
     failed: BTreeMap<usize, String>,
-    /// Where workers ended by themselves since one was tried, in this order.
+    /// GPUs on which a worker exited unexpectedly since the last trial, oldest first.
     suspects: Vec<usize>,
-    /// Those of them whose worker had several GPUs.
-    partners: Vec<usize>,
+    /// The suspects whose worker had several GPUs.
+    multi_gpu_suspects: Vec<usize>,
 }
 
-/// A GPU that no worker has.
+/// A GPU that is not leased.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SpareGpu {
-    place: usize,
+    index: usize,
     uuid: String,
-    /// Its worker ended on several, so it is tried even if another of them works.
-    pub(crate) is_partner: bool,
+    /// A worker with several GPUs exited on this one, so it is tested even if another of them
+    /// works.
+    pub(crate) is_multi_gpu_suspect: bool,
 }
 
 impl Gpus {
-    /// Asks the driver; leaves out what the agent's own `CUDA_VISIBLE_DEVICES` leaves out, and all after so many slots.
+    /// Queries the driver for up to `slots` GPUs, honouring the agent's own `CUDA_VISIBLE_DEVICES`.
     ///
     /// # Errors
     /// If there is no driver, or it has fewer GPUs than `slots` or none that can be used.
     pub(crate) fn find(slots: Option<u32>) -> anyhow::Result<Self> {
-        let nvml = Nvml::init().map_err(without_driver)?;
-        let visible = env::var(VISIBLE).ok();
-        warn_of_order(visible.as_deref(), env::var(ORDER.0).ok().as_deref());
+        let nvml = Nvml::init().map_err(driver_error)?;
+        let visible = env::var(VISIBLE_DEVICES).ok();
+        warn_if_order_is_ambiguous(visible.as_deref(), env::var(DEVICE_ORDER.0).ok().as_deref());
         let mut gpus = gpus::visible(&nvml, visible.as_deref())
             .context("the NVIDIA driver does not count its GPUs")?;
-        let found = gpus.len();
-        let refused: Vec<String> = gpus.iter().filter_map(Gpu::error).collect();
+        let count = gpus.len();
+        let errors: Vec<String> = gpus.iter().filter_map(Gpu::error).collect();
         ensure!(
-            found > refused.len(),
-            "no GPU can be used: the driver has {}, {VISIBLE} is {visible:?}{}{}",
+            count > errors.len(),
+            "no GPU can be used: the driver has {}, {VISIBLE_DEVICES} is {visible:?}{}{}",
             nvml.device_count().unwrap_or(0),
-            if refused.is_empty() { "" } else { "; " },
-            refused.join("; ")
+            if errors.is_empty() { "" } else { "; " },
+            errors.join("; ")
         );
-        for refusal in &refused {
+        for error in &errors {
             tracing::warn!(
-                refusal,
+                refusal = error,
                 "a GPU is left out until the agent is started again"
             );
         }
         if let Some(slots) = slots.and_then(|slots| usize::try_from(slots).ok()) {
             ensure!(
-                slots <= found,
-                "{slots} slots need as many GPUs, and there are {found}: leave slots out to use all, or give `convoy run` fewer --workers or training.gpus_per_worker"
+                slots <= count,
+                "{slots} slots need as many GPUs, and there are {count}: leave slots out to use all, or give `convoy run` fewer --workers or training.gpus_per_worker"
             );
-            // Where some are to be left out, those first.
+            // Drop unusable GPUs first.
             gpus.sort_by_key(|gpu| gpu.uuid.is_err());
             gpus.truncate(slots);
         }
@@ -96,7 +97,7 @@ impl Gpus {
         let model = nvml.device_by_index(first).and_then(|device| device.name());
         Ok(Self {
             model: model.ok(),
-            ..Self::of(gpus)
+            ..Self::new(gpus)
         })
     }
 
@@ -105,7 +106,7 @@ impl Gpus {
         self.model.as_deref()
     }
 
-    fn of(all: Vec<Gpu>) -> Self {
+    fn new(all: Vec<Gpu>) -> Self {
         Self {
             all,
             model: None,
@@ -113,91 +114,95 @@ impl Gpus {
         }
     }
 
-    /// How many there are.
     pub(crate) fn count(&self) -> u32 {
         u32::try_from(self.all.len()).unwrap_or(u32::MAX)
     }
 
-    /// Remembers what the driver complains about.
-    pub(crate) fn note_faults(&self, devices: &[Device]) {
+    /// Records the faults that the driver reports.
+    pub(crate) fn record_faults(&self, devices: &[Device]) {
         let faulty = devices
             .iter()
             .filter_map(|device| Some((device.index, device.fault.clone()?)));
         self.state().faults = faulty.collect();
     }
 
-    /// Why GPUs can't be used, one sentence for each that can't.
+    /// One message per unusable GPU.
     pub(crate) fn unusable(&self) -> Vec<String> {
         let state = self.state();
-        let why = |(place, gpu)| state.why_not(place, gpu);
-        self.all.iter().enumerate().filter_map(why).collect()
+        let reason = |(index, gpu)| state.unusable_reason(index, gpu);
+        self.all.iter().enumerate().filter_map(reason).collect()
     }
 
-    /// Whether workers have some of them.
-    pub(crate) fn are_some_used(&self) -> bool {
+    pub(crate) fn any_in_use(&self) -> bool {
         !self.state().used.is_empty()
     }
 
-    /// Those on which a worker is to be tried, in this order, until one can use its GPU: those on which others ended, or else those that
-    /// could not be used before, and then the rest.
-    pub(crate) fn to_try(&self) -> Vec<SpareGpu> {
+    /// The spare GPUs in the order in which to run trials until one succeeds. Suspects come first;
+    /// if there are none, GPUs that failed before come first.
+    pub(crate) fn trial_order(&self) -> Vec<SpareGpu> {
         let state = self.state();
-        let spare = self.all.iter().enumerate().filter_map(|(place, gpu)| {
+        let spare = self.all.iter().enumerate().filter_map(|(index, gpu)| {
             let uuid = gpu.uuid.clone().ok()?;
-            let is_usable = state.fault_of(gpu).is_none() && !state.used.contains(&place);
+            let is_usable = state.fault_of(gpu).is_none() && !state.used.contains(&index);
             is_usable.then_some(SpareGpu {
-                place,
+                index,
                 uuid,
-                is_partner: state.partners.contains(&place),
+                is_multi_gpu_suspect: state.multi_gpu_suspects.contains(&index),
             })
         });
         let mut spare: Vec<SpareGpu> = spare.collect();
         let suspects = &state.suspects;
         spare.sort_by_key(|gpu| {
-            let suspected = suspects.iter().position(|place| *place == gpu.place);
-            let has_failed = state.failed.contains_key(&gpu.place);
-            let is_late = has_failed != suspects.is_empty();
-            (suspected.unwrap_or(suspects.len()), is_late)
+            let suspect_position = suspects.iter().position(|index| *index == gpu.index);
+            let has_failed = state.failed.contains_key(&gpu.index);
+            let sorts_last = has_failed != suspects.is_empty();
+            (suspect_position.unwrap_or(suspects.len()), sorts_last)
         });
         spare
     }
 
-    /// A worker could use one of them, or none was left to try, and these could not be used.
-    pub(crate) fn note_trials(&self, usable: Option<&SpareGpu>, failed: Vec<(SpareGpu, String)>) {
+    /// Records a round of trials: the GPU that worked, if any, and those that failed.
+    pub(crate) fn record_trials(&self, usable: Option<&SpareGpu>, failed: Vec<(SpareGpu, String)>) {
         let mut state = self.state();
         if let Some(usable) = usable {
-            state.failed.remove(&usable.place);
+            state.failed.remove(&usable.index);
         }
-        let failed = failed.into_iter().map(|(gpu, why)| (gpu.place, why));
+        let failed = failed.into_iter().map(|(gpu, reason)| (gpu.index, reason));
         state.failed.extend(failed);
         state.suspects.clear();
-        state.partners.clear();
+        state.multi_gpu_suspects.clear();
     }
 
-    /// So many GPUs for the worker in this slot: its own first, if that is free and can be used. None where nobody has one.
+    /// Leases `count` GPUs to the worker in `slot`, preferring the slot's own GPU. Returns `None`
+    /// on a node without GPUs.
     ///
     /// # Errors
     /// If too few can be used now.
-    pub(crate) fn lend(&self, slot: SlotIndex, count: u32) -> Result<Option<LentGpu>, NoGpu> {
+    pub(crate) fn lease(
+        &self,
+        slot: SlotIndex,
+        count: u32,
+    ) -> Result<Option<GpuLease>, GpuLeaseError> {
         if self.all.is_empty() {
             return Ok(None);
         }
-        let own = usize::try_from(slot.0).unwrap_or(usize::MAX);
+        let preferred = usize::try_from(slot.0).unwrap_or(usize::MAX);
         let mut state = self.state();
-        let free = self.all.iter().enumerate().filter_map(|(place, gpu)| {
-            let is_free = !state.used.contains(&place) && state.why_not(place, gpu).is_none();
+        let free = self.all.iter().enumerate().filter_map(|(index, gpu)| {
+            let is_free =
+                !state.used.contains(&index) && state.unusable_reason(index, gpu).is_none();
             let uuid = gpu.uuid.as_deref().ok()?;
-            is_free.then_some((place, uuid))
+            is_free.then_some((index, uuid))
         });
         let mut free = Vec::from_iter(free);
         if count > 1 && free.iter().any(|(_, uuid)| uuid.starts_with(MIG_PREFIX)) {
-            return Err(NoGpu::Slices);
+            return Err(GpuLeaseError::MigSlices);
         }
-        free.sort_by_key(|(place, _)| (*place != own, *place));
-        let Some(lent) = free.get(..count as usize) else {
-            let why = |(place, gpu)| state.why_not(place, gpu);
-            let faults = self.all.iter().enumerate().filter_map(why);
-            return Err(NoGpu::TooFew {
+        free.sort_by_key(|(index, _)| (*index != preferred, *index));
+        let Some(leased) = free.get(..count as usize) else {
+            let reason = |(index, gpu)| state.unusable_reason(index, gpu);
+            let faults = self.all.iter().enumerate().filter_map(reason);
+            return Err(GpuLeaseError::TooFew {
                 how_many: match count {
                     1 => "none".to_owned(),
                     _ => format!("no set of {count}"),
@@ -206,10 +211,10 @@ impl Gpus {
                 faults: faults.collect::<Vec<_>>().join("; "),
             });
         };
-        let (places, uuids): (Vec<usize>, Vec<&str>) = lent.iter().copied().unzip();
-        state.used.extend(&places);
-        Ok(Some(LentGpu {
-            places,
+        let (indexes, uuids): (Vec<usize>, Vec<&str>) = leased.iter().copied().unzip();
+        state.used.extend(&indexes);
+        Ok(Some(GpuLease {
+            indexes,
             uuids: uuids.join(","),
             state: Arc::clone(&self.state),
         }))
@@ -225,46 +230,46 @@ impl State {
         self.faults.get(&gpu.index?)
     }
 
-    /// Why this GPU can't be used, if it can't.
-    fn why_not(&self, place: usize, gpu: &Gpu) -> Option<String> {
-        let known = self.fault_of(gpu).or_else(|| self.failed.get(&place));
-        let told = known.map(|why| format!("{}: {why}", gpu.name()));
-        gpu.error().or(told)
+    fn unusable_reason(&self, index: usize, gpu: &Gpu) -> Option<String> {
+        let fault = self.fault_of(gpu).or_else(|| self.failed.get(&index));
+        let message = fault.map(|reason| format!("{}: {reason}", gpu.name()));
+        gpu.error().or(message)
     }
 }
 
 impl SpareGpu {
-    /// As [`LentGpu::environment`].
+    /// The environment variables that restrict a trial worker to this GPU.
     pub(crate) fn environment(&self) -> Vec<(String, String)> {
         environment(&self.uuid)
     }
 }
 
-/// What a worker's environment needs to see this GPU alone.
+/// The environment variables that restrict a worker to this GPU.
 fn environment(uuid: &str) -> Vec<(String, String)> {
-    let mut environment = vec![(VISIBLE.to_owned(), uuid.to_owned())];
+    let mut environment = vec![(VISIBLE_DEVICES.to_owned(), uuid.to_owned())];
     if uuid.starts_with(MIG_PREFIX) {
-        // All parts of a GPU have its address on the bus, and NCCL refuses the same one twice on a host.
+        // All MIG slices of a GPU share its bus address, and NCCL rejects duplicate addresses on
+        // one host.
         environment.push((NCCL_HOST.to_owned(), uuid.to_owned()));
     }
     environment
 }
 
-/// The driver's management library counts GPUs by their places on the bus.
-fn warn_of_order(visible: Option<&str>, order: Option<&str>) {
-    let mut named = visible.into_iter().flat_map(|visible| visible.split(','));
-    if named.any(|name| name.trim().parse::<u32>().is_ok()) && order != Some(ORDER.1) {
+/// NVML numbers GPUs in PCI bus order, which CUDA does not do by default.
+fn warn_if_order_is_ambiguous(visible: Option<&str>, order: Option<&str>) {
+    let mut names = visible.into_iter().flat_map(|visible| visible.split(','));
+    if names.any(|name| name.trim().parse::<u32>().is_ok()) && order != Some(DEVICE_ORDER.1) {
         tracing::warn!(
-            "{VISIBLE} names GPUs by numbers, which are taken as nvidia-smi shows them; CUDA itself may count in another order unless {}={} is set",
-            ORDER.0,
-            ORDER.1
+            "{VISIBLE_DEVICES} names GPUs by numbers, which are taken as nvidia-smi shows them; CUDA itself may count in another order unless {}={} is set",
+            DEVICE_ORDER.0,
+            DEVICE_ORDER.1
         );
     }
 }
 
-fn without_driver(error: NvmlError) -> anyhow::Error {
+fn driver_error(error: NvmlError) -> anyhow::Error {
     if matches!(error, NvmlError::LibloadingError(_)) {
-        // Its own words are the loader's, twice.
+        // The original error only repeats the loader's message twice.
         return anyhow!(
             "no GPU can be used: there is no NVIDIA driver here (libnvidia-ml.so.1 is missing); without --gpus workers compute on processors"
         );
@@ -278,7 +283,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 
 /// Why a worker gets no GPUs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoGpu {
+pub(crate) enum GpuLeaseError {
     #[error("{how_many} of this node's {gpus} GPUs is free and can be used ({faults})")]
     TooFew {
         how_many: String,
@@ -288,40 +293,40 @@ pub(crate) enum NoGpu {
     #[error(
         "a process can use only one slice of a GPU (MIG): leave training.gpus_per_worker out, or require nodes with whole GPUs"
     )]
-    Slices,
+    MigSlices,
 }
 
-/// The GPUs that one worker has until this is dropped.
+/// The GPUs assigned to one worker. They are released on drop.
 #[derive(Debug)]
-pub(crate) struct LentGpu {
-    places: Vec<usize>,
-    /// As `CUDA_VISIBLE_DEVICES` lists them.
+pub(crate) struct GpuLease {
+    indexes: Vec<usize>,
+    /// The value for `CUDA_VISIBLE_DEVICES`.
     uuids: String,
     state: Arc<Mutex<State>>,
 }
 
-impl LentGpu {
-    /// What the worker's environment needs to see these alone.
+impl GpuLease {
+    /// The environment variables that restrict the worker to these GPUs.
     pub(crate) fn environment(&self) -> Vec<(String, String)> {
         environment(&self.uuids)
     }
 
-    /// Its worker ended by itself: one of them may be why.
-    pub(crate) fn suspect(self) {
+    /// Releases the GPUs and marks them as a possible cause of their worker's unexpected exit.
+    pub(crate) fn mark_suspect(self) {
         let mut state = lock(&self.state);
-        state.suspects.retain(|place| !self.places.contains(place));
-        state.suspects.extend(&self.places);
-        if self.places.len() > 1 {
-            state.partners.extend(&self.places);
+        state.suspects.retain(|index| !self.indexes.contains(index));
+        state.suspects.extend(&self.indexes);
+        if self.indexes.len() > 1 {
+            state.multi_gpu_suspects.extend(&self.indexes);
         }
     }
 }
 
-impl Drop for LentGpu {
+impl Drop for GpuLease {
     fn drop(&mut self) {
         lock(&self.state)
             .used
-            .retain(|place| !self.places.contains(place));
+            .retain(|index| !self.indexes.contains(index));
     }
 }
 

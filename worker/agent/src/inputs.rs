@@ -1,16 +1,17 @@
-//! The node's input store at work: the inputs of a job are staged before its workers start, other
-//! nodes and `convoy submit` are served, and the leader learns what is here.
+//! Manages the node's store of inputs (a job's network, starting weights and data): stages them
+//! before workers start, serves other nodes and `convoy submit`, and reports the store's contents
+//! to the leader.
 //!
-//! **Invariant:** a worker starts only when every file of its job's pinned inputs is here with the
-//! pinned content, and they are claimed while it runs.
+//! **Invariant:** a worker starts only when every file of its job's pinned inputs is on this node
+//! with the pinned content. The inputs stay claimed while it runs.
 
 mod fetching;
+mod locks;
 mod members;
 mod origins;
 mod repairing;
 mod serving;
 mod staging;
-mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -26,66 +27,66 @@ use convoy_inputs::{Claim, Progress, Store};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::life::Workplace;
-use repairing::Repairing;
-use turns::Turns;
+use crate::worker_process::WorkerContext;
+use locks::InputLocks;
+use repairing::RepairTask;
 
 pub(crate) use serving::StoreService;
-pub(crate) use staging::Staged;
+pub(crate) use staging::StagedInputs;
 
 /// How often progress is reported.
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
-/// How often the store is looked at otherwise: somebody may have emptied it.
+/// How often the store is polled when nothing is being staged, in case it was emptied externally.
 const IDLE_REPORT_PERIOD: Duration = Duration::from_secs(5);
-/// An upload is kept so long for the job that is about to be submitted with it.
+/// How long an upload is retained for the job that is about to be submitted with it.
 pub(crate) const LEASE: Duration = Duration::from_secs(600);
 
-/// Everything about inputs on this node.
+/// The agent's state for staging, serving and repairing inputs.
 #[derive(Debug)]
 pub(crate) struct Inputs {
-    workplace: Arc<Workplace>,
+    context: Arc<WorkerContext>,
     node: NodeId,
-    /// Where this agent is a source for others, once it listens.
+    /// The address at which peers can fetch inputs. Set once the agent listens.
     address: Mutex<String>,
     orders: watch::Sender<Orders>,
-    /// The jobs that somebody waits for.
-    jobs: Mutex<BTreeMap<JobId, Weak<JobWork>>>,
+    /// The jobs whose inputs are being staged.
+    jobs: Mutex<BTreeMap<JobId, Weak<StagingTask>>>,
     /// Uploads that no job has pinned yet, each with when it was last touched.
     leases: Mutex<BTreeMap<Digest, (Arc<Claim>, Instant)>>,
     /// Networks that came from the coordinators, by SHA-256.
     networks: Mutex<BTreeMap<String, Digest>>,
-    repairing: Mutex<Option<Repairing>>,
-    turns: Turns,
-    /// The report is out of date.
+    active_repair: Mutex<Option<RepairTask>>,
+    locks: InputLocks,
+    /// Notified when the report to the leader is out of date.
     changed: Notify,
 }
 
 #[derive(Clone, Debug)]
 enum Orders {
-    /// No leader has said yet.
-    Awaited,
-    /// The leader is of a build that knows nothing of inputs.
-    Never,
-    Given(InputOrders),
+    /// No leader has sent orders yet.
+    Pending,
+    /// The leader is an older build that does not support inputs.
+    Unsupported,
+    Received(InputOrders),
 }
 
-/// Work on the inputs of one job, which ends when nobody waits for it.
+/// The staging of one job's inputs. It is cancelled when the last waiter drops it.
 #[derive(Debug, Default)]
-struct JobWork {
+struct StagingTask {
     progress: Arc<Progress>,
     proposed: Mutex<convoy_common::inputs::Pins>,
     /// Workers that start together share one result.
-    staged: tokio::sync::OnceCell<Arc<Staged>>,
+    staged: tokio::sync::OnceCell<Arc<StagedInputs>>,
 }
 
-impl Drop for JobWork {
+impl Drop for StagingTask {
     fn drop(&mut self) {
         self.progress.cancel();
     }
 }
 
-/// A call that brings an upload here. If it ends before all has arrived, so does the lease: the
-/// sender may be gone, and reserves again otherwise.
+/// A guard for an RPC that receives an upload. If the upload is incomplete on drop, its lease is
+/// released: the sender is either gone or will reserve again.
 struct Transfer<'a> {
     inputs: &'a Inputs,
     id: Digest,
@@ -101,49 +102,49 @@ impl Drop for Transfer<'_> {
 }
 
 impl Inputs {
-    pub(crate) fn new(workplace: Arc<Workplace>, node: NodeId) -> Arc<Self> {
+    pub(crate) fn new(context: Arc<WorkerContext>, node: NodeId) -> Arc<Self> {
         Arc::new(Self {
-            workplace,
+            context,
             node,
             address: Mutex::default(),
-            orders: watch::Sender::new(Orders::Awaited),
+            orders: watch::Sender::new(Orders::Pending),
             jobs: Mutex::default(),
             leases: Mutex::default(),
             networks: Mutex::default(),
-            repairing: Mutex::default(),
-            turns: Turns::default(),
+            active_repair: Mutex::default(),
+            locks: InputLocks::default(),
             changed: Notify::new(),
         })
     }
 
-    /// Other nodes reach this store at `address`.
-    pub(crate) fn serves_at(&self, address: &str) {
+    /// Sets the address at which other nodes reach this store.
+    pub(crate) fn set_address(&self, address: &str) {
         address.clone_into(&mut locked(&self.address));
     }
 
-    /// The old orders may be of a lost cluster, whose jobs had the same ids.
-    pub(crate) fn session_opened(&self) {
-        self.orders.send_replace(Orders::Awaited);
+    /// Discards the previous orders, which may come from a lost cluster with the same job ids.
+    pub(crate) fn on_session_opened(&self) {
+        self.orders.send_replace(Orders::Pending);
     }
 
-    /// The leader has said whether it gives orders about inputs.
-    pub(crate) fn welcomed(&self, orders_inputs: bool) {
-        if !orders_inputs {
+    /// Handles the leader's welcome, which states whether it will send input orders.
+    pub(crate) fn on_welcome(&self, leader_sends_orders: bool) {
+        if !leader_sends_orders {
             self.store().set_pinned(BTreeSet::new());
-            self.orders.send_replace(Orders::Never);
+            self.orders.send_replace(Orders::Unsupported);
         }
     }
 
-    pub(crate) fn obey(self: &Arc<Self>, orders: InputOrders) {
+    pub(crate) fn apply_orders(self: &Arc<Self>, orders: InputOrders) {
         self.store().set_pinned(orders.pinned.clone());
         locked(&self.leases).retain(|id, _| !orders.pinned.contains(id));
-        self.repair(orders.repair.clone());
-        self.orders.send_replace(Orders::Given(orders));
+        self.set_repair(orders.repair.clone());
+        self.orders.send_replace(Orders::Received(orders));
         self.changed.notify_one();
     }
 
-    /// Calls `report` at once and then with every change, for as long as it is polled.
-    pub(crate) async fn keep_reporting(self: Arc<Self>, report: impl Fn(InputReport)) {
+    /// Calls `report` immediately and then on every change, until the future is dropped.
+    pub(crate) async fn report_loop(self: Arc<Self>, report: impl Fn(InputReport)) {
         let mut last = None;
         loop {
             locked(&self.leases).retain(|_, (_, touched)| touched.elapsed() < LEASE);
@@ -160,15 +161,15 @@ impl Inputs {
         }
     }
 
-    /// What is held is read last, so that it includes whatever is no longer staged.
+    /// Lists the stored inputs last, so that an input that has just finished staging is not missed.
     async fn report(&self) -> InputReport {
         let staging = self.staging();
-        let failed = locked(&self.repairing)
+        let failed = locked(&self.active_repair)
             .as_ref()
-            .and_then(Repairing::failure);
+            .and_then(RepairTask::failure);
         let store = self.store().clone();
         let mut held = run_on_thread(move || store.complete_inputs()).await;
-        if let Orders::Given(orders) = &*self.orders.borrow() {
+        if let Orders::Received(orders) = &*self.orders.borrow() {
             held.sort_by_key(|id| !orders.pinned.contains(id));
         }
         InputReport {
@@ -180,40 +181,45 @@ impl Inputs {
 
     fn staging(&self) -> BTreeMap<JobId, JobStaging> {
         let mut jobs = locked(&self.jobs);
-        jobs.retain(|_, work| work.strong_count() > 0);
-        let staging = |(job, work): (&JobId, &Weak<JobWork>)| {
-            let work = work.upgrade()?;
+        jobs.retain(|_, task| task.strong_count() > 0);
+        let staging = |(job, task): (&JobId, &Weak<StagingTask>)| {
+            let task = task.upgrade()?;
             let staging = JobStaging {
-                status: work.progress.status(),
-                progress_counter: work.progress.ticks(),
-                proposed: locked(&work.proposed).clone(),
+                status: task.progress.status(),
+                progress_counter: task.progress.ticks(),
+                proposed: locked(&task.proposed).clone(),
             };
             Some((job.clone(), staging))
         };
         jobs.iter().filter_map(staging).collect()
     }
 
-    /// The work on `job`, which is reported until the last of those who asked drops it.
-    fn work_on(&self, job: &JobId) -> Arc<JobWork> {
+    /// Gets or creates the staging task of `job`. Its progress is reported until all callers drop
+    /// it.
+    fn staging_task(&self, job: &JobId) -> Arc<StagingTask> {
         let mut jobs = locked(&self.jobs);
-        let work = jobs.get(job).and_then(Weak::upgrade).unwrap_or_default();
-        jobs.insert(job.clone(), Arc::downgrade(&work));
+        let task = jobs.get(job).and_then(Weak::upgrade).unwrap_or_default();
+        jobs.insert(job.clone(), Arc::downgrade(&task));
         self.changed.notify_one();
-        work
+        task
     }
 
-    /// The order for `job`, as soon as there is one that is `wanted`.
-    async fn order(&self, job: &JobId, wanted: impl Fn(&JobInputOrder) -> bool) -> JobInputOrder {
+    /// Waits for an order for `job` that satisfies `predicate`.
+    async fn wait_for_order(
+        &self,
+        job: &JobId,
+        predicate: impl Fn(&JobInputOrder) -> bool,
+    ) -> JobInputOrder {
         let order = |orders: &Orders| match orders {
-            Orders::Awaited => None,
-            Orders::Never => Some(JobInputOrder::default()),
-            Orders::Given(orders) => orders.jobs.get(job).cloned(),
+            Orders::Pending => None,
+            Orders::Unsupported => Some(JobInputOrder::default()),
+            Orders::Received(orders) => orders.jobs.get(job).cloned(),
         };
         let mut orders = self.orders.subscribe();
-        let found = orders
-            .wait_for(|orders| order(orders).as_ref().is_some_and(&wanted))
+        let result = orders
+            .wait_for(|orders| order(orders).as_ref().is_some_and(&predicate))
             .await;
-        found
+        result
             .ok()
             .and_then(|orders| order(&orders))
             .unwrap_or_default()
@@ -232,7 +238,7 @@ impl Inputs {
     }
 
     fn store(&self) -> &Store {
-        &self.workplace.store
+        &self.context.store
     }
 }
 
@@ -240,8 +246,8 @@ fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An error with its causes, each once: many errors already quote theirs.
-pub(crate) fn sentence(error: &anyhow::Error) -> String {
+/// Formats an error with its causes, skipping those that the message already quotes.
+pub(crate) fn error_chain(error: &anyhow::Error) -> String {
     let causes = error.chain().skip(1).map(ToString::to_string);
     causes.fold(error.to_string(), |text, cause| {
         match text.contains(&cause) {

@@ -1,4 +1,4 @@
-//! The address of a network interface.
+//! Looks up this host's network interfaces and addresses, on which workers listen.
 
 use std::io;
 use std::net::{IpAddr, TcpListener};
@@ -12,27 +12,28 @@ pub(crate) enum InterfaceError {
     Unknown { name: String, known: Vec<String> },
 }
 
-/// The address that others use for what listens on `interface`: its first IPv4 address, or else its first IPv6 address
-/// that means the same on every machine.
+/// The address to advertise for `interface`: its first IPv4 address, or else its first IPv6 address
+/// that is not link-local.
 pub(crate) fn address_of(interface: &str) -> Result<IpAddr, InterfaceError> {
-    let all: Vec<(String, IpAddr)> = if_addrs::get_if_addrs()?
+    let interfaces: Vec<(String, IpAddr)> = if_addrs::get_if_addrs()?
         .into_iter()
-        .map(|found| (found.name.clone(), found.ip()))
+        .map(|entry| (entry.name.clone(), entry.ip()))
         .collect();
-    choose(interface, &all).ok_or_else(|| InterfaceError::Unknown {
+    choose(interface, &interfaces).ok_or_else(|| InterfaceError::Unknown {
         name: interface.to_owned(),
-        known: all
+        known: interfaces
             .iter()
             .map(|(name, address)| format!("{name} ({address})"))
             .collect(),
     })
 }
 
-/// The interface that has this address; none where it is everybody's, or that of a machine before this one.
+/// The name of the interface with this address. `None` for the wildcard address, or one that
+/// belongs to a gateway.
 pub(crate) fn name_of(address: IpAddr) -> Option<String> {
-    let all = if_addrs::get_if_addrs().unwrap_or_default();
-    let own = all.into_iter().find(|found| found.ip() == address);
-    own.map(|own| own.name)
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let local = interfaces.into_iter().find(|entry| entry.ip() == address);
+    local.map(|local| local.name)
 }
 
 /// This host does not have the address on which workers are to listen.
@@ -41,22 +42,24 @@ pub(crate) fn name_of(address: IpAddr) -> Option<String> {
     "workers can't listen on {address}: {source}; this host has {known}. Run `convoy join` there again with \
      --advertise and one of these, or set `listen` or `interface` in the agent's configuration"
 )]
-pub(crate) struct CannotListen {
+pub(crate) struct ListenError {
     address: IpAddr,
     source: io::Error,
     known: String,
 }
 
-/// Whether something could listen on `address` now. Takes a free port for a moment.
-pub(crate) fn check_listen(address: IpAddr) -> Result<(), CannotListen> {
+/// Checks that `address` can be listened on, by briefly binding a free port.
+pub(crate) fn check_listen(address: IpAddr) -> Result<(), ListenError> {
     match TcpListener::bind((address, 0)) {
         Ok(_closed) => Ok(()),
-        // Short of ports or of files is not short of the address.
+        // Running out of ports or file descriptors does not mean that the address is gone.
         Err(error) if error.kind() != io::ErrorKind::AddrNotAvailable => Ok(()),
         Err(source) => {
-            let all = if_addrs::get_if_addrs().unwrap_or_default();
-            let known = all.iter().map(|own| format!("{} ({})", own.name, own.ip()));
-            Err(CannotListen {
+            let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+            let known = interfaces
+                .iter()
+                .map(|local| format!("{} ({})", local.name, local.ip()));
+            Err(ListenError {
                 address,
                 source,
                 known: known.collect::<Vec<_>>().join(", "),
@@ -65,8 +68,8 @@ pub(crate) fn check_listen(address: IpAddr) -> Result<(), CannotListen> {
     }
 }
 
-fn choose(interface: &str, all: &[(String, IpAddr)]) -> Option<IpAddr> {
-    let mut own = all
+fn choose(interface: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
+    let mut addresses = interfaces
         .iter()
         .filter(|(name, _)| name == interface)
         .map(|(_, address)| *address);
@@ -74,7 +77,7 @@ fn choose(interface: &str, all: &[(String, IpAddr)]) -> Option<IpAddr> {
         IpAddr::V4(_) => true,
         IpAddr::V6(address) => !address.is_unicast_link_local(),
     };
-    let global: Vec<IpAddr> = own.by_ref().filter(is_global).collect();
+    let global: Vec<IpAddr> = addresses.by_ref().filter(is_global).collect();
     let first_v4 = global.iter().find(|address| address.is_ipv4());
     first_v4.or(global.first()).copied()
 }
@@ -84,7 +87,7 @@ mod tests {
     use super::*;
 
     fn chosen(interface: &str) -> Option<String> {
-        let all = [
+        let interfaces = [
             ("lo", "127.0.0.1"),
             ("eth0", "fe80::1"),
             ("eth0", "fd00::5"),
@@ -95,11 +98,11 @@ mod tests {
             ("down0", "fe80::3"),
         ]
         .map(|(name, address)| (name.to_owned(), address.parse().unwrap()));
-        choose(interface, &all).map(|address| address.to_string())
+        choose(interface, &interfaces).map(|address| address.to_string())
     }
 
     #[test]
-    fn ipv4_comes_first_and_link_local_addresses_never() {
+    fn ipv4_is_preferred_and_link_local_is_skipped() {
         assert_eq!(chosen("eth0").as_deref(), Some("10.0.0.5"));
         assert_eq!(chosen("ib0").as_deref(), Some("fd00::6"));
         assert_eq!(chosen("down0"), None);
@@ -107,28 +110,28 @@ mod tests {
     }
 
     #[test]
-    fn interface_is_found_by_its_address_and_none_has_that_of_all() {
-        let own = if_addrs::get_if_addrs().unwrap().remove(0);
-        assert_eq!(name_of(own.ip()), Some(own.name));
+    fn interface_is_found_by_its_address_but_not_by_the_wildcard() {
+        let local = if_addrs::get_if_addrs().unwrap().remove(0);
+        assert_eq!(name_of(local.ip()), Some(local.name));
         assert_eq!(name_of("0.0.0.0".parse().unwrap()), None);
     }
 
     #[test]
-    fn address_of_another_host_is_told_with_those_of_this_one() {
+    fn error_for_a_foreign_address_lists_the_local_ones() {
         check_listen("127.0.0.1".parse().unwrap()).unwrap();
         check_listen("0.0.0.0".parse().unwrap()).unwrap();
-        // For documentation, so that no host has it (RFC 5737).
-        let other = check_listen("192.0.2.7".parse().unwrap());
-        let told = other.unwrap_err().to_string();
+        // Reserved for documentation (RFC 5737), so no host has it.
+        let result = check_listen("192.0.2.7".parse().unwrap());
+        let message = result.unwrap_err().to_string();
         assert!(
-            told.starts_with("workers can't listen on 192.0.2.7: ")
-                && told.contains("lo (127.0.0.1)"),
-            "{told}"
+            message.starts_with("workers can't listen on 192.0.2.7: ")
+                && message.contains("lo (127.0.0.1)"),
+            "{message}"
         );
     }
 
     #[test]
-    fn unknown_interface_is_told_with_those_there_are() {
+    fn error_for_an_unknown_interface_lists_the_known_ones() {
         let error = address_of("nowhere7").unwrap_err().to_string();
         assert!(
             error.starts_with("no network interface nowhere7 has an address; there are "),

@@ -16,19 +16,19 @@ use tonic::{Request, Response, Status};
 /// A measurement ends after 64 MiB or half a second, so that jobs hardly notice it.
 const PART_BYTES: usize = 256 << 10;
 const PARTS: usize = 256;
-const LONGEST: Duration = Duration::from_millis(500);
+const MAX_DURATION: Duration = Duration::from_millis(500);
 
 pub(crate) struct LinkMeter {
     credentials: Credentials,
-    /// One at a time: two would halve each other's rate.
-    turn: Mutex<()>,
+    /// Serializes measurements, which would otherwise compete for bandwidth.
+    measuring: Mutex<()>,
 }
 
 impl LinkMeter {
     pub(crate) fn new(credentials: Credentials) -> Self {
         Self {
             credentials,
-            turn: Mutex::new(()),
+            measuring: Mutex::new(()),
         }
     }
 }
@@ -65,13 +65,13 @@ impl Probes for LinkMeter {
         &self,
         request: Request<v1::MeasureRequest>,
     ) -> Result<Response<v1::MeasureReply>, Status> {
-        let _turn = self.turn.lock().await;
-        let other = agents::connect(&request.into_inner().from, &self.credentials)
+        let _guard = self.measuring.lock().await;
+        let channel = agents::connect(&request.into_inner().from, &self.credentials)
             .await
             .map_err(Status::failed_precondition)?;
-        let (began, mut bytes) = (Instant::now(), 0);
+        let (start, mut bytes) = (Instant::now(), 0);
         let receive = async {
-            let mut parts = ProbesClient::new(other)
+            let mut parts = ProbesClient::new(channel)
                 .fill(v1::FillRequest {})
                 .await?
                 .into_inner();
@@ -80,9 +80,9 @@ impl Probes for LinkMeter {
             }
             Ok::<(), Status>(())
         };
-        timeout(LONGEST, receive).await.unwrap_or(Ok(()))?;
+        timeout(MAX_DURATION, receive).await.unwrap_or(Ok(()))?;
         Ok(Response::new(v1::MeasureReply {
-            bytes_per_second: bytes as f64 / began.elapsed().as_secs_f64(),
+            bytes_per_second: bytes as f64 / start.elapsed().as_secs_f64(),
         }))
     }
 }

@@ -1,7 +1,8 @@
-//! How busy this node is: its processors and memory, its accelerators, and what each worker takes of it.
+//! The load of this node: CPU, memory and GPU use, in total and per worker.
 //!
-//! `host` reads what the kernel counts, `driver` asks that of the accelerators, `meter` does both off the agent's own loop, since a
-//! driver may hang. What two looks at counters come to is decided here. Pure.
+//! `host` reads the kernel's counters and `driver` queries the GPU driver. `meter` does both
+//! outside the agent's main loop, since a driver may hang. This file is pure: it computes the load
+//! from two samples.
 
 mod driver;
 mod host;
@@ -12,85 +13,84 @@ use std::time::{Duration, Instant};
 
 use convoy_common::ids::WorkerRef;
 
-pub(crate) use meter::{LOOK_PERIOD, Meter};
+pub(crate) use meter::{Meter, SAMPLE_PERIOD};
 
-/// How busy the node was between two looks.
+/// The node's load between two samples.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NodeLoad {
-    /// Logical ones.
-    pub(crate) processors: u32,
-    /// So many of them were busy, by whatever program.
-    pub(crate) busy_processors: f64,
+    /// The number of logical CPUs.
+    pub(crate) cpus: u32,
+    /// The average number of busy CPUs, counting all processes.
+    pub(crate) busy_cpus: f64,
     pub(crate) memory_bytes: u64,
-    /// What programs can't give back.
+    /// Excludes reclaimable memory.
     pub(crate) memory_used_bytes: u64,
     pub(crate) devices: Vec<Device>,
     pub(crate) workers: BTreeMap<WorkerRef, WorkerLoad>,
 }
 
-/// What a worker's process took between two looks.
+/// A worker process's load between two samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct WorkerLoad {
-    pub(crate) busy_processors: f64,
-    /// As its limit counts it.
+    pub(crate) busy_cpus: f64,
+    /// Measured in the same way as for the worker's memory limit.
     pub(crate) memory_bytes: u64,
 }
 
-/// An accelerator. None is what its driver does not tell.
+/// A GPU's status. A field is `None` if the driver does not report it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Device {
-    /// As the driver numbers it.
+    /// The driver's device index.
     pub(crate) index: u32,
     pub(crate) name: String,
-    /// How much of the time something ran on it, from 0 to 1.
+    /// The fraction of time that the device was busy, from 0 to 1.
     pub(crate) utilization: Option<f64>,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) memory_used_bytes: Option<u64>,
     pub(crate) temperature_celsius: Option<f64>,
     pub(crate) power_watts: Option<f64>,
-    /// Why it can't be used, in the driver's words.
+    /// The driver's error message, if the device is unusable.
     pub(crate) fault: Option<String>,
 }
 
-/// What the kernel has counted until some moment.
+/// A snapshot of the kernel's counters.
 #[derive(Clone, Debug)]
-struct Look {
+struct CounterSample {
     at: Instant,
-    processors: u32,
-    /// Ticks of all processors since the node's start, and those of them that were not idle.
+    cpus: u32,
+    /// Clock ticks since boot, summed over all CPUs. `busy_ticks` excludes idle time.
     ticks: u64,
     busy_ticks: u64,
     memory_bytes: u64,
     memory_used_bytes: u64,
-    workers: BTreeMap<WorkerRef, Taken>,
+    workers: BTreeMap<WorkerRef, ProcessUsage>,
 }
 
-/// What a process has taken since its start.
+/// A process's total CPU time and current memory use.
 #[derive(Clone, Copy, Debug)]
-struct Taken {
-    processor_time: Duration,
+struct ProcessUsage {
+    cpu_time: Duration,
     memory_bytes: u64,
 }
 
-/// What was busy between two looks.
-fn load_between(before: &Look, now: &Look, devices: Vec<Device>) -> NodeLoad {
+fn load_between(before: &CounterSample, now: &CounterSample, devices: Vec<Device>) -> NodeLoad {
     let seconds = now.at.saturating_duration_since(before.at).as_secs_f64();
-    let worker = |(worker, taken): (&WorkerRef, &Taken)| {
-        // One that is new has taken all of it since then.
+    let worker = |(worker, usage): (&WorkerRef, &ProcessUsage)| {
+        // A new worker has used all its CPU time since the previous sample.
         let earlier = before.workers.get(worker);
-        let earlier = earlier.map_or(Duration::ZERO, |earlier| earlier.processor_time);
-        let took = taken.processor_time.saturating_sub(earlier);
+        let earlier = earlier.map_or(Duration::ZERO, |earlier| earlier.cpu_time);
+        let cpu_delta = usage.cpu_time.saturating_sub(earlier);
         let load = WorkerLoad {
-            busy_processors: share(took.as_secs_f64(), seconds),
-            memory_bytes: taken.memory_bytes,
+            busy_cpus: ratio(cpu_delta.as_secs_f64(), seconds),
+            memory_bytes: usage.memory_bytes,
         };
         (worker.clone(), load)
     };
     let busy = now.busy_ticks.saturating_sub(before.busy_ticks);
-    let all = now.ticks.saturating_sub(before.ticks);
+    let total = now.ticks.saturating_sub(before.ticks);
     NodeLoad {
-        processors: now.processors,
-        busy_processors: f64::from(now.processors) * share(busy as f64, all as f64),
+        cpus: now.cpus,
+        busy_cpus: f64::from(now.cpus) * ratio(busy as f64, total as f64),
         memory_bytes: now.memory_bytes,
         memory_used_bytes: now.memory_used_bytes,
         devices,
@@ -98,8 +98,8 @@ fn load_between(before: &Look, now: &Look, devices: Vec<Device>) -> NodeLoad {
     }
 }
 
-/// 0 where no time has passed.
-fn share(part: f64, whole: f64) -> f64 {
+/// Returns 0 if `whole` is 0.
+fn ratio(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { part / whole } else { 0.0 }
 }
 
@@ -117,48 +117,53 @@ mod tests {
         }
     }
 
-    /// So many seconds after `start`, of four processors with 100 ticks a second.
-    fn look(start: Instant, second: u64, busy_ticks: u64, workers: &[(u32, u64)]) -> Look {
-        let taken = |(number, took_ms): &(u32, u64)| {
-            let taken = Taken {
-                processor_time: Duration::from_millis(*took_ms),
+    /// A sample taken `second` seconds after `start`, on four CPUs at 100 ticks per second.
+    fn sample(
+        start: Instant,
+        second: u64,
+        busy_ticks: u64,
+        workers: &[(u32, u64)],
+    ) -> CounterSample {
+        let usage = |(number, cpu_ms): &(u32, u64)| {
+            let usage = ProcessUsage {
+                cpu_time: Duration::from_millis(*cpu_ms),
                 memory_bytes: u64::from(*number) << 30,
             };
-            (worker(*number), taken)
+            (worker(*number), usage)
         };
-        Look {
+        CounterSample {
             at: start + Duration::from_secs(second),
-            processors: 4,
+            cpus: 4,
             ticks: 400 * second,
             busy_ticks,
             memory_bytes: 64 << 30,
             memory_used_bytes: 16 << 30,
-            workers: workers.iter().map(taken).collect(),
+            workers: workers.iter().map(usage).collect(),
         }
     }
 
     #[test]
-    fn load_is_what_was_taken_since_the_look_before() {
+    fn load_is_the_usage_since_the_previous_sample() {
         let start = Instant::now();
-        let before = look(start, 100, 9_000, &[(1, 50_000), (2, 7_000)]);
-        let now = look(start, 102, 9_500, &[(1, 53_000), (3, 500)]);
+        let before = sample(start, 100, 9_000, &[(1, 50_000), (2, 7_000)]);
+        let now = sample(start, 102, 9_500, &[(1, 53_000), (3, 500)]);
         let load = load_between(&before, &now, Vec::new());
-        assert_eq!((load.processors, load.busy_processors), (4, 2.5));
+        assert_eq!((load.cpus, load.busy_cpus), (4, 2.5));
         assert_eq!(load.memory_used_bytes, 16 << 30);
         let busy: Vec<_> = load
             .workers
             .iter()
-            .map(|(worker, load)| (worker.worker.0, load.busy_processors, load.memory_bytes))
+            .map(|(worker, load)| (worker.worker.0, load.busy_cpus, load.memory_bytes))
             .collect();
         assert_eq!(busy, [(1, 1.5, 1 << 30), (3, 0.25, 3 << 30)]);
     }
 
     #[test]
-    fn no_time_between_two_looks_is_no_load() {
+    fn zero_interval_gives_zero_load() {
         let start = Instant::now();
-        let (before, now) = (look(start, 1, 7, &[]), look(start, 1, 7, &[(1, 5)]));
+        let (before, now) = (sample(start, 1, 7, &[]), sample(start, 1, 7, &[(1, 5)]));
         let load = load_between(&before, &now, Vec::new());
-        assert_eq!(load.busy_processors, 0.0);
-        assert_eq!(load.workers[&worker(1)].busy_processors, 0.0);
+        assert_eq!(load.busy_cpus, 0.0);
+        assert_eq!(load.workers[&worker(1)].busy_cpus, 0.0);
     }
 }

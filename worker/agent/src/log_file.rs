@@ -1,4 +1,5 @@
-//! The log file of one worker life, and its last lines.
+//! The log file of one worker incarnation (process): creating it, capping its size, and reading its
+//! last lines for the exit report.
 
 use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
@@ -14,23 +15,23 @@ use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
 use rustix::io::Errno;
 use tokio::time::sleep;
 
-/// What is read from the end of a log: room for the longest last lines, counting bytes that become longer in UTF-8.
+/// How much of a log's end is read: enough for the maximum number of maximum-length lines.
 const TAIL_BYTES: u64 = (MAX_LAST_LINES * MAX_LAST_LINE_BYTES) as u64;
 
-/// What one life's log may take of the disk before its oldest part goes, and what stays of it then.
-const MOST_BYTES: u64 = 256 << 20;
-const KEPT_BYTES: u64 = 128 << 20;
+/// A log that uses more disk space than this is trimmed to its last `RETAINED_BYTES`.
+const MAX_BYTES: u64 = 256 << 20;
+const RETAINED_BYTES: u64 = 128 << 20;
 
-/// Nobody fills a disk meanwhile.
-const LOOK_PERIOD: Duration = Duration::from_secs(10);
+/// Too short for a worker to fill the disk between two checks.
+const TRIM_PERIOD: Duration = Duration::from_secs(10);
 
-/// Parts of files are freed in multiples of this, which all file systems have.
+/// Holes are punched in multiples of this size, which suits every file system's block size.
 const BLOCK_BYTES: u64 = 1 << 20;
 
-/// Marks a line that was cut.
-const CUT: &str = "...";
+/// Marks a truncated line.
+const ELLIPSIS: &str = "...";
 
-/// A log file that this life alone writes to from `start` on.
+/// A log file. Everything from offset `start` on was written by the current incarnation.
 #[derive(Debug)]
 pub(crate) struct LogFile {
     pub(crate) path: PathBuf,
@@ -39,10 +40,10 @@ pub(crate) struct LogFile {
 }
 
 impl LogFile {
-    /// Opens `worker-<id>.log` in `folder`; a later life takes `worker-<id>.i<incarnation>.log`, so that the file of the
-    /// life before stays whole.
+    /// Creates `worker-<id>.log` in `folder`. If it exists, uses `worker-<id>.i<incarnation>.log`,
+    /// which preserves the earlier incarnation's log.
     pub(crate) fn open(folder: &Path, worker: &WorkerRef) -> io::Result<Self> {
-        let path = first_life(folder, worker);
+        let path = default_path(folder, worker);
         match OpenOptions::new().append(true).create_new(true).open(&path) {
             Ok(file) => Ok(Self {
                 path,
@@ -50,29 +51,31 @@ impl LogFile {
                 start: 0,
             }),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                Self::open_at(later_life(folder, worker))
+                Self::open_at(incarnation_path(folder, worker))
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Opens `path` to write behind what it holds.
+    /// Opens `path` for appending.
     pub(crate) fn open_at(path: PathBuf) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).open(&path)?;
         let start = file.metadata()?.len();
         Ok(Self { path, file, start })
     }
 
-    /// A handle for an output of the worker; it appends, so two of them don't overwrite each other.
+    /// A handle for the worker's stdout or stderr. Handles append, so they don't overwrite each
+    /// other.
     pub(crate) fn writer(&self) -> io::Result<File> {
         self.file.try_clone()
     }
 
-    /// Frees the oldest part whenever the log has grown too long. Places in it keep their numbers, so that who follows it misses nothing.
-    pub(crate) async fn kept_short(&self) -> Infallible {
+    /// Frees the oldest part whenever the log is too large. Offsets don't change, so readers that
+    /// follow the log miss nothing.
+    pub(crate) async fn trim_periodically(&self) -> Infallible {
         loop {
-            sleep(LOOK_PERIOD).await;
-            if let Err(error) = free_oldest(&self.file, MOST_BYTES, KEPT_BYTES) {
+            sleep(TRIM_PERIOD).await;
+            if let Err(error) = free_oldest(&self.file, MAX_BYTES, RETAINED_BYTES) {
                 let log = self.path.display();
                 tracing::warn!(%error, %log, "a log can't be shortened and may fill the disk");
                 return pending().await;
@@ -80,36 +83,39 @@ impl LogFile {
         }
     }
 
-    /// The last lines that this life wrote, oldest first, as far as they can be read.
+    /// The last lines that this incarnation wrote, oldest first, or a note if they can't be read.
     pub(crate) fn last_lines(&self) -> Vec<String> {
         match read_tail(&self.path, self.start) {
-            Ok(Some((bytes, cut))) => last_lines(&bytes, cut),
+            Ok(Some((bytes, starts_mid_line))) => last_lines(&bytes, starts_mid_line),
             Ok(None) => vec![format!("({} is no longer there)", self.path.display())],
             Err(error) => vec![format!("(cannot read {}: {error})", self.path.display())],
         }
     }
 }
 
-/// Where a file takes more than `most` bytes of the disk, only its last `kept` ones stay.
-fn free_oldest(file: &File, most: u64, kept: u64) -> io::Result<()> {
+/// If the file uses more than `max_bytes` on disk, frees all but its last `retained_bytes`.
+fn free_oldest(file: &File, max_bytes: u64, retained_bytes: u64) -> io::Result<()> {
     let metadata = file.metadata()?;
     // POSIX counts in blocks of 512 bytes, whatever the file system's are.
-    if metadata.blocks() * 512 <= most {
+    if metadata.blocks() * 512 <= max_bytes {
         return Ok(());
     }
-    let end = metadata.len().saturating_sub(kept) / BLOCK_BYTES * BLOCK_BYTES;
+    let end = metadata.len().saturating_sub(retained_bytes) / BLOCK_BYTES * BLOCK_BYTES;
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     Ok(fallocate(file, flags, 0, end)?)
 }
 
-/// Where the log of `worker` may lie in `folder`: in the first of these that is there.
-pub(crate) fn places(folder: &Path, worker: &WorkerRef) -> [PathBuf; 2] {
-    // A first life has no file of the first name.
-    [later_life(folder, worker), first_life(folder, worker)]
+/// The possible paths of the log of `worker`. The first that exists is the right one.
+pub(crate) fn candidate_paths(folder: &Path, worker: &WorkerRef) -> [PathBuf; 2] {
+    // The first incarnation has only the default path.
+    [
+        incarnation_path(folder, worker),
+        default_path(folder, worker),
+    ]
 }
 
-/// Opens a log to read it; none if there is none. A link, a pipe or a device, which a worker may have put in its place at any
-/// moment, is no log, and is neither followed nor waited for.
+/// Opens a log for reading, or returns `None` if it is not a regular file. A worker may replace its
+/// log with a symlink, pipe or device at any time, so this neither follows links nor blocks.
 ///
 /// # Errors
 /// If it can't be opened.
@@ -118,20 +124,20 @@ pub(crate) fn open_to_read(path: &Path) -> io::Result<Option<File>> {
     match rustix::fs::open(path, flags, Mode::empty()) {
         Ok(file) => {
             let file = File::from(file);
-            // Asked of the open file: something else may have this name by now.
+            // Check the open file, since the path may refer to something else by now.
             Ok(file.metadata()?.is_file().then_some(file))
         }
-        // Nothing, a link, a socket.
+        // The path is missing, a symlink or a socket.
         Err(Errno::NOENT | Errno::LOOP | Errno::NXIO) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-fn first_life(folder: &Path, worker: &WorkerRef) -> PathBuf {
+fn default_path(folder: &Path, worker: &WorkerRef) -> PathBuf {
     folder.join(format!("worker-{}.log", worker.worker))
 }
 
-fn later_life(folder: &Path, worker: &WorkerRef) -> PathBuf {
+fn incarnation_path(folder: &Path, worker: &WorkerRef) -> PathBuf {
     let WorkerRef {
         worker,
         incarnation,
@@ -140,7 +146,7 @@ fn later_life(folder: &Path, worker: &WorkerRef) -> PathBuf {
     folder.join(format!("worker-{worker}.i{incarnation}.log"))
 }
 
-/// The end of the file, and whether it begins within a line; none if there is no such file.
+/// Returns the end of the file and whether it may start mid-line, or `None` if the file is missing.
 fn read_tail(path: &Path, start: u64) -> io::Result<Option<(Vec<u8>, bool)>> {
     let Some(mut file) = open_to_read(path)? else {
         return Ok(None);
@@ -149,27 +155,27 @@ fn read_tail(path: &Path, start: u64) -> io::Result<Option<(Vec<u8>, bool)>> {
     let from = length.saturating_sub(TAIL_BYTES).max(start.min(length));
     file.seek(SeekFrom::Start(from))?;
     let mut bytes = Vec::new();
-    // Whoever else holds the file may still write; what comes now is not waited for.
+    // Bound the read, since another process may still be writing.
     file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
     Ok(Some((bytes, from > start)))
 }
 
-fn last_lines(bytes: &[u8], cut: bool) -> Vec<String> {
+fn last_lines(bytes: &[u8], starts_mid_line: bool) -> Vec<String> {
     let text = String::from_utf8_lossy(bytes);
     let mut lines: Vec<&str> = text.lines().collect();
-    if cut && lines.len() > 1 {
+    if starts_mid_line && lines.len() > 1 {
         lines.remove(0);
     }
     let skipped = lines.len().saturating_sub(MAX_LAST_LINES);
-    lines.into_iter().skip(skipped).map(shortened).collect()
+    lines.into_iter().skip(skipped).map(truncate_line).collect()
 }
 
-fn shortened(line: &str) -> String {
+fn truncate_line(line: &str) -> String {
     if line.len() <= MAX_LAST_LINE_BYTES {
         return line.to_owned();
     }
-    let end = line.floor_char_boundary(MAX_LAST_LINE_BYTES - CUT.len());
-    format!("{}{CUT}", &line[..end])
+    let end = line.floor_char_boundary(MAX_LAST_LINE_BYTES - ELLIPSIS.len());
+    format!("{}{ELLIPSIS}", &line[..end])
 }
 
 #[cfg(test)]
@@ -179,7 +185,7 @@ mod tests {
     use convoy_common::ids::{Incarnation, JobId, WorkerId};
 
     use super::*;
-    use crate::log_part::{self, From};
+    use crate::log_part::{self, LogStart};
 
     fn worker(incarnation: u64) -> WorkerRef {
         WorkerRef {
@@ -190,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn each_life_has_a_file_of_its_own() {
+    fn each_incarnation_has_its_own_file() {
         let folder = tempfile::tempdir().unwrap();
         let first = LogFile::open(folder.path(), &worker(1)).unwrap();
         let second = LogFile::open(folder.path(), &worker(2)).unwrap();
@@ -203,24 +209,24 @@ mod tests {
     }
 
     #[test]
-    fn what_a_worker_puts_in_the_place_of_its_log_is_neither_followed_nor_waited_for() {
+    fn only_regular_files_are_opened_as_logs() {
         let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
-        std::fs::write(at("secret"), "key").unwrap();
-        std::os::unix::fs::symlink(at("secret"), at("link")).unwrap();
-        let _socket = std::os::unix::net::UnixListener::bind(at("socket")).unwrap();
+        let path_of = |name: &str| folder.path().join(name);
+        std::fs::write(path_of("secret"), "key").unwrap();
+        std::os::unix::fs::symlink(path_of("secret"), path_of("link")).unwrap();
+        let _socket = std::os::unix::net::UnixListener::bind(path_of("socket")).unwrap();
         let mode = Mode::from_raw_mode(0o600);
         let pipe = rustix::fs::FileType::Fifo;
-        rustix::fs::mknodat(rustix::fs::CWD, at("pipe"), pipe, mode, 0).unwrap();
+        rustix::fs::mknodat(rustix::fs::CWD, path_of("pipe"), pipe, mode, 0).unwrap();
         for name in ["link", "pipe", "socket", "nothing", "."] {
-            let opened = open_to_read(&at(name)).unwrap();
+            let opened = open_to_read(&path_of(name)).unwrap();
             assert!(opened.is_none(), "{name}");
         }
-        assert!(open_to_read(&at("secret")).unwrap().is_some());
+        assert!(open_to_read(&path_of("secret")).unwrap().is_some());
     }
 
     #[test]
-    fn log_that_was_replaced_by_a_pipe_does_not_hold_up_who_tells_its_last_lines() {
+    fn last_lines_does_not_block_on_a_log_replaced_by_a_pipe() {
         let folder = tempfile::tempdir().unwrap();
         let log = LogFile::open(folder.path(), &worker(1)).unwrap();
         std::fs::remove_file(&log.path).unwrap();
@@ -232,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_an_earlier_life_in_the_same_file_are_not_taken_for_this_one() {
+    fn last_lines_excludes_earlier_incarnations() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("worker-4.log");
         std::fs::write(&path, "earlier\n").unwrap();
@@ -243,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_end_of_a_long_log_is_told() {
+    fn last_lines_returns_only_the_end_of_a_long_log() {
         let folder = tempfile::tempdir().unwrap();
         let log = LogFile::open(folder.path(), &worker(1)).unwrap();
         let text: String = (0..100_000).map(|line| format!("line {line}\n")).collect();
@@ -255,24 +261,24 @@ mod tests {
     }
 
     #[test]
-    fn long_log_loses_its_oldest_part_and_who_reads_it_goes_on_behind() {
+    fn long_log_is_trimmed_and_readers_skip_the_hole() {
         let folder = tempfile::tempdir().unwrap();
         let log = LogFile::open(folder.path(), &worker(1)).unwrap();
         let text = "0123456\n".repeat(1 << 20);
         log.writer().unwrap().write_all(text.as_bytes()).unwrap();
         log.file.sync_all().unwrap();
         free_oldest(&log.file, 16 << 20, 2 << 20).unwrap();
-        let read = |from| log_part::read(folder.path(), &worker(1), from).unwrap();
-        assert_eq!(read(From::Offset(0)).offset, 0, "it was short enough");
+        let read = |log_start| log_part::read(folder.path(), &worker(1), log_start).unwrap();
+        assert_eq!(read(LogStart::Offset(0)).offset, 0, "it was short enough");
         free_oldest(&log.file, 4 << 20, 2 << 20).unwrap();
-        let part = read(From::Offset(0));
+        let part = read(LogStart::Offset(0));
         assert_eq!((part.offset, part.length), (6 << 20, 8 << 20));
         assert!(part.bytes.starts_with(b"0123456\n"));
         assert_eq!(log.last_lines().last().unwrap(), "0123456");
     }
 
     #[test]
-    fn endless_line_and_bytes_that_are_no_text_are_cut_to_the_limit() {
+    fn long_lines_are_truncated_and_invalid_utf8_is_replaced() {
         let mut bytes = "ä".repeat(1_000).into_bytes();
         bytes.extend(b"\nbad \xff byte");
         let lines = last_lines(&bytes, false);
@@ -282,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn first_line_of_a_cut_is_left_out_unless_it_is_all_there_is() {
+    fn partial_first_line_is_dropped_unless_it_is_the_only_one() {
         assert_eq!(last_lines(b"rt of a line\nwhole", true), ["whole"]);
         assert_eq!(last_lines(b"rt of a line", true), ["rt of a line"]);
         assert!(last_lines(b"", false).is_empty());

@@ -1,13 +1,16 @@
-//! The agent of a node: starts, watches and ends one worker process per device slot.
+//! The node agent: starts, supervises and stops one worker process per device slot.
 //!
-//! `arguments` and `settings` turn flags or a configuration file into what it works with. Which workers run, and when the agent may go,
-//! is decided purely, in `convoy_session::agent`; `agent` feeds that and performs; `life` is one worker process from start to exit, which `inputs` brings its files first. `fitness` says which slots can be offered, by what `trial` finds out. `load` measures how busy the node is, `status`
-//! tells it, and whether the agent is well, to who asks over HTTP. The session with the leader is `convoy_client`'s. `chaos` causes
-//! faults on purpose, where that is allowed. `confinement` says what the jobs of members may read and write.
+//! `arguments` and `settings` load the configuration. The pure state machine in
+//! `convoy_session::agent` decides which workers run and when the agent may exit; `agent` drives
+//! it, over a leader session from `convoy_client`. `worker_process` runs one worker after `inputs`
+//! has staged its files. `node_health` decides which slots to offer, based on `trial`. `load`
+//! measures the node's load, and `status` serves load and health over HTTP. `chaos` injects faults
+//! if allowed. `confinement` restricts what jobs of non-admins may read and write.
 //!
-//! **Invariant:** no worker outlives the agent, however the agent ends.
+//! **Invariant:** no worker outlives the agent, however the agent exits.
 //!
-//! **Invariant:** an incarnation is started at most once, and its successor only after it was waited for.
+//! **Invariant:** an incarnation is started at most once, and its successor only after it has been
+//! reaped.
 
 mod agent;
 mod arguments;
@@ -18,12 +21,10 @@ mod copies;
 mod disk;
 mod environment;
 mod exit_cause;
-mod fitness;
 mod folders;
 mod gpus;
 mod inputs;
 mod interface;
-mod life;
 mod links;
 mod load;
 mod log_file;
@@ -31,6 +32,7 @@ mod log_part;
 mod members;
 mod memory;
 mod newest_checkpoint;
+mod node_health;
 mod oom_kills;
 mod preflight;
 mod renewal;
@@ -40,6 +42,7 @@ mod spec_file;
 mod status;
 mod trial;
 mod wire;
+mod worker_process;
 
 use std::process::ExitCode;
 
@@ -69,51 +72,54 @@ fn main() -> ExitCode {
 fn run(arguments: Arguments) -> anyhow::Result<()> {
     let parent = arguments.parent_pid;
     if let Some(parent) = parent {
-        // SIGTERM leaves the agent time to end its workers in order. Its own limit on that makes the end certain.
+        // SIGTERM lets the agent stop its workers gracefully. Its shutdown timeout guarantees that
+        // it exits.
         die_with_parent(parent, Signal::TERM)?;
     }
     convoy_process::check_timeouts()?;
-    let (tries_workers, specs_from) = (!arguments.untried, arguments.specs_from.clone());
-    let only_checks = arguments.check;
+    let (runs_trials, specs_from) = (!arguments.untried, arguments.specs_from.clone());
+    let check_only = arguments.check;
     let config = arguments.into_config()?;
     let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
     label.set(format!("agent {}", config.node_id));
-    let ends = hear_ends(parent)?;
+    let signals = shutdown_signals(parent)?;
     let mut settings = Settings {
-        tries_workers,
-        ..Settings::of(config, Spawner::start()?)?
+        runs_trials,
+        ..Settings::from_config(config, Spawner::start()?)?
     };
-    if only_checks {
+    if check_only {
         convoy_output::print_line("the configuration is valid");
         return Ok(());
     }
     if let Some(folder) = specs_from {
-        settings.workplace.specs_from = folder;
-        settings.workplace.folders.is_prepared = true;
+        settings.context.spec_base_dir = folder;
+        settings.context.folders.is_prepared = true;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        // The session, the exits and the signals; none of them computes.
+        // The session, process exits and signals need little CPU.
         .worker_threads(2)
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
-    runtime.block_on(agent::run(settings, ends))
+    runtime.block_on(agent::run(settings, signals))
 }
 
-/// The signals for which this agent should end. Those of others are left to whoever started it, as `convoy run` does, while that lives:
-/// it has the job's state saved first.
-fn hear_ends(parent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceiver<ShutdownSignal>> {
-    let (told, ends) = mpsc::unbounded_channel();
-    let mut insistence = SignalDebouncer::default();
-    let tell = move |request: ShutdownRequest| {
+/// Returns the signals on which the agent shuts down. While a `parent` such as `convoy run` is
+/// alive, signals from other senders are left to it, so that it can save the job's state first.
+fn shutdown_signals(
+    parent: Option<u32>,
+) -> anyhow::Result<mpsc::UnboundedReceiver<ShutdownSignal>> {
+    let (sender, signals) = mpsc::unbounded_channel();
+    let mut repeats = SignalDebouncer::default();
+    let on_signal = move |request: ShutdownRequest| {
         let signal = request.signal;
         if !request.applies_to_child_of(parent) {
             tracing::info!(%signal, "left to the process that started this one");
-        } else if parent.is_some() || insistence.is_new(&request) {
-            // The agent may have ended.
-            let _ = told.send(signal);
+        } else if parent.is_some() || repeats.is_new(&request) {
+            // The receiver is gone if the agent has already shut down.
+            let _ = sender.send(signal);
         }
     };
-    listen_for_shutdown(tell).context("cannot listen for signals")?;
-    Ok(ends)
+    listen_for_shutdown(on_signal).context("cannot listen for signals")?;
+    Ok(signals)
 }

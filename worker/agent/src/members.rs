@@ -1,4 +1,4 @@
-//! What the agent remembers of its cluster across restarts: its coordinators and its epoch.
+//! Persists the cluster's coordinator addresses and cluster epoch across agent restarts.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -10,19 +10,20 @@ use convoy_common::ids::ClusterEpoch;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-/// Twice 16 addresses take less than 10 KiB.
+/// Two lists of 16 addresses take less than 10 KiB.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Remembered {
-    /// The agent's `coordinators` at the time. Whoever changes them may mean another cluster.
+struct ClusterRecord {
+    /// The `coordinators` setting when the file was written. If it has changed, it may refer to
+    /// another cluster.
     configured: Vec<CoordinatorAddress>,
     members: Vec<CoordinatorAddress>,
     epoch: ClusterEpoch,
 }
 
-impl Remembered {
+impl ClusterRecord {
     fn new(endpoints: &Endpoints) -> Self {
         Self {
             configured: endpoints.addresses().to_vec(),
@@ -37,32 +38,33 @@ impl Remembered {
 pub(crate) struct MemberFile {
     path: PathBuf,
     endpoints: Endpoints,
-    stored: Remembered,
-    /// A failure to write is logged once, not at each try.
+    stored: ClusterRecord,
+    /// Whether the last write failed, so that repeated failures are logged only once.
     is_failing: bool,
 }
 
 impl MemberFile {
-    /// Gives `endpoints` what the file holds, if there is one.
+    /// Loads the file, if it exists, into `endpoints`.
     ///
     /// # Errors
-    /// If it can't be read: without its epoch the agent could obey a cluster that was replaced.
+    /// If the file can't be read: without the epoch, the agent could follow a cluster that was
+    /// replaced.
     pub(crate) fn load(work_dir: &Path, node: &str, endpoints: &Endpoints) -> anyhow::Result<Self> {
         let path = work_dir.join(format!("coordinators-{node}.json"));
-        let remembered = read(&path).with_context(|| {
+        let record = read(&path).with_context(|| {
             let path = path.display();
             format!("cannot read {path}; remove it once no replaced coordinator can run any more")
         })?;
-        if let Some(remembered) = remembered {
-            endpoints.raise_epoch(remembered.epoch);
-            if remembered.configured == endpoints.addresses() {
-                endpoints.set_members(remembered.members);
+        if let Some(record) = record {
+            endpoints.raise_epoch(record.epoch);
+            if record.configured == endpoints.addresses() {
+                endpoints.set_members(record.members);
             }
         }
         Ok(Self {
             path,
             endpoints: endpoints.clone(),
-            stored: Remembered::new(endpoints),
+            stored: ClusterRecord::new(endpoints),
             is_failing: false,
         })
     }
@@ -70,7 +72,7 @@ impl MemberFile {
     /// Writes what the endpoints have learned since the last call, if anything. After a failure,
     /// such as on a full disk, the next call tries again.
     pub(crate) async fn save(&mut self) {
-        let current = Remembered::new(&self.endpoints);
+        let current = ClusterRecord::new(&self.endpoints);
         if current == self.stored {
             return;
         }
@@ -91,7 +93,7 @@ impl MemberFile {
     }
 }
 
-fn read(path: &Path) -> anyhow::Result<Option<Remembered>> {
+fn read(path: &Path) -> anyhow::Result<Option<ClusterRecord>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,

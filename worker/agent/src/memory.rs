@@ -1,28 +1,29 @@
-//! The memory of a worker, watched against its limit.
+//! Enforces a worker's memory limit by polling `/proc`.
 //!
-//! What counts is what only the worker can give back: its own pages, shared memory, and what of it was swapped out. Files
-//! that it maps, such as a dataset, are the kernel's to drop and don't count. `RLIMIT_AS` would count addresses, of which
-//! libtorch and CUDA reserve many times what they use. A cgroup would be an exact bound, but needs one that was delegated
-//! to the agent's user; reading `/proc` needs nothing, and takes the worker by surprise at most a moment late.
+//! Anonymous pages, shared memory and swap count. Mapped files, such as a dataset, don't, because
+//! the kernel can reclaim them. `RLIMIT_AS` would limit address space, of which libtorch and CUDA
+//! reserve far more than they use. A cgroup would be exact, but must be delegated to the agent's
+//! user; polling needs no setup and reacts only slightly late.
 
 use std::fmt;
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-/// A worker that allocates 1 GB/s is caught within 200 MB above its limit; each look costs some ten microseconds.
-const LOOK_PERIOD: Duration = Duration::from_millis(200);
+/// A worker that allocates 1 GB/s is caught within 200 MB of its limit. A poll takes tens of
+/// microseconds.
+const POLL_PERIOD: Duration = Duration::from_millis(200);
 
 const MIB: u64 = 1 << 20;
 
-/// A worker used too much.
+/// The memory use of a worker that exceeded its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Excess {
+pub(crate) struct MemoryExcess {
     used_mib: u64,
     limit_mib: u64,
 }
 
-impl fmt::Display for Excess {
+impl fmt::Display for MemoryExcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             used_mib,
@@ -36,21 +37,21 @@ impl fmt::Display for Excess {
     }
 }
 
-/// Returns once the process uses more than `limit_mib`; waits for ever while it does not, or there is no limit.
-pub(crate) async fn exceeded(pid: u32, limit_mib: Option<u64>) -> Excess {
+/// Completes when the process uses more than `limit_mib`. Never completes if there is no limit.
+pub(crate) async fn wait_until_exceeded(pid: u32, limit_mib: Option<u64>) -> MemoryExcess {
     let Some(limit_mib) = limit_mib else {
         return std::future::pending().await;
     };
-    let mut looks = interval(LOOK_PERIOD);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(POLL_PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
-        // Its end is noticed elsewhere.
+        ticks.tick().await;
+        // Process exit is detected elsewhere.
         let Some(used) = used_bytes(pid) else {
             continue;
         };
         if used > limit_mib.saturating_mul(MIB) {
-            return Excess {
+            return MemoryExcess {
                 used_mib: used.div_ceil(MIB),
                 limit_mib,
             };
@@ -58,20 +59,20 @@ pub(crate) async fn exceeded(pid: u32, limit_mib: Option<u64>) -> Excess {
     }
 }
 
-/// A slot's part of the memory of the host or of the agent's cgroups, or its limit if that is less.
+/// One slot's share of the host's or cgroup's memory, capped at `limit_mib`.
 pub(crate) fn share_bytes(limit_mib: Option<u64>, slots: u32) -> u64 {
     let limit = limit_mib.map_or(u64::MAX, |mib| mib.saturating_mul(MIB));
     limit.min(convoy_process::memory_limit_bytes() / u64::from(slots.max(1)))
 }
 
-/// What only this process can give back, in bytes; none once it is gone.
+/// The process's non-reclaimable memory, or `None` if it has exited.
 pub(crate) fn used_bytes(pid: u32) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
-    Some(used_in(&status.ok()?))
+    Some(parse_used_bytes(&status.ok()?))
 }
 
-/// From the lines of `/proc/PID/status` (proc_pid_status(5)), which give kibibytes.
-fn used_in(status: &str) -> u64 {
+/// Parses `/proc/PID/status` (proc_pid_status(5)), whose values are in KiB.
+fn parse_used_bytes(status: &str) -> u64 {
     ["RssAnon:", "RssShmem:", "VmSwap:"]
         .iter()
         .filter_map(|name| {
@@ -96,18 +97,18 @@ mod tests {
     fn mapped_files_do_not_count() {
         let status = "Name:\tconvoy-worker\nVmRSS:\t 9000000 kB\nRssAnon:\t    2048 kB\nRssFile:\t 8000000 kB\n\
                       RssShmem:\t    1024 kB\nVmSwap:\t    1024 kB\nThreads:\t9\n";
-        assert_eq!(used_in(status), 4 * MIB);
+        assert_eq!(parse_used_bytes(status), 4 * MIB);
     }
 
     #[test]
     fn process_without_memory_of_its_own_uses_none() {
-        assert_eq!(used_in("Name:\tzombie\nState:\tZ (zombie)\n"), 0);
-        assert_eq!(used_in("RssAnon:\t lots kB\n"), 0);
+        assert_eq!(parse_used_bytes("Name:\tzombie\nState:\tZ (zombie)\n"), 0);
+        assert_eq!(parse_used_bytes("RssAnon:\t lots kB\n"), 0);
     }
 
     #[test]
-    fn excess_is_told_with_both_numbers() {
-        let excess = Excess {
+    fn excess_message_includes_usage_and_limit() {
+        let excess = MemoryExcess {
             used_mib: 17_000,
             limit_mib: 16_384,
         };

@@ -1,4 +1,4 @@
-//! Tells a recovered cluster which checkpoint of a job is the newest on this node.
+//! Finds a job's newest checkpoint on this node, for the leader of a recovered cluster.
 
 use convoy_checkpoint::{Manifest, latest};
 use convoy_proto::v1;
@@ -7,11 +7,12 @@ use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{attempt, parse_job_id};
 
 use crate::folders::checkpoints_claim;
-use crate::life::Workplace;
+use crate::worker_process::WorkerContext;
 
-/// Blocks on the file system. Slices are not verified: the worker that restores from them does that.
-pub(crate) fn find(workplace: &Workplace, query: v1::FindCheckpoint) -> Report {
-    let newest = newest(workplace, &query).unwrap_or_else(|error| {
+/// Blocks on the file system. Slices are not verified: the worker that restores from them does
+/// that.
+pub(crate) fn find(context: &WorkerContext, query: v1::FindCheckpoint) -> Report {
+    let newest = newest(context, &query).unwrap_or_else(|error| {
         tracing::warn!(job_id = query.job_id, "no checkpoint was found: {error:#}");
         None
     });
@@ -22,20 +23,20 @@ pub(crate) fn find(workplace: &Workplace, query: v1::FindCheckpoint) -> Report {
 }
 
 fn newest(
-    workplace: &Workplace,
+    context: &WorkerContext,
     query: &v1::FindCheckpoint,
 ) -> anyhow::Result<Option<v1::Manifest>> {
-    let spec = workplace.spec(&query.spec_json)?;
+    let spec = context.spec(&query.spec_json)?;
     let job = parse_job_id(&query.job_id)?;
     let owner = parse_owner_or_derive(query.owner, &job, &query.spec_json);
     let Some(root) = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()? else {
         return Ok(None);
     };
     let newest = latest(&root, &job)?;
-    Ok(newest.map(|(folder, manifest)| wire(manifest, folder.to_string_lossy().into_owned())))
+    Ok(newest.map(|(folder, manifest)| to_proto(manifest, folder.to_string_lossy().into_owned())))
 }
 
-fn wire(manifest: Manifest, folder: String) -> v1::Manifest {
+fn to_proto(manifest: Manifest, folder: String) -> v1::Manifest {
     let slices = manifest.slices.into_iter().map(|slice| v1::Slice {
         rank: slice.rank.0,
         file: slice.file,

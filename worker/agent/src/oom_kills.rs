@@ -1,8 +1,9 @@
-//! Whether the kernel's OOM killer was at work.
+//! Detects whether a worker was killed by the kernel's OOM killer.
 //!
-//! Its victim ends by a `SIGKILL` like any other, and the kernel's log is for root to read. But the
-//! kernel counts its kills for each memory cgroup, whichever limit was reached, and workers are in
-//! the cgroup of their agent. A `SIGKILL` just after that count rose is taken for the OOM killer's.
+//! The victim gets an ordinary `SIGKILL`, and only root can read the kernel log. However, the
+//! kernel counts OOM kills per memory cgroup, whichever limit was reached, and workers share their
+//! agent's cgroup. A `SIGKILL` shortly after that counter increases is attributed to the OOM
+//! killer.
 
 use std::convert::Infallible;
 use std::fs;
@@ -11,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use convoy_process::cgroup_files;
 
-const COUNTERS: [&str; 2] = ["memory.oom_control", "memory.events"];
-/// Between two readings of the count, so that an older kill of another process is known to be old.
+const COUNTER_FILES: [&str; 2] = ["memory.oom_control", "memory.events"];
+/// The counter is polled so that an earlier kill of another process is not mistaken for a recent
+/// one.
 const READ_PERIOD: Duration = Duration::from_secs(1);
 
-/// The kernel counts a kill when it sends the signal. The victim ends once its pages are freed,
+/// The kernel counts a kill when it sends the signal. The victim exits once its pages are freed,
 /// which takes seconds for hundreds of gigabytes.
 const MAX_EXIT_DELAY: Duration = Duration::from_secs(10);
 
@@ -24,13 +26,13 @@ pub(crate) struct OomKills {
     /// Has a line `oom_kill N`.
     file: PathBuf,
     count: Option<u64>,
-    rose_at: Option<Instant>,
+    increased_at: Option<Instant>,
 }
 
 impl OomKills {
     /// Counts from now on, in the cgroup of this process, or on the whole host if it has none.
     pub(crate) fn new() -> Self {
-        let mut files = cgroup_files(COUNTERS).into_iter();
+        let mut files = cgroup_files(COUNTER_FILES).into_iter();
         let file = files.find(|file| read_count(file).is_some());
         Self::from_file(file.unwrap_or_else(|| "/proc/vmstat".into()))
     }
@@ -39,7 +41,7 @@ impl OomKills {
         Self {
             count: read_count(&file),
             file,
-            rose_at: None,
+            increased_at: None,
         }
     }
 
@@ -54,7 +56,7 @@ impl OomKills {
     /// Whether a process that ended by `SIGKILL` at `now` was the OOM killer's victim.
     pub(crate) fn explains_kill(&mut self, now: Instant) -> bool {
         self.read(now);
-        self.rose_at
+        self.increased_at
             .is_some_and(|at| now.duration_since(at) <= MAX_EXIT_DELAY)
     }
 
@@ -63,7 +65,7 @@ impl OomKills {
             return;
         };
         if self.count.replace(count).is_some_and(|old| count > old) {
-            self.rose_at = Some(now);
+            self.increased_at = Some(now);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Asks the worker binary whether it can work here, before the first worker is started: a missing library shows up
-//! once, with what to do about it, and not as the death of every worker.
+//! Runs `convoy-worker --check` before the first worker starts, so that a problem such as a missing
+//! library is reported once, with a hint, instead of crashing every worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,25 +14,24 @@ use tokio::time::timeout;
 
 use crate::log_file::LogFile;
 
-/// What the worker is asked.
 const CHECK_FLAG: &str = "--check";
 
-/// Has a worker compute on a GPU.
+/// Makes a worker use a GPU.
 pub(crate) const GPU_FLAG: &str = "--gpu";
 
-/// How the dynamic linker begins its complaint; the name of the library follows.
-const LINKER_COMPLAINT: &str = "error while loading shared libraries: ";
+/// The dynamic linker's error for a missing library, followed by the library's name.
+const MISSING_LIBRARY_PREFIX: &str = "error while loading shared libraries: ";
 
-/// The same where the libraries are there and lack something: they are of another version. The symbol follows.
-const SYMBOL_COMPLAINT: &str = "undefined symbol: ";
+/// The linker's error for a library of the wrong version, followed by the symbol.
+const UNDEFINED_SYMBOL_PREFIX: &str = "undefined symbol: ";
 
-/// What precedes it, and stands alone where the linker knows no more.
-const LOOKUP_COMPLAINT: &str = "symbol lookup error: ";
+/// Precedes `UNDEFINED_SYMBOL_PREFIX`, or appears alone if the linker names no symbol.
+const SYMBOL_LOOKUP_PREFIX: &str = "symbol lookup error: ";
 
-/// How a worker begins its last words (`worker/src/main.rs`).
-const LAST_WORDS: &str = "error: ";
+/// Starts a worker's fatal error message (`worker/src/main.rs`).
+const ERROR_PREFIX: &str = "error: ";
 
-/// Variables of a worker beyond the agent's own.
+/// The variables that a worker gets in addition to the agent's environment.
 pub(crate) type Environment = BTreeMap<String, String>;
 
 /// The worker binary can't work here.
@@ -43,7 +42,7 @@ pub(crate) enum CheckFailure {
     #[error("{0}; another worker binary is named with --worker-binary")]
     Spawn(#[from] SpawnError),
     #[error("{program} {CHECK_FLAG} gave no answer within {} s; its output is in {log}; if libraries load slowly here, raise {}", STARTUP_TIMEOUT.get().as_secs(), STARTUP_TIMEOUT.name)]
-    Silent { program: PathBuf, log: PathBuf },
+    TimedOut { program: PathBuf, log: PathBuf },
     #[error("{0:#}")]
     Libtorch(anyhow::Error),
     #[error("{reason}")]
@@ -54,58 +53,60 @@ pub(crate) enum CheckFailure {
     },
 }
 
-/// What is checked.
+/// The parameters of one check.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Check<'a> {
     pub(crate) program: &'a Path,
-    /// What a job gives its workers: all that may make one fail where another passes.
-    pub(crate) given: &'a Environment,
-    /// All that they have beyond the agent's own.
+    /// The job's `env`. Results are cached under it, since nothing else in a job can change them.
+    pub(crate) job_env: &'a Environment,
+    /// All variables that are added to the agent's environment.
     pub(crate) environment: &'a Environment,
     pub(crate) on_gpu: bool,
-    /// Gets the output, as `worker-check.log`.
+    /// The folder for the output, `worker-check.log`.
     pub(crate) folder: &'a Path,
 }
 
-/// With which environments given by jobs the worker was found to work.
+/// Remembers the job environments with which the check has passed.
 #[derive(Debug, Default)]
 pub(crate) struct Preflight {
     passed: Mutex<BTreeSet<Environment>>,
 }
 
 impl Preflight {
-    /// Runs the check unless it was passed before with this environment. Callers that come at once share one check.
-    /// Cancelling it ends the process.
+    /// Runs the check unless it has already passed with this job environment. Concurrent callers
+    /// share one check. Dropping the future kills the process.
     pub(crate) async fn ensure(
         &self,
         spawner: &Spawner,
         check: Check<'_>,
     ) -> Result<(), CheckFailure> {
         let mut passed = self.passed.lock().await;
-        if !passed.contains(check.given) {
+        if !passed.contains(check.job_env) {
             run(spawner, check).await?;
-            passed.insert(check.given.clone());
+            passed.insert(check.job_env.clone());
         }
         Ok(())
     }
 
-    /// Runs the check, whatever was found before. No worker is started meanwhile; if it fails, each is checked again.
-    pub(crate) async fn renew(
+    /// Runs the check regardless of cached results, blocking worker starts meanwhile. A failure
+    /// clears the cache.
+    pub(crate) async fn recheck(
         &self,
         spawner: &Spawner,
         check: Check<'_>,
     ) -> Result<(), CheckFailure> {
         let mut passed = self.passed.lock().await;
-        let found = run(spawner, check).await;
-        match &found {
-            Ok(()) => drop(passed.insert(check.given.clone())),
+        let result = run(spawner, check).await;
+        match &result {
+            Ok(()) => drop(passed.insert(check.job_env.clone())),
             Err(_) => passed.clear(),
         }
-        found
+        result
     }
 }
 
-/// Starts the worker with the libtorch that is there now: one that is installed later needs no new agent.
+/// Builds the worker command. libtorch is located on every call, so installing it needs no agent
+/// restart.
 pub(crate) fn worker_command(program: &Path) -> Result<Command, CheckFailure> {
     let mut command = Command::new(program);
     command.envs(libtorch::environment().map_err(CheckFailure::Libtorch)?);
@@ -119,7 +120,7 @@ async fn run(
         environment,
         on_gpu,
         folder,
-        given: _,
+        job_env: _,
     }: Check<'_>,
 ) -> Result<(), CheckFailure> {
     let log_path = folder.join("worker-check.log");
@@ -137,14 +138,14 @@ async fn run(
         path: log_path,
         source,
     })?;
-    let (sender, ended) = oneshot::channel();
+    let (sender, exited) = oneshot::channel();
     let child = spawner.spawn(command, move |exit| {
-        // Nobody listens any more when the check was cancelled.
+        // The receiver is gone if the check was cancelled.
         let _ = sender.send(exit.clone());
     })?;
-    let _ended_with_this_call = EndOnDrop(child);
-    let Ok(Ok(exit)) = timeout(STARTUP_TIMEOUT.get(), ended).await else {
-        return Err(CheckFailure::Silent {
+    let _guard = KillOnDrop(child);
+    let Ok(Ok(exit)) = timeout(STARTUP_TIMEOUT.get(), exited).await else {
+        return Err(CheckFailure::TimedOut {
             program: program.to_owned(),
             log: log.path,
         });
@@ -162,30 +163,30 @@ async fn run(
     })
 }
 
-struct EndOnDrop(Child);
+struct KillOnDrop(Child);
 
-impl Drop for EndOnDrop {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         self.0.begin_stop(Duration::ZERO);
     }
 }
 
-/// One sentence that says what is wrong and, where that is known, what to do.
+/// Describes the failure in one sentence, with a hint if possible.
 fn explain(program: &Path, exit: &ExitDescription, last_lines: &[String]) -> String {
-    let after = |words: &str| {
+    let after = |text: &str| {
         let mut lines = last_lines.iter();
-        lines.find_map(|line| Some(line.split_once(words)?.1))
+        lines.find_map(|line| Some(line.split_once(text)?.1))
     };
-    if let Some(complaint) = after(LINKER_COMPLAINT) {
-        let library = complaint.split(':').next().unwrap_or(complaint);
+    if let Some(detail) = after(MISSING_LIBRARY_PREFIX) {
+        let library = detail.split(':').next().unwrap_or(detail);
         return missing_library(library, program);
     }
-    if let Some(complaint) = after(SYMBOL_COMPLAINT).or_else(|| after(LOOKUP_COMPLAINT)) {
-        return other_library(complaint, program);
+    if let Some(detail) = after(UNDEFINED_SYMBOL_PREFIX).or_else(|| after(SYMBOL_LOOKUP_PREFIX)) {
+        return version_mismatch(detail, program);
     }
-    let told = last_lines
+    let worker_error = last_lines
         .iter()
-        .find_map(|line| line.strip_prefix(LAST_WORDS));
+        .find_map(|line| line.strip_prefix(ERROR_PREFIX));
     let last = || {
         last_lines
             .iter()
@@ -193,8 +194,8 @@ fn explain(program: &Path, exit: &ExitDescription, last_lines: &[String]) -> Str
             .find(|line| !line.trim().is_empty())
             .map(String::as_str)
     };
-    match told.or_else(last) {
-        Some(words) => words.to_owned(),
+    match worker_error.or_else(last) {
+        Some(text) => text.to_owned(),
         None => format!(
             "{} {CHECK_FLAG} ended with {exit} and said nothing",
             program.display()
@@ -203,10 +204,10 @@ fn explain(program: &Path, exit: &ExitDescription, last_lines: &[String]) -> Str
 }
 
 fn missing_library(library: &str, program: &Path) -> String {
-    let of_libtorch = ["libtorch", "libc10", "libgomp"]
+    let is_libtorch = ["libtorch", "libc10", "libgomp"]
         .iter()
         .any(|start| library.starts_with(start));
-    if of_libtorch {
+    if is_libtorch {
         format!("libtorch {LIBTORCH_VERSION} was not found ({library} is missing): {SETUP_HINT}")
     } else {
         format!(
@@ -216,10 +217,10 @@ fn missing_library(library: &str, program: &Path) -> String {
     }
 }
 
-/// The libraries that were loaded lack what `complaint` names.
-fn other_library(complaint: &str, program: &Path) -> String {
+/// The message for libraries that loaded but lack the symbol in `detail`.
+fn version_mismatch(detail: &str, program: &Path) -> String {
     format!(
-        "{} was built for libtorch {LIBTORCH_VERSION} and found libraries that lack {complaint}: run \
+        "{} was built for libtorch {LIBTORCH_VERSION} and found libraries that lack {detail}: run \
          `convoy setup`, or name the folder of a libtorch {LIBTORCH_VERSION} in CONVOY_LIBTORCH",
         program.display()
     )
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_libtorch_is_told_with_what_to_do() {
+    fn missing_libtorch_is_reported_with_a_hint() {
         check(
             "/bin/convoy-worker: error while loading shared libraries: libtorch_cpu.so: cannot open shared object file: \
              No such file or directory",
@@ -261,10 +262,10 @@ mod tests {
     }
 
     #[test]
-    fn libraries_of_another_version_are_told_with_what_they_lack() {
-        let expected = |lacking: &str| {
+    fn version_mismatch_names_the_missing_symbol() {
+        let expected = |symbol: &str| {
             format!(
-                "/bin/convoy-worker was built for libtorch 2.11.0 and found libraries that lack {lacking}: \
+                "/bin/convoy-worker was built for libtorch 2.11.0 and found libraries that lack {symbol}: \
                  run `convoy setup`, or name the folder of a libtorch 2.11.0 in CONVOY_LIBTORCH"
             )
         };
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_the_worker_come_first() {
+    fn worker_error_line_takes_precedence() {
         check(
             "loading\nerror: libtorch 2.10.0 found, 2.11.0 needed\n\nnote",
             "libtorch 2.10.0 found, 2.11.0 needed",

@@ -14,7 +14,7 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 /// The wait after a failure doubles up to this.
 const MAX_RETRY_PERIOD: Duration = Duration::from_secs(600);
 
-/// Runs for as long as it is polled. Open connections keep the certificate that they began with.
+/// Runs until the future is dropped. Open connections keep their original certificate.
 pub(crate) async fn keep_renewed(identity: Identity, folder: PathBuf, endpoints: Endpoints) {
     let mut wait = CHECK_PERIOD;
     loop {
@@ -22,9 +22,9 @@ pub(crate) async fn keep_renewed(identity: Identity, folder: PathBuf, endpoints:
         if !identity.needs_renewal() {
             continue;
         }
-        match renewed(folder.clone(), &endpoints).await {
-            Ok(newer) => {
-                identity.renew(&newer);
+        match request_certificate(folder.clone(), &endpoints).await {
+            Ok(new_identity) => {
+                identity.renew(&new_identity);
                 tracing::info!("renewed the certificate");
                 wait = CHECK_PERIOD;
             }
@@ -37,7 +37,7 @@ pub(crate) async fn keep_renewed(identity: Identity, folder: PathBuf, endpoints:
 }
 
 /// Each certificate gets a new key.
-async fn renewed(folder: PathBuf, endpoints: &Endpoints) -> anyhow::Result<Identity> {
+async fn request_certificate(folder: PathBuf, endpoints: &Endpoints) -> anyhow::Result<Identity> {
     let key = generate_key()?;
     let accounts = AccountsClient::new(Caller::new(endpoints.clone()));
     let signed = accounts.renew(key.public_key_raw()).await?;

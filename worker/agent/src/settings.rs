@@ -1,4 +1,5 @@
-//! From a configuration to what the agent works with: keys read, interfaces looked up, paths absolute.
+//! Builds the agent's runtime settings from its configuration: reads keys, looks up interfaces and
+//! makes paths absolute.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -15,36 +16,36 @@ use convoy_inputs::Store;
 use convoy_process::{Spawner, nccl};
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
-use crate::agent::Doors;
+use crate::agent::Listeners;
 use crate::confinement::{Confinement, CredentialFiles};
 use crate::folders::Folders;
 use crate::gpus::Gpus;
 use crate::interface::{address_of, name_of};
-use crate::life::{DataPlane, Workplace};
 use crate::preflight::Preflight;
+use crate::worker_process::{DataPlane, WorkerContext};
 
-/// What the agent works with.
 pub(crate) struct Settings {
-    /// Says hello in every session.
+    /// The first message of every session.
     pub(crate) hello: v1::AgentHello,
     pub(crate) slots: u32,
-    /// For how long the coordinators may be out of reach.
-    pub(crate) reach_limit: Duration,
-    /// How long it waits at SIGTERM for its workers' jobs to go on without them.
-    pub(crate) drain_limit: Duration,
-    pub(crate) workplace: Workplace,
-    pub(crate) doors: Doors,
-    /// Whether it offers slots only once a worker could start.
-    pub(crate) tries_workers: bool,
+    /// How long the coordinators may be unreachable.
+    pub(crate) coordinator_timeout: Duration,
+    /// How long to wait after SIGTERM for jobs to continue without this node's workers.
+    pub(crate) drain_timeout: Duration,
+    pub(crate) context: WorkerContext,
+    pub(crate) listeners: Listeners,
+    /// Whether slots are offered only after a trial worker has started successfully.
+    pub(crate) runs_trials: bool,
     pub(crate) allow_chaos: bool,
 }
 
 impl Settings {
-    /// Makes the work folder, too.
+    /// Also creates the work folder.
     ///
     /// # Errors
-    /// If the credentials can't be read, strangers could come in, there is no such interface, or the folders can't be made.
-    pub(crate) fn of(config: AgentConfig, spawner: Spawner) -> anyhow::Result<Self> {
+    /// If the credentials can't be read, unauthenticated peers would get access, the interface does
+    /// not exist, or the folders can't be created.
+    pub(crate) fn from_config(config: AgentConfig, spawner: Spawner) -> anyhow::Result<Self> {
         let identity = config
             .credentials
             .as_deref()
@@ -68,17 +69,17 @@ impl Settings {
         } else {
             Gpus::default()
         };
-        // One of the two says it, which the configuration's rules have seen to.
+        // Validation ensures that `slots` or `gpus` is set.
         let slots = config.slots.unwrap_or_else(|| gpus.count());
         Ok(Self {
             hello: hello(&config, slots, gpus.model(), advertised),
             slots,
-            reach_limit: Duration::from_millis(config.coordinator_timeout_ms),
-            drain_limit: Duration::from_secs(config.drain_s),
-            tries_workers: true,
+            coordinator_timeout: Duration::from_millis(config.coordinator_timeout_ms),
+            drain_timeout: Duration::from_secs(config.drain_s),
+            runs_trials: true,
             allow_chaos: config.allow_chaos,
-            doors: Doors::new(access, &config, SocketAddr::new(listen, config.copy_port)),
-            workplace: workplace(
+            listeners: Listeners::new(access, &config, SocketAddr::new(listen, config.copy_port)),
+            context: worker_context(
                 config,
                 slots,
                 gpus,
@@ -114,22 +115,22 @@ fn hello(
         allows_chaos: config.allow_chaos,
         cleans: true,
         verifies_copies: true,
-        // Once it listens.
+        // Set once the agent listens.
         copies_address: String::new(),
         withheld: None,
-        // Once it is read from the disk.
+        // Set once it has been loaded from disk.
         epoch: None,
     }
 }
 
-fn workplace(
+fn worker_context(
     config: AgentConfig,
     slots: u32,
     gpus: Gpus,
     (listen, advertised): (IpAddr, IpAddr),
     endpoints: Endpoints,
     spawner: Spawner,
-) -> anyhow::Result<Workplace> {
+) -> anyhow::Result<WorkerContext> {
     let work_dir = absolute(&config.work_dir)?;
     convoy_files::ensure_folder(&work_dir)?;
     let log_dir = config.log_dir.as_deref().map(absolute).transpose()?;
@@ -138,11 +139,11 @@ fn workplace(
     }
     let input_dir = config.input_dir.as_deref().map(absolute).transpose()?;
     let input_dir = input_dir.or_else(Store::folder_from_env);
-    // Hidden, since the relative paths of users start in the same folder.
+    // A hidden folder, since users' relative paths also start in the work folder.
     let input_dir =
         input_dir.unwrap_or_else(|| work_dir.join(convoy_cleanup::names::INPUTS_FOLDER));
     crate::spec_file::protect_all(&work_dir);
-    // Closed to members, wherever they lie.
+    // Non-admins may never access these paths, wherever they are.
     let private = [
         Some(&input_dir),
         log_dir.as_ref(),
@@ -151,14 +152,14 @@ fn workplace(
     ];
     let private = private.into_iter().flatten().map(|path| absolute(path));
     let private = private.collect::<Result<_, _>>()?;
-    Ok(Workplace {
+    Ok(WorkerContext {
         confinement: Confinement::new(&config.member_folders, work_dir.clone(), private)?,
         credential_files: CredentialFiles::new(
             config.credentials.iter().chain(&config.cluster_key),
         ),
         store: Store::new(input_dir, config.input_limit_mb),
         spawner,
-        specs_from: work_dir.clone(),
+        spec_base_dir: work_dir.clone(),
         folders: Folders::new(work_dir.clone(), log_dir.clone()),
         work_dir,
         log_dir,
@@ -166,7 +167,7 @@ fn workplace(
         data_plane: DataPlane {
             listen,
             advertised,
-            own: own_of(listen, advertised),
+            local_addresses: local_addresses(listen, advertised),
             ports: config.data_ports(),
             cluster_key: config.cluster_key.as_deref().map(absolute).transpose()?,
             insecure: config.insecure,
@@ -182,14 +183,15 @@ fn workplace(
     })
 }
 
-/// The address to listen on must be one of this host. What others use may be that of a machine before it.
-fn own_of(listen: IpAddr, advertised: IpAddr) -> Vec<IpAddr> {
-    let is_other = advertised != listen && name_of(advertised).is_some();
-    let advertised = is_other.then_some(advertised);
+/// The addresses that this host must keep: `listen`, and `advertised` unless it belongs to a
+/// gateway.
+fn local_addresses(listen: IpAddr, advertised: IpAddr) -> Vec<IpAddr> {
+    let is_second_local = advertised != listen && name_of(advertised).is_some();
+    let advertised = is_second_local.then_some(advertised);
     [listen].into_iter().chain(advertised).collect()
 }
 
-/// Workers are told paths, and run elsewhere.
+/// Paths passed to workers must not depend on the working directory.
 fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
     std::path::absolute(path).with_context(|| format!("{} is no path", path.display()))
 }

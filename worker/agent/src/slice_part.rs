@@ -1,4 +1,5 @@
-//! Parts of checkpoints, read for whoever fetches one. The coordinators say where it lies; the manifest there decides what is read.
+//! Reads byte ranges of checkpoint slices for downloads. The request names the checkpoint's folder;
+//! the manifest there determines which files may be read.
 
 use std::path::{Path, PathBuf};
 
@@ -11,9 +12,9 @@ use convoy_wire::parse_job_id;
 
 use crate::log_part::LogPart;
 
-/// A file of a committed checkpoint.
-pub(crate) struct WantedFile {
-    /// Below which the job's checkpoints lie.
+/// A request to read a file of a committed checkpoint.
+pub(crate) struct SliceRequest {
+    /// The parent of the job's checkpoint folder.
     pub(crate) root: PathBuf,
     pub(crate) job: JobId,
     pub(crate) step: StepIndex,
@@ -21,19 +22,19 @@ pub(crate) struct WantedFile {
     pub(crate) offset: u64,
 }
 
-impl WantedFile {
-    /// What the wire says.
+impl SliceRequest {
+    /// Validates the protobuf request.
     ///
     /// # Errors
-    /// If the folder is not named as one of this checkpoint is.
-    pub(crate) fn parse(wanted: v1::SliceWanted) -> anyhow::Result<Self> {
+    /// If the folder's path does not match the job and step.
+    pub(crate) fn parse(request: v1::SliceWanted) -> anyhow::Result<Self> {
         let v1::SliceWanted {
             job_id,
             step,
             folder,
             file,
             offset,
-        } = wanted;
+        } = request;
         let (job, step, folder) = (parse_job_id(&job_id)?, StepIndex(step), Path::new(&folder));
         let root = folder.parent().and_then(Path::parent);
         let root =
@@ -53,11 +54,11 @@ impl WantedFile {
         })
     }
 
-    /// At most `most` bytes from `offset` on; fewer only at the file's end.
+    /// Reads `max_bytes` at `offset`, or fewer at the end of the file.
     ///
     /// # Errors
     /// As [`read_part`].
-    pub(crate) fn part(&self, offset: u64, most: usize) -> anyhow::Result<Vec<u8>> {
+    pub(crate) fn read_at(&self, offset: u64, max_bytes: usize) -> anyhow::Result<Vec<u8>> {
         let Self {
             root,
             job,
@@ -65,18 +66,18 @@ impl WantedFile {
             file,
             ..
         } = self;
-        Ok(read_part(root, job, *step, file, offset, most)?)
+        Ok(read_part(root, job, *step, file, offset, max_bytes)?)
     }
 }
 
 /// Reads part of a slice.
 ///
 /// # Errors
-/// As [`WantedFile::parse`] and [`WantedFile::part`].
-pub(crate) fn read(wanted: v1::SliceWanted) -> anyhow::Result<LogPart> {
-    let wanted = WantedFile::parse(wanted)?;
-    let offset = wanted.offset;
-    let bytes = wanted.part(offset, MAX_LOG_PART_BYTES)?;
+/// See [`SliceRequest::parse`] and [`SliceRequest::read_at`].
+pub(crate) fn read(request: v1::SliceWanted) -> anyhow::Result<LogPart> {
+    let request = SliceRequest::parse(request)?;
+    let offset = request.offset;
+    let bytes = request.read_at(offset, MAX_LOG_PART_BYTES)?;
     let length = offset.saturating_add(bytes.len() as u64);
     Ok(LogPart {
         offset,

@@ -1,4 +1,5 @@
-//! The spec that workers read. Only the agent's user may: `[env]` and addresses hold secrets.
+//! Writes the spec file that workers read. Only the agent's user may read it, because `[env]` and
+//! URLs can contain secrets.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -10,17 +11,17 @@ use convoy_files::FileError;
 
 const MODE: u32 = 0o600;
 
-/// Makes `file` hold `json`.
+/// Ensures that `file` contains `json` and is private.
 pub(crate) fn write(file: &Path, json: &str) -> Result<(), FileError> {
-    // The next worker of a job finds it there. Writing it again would wait for the disk, and delay
-    // the exit reports of other workers.
-    if fs::read(file).is_ok_and(|found| found == json.as_bytes()) && protect(file) {
+    // Skip the write for later workers of the same job: waiting for the disk would delay other
+    // workers' exit reports.
+    if fs::read(file).is_ok_and(|existing| existing == json.as_bytes()) && protect(file) {
         return Ok(());
     }
     convoy_files::replace_private(file, |file| file.write_all(json.as_bytes()))
 }
 
-/// Protects the specs that older builds left readable by all. Those of other users stay as they are.
+/// Restricts spec files that older builds left world-readable. Files of other users are unchanged.
 pub(crate) fn protect_all(work_dir: &Path) {
     for folder in folders_in(work_dir) {
         let name = folder.file_name().and_then(|name| name.to_str());
@@ -48,11 +49,11 @@ fn folders_in(parent: &Path) -> Vec<PathBuf> {
     folders.map(|entry| entry.path()).collect()
 }
 
-/// Whether it is a regular file that has [`MODE`] now.
+/// Sets the mode to [`MODE`]. Returns false if that fails or `file` is not a regular file.
 fn protect(file: &Path) -> bool {
     let restrict = || fs::set_permissions(file, Permissions::from_mode(MODE)).is_ok();
-    fs::symlink_metadata(file).is_ok_and(|found| {
-        found.is_file() && (found.permissions().mode() & 0o777 == MODE || restrict())
+    fs::symlink_metadata(file).is_ok_and(|metadata| {
+        metadata.is_file() && (metadata.permissions().mode() & 0o777 == MODE || restrict())
     })
 }
 
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn spec_is_readable_by_its_user_alone_also_if_it_was_there() {
+    fn new_and_existing_specs_are_readable_only_by_their_owner() {
         let work = tempfile::tempdir().unwrap();
         let (new, old) = (work.path().join("new"), work.path().join("old"));
         write_as_older_builds(&old);
@@ -87,8 +88,8 @@ mod tests {
         let folders = ["toy-1", "repeated.00000000000000ab/toy-1", "mine"];
         folders
             .iter()
-            .for_each(|at| write_as_older_builds(&spec(at)));
+            .for_each(|name| write_as_older_builds(&spec(name)));
         protect_all(work.path());
-        assert_eq!(folders.map(|at| mode(&spec(at))), [0o600, 0o600, 0o644]);
+        assert_eq!(folders.map(|name| mode(&spec(name))), [0o600, 0o600, 0o644]);
     }
 }

@@ -1,7 +1,7 @@
-//! What the agent tells of itself to whoever looks: Prometheus, and checks of its health.
+//! The agent's status, for Prometheus and health checks.
 //!
-//! The agent's loop writes down what it sees ([`Board`]); `endpoint` answers requests from that alone, in the words of `metrics` and
-//! of this file. So nobody who asks can hold the agent up.
+//! The main loop publishes its state to [`SharedStatus`], and `endpoint` serves requests from that
+//! copy alone, so a request can never block the agent.
 
 mod endpoint;
 mod metrics;
@@ -12,87 +12,86 @@ use std::time::{Duration, Instant};
 use convoy_common::exit::ExitCause;
 use convoy_session::agent::ExitReport;
 
-use crate::fitness::Withheld;
-use crate::load::{LOOK_PERIOD, NodeLoad};
+use crate::load::{NodeLoad, SAMPLE_PERIOD};
+use crate::node_health::WithheldSlots;
 
 pub(crate) use endpoint::Endpoint;
 
-/// The agent looks at its load every [`LOOK_PERIOD`], whatever else happens: a loop that has not for so long stands still.
-const STANDSTILL: Duration = LOOK_PERIOD.saturating_mul(5);
+/// The main loop runs at least once per [`SAMPLE_PERIOD`], so it has stalled if it is silent for
+/// this long.
+const STALL_TIMEOUT: Duration = SAMPLE_PERIOD.saturating_mul(5);
 
-/// What the agent's loop sees, as of its newest turn.
+/// The agent's state as of the main loop's latest update.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct AgentStatus {
     pub(crate) node: String,
     pub(crate) slots: u32,
-    /// When the loop last had a turn.
-    pub(crate) turn: Instant,
+    pub(crate) updated_at: Instant,
     /// Why there is no session with a coordinator; none while there is one.
-    pub(crate) no_session: Option<String>,
-    /// Why the agent is about to go, if it is.
-    pub(crate) leaves: Option<String>,
+    pub(crate) session_error: Option<String>,
+    /// Set while the agent is shutting down.
+    pub(crate) shutdown_reason: Option<String>,
     /// Slots that can't be used now, if there are any.
-    pub(crate) withheld: Option<Withheld>,
+    pub(crate) withheld: Option<WithheldSlots>,
     pub(crate) sessions_lost: u64,
     pub(crate) workers_started: u64,
-    /// In order.
-    pub(crate) workers_ended: u64,
-    /// In any other way, among them those that could not be started.
+    /// Workers that exited cleanly.
+    pub(crate) workers_completed: u64,
+    /// All other exits, including failures to start.
     pub(crate) workers_failed: u64,
     /// None until it was measured.
     pub(crate) load: Option<NodeLoad>,
 }
 
-impl Seen {
-    /// By an agent that has just started.
+impl AgentStatus {
     pub(crate) fn new(node: String, slots: u32) -> Self {
         Self {
             node,
             slots,
-            turn: Instant::now(),
-            no_session: Some("none was opened yet".to_owned()),
-            leaves: None,
+            updated_at: Instant::now(),
+            session_error: Some("none was opened yet".to_owned()),
+            shutdown_reason: None,
             withheld: None,
             sessions_lost: 0,
             workers_started: 0,
-            workers_ended: 0,
+            workers_completed: 0,
             workers_failed: 0,
             load: None,
         }
     }
 
-    pub(crate) fn session_lost(&mut self, reason: String) {
-        self.no_session = Some(reason);
+    pub(crate) fn record_session_loss(&mut self, reason: String) {
+        self.session_error = Some(reason);
         self.sessions_lost += 1;
     }
 
-    /// A process ended, or could not be started.
-    pub(crate) fn worker_ended(&mut self, obituary: &ExitReport) {
-        match obituary.cause == ExitCause::Completed {
-            true => self.workers_ended += 1,
+    /// Counts a worker that exited or failed to start.
+    pub(crate) fn record_exit(&mut self, exit_report: &ExitReport) {
+        match exit_report.cause == ExitCause::Completed {
+            true => self.workers_completed += 1,
             false => self.workers_failed += 1,
         }
     }
 
-    /// Whether it does its work; if not, a restart helps.
-    fn is_alive(&self, now: Instant) -> Result<(), String> {
-        let since = now.saturating_duration_since(self.turn);
-        if since < STANDSTILL {
+    /// The liveness check. If it fails, the agent should be restarted.
+    fn check_alive(&self, now: Instant) -> Result<(), String> {
+        let elapsed = now.saturating_duration_since(self.updated_at);
+        if elapsed < STALL_TIMEOUT {
             return Ok(());
         }
         Err(format!(
             "the agent has stood still for {} s",
-            since.as_secs()
+            elapsed.as_secs()
         ))
     }
 
-    /// Whether workers may be placed here; if not, that may change by itself.
-    fn is_ready(&self, now: Instant) -> Result<(), String> {
-        self.is_alive(now)?;
-        if let Some(reason) = &self.leaves {
+    /// The readiness check: whether workers may be placed here. A failure may be temporary.
+    fn check_ready(&self, now: Instant) -> Result<(), String> {
+        self.check_alive(now)?;
+        if let Some(reason) = &self.shutdown_reason {
             return Err(format!("the agent leaves: {reason}"));
         }
-        if let Some(reason) = &self.no_session {
+        if let Some(reason) = &self.session_error {
             return Err(format!("no session with a coordinator: {reason}"));
         }
         match &self.withheld {
@@ -104,25 +103,25 @@ impl Seen {
     }
 }
 
-/// Where the agent's loop writes down what it sees. Clones are the same.
+/// The agent's latest status, shared with its HTTP endpoint.
 #[derive(Clone, Debug)]
-pub(crate) struct Board(Arc<Mutex<Seen>>);
+pub(crate) struct SharedStatus(Arc<Mutex<AgentStatus>>);
 
-impl Board {
-    pub(crate) fn new(seen: Seen) -> Self {
-        Self(Arc::new(Mutex::new(seen)))
+impl SharedStatus {
+    pub(crate) fn new(status: AgentStatus) -> Self {
+        Self(Arc::new(Mutex::new(status)))
     }
 
-    /// The loop has a turn, and sees something new.
-    pub(crate) fn note(&self, change: impl FnOnce(&mut Seen)) {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.turn = Instant::now();
-        change(&mut seen);
+    /// Applies `change` and records that the main loop is alive.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut AgentStatus)) {
+        let mut status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        status.updated_at = Instant::now();
+        change(&mut status);
     }
 
-    fn seen(&self) -> Seen {
-        let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.clone()
+    fn snapshot(&self) -> AgentStatus {
+        let status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        status.clone()
     }
 }
 
@@ -131,31 +130,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agent_is_ready_while_it_has_a_session_and_stays() {
-        let mut seen = Seen::new("n7".to_owned(), 2);
-        let now = seen.turn;
-        let why = |seen: &Seen| seen.is_ready(now).unwrap_err();
+    fn agent_is_ready_with_a_session_and_usable_slots_until_shutdown() {
+        let mut status = AgentStatus::new("n7".to_owned(), 2);
+        let now = status.updated_at;
+        let readiness_error = |status: &AgentStatus| status.check_ready(now).unwrap_err();
         assert_eq!(
-            why(&seen),
+            readiness_error(&status),
             "no session with a coordinator: none was opened yet"
         );
-        seen.no_session = None;
-        assert_eq!(seen.is_ready(now), Ok(()));
+        status.session_error = None;
+        assert_eq!(status.check_ready(now), Ok(()));
         let reason = "there is no libtorch".to_owned();
-        seen.withheld = Some(Withheld { slots: 2, reason });
-        assert_eq!(why(&seen), "no worker can start: there is no libtorch");
-        seen.leaves = Some("it received SIGTERM".to_owned());
-        assert_eq!(why(&seen), "the agent leaves: it received SIGTERM");
-        assert_eq!(seen.is_alive(now), Ok(()));
+        status.withheld = Some(WithheldSlots { slots: 2, reason });
+        assert_eq!(
+            readiness_error(&status),
+            "no worker can start: there is no libtorch"
+        );
+        status.shutdown_reason = Some("it received SIGTERM".to_owned());
+        assert_eq!(
+            readiness_error(&status),
+            "the agent leaves: it received SIGTERM"
+        );
+        assert_eq!(status.check_alive(now), Ok(()));
     }
 
     #[test]
-    fn agent_whose_loop_has_no_turns_is_not_alive() {
-        let seen = Seen::new("n7".to_owned(), 2);
-        let soon = seen.turn + LOOK_PERIOD;
-        assert_eq!(seen.is_alive(soon), Ok(()));
-        let why = seen.is_alive(soon + STANDSTILL).unwrap_err();
-        assert_eq!(why, "the agent has stood still for 12 s");
-        assert_eq!(seen.is_ready(soon + STANDSTILL), Err(why));
+    fn agent_with_a_stalled_loop_is_not_alive() {
+        let status = AgentStatus::new("n7".to_owned(), 2);
+        let soon = status.updated_at + SAMPLE_PERIOD;
+        assert_eq!(status.check_alive(soon), Ok(()));
+        let reason = status.check_alive(soon + STALL_TIMEOUT).unwrap_err();
+        assert_eq!(reason, "the agent has stood still for 12 s");
+        assert_eq!(status.check_ready(soon + STALL_TIMEOUT), Err(reason));
     }
 }

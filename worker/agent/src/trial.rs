@@ -1,10 +1,11 @@
-//! A worker on trial: it loads its libraries, says so and ends.
+//! Runs a *trial*: a worker that only loads its libraries and exits, to test whether workers can
+//! start on this node.
 
 use convoy_process::SiblingError;
 
 use crate::environment::shared;
-use crate::life::Workplace;
 use crate::preflight::{Check, CheckFailure, Environment};
+use crate::worker_process::WorkerContext;
 
 /// Why a worker can't start here.
 #[derive(Debug, thiserror::Error)]
@@ -15,49 +16,49 @@ enum TrialError {
     Check(#[from] CheckFailure),
 }
 
-/// Whether workers can start here, or why not. Where they compute on GPUs, one after the other is tried until a worker could use one; those
-/// that none could use are left out from then on.
-pub(crate) async fn try_worker(workplace: &Workplace) -> Result<(), String> {
-    let gpus = &workplace.gpus;
+/// Tests whether workers can start. On a GPU node, tries the GPUs in turn until one works, and
+/// excludes those that fail.
+pub(crate) async fn run_trial(context: &WorkerContext) -> Result<(), String> {
+    let gpus = &context.gpus;
     if gpus.count() == 0 {
-        let tried = try_with(workplace, Environment::new(), false).await;
-        return tried.map_err(|error| error.to_string());
+        let result = run_check(context, Environment::new(), false).await;
+        return result.map_err(|error| error.to_string());
     }
     let (mut failed, mut usable) = (Vec::new(), None);
-    for gpu in gpus.to_try() {
-        if usable.is_some() && !gpu.is_partner {
+    for gpu in gpus.trial_order() {
+        if usable.is_some() && !gpu.is_multi_gpu_suspect {
             continue;
         }
         let environment = gpu.environment().into_iter().collect();
-        match try_with(workplace, environment, true).await {
+        match run_check(context, environment, true).await {
             Ok(()) => usable = Some(gpu),
             Err(error) => failed.push((gpu, error.to_string())),
         }
     }
     match failed.first() {
-        // What all of them have in common is likely to be wrong.
-        Some((_, reason)) if usable.is_none() && !gpus.are_some_used() => Err(reason.clone()),
+        // No GPU works, so the cause is probably node-wide.
+        Some((_, reason)) if usable.is_none() && !gpus.any_in_use() => Err(reason.clone()),
         Some(_) | None => {
-            gpus.note_trials(usable.as_ref(), failed);
+            gpus.record_trials(usable.as_ref(), failed);
             Ok(())
         }
     }
 }
 
-async fn try_with(
-    workplace: &Workplace,
-    device: Environment,
+async fn run_check(
+    context: &WorkerContext,
+    device_env: Environment,
     on_gpu: bool,
 ) -> Result<(), TrialError> {
-    let program = workplace.worker_program()?;
-    let mut environment = shared(&workplace.data_plane, on_gpu);
-    environment.extend(device);
+    let program = context.worker_program()?;
+    let mut environment = shared(&context.data_plane, on_gpu);
+    environment.extend(device_env);
     let check = Check {
         program: &program,
-        given: &Environment::new(),
+        job_env: &Environment::new(),
         environment: &environment,
         on_gpu,
-        folder: workplace.log_dir.as_ref().unwrap_or(&workplace.work_dir),
+        folder: context.log_dir.as_ref().unwrap_or(&context.work_dir),
     };
-    Ok(workplace.preflight.renew(&workplace.spawner, check).await?)
+    Ok(context.preflight.recheck(&context.spawner, check).await?)
 }

@@ -1,4 +1,4 @@
-//! Between the messages of the session and the agent's own types.
+//! Converts between the protobuf messages of the agent's session and its own types.
 
 use convoy_common::ids::WorkerRef;
 use convoy_common::limits::MAX_TAIL_LINES;
@@ -9,21 +9,21 @@ use convoy_proto::v1::log_read::Outcome;
 use convoy_proto::v1::read_log_request::From as WireFrom;
 use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
 
-use crate::fitness::Withheld;
 use crate::load::{Device, NodeLoad};
-use crate::log_part::{From, LogPart};
+use crate::log_part::{LogPart, LogStart};
+use crate::node_health::WithheldSlots;
 
-/// Whose log is to be read, and from where.
-pub(crate) fn parse_log_wanted(
-    wanted: Option<v1::ReadLogRequest>,
-) -> Result<(WorkerRef, From), MalformedMessage> {
-    let wanted = wanted.unwrap_or_default();
-    let from = match wanted.from {
-        None => From::Offset(0),
-        Some(WireFrom::Offset(offset)) => From::Offset(offset),
-        Some(WireFrom::LastLines(lines)) => From::LastLines(lines.min(MAX_TAIL_LINES)),
+/// Returns the worker whose log is requested and where to start reading.
+pub(crate) fn parse_log_request(
+    request: Option<v1::ReadLogRequest>,
+) -> Result<(WorkerRef, LogStart), MalformedMessage> {
+    let request = request.unwrap_or_default();
+    let from = match request.from {
+        None => LogStart::Offset(0),
+        Some(WireFrom::Offset(offset)) => LogStart::Offset(offset),
+        Some(WireFrom::LastLines(lines)) => LogStart::LastLines(lines.min(MAX_TAIL_LINES)),
     };
-    Ok((parse_worker_ref(wanted.worker.as_ref())?, from))
+    Ok((parse_worker_ref(request.worker.as_ref())?, from))
 }
 
 pub(crate) fn log_read(request: u64, part: Result<LogPart, String>) -> Report {
@@ -34,7 +34,7 @@ pub(crate) fn log_read(request: u64, part: Result<LogPart, String>) -> Report {
             length: part.length,
             is_complete: false,
         }),
-        Err(why) => Outcome::Failure(why),
+        Err(reason) => Outcome::Failure(reason),
     };
     Report::LogRead(v1::LogRead {
         request,
@@ -42,11 +42,11 @@ pub(crate) fn log_read(request: u64, part: Result<LogPart, String>) -> Report {
     })
 }
 
-/// What was done on purpose, or why nothing was.
-pub(crate) fn disturbed(request: u64, done: Result<String, String>) -> Report {
-    let outcome = match done {
-        Ok(done) => Disturbance::Done(done),
-        Err(why) => Disturbance::Failure(why),
+/// Reports which fault was injected, or why none was.
+pub(crate) fn fault_report(request: u64, result: Result<String, String>) -> Report {
+    let outcome = match result {
+        Ok(result) => Disturbance::Done(result),
+        Err(reason) => Disturbance::Failure(reason),
     };
     Report::Disturbed(v1::Disturbed {
         request,
@@ -54,28 +54,28 @@ pub(crate) fn disturbed(request: u64, done: Result<String, String>) -> Report {
     })
 }
 
-/// Names no slots where all can be used.
-pub(crate) fn withheld(withheld: Option<&Withheld>) -> v1::Withheld {
-    let told = |withheld: &Withheld| v1::Withheld {
+/// `None` becomes a message with zero slots.
+pub(crate) fn withheld(withheld: Option<&WithheldSlots>) -> v1::Withheld {
+    let to_proto = |withheld: &WithheldSlots| v1::Withheld {
         slots: withheld.slots,
         reason: withheld.reason.clone(),
     };
-    withheld.map(told).unwrap_or_default()
+    withheld.map(to_proto).unwrap_or_default()
 }
 
 pub(crate) fn load(
     load: NodeLoad,
     disk_free_bytes: Option<u64>,
-    held_back: Option<&Withheld>,
+    withheld_slots: Option<&WithheldSlots>,
 ) -> Report {
     let workers = load.workers.iter().map(|(worker, load)| v1::WorkerLoad {
         worker: Some(worker_ref(worker)),
-        busy_processors: load.busy_processors as f32,
+        busy_processors: load.busy_cpus as f32,
         memory_bytes: load.memory_bytes,
     });
     let load = v1::NodeLoad {
-        processors: load.processors,
-        busy_processors: load.busy_processors as f32,
+        processors: load.cpus,
+        busy_processors: load.busy_cpus as f32,
         memory_bytes: load.memory_bytes,
         memory_used_bytes: load.memory_used_bytes,
         disk_free_bytes,
@@ -84,7 +84,7 @@ pub(crate) fn load(
     };
     Report::Heartbeat(v1::Heartbeat {
         load: Some(load),
-        withheld: Some(withheld(held_back)),
+        withheld: Some(withheld(withheld_slots)),
         unwritten: None,
         is_loading: false,
     })

@@ -1,13 +1,13 @@
-//! What the agent does with each directive of the coordinator.
+//! Handles the directives that the coordinator sends to the agent.
 
 use convoy_proto::v1;
 use convoy_proto::v1::agent_directive::Directive;
 use convoy_session::agent::{RosterAction, parse_desired};
 
-use super::{Agent, Departure};
+use super::{Agent, ShutdownCause};
 
 impl Agent {
-    pub(super) async fn obey(&mut self, directive: Directive) -> Vec<RosterAction> {
+    pub(super) async fn handle_directive(&mut self, directive: Directive) -> Vec<RosterAction> {
         match directive {
             Directive::Welcome(v1::Welcome {
                 term,
@@ -15,31 +15,31 @@ impl Agent {
                 orders_inputs,
                 ..
             }) => {
-                self.remember_cluster().await;
+                self.persist_cluster().await;
                 tracing::debug!(term, "welcome");
                 self.drain.on_welcome(lets_go);
-                self.welcome_inputs(orders_inputs).await
+                self.on_inputs_welcome(orders_inputs).await
             }
-            Directive::Inputs(orders) => self.order_inputs(orders),
-            Directive::Desired(desired) => self.desire(desired).await,
+            Directive::Inputs(orders) => self.handle_input_orders(orders),
+            Directive::Desired(desired) => self.handle_desired_workers(desired).await,
             Directive::FindCheckpoint(query) => {
                 self.find_checkpoint(query);
                 Vec::new()
             }
             Directive::Revocations(revocations) => {
-                self.doors.revoke(revocations);
+                self.listeners.revoke(revocations);
                 Vec::new()
             }
             Directive::KeepCopy(order) => {
-                self.keep_copy(order);
+                self.copy_checkpoint(order);
                 Vec::new()
             }
-            Directive::DeleteCopy(which) => {
-                self.delete_copy(which);
+            Directive::DeleteCopy(checkpoint) => {
+                self.delete_copy(checkpoint);
                 Vec::new()
             }
             Directive::VerifyCopies(request) => {
-                self.answer_in_session(|| crate::copies::verify(request));
+                self.respond_in_session(|| crate::copies::verify(request));
                 Vec::new()
             }
             Directive::Clean(directive) => {
@@ -47,15 +47,15 @@ impl Agent {
                 Vec::new()
             }
             Directive::ReadLog(read) => {
-                self.read_part(read);
+                self.handle_read(read);
                 Vec::new()
             }
             Directive::Disturb(v1::Disturb { request, fault }) => {
-                self.disturb(request, fault);
+                self.inject_fault(request, fault);
                 Vec::new()
             }
             Directive::Shutdown(v1::Shutdown { reason }) => {
-                self.leave(Departure {
+                self.start_shutdown(ShutdownCause {
                     reason,
                     failed: false,
                 })
@@ -64,19 +64,19 @@ impl Agent {
         }
     }
 
-    async fn desire(&mut self, desired: v1::DesiredWorkers) -> Vec<RosterAction> {
+    async fn handle_desired_workers(&mut self, desired: v1::DesiredWorkers) -> Vec<RosterAction> {
         match parse_desired(desired) {
-            Ok((desired, departing, may_go)) => {
-                self.drain.on_release(may_go);
-                let ended = self.roster.set_departing(departing);
-                ended
+            Ok((desired, departing, may_exit)) => {
+                self.drain.on_release(may_exit);
+                let actions = self.roster.set_departing(departing);
+                actions
                     .into_iter()
                     .chain(self.roster.set_desired(desired))
                     .collect()
             }
             Err(error) => {
                 let reason = format!("the coordinator's directive makes no sense: {error}");
-                self.leave(Departure {
+                self.start_shutdown(ShutdownCause {
                     reason,
                     failed: true,
                 })

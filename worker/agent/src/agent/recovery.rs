@@ -1,29 +1,31 @@
-//! The agent's part when coordinators are replaced, or the cluster is recovered.
+//! Lets the agent follow replaced coordinators and a recovered cluster: persists the coordinators
+//! and the cluster epoch, and looks up local checkpoints.
 
 use std::sync::Arc;
 
 use convoy_proto::v1;
 
 use super::{Agent, Event};
-use crate::life::Workplace;
 use crate::members::MemberFile;
 use crate::newest_checkpoint;
+use crate::worker_process::WorkerContext;
 
-/// Reads what an earlier incarnation has learned, before the first session.
+/// Loads what an earlier agent process saved about the cluster. Called before the first session.
 pub(super) fn load_members(
-    workplace: &Workplace,
+    context: &WorkerContext,
     hello: &mut v1::AgentHello,
 ) -> anyhow::Result<Option<MemberFile>> {
-    let load = || MemberFile::load(&workplace.work_dir, &hello.node_id, &workplace.endpoints);
-    let file = (!workplace.folders.is_prepared).then(load).transpose()?;
-    hello.epoch = Some(workplace.endpoints.epoch().0);
+    let load = || MemberFile::load(&context.work_dir, &hello.node_id, &context.endpoints);
+    let file = (!context.folders.is_prepared).then(load).transpose()?;
+    hello.epoch = Some(context.endpoints.epoch().0);
     Ok(file)
 }
 
 impl Agent {
-    /// Called at each welcome, so that the epoch is on the disk before any order is carried out.
-    pub(super) async fn remember_cluster(&mut self) {
-        let epoch = self.workplace.endpoints.epoch().0;
+    /// Called at each `Welcome`, so that the cluster epoch is on disk before any directive is
+    /// executed.
+    pub(super) async fn persist_cluster(&mut self) {
+        let epoch = self.context.endpoints.epoch().0;
         self.hello.send_modify(|hello| hello.epoch = Some(epoch));
         if let Some(file) = &mut self.members {
             file.save().await;
@@ -31,10 +33,12 @@ impl Agent {
     }
 
     pub(super) fn find_checkpoint(&self, query: v1::FindCheckpoint) {
-        let (workplace, events) = (Arc::clone(&self.workplace), self.events.clone());
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
         tokio::task::spawn_blocking(move || {
-            // The agent receives as long as it lives.
-            let _ = events.send(Event::Answered(newest_checkpoint::find(&workplace, query)));
+            // The send fails only if the agent has exited.
+            let _ = events.send(Event::QueryFinished(newest_checkpoint::find(
+                &context, query,
+            )));
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Disks that are full, and checkpoints that are damaged.
+//! Disk faults for chaos tests: fills a disk, or corrupts a checkpoint.
 
 use std::fs::File;
 use std::io;
@@ -12,13 +12,13 @@ use convoy_common::spec::{JobSpec, SpecErrors};
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
-/// Bytes in the middle of a slice that are changed.
+/// How many bytes are changed in the middle of a checkpoint slice.
 const DAMAGED_BYTES: usize = 8;
 
-/// Less than this is not fought for: a file system needs some room for itself.
-const SMALLEST_BYTES: u64 = 4 << 10;
+/// Filling stops below this size, since a file system needs some space for itself.
+const MIN_ALLOCATION_BYTES: u64 = 4 << 10;
 
-/// Why a disk is left as it is.
+/// Why a disk fault was not injected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiskError {
     #[error("job {job} never ran here: there is no {}", path.display())]
@@ -39,7 +39,7 @@ pub(crate) enum DiskError {
     },
 }
 
-fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
+fn file_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
     let path = path.to_owned();
     move |source| DiskError::File {
         operation,
@@ -48,15 +48,15 @@ fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Dis
     }
 }
 
-/// The folder of the checkpoints of all jobs, as the spec says that workers of `job` read.
-pub(super) fn checkpoints_of(job: &JobId, spec_file: &Path) -> Result<PathBuf, DiskError> {
+/// The root checkpoint folder, according to the spec that the workers of `job` read.
+pub(super) fn checkpoint_root(job: &JobId, spec_file: &Path) -> Result<PathBuf, DiskError> {
     let text = match std::fs::read_to_string(spec_file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let (job, path) = (job.clone(), spec_file.to_owned());
             return Err(DiskError::NoSpec { job, path });
         }
-        Err(error) => return Err(failed("read", spec_file)(error)),
+        Err(error) => return Err(file_error("read", spec_file)(error)),
     };
     let spec = JobSpec::from_json(&text).map_err(|source| DiskError::Spec {
         job: job.clone(),
@@ -65,7 +65,8 @@ pub(super) fn checkpoints_of(job: &JobId, spec_file: &Path) -> Result<PathBuf, D
     Ok(spec.checkpoints.folder)
 }
 
-/// Changes a few bytes of a slice of a committed checkpoint, the newest if no step is named; which slice.
+/// Corrupts a few bytes in one slice of the committed checkpoint at `step` (default: the latest).
+/// Returns the slice's path.
 pub(super) fn damage(
     checkpoints: &Path,
     job: &JobId,
@@ -82,41 +83,43 @@ pub(super) fn damage(
             folder: checkpoints.to_owned(),
         })?,
     };
-    // A manifest names at least one.
+    // A manifest lists at least one slice.
     let slice = folder.join(&manifest.slices[0].file);
     let file = File::options().read(true).write(true).open(&slice);
-    let changed = file.and_then(|file| {
+    let result = file.and_then(|file| {
         let middle = file.metadata()?.len() / 2;
         let mut bytes = [0; DAMAGED_BYTES];
         let read = file.read_at(&mut bytes, middle)?;
         for byte in &mut bytes[..read] {
-            // Not undone by doing it again.
+            // Increment, so that damaging a slice twice does not repair it.
             *byte = byte.wrapping_add(1);
         }
         file.write_all_at(&bytes[..read], middle)?;
         file.sync_all()
     });
-    changed.map_err(failed("damage", &slice))?;
+    result.map_err(file_error("damage", &slice))?;
     Ok(slice)
 }
 
-/// Room that is taken on a disk. The file has no name any more: however this process ends, the room is free again.
+/// Occupies disk space. The file is unlinked, so the space is freed however this process exits.
 #[derive(Debug)]
 pub(super) struct Filler {
     _file: File,
     pub(super) bytes: u64,
-    /// What is left.
+    /// The free space that remains.
     pub(super) left_bytes: u64,
 }
 
-/// Takes the room on the disk of `folder` until `leave_bytes` are left, or as many as the file system needs for itself.
+/// Fills the disk of `folder` until only `leave_bytes` are free, or what the file system needs for
+/// itself.
 pub(super) fn fill(folder: &Path, leave_bytes: u64) -> Result<Filler, DiskError> {
     let path = folder.join(format!(".convoy-chaos-{}", std::process::id()));
     let file = File::options().write(true).create_new(true).open(&path);
-    let file = file.map_err(failed("create", &path))?;
-    std::fs::remove_file(&path).map_err(failed("remove", &path))?;
-    let taken = take_room(&file, leave_bytes);
-    let (bytes, left_bytes) = taken.map_err(|error| failed("fill", folder)(error.into()))?;
+    let file = file.map_err(file_error("create", &path))?;
+    std::fs::remove_file(&path).map_err(file_error("remove", &path))?;
+    let allocated = allocate_space(&file, leave_bytes);
+    let (bytes, left_bytes) =
+        allocated.map_err(|error| file_error("fill", folder)(error.into()))?;
     if bytes == 0 {
         let folder = folder.to_owned();
         return Err(DiskError::Full { folder, left_bytes });
@@ -128,28 +131,28 @@ pub(super) fn fill(folder: &Path, leave_bytes: u64) -> Result<Filler, DiskError>
     })
 }
 
-/// Bytes that were taken, and those that are left.
-fn take_room(file: &File, leave_bytes: u64) -> rustix::io::Result<(u64, u64)> {
-    let (mut taken, mut most) = (0, u64::MAX);
+/// Returns `(allocated bytes, remaining free bytes)`.
+fn allocate_space(file: &File, leave_bytes: u64) -> rustix::io::Result<(u64, u64)> {
+    let (mut allocated, mut max_chunk) = (0, u64::MAX);
     loop {
         let free = free_bytes(file)?;
-        let wanted = free.saturating_sub(leave_bytes).min(most);
-        if wanted < SMALLEST_BYTES {
-            return Ok((taken, free));
+        let chunk = free.saturating_sub(leave_bytes).min(max_chunk);
+        if chunk < MIN_ALLOCATION_BYTES {
+            return Ok((allocated, free));
         }
-        match fallocate(file, FallocateFlags::empty(), taken, wanted) {
-            // Some promise room and take it when it is written to.
+        match fallocate(file, FallocateFlags::empty(), allocated, chunk) {
+            // Some file systems report success but allocate only on write.
             Ok(()) if free_bytes(file)? >= free => return Err(Errno::OPNOTSUPP),
-            Ok(()) => taken += wanted,
-            // Its own notes about the file need room as well.
-            Err(Errno::NOSPC) => most = wanted / 2,
+            Ok(()) => allocated += chunk,
+            // The file's metadata needs space too, so try less.
+            Err(Errno::NOSPC) => max_chunk = chunk / 2,
             Err(Errno::INTR) => {}
             Err(error) => return Err(error),
         }
     }
 }
 
-/// For whoever runs this process; what is reserved counts for root.
+/// The free space available to this process, which includes the reserved blocks for root.
 fn free_bytes(file: impl AsFd) -> rustix::io::Result<u64> {
     let disk = fstatvfs(file)?;
     let blocks = if rustix::process::geteuid().is_root() {

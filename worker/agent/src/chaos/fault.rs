@@ -1,4 +1,5 @@
-//! What can be done to a node, parsed once from what the leader passed on.
+//! The faults that `convoy chaos` can inject on a node, parsed from the request that the leader
+//! forwards.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -12,55 +13,54 @@ use convoy_proto::v1::links::Condition as WireCondition;
 use convoy_proto::v1::node_fault::Fault as WireFault;
 use convoy_wire::{MalformedMessage, parse_fault_time, parse_job_id, parse_worker_ref};
 
-/// A fault that this version knows, within its limits.
+/// A validated fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     KillWorker(WorkerRef),
     PauseWorker {
         worker: WorkerRef,
-        time: Duration,
+        duration: Duration,
     },
     KillAgent,
     Links(LinkFault),
     DamageCheckpoint {
         job: JobId,
-        /// None takes the newest.
+        /// `None` selects the newest checkpoint.
         step: Option<StepIndex>,
     },
     FillDisk {
         job: JobId,
-        time: Duration,
+        duration: Duration,
         leave_bytes: u64,
     },
-    /// Ends all that last.
-    Mend,
+    /// Ends all active faults.
+    ClearAll,
 }
 
-/// What happens to connections.
+/// Cuts or slows this node's connections to remote workers, to coordinators, or to both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LinkFault {
     pub(super) workers: bool,
     pub(super) coordinators: bool,
-    pub(super) time: Duration,
-    /// None: nothing passes.
-    pub(super) slow: Option<Slow>,
+    pub(super) duration: Duration,
+    /// `None` blocks all traffic.
+    pub(super) slow: Option<Slowdown>,
 }
 
-/// As it is told.
 impl fmt::Display for LinkFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let others = match (self.workers, self.coordinators) {
+        let peers = match (self.workers, self.coordinators) {
             (true, false) => "workers of other nodes",
             (false, _) => "coordinators",
             (true, true) => "workers of other nodes and coordinators",
         };
-        let time = self.time;
-        let Some(Slow { delay, bytes_per_s }) = self.slow else {
-            return write!(f, "cut the node off from {others} for {time:?}");
+        let duration = self.duration;
+        let Some(Slowdown { delay, bytes_per_s }) = self.slow else {
+            return write!(f, "cut the node off from {peers} for {duration:?}");
         };
         write!(
             f,
-            "slowed the connections with {others} down for {time:?}: {delay:?} later each way"
+            "slowed the connections with {peers} down for {duration:?}: {delay:?} later each way"
         )?;
         match bytes_per_s {
             Some(rate) => write!(f, ", {rate} bytes a second"),
@@ -70,12 +70,12 @@ impl fmt::Display for LinkFault {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Slow {
+pub(super) struct Slowdown {
     pub(super) delay: Duration,
     pub(super) bytes_per_s: Option<NonZeroU64>,
 }
 
-/// Why a message names no fault.
+/// Why a fault request is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidFault {
     #[error(transparent)]
@@ -95,7 +95,7 @@ impl Fault {
             WireFault::KillWorker(worker) => Self::KillWorker(parse_worker_ref(Some(&worker))?),
             WireFault::PauseWorker(v1::PauseWorker { worker, for_ms }) => Self::PauseWorker {
                 worker: parse_worker_ref(worker.as_ref())?,
-                time: parse_fault_time(for_ms)?,
+                duration: parse_fault_time(for_ms)?,
             },
             WireFault::KillAgent(v1::KillAgent {}) => Self::KillAgent,
             WireFault::Links(links) => Self::Links(parse_links(&links)?),
@@ -111,10 +111,10 @@ impl Fault {
                 leave_bytes,
             }) => Self::FillDisk {
                 job: parse_job_id(&job_id)?,
-                time: parse_fault_time(for_ms)?,
+                duration: parse_fault_time(for_ms)?,
                 leave_bytes,
             },
-            WireFault::Mend(v1::Mend {}) => Self::Mend,
+            WireFault::Mend(v1::Mend {}) => Self::ClearAll,
         })
     }
 }
@@ -134,7 +134,7 @@ fn parse_links(links: &v1::Links) -> Result<LinkFault, InvalidFault> {
         WireCondition::Slow(v1::Slow {
             delay_ms,
             bytes_per_s,
-        }) => Some(Slow {
+        }) => Some(Slowdown {
             delay: Duration::from_millis(delay_ms),
             bytes_per_s: NonZeroU64::new(bytes_per_s),
         }),
@@ -142,7 +142,7 @@ fn parse_links(links: &v1::Links) -> Result<LinkFault, InvalidFault> {
     Ok(LinkFault {
         workers,
         coordinators,
-        time: parse_fault_time(links.for_ms)?,
+        duration: parse_fault_time(links.for_ms)?,
         slow,
     })
 }
@@ -151,7 +151,7 @@ fn parse_links(links: &v1::Links) -> Result<LinkFault, InvalidFault> {
 mod tests {
     use super::*;
 
-    fn refused(fault: WireFault) -> String {
+    fn parse_error(fault: WireFault) -> String {
         let fault = v1::NodeFault {
             fault: Some(fault),
             key: 0,
@@ -168,34 +168,34 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_or_is_beyond_a_limit_is_refused_with_the_reason() {
+    fn malformed_or_out_of_range_fault_is_rejected_with_a_reason() {
         let unknown = Fault::parse(None).unwrap_err().to_string();
         assert!(unknown.contains("does not know this fault"), "{unknown}");
         let pause = v1::PauseWorker {
             worker: None,
             for_ms: 1,
         };
-        assert!(refused(WireFault::PauseWorker(pause)).contains("no worker"));
+        assert!(parse_error(WireFault::PauseWorker(pause)).contains("no worker"));
         let fill = v1::FillDisk {
             job_id: "toy-1".to_owned(),
             for_ms: MAX_FAULT_MS + 1,
             leave_bytes: 0,
         };
-        assert!(refused(WireFault::FillDisk(fill)).contains("not 3600001"));
-        let nobody = links(LinkPeers::Unspecified, Some(WireCondition::Cut(v1::Cut {})));
-        assert!(refused(WireFault::Links(nobody)).contains("not said"));
-        let nothing = links(LinkPeers::All, None);
-        assert!(refused(WireFault::Links(nothing)).contains("not said"));
+        assert!(parse_error(WireFault::FillDisk(fill)).contains("not 3600001"));
+        let no_peers = links(LinkPeers::Unspecified, Some(WireCondition::Cut(v1::Cut {})));
+        assert!(parse_error(WireFault::Links(no_peers)).contains("not said"));
+        let no_condition = links(LinkPeers::All, None);
+        assert!(parse_error(WireFault::Links(no_condition)).contains("not said"));
         let slow = v1::Slow {
             delay_ms: u64::MAX,
             bytes_per_s: 0,
         };
         let slow = links(LinkPeers::All, Some(WireCondition::Slow(slow)));
-        assert!(refused(WireFault::Links(slow)).contains("delayed by at most"));
+        assert!(parse_error(WireFault::Links(slow)).contains("delayed by at most"));
     }
 
     #[test]
-    fn no_limit_and_no_step_are_told_from_zero() {
+    fn zero_rate_and_zero_step_parse_as_none() {
         let slow = v1::Slow {
             delay_ms: 5,
             bytes_per_s: 0,

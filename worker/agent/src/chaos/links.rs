@@ -1,32 +1,33 @@
-//! What happens to connections between this node and others. Pure but for [`Gate`], which waits.
+//! Injected network faults (cuts, delays and rate limits) on connections between this node and
+//! others. Pure except for [`Gate`], which sleeps.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::fault::Slow;
+use super::fault::Slowdown;
 
-/// How long a piece takes that is sent at a limited rate, so that a limit is a flow and no series of bursts.
-const PIECES_PER_S: u64 = 20;
+/// Rate-limited traffic is split into this many writes per second, to avoid bursts.
+const WRITES_PER_S: u64 = 20;
 
-/// Who is at the other end.
+/// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Peer {
-    /// A worker of this node: nothing ever happens to its connections.
-    OwnWorker,
+    /// A worker on this node. Faults never affect these connections.
+    LocalWorker,
     /// A worker of another node.
     Worker,
     Coordinator,
 }
 
-/// What happens to what passes: nothing unless it is cut or slow, each until its own end.
+/// The faults on one class of connections. A cut and a slowdown expire independently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Condition {
-    /// Until then it waits, and nobody is told.
+    /// Traffic is silently held back until this time.
     cut_until: Option<Instant>,
-    /// How slow it is, and until when.
-    slow: Option<(Slow, Instant)>,
+    /// The slowdown and its expiry.
+    slow: Option<(Slowdown, Instant)>,
 }
 
 /// The conditions of all connections.
@@ -37,9 +38,9 @@ pub(super) struct Links {
 }
 
 impl Links {
-    fn to(&self, peer: Peer) -> Condition {
+    fn condition_for(&self, peer: Peer) -> Condition {
         match peer {
-            Peer::OwnWorker => Condition::default(),
+            Peer::LocalWorker => Condition::default(),
             Peer::Worker => self.workers,
             Peer::Coordinator => self.coordinators,
         }
@@ -47,31 +48,34 @@ impl Links {
 }
 
 impl Condition {
-    /// Adds what was asked for, a cut where it is not `slow`. Cuts last until the latest end of all; of slow ones the newest holds.
-    pub(super) fn worsen(&mut self, slow: Option<Slow>, until: Instant) {
+    /// Adds a slowdown, or a cut if `slow` is `None`. Overlapping cuts last until the latest
+    /// expiry; a new slowdown replaces the previous one.
+    pub(super) fn add_fault(&mut self, slow: Option<Slowdown>, until: Instant) {
         match slow {
             None => self.cut_until = self.cut_until.max(Some(until)),
             Some(slow) => self.slow = Some((slow, until)),
         }
     }
 
-    /// Until when something waits that came at `came`; none if it may pass now.
-    fn holds_until(self, came: Instant, now: Instant) -> Option<Instant> {
-        let slow = self.slow.map(|(slow, until)| until.min(came + slow.delay));
+    /// When data received at `arrived_at` may be forwarded, or `None` if it may be forwarded now.
+    fn blocked_until(self, arrived_at: Instant, now: Instant) -> Option<Instant> {
+        let slow = self
+            .slow
+            .map(|(slow, until)| until.min(arrived_at + slow.delay));
         self.cut_until.max(slow).filter(|until| now < *until)
     }
 
-    /// How many bytes may pass at once, and the pause after them.
-    fn piece(self, now: Instant) -> Option<(usize, Duration)> {
+    /// Under a rate limit, the maximum size of a write in bytes and the pause after it.
+    fn pacing(self, now: Instant) -> Option<(usize, Duration)> {
         let (slow, _) = self.slow.filter(|(_, until)| now < *until)?;
         let rate = slow.bytes_per_s?.get();
-        let bytes = (rate / PIECES_PER_S).max(1);
+        let bytes = (rate / WRITES_PER_S).max(1);
         let pause = Duration::from_secs_f64(bytes as f64 / rate as f64);
         Some((usize::try_from(bytes).unwrap_or(usize::MAX), pause))
     }
 }
 
-/// Where one connection waits.
+/// Delays one connection's traffic according to the active faults.
 #[derive(Clone, Debug)]
 pub(super) struct Gate {
     links: watch::Receiver<Links>,
@@ -85,11 +89,11 @@ impl Gate {
         Self { links, peer }
     }
 
-    /// Waits until something may pass that came at `came`.
-    pub(super) async fn pass(&mut self, came: Instant) {
+    /// Waits until data received at `arrived_at` may be forwarded.
+    pub(super) async fn wait(&mut self, arrived_at: Instant) {
         loop {
-            let condition = self.links.borrow_and_update().to(self.peer);
-            let Some(until) = condition.holds_until(came, Instant::now()) else {
+            let condition = self.links.borrow_and_update().condition_for(self.peer);
+            let Some(until) = condition.blocked_until(arrived_at, Instant::now()) else {
                 return;
             };
             tokio::select! {
@@ -99,10 +103,10 @@ impl Gate {
         }
     }
 
-    /// As [`Condition::piece`].
-    pub(super) fn piece(&self) -> Option<(usize, Duration)> {
-        let condition = self.links.borrow().to(self.peer);
-        condition.piece(Instant::now())
+    /// See [`Condition::pacing`].
+    pub(super) fn pacing(&self) -> Option<(usize, Duration)> {
+        let condition = self.links.borrow().condition_for(self.peer);
+        condition.pacing(Instant::now())
     }
 }
 
@@ -116,63 +120,63 @@ mod tests {
 
     fn cut(until: Instant) -> Condition {
         let mut cut = Condition::default();
-        cut.worsen(None, until);
+        cut.add_fault(None, until);
         cut
     }
 
     fn slow(delay: Duration, bytes_per_s: u64, until: Instant) -> Condition {
         let bytes_per_s = NonZeroU64::new(bytes_per_s);
         let mut slow = Condition::default();
-        slow.worsen(Some(Slow { delay, bytes_per_s }), until);
+        slow.add_fault(Some(Slowdown { delay, bytes_per_s }), until);
         slow
     }
 
     #[test]
-    fn cut_holds_everything_until_its_end() {
+    fn cut_blocks_all_traffic_until_it_expires() {
         let now = Instant::now();
         let cut = cut(now + SECOND);
-        assert_eq!(cut.holds_until(now - SECOND, now), Some(now + SECOND));
-        assert_eq!(cut.holds_until(now, now + SECOND), None);
-        assert_eq!(Condition::default().holds_until(now, now), None);
+        assert_eq!(cut.blocked_until(now - SECOND, now), Some(now + SECOND));
+        assert_eq!(cut.blocked_until(now, now + SECOND), None);
+        assert_eq!(Condition::default().blocked_until(now, now), None);
     }
 
     #[test]
-    fn cut_is_shortened_by_nothing_that_comes_later() {
+    fn later_faults_do_not_shorten_a_cut() {
         let now = Instant::now();
         let end = now + 10 * SECOND;
         let mut links = cut(end);
-        links.worsen(None, now + SECOND);
+        links.add_fault(None, now + SECOND);
         assert_eq!(links, cut(end));
-        let slow = Slow {
+        let slow = Slowdown {
             delay: SECOND,
             bytes_per_s: None,
         };
-        links.worsen(Some(slow), end + 10 * SECOND);
-        assert_eq!(links.holds_until(now, now), Some(end));
-        assert_eq!(links.holds_until(end, end), Some(end + SECOND));
+        links.add_fault(Some(slow), end + 10 * SECOND);
+        assert_eq!(links.blocked_until(now, now), Some(end));
+        assert_eq!(links.blocked_until(end, end), Some(end + SECOND));
     }
 
     #[test]
-    fn delay_counts_from_the_arrival_and_not_beyond_the_end() {
+    fn delay_starts_at_arrival_and_is_capped_by_the_expiry() {
         let now = Instant::now();
         let slow = slow(3 * SECOND, 0, now + 10 * SECOND);
         let due = Some(now + 2 * SECOND);
-        assert_eq!(slow.holds_until(now - SECOND, now), due);
-        assert_eq!(slow.holds_until(now - 3 * SECOND, now), None);
+        assert_eq!(slow.blocked_until(now - SECOND, now), due);
+        assert_eq!(slow.blocked_until(now - 3 * SECOND, now), None);
         let late = now + 9 * SECOND;
-        assert_eq!(slow.holds_until(late, late), Some(now + 10 * SECOND));
-        assert_eq!(slow.piece(now), None);
+        assert_eq!(slow.blocked_until(late, late), Some(now + 10 * SECOND));
+        assert_eq!(slow.pacing(now), None);
     }
 
     #[test]
-    fn rate_is_kept_in_pieces() {
+    fn rate_limit_paces_writes() {
         let now = Instant::now();
         let slow = |bytes_per_s| slow(Duration::ZERO, bytes_per_s, now + SECOND);
         let twentieth = Duration::from_millis(50);
-        assert_eq!(slow(1_000).piece(now), Some((50, twentieth)));
-        assert_eq!(slow(1).piece(now), Some((1, SECOND)));
-        assert_eq!(slow(0).piece(now), None);
-        assert_eq!(slow(1).piece(now + SECOND), None);
+        assert_eq!(slow(1_000).pacing(now), Some((50, twentieth)));
+        assert_eq!(slow(1).pacing(now), Some((1, SECOND)));
+        assert_eq!(slow(0).pacing(now), None);
+        assert_eq!(slow(1).pacing(now + SECOND), None);
     }
 
     #[test]
@@ -181,8 +185,8 @@ mod tests {
             workers: cut(Instant::now() + SECOND),
             coordinators: Condition::default(),
         };
-        assert_eq!(links.to(Peer::OwnWorker), Condition::default());
-        assert_eq!(links.to(Peer::Worker), links.workers);
-        assert_eq!(links.to(Peer::Coordinator), Condition::default());
+        assert_eq!(links.condition_for(Peer::LocalWorker), Condition::default());
+        assert_eq!(links.condition_for(Peer::Worker), links.workers);
+        assert_eq!(links.condition_for(Peer::Coordinator), Condition::default());
     }
 }

@@ -1,9 +1,9 @@
-//! Processes that are killed, or stand still.
+//! Process faults for chaos testing: killing and pausing workers.
 
 use convoy_common::ids::WorkerRef;
 use convoy_process::{Child, PauseGuard, Signal, SignalError};
 
-/// Why a process goes on.
+/// Why a worker could not be signalled.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProcessError {
     #[error("{0} does not run on this node")]
@@ -25,7 +25,8 @@ pub(super) fn signal(
     }
 }
 
-/// Makes a worker stand still until its last pause is dropped. One whose agent dies is killed by the kernel, also while it stands still.
+/// Suspends a worker until all its [`Pause`] guards are dropped. If the agent dies, the kernel
+/// kills the worker even while it is suspended.
 pub(super) fn pause(
     worker: &WorkerRef,
     process: Option<&Child>,

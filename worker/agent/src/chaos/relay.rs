@@ -1,7 +1,9 @@
-//! The relay: everything between this node and others passes through it, so that it can be held back without root rights.
+//! A TCP proxy for chaos testing. All traffic between this node and others passes through it, so
+//! that it can be delayed or blocked without root privileges.
 //!
-//! Workers and the agent itself connect to it on loopback and say first whom they mean. Others reach a worker at a door of the relay, since
-//! a node that is cut off must not be reached either. A connection that is held back stays open and silent, as behind a cut cable.
+//! Workers and the agent connect over loopback and name their destination in the first line.
+//! Inbound connections to a worker use a port that the relay forwards, so that a partition blocks
+//! both directions. A blocked connection stays open and silent, as if its cable were cut.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,190 +21,196 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::links::{Gate, Links, Peer};
-use crate::life::DataPlane;
+use crate::worker_process::DataPlane;
 
-/// Read at once.
+/// The size of the read buffer.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Chunks of one way of a connection that may wait: what a long link holds.
-const WAITING_CHUNKS: usize = 64;
+/// Chunks queued per direction of a connection, like data in flight on a long link.
+const MAX_QUEUED_CHUNKS: usize = 64;
 
-/// The first line leaves with the connection.
-const OPENING_LIMIT: Duration = Duration::from_secs(5);
+/// Timeout for the request line, which clients send as soon as they connect.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections of others to one worker: two rings, and tries at more.
-const MAX_VISITORS: usize = 64;
+/// Per worker: enough for two rings plus further connection attempts.
+const MAX_INBOUND_CONNECTIONS: usize = 64;
 
-/// After a connection that could not be taken, as without a free descriptor.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`, for example when file descriptors run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The relay of this node.
 #[derive(Debug)]
 pub(super) struct Relay {
     links: watch::Sender<Links>,
-    /// Where the own workers listen, by the ports at which others reach them.
-    doors: Mutex<BTreeMap<u16, SocketAddr>>,
-    outside: IpAddr,
+    /// Maps each external port to the address on which its local worker listens.
+    forwarded_ports: Mutex<BTreeMap<u16, SocketAddr>>,
+    listen_ip: IpAddr,
     advertised: IpAddr,
     ports: RangeInclusive<u16>,
 }
 
-/// Bytes and when they came.
+/// Received bytes with their arrival time.
 type Chunk = (Instant, Vec<u8>);
 
 impl Relay {
-    /// Starts it; where the processes of this node reach it.
+    /// Starts the relay. Also returns the address to which local processes connect.
     pub(super) async fn start(data_plane: &DataPlane) -> io::Result<(Arc<Self>, SocketAddr)> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let relay = Arc::new(Self {
             links: watch::Sender::default(),
-            doors: Mutex::default(),
-            outside: data_plane.listen,
+            forwarded_ports: Mutex::default(),
+            listen_ip: data_plane.listen,
             advertised: data_plane.advertised,
             ports: data_plane.ports.clone().unwrap_or(0..=0),
         });
-        let serving = Arc::clone(&relay);
+        let server = Arc::clone(&relay);
         tokio::spawn(async move {
             loop {
                 let stream = accept(&listener).await;
-                tokio::spawn(Arc::clone(&serving).serve(stream));
+                tokio::spawn(Arc::clone(&server).serve(stream));
             }
         });
         Ok((relay, address))
     }
 
-    /// Changes what happens to all connections.
-    pub(super) fn change(&self, change: impl FnOnce(&mut Links)) {
+    /// Updates the faults that apply to all connections.
+    pub(super) fn update_links(&self, change: impl FnOnce(&mut Links)) {
         self.links.send_modify(change);
     }
 
     async fn serve(self: Arc<Self>, mut stream: TcpStream) {
-        let served = match timeout(OPENING_LIMIT, opening(&mut stream)).await {
+        let result = match timeout(REQUEST_TIMEOUT, read_request(&mut stream)).await {
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
             Ok(Err(error)) => Err(error),
-            Ok(Ok(RelayRequest::Listen(worker))) => self.open_door(stream, worker).await,
-            Ok(Ok(RelayRequest::Worker(address))) => match self.own_worker(address) {
-                Some(own) => self.pass_on(stream, own, Peer::OwnWorker).await,
-                None => self.pass_on(stream, address, Peer::Worker).await,
+            Ok(Ok(RelayRequest::Listen(worker))) => self.forward_port(stream, worker).await,
+            Ok(Ok(RelayRequest::Worker(address))) => match self.local_worker(address) {
+                Some(local) => self.proxy(stream, local, Peer::LocalWorker).await,
+                None => self.proxy(stream, address, Peer::Worker).await,
             },
             Ok(Ok(RelayRequest::Coordinator(address))) => {
                 let host = address.host().trim_matches(['[', ']']);
                 let address = (host, address.port());
-                self.pass_on(stream, address, Peer::Coordinator).await
+                self.proxy(stream, address, Peer::Coordinator).await
             }
         };
-        if let Err(error) = served {
-            // Whoever dialled sees it hang up, and tries again.
+        if let Err(error) = result {
+            // The client sees the connection close and retries.
             tracing::debug!(%error, "a connection was not passed on");
         }
     }
 
-    /// Lets others in to a worker until that hangs up.
-    async fn open_door(
+    /// Forwards an external port to a worker until the worker closes this control connection.
+    async fn forward_port(
         self: Arc<Self>,
         mut worker: TcpStream,
-        inside: SocketAddr,
+        worker_address: SocketAddr,
     ) -> io::Result<()> {
-        // Whoever else runs here must not lead others to where they can't go by themselves.
-        if !inside.ip().is_loopback() && inside.ip() != self.outside {
+        // Other local processes must not use the relay to expose otherwise unreachable hosts.
+        if !worker_address.ip().is_loopback() && worker_address.ip() != self.listen_ip {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        let listener = self.listen_outside().await?;
+        let listener = self.bind_external().await?;
         let port = listener.local_addr()?.port();
-        self.doors().insert(port, inside);
-        let answered = worker.write_all(format!("{port}\n").as_bytes()).await;
-        if answered.is_ok() {
+        self.forwarded_ports().insert(port, worker_address);
+        let result = worker.write_all(format!("{port}\n").as_bytes()).await;
+        if result.is_ok() {
             tokio::select! {
-                // It never says anything more.
+                // The worker sends nothing more, so this returns when it disconnects.
                 _ = worker.read_u8() => {}
-                never = self.let_in(&listener, inside) => match never {},
+                never = self.accept_inbound(&listener, worker_address) => match never {},
             }
         }
-        self.doors().remove(&port);
-        answered
+        self.forwarded_ports().remove(&port);
+        result
     }
 
-    async fn let_in(self: &Arc<Self>, listener: &TcpListener, inside: SocketAddr) -> Infallible {
-        let visitors = Arc::new(Semaphore::new(MAX_VISITORS));
+    async fn accept_inbound(
+        self: &Arc<Self>,
+        listener: &TcpListener,
+        worker_address: SocketAddr,
+    ) -> Infallible {
+        let permits = Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS));
         loop {
-            // It is never closed; others wait at the door.
-            let visitor = Arc::clone(&visitors).acquire_owned().await;
+            // The semaphore is never closed. Excess connections wait in the listen backlog.
+            let permit = Arc::clone(&permits).acquire_owned().await;
             let stream = accept(listener).await;
             let relay = Arc::clone(self);
             tokio::spawn(async move {
-                let _visitor = visitor;
-                let passed = relay.pass_on(stream, inside, Peer::Worker).await;
-                if let Err(error) = passed {
-                    tracing::debug!(%error, %inside, "a connection was not passed on");
+                let _permit = permit;
+                let result = relay.proxy(stream, worker_address, Peer::Worker).await;
+                if let Err(error) = result {
+                    tracing::debug!(%error, inside = %worker_address, "a connection was not passed on");
                 }
             });
         }
     }
 
-    /// On the first port that is free, as a worker does that listens itself.
-    async fn listen_outside(&self) -> io::Result<TcpListener> {
-        let mut refused = io::Error::from(io::ErrorKind::AddrInUse);
+    /// Binds the first free port in the range, as a worker without a relay would.
+    async fn bind_external(&self) -> io::Result<TcpListener> {
+        let mut last_error = io::Error::from(io::ErrorKind::AddrInUse);
         for port in self.ports.clone() {
-            match TcpListener::bind((self.outside, port)).await {
+            match TcpListener::bind((self.listen_ip, port)).await {
                 Ok(listener) => return Ok(listener),
-                Err(error) => refused = error,
+                Err(error) => last_error = error,
             }
         }
-        tracing::error!(address = %self.outside, ports = ?self.ports, error = %refused, "a worker can't be reached");
-        Err(refused)
+        tracing::error!(address = %self.listen_ip, ports = ?self.ports, error = %last_error, "a worker can't be reached");
+        Err(last_error)
     }
 
-    /// Where a worker of this node listens that others reach at `address`.
-    fn own_worker(&self, address: SocketAddr) -> Option<SocketAddr> {
-        let is_own = address.ip() == self.advertised;
-        self.doors()
+    /// If `address` is a forwarded port of this node, returns the address of the worker behind it.
+    fn local_worker(&self, address: SocketAddr) -> Option<SocketAddr> {
+        let is_local = address.ip() == self.advertised;
+        self.forwarded_ports()
             .get(&address.port())
-            .filter(|_| is_own)
+            .filter(|_| is_local)
             .copied()
     }
 
-    fn doors(&self) -> MutexGuard<'_, BTreeMap<u16, SocketAddr>> {
-        self.doors.lock().unwrap_or_else(PoisonError::into_inner)
+    fn forwarded_ports(&self) -> MutexGuard<'_, BTreeMap<u16, SocketAddr>> {
+        self.forwarded_ports
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Connects `near` with `far`, until one of them hangs up and all that it said has arrived.
-    async fn pass_on(
+    /// Proxies between `client` and `target` until one closes and all its data has been delivered.
+    async fn proxy(
         &self,
-        near: TcpStream,
-        far: impl ToSocketAddrs,
+        client: TcpStream,
+        target: impl ToSocketAddrs,
         peer: Peer,
     ) -> io::Result<()> {
         let mut gate = Gate::new(&self.links, peer);
-        near.set_nodelay(true)?;
-        let (from_near, to_near) = near.into_split();
-        let (queue, for_far) = mpsc::channel(WAITING_CHUNKS);
-        let hearing_near = hear(from_near, queue);
-        tokio::pin!(hearing_near);
-        let reached = async {
-            gate.pass(Instant::now()).await;
-            TcpStream::connect(far).await
+        client.set_nodelay(true)?;
+        let (from_client, to_client) = client.into_split();
+        let (queue, target_queue) = mpsc::channel(MAX_QUEUED_CHUNKS);
+        let client_reader = read_chunks(from_client, queue);
+        tokio::pin!(client_reader);
+        let connect = async {
+            gate.wait(Instant::now()).await;
+            TcpStream::connect(target).await
         };
-        let far = tokio::select! {
-            // Who gives up before the way is free was never heard of at the other end.
-            () = &mut hearing_near => return Ok(()),
-            far = reached => far?,
+        let target = tokio::select! {
+            // If the client gives up while the link is blocked, the target never sees a connection.
+            () = &mut client_reader => return Ok(()),
+            target = connect => target?,
         };
-        far.set_nodelay(true)?;
-        let (from_far, to_far) = far.into_split();
-        let (queue, for_near) = mpsc::channel(WAITING_CHUNKS);
-        let hearing = async { tokio::join!(hearing_near, hear(from_far, queue)) };
-        let telling = async {
+        target.set_nodelay(true)?;
+        let (from_target, to_target) = target.into_split();
+        let (queue, client_queue) = mpsc::channel(MAX_QUEUED_CHUNKS);
+        let readers = async { tokio::join!(client_reader, read_chunks(from_target, queue)) };
+        let writers = async {
             tokio::select! {
-                told = tell(for_far, to_far, gate.clone()) => told,
-                told = tell(for_near, to_near, gate.clone()) => told,
+                result = write_chunks(target_queue, to_target, gate.clone()) => result,
+                result = write_chunks(client_queue, to_client, gate.clone()) => result,
             }
         };
-        tokio::pin!(telling);
+        tokio::pin!(writers);
         tokio::select! {
-            told = &mut telling => told,
-            // Both have hung up; what they said is still on its way.
-            _ = hearing => telling.await,
+            result = &mut writers => result,
+            // Both sides have closed; deliver the queued data.
+            _ = readers => writers.await,
         }
     }
 }
@@ -213,14 +221,14 @@ async fn accept(listener: &TcpListener) -> TcpStream {
             Ok((stream, _)) => return stream,
             Err(error) => {
                 tracing::warn!(%error, "the relay can't take a connection");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
 /// Reads the first line and nothing beyond it.
-async fn opening(stream: &mut TcpStream) -> io::Result<RelayRequest> {
+async fn read_request(stream: &mut TcpStream) -> io::Result<RelayRequest> {
     let mut line = Vec::new();
     while line.last() != Some(&b'\n') {
         if line.len() == MAX_RELAY_REQUEST_BYTES {
@@ -233,11 +241,11 @@ async fn opening(stream: &mut TcpStream) -> io::Result<RelayRequest> {
 }
 
 /// Reads until the other end hangs up.
-async fn hear(mut stream: OwnedReadHalf, queue: mpsc::Sender<Chunk>) {
+async fn read_chunks(mut stream: OwnedReadHalf, queue: mpsc::Sender<Chunk>) {
     loop {
         let mut bytes = Vec::with_capacity(CHUNK_BYTES);
         match stream.read_buf(&mut bytes).await {
-            // An error is an end, too, and what came before it was said.
+            // Treat an error as EOF, so that earlier data is still delivered.
             Ok(0) | Err(_) => return,
             Ok(_) => {
                 if queue.send((Instant::now(), bytes)).await.is_err() {
@@ -248,27 +256,27 @@ async fn hear(mut stream: OwnedReadHalf, queue: mpsc::Sender<Chunk>) {
     }
 }
 
-/// Passes on what was heard, as the links allow, until nothing more comes.
-async fn tell(
-    mut heard: mpsc::Receiver<Chunk>,
+/// Writes queued chunks, subject to the active faults, until the queue closes.
+async fn write_chunks(
+    mut queue: mpsc::Receiver<Chunk>,
     mut stream: OwnedWriteHalf,
     mut gate: Gate,
 ) -> io::Result<()> {
-    while let Some((came, bytes)) = heard.recv().await {
+    while let Some((arrived_at, bytes)) = queue.recv().await {
         let mut rest = bytes.as_slice();
         while !rest.is_empty() {
-            gate.pass(came).await;
-            let (most, pause) = gate.piece().unwrap_or((rest.len(), Duration::ZERO));
-            let (piece, others) = rest.split_at(most.min(rest.len()));
+            gate.wait(arrived_at).await;
+            let (max_bytes, pause) = gate.pacing().unwrap_or((rest.len(), Duration::ZERO));
+            let (piece, tail) = rest.split_at(max_bytes.min(rest.len()));
             stream.write_all(piece).await?;
-            rest = others;
+            rest = tail;
             if !pause.is_zero() {
                 sleep(pause).await;
             }
         }
     }
-    // The end waits as everything else does.
-    gate.pass(Instant::now()).await;
+    // EOF is delayed like data.
+    gate.wait(Instant::now()).await;
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Where a path leads, and whether members may use that.
+//! Resolves local paths and checks whether jobs of members (non-admins) may read or write them.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -8,100 +8,105 @@ use std::sync::{Mutex, PoisonError};
 use convoy_checkpoint::{OWNER_FILE, parse_fallback_root_name};
 use convoy_data::PathPolicy;
 
-use super::{Confinement, Denied};
+use super::{Confinement, ConfinementError};
 
-/// The folders of a [`Confinement`] without their links, for one piece of work.
+/// The folders of a [`Confinement`] with symlinks resolved. Meant for a single operation.
 #[derive(Debug)]
-pub(crate) struct Paths {
+pub(crate) struct PathChecker {
     folders: Vec<PathBuf>,
     work_dir: PathBuf,
     private: Vec<PathBuf>,
-    /// Where the folders of files lead: a data set has millions of files in few folders.
+    /// Cache of resolved parent folders: a dataset has millions of files in few folders.
     parents: Mutex<BTreeMap<PathBuf, Option<PathBuf>>>,
 }
 
-impl Paths {
+impl PathChecker {
     pub(super) fn new(confinement: &Confinement) -> Self {
-        let real = |path: &PathBuf| real(path).unwrap_or_else(|| path.clone());
+        let resolve = |path: &PathBuf| real_path(path).unwrap_or_else(|| path.clone());
         Self {
-            folders: confinement.folders.iter().map(real).collect(),
-            work_dir: real(&confinement.work_dir),
-            private: confinement.private.iter().map(real).collect(),
+            folders: confinement.folders.iter().map(resolve).collect(),
+            work_dir: resolve(&confinement.work_dir),
+            private: confinement.private.iter().map(resolve).collect(),
             parents: Mutex::default(),
         }
     }
 
-    pub(crate) fn check_read(&self, path: &Path) -> Result<(), Denied> {
+    pub(crate) fn check_read(&self, path: &Path) -> Result<(), ConfinementError> {
         let is_listed = |real: Option<PathBuf>| real.is_some_and(|real| self.is_listed(&real));
-        let entry = || Some(self.real_parent(path.parent()?)?.join(path.file_name()?));
+        let entry = || Some(self.resolve_parent(path.parent()?)?.join(path.file_name()?));
         let is_allowed = match path.is_symlink() {
-            false => is_listed(entry().or_else(|| real(path))),
-            // Readers unpack a file beside its name, so that of a link counts too.
-            true => is_listed(real(path)) && (path.is_dir() || is_listed(entry())),
+            false => is_listed(entry().or_else(|| real_path(path))),
+            // Readers unpack a file next to the given path, so the symlink's own location must be
+            // allowed too.
+            true => is_listed(real_path(path)) && (path.is_dir() || is_listed(entry())),
         };
         match is_allowed {
             true => Ok(()),
-            false => Err(Denied::Read(path.to_owned())),
+            false => Err(ConfinementError::Read(path.to_owned())),
         }
     }
 
-    /// Whether a job may make its `own` folders, which are relative, below `root`.
+    /// Whether a job may create the folders `own`, which are relative to `root`.
     pub(crate) fn may_write(&self, root: &Path, own: &[PathBuf]) -> bool {
-        let Some(root) = real(root) else {
+        let Some(root) = real_path(root) else {
             return false;
         };
-        let is_no_link = |own: &PathBuf| real(&root.join(own)) == Some(root.join(own));
-        let is_in_a_job = |folder: &Path| folder.join(OWNER_FILE).exists();
-        (self.is_listed(&root) || self.is_free_in_work_dir(&root))
-            && own.iter().all(is_no_link)
-            && !root.ancestors().any(is_in_a_job)
+        let has_no_symlink = |own: &PathBuf| real_path(&root.join(own)) == Some(root.join(own));
+        let is_job_folder = |folder: &Path| folder.join(OWNER_FILE).exists();
+        (self.is_listed(&root) || self.is_unreserved_in_work_dir(&root))
+            && own.iter().all(has_no_symlink)
+            && !root.ancestors().any(is_job_folder)
     }
 
-    /// A listed folder opens the work folder, or another of the agent's, only from within.
+    /// Whether the resolved path is under one of `member_folders` and is not private to the agent.
+    /// Inside the work folder, only entries strictly below the work folder grant access.
     fn is_listed(&self, real: &Path) -> bool {
-        let opens = |folder: &PathBuf| {
+        let grants_access = |folder: &PathBuf| {
             let is_within = folder != &self.work_dir && folder.starts_with(&self.work_dir);
             real.starts_with(folder)
                 && match real.starts_with(&self.work_dir) {
-                    true => is_within && self.is_free_in_work_dir(real),
-                    false => !self.private.iter().any(|own| real.starts_with(own)),
+                    true => is_within && self.is_unreserved_in_work_dir(real),
+                    false => !self.private.iter().any(|private| real.starts_with(private)),
                 }
         };
-        self.folders.iter().any(opens)
+        self.folders.iter().any(grants_access)
     }
 
-    /// Whether it is the work folder, or lies in it and is none of the agent's or its jobs' files.
-    fn is_free_in_work_dir(&self, real: &Path) -> bool {
-        let Ok(within) = real.strip_prefix(&self.work_dir) else {
+    /// Whether the path is the work folder, or is inside it and belongs to neither the agent nor a
+    /// job.
+    fn is_unreserved_in_work_dir(&self, real: &Path) -> bool {
+        let Ok(relative) = real.strip_prefix(&self.work_dir) else {
             return false;
         };
         let is_hidden = |name: &OsStr| name.as_encoded_bytes().starts_with(b".");
-        // `log_dir` may be the work folder itself, or hold it.
-        let is_private = |own: &PathBuf| real.starts_with(own) && !self.work_dir.starts_with(own);
-        !within.iter().any(is_hidden)
-            && !within.iter().next().is_some_and(is_reserved)
+        // `log_dir` may be the work folder itself or one of its ancestors.
+        let is_private =
+            |private: &PathBuf| real.starts_with(private) && !self.work_dir.starts_with(private);
+        !relative.iter().any(is_hidden)
+            && !relative.iter().next().is_some_and(is_reserved)
             && !self.private.iter().any(is_private)
     }
 
-    fn real_parent(&self, parent: &Path) -> Option<PathBuf> {
-        let mut known = self.parents.lock().unwrap_or_else(PoisonError::into_inner);
-        let entry = known.entry(parent.to_owned());
-        entry.or_insert_with(|| real(parent)).clone()
+    fn resolve_parent(&self, parent: &Path) -> Option<PathBuf> {
+        let mut cache = self.parents.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = cache.entry(parent.to_owned());
+        entry.or_insert_with(|| real_path(parent)).clone()
     }
 }
 
-impl PathPolicy for Paths {
+impl PathPolicy for PathChecker {
     fn check(&self, path: &Path) -> Result<(), String> {
-        self.check_read(path).map_err(|denied| denied.to_string())
+        self.check_read(path)
+            .map_err(|confinement_error| confinement_error.to_string())
     }
 }
 
-/// Whether it ends as the ids of jobs do.
+/// Whether `name` ends in `-<number>`, as job ids do.
 pub(crate) fn is_job_id(name: &str) -> bool {
     (name.rsplit_once('-')).is_some_and(|(_, number)| number.parse::<u64>().is_ok())
 }
 
-/// Whether the agent gives this name to something in its work folder, now or for a later job.
+/// Whether the agent uses this name in its work folder, or may use it for a future job.
 fn is_reserved(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     is_job_id(&name)
@@ -111,11 +116,11 @@ fn is_reserved(name: &OsStr) -> bool {
         || parse_fallback_root_name(&name).is_some()
 }
 
-/// Where an absolute path leads, or would once it is made. None if that can't be told: behind a
-/// link to nothing, or with `..` behind a name that does not exist.
-fn real(path: &Path) -> Option<PathBuf> {
+/// Canonicalizes an absolute path that need not exist yet. Returns `None` if it passes through a
+/// dangling symlink or has `..` after a missing component.
+fn real_path(path: &Path) -> Option<PathBuf> {
     let mut ancestors = path.ancestors();
-    let existing = ancestors.find(|above| above.symlink_metadata().is_ok())?;
+    let existing = ancestors.find(|ancestor| ancestor.symlink_metadata().is_ok())?;
     let mut real = existing
         .canonicalize()
         .ok()

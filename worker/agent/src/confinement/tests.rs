@@ -8,7 +8,8 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A node whose work folder, key, a closed folder and an open one lie side by side.
+/// A test node with a work folder, a key, and the folders `open` and `closed` in one temporary
+/// root.
 struct Node {
     root: TempDir,
     confinement: Confinement,
@@ -17,7 +18,7 @@ struct Node {
 impl Node {
     fn new(member_folders: &[&str]) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let at = |name: &str| match name.contains("://") {
+        let path_of = |name: &str| match name.contains("://") {
             true => name.into(),
             false => root.path().join(name),
         };
@@ -29,8 +30,8 @@ impl Node {
             "work/other-2/spec.json",
             "work/data/a.png",
         ] {
-            fs::create_dir_all(at(file).parent().unwrap()).unwrap();
-            fs::write(at(file), "").unwrap();
+            fs::create_dir_all(path_of(file).parent().unwrap()).unwrap();
+            fs::write(path_of(file), "").unwrap();
         }
         for (link, target) in [
             ("open/out", "closed"),
@@ -41,16 +42,16 @@ impl Node {
             ("closed/in.png", "open/a.png"),
             ("alias", "open"),
         ] {
-            fs::create_dir_all(at(link).parent().unwrap()).unwrap();
-            symlink(at(target), at(link)).unwrap();
+            fs::create_dir_all(path_of(link).parent().unwrap()).unwrap();
+            symlink(path_of(target), path_of(link)).unwrap();
         }
-        let folders = Vec::from_iter(member_folders.iter().map(|name| at(name)));
-        let private = vec![at("keys"), at("work/logs")];
-        let confinement = Confinement::new(&folders, at("work"), private).unwrap();
+        let folders = Vec::from_iter(member_folders.iter().map(|name| path_of(name)));
+        let private = vec![path_of("keys"), path_of("work/logs")];
+        let confinement = Confinement::new(&folders, path_of("work"), private).unwrap();
         Self { root, confinement }
     }
 
-    /// A spec with uploaded data, and these tables in the place of its own.
+    /// A spec with uploaded data, in which `tables` override the defaults.
     fn spec(&self, tables: &Value) -> JobSpec {
         let mut spec = json!({
             "name": "toy",
@@ -69,12 +70,12 @@ impl Node {
         spec
     }
 
-    fn check(&self, tables: &Value) -> Result<(), Denied> {
+    fn check(&self, tables: &Value) -> Result<(), ConfinementError> {
         let job = JobId::try_from("toy-1".to_owned()).unwrap();
         (self.confinement).check_job(&self.spec(tables), &job, OwnerToken(1))
     }
 
-    /// Asserts for each path of `[data]`, as written, whether it is allowed.
+    /// Asserts whether each path is allowed as the source of `[data]`.
     #[track_caller]
     fn assert_reads(&self, is_allowed: bool, paths: &[&str]) {
         for path in paths {
@@ -97,7 +98,7 @@ impl Node {
 }
 
 #[test]
-fn by_default_uploads_hub_weights_and_relative_outputs_are_all_that_is_allowed() {
+fn only_uploads_hub_weights_and_relative_outputs_are_allowed_by_default() {
     let node = Node::new(&[]);
     node.assert_writes(true, &["checkpoints", "runs/exp-1", "."]);
     node.assert_writes(false, &["../open", "../new", "new/../../new"]);
@@ -105,10 +106,10 @@ fn by_default_uploads_hub_weights_and_relative_outputs_are_all_that_is_allowed()
 }
 
 #[test]
-fn paths_count_by_where_they_lead() {
+fn paths_are_checked_after_resolving_symlinks() {
     let node = Node::new(&["alias"]);
-    let within = ["../open", "../alias", "../open/in.png", "../open/*.tar"];
-    node.assert_reads(true, &within);
+    let allowed = ["../open", "../alias", "../open/in.png", "../open/*.tar"];
+    node.assert_reads(true, &allowed);
     node.assert_reads(false, &["../open/..", "../open/../closed", "../opener"]);
     node.assert_reads(false, &["../open/out", "../open/out/a.png"]);
     node.assert_reads(false, &["../open/out.png", "../closed/in.png"]);
@@ -118,10 +119,10 @@ fn paths_count_by_where_they_lead() {
 }
 
 #[test]
-fn files_of_the_agent_and_of_other_jobs_stay_closed_below_a_listed_folder() {
+fn files_of_the_agent_and_other_jobs_are_denied_under_a_listed_folder() {
     let node = Node::new(&[".", "work", "work/data"]);
     node.assert_reads(true, &["../closed", "data/a.png"]);
-    let own = [
+    let protected = [
         "other-2",
         "other-2/spec.json",
         "later-9",
@@ -134,9 +135,9 @@ fn files_of_the_agent_and_of_other_jobs_stay_closed_below_a_listed_folder() {
         "../keys",
         "../keys/node.key",
     ];
-    node.assert_reads(false, &own);
+    node.assert_reads(false, &protected);
     node.assert_reads(false, &[".", "checkpoints"]);
-    node.assert_writes(false, &own);
+    node.assert_writes(false, &protected);
     node.assert_writes(false, &["../open/runs/other-2/step-5"]);
 }
 
@@ -153,23 +154,26 @@ fn network_weights_and_variables_are_checked_too() {
         assert!(message.contains("closed/a.png"), "{message}");
         assert!(message.contains("convoy submit --upload"), "{message}");
     }
-    let denied = node.check(&json!({"env": {"LD_PRELOAD": "a.so"}}));
-    assert!(matches!(denied, Err(Denied::Spec(_))), "{denied:?}");
+    let confinement_error = node.check(&json!({"env": {"LD_PRELOAD": "a.so"}}));
+    assert!(
+        matches!(confinement_error, Err(ConfinementError::Spec(_))),
+        "{confinement_error:?}"
+    );
 }
 
 #[test]
-fn addresses_must_lie_below_a_listed_one() {
+fn urls_must_be_under_a_listed_prefix() {
     let node = Node::new(&["s3://team/public", "https://example.com", "gs://"]);
     node.assert_reads(true, &["s3://team/public", "gs://any/{00..09}.tar"]);
     node.assert_reads(true, &["https://example.com/a%20b.tar?sig=%2F"]);
     node.assert_reads(false, &["s3://team/publicity", "s3://team"]);
     node.assert_reads(false, &["https://example.com.example/a"]);
     node.assert_reads(false, &["https://example.com@other.example/a"]);
-    for climb in ["..", "%2E%2e", ".\t.", "a\\..\\..", "{..,a}"] {
-        node.assert_reads(false, &[&format!("s3://team/public/{climb}/private")]);
+    for traversal in ["..", "%2E%2e", ".\t.", "a\\..\\..", "{..,a}"] {
+        node.assert_reads(false, &[&format!("s3://team/public/{traversal}/private")]);
     }
-    let wrong = Confinement::new(&["ftp://a".into()], "/".into(), Vec::new());
-    assert!(wrong.unwrap_err().to_string().contains("s3://"));
+    let result = Confinement::new(&["ftp://a".into()], "/".into(), Vec::new());
+    assert!(result.unwrap_err().to_string().contains("s3://"));
 }
 
 #[test]
@@ -186,7 +190,7 @@ fn hub_gets_the_token_of_the_node_only_for_listed_repositories() {
 }
 
 #[test]
-fn list_that_is_named_by_its_digest_leaves_no_closed_file_in_place() {
+fn file_list_cannot_reference_a_denied_file_in_place() {
     let node = Node::new(&["open"]);
     let check = |name: &str, kind: fn(ContentId) -> EntryKind| {
         let (digest, bytes) = (digest_of(b""), 0);

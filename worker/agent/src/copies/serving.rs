@@ -1,4 +1,5 @@
-//! Lets other agents read the checkpoints of this node.
+//! The agent's gRPC server for peers. It serves this node's checkpoints, its input store and link
+//! probes.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -24,32 +25,33 @@ use tonic::{Request, Response, Status};
 
 use crate::inputs::StoreService;
 use crate::links::LinkMeter;
-use crate::slice_part::WantedFile;
+use crate::slice_part::SliceRequest;
 
-/// Sent at a time: large enough for a disk, small enough for a message.
+/// Bytes per message: large enough for efficient disk reads, small enough for one message.
 const PART_BYTES: usize = 1 << 20;
-/// Parts that are read before their reader takes them.
+/// The number of parts read ahead of the client.
 const PARTS_AHEAD: usize = 4;
-/// Files that are read at the same time. Who comes later waits.
-const MOST_READS: usize = 4;
+/// Further requests wait for a permit.
+const MAX_CONCURRENT_READS: usize = 4;
 
-/// Of an upload: few for a batch, and a ping does not wait long behind one on a slow link.
+/// HTTP/2 frame size for uploads: a batch needs few frames, yet a frame does not delay pings for
+/// long on a slow link.
 const FRAME_BYTES: u32 = 128 << 10;
 
-/// A listener for other agents, which are answered once it serves.
+/// A bound listener for other agents. Requests are handled once [`Self::serve`] runs.
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct CheckpointServer {
     listener: TcpListener,
     acceptor: Acceptor,
     gate: Gate,
 }
 
-impl Shelf {
-    /// Listens; port 0 takes a free one.
+impl CheckpointServer {
+    /// Binds `address`; port 0 picks a free port.
     ///
     /// # Errors
-    /// If strangers could read, or the address can't be listened on.
-    pub(crate) async fn open(address: SocketAddr, gate: Gate) -> anyhow::Result<Self> {
+    /// If unauthenticated peers would get access, or binding fails.
+    pub(crate) async fn bind(address: SocketAddr, gate: Gate) -> anyhow::Result<Self> {
         gate.access().check_listen(address.ip())?;
         let listener = TcpListener::bind(address).await;
         let listener = listener.with_context(|| {
@@ -63,74 +65,75 @@ impl Shelf {
         })
     }
 
-    /// The port on which it listens.
+    /// The bound port.
     ///
     /// # Errors
-    /// If the system does not say.
+    /// If the socket's address can't be read.
     pub(crate) fn port(&self) -> std::io::Result<u16> {
         Ok(self.listener.local_addr()?.port())
     }
 
-    /// Answers other agents, also about the input `store`, for as long as it is polled.
+    /// Serves checkpoints, the input `store` and link probes until the future is dropped.
     pub(crate) async fn serve(self, store: StoreService) {
-        let reads = Reads {
-            places: Arc::new(Semaphore::new(MOST_READS)),
+        let copies = CopyService {
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),
         };
-        let served = Server::builder()
-            // A reader that vanished must not keep its place.
+        let result = Server::builder()
+            // Detect dead clients, so that they don't hold a read permit forever.
             .http2_keepalive_interval(Some(PING_PERIOD))
             .http2_keepalive_timeout(Some(PING_PERIOD))
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES)
             .layer(AccessLayer::from(self.gate.clone()))
-            .add_service(CopiesServer::new(reads))
+            .add_service(CopiesServer::new(copies))
             .add_service(InputsServer::new(store))
             .add_service(ProbesServer::new(LinkMeter::new(
                 self.gate.access().credentials(),
             )))
             .serve_with_incoming(self.acceptor.incoming(self.listener))
             .await;
-        if let Err(error) = served {
+        if let Err(error) = result {
             tracing::error!(%error, "other nodes can't read the checkpoints of this one any more");
         }
     }
 }
 
-struct Reads {
-    places: Arc<Semaphore>,
+struct CopyService {
+    permits: Arc<Semaphore>,
 }
 
 #[tonic::async_trait]
-impl Copies for Reads {
+impl Copies for CopyService {
     type ReadStream = Pin<Box<dyn Stream<Item = Result<v1::SlicePart, Status>> + Send>>;
 
     async fn read(
         &self,
         request: Request<v1::SliceWanted>,
     ) -> Result<Response<Self::ReadStream>, Status> {
-        let wanted = WantedFile::parse(request.into_inner());
-        let wanted = wanted.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let place = Arc::clone(&self.places).acquire_owned().await;
-        let place = place.map_err(|_| Status::unavailable("this agent ends"))?;
-        let (parts, sent) = mpsc::channel(PARTS_AHEAD);
+        let file = SliceRequest::parse(request.into_inner());
+        let file = file.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let permit = permit.map_err(|_| Status::unavailable("this agent ends"))?;
+        let (parts, receiver) = mpsc::channel(PARTS_AHEAD);
         tokio::task::spawn_blocking(move || {
-            send(&wanted, &parts);
-            drop(place);
+            send_file(&file, &parts);
+            drop(permit);
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(sent))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }
 
-/// Sends all of it, until nobody takes it any more.
-fn send(wanted: &WantedFile, parts: &mpsc::Sender<Result<v1::SlicePart, Status>>) {
-    let mut offset = wanted.offset;
+/// Streams the file until its end or until the client disconnects. An empty file name selects the
+/// manifest.
+fn send_file(file: &SliceRequest, parts: &mpsc::Sender<Result<v1::SlicePart, Status>>) {
+    let mut offset = file.offset;
     loop {
-        let is_manifest = wanted.file.is_empty();
+        let is_manifest = file.file.is_empty();
         let part = match is_manifest {
-            true => manifest(wanted),
-            false => wanted
-                .part(offset, PART_BYTES)
+            true => manifest_json(file),
+            false => file
+                .read_at(offset, PART_BYTES)
                 .map_err(|error| Status::failed_precondition(error.to_string())),
         };
         let length = part.as_ref().map_or(0, Vec::len);
@@ -143,8 +146,8 @@ fn send(wanted: &WantedFile, parts: &mpsc::Sender<Result<v1::SlicePart, Status>>
     }
 }
 
-fn manifest(wanted: &WantedFile) -> Result<Vec<u8>, Status> {
-    let folder = checkpoint_folder(&wanted.root, &wanted.job, wanted.step);
+fn manifest_json(file: &SliceRequest) -> Result<Vec<u8>, Status> {
+    let folder = checkpoint_folder(&file.root, &file.job, file.step);
     let manifest = read_manifest(&folder);
     let manifest = manifest.map_err(|error| Status::not_found(error.to_string()))?;
     serde_json::to_vec(&manifest).map_err(|error| Status::internal(error.to_string()))

@@ -1,4 +1,4 @@
-//! Compares copies on this node with their committed hashes.
+//! Verifies this node's checkpoint copies against their committed hashes.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -18,21 +18,21 @@ use convoy_session::parse_manifest;
 const REHASH_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 
 /// The result of hashing a slice.
-struct Hashed {
+struct HashResult {
     /// The file's inode, size and change time, and the expected digest.
     stamp: Option<(u64, u64, i64, i64, Digest)>,
-    at: Instant,
+    hashed_at: Instant,
     result: Result<(), String>,
 }
 
-fn cache() -> MutexGuard<'static, BTreeMap<PathBuf, Hashed>> {
-    static CACHE: Mutex<BTreeMap<PathBuf, Hashed>> = Mutex::new(BTreeMap::new());
+fn cache() -> MutexGuard<'static, BTreeMap<PathBuf, HashResult>> {
+    static CACHE: Mutex<BTreeMap<PathBuf, HashResult>> = Mutex::new(BTreeMap::new());
     CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Answers the leader's request. Blocks on the file system.
 pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
-    cache().retain(|_, hashed| hashed.at.elapsed() < REHASH_PERIOD);
+    cache().retain(|_, entry| entry.hashed_at.elapsed() < REHASH_PERIOD);
     let errors = request
         .copies
         .into_iter()
@@ -47,8 +47,10 @@ fn verify_copy(copy: v1::ExpectedCopy) -> anyhow::Result<()> {
     let checkpoint = copy.checkpoint.context("no checkpoint is named")?;
     let folder = &PathBuf::from(&checkpoint.folder);
     let manifest = parse_manifest(checkpoint)?;
-    // A deletion must not come between the check of the slices and the manifest.
-    let _turn = copy.write_manifest.then(|| super::TURN.blocking_lock());
+    // Prevent a deletion between verifying the slices and writing the manifest.
+    let _guard = copy
+        .write_manifest
+        .then(|| super::COPY_LOCK.blocking_lock());
     ensure!(folder.is_dir(), "{} is missing", folder.display());
     verify_slices(folder, &manifest.slices, copy.rehash)?;
     if copy.write_manifest {
@@ -82,24 +84,31 @@ pub(super) fn verify_slices(
                 slice.blake3,
             )
         });
-        let is_current = |hashed: &&Hashed| hashed.stamp == stamp && !rehash;
-        let known = cache()
+        let is_current = |entry: &&HashResult| entry.stamp == stamp && !rehash;
+        let cached = cache()
             .get(&path)
             .filter(is_current)
-            .map(|hashed| hashed.result.clone());
-        if let Some(result) = known {
+            .map(|entry| entry.result.clone());
+        if let Some(result) = cached {
             result.map_err(anyhow::Error::msg)?;
             continue;
         }
         cache().remove(&path);
         let verified = verify_slice(folder, slice);
-        // Other errors may pass, and cost little to find again.
+        // Other errors are not cached: they may be transient and are cheap to detect again.
         if let Ok(()) | Err(CheckpointError::SliceDigest { .. }) = &verified {
-            let (at, result) = (
+            let (hashed_at, result) = (
                 Instant::now(),
                 verified.as_ref().copied().map_err(ToString::to_string),
             );
-            cache().insert(path, Hashed { stamp, at, result });
+            cache().insert(
+                path,
+                HashResult {
+                    stamp,
+                    hashed_at,
+                    result,
+                },
+            );
         }
         verified?;
     }

@@ -1,6 +1,6 @@
 use super::*;
 
-fn all() -> Vec<Gpu> {
+fn three_gpus() -> Vec<Gpu> {
     let gpu = |(index, uuid): (u32, &str)| Gpu {
         index: Some(index),
         uuid: Ok(uuid.to_owned()),
@@ -10,76 +10,94 @@ fn all() -> Vec<Gpu> {
         .to_vec()
 }
 
-fn shown(lent: &Option<LentGpu>) -> String {
-    lent.as_ref().unwrap().environment()[0].1.clone()
+fn visible_devices(lease: &Option<GpuLease>) -> String {
+    lease.as_ref().unwrap().environment()[0].1.clone()
 }
 
 #[test]
 fn each_worker_has_a_gpu_of_its_own_until_it_ends() {
-    let gpus = Gpus::of(vec![all().remove(2), all().remove(0)]);
+    let gpus = Gpus::new(vec![three_gpus().remove(2), three_gpus().remove(0)]);
     assert_eq!(gpus.count(), 2);
-    let first = gpus.lend(SlotIndex(0), 1).unwrap();
-    let second = gpus.lend(SlotIndex(1), 1).unwrap();
-    assert_eq!([&first, &second].map(shown), ["GPU-bc33", "GPU-aa11"]);
-    assert!(gpus.lend(SlotIndex(1), 1).is_err());
+    let first = gpus.lease(SlotIndex(0), 1).unwrap();
+    let second = gpus.lease(SlotIndex(1), 1).unwrap();
+    assert_eq!(
+        [&first, &second].map(visible_devices),
+        ["GPU-bc33", "GPU-aa11"]
+    );
+    assert!(gpus.lease(SlotIndex(1), 1).is_err());
     drop(first);
-    assert_eq!(shown(&gpus.lend(SlotIndex(0), 1).unwrap()), "GPU-bc33");
-    assert!(Gpus::default().lend(SlotIndex(0), 1).unwrap().is_none());
+    assert_eq!(
+        visible_devices(&gpus.lease(SlotIndex(0), 1).unwrap()),
+        "GPU-bc33"
+    );
+    assert!(Gpus::default().lease(SlotIndex(0), 1).unwrap().is_none());
 }
 
 #[test]
-fn gpu_that_cannot_be_used_is_left_out_and_named_once_there_is_no_other() {
-    let gpus = Gpus::of(all());
+fn faulty_gpu_is_skipped_and_reported_when_no_other_is_free() {
+    let gpus = Gpus::new(three_gpus());
     let fault = |index, fault: Option<&str>| Device {
         index,
         fault: fault.map(str::to_owned),
         ..Device::default()
     };
-    gpus.note_faults(&[fault(0, Some("it fell off the bus")), fault(1, None)]);
-    let others = [0, 1].map(|slot| gpus.lend(SlotIndex(slot), 1).unwrap());
-    assert_eq!(others.each_ref().map(shown), ["GPU-bb22", "GPU-bc33"]);
-    let refused = gpus.lend(SlotIndex(2), 1).unwrap_err().to_string();
-    assert!(refused.contains("GPU 0: it fell off the bus"), "{refused}");
-    gpus.note_faults(&[fault(0, None)]);
-    assert_eq!(shown(&gpus.lend(SlotIndex(2), 1).unwrap()), "GPU-aa11");
+    gpus.record_faults(&[fault(0, Some("it fell off the bus")), fault(1, None)]);
+    let others = [0, 1].map(|slot| gpus.lease(SlotIndex(slot), 1).unwrap());
+    assert_eq!(
+        others.each_ref().map(visible_devices),
+        ["GPU-bb22", "GPU-bc33"]
+    );
+    let error = gpus.lease(SlotIndex(2), 1).unwrap_err().to_string();
+    assert!(error.contains("GPU 0: it fell off the bus"), "{error}");
+    gpus.record_faults(&[fault(0, None)]);
+    assert_eq!(
+        visible_devices(&gpus.lease(SlotIndex(2), 1).unwrap()),
+        "GPU-aa11"
+    );
 }
 
 #[test]
-fn gpu_that_the_driver_refuses_costs_its_own_slot_alone() {
-    let mut all = all();
+fn gpu_with_a_driver_error_costs_only_one_slot() {
+    let mut all = three_gpus();
     all[1].uuid = Err("its power cable is loose".to_owned());
-    let gpus = Gpus::of(all);
+    let gpus = Gpus::new(all);
     assert_eq!(gpus.count(), 3);
     assert_eq!(gpus.unusable(), ["GPU 1: its power cable is loose"]);
-    let lent = [1, 0].map(|slot| gpus.lend(SlotIndex(slot), 1).unwrap());
-    assert_eq!(lent.each_ref().map(shown), ["GPU-aa11", "GPU-bc33"]);
-    assert!(gpus.lend(SlotIndex(2), 1).is_err());
+    let leases = [1, 0].map(|slot| gpus.lease(SlotIndex(slot), 1).unwrap());
+    assert_eq!(
+        leases.each_ref().map(visible_devices),
+        ["GPU-aa11", "GPU-bc33"]
+    );
+    assert!(gpus.lease(SlotIndex(2), 1).is_err());
 }
 
-fn places(gpus: &Gpus) -> Vec<usize> {
-    gpus.to_try().iter().map(|gpu| gpu.place).collect()
+fn trial_indexes(gpus: &Gpus) -> Vec<usize> {
+    gpus.trial_order().iter().map(|gpu| gpu.index).collect()
 }
 
 #[test]
-fn gpu_on_which_a_worker_ended_is_tried_first_and_left_out_if_it_fails() {
-    let gpus = Gpus::of(all());
-    assert_eq!(places(&gpus), [0, 1, 2]);
-    gpus.lend(SlotIndex(2), 1).unwrap().unwrap().suspect();
-    let tried = gpus.to_try();
-    assert_eq!(places(&gpus), [2, 0, 1]);
-    let failed = vec![(tried[0].clone(), "CUDA finds no device".to_owned())];
-    gpus.note_trials(Some(&tried[1]), failed);
+fn suspect_gpu_is_tested_first_and_excluded_if_it_fails() {
+    let gpus = Gpus::new(three_gpus());
+    assert_eq!(trial_indexes(&gpus), [0, 1, 2]);
+    gpus.lease(SlotIndex(2), 1).unwrap().unwrap().mark_suspect();
+    let candidates = gpus.trial_order();
+    assert_eq!(trial_indexes(&gpus), [2, 0, 1]);
+    let failed = vec![(candidates[0].clone(), "CUDA finds no device".to_owned())];
+    gpus.record_trials(Some(&candidates[1]), failed);
     assert_eq!(gpus.unusable(), ["GPU 2: CUDA finds no device"]);
-    assert_eq!(shown(&gpus.lend(SlotIndex(2), 1).unwrap()), "GPU-aa11");
-    let again = gpus.to_try();
-    assert_eq!(again[0].place, 2, "it may have been mended");
-    gpus.note_trials(Some(&again[0]), Vec::new());
+    assert_eq!(
+        visible_devices(&gpus.lease(SlotIndex(2), 1).unwrap()),
+        "GPU-aa11"
+    );
+    let retry = gpus.trial_order();
+    assert_eq!(retry[0].index, 2, "it may have been mended");
+    gpus.record_trials(Some(&retry[0]), Vec::new());
     assert!(gpus.unusable().is_empty());
 }
 
 #[test]
-fn parts_of_a_gpu_are_hosts_of_their_own_to_nccl() {
-    let gpus = Gpus::of(
+fn mig_slices_get_distinct_nccl_host_ids() {
+    let gpus = Gpus::new(
         ["MIG-5f", "MIG-60"]
             .map(|uuid| Gpu {
                 index: None,
@@ -88,24 +106,25 @@ fn parts_of_a_gpu_are_hosts_of_their_own_to_nccl() {
             .into(),
     );
     let hosts = [0, 1].map(|slot| {
-        let lent = gpus.lend(SlotIndex(slot), 1).unwrap().unwrap();
-        lent.environment().pop().unwrap()
+        let lease = gpus.lease(SlotIndex(slot), 1).unwrap().unwrap();
+        lease.environment().pop().unwrap()
     });
     let expected = ["MIG-5f", "MIG-60"].map(|uuid| (NCCL_HOST.to_owned(), uuid.to_owned()));
     assert_eq!(hosts, expected);
 }
 
 #[test]
-fn worker_with_two_gpus_gets_both_or_none_and_both_are_tried_after_its_end() {
-    let gpus = Gpus::of(all());
-    let both = gpus.lend(SlotIndex(1), 2).unwrap().unwrap();
+fn two_gpus_are_leased_atomically_and_both_become_suspects() {
+    let gpus = Gpus::new(three_gpus());
+    let both = gpus.lease(SlotIndex(1), 2).unwrap().unwrap();
     assert_eq!(both.environment()[0].1, "GPU-bb22,GPU-aa11");
-    let refused = gpus.lend(SlotIndex(2), 2).unwrap_err().to_string();
-    assert!(
-        refused.starts_with("no set of 2 of this node's 3"),
-        "{refused}"
+    let error = gpus.lease(SlotIndex(2), 2).unwrap_err().to_string();
+    assert!(error.starts_with("no set of 2 of this node's 3"), "{error}");
+    both.mark_suspect();
+    let candidates = Vec::from_iter(
+        gpus.trial_order()
+            .iter()
+            .map(|gpu| gpu.is_multi_gpu_suspect),
     );
-    both.suspect();
-    let tried = Vec::from_iter(gpus.to_try().iter().map(|gpu| gpu.is_partner));
-    assert_eq!(tried, [true, true, false]);
+    assert_eq!(candidates, [true, true, false]);
 }

@@ -1,4 +1,4 @@
-//! Gets one input from the nodes that have it.
+//! Downloads one input (a file list and its files) into the local store from nodes that have it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,38 +11,38 @@ use convoy_inputs::{Claim, EntryKind, InputError, MissingFiles, PinnedFiles, Pro
 
 use super::Inputs;
 
-/// A source that answered so often has nothing more. Twice, because the rest of a file is of no
-/// use where its beginning turns out to be damaged.
-const MAX_ANSWERS: u32 = 2;
+/// A source is considered exhausted after this many responses. Two are needed because a resumed
+/// file must be fetched again if its first part turns out to be corrupt.
+const MAX_RESPONSES: u32 = 2;
 
-/// One input on its way into the store.
+/// The download of one input.
 pub(super) struct Fetch<'a> {
     inputs: &'a Inputs,
-    /// "the data".
+    /// For progress messages, such as "the data".
     name: String,
-    /// Whether files that stay in place are checked, and replaced where they differ.
+    /// Whether to verify files that are read in place, and to fetch those that differ.
     is_for_workers: bool,
     progress: &'a Arc<Progress>,
     claim: Arc<Claim>,
-    /// Once the list is here, with the indexes of the entries that belong into the store.
+    /// Set once the file list has arrived: the files, and the indexes of those that the store must
+    /// hold.
     files: Option<(Arc<PinnedFiles>, Arc<[u32]>)>,
-    answers: BTreeMap<NodeId, u32>,
+    response_counts: BTreeMap<NodeId, u32>,
 }
 
-/// An input that has arrived.
-pub(super) struct Fetched {
+pub(super) struct FetchedInput {
     pub(super) claim: Arc<Claim>,
     pub(super) files: Arc<PinnedFiles>,
 }
 
-/// What the sources did not have.
-pub(super) struct Lack {
-    /// The files, or the list.
-    pub(super) what: String,
-    /// Whether these are files that should lie on the node's own disks.
+/// The part of an input that no source provided.
+pub(super) struct MissingInput {
+    /// Names the missing files, or the missing file list.
+    pub(super) description: String,
+    /// Whether any missing file should be read in place, from the node's own disks.
     pub(super) is_in_place: bool,
-    /// A source that may have more, and why it did not answer.
-    pub(super) unanswered: Option<String>,
+    /// The error of a busy or unreachable source, which may still have the files.
+    pub(super) source_error: Option<String>,
 }
 
 impl<'a> Fetch<'a> {
@@ -60,11 +60,11 @@ impl<'a> Fetch<'a> {
             progress,
             claim: Arc::new(run_on_thread(move || store.claim(id)).await?),
             files: None,
-            answers: BTreeMap::new(),
+            response_counts: BTreeMap::new(),
         })
     }
 
-    /// Not only a copy: workers are to read it here.
+    /// Marks the input as needed by local workers, rather than only as a replica.
     pub(super) fn for_workers(self) -> Self {
         Self {
             is_for_workers: true,
@@ -72,113 +72,122 @@ impl<'a> Fetch<'a> {
         }
     }
 
-    /// Has the next round ask again those who had nothing more.
-    pub(super) fn forget_answers(&mut self) {
-        self.answers.clear();
+    /// Makes the next call of `try_sources` retry exhausted sources.
+    pub(super) fn reset_sources(&mut self) {
+        self.response_counts.clear();
     }
 
-    /// Asks each source that may have more, until nothing is lacking.
+    /// Tries each source that is not exhausted, until the input is complete.
     ///
     /// # Errors
-    /// If this node's store fails, or has too little room.
-    pub(super) async fn round(
+    /// If this node's store fails or has too little free space.
+    pub(super) async fn try_sources(
         &mut self,
         sources: &[InputSource],
-    ) -> Result<Result<Fetched, Lack>, InputError> {
-        let _turn = self
+    ) -> Result<Result<FetchedInput, MissingInput>, InputError> {
+        let _guard = self
             .inputs
-            .turns
-            .take(self.claim.id(), self.progress)
+            .locks
+            .acquire(self.claim.id(), self.progress)
             .await?;
         let mut sources = Vec::from_iter(
             sources
                 .iter()
                 .filter(|source| source.node != self.inputs.node),
         );
-        // So that nodes that start together don't all ask the same one.
+        // Start at a random source, to spread the load of nodes that start together.
         let first = random_u64() as usize % sources.len().max(1);
         sources.rotate_left(first);
-        let mut wanted = self.wanted(&sources).await?;
-        let mut unanswered = None;
+        let mut missing = self.reserve_missing(&sources).await?;
+        let mut source_error = None;
         for source in &sources {
-            while wanted.as_ref().is_none_or(|wanted| !wanted.is_empty())
-                && self.answers.get(&source.node) < Some(&MAX_ANSWERS)
+            while missing.as_ref().is_none_or(|missing| !missing.is_empty())
+                && self.response_counts.get(&source.node) < Some(&MAX_RESPONSES)
             {
-                let asked = self.ask(source, wanted.take()).await;
-                wanted = self.wanted(&sources).await?;
-                match asked {
+                let result = self.fetch_from(source, missing.take()).await;
+                missing = self.reserve_missing(&sources).await?;
+                match result {
                     Ok(()) | Err(TransferError::Rejected(_) | TransferError::NoSpace(_)) => {
-                        *self.answers.entry(source.node.clone()).or_default() += 1;
+                        *self.response_counts.entry(source.node.clone()).or_default() += 1;
                     }
                     Err(TransferError::Local(error)) => return Err(error),
                     Err(error @ (TransferError::Busy | TransferError::Unreachable(_))) => {
                         if let TransferError::Busy = error {
-                            // The queue moves.
+                            // Waiting for a busy source counts as progress.
                             self.progress.advance(0)?;
                         }
-                        unanswered = Some(format!("node {}: {error}", source.node));
+                        source_error = Some(format!("node {}: {error}", source.node));
                         break;
                     }
                 }
             }
         }
-        self.conclude(wanted, unanswered).await
+        self.finish(missing, source_error).await
     }
 
-    async fn conclude(
+    async fn finish(
         &self,
-        wanted: Option<MissingFiles>,
-        unanswered: Option<String>,
-    ) -> Result<Result<Fetched, Lack>, InputError> {
-        let (Some((files, _)), Some(wanted)) = (&self.files, wanted) else {
-            return Ok(Err(Lack {
-                what: format!("its file list {}", self.claim.id().short()),
+        missing: Option<MissingFiles>,
+        source_error: Option<String>,
+    ) -> Result<Result<FetchedInput, MissingInput>, InputError> {
+        let (Some((files, _)), Some(missing)) = (&self.files, missing) else {
+            return Ok(Err(MissingInput {
+                description: format!("its file list {}", self.claim.id().short()),
                 is_in_place: false,
-                unanswered,
+                source_error,
             }));
         };
-        if wanted.is_empty() {
+        if missing.is_empty() {
             let (claim, files) = (Arc::clone(&self.claim), Arc::clone(files));
-            return run_on_thread(|| claim.mark_complete().map(|()| Ok(Fetched { claim, files })))
-                .await;
+            return run_on_thread(|| {
+                claim
+                    .mark_complete()
+                    .map(|()| Ok(FetchedInput { claim, files }))
+            })
+            .await;
         }
         let files = Arc::clone(files);
-        let lack = move || {
-            let mut entries = wanted.indexes().filter_map(|index| files.list().get(index));
-            Lack {
+        let missing_input = move || {
+            let mut entries = missing
+                .indexes()
+                .filter_map(|index| files.list().get(index));
+            MissingInput {
                 is_in_place: entries.any(|entry| matches!(entry.kind, EntryKind::InPlace(_))),
-                what: files.mismatches(wanted.indexes()).to_string(),
-                unanswered,
+                description: files.mismatches(missing.indexes()).to_string(),
+                source_error,
             }
         };
-        Ok(Err(run_on_thread(lack).await))
+        Ok(Err(run_on_thread(missing_input).await))
     }
 
-    /// Gets the list from `source` if that is lacking, and else the files.
-    async fn ask(
+    /// Fetches the file list from `source` if it is missing, and otherwise the missing files.
+    async fn fetch_from(
         &mut self,
         source: &InputSource,
-        wanted: Option<MissingFiles>,
+        missing: Option<MissingFiles>,
     ) -> Result<(), TransferError> {
-        let remote = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await?;
-        let what = format!("fetching {} from node {}", self.name, source.node);
-        let begin = |total_bytes| {
-            self.progress.start_stage(&what, total_bytes);
+        let remote = RemoteStore::connect(source, &self.inputs.context.endpoints).await?;
+        let description = format!("fetching {} from node {}", self.name, source.node);
+        let start_progress = |total_bytes| {
+            self.progress.start_stage(&description, total_bytes);
             self.progress.set_source(Some(source.node.clone()));
         };
-        let (Some((files, _)), Some(wanted)) = (&self.files, wanted) else {
-            begin(0);
+        let (Some((files, _)), Some(missing)) = (&self.files, missing) else {
+            start_progress(0);
             let list = remote.read_list(self.claim.id(), self.progress).await?;
             let (claim, progress) = (Arc::clone(&self.claim), Arc::clone(self.progress));
             run_on_thread(move || claim.reserve(&list, &[], &progress)).await?;
             return Ok(());
         };
-        begin(wanted.bytes(files.list()));
-        remote.read(&self.claim, files, wanted, self.progress).await
+        start_progress(missing.bytes(files.list()));
+        remote
+            .read(&self.claim, files, missing, self.progress)
+            .await
     }
 
-    /// Makes room for what is lacking, and returns that. None while the list is not here.
-    async fn wanted(
+    /// Reserves space for the missing files and returns them. Returns `None` until the file list
+    /// has arrived.
+    async fn reserve_missing(
         &mut self,
         sources: &[&InputSource],
     ) -> Result<Option<MissingFiles>, InputError> {
@@ -215,9 +224,9 @@ impl<'a> Fetch<'a> {
                         matches!(entry.kind, EntryKind::InPlace(content) if !store.has(&content.digest))
                     })
                 };
-                let differ = files.mismatches(needed.iter().copied().filter(is_in_place));
-                if !differ.is_empty() {
-                    tracing::warn!(%differ, "files here are not as the job pinned them, and are fetched");
+                let difference = files.mismatches(needed.iter().copied().filter(is_in_place));
+                if !difference.is_empty() {
+                    tracing::warn!(differ = %difference, "files here are not as the job pinned them, and are fetched");
                 }
             }
             Ok(Some((files, needed.into())))
@@ -225,7 +234,8 @@ impl<'a> Fetch<'a> {
         run_on_thread(check).await
     }
 
-    /// With those of a source, the first time: on a shared file system they spare reading it all.
+    /// Loads the cached file hashes. If this node has none, asks the sources: on a shared file
+    /// system their stamps avoid rehashing every file.
     async fn stamps(&self, files: &PinnedFiles, sources: &[&InputSource]) -> Stamps {
         if !files.list().has_files_in_place() {
             return Stamps::default();
@@ -236,8 +246,7 @@ impl<'a> Fetch<'a> {
             if !stamps.is_empty() {
                 break;
             }
-            if let Ok(remote) = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await
-            {
+            if let Ok(remote) = RemoteStore::connect(source, &self.inputs.context.endpoints).await {
                 stamps.extend(&remote.read_stamps(key, self.progress).await);
             }
         }
@@ -246,12 +255,12 @@ impl<'a> Fetch<'a> {
 }
 
 impl Inputs {
-    /// The files of an input whose list is here.
+    /// The files of an input, or `None` if its list is not in the store.
     pub(super) async fn pinned_files(
         &self,
         id: Digest,
     ) -> Result<Option<Arc<PinnedFiles>>, InputError> {
-        let (store, base) = (self.store().clone(), self.workplace.specs_from.clone());
+        let (store, base) = (self.store().clone(), self.context.spec_base_dir.clone());
         let list = move || {
             let list = store.list(&id)?;
             Ok(list.map(|list| Arc::new(PinnedFiles::new(list, store, base))))
@@ -259,19 +268,19 @@ impl Inputs {
         run_on_thread(list).await
     }
 
-    /// Copies an input from `sources`, in one round.
+    /// Copies an input in a single pass over `sources`.
     pub(super) async fn copy(
         &self,
         id: Digest,
         sources: &[InputSource],
         progress: &Arc<Progress>,
-    ) -> anyhow::Result<Fetched> {
+    ) -> anyhow::Result<FetchedInput> {
         let mut fetch = Fetch::new(self, id, "a copy".to_owned(), progress).await?;
-        let fetched = fetch.round(sources).await?;
+        let fetched = fetch.try_sources(sources).await?;
         self.changed.notify_one();
-        fetched.map_err(|lack| match lack.unanswered {
-            Some(why) => anyhow::anyhow!(why),
-            None => anyhow::anyhow!("no node has it: {}", lack.what),
+        fetched.map_err(|missing_input| match missing_input.source_error {
+            Some(reason) => anyhow::anyhow!(reason),
+            None => anyhow::anyhow!("no node has it: {}", missing_input.description),
         })
     }
 }

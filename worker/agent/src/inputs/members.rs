@@ -1,4 +1,5 @@
-//! The inputs of members: what is checked before their files are listed, and before they are used.
+//! Access checks on the inputs of members (non-admin users), applied before their files are listed
+//! and before they are used.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -12,23 +13,23 @@ use convoy_inputs::{PinnedFiles, Progress};
 use convoy_network::{NetworkFile, check_member_network};
 
 use super::{Inputs, locked};
-use crate::confinement::Denied;
+use crate::confinement::ConfinementError;
 
-/// Begins the JSON of a spec that an agent sends to another for a confined job. It is no field of
-/// the request, which an older agent would ignore: such a spec it refuses.
+/// Prefix that marks the JSON of a spec as confined when one agent sends it to another. An older
+/// agent rejects such a spec, whereas it would ignore a new request field.
 const CONFINED_JSON: &str = r#"{"is_confined":true,"#;
 
-/// A member reads a list right after it is made, so few need to be remembered.
+/// A member reads a file list right after creating it, so a short history is enough.
 const MAX_SURVEYED: usize = 256;
 
-/// Whose spec it is.
+/// How far a spec is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// An admin's.
+    /// Submitted by an admin.
     Full,
-    /// An admin's, by the word of another host.
+    /// Submitted by an admin, according to another host.
     Remote,
-    /// A member's.
+    /// Submitted by a member.
     Confined,
 }
 
@@ -40,7 +41,7 @@ impl Trust {
         }
     }
 
-    /// The JSON of a spec for another agent.
+    /// Adds the confinement marker, if needed, to the JSON of a spec for another agent.
     pub(super) fn mark(self, json: String) -> String {
         match self {
             Self::Full | Self::Remote => json,
@@ -48,7 +49,7 @@ impl Trust {
         }
     }
 
-    /// Undoes [`Trust::mark`] for JSON from a caller with this trust, which it can only lower.
+    /// Reverses [`Trust::mark`]. `self` is the caller's trust, which the marker can only lower.
     pub(super) fn unmark(self, json: &str) -> (Self, String) {
         match json.strip_prefix(CONFINED_JSON) {
             Some(rest) => (Self::Confined, format!("{{{rest}")),
@@ -57,12 +58,12 @@ impl Trust {
     }
 }
 
-/// The lists and stamps that members may read: those of their own surveys. Others name the files
-/// of other people, and digests by which those could be used.
+/// The file lists and stamps that members may read: those created by members' `Survey` requests.
+/// Other lists would reveal other users' files and the digests that give access to them.
 #[derive(Debug, Default)]
-pub(super) struct Surveyed(Mutex<VecDeque<Digest>>);
+pub(super) struct SurveyedIds(Mutex<VecDeque<Digest>>);
 
-impl Surveyed {
+impl SurveyedIds {
     pub(super) fn insert(&self, id: Digest) {
         let mut ids = locked(&self.0);
         ids.push_front(id);
@@ -75,19 +76,20 @@ impl Surveyed {
 }
 
 impl Inputs {
-    /// The spec with which the input `kind` is looked for, if it may be. Blocks.
-    pub(super) fn admitted(
+    /// Checks that the input `kind` may be read, and returns the spec with which to locate it.
+    /// Blocks.
+    pub(super) fn authorize_input(
         &self,
         spec: &JobSpec,
         kind: InputKind,
         trust: Trust,
-    ) -> Result<JobSpec, Denied> {
-        let (mut spec, confinement) = (spec.clone(), &self.workplace.confinement);
+    ) -> Result<JobSpec, ConfinementError> {
+        let (mut spec, confinement) = (spec.clone(), &self.context.confinement);
         if trust == Trust::Remote {
-            (self.workplace.credential_files).check_spec(&self.resolved(&spec))?;
+            (self.context.credential_files).check_spec(&self.resolved_spec(&spec))?;
         }
         if trust == Trust::Confined {
-            confinement.check_input(&self.resolved(&spec), kind)?;
+            confinement.check_input(&self.resolved_spec(&spec), kind)?;
             if kind == InputKind::Weights {
                 confinement.withhold_hub_token(&mut spec);
             }
@@ -95,17 +97,17 @@ impl Inputs {
         Ok(spec)
     }
 
-    /// Checks the files of a member's input that are read where they lie.
+    /// Checks the files of a member's input that are read in place.
     pub(super) async fn check_member_files(
         &self,
         files: &Arc<PinnedFiles>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<()> {
-        let workplace = Arc::clone(&self.workplace);
+        let context = Arc::clone(&self.context);
         let (files, progress) = (Arc::clone(files), Arc::clone(progress));
         let check = move || {
-            let base = &workplace.specs_from;
-            (workplace.confinement).check_list(files.list(), base, &progress)
+            let base = &context.spec_base_dir;
+            (context.confinement).check_list(files.list(), base, &progress)
         };
         run_on_thread(check).await
     }

@@ -1,4 +1,5 @@
-//! Makes an input of what a spec names: files of this node, a bucket, the Hub, the coordinators.
+//! Creates an input (a content-addressed file list) from the origin that a spec names: local files,
+//! a bucket, the Hugging Face Hub or the coordinators.
 
 use std::fs;
 use std::io::{self, Write};
@@ -19,9 +20,9 @@ use super::members::Trust;
 use super::{Inputs, locked};
 
 impl Inputs {
-    /// Lists the input `kind` of a spec whose paths are as written, and stores what belongs into
-    /// the store. `network` is where that was staged.
-    pub(super) async fn pin_here(
+    /// Lists the input `kind` and stores the files that are not read in place. The paths in `spec`
+    /// must be unresolved. `network` is the path of the staged network file, if any.
+    pub(super) async fn pin_locally(
         self: &Arc<Self>,
         spec: &JobSpec,
         kind: InputKind,
@@ -29,16 +30,16 @@ impl Inputs {
         network: Option<&Path>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Claim> {
-        let (inputs, written) = (Arc::clone(self), spec.clone());
-        let spec = &run_on_thread(move || inputs.admitted(&written, kind, trust)).await?;
+        let (inputs, raw_spec) = (Arc::clone(self), spec.clone());
+        let spec = &run_on_thread(move || inputs.authorize_input(&raw_spec, kind, trust)).await?;
         let origin = match (kind, &spec.model.init) {
-            (InputKind::Data, _) => self.data(spec).origin().key(),
+            (InputKind::Data, _) => self.data_source(spec).origin().key(),
             (InputKind::Weights, Some(init)) => digest_of(init.to_string().as_bytes()),
             (InputKind::Weights | InputKind::Network, _) => {
                 digest_of(spec.model.network_sha256().unwrap_or_default().as_bytes())
             }
         };
-        let _turn = self.turns.take(origin, progress).await?;
+        let _guard = self.locks.acquire(origin, progress).await?;
         let (inputs, spec, progress) = (Arc::clone(self), spec.clone(), Arc::clone(progress));
         let network = network.map(Path::to_path_buf);
         let pin = move || match kind {
@@ -71,12 +72,12 @@ impl Inputs {
             true => found(path.display().to_string(), path_identity(path)),
             false => absent(path),
         };
-        // To a member, what is closed is missing, so that `convoy submit` uploads it.
-        let spec = &match self.admitted(spec, kind, trust) {
-            Ok(admitted) => admitted,
-            Err(denied) => return missing(denied.to_string()),
+        // Report denied files as missing, so that `convoy submit` uploads them.
+        let spec = &match self.authorize_input(spec, kind, trust) {
+            Ok(authorized) => authorized,
+            Err(confinement_error) => return missing(confinement_error.to_string()),
         };
-        let model = self.resolved(spec).model;
+        let model = self.resolved_spec(spec).model;
         match (kind, &model.init) {
             (InputKind::Network, _) => file(model.file.as_deref().unwrap_or(Path::new(""))),
             (InputKind::Weights, None) => missing("the spec names no weights".to_owned()),
@@ -88,49 +89,54 @@ impl Inputs {
                 }
             }
             (InputKind::Data, _) => {
-                let data = self.data(spec);
+                let data = self.data_source(spec);
                 let first = data.local_paths().next().unwrap_or(Path::new(""));
-                let there = || found(first.display().to_string(), data.identity());
+                let present = || found(first.display().to_string(), data.identity());
                 let absent = |path: &Path| match path.exists() {
                     true => missing(format!("{} holds no data set", path.display())),
                     false => absent(path),
                 };
-                data.missing_on_node().map_or_else(there, absent)
+                data.missing_on_node().map_or_else(present, absent)
             }
         }
     }
 
-    pub(super) fn data(&self, spec: &JobSpec) -> DataSource {
-        DataSource::new(spec, &self.workplace.specs_from)
+    pub(super) fn data_source(&self, spec: &JobSpec) -> DataSource {
+        DataSource::new(spec, &self.context.spec_base_dir)
     }
 
-    /// A network by its SHA-256, from where an older build left it or from the coordinators. Blocks.
-    pub(super) fn kept_network(&self, sha256: &str, progress: &Progress) -> anyhow::Result<Claim> {
-        let known = locked(&self.networks).get(sha256).copied();
-        if let Some(id) = known {
+    /// Claims the network file with this hash. If it is not in the store, imports it from an older
+    /// build's `networks` folder or from the coordinators. Blocks.
+    pub(super) fn network_by_sha256(
+        &self,
+        sha256: &str,
+        progress: &Progress,
+    ) -> anyhow::Result<Claim> {
+        let cached = locked(&self.networks).get(sha256).copied();
+        if let Some(id) = cached {
             let claim = self.store().claim(id)?;
             let list = self.store().list(&id)?;
             if list.is_some_and(|list| {
                 claim
                     .reserve(&list, &[0], progress)
-                    .is_ok_and(|wanted| wanted.is_empty())
+                    .is_ok_and(|missing| missing.is_empty())
             }) {
                 return Ok(claim);
             }
         }
-        let (what, name) = ("fetching the network", ModelSpec::content_address(sha256));
-        let old = self.workplace.work_dir.join("networks").join(sha256);
-        let claim = if sha256_of(&old).is_ok_and(|found| found == sha256) {
-            self.store().import(&old, &name, what, progress)?
+        let (stage, name) = ("fetching the network", ModelSpec::content_address(sha256));
+        let legacy_path = self.context.work_dir.join("networks").join(sha256);
+        let claim = if sha256_of(&legacy_path).is_ok_and(|actual| actual == sha256) {
+            self.store().import(&legacy_path, &name, stage, progress)?
         } else {
             ensure_folder(self.store().folder())?;
             let path = self
                 .store()
                 .folder()
                 .join(format!("network-{:016x}", random_u64()));
-            progress.start_stage(what, 0);
-            download_network(&self.workplace.endpoints, sha256, &path, progress)?;
-            let claim = self.store().import(&path, &name, what, progress);
+            progress.start_stage(stage, 0);
+            download_network(&self.context.endpoints, sha256, &path, progress)?;
+            let claim = self.store().import(&path, &name, stage, progress);
             let _ = fs::remove_file(&path);
             claim?
         };
@@ -139,22 +145,25 @@ impl Inputs {
     }
 
     fn pin_network(&self, spec: &JobSpec, progress: &Progress) -> anyhow::Result<Claim> {
-        match (spec.model.network_sha256(), self.resolved(spec).model.file) {
-            (Some(sha256), _) => self.kept_network(sha256, progress),
+        match (
+            spec.model.network_sha256(),
+            self.resolved_spec(spec).model.file,
+        ) {
+            (Some(sha256), _) => self.network_by_sha256(sha256, progress),
             (None, Some(path)) => self.import(&path, "reading the network", progress),
             (None, None) => bail!("the spec names none"),
         }
     }
 
     fn pin_weights(&self, spec: &JobSpec, progress: &Progress) -> anyhow::Result<Claim> {
-        let what = "reading the weights";
+        let stage = "reading the weights";
         match self
-            .resolved(spec)
+            .resolved_spec(spec)
             .model
             .init
             .context("the spec names none")?
         {
-            WeightsSource::File(path) => self.import(&path, what, progress),
+            WeightsSource::File(path) => self.import(&path, stage, progress),
             WeightsSource::Hub(address) => {
                 let (pinned, path) =
                     convoy_hub::pin_and_download(&convoy_hub::for_job(spec), &address, progress)?;
@@ -162,16 +171,16 @@ impl Inputs {
                 Ok(self.store().import(
                     &path,
                     &PathBuf::from(pinned.to_string()),
-                    what,
+                    stage,
                     progress,
                 )?)
             }
         }
     }
 
-    fn import(&self, path: &Path, what: &str, progress: &Progress) -> anyhow::Result<Claim> {
+    fn import(&self, path: &Path, stage: &str, progress: &Progress) -> anyhow::Result<Claim> {
         let name = Path::new(path.file_name().unwrap_or_default());
-        Ok(self.store().import(path, name, what, progress)?)
+        Ok(self.store().import(path, name, stage, progress)?)
     }
 
     fn pin_data(
@@ -181,13 +190,13 @@ impl Inputs {
         network: Option<PathBuf>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Claim> {
-        let mut model = self.resolved(spec).model;
+        let mut model = self.resolved_spec(spec).model;
         model.file = network.or(model.file);
         let task = convoy_network::model_task(&model).context("model.file can't be used")?;
-        let (mut data, store) = (self.data(spec), self.store());
+        let (mut data, store) = (self.data_source(spec), self.store());
         match trust {
-            Trust::Confined => data.restrict(Arc::new(self.workplace.confinement.paths())),
-            Trust::Remote => data.restrict(Arc::new(self.workplace.credential_files.clone())),
+            Trust::Confined => data.restrict(Arc::new(self.context.confinement.paths())),
+            Trust::Remote => data.restrict(Arc::new(self.context.credential_files.clone())),
             Trust::Full => {}
         }
         let stamps = store.stamps(&data.origin().key());
@@ -204,9 +213,9 @@ impl Inputs {
         Ok(claim)
     }
 
-    pub(super) fn resolved(&self, spec: &JobSpec) -> JobSpec {
+    pub(super) fn resolved_spec(&self, spec: &JobSpec) -> JobSpec {
         let mut spec = spec.clone();
-        spec.resolve_paths(&self.workplace.specs_from);
+        spec.resolve_paths(&self.context.spec_base_dir);
         spec
     }
 }
@@ -217,28 +226,28 @@ fn download_network(
     path: &Path,
     progress: &Progress,
 ) -> anyhow::Result<()> {
-    /// A coordinator may end meanwhile; the others have the file too.
-    const TRIES: usize = 3;
+    /// A coordinator may fail during the download; the others also have the file.
+    const MAX_ATTEMPTS: usize = 3;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let download = || {
         create_with_sha256(path, sha256, |file| {
-            let mut counted = Counted { file, progress };
-            let fetched = runtime.block_on(fetch_network(coordinators, sha256, &mut counted));
+            let mut writer = ProgressWriter { file, progress };
+            let fetched = runtime.block_on(fetch_network(coordinators, sha256, &mut writer));
             fetched.map_err(io::Error::other)
         })
     };
-    (1..TRIES).fold(download(), |tried, _| tried.or_else(|_| download()))?;
+    (1..MAX_ATTEMPTS).fold(download(), |result, _| result.or_else(|_| download()))?;
     Ok(())
 }
 
-struct Counted<'a> {
+struct ProgressWriter<'a> {
     file: &'a mut dyn Write,
     progress: &'a Progress,
 }
 
-impl Write for Counted<'_> {
+impl Write for ProgressWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.progress

@@ -1,7 +1,9 @@
-//! Answers other agents and `convoy submit` about the store.
+//! The gRPC service through which other agents and `convoy submit` use this node's input store. A
+//! *survey* lists and hashes the files that a spec names on this node.
 //!
-//! **Invariant:** only files that a list in the store names are read, and a list that is uploaded
-//! names none outside the store. Members read only the lists of their own surveys, and no files.
+//! **Invariant:** only files named by a list in the store are served, and an uploaded list names no
+//! file outside the store. Members (non-admins) can read only the lists from their own surveys, and
+//! no files.
 
 #[cfg(test)]
 mod tests;
@@ -27,41 +29,41 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::members::{Surveyed, Trust};
+use super::members::{SurveyedIds, Trust};
 use super::staging::single_file;
-use super::{Inputs, JobWork, Transfer};
+use super::{Inputs, StagingTask, Transfer};
 
-/// Transfers and surveys at the same time, each with a file list in memory. More are told to ask
-/// again, and may find another source by then.
-const MAX_CALLS: usize = 8;
-/// How often a caller learns how far its work is.
-const WORK_PERIOD: Duration = Duration::from_millis(250);
+/// Limits concurrent transfers and surveys, each of which holds a file list in memory. Further
+/// callers get a busy error and retry, possibly at another source.
+const MAX_CONCURRENT_CALLS: usize = 8;
+/// How often progress is streamed to a caller.
+const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 
-type Answers<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
+type ResponseStream<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
 /// The gRPC service of a store.
 pub(crate) struct StoreService {
     inputs: Arc<Inputs>,
-    calls: Arc<Semaphore>,
-    surveyed: Arc<Surveyed>,
+    permits: Arc<Semaphore>,
+    surveyed: Arc<SurveyedIds>,
 }
 
 impl StoreService {
     pub(crate) fn new(inputs: Arc<Inputs>) -> Self {
-        let calls = Arc::new(Semaphore::new(MAX_CALLS));
+        let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CALLS));
         Self {
             inputs,
-            calls,
+            permits,
             surveyed: Arc::default(),
         }
     }
 
     fn admit(&self) -> Result<OwnedSemaphorePermit, Status> {
-        let permit = Arc::clone(&self.calls).try_acquire_owned();
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
         permit.map_err(|_| Status::aborted("busy"))
     }
 
-    fn spec(
+    fn parse_spec(
         &self,
         json: &str,
         kind: i32,
@@ -70,8 +72,8 @@ impl StoreService {
         let (trust, json) = caller.unmark(json);
         let spec = self
             .inputs
-            .workplace
-            .spec_as_written(&json)
+            .context
+            .unresolved_spec(&json)
             .map_err(invalid)?;
         let kind = wire::parse_kind(kind).ok_or_else(|| invalid("unknown kind of input"))?;
         Ok((spec, kind, trust))
@@ -79,11 +81,11 @@ impl StoreService {
 
     async fn files(&self, id: &[u8]) -> Result<Arc<PinnedFiles>, Status> {
         let id = digest(id)?;
-        let files = self.inputs.pinned_files(id).await.map_err(refused)?;
+        let files = self.inputs.pinned_files(id).await.map_err(input_status)?;
         files.ok_or_else(|| Status::not_found(format!("it lacks input {}", id.short())))
     }
 
-    /// Makes room for an upload, and completes it if nothing is lacking.
+    /// Reserves space for an upload, and marks it complete if no file is missing.
     async fn reserve_upload(
         &self,
         files: &Arc<PinnedFiles>,
@@ -92,39 +94,44 @@ impl StoreService {
         let reserve = move || {
             let (list, progress) = (files.list(), Progress::default());
             let claim = store.claim(list.id())?;
-            let wanted = claim.reserve(list, &list.stored_indexes(), &progress)?;
-            if wanted.is_empty() {
+            let missing = claim.reserve(list, &list.stored_indexes(), &progress)?;
+            if missing.is_empty() {
                 claim.mark_complete()?;
             }
-            Ok((Arc::new(claim), wanted))
+            Ok((Arc::new(claim), missing))
         };
-        let (claim, wanted) = run_on_thread(reserve).await.map_err(refused)?;
+        let (claim, missing) = run_on_thread(reserve).await.map_err(input_status)?;
         self.inputs.lease(&claim);
-        Ok((claim, wanted))
+        Ok((claim, missing))
     }
 
-    /// Runs `work` while its caller listens, and leases the input that comes of it.
-    fn report_on<Work>(
+    /// Runs `work` and streams its progress, then leases the resulting input. Cancels the work if
+    /// the caller disconnects.
+    fn run_with_progress<Work>(
         &self,
         work: impl FnOnce(Arc<Inputs>, Arc<Progress>) -> Work,
-    ) -> Result<Response<Answers<v1::InputWork>>, Status>
+    ) -> Result<Response<ResponseStream<v1::InputWork>>, Status>
     where
         Work: Future<Output = anyhow::Result<Arc<Claim>>> + Send + 'static,
     {
-        let (permit, inputs, own) = (self.admit()?, Arc::clone(&self.inputs), JobWork::default());
-        let work = work(Arc::clone(&inputs), Arc::clone(&own.progress));
-        let (sender, states) = mpsc::channel(1);
+        let (permit, inputs, task) = (
+            self.admit()?,
+            Arc::clone(&self.inputs),
+            StagingTask::default(),
+        );
+        let work = work(Arc::clone(&inputs), Arc::clone(&task.progress));
+        let (sender, updates) = mpsc::channel(1);
         tokio::spawn(async move {
-            let (_permit, own) = (permit, own);
-            let (mut work, mut ticks) = (pin!(work), interval(WORK_PERIOD));
+            let (_permit, task) = (permit, task);
+            let (mut work, mut ticks) = (pin!(work), interval(PROGRESS_PERIOD));
             let claim = loop {
                 tokio::select! {
                     claim = &mut work => break claim,
                     () = sender.closed() => return,
-                    _ = ticks.tick() => drop(state(&own.progress).map(|state| sender.try_send(Ok(state)))),
+                    _ = ticks.tick() => drop(progress_update(&task.progress).map(|state| sender.try_send(Ok(state)))),
                 }
             };
-            let last = claim.map_err(failed).map(|claim| {
+            let last = claim.map_err(error_status).map(|claim| {
                 inputs.lease(&claim);
                 let id = claim.id().0.to_vec();
                 v1::InputWork {
@@ -134,25 +141,25 @@ impl StoreService {
             });
             let _ = sender.send(last).await;
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(states))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(updates))))
     }
 }
 
 #[tonic::async_trait]
 impl inputs_server::Inputs for StoreService {
-    type SurveyStream = Answers<v1::InputWork>;
-    type FetchStream = Answers<v1::InputWork>;
-    type ReadListStream = Answers<v1::InputBytes>;
-    type ReadStampsStream = Answers<v1::InputBytes>;
-    type ReadStream = Answers<v1::FileBatch>;
+    type SurveyStream = ResponseStream<v1::InputWork>;
+    type FetchStream = ResponseStream<v1::InputWork>;
+    type ReadListStream = ResponseStream<v1::InputBytes>;
+    type ReadStampsStream = ResponseStream<v1::InputBytes>;
+    type ReadStream = ResponseStream<v1::FileBatch>;
 
     async fn look(
         &self,
         request: Request<v1::LookRequest>,
     ) -> Result<Response<v1::LookReply>, Status> {
         let (id, inputs) = (digest(&request.into_inner().id)?, Arc::clone(&self.inputs));
-        let look = move || {
-            // The caller may be about to submit a job with it.
+        let lookup = move || {
+            // The caller may be about to submit a job with this input.
             inputs.store().touch(&id);
             v1::LookReply {
                 node_id: inputs.node.to_string(),
@@ -160,15 +167,15 @@ impl inputs_server::Inputs for StoreService {
                 is_complete: inputs.store().is_complete(&id),
             }
         };
-        Ok(Response::new(run_on_thread(look).await))
+        Ok(Response::new(run_on_thread(lookup).await))
     }
 
     async fn find(
         &self,
         request: Request<v1::FindRequest>,
     ) -> Result<Response<v1::FindReply>, Status> {
-        let (caller, request) = (trust(&request), request.into_inner());
-        let (spec, kind, trust) = self.spec(&request.spec_json, request.kind, caller)?;
+        let (caller, request) = (caller_trust(&request), request.into_inner());
+        let (spec, kind, trust) = self.parse_spec(&request.spec_json, request.kind, caller)?;
         let inputs = Arc::clone(&self.inputs);
         Ok(Response::new(
             run_on_thread(move || inputs.find(&spec, kind, trust)).await,
@@ -179,11 +186,11 @@ impl inputs_server::Inputs for StoreService {
         &self,
         request: Request<v1::SurveyRequest>,
     ) -> Result<Response<Self::SurveyStream>, Status> {
-        let (caller, request) = (trust(&request), request.into_inner());
-        let (spec, kind, trust) = self.spec(&request.spec_json, request.kind, caller)?;
+        let (caller, request) = (caller_trust(&request), request.into_inner());
+        let (spec, kind, trust) = self.parse_spec(&request.spec_json, request.kind, caller)?;
         let sources = wire::parse_sources(request.sources).map_err(invalid)?;
         let surveyed = Arc::clone(&self.surveyed);
-        self.report_on(|inputs, progress| async move {
+        self.run_with_progress(|inputs, progress| async move {
             let mut network = None;
             if kind == InputKind::Data && spec.model.file.is_some() {
                 let listed;
@@ -191,7 +198,7 @@ impl inputs_server::Inputs for StoreService {
                     Some(id) => *id,
                     None => {
                         listed = inputs
-                            .pin_here(&spec, InputKind::Network, trust, None, &progress)
+                            .pin_locally(&spec, InputKind::Network, trust, None, &progress)
                             .await?;
                         listed.id()
                     }
@@ -204,12 +211,12 @@ impl inputs_server::Inputs for StoreService {
             }
             let network = network.as_ref().map(|(path, _)| path.as_path());
             let claim = inputs
-                .pin_here(&spec, kind, trust, network, &progress)
+                .pin_locally(&spec, kind, trust, network, &progress)
                 .await?;
             if caller == Trust::Confined {
                 surveyed.insert(claim.id());
                 if kind == InputKind::Data {
-                    surveyed.insert(inputs.data(&spec).origin().key());
+                    surveyed.insert(inputs.data_source(&spec).origin().key());
                 }
             }
             Ok(Arc::new(claim))
@@ -223,16 +230,16 @@ impl inputs_server::Inputs for StoreService {
         let _permit = self.admit()?;
         let bytes = collect_chunks(request.into_inner(), &Progress::default())
             .await
-            .map_err(broken)?;
+            .map_err(transfer_status)?;
         let list = run_on_thread(|| FileList::parse(bytes))
             .await
-            .map_err(refused)?;
+            .map_err(input_status)?;
         if list.has_files_in_place() {
             return Err(invalid("an upload names files outside the store"));
         }
         let files = PinnedFiles::new(list, self.inputs.store().clone(), Default::default());
-        let (claim, wanted) = self.reserve_upload(&Arc::new(files)).await?;
-        Ok(Response::new(wanted_to_proto(claim.id(), &wanted)))
+        let (claim, missing) = self.reserve_upload(&Arc::new(files)).await?;
+        Ok(Response::new(wanted_to_proto(claim.id(), &missing)))
     }
 
     async fn write(
@@ -244,14 +251,14 @@ impl inputs_server::Inputs for StoreService {
         let first = timeout(STALL_TIMEOUT, batches.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no input was named"))??;
         let files = self.files(&first.unwrap_or_default().id).await?;
-        let (claim, wanted) = self.reserve_upload(&files).await?;
+        let (claim, missing) = self.reserve_upload(&files).await?;
         let (inputs, id) = (&*self.inputs, claim.id());
         let _transfer = Transfer { inputs, id };
-        receive(batches, &claim, &files, wanted, &Arc::default())
+        receive(batches, &claim, &files, missing, &Arc::default())
             .await
-            .map_err(broken)?;
-        let (_, wanted) = self.reserve_upload(&files).await?;
-        Ok(Response::new(wanted_to_proto(claim.id(), &wanted)))
+            .map_err(transfer_status)?;
+        let (_, missing) = self.reserve_upload(&files).await?;
+        Ok(Response::new(wanted_to_proto(claim.id(), &missing)))
     }
 
     async fn fetch(
@@ -261,7 +268,7 @@ impl inputs_server::Inputs for StoreService {
         let request = request.into_inner();
         let id = digest(&request.id)?;
         let sources = wire::parse_sources(request.sources).map_err(invalid)?;
-        self.report_on(|inputs, progress| async move {
+        self.run_with_progress(|inputs, progress| async move {
             let inputs = &inputs;
             let _transfer = Transfer { inputs, id };
             Ok(inputs.copy(id, &sources, &progress).await?.claim)
@@ -273,8 +280,8 @@ impl inputs_server::Inputs for StoreService {
         request: Request<v1::LookRequest>,
     ) -> Result<Response<Self::ReadListStream>, Status> {
         let id = &request.get_ref().id;
-        if !self.surveyed.allows(trust(&request), &digest(id)?) {
-            return Err(not_for_members());
+        if !self.surveyed.allows(caller_trust(&request), &digest(id)?) {
+            return Err(member_denied());
         }
         let owner = (self.admit()?, self.files(id).await?);
         let parts = stream_chunks(owner, |(_, files)| files.list().as_bytes());
@@ -286,8 +293,8 @@ impl inputs_server::Inputs for StoreService {
         request: Request<v1::LookRequest>,
     ) -> Result<Response<Self::ReadStampsStream>, Status> {
         let key = digest(&request.get_ref().id)?;
-        if !self.surveyed.allows(trust(&request), &key) {
-            return Err(not_for_members());
+        if !self.surveyed.allows(caller_trust(&request), &key) {
+            return Err(member_denied());
         }
         let path = self.inputs.store().stamps_file(&key);
         let owner = (
@@ -303,34 +310,34 @@ impl inputs_server::Inputs for StoreService {
         &self,
         request: Request<v1::WantedFiles>,
     ) -> Result<Response<Self::ReadStream>, Status> {
-        if trust(&request) == Trust::Confined {
-            return Err(not_for_members());
+        if caller_trust(&request) == Trust::Confined {
+            return Err(member_denied());
         }
         let (permit, request) = (self.admit()?, request.into_inner());
         let files = self.files(&request.id).await?;
-        let wanted =
+        let requested =
             run_on_thread(move || MissingFiles::from_bitmap(&request.bitmap, &request.offsets))
                 .await;
-        let batches = stream_batches(files, wanted).map(move |batch| {
-            let _held = &permit;
+        let batches = stream_batches(files, requested).map(move |batch| {
+            let _permit = &permit;
             Ok(batch)
         });
         Ok(Response::new(Box::pin(batches)))
     }
 }
 
-fn trust<M>(request: &Request<M>) -> Trust {
+fn caller_trust<M>(request: &Request<M>) -> Trust {
     match request.extensions().get::<Confined>() {
         Some(Confined) => Trust::Confined,
         None => Trust::Remote,
     }
 }
 
-fn not_for_members() -> Status {
+fn member_denied() -> Status {
     Status::permission_denied("members may not read what a node's input store holds; an admin may")
 }
 
-fn state(progress: &Progress) -> Option<v1::InputWork> {
+fn progress_update(progress: &Progress) -> Option<v1::InputWork> {
     let status = progress.status()?;
     Some(v1::InputWork {
         stage: status.stage,
@@ -349,23 +356,23 @@ fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn refused(error: InputError) -> Status {
-    failed(error.into())
+fn input_status(error: InputError) -> Status {
+    error_status(error.into())
 }
 
-fn failed(error: anyhow::Error) -> Status {
+fn error_status(error: anyhow::Error) -> Status {
     match error
         .downcast_ref()
         .is_some_and(InputError::is_out_of_space)
     {
         true => Status::resource_exhausted(error.to_string()),
-        false => Status::failed_precondition(super::sentence(&error)),
+        false => Status::failed_precondition(super::error_chain(&error)),
     }
 }
 
-fn broken(error: TransferError) -> Status {
+fn transfer_status(error: TransferError) -> Status {
     match error {
-        TransferError::Local(error) => refused(error),
+        TransferError::Local(error) => input_status(error),
         TransferError::Unreachable(_)
         | TransferError::Busy
         | TransferError::NoSpace(_)

@@ -1,4 +1,5 @@
-//! Brings all inputs of a job to this node, before a worker of it starts.
+//! Stages a job's inputs (network, weights and data) on this node before its workers start. An
+//! input is first *pinned*, which fixes its file list and hashes, and then fetched.
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -13,25 +14,25 @@ use convoy_inputs::{Claim, PinnedFiles, Progress, Stamps};
 use convoy_session::agent::Assignment;
 use tokio::time::timeout;
 
-use super::fetching::{Fetch, Fetched, Lack};
+use super::fetching::{Fetch, FetchedInput, MissingInput};
 use super::members::{Trust, check_operators};
-use super::{Inputs, JobWork, locked};
+use super::{Inputs, StagingTask, locked};
 
-/// Before sources that did not answer are asked again.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Delay before unreachable sources are retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The inputs of a job on this node, which stay until this is dropped.
+/// A job's staged inputs. They are not evicted until this is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Staged {
+pub(crate) struct StagedInputs {
     network: Option<PathBuf>,
     weights: Option<PathBuf>,
-    /// What tells a worker of the pinned data.
+    /// The variables that point a worker to the pinned data.
     pub(crate) environment: Vec<(&'static str, std::ffi::OsString)>,
     claims: Vec<Arc<Claim>>,
 }
 
-impl Staged {
-    /// Makes `spec` name the staged files, in keys that workers of older builds know too.
+impl StagedInputs {
+    /// Points `spec` to the staged files, using only keys that older workers understand.
     pub(crate) fn apply(&self, spec: &mut JobSpec) {
         spec.inputs.clear();
         spec.model.file = self.network.clone().or(spec.model.file.take());
@@ -44,52 +45,52 @@ impl Staged {
 struct Stager<'a> {
     inputs: &'a Arc<Inputs>,
     job: &'a JobId,
-    /// With its paths as written.
+    /// The spec with unresolved paths.
     spec: &'a JobSpec,
     trust: Trust,
-    work: &'a JobWork,
-    staged: Staged,
+    task: &'a StagingTask,
+    staged: StagedInputs,
 }
 
 impl Inputs {
-    /// Returns when the worker can start. Dropping the future cancels the work, and what
-    /// has arrived stays.
+    /// Stages all inputs of the assigned worker. Dropping the future cancels the work, but keeps
+    /// the files already fetched.
     pub(crate) async fn stage(
         self: &Arc<Self>,
         assignment: &Assignment,
         spec: &JobSpec,
-    ) -> anyhow::Result<Arc<Staged>> {
+    ) -> anyhow::Result<Arc<StagedInputs>> {
         let (job, token) = (&assignment.worker.job, assignment.owner.token);
         if assignment.is_confined {
-            let (workplace, job) = (Arc::clone(&self.workplace), job.clone());
-            let spec = self.resolved(spec);
-            run_on_thread(move || workplace.confinement.check_job(&spec, &job, token)).await?;
+            let (context, job) = (Arc::clone(&self.context), job.clone());
+            let spec = self.resolved_spec(spec);
+            run_on_thread(move || context.confinement.check_job(&spec, &job, token)).await?;
         }
-        let work = self.work_on(job);
+        let task = self.staging_task(job);
         let stager = Stager {
             inputs: self,
             job,
             spec,
             trust: Trust::new(assignment.is_confined),
-            work: &work,
-            staged: Staged::default(),
+            task: &task,
+            staged: StagedInputs::default(),
         };
-        let staged = work.staged.get_or_try_init(|| stager.run()).await.cloned();
-        drop(work);
+        let staged = task.staged.get_or_try_init(|| stager.run()).await.cloned();
+        drop(task);
         self.changed.notify_one();
         staged
     }
 }
 
 impl Stager<'_> {
-    async fn run(mut self) -> anyhow::Result<Arc<Staged>> {
+    async fn run(mut self) -> anyhow::Result<Arc<StagedInputs>> {
         for kind in self.spec.input_kinds() {
-            let Some(id) = self.choose(kind).await? else {
+            let Some(id) = self.resolve_input(kind).await? else {
                 continue;
             };
             let fetched = self.fetch(kind, id).await?;
             if self.trust == Trust::Confined {
-                let (files, progress) = (&fetched.files, &self.work.progress);
+                let (files, progress) = (&fetched.files, &self.task.progress);
                 self.inputs.check_member_files(files, progress).await?;
                 if kind == InputKind::Network {
                     check_operators(single_file(&fetched).await?).await?;
@@ -105,89 +106,92 @@ impl Stager<'_> {
         Ok(Arc::new(self.staged))
     }
 
-    /// Which input it is to be. None for files of this node that a worker reads unpinned.
-    async fn choose(&mut self, kind: InputKind) -> anyhow::Result<Option<Digest>> {
+    /// Follows the leader's orders until the input's id is known. Returns `None` for local files
+    /// that the worker reads without pinning.
+    async fn resolve_input(&mut self, kind: InputKind) -> anyhow::Result<Option<Digest>> {
         let mut last = None;
         loop {
             let is_new = |order: &JobInputOrder| Some(order.step(kind)) != last;
-            let order = self.inputs.order(self.job, is_new).await;
+            let order = self.inputs.wait_for_order(self.job, is_new).await;
             last = Some(order.step(kind));
             match order.step(kind) {
                 StagingStep::Fetch(id) => return Ok(Some(id)),
-                StagingStep::AwaitPin => self.work.progress.end_stage(),
+                StagingStep::AwaitPin => self.task.progress.end_stage(),
                 StagingStep::Pin => {
                     let id = self.pin(kind, &order.sources).await?;
-                    locked(&self.work.proposed).insert(kind, id);
-                    self.work.progress.end_stage();
+                    locked(&self.task.proposed).insert(kind, id);
+                    self.task.progress.end_stage();
                     self.inputs.changed.notify_one();
                 }
                 StagingStep::UseUnpinned => {
                     return match self.spec.inputs.get(&kind) {
                         Some(uploaded) => Ok(Some(*uploaded)),
-                        // Only listing shows which files a member's tables name.
+                        // A member's input is always listed, since only that reveals which files
+                        // its tables reference.
                         None if self.trust == Trust::Full && self.is_on_disk(kind) => Ok(None),
-                        None => self.pin_here(kind).await.map(Some),
+                        None => self.pin_locally(kind).await.map(Some),
                     };
                 }
             }
         }
     }
 
-    /// Data that this node lacks are listed by another one that has them.
+    /// Pins the input. Data that this node lacks is listed by another node that has it.
     async fn pin(&mut self, kind: InputKind, sources: &[InputSource]) -> anyhow::Result<Digest> {
         if kind == InputKind::Data && self.lacks_data().await {
             for source in sources
                 .iter()
                 .filter(|source| source.node != self.inputs.node)
             {
-                if let Some(id) = self.pin_at(source).await? {
+                if let Some(id) = self.pin_remotely(source).await? {
                     return Ok(id);
                 }
             }
         }
-        self.pin_here(kind).await
+        self.pin_locally(kind).await
     }
 
-    /// Whether a path of the data names nothing on this node.
+    /// Whether any of the data paths is missing on this node.
     async fn lacks_data(&self) -> bool {
-        let data = self.inputs.data(self.spec);
+        let data = self.inputs.data_source(self.spec);
         run_on_thread(move || data.missing_on_node().is_some()).await
     }
 
-    async fn pin_at(&self, source: &InputSource) -> anyhow::Result<Option<Digest>> {
+    async fn pin_remotely(&self, source: &InputSource) -> anyhow::Result<Option<Digest>> {
         let mut spec = self.spec.clone();
-        let order = self.inputs.order(self.job, |_| true).await;
+        let order = self.inputs.wait_for_order(self.job, |_| true).await;
         spec.inputs = order.pins;
         let (json, kind) = (self.trust.mark(spec.to_json()?), InputKind::Data);
-        let Ok(remote) = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await
-        else {
+        let Ok(remote) = RemoteStore::connect(source, &self.inputs.context.endpoints).await else {
             return Ok(None);
         };
-        let found = remote.find(&json, kind, STALL_TIMEOUT).await;
-        if !found.is_ok_and(|found| found.missing.is_empty()) {
+        let reply = remote.find(&json, kind, STALL_TIMEOUT).await;
+        if !reply.is_ok_and(|reply| reply.missing.is_empty()) {
             return Ok(None);
         }
-        let own = [self.inputs.own_source()];
-        let id = remote.scan(&json, kind, &own, &self.work.progress).await;
+        let sources = [self.inputs.own_source()];
+        let id = remote
+            .scan(&json, kind, &sources, &self.task.progress)
+            .await;
         id.map(Some)
             .with_context(|| format!("on node {}, which has the data", source.node))
     }
 
-    async fn pin_here(&mut self, kind: InputKind) -> anyhow::Result<Digest> {
-        let (network, progress) = (self.staged.network.as_deref(), &self.work.progress);
+    async fn pin_locally(&mut self, kind: InputKind) -> anyhow::Result<Digest> {
+        let (network, progress) = (self.staged.network.as_deref(), &self.task.progress);
         let claim = self
             .inputs
-            .pin_here(self.spec, kind, self.trust, network, progress)
+            .pin_locally(self.spec, kind, self.trust, network, progress)
             .await?;
         let id = claim.id();
         self.staged.claims.push(Arc::new(claim));
         Ok(id)
     }
 
-    /// From other nodes, or else from where it was pinned. Waits while a node that may have it
-    /// does not answer: the leader ends that wait, since nothing moves in it.
-    async fn fetch(&mut self, kind: InputKind, id: Digest) -> anyhow::Result<Fetched> {
-        let (inputs, progress) = (self.inputs, &self.work.progress);
+    /// Fetches the input from other nodes, or else from its origin. Keeps retrying while a node
+    /// that may have it is unreachable; the leader ends the wait when it sees no progress.
+    async fn fetch(&mut self, kind: InputKind, id: Digest) -> anyhow::Result<FetchedInput> {
+        let (inputs, progress) = (self.inputs, &self.task.progress);
         if kind != InputKind::Data {
             discard_if_damaged(inputs, id, progress).await?;
         }
@@ -196,39 +200,43 @@ impl Stager<'_> {
             .for_workers();
         let mut has_tried_origin = false;
         loop {
-            let order = inputs.order(self.job, |_| true).await;
-            let lack = match fetch.round(&order.sources).await? {
+            let order = inputs.wait_for_order(self.job, |_| true).await;
+            let missing = match fetch.try_sources(&order.sources).await? {
                 Ok(fetched) => return Ok(fetched),
-                Err(lack) => lack,
+                Err(missing) => missing,
             };
             let has_origin = kind != InputKind::Data || !self.spec.inputs.contains_key(&kind);
-            if has_origin && !lack.is_in_place && !std::mem::replace(&mut has_tried_origin, true) {
-                if let Err(error) = self.pin_here(kind).await {
+            if has_origin && !missing.is_in_place && !std::mem::replace(&mut has_tried_origin, true)
+            {
+                if let Err(error) = self.pin_locally(kind).await {
                     tracing::warn!(job = %self.job, %kind, "not found where it came from: {error:#}");
                 }
                 continue;
             }
-            // Data that only an absent node has may come back with it.
-            let have_changed = lack.is_in_place && !self.lacks_data().await;
-            if lack.unanswered.is_none() && (have_changed || order.all_nodes_reported) {
-                return Err(gone(kind, &lack));
+            // Data held only by a disconnected node may become available when that node returns.
+            let files_changed = missing.is_in_place && !self.lacks_data().await;
+            if missing.source_error.is_none() && (files_changed || order.all_nodes_reported) {
+                return Err(missing_input_error(kind, &missing));
             }
-            let why = lack
-                .unanswered
+            let reason = missing
+                .source_error
                 .unwrap_or_else(|| "not all nodes are connected".to_owned());
-            let what = lack.what;
+            let description = missing.description;
             progress.start_stage(
-                format!("waiting for a node that has the {kind} ({what}; {why})"),
+                format!("waiting for a node that has the {kind} ({description}; {reason})"),
                 0,
             );
-            let changed = timeout(RETRY_PAUSE, inputs.order(self.job, |new| *new != order));
+            let changed = timeout(
+                RETRY_DELAY,
+                inputs.wait_for_order(self.job, |new| *new != order),
+            );
             if changed.await.is_ok() {
-                fetch.forget_answers();
+                fetch.reset_sources();
             }
         }
     }
 
-    /// Whether a worker can read the input as the spec names it.
+    /// Whether a worker can read the input directly from the path in the spec.
     fn is_on_disk(&self, kind: InputKind) -> bool {
         match kind {
             InputKind::Network => self.spec.model.network_sha256().is_none(),
@@ -244,25 +252,28 @@ impl Stager<'_> {
     }
 }
 
-fn gone(
+fn missing_input_error(
     kind: InputKind,
-    Lack {
-        what, is_in_place, ..
-    }: &Lack,
+    MissingInput {
+        description,
+        is_in_place,
+        ..
+    }: &MissingInput,
 ) -> anyhow::Error {
     match is_in_place {
         true => anyhow!(
             "the {kind} are not as the job pinned them, and no other node has the old files; put \
-             them back and resume the job, or start a new one: {what}"
+             them back and resume the job, or start a new one: {description}"
         ),
         false => anyhow!(
-            "no node has the {kind} of the job any more ({what}); submit the same files again from \
+            "no node has the {kind} of the job any more ({description}); submit the same files again from \
              the same folder, which also lets this job resume"
         ),
     }
 }
 
-/// A network or weights are read whole by each worker anyway, so they are verified at each start.
+/// Discards corrupt files of a network or weights. Each worker reads these in full anyway, so they
+/// are verified at every start.
 async fn discard_if_damaged(
     inputs: &Inputs,
     id: Digest,
@@ -279,8 +290,8 @@ async fn discard_if_damaged(
             .filter_map(|(_, entry)| entry.kind.content())
         {
             let path = store.object_path(&content.digest);
-            let found = Stamps::default().hash_file(&path, "checking its inputs", &progress);
-            if found.is_ok_and(|found| found != content) {
+            let actual = Stamps::default().hash_file(&path, "checking its inputs", &progress);
+            if actual.is_ok_and(|actual| actual != content) {
                 store.discard(&content.digest);
             }
         }
@@ -289,15 +300,17 @@ async fn discard_if_damaged(
     Ok(())
 }
 
-/// The one file of an input, by a path that ends in its name.
-pub(super) async fn single_file(Fetched { claim, files }: &Fetched) -> anyhow::Result<PathBuf> {
+/// Returns a path to the input's only file, preferably one that ends in its original name.
+pub(super) async fn single_file(
+    FetchedInput { claim, files }: &FetchedInput,
+) -> anyhow::Result<PathBuf> {
     let (claim, files): (_, Arc<PinnedFiles>) = (Arc::clone(claim), Arc::clone(files));
     let link = move || {
         let (Some(entry), None) = (files.list().get(0), files.list().get(1)) else {
             bail!("input {} is not a single file", claim.id().short());
         };
         let link = claim.view(files.list(), Path::new(""))?.join(entry.name);
-        // An uploaded list may have any name, also one that leads to a file of this node.
+        // An uploaded list may contain any name, including one that points to another local file.
         let is_plain = |part| matches!(part, Component::Normal(_));
         match entry.name.components().all(is_plain) && link.is_file() {
             true => Ok(link),

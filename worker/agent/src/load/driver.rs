@@ -1,6 +1,8 @@
-//! Accelerators, as NVIDIA's management library tells of them. It is loaded if it is there; a machine without it has none.
+//! Polls GPU status through NVIDIA's management library (NVML). If the library is not installed, no
+//! GPUs are reported.
 //!
-//! A call to a driver may never return. So it is asked by a thread that nobody waits for, and what it said last is told until then.
+//! A driver call may hang forever, so a detached thread does the polling and readers get its latest
+//! snapshot.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,51 +13,52 @@ use nvml_wrapper::Nvml;
 use nvml_wrapper::enum_wrappers::device::TemperatureSensor;
 use nvml_wrapper::error::NvmlError;
 
-use super::{Device, LOOK_PERIOD};
+use super::{Device, SAMPLE_PERIOD};
 
-/// A driver that is not ready may become so.
+/// Delay between attempts to initialize the driver.
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
 
-/// Longer than a driver takes that has to wake its devices first.
-const SILENCE_LIMIT: Duration = Duration::from_secs(15);
+/// Devices count as faulty if the snapshot is older than this. Allows for a driver that must wake
+/// its devices first.
+const STALE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What the driver said last.
+/// A handle to the driver's latest snapshot.
 #[derive(Clone, Debug)]
-pub(super) struct Driver(Arc<Mutex<Told>>);
+pub(super) struct Driver(Arc<Mutex<DeviceSnapshot>>);
 
 #[derive(Debug)]
-struct Told {
+struct DeviceSnapshot {
     at: Instant,
     devices: Vec<Device>,
 }
 
 impl Driver {
-    /// Asks the driver from now on, if there is one.
+    /// Starts the polling thread.
     ///
     /// # Errors
-    /// If the operating system gives no thread.
+    /// If the thread can't be spawned.
     pub(super) fn watch() -> io::Result<Self> {
-        let told = Told {
+        let snapshot = DeviceSnapshot {
             at: Instant::now(),
             devices: Vec::new(),
         };
-        let driver = Self(Arc::new(Mutex::new(told)));
-        let own = driver.clone();
+        let driver = Self(Arc::new(Mutex::new(snapshot)));
+        let poller = driver.clone();
         std::thread::Builder::new()
             .name("driver".to_owned())
-            .spawn(move || own.ask_again_and_again())?;
+            .spawn(move || poller.run())?;
         Ok(driver)
     }
 
-    /// The devices as the driver told last, or why they can't be used.
+    /// The devices in the latest snapshot, marked as faulty if it is stale.
     pub(super) fn devices(&self) -> Vec<Device> {
         devices_at(&self.lock(), Instant::now())
     }
 
-    fn ask_again_and_again(&self) {
+    fn run(&self) {
         loop {
             match Nvml::init() {
-                Ok(nvml) => self.ask(&nvml),
+                Ok(nvml) => self.poll_devices(&nvml),
                 Err(NvmlError::LibloadingError(error)) => {
                     return tracing::debug!(%error, "no driver of accelerators");
                 }
@@ -65,49 +68,51 @@ impl Driver {
         }
     }
 
-    /// Until it fails as a whole.
-    fn ask(&self, nvml: &Nvml) {
+    /// Polls until the driver can no longer count its devices.
+    fn poll_devices(&self, nvml: &Nvml) {
         loop {
             let count = match nvml.device_count() {
                 Ok(count) => count,
                 Err(error) => {
-                    let known = std::mem::take(&mut self.lock().devices);
-                    let known = known.into_iter();
-                    let devices = known.map(|device| faulty(&device, error.to_string()));
-                    return self.tell(devices.collect());
+                    let previous = std::mem::take(&mut self.lock().devices);
+                    let previous = previous.into_iter();
+                    let devices = previous.map(|device| faulty(&device, error.to_string()));
+                    return self.publish(devices.collect());
                 }
             };
-            self.tell((0..count).map(|index| device(nvml, index)).collect());
-            sleep(LOOK_PERIOD);
+            self.publish((0..count).map(|index| device(nvml, index)).collect());
+            sleep(SAMPLE_PERIOD);
         }
     }
 
-    fn tell(&self, devices: Vec<Device>) {
-        *self.lock() = Told {
+    fn publish(&self, devices: Vec<Device>) {
+        *self.lock() = DeviceSnapshot {
             at: Instant::now(),
             devices,
         };
     }
 
-    fn lock(&self) -> MutexGuard<'_, Told> {
+    fn lock(&self) -> MutexGuard<'_, DeviceSnapshot> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn devices_at(told: &Told, now: Instant) -> Vec<Device> {
-    let silent = now.saturating_duration_since(told.at);
-    if silent < SILENCE_LIMIT {
-        return told.devices.clone();
+fn devices_at(snapshot: &DeviceSnapshot, now: Instant) -> Vec<Device> {
+    let age = now.saturating_duration_since(snapshot.at);
+    if age < STALE_TIMEOUT {
+        return snapshot.devices.clone();
     }
-    let why = |device: &Device| {
-        let silence = format!("its driver has not answered for {} s", silent.as_secs());
-        device.fault.clone().unwrap_or(silence)
+    let reason = |device: &Device| {
+        let timeout_message = format!("its driver has not answered for {} s", age.as_secs());
+        device.fault.clone().unwrap_or(timeout_message)
     };
-    let devices = told.devices.iter();
-    devices.map(|device| faulty(device, why(device))).collect()
+    let devices = snapshot.devices.iter();
+    devices
+        .map(|device| faulty(device, reason(device)))
+        .collect()
 }
 
-/// All that is known of a device that can't be used.
+/// A copy of `device` with this fault and no readings.
 fn faulty(device: &Device, fault: String) -> Device {
     Device {
         index: device.index,
@@ -120,7 +125,7 @@ fn faulty(device: &Device, fault: String) -> Device {
 fn device(nvml: &Nvml, index: u32) -> Device {
     let device = match nvml.device_by_index(index) {
         Ok(device) => device,
-        // Also one that we may not use is counted.
+        // The driver also counts devices that this process may not access.
         Err(error) => {
             return Device {
                 index,
@@ -129,37 +134,37 @@ fn device(nvml: &Nvml, index: u32) -> Device {
             };
         }
     };
-    let mut answers = Answers::default();
-    let memory = answers.take(device.memory_info());
-    let utilization = answers.take(device.utilization_rates());
-    let temperature = answers.take(device.temperature(TemperatureSensor::Gpu));
-    let power_mw = answers.take(device.power_usage());
+    let mut detector = FaultDetector::default();
+    let memory = detector.check(device.memory_info());
+    let utilization = detector.check(device.utilization_rates());
+    let temperature = detector.check(device.temperature(TemperatureSensor::Gpu));
+    let power_mw = detector.check(device.power_usage());
     Device {
         index,
-        name: answers.take(device.name()).unwrap_or_default(),
+        name: detector.check(device.name()).unwrap_or_default(),
         utilization: utilization.map(|percent| f64::from(percent.gpu) / 100.0),
         memory_bytes: memory.as_ref().map(|memory| memory.total),
         memory_used_bytes: memory.as_ref().map(|memory| memory.used),
         temperature_celsius: temperature.map(f64::from),
         power_watts: power_mw.map(|milliwatts| f64::from(milliwatts) / 1_000.0),
-        fault: answers.fault,
+        fault: detector.fault,
     }
 }
 
-/// Tells what a driver can't read from what keeps a device from being used.
+/// Distinguishes unavailable readings from errors that make a device unusable.
 #[derive(Default)]
-struct Answers {
-    /// Why it can't be used.
+struct FaultDetector {
+    /// The first fatal error.
     fault: Option<String>,
 }
 
-impl Answers {
-    fn take<T>(&mut self, answer: Result<T, NvmlError>) -> Option<T> {
-        let error = match answer {
-            Ok(known) => return Some(known),
+impl FaultDetector {
+    fn check<T>(&mut self, result: Result<T, NvmlError>) -> Option<T> {
+        let error = match result {
+            Ok(value) => return Some(value),
             Err(error) => error,
         };
-        // A sensor that fails says nothing about the rest ("nvmlReturn_t" in NVML's documentation).
+        // Other errors affect only one reading; see "nvmlReturn_t" in the NVML documentation.
         if matches!(error, NvmlError::GpuLost | NvmlError::ResetRequired) {
             self.fault.get_or_insert_with(|| error.to_string());
         }
@@ -172,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn driver_that_no_longer_answers_is_told_in_place_of_old_numbers() {
+    fn hung_driver_is_reported_instead_of_stale_readings() {
         let at = Instant::now();
         let device = |index, fault: Option<&str>| Device {
             index,
@@ -182,12 +187,12 @@ mod tests {
             ..Device::default()
         };
         let devices = vec![device(0, None), device(1, Some("fell off the bus"))];
-        let told = Told { at, devices };
-        assert_eq!(devices_at(&told, at + LOOK_PERIOD), told.devices);
-        let later = devices_at(&told, at + Duration::from_secs(20));
+        let snapshot = DeviceSnapshot { at, devices };
+        assert_eq!(devices_at(&snapshot, at + SAMPLE_PERIOD), snapshot.devices);
+        let later = devices_at(&snapshot, at + Duration::from_secs(20));
         let faults: Vec<_> = later.iter().map(|device| device.fault.as_deref()).collect();
-        let silence = "its driver has not answered for 20 s";
-        assert_eq!(faults, [Some(silence), Some("fell off the bus")]);
+        let timeout_message = "its driver has not answered for 20 s";
+        assert_eq!(faults, [Some(timeout_message), Some("fell off the bus")]);
         assert_eq!(
             (later[0].utilization, later[0].name.as_str()),
             (None, "H100")
@@ -195,14 +200,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_driver_can_not_read_is_no_fault() {
-        let mut answers = Answers::default();
-        assert_eq!(answers.take(Ok(7)), Some(7));
-        assert_eq!(answers.take::<u32>(Err(NvmlError::NotSupported)), None);
-        assert_eq!(answers.fault, None);
-        answers.take::<u32>(Err(NvmlError::Unknown));
-        assert_eq!(answers.fault, None, "a sensor that fails");
-        answers.take::<u32>(Err(NvmlError::GpuLost));
-        assert_eq!(answers.fault, Some(NvmlError::GpuLost.to_string()));
+    fn unavailable_reading_is_not_a_fault() {
+        let mut detector = FaultDetector::default();
+        assert_eq!(detector.check(Ok(7)), Some(7));
+        assert_eq!(detector.check::<u32>(Err(NvmlError::NotSupported)), None);
+        assert_eq!(detector.fault, None);
+        detector.check::<u32>(Err(NvmlError::Unknown));
+        assert_eq!(detector.fault, None, "a sensor that fails");
+        detector.check::<u32>(Err(NvmlError::GpuLost));
+        assert_eq!(detector.fault, Some(NvmlError::GpuLost.to_string()));
     }
 }

@@ -1,4 +1,4 @@
-//! Looks at the load off the agent's own loop.
+//! Samples the node's load on a background thread, so that the agent's main loop never blocks.
 
 use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -9,30 +9,30 @@ use convoy_common::ids::WorkerRef;
 use super::driver::Driver;
 use super::{NodeLoad, host, load_between};
 
-/// Between two looks: often enough to see something happen.
-pub(crate) const LOOK_PERIOD: Duration = Duration::from_secs(2);
+/// Short enough to make changes in load visible.
+pub(crate) const SAMPLE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Measures how busy the node is, when it is asked to.
+/// Measures the node's load on request.
 #[derive(Debug)]
 pub(crate) struct Meter {
-    /// Takes one only while the thread waits for it: there is one look under way at most.
-    wanted: SyncSender<Vec<(WorkerRef, u32)>>,
+    /// A rendezvous channel, so at most one sample is in progress.
+    requests: SyncSender<Vec<(WorkerRef, u32)>>,
 }
 
 impl Meter {
-    /// Starts its threads. `tell` gets the load since the look before.
+    /// Starts the background threads. `on_load` receives the load since the previous sample.
     ///
     /// # Errors
-    /// If the operating system gives no threads.
-    pub(crate) fn start(tell: impl Fn(NodeLoad) + Send + 'static) -> io::Result<Self> {
+    /// If a thread can't be spawned.
+    pub(crate) fn start(on_load: impl Fn(NodeLoad) + Send + 'static) -> io::Result<Self> {
         let driver = Driver::watch()?;
-        let (wanted, looks) = sync_channel::<Vec<_>>(0);
+        let (requests, receiver) = sync_channel::<Vec<_>>(0);
         let measure = move || {
-            let mut before = host::look(&[]);
-            while let Ok(workers) = looks.recv() {
-                let now = host::look(&workers);
+            let mut before = host::sample(&[]);
+            while let Ok(workers) = receiver.recv() {
+                let now = host::sample(&workers);
                 match (&before, &now) {
-                    (Ok(before), Ok(now)) => tell(load_between(before, now, driver.devices())),
+                    (Ok(before), Ok(now)) => on_load(load_between(before, now, driver.devices())),
                     (_, Err(error)) => tracing::debug!(%error, "the kernel does not tell the load"),
                     (Err(_), Ok(_)) => {}
                 }
@@ -42,12 +42,13 @@ impl Meter {
         std::thread::Builder::new()
             .name("meter".to_owned())
             .spawn(measure)?;
-        Ok(Self { wanted })
+        Ok(Self { requests })
     }
 
-    /// Asks for a look at the node and these processes, unless one is under way.
-    pub(crate) fn look(&self, workers: Vec<(WorkerRef, u32)>) {
-        if self.wanted.try_send(workers).is_err() {
+    /// Requests a sample of the node and of these workers (with their pids), unless one is in
+    /// progress.
+    pub(crate) fn request_sample(&self, workers: Vec<(WorkerRef, u32)>) {
+        if self.requests.try_send(workers).is_err() {
             tracing::debug!("the look before takes long");
         }
     }

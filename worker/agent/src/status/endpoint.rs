@@ -1,4 +1,4 @@
-//! The HTTP endpoint: `/metrics`, `/livez` and `/readyz`.
+//! The agent's HTTP endpoint: `/metrics`, `/livez` and `/readyz`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,154 +23,161 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tonic::transport::server::Connected;
 
-use super::Board;
+use super::SharedStatus;
 use super::metrics::Metrics;
 
-/// Some Prometheus, some checks of health, and a person or two.
+/// Enough for several Prometheus servers, health checks and users.
 const MAX_CONNECTIONS: usize = 32;
 
-/// Who connects says what it wants within this time, also after an answer.
-const REQUEST_LIMIT: Duration = Duration::from_secs(30);
+/// The time allowed for sending a request's headers, including between keep-alive requests.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Before the next try, where the system has no room for a connection.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A listener for requests, which are answered once it serves.
+/// A bound listener. Requests are handled once [`Self::serve`] runs.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     listener: TcpListener,
     acceptor: Acceptor,
-    /// None where everybody who gets here may ask.
+    /// `None` on loopback, where no authentication is required.
     gate: Option<Gate>,
 }
 
 impl Endpoint {
-    /// Listens.
-    ///
     /// # Errors
-    /// If strangers could ask, or the address can't be listened on.
+    /// If unauthenticated peers would get access, or binding fails.
     pub(crate) async fn bind(address: SocketAddr, gate: Gate) -> anyhow::Result<Self> {
         gate.access().check_listen(address.ip())?;
         let listener = TcpListener::bind(address).await;
         let listener =
             listener.with_context(|| format!("cannot listen on {address} for metrics"))?;
-        let is_for_others = !address.ip().to_canonical().is_loopback();
+        let is_exposed = !address.ip().to_canonical().is_loopback();
         Ok(Self {
             listener,
             acceptor: Acceptor::new(gate.access(), Protocols::Http1)?,
-            gate: is_for_others.then_some(gate),
+            gate: is_exposed.then_some(gate),
         })
     }
 
-    /// Where it listens.
-    ///
     /// # Errors
-    /// If the system does not say.
+    /// If the socket's address can't be read.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Answers requests with what stands on the board, for as long as it is polled.
-    pub(crate) async fn serve(self, board: Board) {
-        let routes = routes(board, self.gate);
-        let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    /// Serves requests until the future is dropped.
+    pub(crate) async fn serve(self, shared_status: SharedStatus) {
+        let routes = routes(shared_status, self.gate);
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
-            // Never closed. Who finds no place waits in the listener's queue.
-            let place = Arc::clone(&places).acquire_owned().await;
+            // The semaphore is never closed. Excess connections wait in the listen backlog.
+            let permit = Arc::clone(&permits).acquire_owned().await;
             match self.listener.accept().await {
                 Ok((stream, _)) => {
-                    let answers = answer(self.acceptor.clone(), stream, routes.clone());
+                    let connection =
+                        serve_connection(self.acceptor.clone(), stream, routes.clone());
                     tokio::spawn(async move {
-                        answers.await;
-                        drop(place);
+                        connection.await;
+                        drop(permit);
                     });
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a connection to the metrics was not accepted");
-                    sleep(PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
     }
 }
 
-async fn answer(acceptor: Acceptor, stream: TcpStream, routes: Router) {
+async fn serve_connection(acceptor: Acceptor, stream: TcpStream, routes: Router) {
     let Some(stream) = acceptor.accept(stream).await else {
         return;
     };
     let routes = routes.layer(Extension(stream.connect_info()));
-    let answered = http1::Builder::new()
+    let result = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(REQUEST_LIMIT)
+        .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes))
         .await;
-    if let Err(error) = answered {
+    if let Err(error) = result {
         tracing::debug!(%error, "a request for metrics broke off");
     }
 }
 
-/// Health is told to everyone who gets here, as checks of it can rarely show a token.
-fn routes(board: Board, gate: Option<Gate>) -> Router {
-    let metrics = Arc::new(Metrics::of(board.clone()));
+/// Health routes need no authentication, because probes can rarely present a token.
+fn routes(shared_status: SharedStatus, gate: Option<Gate>) -> Router {
+    let metrics = Arc::new(Metrics::new(shared_status.clone()));
     let guarded = Router::new()
-        .route("/metrics", get(page))
+        .route("/metrics", get(serve_metrics))
         .with_state(metrics)
-        .layer(from_fn_with_state(gate, let_in));
+        .layer(from_fn_with_state(gate, authorize));
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
-        .with_state(board)
+        .with_state(shared_status)
         .merge(guarded)
 }
 
-async fn livez(State(board): State<Board>) -> Response {
-    health("alive", board.seen().is_alive(Instant::now()))
+async fn livez(State(shared_status): State<SharedStatus>) -> Response {
+    health_response(
+        "alive",
+        shared_status.snapshot().check_alive(Instant::now()),
+    )
 }
 
-async fn readyz(State(board): State<Board>) -> Response {
-    health("ready", board.seen().is_ready(Instant::now()))
+async fn readyz(State(shared_status): State<SharedStatus>) -> Response {
+    health_response(
+        "ready",
+        shared_status.snapshot().check_ready(Instant::now()),
+    )
 }
 
-fn health(well: &'static str, health: Result<(), String>) -> Response {
+fn health_response(ok_text: &'static str, health: Result<(), String>) -> Response {
     match health {
-        Ok(()) => format!("{well}\n").into_response(),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+        Ok(()) => format!("{ok_text}\n").into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
-async fn page(State(metrics): State<Arc<Metrics>>, headers: HeaderMap) -> Response {
-    match metrics.write(text(&headers, header::ACCEPT).unwrap_or_default()) {
+async fn serve_metrics(State(metrics): State<Arc<Metrics>>, headers: HeaderMap) -> Response {
+    match metrics.write(header_text(&headers, header::ACCEPT).unwrap_or_default()) {
         Ok((format, page)) => ([(header::CONTENT_TYPE, format)], page).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }
 
-/// Lets in who shows a token, where one is needed. Looking is all that there is to do.
-async fn let_in(
+/// Requires a token if there is a `gate`. The endpoint is read-only, so the viewer role is enough.
+async fn authorize(
     State(gate): State<Option<Gate>>,
     Extension(peer): Extension<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    let shown = text(request.headers(), header::AUTHORIZATION);
-    let refused = match &gate {
-        Some(gate) => check(gate, shown, &peer).await.err(),
+    let authorization = header_text(request.headers(), header::AUTHORIZATION);
+    let error = match &gate {
+        Some(gate) => check_viewer(gate, authorization, &peer).await.err(),
         None => None,
     };
-    match refused {
+    match error {
         None => next.run(request).await,
-        Some(why) => {
+        Some(reason) => {
             let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
-            (StatusCode::UNAUTHORIZED, scheme, format!("{why}\n")).into_response()
+            (StatusCode::UNAUTHORIZED, scheme, format!("{reason}\n")).into_response()
         }
     }
 }
 
-async fn check(gate: &Gate, shown: Option<&str>, peer: &Peer) -> Result<(), AccessDenied> {
-    Rule::User(Role::Viewer).check(&gate.authenticate_http(shown, peer).await?)
+async fn check_viewer(
+    gate: &Gate,
+    authorization: Option<&str>,
+    peer: &Peer,
+) -> Result<(), AccessDenied> {
+    Rule::User(Role::Viewer).check(&gate.authenticate_http(authorization, peer).await?)
 }
 
-/// None where it is not there, or no text.
-fn text(headers: &HeaderMap, name: header::HeaderName) -> Option<&str> {
+/// `None` if the header is missing or is not text.
+fn header_text(headers: &HeaderMap, name: header::HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }

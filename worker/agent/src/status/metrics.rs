@@ -1,6 +1,7 @@
-//! What Prometheus is told, in its words: a function of what the agent's loop saw last.
+//! Renders the agent's latest status as Prometheus metrics.
 //!
-//! Names and units follow Prometheus's "Metric and label naming". Series of workers and devices that are gone are gone too.
+//! Names and units follow Prometheus's "Metric and label naming". Series disappear with their
+//! worker or device.
 
 use std::fmt;
 
@@ -11,41 +12,41 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::{Board, Seen};
+use super::{AgentStatus, SharedStatus};
 use crate::load::{Device, NodeLoad};
 
-/// Stands before every name.
+/// The prefix of every metric name.
 const PREFIX: &str = "convoy_agent";
 
-/// Everything that is measured.
 #[derive(Debug)]
 pub(super) struct Metrics(Registry);
 
 impl Metrics {
-    pub(super) fn of(board: Board) -> Self {
+    pub(super) fn new(shared_status: SharedStatus) -> Self {
         let mut registry = Registry::with_prefix(PREFIX);
-        registry.register_collector(Box::new(Told(board)));
+        registry.register_collector(Box::new(StatusCollector(shared_status)));
         Self(registry)
     }
 
-    /// As of this moment: the content type and the page, in the format that `accept` asks for.
+    /// Returns the content type and the current metrics, in the format that the `accept` header
+    /// requests.
     ///
     /// # Errors
-    /// None that are known: it writes into memory.
+    /// Not expected, since the output goes to memory.
     pub(super) fn write(&self, accept: &str) -> Result<(&'static str, String), fmt::Error> {
         convoy_telemetry::metrics_page(&self.0, accept)
     }
 }
 
 #[derive(Debug)]
-struct Told(Board);
+struct StatusCollector(SharedStatus);
 
-impl Collector for Told {
+impl Collector for StatusCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let seen = self.0.seen();
+        let status = self.0.snapshot();
         let mut page = Page(encoder);
-        page.agent(&seen)?;
-        if let Some(load) = &seen.load {
+        page.agent(&status)?;
+        if let Some(load) = &status.load {
             page.node(load)?;
             page.workers(load)?;
             page.devices(&load.devices)?;
@@ -59,26 +60,29 @@ struct Page<'a>(DescriptorEncoder<'a>);
 type Labels = Vec<(&'static str, String)>;
 
 impl Page<'_> {
-    fn agent(&mut self, seen: &Seen) -> fmt::Result {
+    fn agent(&mut self, status: &AgentStatus) -> fmt::Result {
         let build = [
-            ("node", seen.node.clone()),
+            ("node", status.node.clone()),
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
         ];
         let help = "The agent and its build";
-        self.one("build", help, None, &Info::new(build.to_vec()))?;
-        let has_session = i64::from(seen.no_session.is_none());
+        self.single("build", help, None, &Info::new(build.to_vec()))?;
+        let has_session = i64::from(status.session_error.is_none());
         let help = "Whether the agent has a session with a coordinator";
-        self.one("session_open", help, None, &ConstGauge::new(has_session))?;
+        self.single("session_open", help, None, &ConstGauge::new(has_session))?;
         let help = "Sessions with coordinators that were lost";
-        let lost = ConstCounter::new(seen.sessions_lost);
-        self.one("sessions_lost", help, None, &lost)?;
+        let lost = ConstCounter::new(status.sessions_lost);
+        self.single("sessions_lost", help, None, &lost)?;
         let help = "Workers that may run here at once";
-        let slots = ConstGauge::new(i64::from(seen.slots));
-        self.one("slots", help, None, &slots)?;
+        let slots = ConstGauge::new(i64::from(status.slots));
+        self.single("slots", help, None, &slots)?;
         let help = "Processes of workers that were started";
-        let started = ConstCounter::new(seen.workers_started);
-        self.one("workers_started", help, None, &started)?;
-        let ended = [("true", seen.workers_ended), ("false", seen.workers_failed)];
+        let started = ConstCounter::new(status.workers_started);
+        self.single("workers_started", help, None, &started)?;
+        let ended = [
+            ("true", status.workers_completed),
+            ("false", status.workers_failed),
+        ];
         let ended = ended.map(|(clean, count)| {
             let labels = vec![("clean", clean.to_owned())];
             (labels, ConstCounter::new(count))
@@ -89,17 +93,17 @@ impl Page<'_> {
 
     fn node(&mut self, load: &NodeLoad) -> fmt::Result {
         let help = "Logical processors of the node";
-        let processors = ConstGauge::new(i64::from(load.processors));
-        self.one("node_processors", help, None, &processors)?;
+        let cpus = ConstGauge::new(i64::from(load.cpus));
+        self.single("node_processors", help, None, &cpus)?;
         let help = "Logical processors that were busy lately, by whatever program";
-        let busy = ConstGauge::new(load.busy_processors);
-        self.one("node_busy_processors", help, None, &busy)?;
+        let busy = ConstGauge::new(load.busy_cpus);
+        self.single("node_busy_processors", help, None, &busy)?;
         let help = "Memory of the node";
         let memory = ConstGauge::new(load.memory_bytes);
-        self.one("node_memory", help, Some(Unit::Bytes), &memory)?;
+        self.single("node_memory", help, Some(Unit::Bytes), &memory)?;
         let help = "Memory that programs can't give back";
         let used = ConstGauge::new(load.memory_used_bytes);
-        self.one("node_memory_used", help, Some(Unit::Bytes), &used)
+        self.single("node_memory_used", help, Some(Unit::Bytes), &used)
     }
 
     fn workers(&mut self, load: &NodeLoad) -> fmt::Result {
@@ -110,7 +114,7 @@ impl Page<'_> {
             })
         };
         let help = "Logical processors that a worker kept busy lately";
-        let busy = labelled().map(|(labels, load)| (labels, ConstGauge::new(load.busy_processors)));
+        let busy = labelled().map(|(labels, load)| (labels, ConstGauge::new(load.busy_cpus)));
         self.family("worker_busy_processors", help, None, busy)?;
         let help = "Memory that only a worker can give back";
         let memory = labelled().map(|(labels, load)| (labels, ConstGauge::new(load.memory_bytes)));
@@ -118,42 +122,42 @@ impl Page<'_> {
     }
 
     fn devices(&mut self, devices: &[Device]) -> fmt::Result {
-        let mut each = |name, help, unit, value: fn(&Device) -> Option<f64>| {
-            let told = devices.iter().filter_map(|device| {
+        let mut device_gauge = |name, help, unit, value: fn(&Device) -> Option<f64>| {
+            let series = devices.iter().filter_map(|device| {
                 let index = ("device", device.index.to_string());
                 let labels = vec![index, ("name", device.name.clone())];
                 Some((labels, ConstGauge::new(value(device)?)))
             });
-            self.family(name, help, unit, told)
+            self.family(name, help, unit, series)
         };
         let help = "Share of the time lately in which something ran on an accelerator";
-        each("device_utilization_ratio", help, None, |device| {
+        device_gauge("device_utilization_ratio", help, None, |device| {
             device.utilization
         })?;
         let help = "Memory of an accelerator";
-        each("device_memory", help, Some(Unit::Bytes), |device| {
+        device_gauge("device_memory", help, Some(Unit::Bytes), |device| {
             device.memory_bytes.map(|bytes| bytes as f64)
         })?;
         let help = "Memory of an accelerator that is in use";
-        each("device_memory_used", help, Some(Unit::Bytes), |device| {
+        device_gauge("device_memory_used", help, Some(Unit::Bytes), |device| {
             device.memory_used_bytes.map(|bytes| bytes as f64)
         })?;
         let help = "Temperature of an accelerator";
-        each("device_temperature", help, Some(Unit::Celsius), |device| {
+        device_gauge("device_temperature", help, Some(Unit::Celsius), |device| {
             device.temperature_celsius
         })?;
         let help = "What an accelerator draws";
         let watts = Unit::Other("watts".to_owned());
-        each("device_power", help, Some(watts), |device| {
+        device_gauge("device_power", help, Some(watts), |device| {
             device.power_watts
         })?;
         let help = "Whether an accelerator can't be used";
-        each("device_faulty", help, None, |device| {
+        device_gauge("device_faulty", help, None, |device| {
             Some(f64::from(u8::from(device.fault.is_some())))
         })
     }
 
-    fn one(
+    fn single(
         &mut self,
         name: &str,
         help: &str,
@@ -166,7 +170,7 @@ impl Page<'_> {
         metric.encode(encoder)
     }
 
-    /// Nothing where there are none.
+    /// Encodes a labelled metric family, unless it is empty.
     fn family<M: EncodeMetric>(
         &mut self,
         name: &str,
@@ -206,8 +210,8 @@ mod tests {
             worker: WorkerId(3),
             incarnation: Incarnation(1),
         };
-        let taken = WorkerLoad {
-            busy_processors: 1.25,
+        let worker_load = WorkerLoad {
+            busy_cpus: 1.25,
             memory_bytes: 4_096,
         };
         let device = Device {
@@ -224,28 +228,28 @@ mod tests {
             ..Device::default()
         };
         NodeLoad {
-            processors: 4,
-            busy_processors: 2.5,
+            cpus: 4,
+            busy_cpus: 2.5,
             memory_bytes: 64 << 30,
             memory_used_bytes: 16 << 30,
             devices: vec![device, faulty],
-            workers: BTreeMap::from([(worker, taken)]),
+            workers: BTreeMap::from([(worker, worker_load)]),
         }
     }
 
     #[test]
     fn page_has_names_units_and_help_by_the_conventions() {
-        let board = Board::new(Seen::new("n7".to_owned(), 2));
-        let metrics = Metrics::of(board.clone());
+        let shared_status = SharedStatus::new(AgentStatus::new("n7".to_owned(), 2));
+        let metrics = Metrics::new(shared_status.clone());
         let (_, before) = metrics.write(OPEN_METRICS).unwrap();
         assert!(
             !before.contains("node_") && !before.contains("device"),
             "{before}"
         );
-        board.note(|seen| {
-            seen.workers_started = 3;
-            seen.workers_failed = 1;
-            seen.load = Some(load());
+        shared_status.update(|status| {
+            status.workers_started = 3;
+            status.workers_failed = 1;
+            status.load = Some(load());
         });
         let (_, page) = metrics.write(OPEN_METRICS).unwrap();
         for line in [
@@ -263,15 +267,18 @@ mod tests {
             "convoy_agent_device_faulty{device=\"1\",name=\"H100\"} 1.0",
             "# EOF",
         ] {
-            assert!(page.lines().any(|own| own == line), "{line} in\n{page}");
+            assert!(
+                page.lines().any(|actual| actual == line),
+                "{line} in\n{page}"
+            );
         }
-        // Of what no device tells there is nothing, not even a title.
+        // A metric that no device reports is omitted, including its header.
         assert!(!page.contains("temperature"), "{page}");
     }
 
     #[test]
-    fn who_does_not_ask_for_open_metrics_gets_what_came_before_it() {
-        let metrics = Metrics::of(Board::new(Seen::new("n7".to_owned(), 2)));
+    fn text_format_is_used_unless_open_metrics_is_requested() {
+        let metrics = Metrics::new(SharedStatus::new(AgentStatus::new("n7".to_owned(), 2)));
         let (_, page) = metrics.write("*/*").unwrap();
         assert!(
             page.contains("# TYPE convoy_agent_sessions_lost_total counter"),

@@ -1,4 +1,4 @@
-//! Faults that an agent causes when it is told to, if it may.
+//! Tests of fault injection by the agent, which requires `--allow-chaos`.
 
 use std::fs;
 use std::path::Path;
@@ -9,15 +9,15 @@ use convoy_proto::v1::links::Condition;
 use convoy_proto::v1::node_fault::Fault;
 
 use crate::coordinator::{Coordinator, Session};
-use crate::processes::{Agent, WAIT, assignment, eventually, fake_worker, gone, worker};
+use crate::processes::{Agent, WAIT, assignment, eventually, fake_worker, wait_for_exit, worker};
 
 /// Far longer than any test takes.
 const LONG_MS: u64 = 3_600_000;
 
-/// Enough for what others write meanwhile.
-const TAKEN_BYTES: u64 = 64 << 20;
+/// More than other processes write during the test.
+const FILL_BYTES: u64 = 64 << 20;
 
-/// As the agent counts them.
+/// Free space, computed as the agent does.
 fn free_bytes(folder: &Path) -> u64 {
     let disk = rustix::fs::statvfs(folder).unwrap();
     let is_root = rustix::process::geteuid().is_root();
@@ -32,37 +32,37 @@ async fn start(coordinator: &mut Coordinator) -> (Agent, Session) {
     (agent, session)
 }
 
-async fn done(session: &mut Session, fault: Fault) -> String {
-    match session.disturb(fault, 0).await {
-        Outcome::Done(done) => done,
-        Outcome::Failure(why) => panic!("{why}"),
+async fn inject(session: &mut Session, fault: Fault) -> String {
+    match session.inject_fault(fault, 0).await {
+        Outcome::Done(message) => message,
+        Outcome::Failure(reason) => panic!("{reason}"),
     }
 }
 
-async fn refused(session: &mut Session, fault: Fault) -> String {
-    match session.disturb(fault, 0).await {
-        Outcome::Done(done) => panic!("{done}"),
-        Outcome::Failure(why) => why,
+async fn inject_error(session: &mut Session, fault: Fault) -> String {
+    match session.inject_fault(fault, 0).await {
+        Outcome::Done(message) => panic!("{message}"),
+        Outcome::Failure(reason) => reason,
     }
 }
 
-fn stands_still(pid: u32) -> bool {
+fn is_suspended(pid: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     stat.rsplit(')').next().unwrap().starts_with(" T")
 }
 
 #[tokio::test]
-async fn agent_that_does_not_allow_chaos_says_what_to_change_and_has_no_relay() {
+async fn agent_without_allow_chaos_rejects_faults_and_has_no_relay() {
     let mut coordinator = Coordinator::start().await;
     let agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
-    session.desire(vec![assignment(0, 1, "exit 0")]).await;
+    session.set_workers(vec![assignment(0, 1, "exit 0")]).await;
     let started = session.started().await;
     session.exited().await;
-    let words = fs::read_to_string(started.log_path).unwrap();
-    assert!(!words.contains("--relay"), "{words}");
-    let why = refused(&mut session, Fault::KillAgent(v1::KillAgent {})).await;
-    assert!(why.contains("start it with --allow-chaos"), "{why}");
+    let log = fs::read_to_string(started.log_path).unwrap();
+    assert!(!log.contains("--relay"), "{log}");
+    let reason = inject_error(&mut session, Fault::KillAgent(v1::KillAgent {})).await;
+    assert!(reason.contains("start it with --allow-chaos"), "{reason}");
     assert!(agent.child.exit().is_none());
 }
 
@@ -70,36 +70,36 @@ async fn agent_that_does_not_allow_chaos_says_what_to_change_and_has_no_relay() 
 async fn worker_is_killed_when_it_runs() {
     let mut coordinator = Coordinator::start().await;
     let (_agent, mut session) = start(&mut coordinator).await;
-    session.desire(vec![assignment(0, 1, WAIT)]).await;
+    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
     let pid = session.started().await.pid;
-    let said = done(&mut session, Fault::KillWorker(worker(0, 1))).await;
-    assert!(said.ends_with(&format!("process {pid}")), "{said}");
+    let message = inject(&mut session, Fault::KillWorker(worker(0, 1))).await;
+    assert!(message.ends_with(&format!("process {pid}")), "{message}");
     let exited = session.exited().await;
     assert!(exited.how.contains("SIGKILL"), "{}", exited.how);
-    let why = refused(&mut session, Fault::KillWorker(worker(0, 1))).await;
-    assert!(why.ends_with("does not run on this node"), "{why}");
+    let reason = inject_error(&mut session, Fault::KillWorker(worker(0, 1))).await;
+    assert!(reason.ends_with("does not run on this node"), "{reason}");
 }
 
 #[tokio::test]
-async fn fault_that_is_asked_for_again_is_not_caused_again() {
+async fn fault_requests_with_the_same_key_are_idempotent() {
     let mut coordinator = Coordinator::start().await;
     let (_agent, mut session) = start(&mut coordinator).await;
-    session.desire(vec![assignment(0, 1, WAIT)]).await;
+    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
     session.started().await;
     let kill = || Fault::KillWorker(worker(0, 1));
-    let first = session.disturb(kill(), 5).await;
+    let first = session.inject_fault(kill(), 5).await;
     assert!(matches!(first, Outcome::Done(_)), "{first:?}");
     session.exited().await;
-    assert_eq!(session.disturb(kill(), 5).await, first);
-    let other = session.disturb(kill(), 6).await;
+    assert_eq!(session.inject_fault(kill(), 5).await, first);
+    let other = session.inject_fault(kill(), 6).await;
     assert!(matches!(other, Outcome::Failure(_)), "{other:?}");
 }
 
 #[tokio::test]
-async fn worker_stands_still_until_all_is_mended_or_its_agent_is_gone() {
+async fn paused_worker_resumes_when_faults_end_and_dies_with_its_agent() {
     let mut coordinator = Coordinator::start().await;
     let (_agent, mut session) = start(&mut coordinator).await;
-    session.desire(vec![assignment(0, 1, WAIT)]).await;
+    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
     let pid = session.started().await.pid;
     let pause = |for_ms| {
         Fault::PauseWorker(v1::PauseWorker {
@@ -107,25 +107,25 @@ async fn worker_stands_still_until_all_is_mended_or_its_agent_is_gone() {
             for_ms,
         })
     };
-    done(&mut session, pause(LONG_MS)).await;
-    eventually("it stands still", || stands_still(pid)).await;
-    done(&mut session, Fault::Mend(v1::Mend {})).await;
-    eventually("it goes on", || !stands_still(pid)).await;
-    done(&mut session, pause(1)).await;
-    eventually("it goes on by itself", || !stands_still(pid)).await;
+    inject(&mut session, pause(LONG_MS)).await;
+    eventually("it stands still", || is_suspended(pid)).await;
+    inject(&mut session, Fault::Mend(v1::Mend {})).await;
+    eventually("it goes on", || !is_suspended(pid)).await;
+    inject(&mut session, pause(1)).await;
+    eventually("it goes on by itself", || !is_suspended(pid)).await;
 
-    done(&mut session, pause(LONG_MS)).await;
-    done(&mut session, Fault::KillAgent(v1::KillAgent {})).await;
-    gone(pid).await;
+    inject(&mut session, pause(LONG_MS)).await;
+    inject(&mut session, Fault::KillAgent(v1::KillAgent {})).await;
+    wait_for_exit(pid).await;
 }
 
 #[tokio::test]
 async fn agent_is_killed_after_it_has_answered() {
     let mut coordinator = Coordinator::start().await;
     let (agent, mut session) = start(&mut coordinator).await;
-    let said = done(&mut session, Fault::KillAgent(v1::KillAgent {})).await;
+    let message = inject(&mut session, Fault::KillAgent(v1::KillAgent {})).await;
     let pid = agent.child.pid();
-    assert_eq!(said, format!("killed the agent, process {pid}"));
+    assert_eq!(message, format!("killed the agent, process {pid}"));
     let exit = agent.exit().await;
     assert!(exit.message.contains("SIGKILL"), "{}", exit.message);
 }
@@ -139,12 +139,12 @@ async fn agent_that_is_cut_off_from_its_coordinators_comes_back() {
         for_ms: 5_000,
         condition: Some(Condition::Cut(v1::Cut {})),
     };
-    let said = done(&mut session, Fault::Links(cut)).await;
-    assert_eq!(said, "cut the node off from coordinators for 5s");
-    // It notices that nobody answers, and opens another session as soon as it can.
+    let message = inject(&mut session, Fault::Links(cut)).await;
+    assert_eq!(message, "cut the node off from coordinators for 5s");
+    // The agent notices the silence and reconnects as soon as it can.
     let mut next = coordinator.session().await;
     assert_eq!(next.hello.incarnation, session.hello.incarnation);
-    done(&mut next, Fault::Mend(v1::Mend {})).await;
+    inject(&mut next, Fault::Mend(v1::Mend {})).await;
 }
 
 #[tokio::test]
@@ -153,7 +153,7 @@ async fn disk_of_a_jobs_checkpoints_is_filled_and_free_again() {
     let (agent, mut session) = start(&mut coordinator).await;
     let mut assigned = assignment(0, 1, "exit 0");
     assigned.spec_json = assigned.spec_json.replace("\"/data/", "\"data/");
-    session.desire(vec![assigned]).await;
+    session.set_workers(vec![assigned]).await;
     session.started().await;
     session.exited().await;
     let checkpoints = agent.folder.path().join("work/data/checkpoints");
@@ -165,24 +165,27 @@ async fn disk_of_a_jobs_checkpoints_is_filled_and_free_again() {
             leave_bytes,
         })
     };
-    let why = refused(&mut session, fill(u64::MAX)).await;
-    assert!(why.starts_with("no more than"), "{why}");
-    // The disk is the test's own, too: little of it is taken.
-    let said = done(&mut session, fill(free_bytes(&checkpoints) - TAKEN_BYTES)).await;
-    let words = format!("bytes on the disk of {}", checkpoints.display());
-    assert!(said.contains(&words), "{said}");
-    let holds = || {
+    let reason = inject_error(&mut session, fill(u64::MAX)).await;
+    assert!(reason.starts_with("no more than"), "{reason}");
+    // The test itself uses this disk, so fill only a little of it.
+    let message = inject(&mut session, fill(free_bytes(&checkpoints) - FILL_BYTES)).await;
+    let expected = format!("bytes on the disk of {}", checkpoints.display());
+    assert!(message.contains(&expected), "{message}");
+    let has_filler_open = || {
         let files = fs::read_dir(format!("/proc/{}/fd", agent.child.pid())).unwrap();
         let mut targets = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
         targets.any(|target| target.starts_with(&checkpoints))
     };
-    assert!(holds());
-    done(&mut session, Fault::Mend(v1::Mend {})).await;
-    assert!(!holds());
+    assert!(has_filler_open());
+    inject(&mut session, Fault::Mend(v1::Mend {})).await;
+    assert!(!has_filler_open());
     let damage = v1::DamageCheckpoint {
         job_id: "toy-1".to_owned(),
         step: 0,
     };
-    let why = refused(&mut session, Fault::DamageCheckpoint(damage)).await;
-    assert!(why.starts_with("job toy-1 has no checkpoint in"), "{why}");
+    let reason = inject_error(&mut session, Fault::DamageCheckpoint(damage)).await;
+    assert!(
+        reason.starts_with("job toy-1 has no checkpoint in"),
+        "{reason}"
+    );
 }

@@ -1,4 +1,4 @@
-//! Agents that read a configuration file.
+//! Tests of agents that are started with a configuration file.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -11,48 +11,48 @@ use convoy_wire::redirect::Redirect;
 use tempfile::TempDir;
 
 use crate::coordinator::{Coordinator, Session};
-use crate::processes::{Agent, DEVOUR, WAIT, assignment, fake_worker, worker};
+use crate::processes::{Agent, HOG_MEMORY, WAIT, assignment, fake_worker, worker};
 
 fn folder() -> TempDir {
     tempfile::tempdir().unwrap()
 }
 
-/// A configuration of two slots with these coordinators, and more lines.
-fn configuration(coordinators: &[&Coordinator], more: &str) -> String {
+/// A two-slot configuration with these coordinators, followed by `extra_lines`.
+fn configuration(coordinators: &[&Coordinator], extra_lines: &str) -> String {
     let urls: Vec<&str> = coordinators
         .iter()
         .map(|coordinator| coordinator.url.as_str())
         .collect();
     let worker = fake_worker();
     format!(
-        "node_id = \"n7\"\ncoordinators = {urls:?}\nslots = 2\nwork_dir = \"work\"\nworker_binary = {worker:?}\n{more}\n"
+        "node_id = \"n7\"\ncoordinators = {urls:?}\nslots = 2\nwork_dir = \"work\"\nworker_binary = {worker:?}\n{extra_lines}\n"
     )
 }
 
-async fn run_one(session: &mut Session, work: &str) -> Vec<String> {
-    session.desire(vec![assignment(0, 1, work)]).await;
+async fn run_one(session: &mut Session, script: &str) -> Vec<String> {
+    session.set_workers(vec![assignment(0, 1, script)]).await;
     session.started().await;
     session.exited().await.last_lines
 }
 
-/// The log of an agent that ends by itself.
-async fn complaint(agent: Agent) -> String {
-    ended_with(1, agent).await
+/// Expects the agent to exit with a runtime error. Returns its log.
+async fn expect_failure(agent: Agent) -> String {
+    expect_exit_code(1, agent).await
 }
 
-/// The same of one whose configuration is wrong.
-async fn mistake(agent: Agent) -> String {
-    ended_with(2, agent).await
+/// Expects the agent to reject its configuration. Returns its log.
+async fn expect_config_error(agent: Agent) -> String {
+    expect_exit_code(2, agent).await
 }
 
-async fn ended_with(code: u8, agent: Agent) -> String {
-    let how = format!("exit code {code}");
-    assert_eq!(agent.exit().await.message, how, "{}", agent.log());
+async fn expect_exit_code(code: u8, agent: Agent) -> String {
+    let expected = format!("exit code {code}");
+    assert_eq!(agent.exit().await.message, expected, "{}", agent.log());
     agent.log()
 }
 
 #[tokio::test]
-async fn agent_offers_what_its_file_says() {
+async fn hello_reflects_the_configuration() {
     let mut coordinator = Coordinator::start().await;
     let text = configuration(
         &[&coordinator],
@@ -71,7 +71,7 @@ async fn agent_offers_what_its_file_says() {
 }
 
 #[tokio::test]
-async fn workers_are_told_where_to_listen_and_log_where_the_file_says() {
+async fn workers_use_the_configured_addresses_and_log_folder() {
     let mut coordinator = Coordinator::start().await;
     let text = configuration(
         &[&coordinator],
@@ -89,8 +89,8 @@ async fn workers_are_told_where_to_listen_and_log_where_the_file_says() {
 }
 
 #[tokio::test]
-async fn agent_and_coordinator_prove_the_key_and_workers_are_told_its_file() {
-    let secret: [u8; 32] = std::array::from_fn(|at| at as u8);
+async fn agent_authenticates_with_the_key_and_passes_its_path_to_workers() {
+    let secret: [u8; 32] = std::array::from_fn(|index| index as u8);
     let key = ClusterKey::new(&secret).unwrap();
     let mut coordinator = Coordinator::start_with_key(Some(key)).await;
     let folder = folder();
@@ -109,11 +109,11 @@ fn write_key(file: &Path, secret: &[u8], mode: u32) {
 }
 
 #[tokio::test]
-async fn agent_without_the_key_is_refused_and_told_what_to_do() {
-    let secret: [u8; 32] = std::array::from_fn(|at| at as u8);
+async fn agent_without_the_key_is_rejected_with_a_hint() {
+    let secret: [u8; 32] = std::array::from_fn(|index| index as u8);
     let key = ClusterKey::new(&secret).unwrap();
     let coordinator = Coordinator::start_with_key(Some(key)).await;
-    let log = complaint(Agent::start(&coordinator)).await;
+    let log = expect_failure(Agent::start(&coordinator)).await;
     assert!(log.contains("--cluster-key FILE"), "{log}");
 }
 
@@ -123,15 +123,15 @@ async fn key_that_others_may_read_is_refused_before_anything_is_sent() {
     let folder = folder();
     write_key(&folder.path().join("cluster.key"), &[7; 32], 0o644);
     let text = configuration(&[&coordinator], "cluster_key = \"cluster.key\"");
-    let log = complaint(Agent::configured(folder, &text)).await;
+    let log = expect_failure(Agent::configured(folder, &text)).await;
     assert!(log.contains("has permissions 0644"), "{log}");
 }
 
 #[tokio::test]
-async fn mistake_in_the_file_is_told_with_its_place() {
+async fn configuration_error_includes_line_and_column() {
     let coordinator = Coordinator::start().await;
     let text = configuration(&[&coordinator], "labls = {}");
-    let log = mistake(Agent::configured(folder(), &text)).await;
+    let log = expect_config_error(Agent::configured(folder(), &text)).await;
     assert!(
         log.contains("agent.toml:6:1: labls: unknown key; did you mean `labels`?"),
         "{log}"
@@ -139,10 +139,10 @@ async fn mistake_in_the_file_is_told_with_its_place() {
 }
 
 #[tokio::test]
-async fn interface_that_is_not_there_is_told_with_those_that_are() {
+async fn error_for_an_unknown_interface_lists_the_known_ones() {
     let coordinator = Coordinator::start().await;
     let text = configuration(&[&coordinator], "interface = \"nowhere7\"");
-    let log = complaint(Agent::configured(folder(), &text)).await;
+    let log = expect_failure(Agent::configured(folder(), &text)).await;
     assert!(
         log.contains("no network interface nowhere7 has an address; there are ")
             && log.contains("lo (127.0.0.1)"),
@@ -151,17 +151,17 @@ async fn interface_that_is_not_there_is_told_with_those_that_are() {
 }
 
 #[tokio::test]
-async fn off_loopback_nothing_listens_without_a_key_or_a_word() {
+async fn listening_outside_loopback_requires_a_key_or_insecure() {
     let coordinator = Coordinator::start().await;
-    let flags = Agent::start_with(&coordinator, &["--advertised-host", "10.9.8.7"]);
-    let log = complaint(flags).await;
+    let agent = Agent::start_with(&coordinator, &["--advertised-host", "10.9.8.7"]);
+    let log = expect_failure(agent).await;
     assert!(
         log.contains("10.9.8.7 can be reached from other machines")
             && log.contains("--cluster-key FILE"),
         "{log}"
     );
     let text = configuration(&[&coordinator], "listen = \"10.9.8.7\"");
-    let log = mistake(Agent::configured(folder(), &text)).await;
+    let log = expect_config_error(Agent::configured(folder(), &text)).await;
     assert!(log.contains("agent.toml:6:10: listen: 10.9.8.7"), "{log}");
 }
 
@@ -178,13 +178,13 @@ async fn file_and_flags_do_not_mix() {
 }
 
 #[tokio::test]
-async fn worker_that_uses_too_much_memory_is_ended_with_the_reason_and_its_neighbour_is_not() {
+async fn only_the_worker_over_its_memory_limit_is_killed() {
     let mut coordinator = Coordinator::start().await;
     let text = configuration(&[&coordinator], "worker_memory_limit_mib = 96");
     let _agent = Agent::configured(folder(), &text);
     let mut session = coordinator.session().await;
-    let both = vec![assignment(0, 1, DEVOUR), assignment(1, 2, WAIT)];
-    session.desire(both).await;
+    let both = vec![assignment(0, 1, HOG_MEMORY), assignment(1, 2, WAIT)];
+    session.set_workers(both).await;
     session.started().await;
     session.started().await;
     let exited = session.exited().await;
@@ -194,30 +194,30 @@ async fn worker_that_uses_too_much_memory_is_ended_with_the_reason_and_its_neigh
         exited.cause(),
         convoy_proto::v1::ExitCause::OutOfMemoryAgent
     );
-    let how = exited.how;
+    let description = exited.how;
     assert!(
-        how.starts_with("it used ")
-            && how.contains(
+        description.starts_with("it used ")
+            && description.contains(
                 " MiB of memory, more than the 96 MiB that this node allows (worker_memory_limit_mib)"
             )
-            && how.ends_with("killed by signal 9 (SIGKILL)"),
-        "{how}"
+            && description.ends_with("killed by signal 9 (SIGKILL)"),
+        "{description}"
     );
-    session.desire(vec![]).await;
+    session.set_workers(vec![]).await;
     assert_eq!(session.exited().await.how, "killed by signal 15 (SIGTERM)");
 }
 
 #[tokio::test]
 async fn agent_follows_the_leader_from_coordinator_to_coordinator() {
     let (mut first, mut second) = (Coordinator::start().await, Coordinator::start().await);
-    second.refuse_all(redirect(&first));
+    second.reject_all(redirect(&first));
     let text = configuration(&[&second, &first], "");
     let _agent = Agent::configured(folder(), &text);
     let mut session = first.session().await;
-    session.desire(vec![assignment(0, 1, WAIT)]).await;
+    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
     let started = session.started().await;
 
-    first.refuse_all(redirect(&second));
+    first.reject_all(redirect(&second));
     second.accept_all();
     drop(session);
     let mut session = second.session().await;
@@ -226,7 +226,7 @@ async fn agent_follows_the_leader_from_coordinator_to_coordinator() {
         started.pid,
         "the worker runs on, and the new leader is told of it"
     );
-    session.say(Directive::Desired(Default::default())).await;
+    session.send(Directive::Desired(Default::default())).await;
     assert_eq!(session.exited().await.pid, started.pid);
 }
 

@@ -1,4 +1,5 @@
-//! The coordinator's side of agent sessions, told by each test what to say.
+//! A fake coordinator for agent tests. Each test scripts the directives it sends and checks the
+//! reports it receives.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -17,29 +18,29 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Far beyond what any step takes on a busy machine.
+/// Much longer than any step takes, even on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A coordinator on a port of its own.
 pub(crate) struct Coordinator {
     pub(crate) url: String,
     sessions: mpsc::UnboundedReceiver<Session>,
-    refusal: Arc<Mutex<Option<Status>>>,
+    rejection: Arc<Mutex<Option<Status>>>,
     server: JoinHandle<()>,
 }
 
-/// One session; dropping it ends it.
+/// A session with one agent. Dropping it closes the stream.
 pub(crate) struct Session {
     pub(crate) hello: v1::AgentHello,
     reports: Streaming<v1::AgentReport>,
-    /// What came while an answer was waited for.
-    kept: VecDeque<Report>,
+    /// Reports that arrived while waiting for a different message.
+    buffered: VecDeque<Report>,
     directives: mpsc::Sender<Result<v1::AgentDirective, Status>>,
 }
 
 struct Service {
     sessions: mpsc::UnboundedSender<Session>,
-    refusal: Arc<Mutex<Option<Status>>>,
+    rejection: Arc<Mutex<Option<Status>>>,
 }
 
 #[tonic::async_trait]
@@ -50,8 +51,8 @@ impl Agents for Service {
         &self,
         request: Request<Streaming<v1::AgentReport>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        if let Some(refusal) = self.refusal.lock().unwrap().clone() {
-            return Err(refusal);
+        if let Some(rejection) = self.rejection.lock().unwrap().clone() {
+            return Err(rejection);
         }
         let mut reports = request.into_inner();
         let first = reports.message().await?.and_then(|message| message.report);
@@ -62,11 +63,11 @@ impl Agents for Service {
         let session = Session {
             hello,
             reports,
-            kept: VecDeque::new(),
+            buffered: VecDeque::new(),
             directives,
         };
         session
-            .say(Directive::Welcome(v1::Welcome {
+            .send(Directive::Welcome(v1::Welcome {
                 coordinators: Vec::new(),
                 orders_inputs: false,
                 slowdown: 1,
@@ -89,10 +90,10 @@ impl Coordinator {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (sender, sessions) = mpsc::unbounded_channel();
-        let refusal = Arc::default();
+        let rejection = Arc::default();
         let service = Service {
             sessions: sender,
-            refusal: Arc::clone(&refusal),
+            rejection: Arc::clone(&rejection),
         };
         let server = tonic::transport::Server::builder()
             .layer(AccessLayer::new(key))
@@ -106,17 +107,17 @@ impl Coordinator {
         Self {
             url,
             sessions,
-            refusal,
+            rejection,
             server,
         }
     }
 
-    pub(crate) fn refuse_all(&self, refusal: Status) {
-        *self.refusal.lock().unwrap() = Some(refusal);
+    pub(crate) fn reject_all(&self, rejection: Status) {
+        *self.rejection.lock().unwrap() = Some(rejection);
     }
 
     pub(crate) fn accept_all(&self) {
-        *self.refusal.lock().unwrap() = None;
+        *self.rejection.lock().unwrap() = None;
     }
 
     /// The next session that an agent opens.
@@ -128,22 +129,22 @@ impl Coordinator {
     }
 
     /// Closes the port.
-    pub(crate) fn vanish(self) {
+    pub(crate) fn shut_down(self) {
         self.server.abort();
     }
 }
 
 impl Session {
-    pub(crate) async fn say(&self, directive: Directive) {
+    pub(crate) async fn send(&self, directive: Directive) {
         let message = v1::AgentDirective {
             directive: Some(directive),
         };
         self.directives.send(Ok(message)).await.unwrap();
     }
 
-    pub(crate) async fn desire(&self, workers: Vec<v1::Assignment>) {
+    pub(crate) async fn set_workers(&self, workers: Vec<v1::Assignment>) {
         let departing = Vec::new();
-        self.say(Directive::Desired(v1::DesiredWorkers {
+        self.send(Directive::Desired(v1::DesiredWorkers {
             workers,
             departing,
             may_go: true,
@@ -151,7 +152,7 @@ impl Session {
         .await;
     }
 
-    /// The next heartbeat that says how busy the node is.
+    /// Waits for the next heartbeat that includes the node's load.
     pub(crate) async fn load(&mut self) -> v1::NodeLoad {
         loop {
             let message = timeout(DEADLINE, self.reports.message())
@@ -162,12 +163,12 @@ impl Session {
                     load: Some(load), ..
                 })) => return load,
                 Some(Report::Heartbeat(_)) => {}
-                report => self.kept.extend(report),
+                report => self.buffered.extend(report),
             }
         }
     }
 
-    /// The next word on which slots can't be used.
+    /// Waits for the next heartbeat that includes the withheld slots.
     pub(crate) async fn withheld(&mut self) -> v1::Withheld {
         loop {
             let message = timeout(DEADLINE, self.reports.message())
@@ -179,15 +180,15 @@ impl Session {
                         return withheld;
                     }
                 }
-                report => self.kept.extend(report),
+                report => self.buffered.extend(report),
             }
         }
     }
 
-    /// The next report that is no heartbeat; `None` at the end of the session.
+    /// The next report other than a heartbeat, or `None` when the session ends.
     pub(crate) async fn report(&mut self) -> Option<Report> {
-        match self.kept.pop_front() {
-            Some(kept) => Some(kept),
+        match self.buffered.pop_front() {
+            Some(buffered) => Some(buffered),
             None => self.next_report().await,
         }
     }
@@ -219,10 +220,10 @@ impl Session {
     }
 
     /// Asks for part of a log, and waits for the answer.
-    pub(crate) async fn read_log(&mut self, what: v1::ReadLogRequest) -> v1::log_read::Outcome {
-        let what = Some(what);
+    pub(crate) async fn read_log(&mut self, request: v1::ReadLogRequest) -> v1::log_read::Outcome {
+        let request = Some(request);
         self.read(v1::ReadLog {
-            what,
+            what: request,
             ..v1::ReadLog::default()
         })
         .await
@@ -240,7 +241,7 @@ impl Session {
 
     async fn read(&mut self, read: v1::ReadLog) -> v1::log_read::Outcome {
         let request = 77;
-        self.say(Directive::ReadLog(v1::ReadLog { request, ..read }))
+        self.send(Directive::ReadLog(v1::ReadLog { request, ..read }))
             .await;
         match self.report().await {
             Some(Report::LogRead(read)) => {
@@ -251,8 +252,8 @@ impl Session {
         }
     }
 
-    /// Tells the agent to cause a fault, and waits for its answer.
-    pub(crate) async fn disturb(
+    /// Asks the agent to inject a fault and waits for the outcome.
+    pub(crate) async fn inject_fault(
         &mut self,
         fault: v1::node_fault::Fault,
         key: u64,
@@ -262,12 +263,12 @@ impl Session {
             fault: Some(fault),
             key,
         });
-        self.say(Directive::Disturb(v1::Disturb { request, fault }))
+        self.send(Directive::Disturb(v1::Disturb { request, fault }))
             .await;
         loop {
             let report = self.next_report().await.expect("an answer");
             let Report::Disturbed(disturbed) = report else {
-                self.kept.push_back(report);
+                self.buffered.push_back(report);
                 continue;
             };
             assert_eq!(disturbed.request, request);

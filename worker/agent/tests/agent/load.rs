@@ -1,4 +1,4 @@
-//! How busy a node is, as its agent says it.
+//! Tests of the CPU, memory and GPU load that an agent reports in its heartbeats.
 
 use std::fs;
 use std::path::Path;
@@ -9,28 +9,27 @@ use convoy_proto::v1;
 use crate::coordinator::Coordinator;
 use crate::processes::{Agent, BUSY, assignment, fake_worker, worker};
 
-/// What the library of the driver is called.
-const DRIVER: &str = "libnvidia-ml.so.1";
+const NVML_LIBRARY: &str = "libnvidia-ml.so.1";
 
 #[tokio::test]
-async fn agent_says_how_busy_its_node_and_its_workers_are() {
+async fn agent_reports_node_and_worker_load() {
     let mut coordinator = Coordinator::start().await;
     let folder = tempfile::tempdir().unwrap();
-    // Whatever the machine has, this comes before it, and is none.
-    fs::write(folder.path().join(DRIVER), "").unwrap();
+    // Shadow any real NVML library with an invalid one.
+    fs::write(folder.path().join(NVML_LIBRARY), "").unwrap();
     let _agent = agent(&coordinator, &[("LD_LIBRARY_PATH", folder.path())]);
     let mut session = coordinator.session().await;
-    session.desire(vec![assignment(0, 1, BUSY)]).await;
+    session.set_workers(vec![assignment(0, 1, BUSY)]).await;
     let is_busy = |load: &&v1::WorkerLoad| load.busy_processors > 0.0;
-    let (load, own) = loop {
+    let (load, worker_load) = loop {
         let load = session.load().await;
-        // Absent until it has started.
-        if let Some(own) = load.workers.iter().find(is_busy).cloned() {
-            break (load, own);
+        // The worker is absent from the report until it has started.
+        if let Some(worker_load) = load.workers.iter().find(is_busy).cloned() {
+            break (load, worker_load);
         }
     };
-    assert_eq!(own.worker, Some(worker(0, 1)));
-    assert!(own.memory_bytes > 0, "{own:?}");
+    assert_eq!(worker_load.worker, Some(worker(0, 1)));
+    assert!(worker_load.memory_bytes > 0, "{worker_load:?}");
     assert!(
         load.processors > 0 && load.busy_processors > 0.0,
         "{load:?}"
@@ -40,7 +39,7 @@ async fn agent_says_how_busy_its_node_and_its_workers_are() {
 }
 
 #[tokio::test]
-async fn accelerators_are_told_as_their_driver_tells_them() {
+async fn agent_reports_gpu_status_from_the_driver() {
     let mut coordinator = Coordinator::start().await;
     let gpus = StandIn::new().devices(2).memory_bytes(80 << 30);
     gpus.lose_device(1);
@@ -75,6 +74,6 @@ async fn accelerators_are_told_as_their_driver_tells_them() {
 
 fn agent(coordinator: &Coordinator, environment: &[(&str, &Path)]) -> Agent {
     let worker = fake_worker();
-    let more = ["--worker-binary", worker.to_str().unwrap()];
-    Agent::start_among(coordinator, &more, environment)
+    let extra_args = ["--worker-binary", worker.to_str().unwrap()];
+    Agent::start_with_env(coordinator, &extra_args, environment)
 }

@@ -1,4 +1,4 @@
-//! Logs that others want to see, and specs whose paths the node completes.
+//! Tests of reading worker logs through the agent, and of resolving relative paths in specs.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use convoy_proto::v1::read_log_request::From;
 use crate::coordinator::Coordinator;
 use crate::processes::{Agent, assignment, worker};
 
-fn wanted(worker: v1::WorkerRef, from: From) -> v1::ReadLogRequest {
+fn log_request(worker: v1::WorkerRef, from: From) -> v1::ReadLogRequest {
     v1::ReadLogRequest {
         worker: Some(worker),
         from: Some(from),
@@ -20,32 +20,32 @@ fn wanted(worker: v1::WorkerRef, from: From) -> v1::ReadLogRequest {
 fn text(outcome: Outcome) -> String {
     match outcome {
         Outcome::Part(part) => String::from_utf8(part.bytes).unwrap(),
-        Outcome::Failure(why) => panic!("{why}"),
+        Outcome::Failure(reason) => panic!("{reason}"),
     }
 }
 
 fn failure(outcome: Outcome) -> String {
     match outcome {
         Outcome::Part(part) => panic!("{part:?}"),
-        Outcome::Failure(why) => why,
+        Outcome::Failure(reason) => reason,
     }
 }
 
 #[tokio::test]
-async fn log_of_a_worker_can_be_read_also_after_its_end_and_after_the_agents() {
+async fn log_is_readable_after_worker_exit_and_agent_restart() {
     let mut coordinator = Coordinator::start().await;
     let agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
     session
-        .desire(vec![assignment(0, 1, "echo one; echo two")])
+        .set_workers(vec![assignment(0, 1, "echo one; echo two")])
         .await;
     session.started().await;
     session.exited().await;
-    let last = wanted(worker(0, 1), From::LastLines(2));
+    let last = log_request(worker(0, 1), From::LastLines(2));
     assert_eq!(text(session.read_log(last.clone()).await), "one\ntwo\n");
-    let rest = wanted(worker(0, 1), From::Offset(1 << 40));
-    assert_eq!(text(session.read_log(rest).await), "");
-    session.desire(vec![]).await;
+    let past_end = log_request(worker(0, 1), From::Offset(1 << 40));
+    assert_eq!(text(session.read_log(past_end).await), "");
+    session.set_workers(vec![]).await;
 
     let folder = agent.folder.path().join("work");
     let moved = tempfile::tempdir().unwrap();
@@ -62,16 +62,23 @@ async fn only_logs_of_workers_can_be_read() {
     let mut coordinator = Coordinator::start().await;
     let agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
-    let never = wanted(worker(0, 1), From::Offset(0));
-    let why = failure(session.read_log(never).await);
+    let never_started = log_request(worker(0, 1), From::Offset(0));
+    let reason = failure(session.read_log(never_started).await);
     let folder = agent.folder.path().join("work/toy-1/logs");
-    assert!(why.contains(folder.to_str().unwrap()), "{why}");
+    assert!(reason.contains(folder.to_str().unwrap()), "{reason}");
     let outside = v1::WorkerRef {
         job_id: "../../secrets".to_owned(),
         ..worker(0, 1)
     };
-    let why = failure(session.read_log(wanted(outside, From::Offset(0))).await);
-    assert!(why.contains("job id \"../../secrets\" must be"), "{why}");
+    let reason = failure(
+        session
+            .read_log(log_request(outside, From::Offset(0)))
+            .await,
+    );
+    assert!(
+        reason.contains("job id \"../../secrets\" must be"),
+        "{reason}"
+    );
 }
 
 #[tokio::test]
@@ -81,7 +88,7 @@ async fn relative_paths_of_a_spec_start_from_the_work_folder() {
     let mut session = coordinator.session().await;
     let mut assigned = assignment(0, 1, "exit 0");
     assigned.spec_json = assigned.spec_json.replace("\"/data/", "\"data/");
-    session.desire(vec![assigned]).await;
+    session.set_workers(vec![assigned]).await;
     session.started().await;
     session.exited().await;
     let work = agent.folder.path().join("work");

@@ -1,4 +1,5 @@
-//! The agent as a process, between a coordinator over real gRPC and workers that are real processes.
+//! Integration tests of the agent binary, with a fake coordinator over real gRPC and fake workers
+//! as real processes.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

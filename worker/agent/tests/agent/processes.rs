@@ -1,5 +1,6 @@
-//! Agents and workers as processes. A worker that must know how to die with its agent, and a parent for an agent, are this
-//! test binary again, as `role_in_a_child`.
+//! Starts agents and fake workers as processes. Where a shell script is not enough, the test binary
+//! re-executes itself as `role_in_a_child`: as a worker that dies with its agent, or as an agent's
+//! parent.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,19 +15,19 @@ use crate::coordinator::{Coordinator, DEADLINE};
 
 const ROLE: &str = "CONVOY_AGENT_TEST_ROLE";
 
-/// What a fake worker does to wait for its end, ready to die with the agent.
+/// A worker script that idles until it is stopped or its agent dies.
 pub(crate) const WAIT: &str = r#"exec env CONVOY_AGENT_TEST_ROLE=worker "$SELF" --exact processes::role_in_a_child --nocapture"#;
 
-/// The same, with all of a processor.
+/// A worker script that keeps one CPU busy.
 pub(crate) const BUSY: &str = r#"exec env CONVOY_AGENT_TEST_ROLE=busy "$SELF" --exact processes::role_in_a_child --nocapture"#;
 
-/// What a fake worker does to take [`GLUTTON_MIB`] of memory and hold it.
-pub(crate) const DEVOUR: &str = r#"exec env CONVOY_AGENT_TEST_ROLE=glutton "$SELF" --exact processes::role_in_a_child --nocapture"#;
+/// A worker script that allocates and holds [`HOG_MIB`] of memory.
+pub(crate) const HOG_MEMORY: &str = r#"exec env CONVOY_AGENT_TEST_ROLE=glutton "$SELF" --exact processes::role_in_a_child --nocapture"#;
 
-/// Far more than a test binary that waits.
-pub(crate) const GLUTTON_MIB: usize = 192;
+/// Far more than an idle test binary uses.
+pub(crate) const HOG_MIB: usize = 192;
 
-/// An agent with a folder of its own; it ends when this is dropped, or the test's process is gone.
+/// An agent process with a temporary folder. It stops on drop, or when the test process dies.
 pub(crate) struct Agent {
     pub(crate) child: Child,
     pub(crate) folder: TempDir,
@@ -41,22 +42,21 @@ impl Agent {
         )
     }
 
-    pub(crate) fn start_with(coordinator: &Coordinator, more: &[&str]) -> Self {
+    pub(crate) fn start_with(coordinator: &Coordinator, extra_args: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let work = folder.path().join("work");
-        Self::start_in(folder, &work, coordinator, more)
+        let work_dir = folder.path().join("work");
+        Self::start_in(folder, &work_dir, coordinator, extra_args)
     }
 
-    /// With more in its environment.
-    pub(crate) fn start_among(
+    pub(crate) fn start_with_env(
         coordinator: &Coordinator,
-        more: &[&str],
+        extra_args: &[&str],
         environment: &[(&str, &Path)],
     ) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let work = folder.path().join("work");
-        let mut command = command(&coordinator.url, folder.path(), &work);
-        command.args(more).envs(environment.iter().copied());
+        let work_dir = folder.path().join("work");
+        let mut command = command(&coordinator.url, folder.path(), &work_dir);
+        command.args(extra_args).envs(environment.iter().copied());
         Self {
             child: spawn(command),
             folder,
@@ -65,19 +65,19 @@ impl Agent {
 
     pub(crate) fn start_in(
         folder: TempDir,
-        work: &Path,
+        work_dir: &Path,
         coordinator: &Coordinator,
-        more: &[&str],
+        extra_args: &[&str],
     ) -> Self {
-        let mut command = command(&coordinator.url, folder.path(), work);
-        command.args(more);
+        let mut command = command(&coordinator.url, folder.path(), work_dir);
+        command.args(extra_args);
         Self {
             child: spawn(command),
             folder,
         }
     }
 
-    /// An agent with nothing but a configuration file of this text in `folder`.
+    /// Starts an agent with only `--config`, after writing `text` to a file in `folder`.
     pub(crate) fn configured(folder: TempDir, text: &str) -> Self {
         let file = folder.path().join("agent.toml");
         fs::write(&file, text).unwrap();
@@ -93,7 +93,7 @@ impl Agent {
         assert!(self.child.signal(signal).unwrap(), "the agent runs");
     }
 
-    /// How it ended.
+    /// Waits for the agent to exit.
     pub(crate) async fn exit(&self) -> ExitDescription {
         let child = self.child.clone();
         let exit = tokio::task::spawn_blocking(move || child.wait_timeout(DEADLINE))
@@ -102,7 +102,7 @@ impl Agent {
         exit.expect("the agent did not end")
     }
 
-    /// What it wrote to standard error.
+    /// The agent's standard error so far.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.folder.path().join("agent.log")).unwrap()
     }
@@ -119,12 +119,13 @@ pub(crate) fn fake_worker() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/agent/fake-worker.sh")
 }
 
-/// The agent without arguments, its output in `folder`.
+/// The agent command without arguments, logging to `folder`.
 fn bare_command(folder: &Path) -> Command {
     let log = fs::File::create(folder.join("agent.log")).unwrap();
     let mut command = Command::new("env");
     command
-        // Whoever runs the tests may ignore Ctrl-C, as scripts do for what they run in the background.
+        // SIGINT may be inherited as ignored, for example if a script runs the tests in the
+        // background.
         .arg("--default-signal=INT")
         .arg(env!("CARGO_BIN_EXE_convoy-agent"))
         .env("SELF", std::env::current_exe().unwrap())
@@ -133,7 +134,7 @@ fn bare_command(folder: &Path) -> Command {
     command
 }
 
-fn command(url: &str, folder: &Path, work: &Path) -> Command {
+fn command(url: &str, folder: &Path, work_dir: &Path) -> Command {
     let mut command = bare_command(folder);
     command
         .args([
@@ -145,7 +146,7 @@ fn command(url: &str, folder: &Path, work: &Path) -> Command {
             "2",
             "--work-dir",
         ])
-        .arg(work);
+        .arg(work_dir);
     command
 }
 
@@ -153,8 +154,8 @@ fn spawn(command: Command) -> Child {
     Spawner::start().unwrap().spawn(command, |_| ()).unwrap()
 }
 
-/// A process that starts an agent in `folder` and waits; its pid is that of the agent's parent.
-pub(crate) fn parent_of_an_agent(coordinator: &Coordinator, folder: &Path) -> Child {
+/// Spawns a process that starts an agent in `folder` and then idles.
+pub(crate) fn spawn_agent_parent(coordinator: &Coordinator, folder: &Path) -> Child {
     let mut command = Command::new("/bin/sh");
     command
         .args([
@@ -168,7 +169,7 @@ pub(crate) fn parent_of_an_agent(coordinator: &Coordinator, folder: &Path) -> Ch
     spawn(command)
 }
 
-/// Not a test of its own: what children of the tests run.
+/// Not a real test: the entry point of child processes, which play the role named in [`ROLE`].
 #[test]
 fn role_in_a_child() {
     let Ok(role) = std::env::var(ROLE) else {
@@ -188,8 +189,8 @@ fn role_in_a_child() {
             std::hint::spin_loop();
         },
         "glutton" => {
-            // Each page is written, so that it is there.
-            let memory = vec![1u8; GLUTTON_MIB << 20];
+            // Write every page, so that it is resident.
+            let memory = vec![1u8; HOG_MIB << 20];
             println!("holding {} bytes", std::hint::black_box(&memory).len());
             loop {
                 std::thread::park();
@@ -213,9 +214,9 @@ fn role_in_a_child() {
     }
 }
 
-/// A worker in `slot` that runs `work` in a shell.
-pub(crate) fn assignment(id: u32, incarnation: u64, work: &str) -> v1::Assignment {
-    assignment_with(id, incarnation, &[("WORK", work)])
+/// An assignment of a worker to slot `id` that runs `script` in a shell.
+pub(crate) fn assignment(id: u32, incarnation: u64, script: &str) -> v1::Assignment {
+    assignment_with(id, incarnation, &[("WORK", script)])
 }
 
 pub(crate) fn assignment_with(
@@ -258,9 +259,8 @@ pub(crate) fn worker(id: u32, incarnation: u64) -> v1::WorkerRef {
     }
 }
 
-/// Waits until no process of that number runs.
-pub(crate) async fn gone(pid: u32) {
-    // A zombie has ended; who inherited it decides when it vanishes.
+pub(crate) async fn wait_for_exit(pid: u32) {
+    // A zombie counts as exited, since reaping it is up to whichever process inherited it.
     eventually(&format!("process {pid} is gone"), || {
         fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, |stat| {
             stat.rsplit(')')
@@ -271,10 +271,13 @@ pub(crate) async fn gone(pid: u32) {
     .await;
 }
 
-pub(crate) async fn eventually(what: &str, condition: impl Fn() -> bool) {
+pub(crate) async fn eventually(description: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < DEADLINE, "never happened: {what}");
+        assert!(
+            started.elapsed() < DEADLINE,
+            "never happened: {description}"
+        );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

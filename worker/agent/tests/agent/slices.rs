@@ -1,4 +1,4 @@
-//! Checkpoints that somebody fetches from this node.
+//! Tests of downloading checkpoint slices through the agent.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ use convoy_proto::v1::log_read::Outcome;
 use crate::coordinator::Coordinator;
 use crate::processes::Agent;
 
-/// A checkpoint of one slice; what a coordinator says of it.
+/// Writes a checkpoint with one slice, and returns a request for that slice.
 fn write_checkpoint(root: &Path) -> v1::SliceWanted {
     let identity = SliceIdentity {
         job: JobId::try_from("toy-1".to_owned()).unwrap(),
@@ -60,29 +60,29 @@ fn write_checkpoint(root: &Path) -> v1::SliceWanted {
 }
 
 #[tokio::test]
-async fn slice_of_a_checkpoint_is_read_and_nothing_else() {
+async fn only_slices_of_the_named_checkpoint_can_be_read() {
     let mut coordinator = Coordinator::start().await;
     let agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
-    let wanted = write_checkpoint(&agent.folder.path().join("checkpoints"));
-    let Outcome::Part(part) = session.read_slice(wanted.clone()).await else {
+    let request = write_checkpoint(&agent.folder.path().join("checkpoints"));
+    let Outcome::Part(part) = session.read_slice(request.clone()).await else {
         panic!("no part")
     };
     assert!(part.bytes.ends_with(b"abcd"));
     let other_file = v1::SliceWanted {
         file: "manifest.json".to_owned(),
-        ..wanted.clone()
+        ..request.clone()
     };
     let other_folder = v1::SliceWanted {
         folder: "/etc".to_owned(),
-        ..wanted.clone()
+        ..request.clone()
     };
     let other_job = v1::SliceWanted {
         job_id: "toy-2".to_owned(),
-        ..wanted
+        ..request
     };
-    for outside in [other_file, other_folder, other_job] {
-        let outcome = session.read_slice(outside).await;
+    for invalid in [other_file, other_folder, other_job] {
+        let outcome = session.read_slice(invalid).await;
         assert!(matches!(outcome, Outcome::Failure(_)), "{outcome:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! What the agent tells over HTTP.
+//! Tests of the agent's HTTP metrics and health endpoints.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,34 +11,34 @@ use tokio::net::TcpStream;
 use crate::coordinator::Coordinator;
 use crate::processes::{Agent, eventually, fake_worker};
 
-/// Where an agent listens that was told to take any port.
+/// Reads the metrics address from the log of an agent that was started with port 0.
 async fn address(agent: &Agent) -> String {
-    let told = || {
+    let logged_address = || {
         let log = agent.log();
         let (_, rest) = log.split_once("tells what it measures address=")?;
         Some(rest.lines().next()?.trim().to_owned())
     };
-    eventually("the address of the metrics", || told().is_some()).await;
-    told().unwrap()
+    eventually("the address of the metrics", || logged_address().is_some()).await;
+    logged_address().unwrap()
 }
 
-/// Status and everything behind it of an answer to `GET path`.
+/// Sends `GET path` and returns the raw response, starting at the status code.
 async fn get(address: &str, path: &str, headers: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: n7\r\nConnection: close\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer.strip_prefix("HTTP/1.1 ").unwrap().to_owned()
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response.strip_prefix("HTTP/1.1 ").unwrap().to_owned()
 }
 
 #[tokio::test]
-async fn agent_tells_what_it_measures_and_whether_it_is_ready() {
+async fn agent_serves_metrics_and_readiness() {
     let mut coordinator = Coordinator::start().await;
     let worker = fake_worker();
     let metrics = ["--metrics-listen", "127.0.0.1:0"];
-    let more = [&["--worker-binary", worker.to_str().unwrap()], &metrics[..]].concat();
-    let agent = Agent::start_with(&coordinator, &more);
+    let extra_args = [&["--worker-binary", worker.to_str().unwrap()], &metrics[..]].concat();
+    let agent = Agent::start_with(&coordinator, &extra_args);
     let address = address(&agent).await;
     let session = coordinator.session().await;
     let ready = async || get(&address, "/readyz", "").await;
@@ -49,21 +49,24 @@ async fn agent_tells_what_it_measures_and_whether_it_is_ready() {
     assert!(page.contains("\nconvoy_agent_slots 2\n"), "{page}");
 
     drop(session);
-    coordinator.vanish();
-    let why = loop {
-        let answer = ready().await;
-        if answer.starts_with("503 ") {
-            break answer;
+    coordinator.shut_down();
+    let not_ready = loop {
+        let response = ready().await;
+        if response.starts_with("503 ") {
+            break response;
         }
     };
-    assert!(why.contains("no session with a coordinator: "), "{why}");
+    assert!(
+        not_ready.contains("no session with a coordinator: "),
+        "{not_ready}"
+    );
     assert!(get(&address, "/livez", "").await.starts_with("200 "));
     assert!(get(&address, "/", "").await.starts_with("404 "));
 }
 
 #[tokio::test]
-async fn metrics_need_a_token_of_the_cluster_key_where_other_hosts_can_ask() {
-    let secret: [u8; 32] = std::array::from_fn(|at| at as u8);
+async fn metrics_require_a_token_outside_loopback() {
+    let secret: [u8; 32] = std::array::from_fn(|index| index as u8);
     let key = ClusterKey::new(&secret).unwrap();
     let coordinator = Coordinator::start_with_key(Some(key.clone())).await;
     let folder = tempfile::tempdir().unwrap();
@@ -77,13 +80,13 @@ async fn metrics_need_a_token_of_the_cluster_key_where_other_hosts_can_ask() {
     );
     let agent = Agent::configured(folder, &text);
     let address = address(&agent).await.replace("0.0.0.0", "127.0.0.1");
-    let refused = get(&address, "/metrics", "").await;
-    assert!(refused.starts_with("401 "), "{refused}");
-    assert!(refused.contains("www-authenticate: Bearer"), "{refused}");
+    let rejected = get(&address, "/metrics", "").await;
+    assert!(rejected.starts_with("401 "), "{rejected}");
+    assert!(rejected.contains("www-authenticate: Bearer"), "{rejected}");
     assert!(get(&address, "/livez", "").await.starts_with("200 "));
     let token = KeyTokens::new(&key).issue(Scope::Read, u64::MAX);
-    let shown = format!("Authorization: Bearer {token}\r\n");
-    let page = get(&address, "/metrics", &shown).await;
+    let authorization = format!("Authorization: Bearer {token}\r\n");
+    let page = get(&address, "/metrics", &authorization).await;
     assert!(
         page.starts_with("200 ") && page.contains("convoy_agent_slots 1"),
         "{page}"

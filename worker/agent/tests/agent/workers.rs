@@ -1,4 +1,4 @@
-//! Workers are started, watched and ended.
+//! Tests of how the agent starts, supervises and stops workers.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use convoy_proto::v1::agent_report::Report;
 
 use crate::coordinator::Coordinator;
 use crate::processes::{
-    Agent, WAIT, assignment, assignment_with, eventually, fake_worker, gone, worker,
+    Agent, WAIT, assignment, assignment_with, eventually, fake_worker, wait_for_exit, worker,
 };
 
 #[tokio::test]
@@ -29,9 +29,9 @@ async fn worker_gets_its_arguments_environment_and_spec() {
     let mut coordinator = Coordinator::start().await;
     let agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
-    let work = r#"echo "threads $OMP_NUM_THREADS $OMP_WAIT_POLICY, $GREETING""#;
-    let assigned = assignment_with(1, 7, &[("WORK", work), ("GREETING", "hello")]);
-    session.desire(vec![assigned.clone()]).await;
+    let script = r#"echo "threads $OMP_NUM_THREADS $OMP_WAIT_POLICY, $GREETING""#;
+    let assigned = assignment_with(1, 7, &[("WORK", script), ("GREETING", "hello")]);
+    session.set_workers(vec![assigned.clone()]).await;
 
     let started = session.started().await;
     assert_eq!(started.worker, Some(worker(1, 7)));
@@ -59,20 +59,20 @@ async fn worker_gets_its_arguments_environment_and_spec() {
         exited.last_lines,
         [arguments.as_str(), "threads 3 passive, hello"]
     );
-    let read = JobSpec::from_json(&fs::read_to_string(spec).unwrap()).unwrap();
+    let written = JobSpec::from_json(&fs::read_to_string(spec).unwrap()).unwrap();
     let mut expected = JobSpec::from_json(&assigned.spec_json).unwrap();
-    // Beside the logs, where the spec does not say it.
+    // By default, TensorBoard files go next to the logs.
     expected.logging.tensorboard = Some(agent.folder.path().join("work"));
-    assert_eq!(read, expected);
+    assert_eq!(written, expected);
 }
 
 #[tokio::test]
-async fn exit_code_and_last_words_are_reported() {
+async fn exit_code_and_last_log_lines_are_reported() {
     let mut coordinator = Coordinator::start().await;
     let _agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
     session
-        .desire(vec![assignment(0, 1, "echo the disk is full >&2; exit 3")])
+        .set_workers(vec![assignment(0, 1, "echo the disk is full >&2; exit 3")])
         .await;
     session.started().await;
     let exited = session.exited().await;
@@ -86,7 +86,7 @@ async fn killed_worker_is_reported_with_its_signal() {
     let _agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
     session
-        .desire(vec![assignment(0, 1, "echo step 7; kill -KILL $$")])
+        .set_workers(vec![assignment(0, 1, "echo step 7; kill -KILL $$")])
         .await;
     session.started().await;
     let exited = session.exited().await;
@@ -98,26 +98,26 @@ async fn killed_worker_is_reported_with_its_signal() {
 }
 
 #[tokio::test]
-async fn worker_that_is_no_longer_named_is_ended_and_its_neighbour_is_not() {
+async fn only_the_unassigned_worker_is_stopped() {
     let mut coordinator = Coordinator::start().await;
     let _agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
     let both = vec![assignment(0, 1, WAIT), assignment(1, 2, WAIT)];
-    session.desire(both.clone()).await;
+    session.set_workers(both.clone()).await;
     session.started().await;
     session.started().await;
-    session.desire(both[1..].to_vec()).await;
+    session.set_workers(both[1..].to_vec()).await;
     let first = session.exited().await;
     assert_eq!(
         (first.worker, first.how.as_str()),
         (Some(worker(0, 1)), "killed by signal 15 (SIGTERM)")
     );
-    session.desire(vec![]).await;
+    session.set_workers(vec![]).await;
     assert_eq!(session.exited().await.worker, Some(worker(1, 2)));
 }
 
 #[tokio::test]
-async fn worker_that_ignores_the_request_is_killed_after_the_grace() {
+async fn worker_that_ignores_sigterm_is_killed_after_the_grace_period() {
     let mut coordinator = Coordinator::start().await;
     let worker = fake_worker();
     let agent = Agent::start_with(
@@ -131,17 +131,17 @@ async fn worker_that_ignores_the_request_is_killed_after_the_grace() {
     );
     let mut session = coordinator.session().await;
     let ready = agent.folder.path().join("ready");
-    let work = r#"trap '' TERM; : > "$READY"; for i in $(seq 6000); do sleep 0.01; done"#;
+    let script = r#"trap '' TERM; : > "$READY"; for i in $(seq 6000); do sleep 0.01; done"#;
     session
-        .desire(vec![assignment_with(
+        .set_workers(vec![assignment_with(
             0,
             1,
-            &[("WORK", work), ("READY", ready.to_str().unwrap())],
+            &[("WORK", script), ("READY", ready.to_str().unwrap())],
         )])
         .await;
     session.started().await;
     eventually("the worker is ready", || ready.exists()).await;
-    session.desire(vec![]).await;
+    session.set_workers(vec![]).await;
     assert_eq!(session.exited().await.how, "killed by signal 9 (SIGKILL)");
 }
 
@@ -150,9 +150,9 @@ async fn successor_comes_after_its_predecessor_and_has_a_log_of_its_own() {
     let mut coordinator = Coordinator::start().await;
     let agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
-    session.desire(vec![assignment(0, 1, WAIT)]).await;
+    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
     let first = session.started().await;
-    session.desire(vec![assignment(0, 2, WAIT)]).await;
+    session.set_workers(vec![assignment(0, 2, WAIT)]).await;
     assert_eq!(session.exited().await.pid, first.pid);
     let second = session.started().await;
     assert_eq!(second.worker, Some(worker(0, 2)));
@@ -168,23 +168,23 @@ async fn ended_incarnation_is_not_started_again() {
     let mut coordinator = Coordinator::start().await;
     let _agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
-    session.desire(vec![assignment(0, 1, "exit 1")]).await;
+    session.set_workers(vec![assignment(0, 1, "exit 1")]).await;
     session.started().await;
     session.exited().await;
     session
-        .desire(vec![assignment(0, 1, "exit 1"), assignment(1, 2, "exit 2")])
+        .set_workers(vec![assignment(0, 1, "exit 1"), assignment(1, 2, "exit 2")])
         .await;
     assert_eq!(session.started().await.worker, Some(worker(1, 2)));
     assert_eq!(session.exited().await.how, "exit code 2");
 }
 
 #[tokio::test]
-async fn broken_session_is_opened_again_and_told_what_runs_and_what_ended() {
+async fn agent_reconnects_and_resends_starts_and_exits() {
     let mut coordinator = Coordinator::start().await;
     let _agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
     session
-        .desire(vec![assignment(0, 1, "exit 4"), assignment(1, 2, WAIT)])
+        .set_workers(vec![assignment(0, 1, "exit 4"), assignment(1, 2, WAIT)])
         .await;
     let (mut running, mut has_ended) = (None, false);
     while running.is_none() || !has_ended {
@@ -199,10 +199,10 @@ async fn broken_session_is_opened_again_and_told_what_runs_and_what_ended() {
     }
     let incarnation = session.hello.incarnation;
     drop(session);
-    let mut again = coordinator.session().await;
-    assert_eq!(again.hello.incarnation, incarnation);
-    assert_eq!(Some(again.started().await), running);
-    assert_eq!(again.exited().await.how, "exit code 4");
+    let mut new_session = coordinator.session().await;
+    assert_eq!(new_session.hello.incarnation, incarnation);
+    assert_eq!(Some(new_session.started().await), running);
+    assert_eq!(new_session.exited().await.how, "exit code 4");
 }
 
 #[tokio::test]
@@ -210,7 +210,7 @@ async fn missing_worker_binary_is_named() {
     let mut coordinator = Coordinator::start().await;
     let _agent = Agent::start_with(&coordinator, &["--worker-binary", "/nowhere/convoy-worker"]);
     let mut session = coordinator.session().await;
-    session.desire(vec![assignment(0, 1, "")]).await;
+    session.set_workers(vec![assignment(0, 1, "")]).await;
     let exited = session.exited().await;
     assert_eq!((exited.pid, exited.clean), (0, false));
     assert!(
@@ -227,10 +227,10 @@ async fn worker_without_libtorch_is_not_started_and_the_remedy_is_named() {
     let mut coordinator = Coordinator::start().await;
     let _agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
-    let complaint = "convoy-worker: error while loading shared libraries: libtorch_cpu.so: cannot open shared object file";
-    let check = format!("echo '{complaint}' >&2; exit 127");
+    let linker_error = "convoy-worker: error while loading shared libraries: libtorch_cpu.so: cannot open shared object file";
+    let check = format!("echo '{linker_error}' >&2; exit 127");
     session
-        .desire(vec![assignment_with(
+        .set_workers(vec![assignment_with(
             0,
             1,
             &[("CHECK", &check), ("WORK", "exit 9")],
@@ -242,7 +242,7 @@ async fn worker_without_libtorch_is_not_started_and_the_remedy_is_named() {
         "could not be started: libtorch 2.11.0 was not found (libtorch_cpu.so is missing): \
          run `convoy setup` (544 MB, for processors), or `pip install 'convoy-train[torch]'` (also for GPUs), or name its folder in CONVOY_LIBTORCH"
     );
-    assert_eq!(exited.last_lines, [complaint]);
+    assert_eq!(exited.last_lines, [linker_error]);
     assert!(
         exited.log_path.ends_with("/logs/worker-check.log"),
         "{}",
@@ -251,13 +251,13 @@ async fn worker_without_libtorch_is_not_started_and_the_remedy_is_named() {
 }
 
 #[tokio::test]
-async fn worker_with_another_libtorch_tells_so_itself() {
+async fn libtorch_version_error_is_reported() {
     let mut coordinator = Coordinator::start().await;
     let _agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
     let check = "echo 'error: libtorch 2.10.0 was found, 2.11.0 is needed' >&2; exit 1";
     session
-        .desire(vec![assignment_with(0, 1, &[("CHECK", check)])])
+        .set_workers(vec![assignment_with(0, 1, &[("CHECK", check)])])
         .await;
     assert_eq!(
         session.exited().await.how,
@@ -266,7 +266,7 @@ async fn worker_with_another_libtorch_tells_so_itself() {
 }
 
 #[tokio::test]
-async fn worker_can_be_ended_while_it_is_being_checked() {
+async fn worker_can_be_stopped_during_the_preflight_check() {
     let mut coordinator = Coordinator::start().await;
     let agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
@@ -275,15 +275,15 @@ async fn worker_can_be_ended_while_it_is_being_checked() {
         r#"echo $$ > "$PID.new"; mv "$PID.new" "$PID"; for i in $(seq 6000); do sleep 0.01; done"#;
     let environment = [("CHECK", check), ("PID", pid_file.to_str().unwrap())];
     session
-        .desire(vec![assignment_with(0, 1, &environment)])
+        .set_workers(vec![assignment_with(0, 1, &environment)])
         .await;
     eventually("the check runs", || pid_file.exists()).await;
-    session.desire(vec![]).await;
+    session.set_workers(vec![]).await;
     assert_eq!(
         session.exited().await.how,
         "could not be started: it was stopped before it ran"
     );
-    gone(
+    wait_for_exit(
         fs::read_to_string(pid_file)
             .unwrap()
             .trim()
@@ -294,19 +294,19 @@ async fn worker_can_be_ended_while_it_is_being_checked() {
 }
 
 #[tokio::test]
-async fn spec_that_makes_no_sense_is_refused() {
+async fn invalid_spec_is_rejected() {
     let mut coordinator = Coordinator::start().await;
     let _agent = Agent::start(&coordinator);
     let mut session = coordinator.session().await;
     let mut assigned = assignment(0, 1, "");
     assigned.spec_json = assigned.spec_json.replace("global_batch", "global_bach");
-    session.desire(vec![assigned]).await;
-    let how = session.exited().await.how;
+    session.set_workers(vec![assigned]).await;
+    let description = session.exited().await.how;
     assert!(
-        how.starts_with("could not be started: its job spec is no good: "),
-        "{how}"
+        description.starts_with("could not be started: its job spec is no good: "),
+        "{description}"
     );
-    assert!(how.contains("global_bach"), "{how}");
+    assert!(description.contains("global_bach"), "{description}");
 }
 
 #[tokio::test]
@@ -316,9 +316,9 @@ async fn confined_job_that_sets_a_loader_variable_is_not_started_and_leaves_no_f
     let mut session = coordinator.session().await;
     let mut assigned = assignment_with(0, 1, &[("LD_PRELOAD", "none.so")]);
     assigned.is_confined = true;
-    session.desire(vec![assigned]).await;
-    let how = session.exited().await.how;
+    session.set_workers(vec![assigned]).await;
+    let description = session.exited().await.how;
     let expected = "could not be started: members may not set \"LD_PRELOAD\"";
-    assert!(how.starts_with(expected), "{how}");
+    assert!(description.starts_with(expected), "{description}");
     assert!(!agent.folder.path().join("work/toy-1").exists());
 }

@@ -1,4 +1,4 @@
-//! Disks that are filled and checkpoints that are damaged.
+//! Tests of the disk faults: filling a disk and corrupting a checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,16 @@ use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank};
 
 use super::*;
 
-/// Taken of the disk that the test runs on: more than others write meanwhile, and far less than it has.
-const TAKEN_BYTES: u64 = 64 << 20;
+/// Space to allocate on the test's disk: more than other processes write in the meantime, and far
+/// less than is free.
+const FILL_BYTES: u64 = 64 << 20;
 
 fn job() -> JobId {
     JobId::try_from("toy-1".to_owned()).unwrap()
 }
 
-/// A checkpoint of one slice.
-fn checkpoint(root: &Path, step: u64) -> (PathBuf, Manifest) {
+/// Writes a checkpoint with one slice. Returns its folder and manifest.
+fn write_checkpoint(root: &Path, step: u64) -> (PathBuf, Manifest) {
     let identity = SliceIdentity {
         job: job(),
         step: StepIndex(step),
@@ -61,10 +62,10 @@ fn checkpoint(root: &Path, step: u64) -> (PathBuf, Manifest) {
 }
 
 #[test]
-fn damaged_checkpoint_is_known_as_such_however_often_it_is_damaged() {
+fn damaged_checkpoint_fails_verification_even_if_damaged_twice() {
     let root = tempfile::tempdir().unwrap();
-    let (old, old_manifest) = checkpoint(root.path(), 10);
-    let (new, new_manifest) = checkpoint(root.path(), 20);
+    let (old, old_manifest) = write_checkpoint(root.path(), 10);
+    let (new, new_manifest) = write_checkpoint(root.path(), 20);
     for _ in 0..2 {
         let slice = damage(root.path(), &job(), None).unwrap();
         assert_eq!(slice, new.join(&new_manifest.slices[0].file));
@@ -77,21 +78,21 @@ fn damaged_checkpoint_is_known_as_such_however_often_it_is_damaged() {
 }
 
 #[test]
-fn job_without_a_checkpoint_is_told() {
+fn damaging_a_job_without_a_checkpoint_is_an_error() {
     let root = tempfile::tempdir().unwrap();
-    let refused = damage(root.path(), &job(), None).unwrap_err().to_string();
-    let words = format!("job toy-1 has no checkpoint in {}", root.path().display());
-    assert!(refused.starts_with(&words), "{refused}");
+    let error = damage(root.path(), &job(), None).unwrap_err().to_string();
+    let expected = format!("job toy-1 has no checkpoint in {}", root.path().display());
+    assert!(error.starts_with(&expected), "{error}");
     let spec = root.path().join("toy-1/spec.json");
-    let refused = checkpoints_of(&job(), &spec).unwrap_err().to_string();
-    assert!(refused.starts_with("job toy-1 never ran here"), "{refused}");
+    let error = checkpoint_root(&job(), &spec).unwrap_err().to_string();
+    assert!(error.starts_with("job toy-1 never ran here"), "{error}");
 }
 
 #[test]
-fn room_is_taken_by_a_file_that_nobody_finds() {
+fn disk_is_filled_with_an_unlinked_file() {
     let folder = tempfile::tempdir().unwrap();
     let free = free_bytes(File::open(folder.path()).unwrap()).unwrap();
-    let filler = fill(folder.path(), free.saturating_sub(TAKEN_BYTES)).unwrap();
+    let filler = fill(folder.path(), free.saturating_sub(FILL_BYTES)).unwrap();
     assert!(filler.bytes > 0 && filler.left_bytes < free, "{filler:?}");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     let full = fill(folder.path(), u64::MAX).unwrap_err();

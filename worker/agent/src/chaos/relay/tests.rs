@@ -1,11 +1,11 @@
-//! A relay between two ends, both in the test's hands.
+//! Tests of the chaos relay, in which the test controls both ends of each connection.
 
 use std::io::ErrorKind;
 
-use super::super::fault::Slow;
+use super::super::fault::Slowdown;
 use super::*;
 
-/// Far beyond what anything here takes.
+/// Much longer than any test takes.
 const HOUR: Duration = Duration::from_secs(3600);
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -13,7 +13,7 @@ async fn start() -> (Arc<Relay>, SocketAddr) {
     let data_plane = DataPlane {
         listen: LOOPBACK,
         advertised: LOOPBACK,
-        own: vec![LOOPBACK],
+        local_addresses: vec![LOOPBACK],
         ports: None,
         cluster_key: None,
         insecure: false,
@@ -28,136 +28,136 @@ async fn listener() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-async fn dial(relay: SocketAddr, opening: RelayRequest) -> TcpStream {
+async fn dial(relay: SocketAddr, request: RelayRequest) -> TcpStream {
     let mut stream = TcpStream::connect(relay).await.unwrap();
-    say(&mut stream, &opening.to_string()).await;
+    send(&mut stream, &request.to_string()).await;
     stream
 }
 
-async fn say(stream: &mut TcpStream, words: &str) {
-    stream.write_all(words.as_bytes()).await.unwrap();
+async fn send(stream: &mut TcpStream, text: &str) {
+    stream.write_all(text.as_bytes()).await.unwrap();
 }
 
-async fn hears(stream: &mut TcpStream, words: &str) {
-    let mut heard = vec![0; words.len()];
-    stream.read_exact(&mut heard).await.unwrap();
-    assert_eq!(String::from_utf8(heard).unwrap(), words);
+async fn expect_text(stream: &mut TcpStream, text: &str) {
+    let mut received = vec![0; text.len()];
+    stream.read_exact(&mut received).await.unwrap();
+    assert_eq!(String::from_utf8(received).unwrap(), text);
 }
 
-async fn hears_the_end(stream: &mut TcpStream) {
+async fn expect_eof(stream: &mut TcpStream) {
     assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
 }
 
 /// Both ends of a connection through the relay.
-async fn connected(relay: SocketAddr) -> (TcpStream, TcpStream) {
+async fn connected_pair(relay: SocketAddr) -> (TcpStream, TcpStream) {
     let (listener, address) = listener().await;
-    let mut near = dial(relay, RelayRequest::Worker(address)).await;
-    say(&mut near, "hello").await;
-    let (mut far, _) = listener.accept().await.unwrap();
-    hears(&mut far, "hello").await;
-    (near, far)
+    let mut client = dial(relay, RelayRequest::Worker(address)).await;
+    send(&mut client, "hello").await;
+    let (mut server, _) = listener.accept().await.unwrap();
+    expect_text(&mut server, "hello").await;
+    (client, server)
 }
 
 fn cut_workers_off(relay: &Relay) {
     let until = Instant::now() + HOUR;
-    relay.change(|links| links.workers.worsen(None, until));
+    relay.update_links(|links| links.workers.add_fault(None, until));
 }
 
 #[tokio::test]
 async fn everything_passes_until_one_end_hangs_up() {
     let (_relay, address) = start().await;
-    let (mut near, mut far) = connected(address).await;
-    say(&mut far, "and back").await;
-    hears(&mut near, "and back").await;
-    say(&mut far, "last words").await;
-    drop(far);
-    hears(&mut near, "last words").await;
-    hears_the_end(&mut near).await;
+    let (mut client, mut server) = connected_pair(address).await;
+    send(&mut server, "and back").await;
+    expect_text(&mut client, "and back").await;
+    send(&mut server, "last words").await;
+    drop(server);
+    expect_text(&mut client, "last words").await;
+    expect_eof(&mut client).await;
 }
 
 #[tokio::test]
-async fn what_is_cut_waits_without_a_word_and_arrives_afterwards() {
+async fn cut_silently_holds_data_and_delivers_it_afterwards() {
     let (relay, address) = start().await;
-    let (mut near, mut far) = connected(address).await;
-    let (coordinators, at) = listener().await;
+    let (mut client, mut server) = connected_pair(address).await;
+    let (coordinators, target) = listener().await;
     cut_workers_off(&relay);
-    say(&mut near, "waits").await;
-    say(&mut far, "too").await;
-    // Others are not meant. What passes here was said later.
-    let mut other = dial(address, RelayRequest::Coordinator(at.into())).await;
-    say(&mut other, "passes").await;
+    send(&mut client, "waits").await;
+    send(&mut server, "too").await;
+    // Coordinator traffic is unaffected: it arrives although it is sent later.
+    let mut other = dial(address, RelayRequest::Coordinator(target.into())).await;
+    send(&mut other, "passes").await;
     let (mut coordinator, _) = coordinators.accept().await.unwrap();
-    hears(&mut coordinator, "passes").await;
-    for stream in [&near, &far] {
-        let nothing = stream.try_read(&mut [0]).unwrap_err();
-        assert_eq!(nothing.kind(), ErrorKind::WouldBlock);
+    expect_text(&mut coordinator, "passes").await;
+    for stream in [&client, &server] {
+        let error = stream.try_read(&mut [0]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::WouldBlock);
     }
-    relay.change(|links| *links = Links::default());
-    hears(&mut far, "waits").await;
-    hears(&mut near, "too").await;
+    relay.update_links(|links| *links = Links::default());
+    expect_text(&mut server, "waits").await;
+    expect_text(&mut client, "too").await;
 }
 
 #[tokio::test]
-async fn who_gives_up_while_cut_off_was_never_there() {
+async fn connection_abandoned_during_a_cut_never_reaches_the_target() {
     let (relay, address) = start().await;
-    let (listener, at) = listener().await;
+    let (listener, target) = listener().await;
     cut_workers_off(&relay);
-    let mut gives_up = dial(address, RelayRequest::Worker(at)).await;
-    say(&mut gives_up, "hello?").await;
-    gives_up.shutdown().await.unwrap();
-    hears_the_end(&mut gives_up).await;
-    relay.change(|links| *links = Links::default());
-    let mut next = dial(address, RelayRequest::Worker(at)).await;
-    say(&mut next, "hello").await;
+    let mut client = dial(address, RelayRequest::Worker(target)).await;
+    send(&mut client, "hello?").await;
+    client.shutdown().await.unwrap();
+    expect_eof(&mut client).await;
+    relay.update_links(|links| *links = Links::default());
+    let mut next = dial(address, RelayRequest::Worker(target)).await;
+    send(&mut next, "hello").await;
     let (mut first, _) = listener.accept().await.unwrap();
-    hears(&mut first, "hello").await;
+    expect_text(&mut first, "hello").await;
 }
 
 #[tokio::test]
-async fn worker_is_reached_at_its_door_as_long_as_it_lives() {
+async fn port_is_forwarded_until_the_worker_disconnects() {
     let (relay, address) = start().await;
-    let (worker, inside) = listener().await;
-    let mut door = dial(address, RelayRequest::Listen(inside)).await;
+    let (worker, worker_address) = listener().await;
+    let mut control = dial(address, RelayRequest::Listen(worker_address)).await;
     let mut port = String::new();
     while !port.ends_with('\n') {
-        port.push(char::from(door.read_u8().await.unwrap()));
+        port.push(char::from(control.read_u8().await.unwrap()));
     }
-    let outside = SocketAddr::new(LOOPBACK, port.trim_end().parse().unwrap());
-    let mut other = TcpStream::connect(outside).await.unwrap();
-    say(&mut other, "from outside").await;
-    let (mut heard, _) = worker.accept().await.unwrap();
-    hears(&mut heard, "from outside").await;
+    let external = SocketAddr::new(LOOPBACK, port.trim_end().parse().unwrap());
+    let mut other = TcpStream::connect(external).await.unwrap();
+    send(&mut other, "from outside").await;
+    let (mut accepted, _) = worker.accept().await.unwrap();
+    expect_text(&mut accepted, "from outside").await;
 
-    // Another worker of this node reaches it also when nobody else does.
+    // Workers on the same node can still reach each other during a cut.
     cut_workers_off(&relay);
-    let mut own = dial(address, RelayRequest::Worker(outside)).await;
-    say(&mut own, "from inside").await;
-    let (mut heard, _) = worker.accept().await.unwrap();
-    hears(&mut heard, "from inside").await;
+    let mut local_peer = dial(address, RelayRequest::Worker(external)).await;
+    send(&mut local_peer, "from inside").await;
+    let (mut accepted, _) = worker.accept().await.unwrap();
+    expect_text(&mut accepted, "from inside").await;
 
-    drop(door);
-    let mut refused = TcpStream::connect(outside).await;
-    while refused.is_ok() {
+    drop(control);
+    let mut result = TcpStream::connect(external).await;
+    while result.is_ok() {
         tokio::task::yield_now().await;
-        refused = TcpStream::connect(outside).await;
+        result = TcpStream::connect(external).await;
     }
-    assert!(relay.doors().is_empty());
+    assert!(relay.forwarded_ports().is_empty());
 }
 
 #[tokio::test]
-async fn slow_connection_takes_its_time_and_loses_nothing() {
+async fn slow_connection_delays_data_without_losing_any() {
     let (relay, address) = start().await;
-    let (mut near, mut far) = connected(address).await;
-    let slow = Slow {
+    let (mut client, mut server) = connected_pair(address).await;
+    let slow = Slowdown {
         delay: Duration::from_millis(20),
         bytes_per_s: std::num::NonZeroU64::new(100_000),
     };
     let until = Instant::now() + HOUR;
-    relay.change(|links| links.workers.worsen(Some(slow), until));
+    relay.update_links(|links| links.workers.add_fault(Some(slow), until));
     let text: String = (0..2_000).map(|number| format!("{number} ")).collect();
-    let began = Instant::now();
-    say(&mut near, &text).await;
-    hears(&mut far, &text).await;
-    // All but its last piece was waited for.
-    assert!(began.elapsed() >= Duration::from_millis(50));
+    let started_at = Instant::now();
+    send(&mut client, &text).await;
+    expect_text(&mut server, &text).await;
+    // Every write but the last is followed by a pause that the reader has waited for.
+    assert!(started_at.elapsed() >= Duration::from_millis(50));
 }

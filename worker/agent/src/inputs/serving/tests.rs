@@ -1,4 +1,4 @@
-//! A node's inputs, as members and admins get them.
+//! Tests of what members (non-admin users) and admins can access through a node's input service.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,14 +16,14 @@ use tempfile::TempDir;
 use tonic::Code;
 
 use super::*;
-use crate::inputs::{Staged, sentence};
+use crate::inputs::{StagedInputs, error_chain};
 use crate::settings::Settings;
 
 /// A node with the same data in `open`, which is in its `member_folders`, and in `closed`.
 struct Node {
     root: TempDir,
     service: StoreService,
-    /// `[data]`, with `open` for the folder.
+    /// The `[data]` table as JSON, pointing into `open`.
     data: String,
 }
 
@@ -35,9 +35,9 @@ impl Node {
         let mut config = AgentConfig::parse(text, "agent.toml").unwrap();
         convoy_common::document::resolve_paths(&mut config, root.path());
         let node = config.node_id.clone();
-        let settings = Settings::of(config, Spawner::start().unwrap()).unwrap();
-        let inputs = Inputs::new(Arc::new(settings.workplace), node);
-        inputs.welcomed(false);
+        let settings = Settings::from_config(config, Spawner::start().unwrap()).unwrap();
+        let inputs = Inputs::new(Arc::new(settings.context), node);
+        inputs.on_welcome(false);
         let [_, data] = ["closed", "open"].map(|name| write_data(&root.path().join(name)));
         let service = StoreService::new(inputs);
         Self {
@@ -61,22 +61,22 @@ impl Node {
 
     async fn find(&self, spec_json: String, trust: Trust) -> v1::FindReply {
         let kind = wire::kind(InputKind::Data);
-        let asked = request(v1::FindRequest { spec_json, kind }, trust);
-        self.service.find(asked).await.unwrap().into_inner()
+        let message = request(v1::FindRequest { spec_json, kind }, trust);
+        self.service.find(message).await.unwrap().into_inner()
     }
 
     async fn survey(&self, spec: &Value, trust: Trust) -> Result<Vec<u8>, Status> {
-        let asked = v1::SurveyRequest {
+        let message = v1::SurveyRequest {
             spec_json: spec.to_string(),
             kind: wire::kind(InputKind::Data),
             sources: Vec::new(),
         };
-        let states = self.service.survey(request(asked, trust)).await?;
-        let states: Result<Vec<_>, _> = states.into_inner().collect().await;
-        Ok(states?.pop().unwrap().id)
+        let updates = self.service.survey(request(message, trust)).await?;
+        let updates: Result<Vec<_>, _> = updates.into_inner().collect().await;
+        Ok(updates?.pop().unwrap().id)
     }
 
-    async fn stage(&self, spec: &Value, is_confined: bool) -> Result<Arc<Staged>, String> {
+    async fn stage(&self, spec: &Value, is_confined: bool) -> Result<Arc<StagedInputs>, String> {
         let worker: WorkerRef = convoy_wire::parse_worker_ref(Some(&v1::WorkerRef {
             job_id: "toy-1".to_owned(),
             worker_id: 0,
@@ -94,10 +94,10 @@ impl Node {
             is_confined,
         };
         let staged = self.service.inputs.stage(&assignment, &spec).await;
-        staged.map_err(|error| sentence(&error))
+        staged.map_err(|error| error_chain(&error))
     }
 
-    /// As if `convoy submit` had sent `file` under this name.
+    /// Stores `file` under `name`, as if `convoy submit` had uploaded it.
     fn upload(&self, file: &Path, name: &str) -> Claim {
         let store = self.service.inputs.store();
         let imported = store.import(file, Path::new(name), "", &Progress::default());
@@ -119,31 +119,31 @@ fn request<M>(message: M, trust: Trust) -> Request<M> {
 }
 
 #[tokio::test]
-async fn closed_data_are_missing_to_a_member_and_to_the_agent_of_a_confined_job() {
+async fn denied_data_is_reported_missing_to_members_and_for_confined_jobs() {
     let node = Node::new();
     let (open, closed) = (node.spec("open"), node.spec("closed"));
-    let found = node.find(open.to_string(), Trust::Confined).await;
-    assert_eq!(found.missing, "");
+    let reply = node.find(open.to_string(), Trust::Confined).await;
+    assert_eq!(reply.missing, "");
     assert_eq!(node.find(closed.to_string(), Trust::Full).await.missing, "");
     let marked = Trust::Confined.mark(closed.to_string());
     for (json, trust) in [(closed.to_string(), Trust::Confined), (marked, Trust::Full)] {
-        let found = node.find(json, trust).await;
-        assert!(found.missing.contains("member_folders"), "{found:?}");
-        assert!(found.identity.is_empty());
+        let reply = node.find(json, trust).await;
+        assert!(reply.missing.contains("member_folders"), "{reply:?}");
+        assert!(reply.identity.is_empty());
     }
     let error = node.survey(&closed, Trust::Confined).await.unwrap_err();
     assert!(error.message().contains("member_folders"), "{error}");
 }
 
 #[tokio::test]
-async fn member_reads_the_list_of_an_own_survey_and_no_files() {
+async fn member_can_read_own_survey_list_but_no_files() {
     let node = Node::new();
     let own = node.survey(&node.spec("open"), Trust::Confined).await;
     let other = node.survey(&node.spec("closed"), Trust::Full).await;
-    let look = |id: &Vec<u8>| request(v1::LookRequest { id: id.clone() }, Trust::Confined);
+    let lookup = |id: &Vec<u8>| request(v1::LookRequest { id: id.clone() }, Trust::Confined);
     let (id, other) = (own.unwrap(), other.unwrap());
-    assert!(node.service.read_list(look(&id)).await.is_ok());
-    let error = node.service.read_list(look(&other)).await.err().unwrap();
+    assert!(node.service.read_list(lookup(&id)).await.is_ok());
+    let error = node.service.read_list(lookup(&other)).await.err().unwrap();
     assert_eq!(error.code(), Code::PermissionDenied);
     let wanted = v1::WantedFiles {
         id,
@@ -185,7 +185,7 @@ async fn network_of_a_confined_job_calls_only_listed_operators() {
 }
 
 #[tokio::test]
-async fn name_of_an_uploaded_file_leads_to_no_other_file() {
+async fn uploaded_file_name_cannot_escape_the_store() {
     let node = Node::new();
     let write = |name: &str| -> PathBuf {
         let path = node.root.path().join(name);
@@ -206,7 +206,7 @@ async fn name_of_an_uploaded_file_leads_to_no_other_file() {
 }
 
 #[test]
-fn removal_leaves_alone_a_closed_folder_that_the_job_never_claimed() {
+fn cleanup_skips_a_denied_folder_that_the_job_never_claimed() {
     let node = Node::new();
     let folder = node.root.path().join("closed/toy-1");
     fs::create_dir(&folder).unwrap();
@@ -225,32 +225,32 @@ fn removal_leaves_alone_a_closed_folder_that_the_job_never_claimed() {
         jobs: vec![job],
         ..Default::default()
     };
-    crate::cleaning::clean(&node.service.inputs.workplace, &directive);
+    crate::cleaning::clean(&node.service.inputs.context, &directive);
     assert!(folder.exists());
     fs::write(folder.join("convoy-owner"), "00000000000000ab\n").unwrap();
-    crate::cleaning::clean(&node.service.inputs.workplace, &directive);
+    crate::cleaning::clean(&node.service.inputs.context, &directive);
     assert!(!folder.exists(), "an admin's job has claimed it");
 }
 
 #[tokio::test]
 async fn credentials_are_not_read_for_another_host() {
     let node = Node::new();
-    let at = |name: &str| node.root.path().join(name);
-    std::fs::create_dir(at(".credentials")).unwrap();
+    let path_of = |name: &str| node.root.path().join(name);
+    std::fs::create_dir(path_of(".credentials")).unwrap();
     for name in [".credentials/node.pem", "authority.key", "team.token"] {
-        std::fs::write(at(name), "secret").unwrap();
+        std::fs::write(path_of(name), "secret").unwrap();
     }
-    std::os::unix::fs::symlink(at("authority.key"), at("link.pt")).unwrap();
+    std::os::unix::fs::symlink(path_of("authority.key"), path_of("link.pt")).unwrap();
     for name in [".credentials/node.pem", "link.pt", "team.token"] {
         let mut spec = node.spec("open");
-        spec["model"]["init"] = json!(at(name));
+        spec["model"]["init"] = json!(path_of(name));
         let error = node.survey(&spec, Trust::Remote).await.unwrap_err();
         assert!(error.message().contains("named like a key"), "{error}");
     }
 }
 
 #[tokio::test]
-async fn complete_upload_is_pruned_only_as_forgotten_and_if_nobody_has_or_wants_it() {
+async fn complete_upload_is_pruned_only_with_forgotten_and_when_unused() {
     let node = Node::new();
     let (file, store) = (node.root.path().join("file"), node.service.inputs.store());
     let ids = ["of a job", "asked for", "in use", "abandoned"].map(|name| {
@@ -277,8 +277,8 @@ async fn complete_upload_is_pruned_only_as_forgotten_and_if_nobody_has_or_wants_
             }),
             ..Default::default()
         };
-        crate::cleaning::clean(&node.service.inputs.workplace, &directive);
-        let kept = ids.map(|id| store.is_complete(&id));
-        assert_eq!(kept, [true, true, true, forgotten_idle_s.is_none()]);
+        crate::cleaning::clean(&node.service.inputs.context, &directive);
+        let retained = ids.map(|id| store.is_complete(&id));
+        assert_eq!(retained, [true, true, true, forgotten_idle_s.is_none()]);
     }
 }

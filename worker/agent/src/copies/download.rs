@@ -15,31 +15,31 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Streaming;
 
-use super::Wanted;
+use super::CheckpointLocation;
 use super::verification::verify_slices;
-use crate::life::Workplace;
+use crate::worker_process::WorkerContext;
 
-/// For the next part of a file; a disk that takes longer is in trouble.
-const PART_LIMIT: Duration = Duration::from_secs(60);
-/// Parts that are received before the disk takes them.
+/// Timeout for each part of a file. A healthy disk is faster.
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of received parts that may wait to be written.
 const PARTS_AHEAD: usize = 4;
 
-/// Reads the checkpoint from the first of these nodes that has it.
-pub(super) async fn take(
-    workplace: &Workplace,
-    wanted: &Wanted,
-    from: Vec<v1::CopySource>,
+/// Downloads the checkpoint, trying `sources` in order.
+pub(super) async fn download(
+    context: &WorkerContext,
+    location: &CheckpointLocation,
+    sources: Vec<v1::CopySource>,
 ) -> anyhow::Result<()> {
-    let folder = wanted.folder();
-    if from.is_empty() {
+    let folder = location.folder();
+    if sources.is_empty() {
         bail!(
             "{} is not there, and no node that has the checkpoint can be reached",
             folder.display()
         );
     }
     let mut failures = Vec::new();
-    for source in from {
-        match take_from(workplace, wanted, &source).await {
+    for source in sources {
+        match download_from(context, location, &source).await {
             Ok(()) => return Ok(()),
             Err(error) => failures.push(format!(
                 "node {} at {}: {error:#}",
@@ -50,63 +50,63 @@ pub(super) async fn take(
     bail!("could not copy the checkpoint from {}", failures.join("; "))
 }
 
-async fn take_from(
-    workplace: &Workplace,
-    wanted: &Wanted,
+async fn download_from(
+    context: &WorkerContext,
+    location: &CheckpointLocation,
     source: &v1::CopySource,
 ) -> anyhow::Result<()> {
     let mut client = CopiesClient::new(
-        agents::connect(&source.address, workplace.endpoints.credentials())
+        agents::connect(&source.address, context.endpoints.credentials())
             .await
             .map_err(|reason| anyhow!(reason))?,
     );
-    let asked = |file: &str| v1::SliceWanted {
-        job_id: wanted.job.to_string(),
-        step: wanted.step.0,
+    let request = |file: &str| v1::SliceWanted {
+        job_id: location.job.to_string(),
+        step: location.step.0,
         folder: source.folder.clone(),
         file: file.to_owned(),
         offset: 0,
     };
-    let answer = client.read(asked("")).await.context("no manifest")?;
-    let json = answer.into_inner().message().await?.unwrap_or_default();
+    let response = client.read(request("")).await.context("no manifest")?;
+    let json = response.into_inner().message().await?.unwrap_or_default();
     let manifest: Manifest = serde_json::from_slice(&json.bytes).context("no manifest")?;
-    let is_right = wanted.is_of(&manifest) && manifest.check().is_ok();
-    ensure!(is_right, "another checkpoint lies there");
-    let folder = wanted.folder();
+    let is_valid = location.matches(&manifest) && manifest.check().is_ok();
+    ensure!(is_valid, "another checkpoint lies there");
+    let folder = location.folder();
     let bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
-    crate::disk::check_room(&wanted.root, bytes)?;
+    crate::disk::check_free_space(&location.root, bytes)?;
     convoy_files::ensure_folder(&folder)?;
-    let (mut taken, mut own) = (Ok(()), Vec::new());
+    let (mut transfer_result, mut created_files) = (Ok(()), Vec::new());
     for slice in &manifest.slices {
         let path = folder.join(&slice.file);
-        let written = match client.read(asked(&slice.file)).await {
-            Ok(parts) => write(folder.clone(), slice.clone(), parts.into_inner()).await,
+        let written = match client.read(request(&slice.file)).await {
+            Ok(parts) => download_slice(folder.clone(), slice.clone(), parts.into_inner()).await,
             Err(status) => Err(status).with_context(|| format!("no slice {}", slice.file)),
         };
         match written {
-            Ok(CreateOutcome::New) => own.push(path),
+            Ok(CreateOutcome::New) => created_files.push(path),
             Ok(CreateOutcome::AlreadyExists) => {}
             Err(error) => {
-                taken = Err(error);
+                transfer_result = Err(error);
                 break;
             }
         }
     }
-    spawn_blocking(move || finish(&folder, &manifest, taken, &own)).await?
+    spawn_blocking(move || finish(&folder, &manifest, transfer_result, &created_files)).await?
 }
 
-/// Writes a slice as it comes, no more of it than the manifest says.
-async fn write(
+/// Streams a slice to disk, up to the size recorded in the manifest.
+async fn download_slice(
     folder: PathBuf,
     slice: SliceRecord,
     mut parts: Streaming<v1::SlicePart>,
 ) -> anyhow::Result<CreateOutcome> {
     let (sender, mut received) = mpsc::channel::<Vec<u8>>(PARTS_AHEAD);
     let received = std::iter::from_fn(move || received.blocking_recv());
-    let writing = spawn_blocking(move || receive_slice(&folder, &slice, received));
-    let mut broken: anyhow::Result<()> = Ok(());
+    let writer = spawn_blocking(move || receive_slice(&folder, &slice, received));
+    let mut stream_result: anyhow::Result<()> = Ok(());
     loop {
-        match timeout(PART_LIMIT, parts.message()).await {
+        match timeout(PART_TIMEOUT, parts.message()).await {
             Ok(Ok(Some(part))) => {
                 if sender.send(part.bytes).await.is_err() {
                     break;
@@ -114,39 +114,40 @@ async fn write(
             }
             Ok(Ok(None)) => break,
             Ok(Err(status)) => {
-                broken = Err(status.into());
+                stream_result = Err(status.into());
                 break;
             }
             Err(_) => {
-                broken = Err(anyhow!("nothing came for {} s", PART_LIMIT.as_secs()));
+                stream_result = Err(anyhow!("nothing came for {} s", PART_TIMEOUT.as_secs()));
                 break;
             }
         }
     }
     drop(sender);
-    let written = writing.await?;
-    broken?;
+    let written = writer.await?;
+    stream_result?;
     Ok(written?)
 }
 
-/// With all of it there and right, the manifest makes it a checkpoint; else nothing stays of what was written for it.
+/// Verifies the slices and writes the manifest, which completes the copy. On failure, removes
+/// `created_files`.
 fn finish(
     folder: &Path,
     manifest: &Manifest,
-    taken: anyhow::Result<()>,
-    own: &[PathBuf],
+    transfer_result: anyhow::Result<()>,
+    created_files: &[PathBuf],
 ) -> anyhow::Result<()> {
-    let finished = taken
+    let result = transfer_result
         .and_then(|()| verify_slices(folder, &manifest.slices, false))
         .and_then(|()| Ok(write_manifest(folder, manifest).map(drop)?));
-    if finished.is_err() {
-        for path in own {
+    if result.is_err() {
+        for path in created_files {
             if let Err(error) = fs::remove_file(path) {
                 tracing::warn!(%error, path = %path.display(), "a part of a copied checkpoint stays");
             }
         }
-        // It stays where others have something there.
+        // This fails harmlessly if the folder contains other files.
         let _ = fs::remove_dir(folder);
     }
-    finished
+    result
 }

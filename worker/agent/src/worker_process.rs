@@ -1,4 +1,5 @@
-//! One worker process from its start to its exit.
+//! Runs one worker process for the agent: stages its inputs, launches and supervises it, and
+//! reports how it exited.
 
 use std::ffi::OsString;
 use std::io;
@@ -24,26 +25,26 @@ use tokio::sync::oneshot;
 
 use crate::confinement::{Confinement, CredentialFiles};
 use crate::environment::shared;
-use crate::exit_cause::Observed;
+use crate::exit_cause::ExitEvidence;
 use crate::folders::{Folders, JobFolders};
-use crate::gpus::{Gpus, LentGpu, NoGpu};
-use crate::inputs::{Inputs, Staged, sentence};
+use crate::gpus::{GpuLease, GpuLeaseError, Gpus};
+use crate::inputs::{Inputs, StagedInputs, error_chain};
 use crate::log_file::LogFile;
-use crate::memory::{Excess, exceeded};
+use crate::memory::{MemoryExcess, wait_until_exceeded};
 use crate::oom_kills::OomKills;
 use crate::preflight::{Check, CheckFailure, Environment, GPU_FLAG, Preflight};
 
-/// The worker's name beside the agent's.
+/// The worker executable, which is installed next to the agent's.
 const WORKER_BINARY: &str = "convoy-worker";
 
-/// What all lives share.
+/// Settings and services needed to start any worker on this node.
 #[derive(Debug)]
-pub(crate) struct Workplace {
+pub(crate) struct WorkerContext {
     pub(crate) spawner: Spawner,
-    /// Absolute, since workers are told paths below it.
+    /// Absolute, since paths under it are passed to workers.
     pub(crate) work_dir: PathBuf,
-    /// Absolute; relative paths of a job's spec start here.
-    pub(crate) specs_from: PathBuf,
+    /// The absolute folder against which relative paths in job specs are resolved.
+    pub(crate) spec_base_dir: PathBuf,
     /// Absolute; logs are below `work_dir` if this is not set.
     pub(crate) log_dir: Option<PathBuf>,
     pub(crate) folders: Folders,
@@ -54,33 +55,33 @@ pub(crate) struct Workplace {
     pub(crate) data_plane: DataPlane,
     pub(crate) worker_binary: Option<PathBuf>,
     pub(crate) memory_limit_mib: Option<u64>,
-    /// What each worker can count on, with or without that limit.
+    /// The memory that each worker may plan to use, even without `memory_limit_mib`.
     pub(crate) memory_share_bytes: u64,
     pub(crate) cpus_per_slot: u32,
-    /// Between SIGTERM and SIGKILL.
+    /// The delay between SIGTERM and SIGKILL.
     pub(crate) stop_grace: Duration,
-    /// One for each slot; none where workers compute on processors.
+    /// One per slot. Empty if workers run on CPUs.
     pub(crate) gpus: Gpus,
     pub(crate) preflight: Preflight,
 }
 
-impl Workplace {
+impl WorkerContext {
     pub(crate) fn worker_program(&self) -> Result<PathBuf, SiblingError> {
         match &self.worker_binary {
-            Some(named) => Ok(named.clone()),
+            Some(path) => Ok(path.clone()),
             None => sibling_binary(WORKER_BINARY),
         }
     }
 
-    /// The spec of a job as it is meant on this node, with absolute paths.
+    /// Parses a job spec and makes its paths absolute for this node.
     pub(crate) fn spec(&self, json: &str) -> Result<JobSpec, SpecErrors> {
-        let mut spec = self.spec_as_written(json)?;
-        spec.resolve_paths(&self.specs_from);
+        let mut spec = self.unresolved_spec(json)?;
+        spec.resolve_paths(&self.spec_base_dir);
         Ok(spec)
     }
 
-    /// The same with relative paths as they are.
-    pub(crate) fn spec_as_written(&self, json: &str) -> Result<JobSpec, SpecErrors> {
+    /// Parses a job spec, leaving relative paths unresolved.
+    pub(crate) fn unresolved_spec(&self, json: &str) -> Result<JobSpec, SpecErrors> {
         let mut spec = JobSpec::from_json(json)?;
         convoy_documents::expand_home(&mut spec, "job spec")?;
         Ok(spec)
@@ -90,27 +91,28 @@ impl Workplace {
 /// How workers reach each other.
 #[derive(Clone, Debug)]
 pub(crate) struct DataPlane {
-    /// Where they listen.
+    /// The address on which workers listen.
     pub(crate) listen: IpAddr,
-    /// What they tell others.
+    /// The address that workers advertise to their peers.
     pub(crate) advertised: IpAddr,
-    /// Of these, those that this host had when the agent started: without one of them nobody reaches its workers.
-    pub(crate) own: Vec<IpAddr>,
-    /// Any, if not said.
+    /// Which of `listen` and `advertised` this host had at startup. If one disappears, workers are
+    /// unreachable.
+    pub(crate) local_addresses: Vec<IpAddr>,
+    /// `None` allows any port.
     pub(crate) ports: Option<RangeInclusive<u16>>,
-    /// Absolute.
+    /// The absolute path of the key file.
     pub(crate) cluster_key: Option<PathBuf>,
     pub(crate) insecure: bool,
-    /// Through which everything passes between this node and others, where chaos is allowed.
+    /// If chaos testing is allowed, the proxy for all traffic between this node and others.
     pub(crate) relay: Option<SocketAddr>,
 }
 
-/// Why there is no process.
+/// Why a worker process could not be started.
 #[derive(Debug, thiserror::Error)]
 enum LaunchError {
     #[error("its job spec is no good: {0}")]
     Spec(#[from] SpecErrors),
-    #[error("{}", sentence(.0))]
+    #[error("{}", error_chain(.0))]
     Inputs(anyhow::Error),
     #[error(transparent)]
     Files(#[from] convoy_files::FileError),
@@ -123,89 +125,92 @@ enum LaunchError {
     #[error("{0}; another worker binary is named with --worker-binary")]
     Spawn(#[from] SpawnError),
     #[error(transparent)]
-    NoGpu(#[from] NoGpu),
+    NoGpu(#[from] GpuLeaseError),
     #[error("it was stopped before it ran")]
     Stopped,
 }
 
-/// A process that runs.
-struct Running {
+struct RunningWorker {
     child: Child,
     log: LogFile,
     exited: oneshot::Receiver<ExitDescription>,
-    /// Free again once the process is gone.
-    gpu: Option<LentGpu>,
+    /// Released when the process has exited.
+    gpu: Option<GpuLease>,
     /// Not evicted while the process runs.
-    _inputs: Arc<Staged>,
+    _inputs: Arc<StagedInputs>,
 }
 
-/// Starts the worker, tells `started`, waits for its exit and returns how it ended. `stop` (sent or dropped) begins the
-/// orderly end at any time, also while the worker is still being started.
-pub(crate) async fn live(
-    workplace: &Workplace,
+/// Starts the worker, calls `on_started`, and waits for it to exit. Sending on `stop` or dropping
+/// its sender starts a graceful shutdown at any time, even during the launch.
+pub(crate) async fn run_worker(
+    context: &WorkerContext,
     inputs: &Arc<Inputs>,
     assignment: &Assignment,
     mut stop: oneshot::Receiver<()>,
-    started: impl FnOnce(StartedWorker, Child),
+    on_started: impl FnOnce(StartedWorker, Child),
 ) -> ExitReport {
     let worker = &assignment.worker;
     let launched = tokio::select! {
         biased;
         _ = &mut stop => Err(LaunchError::Stopped),
-        launched = launch(workplace, inputs, assignment) => launched,
+        launched = launch(context, inputs, assignment) => launched,
     };
     let mut running = match launched {
         Ok(running) => running,
-        Err(error) => return stillborn(worker, error),
+        Err(error) => return launch_failure_report(worker, error),
     };
     let pid = running.child.pid();
-    let begun = StartedWorker {
+    let start_report = StartedWorker {
         worker: worker.clone(),
         pid,
         log_path: running.log.path.clone(),
     };
-    started(begun, running.child.clone());
+    on_started(start_report, running.child.clone());
     let (mut excess, mut oom_kills) = (None, OomKills::new());
     let exit = tokio::select! {
         biased;
         exit = &mut running.exited => exit,
         _ = stop => {
-            running.child.begin_stop(workplace.stop_grace);
+            running.child.begin_stop(context.stop_grace);
             running.exited.await
         }
-        never = running.log.kept_short() => match never {},
+        never = running.log.trim_periodically() => match never {},
         never = oom_kills.watch() => match never {},
-        exceeded = exceeded(pid, workplace.memory_limit_mib) => {
-            excess = end_for(exceeded, worker, &running.child);
+        exceeded = wait_until_exceeded(pid, context.memory_limit_mib) => {
+            excess = kill_over_limit(exceeded, worker, &running.child);
             running.exited.await
         }
     };
-    // The sender is dropped unsent only when the thread that waits died.
+    // The channel closes without a value only if the thread that waits for the child died.
     let exit = exit.unwrap_or_else(|_| running.child.wait());
     if let Some(gpu) = running.gpu.filter(|_| !exit.success) {
-        gpu.suspect();
+        gpu.mark_suspect();
     }
     let last_lines = running.log.last_lines();
-    let observed = Observed {
+    let evidence = ExitEvidence {
         exit: &exit,
         excess,
         follows_oom_kill: oom_kills.explains_kill(Instant::now()),
         last_lines: &last_lines,
     };
-    let (cause, how) = observed.explain();
+    let (cause, description) = evidence.explain();
     ExitReport {
         worker: worker.clone(),
         pid: Some(pid),
-        description: how,
+        description,
         cause,
         last_lines,
         log_path: Some(running.log.path),
     }
 }
 
-/// Kills a worker that uses too much memory; asked to end, it would go on until its next step. Returns the reason, unless
-/// it had ended for another.
-fn end_for(excess: Excess, worker: &WorkerRef, child: &Child) -> Option<Excess> {
+/// Kills a worker that is over its memory limit; after SIGTERM it would keep running until its next
+/// step. Returns `excess`, or `None` if the worker had already exited.
+fn kill_over_limit(
+    excess: MemoryExcess,
+    worker: &WorkerRef,
+    child: &Child,
+) -> Option<MemoryExcess> {
     match child.signal(Signal::KILL) {
         Ok(true) => {
             tracing::warn!(%worker, %excess, "killed");
@@ -219,13 +224,13 @@ fn end_for(excess: Excess, worker: &WorkerRef, child: &Child) -> Option<Excess> 
     }
 }
 
-fn stillborn(worker: &WorkerRef, error: LaunchError) -> ExitReport {
-    let how = format!("could not be started: {error}");
+fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> ExitReport {
+    let description = format!("could not be started: {error}");
     let (last_lines, log_path) = match error {
         LaunchError::Check(CheckFailure::Failed {
             last_lines, log, ..
         }) => (last_lines, Some(log)),
-        LaunchError::Check(CheckFailure::Silent { log, .. }) => (Vec::new(), Some(log)),
+        LaunchError::Check(CheckFailure::TimedOut { log, .. }) => (Vec::new(), Some(log)),
         LaunchError::Check(
             CheckFailure::Log { .. } | CheckFailure::Spawn(_) | CheckFailure::Libtorch(_),
         )
@@ -241,7 +246,7 @@ fn stillborn(worker: &WorkerRef, error: LaunchError) -> ExitReport {
     ExitReport {
         worker: worker.clone(),
         pid: None,
-        description: how,
+        description,
         cause: ExitCause::NotStarted,
         last_lines,
         log_path,
@@ -249,64 +254,61 @@ fn stillborn(worker: &WorkerRef, error: LaunchError) -> ExitReport {
 }
 
 async fn launch(
-    workplace: &Workplace,
+    context: &WorkerContext,
     inputs: &Arc<Inputs>,
     assignment: &Assignment,
-) -> Result<Running, LaunchError> {
-    let mut spec = workplace.spec_as_written(&assignment.spec_json)?;
+) -> Result<RunningWorker, LaunchError> {
+    let mut spec = context.unresolved_spec(&assignment.spec_json)?;
     let (job, owner) = (&assignment.worker.job, assignment.owner);
     let staged = inputs
         .stage(assignment, &spec)
         .await
         .map_err(LaunchError::Inputs)?;
-    spec.resolve_paths(&workplace.specs_from);
+    spec.resolve_paths(&context.spec_base_dir);
     staged.apply(&mut spec);
-    let claimed = workplace.folders.claim_aside(job, owner, spec).await?;
+    let claimed = context.folders.claim_async(job, owner, spec).await?;
     let spec_file = claimed.spec_file();
     let JobFolders { work, logs, spec } = claimed;
     let slots = spec.training.gpus_per_worker();
-    let gpu = workplace.gpus.lend(assignment.slot, slots)?;
+    let gpu = context.gpus.lease(assignment.slot, slots)?;
     let on_gpu = gpu.is_some();
-    let environment = environment(&spec, gpu.as_ref(), &workplace.data_plane);
+    let environment = environment(&spec, gpu.as_ref(), &context.data_plane);
     convoy_files::ensure_folder(&work)?;
     convoy_files::ensure_folder(&logs)?;
-    let program = workplace.worker_program()?;
+    let program = context.worker_program()?;
     let check = Check {
         program: &program,
-        given: &spec.env,
+        job_env: &spec.env,
         environment: &environment,
         on_gpu,
         folder: &logs,
     };
-    workplace
-        .preflight
-        .ensure(&workplace.spawner, check)
-        .await?;
+    context.preflight.ensure(&context.spawner, check).await?;
     crate::spec_file::write(&spec_file, &spec.to_json()?)?;
 
-    // From here on nothing waits: a cancelled launch can't leave a process that nobody knows of.
-    let no_log = |source| LaunchError::Log {
+    // No `await` below this line, so that a cancelled launch can't leak a process.
+    let log_error = |source| LaunchError::Log {
         folder: logs.clone(),
         source,
     };
-    let log = LogFile::open(&logs, &assignment.worker).map_err(no_log)?;
+    let log = LogFile::open(&logs, &assignment.worker).map_err(log_error)?;
     let mut command = crate::preflight::worker_command(&program)?;
     command
-        .args(arguments(workplace, assignment, &spec_file))
+        .args(arguments(context, assignment, &spec_file))
         .args(on_gpu.then_some(GPU_FLAG))
         .envs(environment)
         .envs(staged.environment.iter().cloned())
         .env(TOKEN_VARIABLE, &assignment.token)
-        .env(MEMORY_VARIABLE, workplace.memory_share_bytes.to_string())
-        .env(SLOT_CPUS_VARIABLE, workplace.cpus_per_slot.to_string())
-        .stdout(log.writer().map_err(no_log)?)
-        .stderr(log.writer().map_err(no_log)?);
+        .env(MEMORY_VARIABLE, context.memory_share_bytes.to_string())
+        .env(SLOT_CPUS_VARIABLE, context.cpus_per_slot.to_string())
+        .stdout(log.writer().map_err(log_error)?)
+        .stderr(log.writer().map_err(log_error)?);
     let (sender, exited) = oneshot::channel();
-    let child = workplace.spawner.spawn(command, move |exit| {
-        // The life listens until it has heard this.
+    let child = context.spawner.spawn(command, move |exit| {
+        // `run_worker` keeps the receiver until it gets this message.
         let _ = sender.send(exit.clone());
     })?;
-    Ok(Running {
+    Ok(RunningWorker {
         child,
         log,
         exited,
@@ -315,11 +317,11 @@ async fn launch(
     })
 }
 
-fn arguments(workplace: &Workplace, assignment: &Assignment, spec_file: &Path) -> Vec<OsString> {
+fn arguments(context: &WorkerContext, assignment: &Assignment, spec_file: &Path) -> Vec<OsString> {
     let worker = &assignment.worker;
     let mut arguments: Vec<OsString> = vec![
         "--coordinator".into(),
-        workplace.endpoints.current_list().into(),
+        context.endpoints.current_list().into(),
         "--job".into(),
         worker.job.as_str().into(),
         "--worker-id".into(),
@@ -329,13 +331,13 @@ fn arguments(workplace: &Workplace, assignment: &Assignment, spec_file: &Path) -
         "--spec-file".into(),
         spec_file.into(),
     ];
-    let epoch = workplace.endpoints.epoch();
+    let epoch = context.endpoints.epoch();
     if epoch > ClusterEpoch::default() {
         arguments.extend(["--cluster-epoch".into(), epoch.to_string().into()]);
     }
-    arguments.extend(workplace.data_plane.arguments());
-    // The key would make a member an admin.
-    if let Some(key) = workplace
+    arguments.extend(context.data_plane.arguments());
+    // The cluster key would give a non-admin's job admin rights.
+    if let Some(key) = context
         .data_plane
         .cluster_key
         .as_ref()
@@ -351,7 +353,7 @@ impl DataPlane {
         let Self {
             listen,
             advertised,
-            own: _,
+            local_addresses: _,
             ports,
             cluster_key: _,
             insecure,
@@ -360,7 +362,7 @@ impl DataPlane {
         let mut arguments: Vec<OsString> =
             vec!["--advertised-host".into(), advertised.to_string().into()];
         if let Some(relay) = relay {
-            // Which listens for it.
+            // The relay listens on the worker's behalf.
             arguments.extend(["--relay".into(), relay.to_string().into()]);
         } else {
             if listen != advertised {
@@ -378,12 +380,12 @@ impl DataPlane {
     }
 }
 
-/// What the worker's environment has beyond the agent's own.
-fn environment(spec: &JobSpec, gpu: Option<&LentGpu>, plane: &DataPlane) -> Environment {
+/// The variables that the worker gets in addition to the agent's environment.
+fn environment(spec: &JobSpec, gpu: Option<&GpuLease>, plane: &DataPlane) -> Environment {
     let mut environment = shared(plane, gpu.is_some());
     environment.extend(spec.env.clone());
-    environment.extend(gpu.into_iter().flat_map(LentGpu::environment));
-    // The spec has a key of its own for this one.
+    environment.extend(gpu.into_iter().flat_map(GpuLease::environment));
+    // `training.threads_per_worker` takes precedence over the spec's `env`.
     environment.insert(
         "OMP_NUM_THREADS".to_owned(),
         spec.training.threads_per_worker.to_string(),

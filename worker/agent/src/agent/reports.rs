@@ -1,4 +1,4 @@
-//! What the agent tells the coordinator: answers to its questions, and what it should know anyway.
+//! The agent's reports to the coordinator: responses to its requests, and status updates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,69 +11,74 @@ use tokio::time::timeout;
 
 use super::{Agent, Event};
 use crate::chaos::ChaosError;
-use crate::life::Workplace;
 use crate::load::NodeLoad;
 use crate::log_part::{self, LogPart};
 use crate::slice_part;
 use crate::wire;
+use crate::worker_process::WorkerContext;
 use crate::{cleaning, copies};
 
-/// A coordinator that reads nothing must not keep the agent from its signals; a new session reports all again.
-const REPORT_LIMIT: Duration = Duration::from_secs(1);
+/// A coordinator that stops reading must not block signal handling. A new session resends
+/// everything.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Agent {
-    /// Reads on a thread of its own, since a disk may be slow; the answer is reported when it is there.
-    pub(super) fn read_part(
+    /// Reads part of a log or checkpoint slice on a blocking thread, since the disk may be slow,
+    /// and reports it when done.
+    pub(super) fn handle_read(
         &self,
         v1::ReadLog {
             request,
-            what,
+            what: log_request,
             slice,
             owner,
         }: v1::ReadLog,
     ) {
-        let Ok(reading) = Arc::clone(&self.log_reads).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.log_reads).try_acquire_owned() else {
             let busy = format!("its agent reads {MAX_LOG_READS} files already");
             return self.report_log_read(wire::log_read(request, Err(busy)));
         };
-        let (workplace, events) = (Arc::clone(&self.workplace), self.events.clone());
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
         tokio::task::spawn_blocking(move || {
             let part = match slice {
                 Some(slice) => slice_part::read(slice).map_err(|error| format!("{error:#}")),
-                None => read_log(&workplace, what, owner),
+                None => read_log(&context, log_request, owner),
             };
-            // The agent receives as long as it sends.
+            // The send fails only if the agent has exited.
             let _ = events.send(Event::LogRead {
                 report: wire::log_read(request, part),
-                reading,
+                permit,
             });
         });
     }
 
-    /// Copies a checkpoint from another node; what became of it is reported later.
-    pub(super) fn keep_copy(&self, order: v1::KeepCopy) {
-        let (workplace, events) = (Arc::clone(&self.workplace), self.events.clone());
+    /// Copies a checkpoint from another node in the background, and reports the result.
+    pub(super) fn copy_checkpoint(&self, order: v1::KeepCopy) {
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
         tokio::spawn(async move {
-            // The agent receives as long as it lives.
-            let _ = events.send(Event::Copied(copies::keep(&workplace, order).await));
+            // The send fails only if the agent has exited.
+            let _ = events.send(Event::CopyFinished(
+                copies::ensure_copy(&context, order).await,
+            ));
         });
     }
 
-    /// The same for a copy that is not kept any more.
-    pub(super) fn delete_copy(&self, which: v1::KeptCheckpoint) {
-        let (workplace, events) = (Arc::clone(&self.workplace), self.events.clone());
+    /// Deletes a checkpoint copy in the background, and reports the result.
+    pub(super) fn delete_copy(&self, checkpoint: v1::KeptCheckpoint) {
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
         tokio::task::spawn_blocking(move || {
-            let _ = events.send(Event::Copied(copies::drop_copy(&workplace, which)));
+            let _ = events.send(Event::CopyFinished(copies::drop_copy(&context, checkpoint)));
         });
     }
 
     pub(super) fn clean(&self, directive: v1::Clean) {
-        let workplace = Arc::clone(&self.workplace);
-        self.answer_in_session(move || cleaning::clean(&workplace, &directive));
+        let context = Arc::clone(&self.context);
+        self.respond_in_session(move || cleaning::clean(&context, &directive));
     }
 
-    /// Works on a thread of its own. Only this session is answered: the next leader did not ask.
-    pub(super) fn answer_in_session(&self, work: impl FnOnce() -> Report + Send + 'static) {
+    /// Runs `work` on a blocking thread. Responds only in the current session, since the next
+    /// leader did not send the request.
+    pub(super) fn respond_in_session(&self, work: impl FnOnce() -> Report + Send + 'static) {
         let reporter = self.reporter.clone();
         tokio::spawn(async move {
             if let (Ok(report), Some(reporter)) =
@@ -85,26 +90,28 @@ impl Agent {
         });
     }
 
-    pub(super) fn disturb(&self, request: u64, fault: Option<v1::NodeFault>) {
+    pub(super) fn inject_fault(&self, request: u64, fault: Option<v1::NodeFault>) {
         let (chaos, processes) = (self.chaos.clone(), self.processes.clone());
-        // Only who asked knows what is answered: the next leader may be of an older build.
+        // Respond only in this session: the next leader may be an older build that can't parse the
+        // response.
         let reporter = self.reporter.clone();
-        let answer = move |done| {
-            let report = wire::disturbed(request, done);
+        let respond = move |result| {
+            let report = wire::fault_report(request, result);
             let sent = reporter.map(|reporter| reporter.try_send(report));
             if !matches!(sent, Some(Ok(true))) {
                 tracing::warn!(request, "nobody hears what became of a fault");
             }
         };
         match chaos {
-            None => answer(Err(ChaosError::Forbidden.to_string())),
+            None => respond(Err(ChaosError::Forbidden.to_string())),
             Some(chaos) => drop(tokio::spawn(async move {
-                chaos.obey(fault, &processes, answer).await;
+                chaos.handle_request(fault, &processes, respond).await;
             })),
         }
     }
 
-    /// Whoever asked is told nothing if its coordinator does not read: signs of life must not wait for parts of logs.
+    /// Drops the response if the coordinator is not reading, so that heartbeats never wait behind
+    /// log data.
     pub(super) fn report_log_read(&self, report: Report) {
         let Some(reporter) = &self.reporter else {
             return;
@@ -120,15 +127,15 @@ impl Agent {
         let Some(reporter) = &self.reporter else {
             return;
         };
-        match timeout(REPORT_LIMIT, reporter.send(report)).await {
+        match timeout(REPORT_TIMEOUT, reporter.send(report)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "not reported"),
             Err(_) => tracing::warn!("the coordinator reads no reports"),
         }
     }
 
-    /// What the coordinator before may not have heard.
-    pub(super) async fn report_again(&self) {
+    /// Resends the reports that the previous coordinator may not have received.
+    pub(super) async fn resend_reports(&self) {
         for report in self.copies.to_resend() {
             self.report(report).await;
         }
@@ -143,7 +150,8 @@ impl Agent {
         }
     }
 
-    /// Tells how busy the node is, unless other reports wait already: the next one makes up for it.
+    /// Reports the node's load. Skips it if other reports are queued, since the next sample
+    /// supersedes it.
     pub(super) fn report_load(&self, load: NodeLoad) {
         if let Some(reporter) = &self.reporter
             && !matches!(
@@ -161,14 +169,15 @@ impl Agent {
 }
 
 fn read_log(
-    workplace: &Workplace,
-    what: Option<v1::ReadLogRequest>,
+    context: &WorkerContext,
+    log_request: Option<v1::ReadLogRequest>,
     owner: Option<v1::JobOwner>,
 ) -> Result<LogPart, String> {
-    let (worker, from) = wire::parse_log_wanted(what).map_err(|error| error.to_string())?;
-    let folder = workplace
+    let (worker, log_start) =
+        wire::parse_log_request(log_request).map_err(|error| error.to_string())?;
+    let folder = context
         .folders
         .logs(&worker.job, owner.map(parse_job_owner));
     let folder = folder.map_err(|error| error.to_string())?;
-    log_part::read(&folder, &worker, from).map_err(|error| error.to_string())
+    log_part::read(&folder, &worker, log_start).map_err(|error| error.to_string())
 }
