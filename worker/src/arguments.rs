@@ -1,4 +1,4 @@
-//! The command line, parsed once into what can't be wrong.
+//! Parses and validates the command line of `convoy-worker`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -17,7 +17,7 @@ use convoy_torch::DeviceType;
 use crate::bench::BenchCommand;
 use crate::predict::PredictArguments;
 
-/// One worker of a job. Agents start it; by hand it is of little use.
+/// One worker of a job. It is started by an agent and is not meant to be run by hand.
 #[derive(Debug, Parser)]
 #[command(
     version,
@@ -27,22 +27,24 @@ use crate::predict::PredictArguments;
 pub(crate) struct Arguments {
     #[command(subcommand)]
     hidden: Option<HiddenCommand>,
-    /// Check that this program can run here, print what it was built for as one line of JSON, and end.
+    /// Check that this program can run here, print its build information as one line of JSON, and
+    /// exit.
     #[arg(long)]
     check: bool,
-    /// Where the coordinators are, http://host:port,http://host:port; any of them leads to the others.
+    /// Coordinator addresses, as http://host:port,http://host:port; any one is enough to discover
+    /// the others.
     #[arg(long, required_unless_present = "check")]
     coordinator: Option<Endpoints>,
     /// Coordinators of a lower epoch are ignored: their cluster was replaced by a recovered one.
     #[arg(long, default_value_t = 0)]
     cluster_epoch: u64,
-    /// The job to work for.
+    /// The job's id.
     #[arg(long, required_unless_present = "check")]
     job: Option<String>,
-    /// The place in the job.
+    /// The worker's id within the job.
     #[arg(long, required_unless_present = "check")]
     worker_id: Option<u32>,
-    /// Which life of that place this process is.
+    /// The incarnation, which distinguishes successive processes of the same worker.
     #[arg(long, required_unless_present = "check")]
     incarnation: Option<u64>,
     /// The job spec as JSON.
@@ -51,7 +53,7 @@ pub(crate) struct Arguments {
     /// The address that other workers reach this one at.
     #[arg(long, default_value = "127.0.0.1")]
     advertised_host: IpAddr,
-    /// The address to listen on for other workers; otherwise the one that they reach it at.
+    /// The address to listen on for other workers; defaults to the advertised host.
     #[arg(long)]
     listen_host: Option<IpAddr>,
     /// First and last port to listen on, FIRST-LAST; otherwise any free one.
@@ -60,21 +62,21 @@ pub(crate) struct Arguments {
     /// File with the cluster's key, which coordinators and other workers must know too.
     #[arg(long)]
     cluster_key: Option<PathBuf>,
-    /// Let every worker in that reaches this one, without a cluster key.
+    /// Accept connections from any worker, without a cluster key.
     #[arg(long, conflicts_with = "cluster_key")]
     insecure: bool,
-    /// The agent's relay, through which everything passes between this worker and others; where the agent allows chaos.
+    /// The agent's relay for chaos testing, which then carries all of this worker's traffic.
     #[arg(long)]
     relay: Option<SocketAddr>,
-    /// Compute on the first GPUs that CUDA_VISIBLE_DEVICES shows; otherwise on processors.
+    /// Compute on the first GPUs in CUDA_VISIBLE_DEVICES instead of on CPUs.
     #[arg(long)]
     gpu: bool,
-    /// The process that must outlive this one.
+    /// Exit when the process with this pid dies.
     #[arg(long)]
     parent_pid: Option<u32>,
 }
 
-/// What other programs of Convoy start.
+/// Subcommands that other Convoy programs run.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum HiddenCommand {
     #[command(flatten)]
@@ -87,40 +89,40 @@ pub(crate) enum HiddenCommand {
     Estimate,
 }
 
-/// What to do.
+/// The mode that the command line selects.
 pub(crate) enum Mode {
-    /// Print what the program was built for, and what it finds.
+    /// Print build information and the libraries found.
     Check(DeviceType),
-    /// Do turns for a benchmark.
+    /// Serve benchmark requests.
     Bench(BenchCommand),
     /// Classify images.
     Predict(PredictArguments),
     /// Estimate the memory of a job.
     Estimate,
-    /// Work for a job.
-    Work(Box<Work>),
+    /// Run as a worker of a job.
+    Work(Box<WorkerConfig>),
 }
 
-/// All that a worker starts from.
-pub(crate) struct Work {
-    /// With its credentials, if it has any.
+/// The configuration of a worker in a job.
+pub(crate) struct WorkerConfig {
+    /// Includes the worker's credentials, if any.
     pub(crate) coordinators: Endpoints,
     pub(crate) me: WorkerRef,
     pub(crate) spec: JobSpec,
-    /// Where other workers are told to connect to.
+    /// The address to which other workers connect.
     pub(crate) advertised_host: IpAddr,
     /// Where the ring listens.
     pub(crate) listen_host: IpAddr,
-    /// On which ports; 0 means any.
+    /// The ports on which the ring may listen; 0 means any.
     pub(crate) data_ports: RangeInclusive<u16>,
     pub(crate) access: Access,
-    pub(crate) processor: DeviceType,
-    /// Through which it reaches others and is reached, if that is not done without.
+    pub(crate) device_type: DeviceType,
+    /// The agent's chaos relay, if any, for all inbound and outbound connections.
     pub(crate) relay: Option<SocketAddr>,
 }
 
 impl Arguments {
-    /// The process that must outlive this one, whatever this one does.
+    /// The process with which this one must die, in any mode.
     pub(crate) fn parent_pid(&self) -> Option<u32> {
         match &self.hidden {
             Some(HiddenCommand::Bench(bench)) => bench.member().parent_pid,
@@ -138,7 +140,7 @@ impl Arguments {
             Some(HiddenCommand::Estimate) => return Ok(Mode::Estimate),
             None => {}
         }
-        let processor = if self.gpu {
+        let device_type = if self.gpu {
             DeviceType::Gpu
         } else {
             DeviceType::Cpu
@@ -150,7 +152,7 @@ impl Arguments {
             self.incarnation,
             self.spec_file,
         ) else {
-            return Ok(Mode::Check(processor));
+            return Ok(Mode::Check(device_type));
         };
         let me = WorkerRef {
             job: JobId::try_from(job)?,
@@ -164,10 +166,10 @@ impl Arguments {
         let mut listen_host = self.listen_host.unwrap_or(self.advertised_host);
         if let Some(relay) = self.relay {
             coordinators = coordinators.with_relay(relay);
-            // Others come by the relay alone.
+            // Peers connect only through the relay.
             listen_host = relay.ip();
         }
-        Ok(Mode::Work(Box::new(Work {
+        Ok(Mode::Work(Box::new(WorkerConfig {
             coordinators,
             me,
             spec: read_spec(&spec_file)?,
@@ -175,14 +177,14 @@ impl Arguments {
             listen_host,
             data_ports: self.data_ports.unwrap_or(0..=0),
             access,
-            processor,
+            device_type,
             relay: self.relay,
         })))
     }
 }
 
-/// What guards the ring, and what is shown to coordinators. A worker with only a token lets nobody
-/// into its ring until it is sent the key of its job.
+/// Returns the access policy for the ring and the credentials for the coordinators. A worker with
+/// only a token uses a random key, which admits no peer, until it receives its job's key.
 fn with_token(access: Access) -> anyhow::Result<(Access, Credentials)> {
     let credentials = access.credentials();
     let Some(token) = std::env::var(TOKEN_VARIABLE)
@@ -202,12 +204,12 @@ fn with_token(access: Access) -> anyhow::Result<(Access, Credentials)> {
 }
 
 fn ports(text: &str) -> Result<RangeInclusive<u16>, String> {
-    let wanted = || format!("{text:?} is no range of ports: write it as 7800-7863");
-    let (first, last) = text.split_once('-').ok_or_else(wanted)?;
+    let error = || format!("{text:?} is no range of ports: write it as 7800-7863");
+    let (first, last) = text.split_once('-').ok_or_else(error)?;
     let parsed = (first.parse::<u16>(), last.parse::<u16>());
     match parsed {
         (Ok(first), Ok(last)) if 0 < first && first <= last => Ok(first..=last),
-        (Ok(_) | Err(_), Ok(_) | Err(_)) => Err(wanted()),
+        (Ok(_) | Err(_), Ok(_) | Err(_)) => Err(error()),
     }
 }
 
@@ -215,7 +217,7 @@ fn read_spec(path: &PathBuf) -> anyhow::Result<JobSpec> {
     let bytes = std::fs::metadata(path)
         .with_context(|| format!("cannot read the job spec {}", path.display()))?
         .len();
-    // As JSON it came in a message, and is longer than the TOML that someone wrote.
+    // The message limit applies: the JSON arrived in a message, and is longer than the user's TOML.
     if bytes > MAX_MESSAGE_BYTES as u64 {
         bail!(
             "the job spec {} has {bytes} bytes, at most {MAX_MESSAGE_BYTES} are read",

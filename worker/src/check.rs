@@ -4,18 +4,18 @@ use convoy_output::print_line;
 use convoy_torch::DeviceType;
 use serde_json::json;
 
-/// The version that the sessions exchange.
+/// The build version, which is exchanged when a session opens.
 pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
 
-/// Has libtorch loaded with all that this processor needs. Comes before everything else of libtorch.
+/// Loads libtorch with the libraries for this device type. Must precede any other use of libtorch.
 ///
 /// # Errors
-/// If it is not the one that the program was built for, or finds no GPU where one is needed.
-pub(crate) fn library(processor: DeviceType) -> anyhow::Result<()> {
-    if processor == DeviceType::Gpu
+/// If libtorch is not the version that this program was built for, or a required GPU is missing.
+pub(crate) fn load_libtorch(device_type: DeviceType) -> anyhow::Result<()> {
+    if device_type == DeviceType::Gpu
         && let Err(error) = convoy_torch::load_cuda()
     {
-        // Without a driver, no other libtorch would help.
+        // Report a missing driver first, since a different libtorch would not fix that.
         convoy_collective::check_driver()?;
         return Err(error.into());
     }
@@ -25,23 +25,23 @@ pub(crate) fn library(processor: DeviceType) -> anyhow::Result<()> {
 /// Prints one line of JSON: build, protocol, and the libtorch and GPU that were found.
 ///
 /// # Errors
-/// As [`library`], and if the GPU runs no kernels or there is no NCCL that connects it to others.
-pub(crate) fn check(processor: DeviceType) -> anyhow::Result<()> {
-    library(processor)?;
-    if processor.is_gpu() {
-        convoy_torch::check_kernels(processor.device())?;
+/// If [`load_libtorch`] fails, the GPU can't run kernels, or NCCL is unavailable.
+pub(crate) fn check(device_type: DeviceType) -> anyhow::Result<()> {
+    load_libtorch(device_type)?;
+    if device_type.is_gpu() {
+        convoy_torch::check_kernels(device_type.device())?;
     }
-    let gpu = match processor {
+    let gpu = match device_type {
         DeviceType::Cpu => None,
         DeviceType::Gpu => Some(convoy_collective::describe_gpu()?),
     };
-    let facts = json!({
+    let info = json!({
         "gpu": gpu,
-        "visible_gpus": processor.is_gpu().then(tch::Cuda::device_count),
+        "visible_gpus": device_type.is_gpu().then(tch::Cuda::device_count),
         "build": BUILD,
         "protocol_version": convoy_proto::PROTOCOL_VERSION,
         "libtorch": convoy_torch::library_version(),
     });
-    print_line(facts);
+    print_line(info);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Between the wire and the replica's words; what membership hears and says is `convoy-session`'s.
+//! Converts between protobuf messages and the types of the replica (the worker's training thread).
+//! Membership messages are converted in `convoy-session`.
 
 mod numerics;
 mod progress;
@@ -10,14 +11,14 @@ use convoy_common::best::is_reserved;
 use convoy_common::metrics::{ACCURACY, EncodedEvaluation, EvaluationCounts};
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report as WireReport;
-use convoy_wire as words;
+use convoy_wire as common_wire;
 
-use crate::replica::{Checkpoint, ClassResult, Evaluated, WrittenSlice};
+use crate::replica::{Checkpoint, ClassResult, EvaluationReport, WrittenSlice};
 
 pub(crate) use numerics::{fingerprint, loaded, shard_computed, state_held};
 pub(crate) use progress::{liveness, loading, progress, unwritten};
 
-/// `checkpoints` is where this worker finds those of all jobs: another node may have them elsewhere.
+/// `checkpoints` is this worker's checkpoint root, which may differ from that of other nodes.
 pub(crate) fn checkpoint(wire: v1::Manifest, checkpoints: &Path) -> anyhow::Result<Checkpoint> {
     let manifest = convoy_session::parse_manifest(wire)?;
     Ok(Checkpoint {
@@ -33,7 +34,7 @@ pub(crate) fn failed(reason: String) -> WireReport {
 pub(crate) fn slice_written(written: WrittenSlice) -> WireReport {
     WireReport::SliceWritten(v1::SliceWritten {
         generation: written.generation.0,
-        attempt: Some(words::attempt(written.attempt)),
+        attempt: Some(common_wire::attempt(written.attempt)),
         step: written.step.0,
         epoch: written.epochs.0,
         slice: Some(v1::Slice {
@@ -63,7 +64,7 @@ pub(crate) fn manifest_written(manifest: &Manifest) -> WireReport {
     })
 }
 
-pub(crate) fn evaluated(evaluated: Evaluated) -> WireReport {
+pub(crate) fn evaluated(evaluated: EvaluationReport) -> WireReport {
     let class = |class: ClassResult| {
         let (confused_with, confused) = class.confused.unwrap_or_default();
         v1::ClassResult {
@@ -81,8 +82,8 @@ pub(crate) fn evaluated(evaluated: Evaluated) -> WireReport {
     })
 }
 
-fn evaluation(evaluated: &Evaluated) -> v1::Evaluation {
-    let Evaluated {
+fn evaluation(evaluated: &EvaluationReport) -> v1::Evaluation {
+    let EvaluationReport {
         end,
         metrics,
         ranking,
@@ -93,15 +94,15 @@ fn evaluation(evaluated: &Evaluated) -> v1::Evaluation {
         correct: counts.correct,
         loss: counts.loss,
     };
-    let custom = metrics.iter().filter(|one| !is_reserved(&one.name));
+    let custom = metrics.iter().filter(|metric| !is_reserved(&metric.name));
     v1::Evaluation {
         step: end.step.0,
-        epoch: Some(words::epoch(end.step, &end.sums)),
-        skipped_samples: end.skipped.map(words::metrics::skipped_samples),
-        ..words::metrics::evaluation(EncodedEvaluation {
+        epoch: Some(common_wire::epoch(end.step, &end.sums)),
+        skipped_samples: end.skipped.map(common_wire::metrics::skipped_samples),
+        ..common_wire::metrics::evaluation(EncodedEvaluation {
             test: counts(&end.counts),
             validation: end.validation.as_ref().map(counts),
-            without_accuracy: metrics.iter().all(|one| one.name != ACCURACY),
+            without_accuracy: metrics.iter().all(|metric| metric.name != ACCURACY),
             metrics: custom.cloned().collect(),
             score: ranking.score(metrics),
             ranking: Some(ranking.clone()),

@@ -1,20 +1,20 @@
 //! One worker process: its session with the coordinator and its training loop.
 //!
-//! Three parts: [`session`] speaks with the coordinator, `convoy_membership` decides (pure), [`replica`] computes on a
-//! thread of its own. This file starts them and says how the process ended.
+//! [`session`] talks to the coordinator, `convoy_membership` makes the decisions (pure), and
+//! [`replica`] trains on its own thread. This file starts them and sets the exit code.
 
 mod arguments;
 mod bench;
 mod check;
 mod convert;
-mod door;
-mod line;
+mod json_lines;
 mod out_of_memory;
 mod predict;
+mod relay_port;
 mod replica;
-mod room;
 mod session;
 mod trainer_spec;
+mod write_retry;
 
 use std::process::ExitCode;
 
@@ -34,7 +34,8 @@ fn main() -> ExitCode {
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // The agent passes on the last lines of this process, so that they must say everything.
+            // The agent reports only the last lines of output, so they must contain the whole
+            // error.
             eprint_line(format_args!("error: {error:#}"));
             out_of_memory::exit_code(&format!("{error:#}"))
         }
@@ -42,44 +43,44 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<()> {
-    // In every mode: a check whose agent was killed must not stay either.
+    // This applies to every mode: a `--check` must not outlive its agent either.
     let parent = arguments.parent_pid();
     if let Some(parent) = parent {
         die_with_parent(parent, Signal::KILL)?;
     }
     match arguments.mode()? {
-        Mode::Check(processor) => check::check(processor),
+        Mode::Check(device_type) => check::check(device_type),
         Mode::Bench(command) => bench::run(&command),
         Mode::Predict(arguments) => predict::serve(&arguments),
         Mode::Estimate => trainer_spec::serve_estimate(),
-        Mode::Work(work) => {
+        Mode::Work(config) => {
             let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
-            label.set(format!("worker {}", work.me.worker));
+            label.set(format!("worker {}", config.me.worker));
             out_of_memory::watch_panics();
-            let ends = hear_ends(parent)?;
-            check::library(work.processor)?;
+            let signals = shutdown_signals(parent)?;
+            check::load_libtorch(config.device_type)?;
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)
                 .enable_all()
                 .build()
                 .context("could not start the runtime of the session")?;
-            runtime.block_on(session::run(*work, ends, &label))
+            runtime.block_on(session::run(*config, signals, &label))
         }
     }
 }
 
-/// The signals for which this worker should end. Those of others are left to its agent while that lives: it knows whether there is
-/// something to save first.
-fn hear_ends(agent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceiver<ShutdownSignal>> {
-    let (told, ends) = mpsc::unbounded_channel();
-    let tell = move |request: ShutdownRequest| {
+/// Returns the signals on which this worker shuts down. While its agent is alive, signals from
+/// other senders are left to the agent, which knows whether state must be saved first.
+fn shutdown_signals(agent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceiver<ShutdownSignal>> {
+    let (sender, signals) = mpsc::unbounded_channel();
+    let on_signal = move |request: ShutdownRequest| {
         if request.applies_to_child_of(agent) {
             // The session may have ended.
-            let _ = told.send(request.signal);
+            let _ = sender.send(request.signal);
         } else {
             tracing::info!(signal = %request.signal, "left to the agent");
         }
     };
-    listen_for_shutdown(tell).context("cannot listen for signals")?;
-    Ok(ends)
+    listen_for_shutdown(on_signal).context("cannot listen for signals")?;
+    Ok(signals)
 }

@@ -8,7 +8,8 @@ use convoy_common::exit::MemoryLimit;
 /// The first limit that any thread ran into.
 static REACHED: OnceLock<MemoryLimit> = OnceLock::new();
 
-/// Notes failed allocations that come as panics, as those of tch's infallible calls do.
+/// Installs a hook that records allocation failures that surface as panics, as in tch's infallible
+/// calls.
 pub(crate) fn watch_panics() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -17,7 +18,8 @@ pub(crate) fn watch_panics() {
     }));
 }
 
-/// Whether lack of memory is behind this error: it says so itself, or follows on one that did.
+/// Whether this error, or an earlier one, reports running out of memory. Records the first that
+/// does.
 pub(crate) fn is_cause_of(error: &str) -> bool {
     if let Some(limit) = MemoryLimit::from_error(error) {
         REACHED.get_or_init(|| limit);

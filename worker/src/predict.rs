@@ -1,10 +1,10 @@
-//! The computation behind `convoy predict` and `convoy evaluate`: runs a trained model over samples,
-//! and reports a line of JSON for each.
+//! The computation behind `convoy predict` and `convoy evaluate`: runs a trained model over
+//! samples, and reports a line of JSON for each.
 
-mod answers;
+mod decoding;
 mod divergence;
 mod exchange;
-mod pictures;
+mod image_dir;
 mod review;
 mod samples;
 mod spatial;
@@ -24,12 +24,12 @@ use convoy_training::MetricSums;
 use convoy_training::model::{self, Inference, Model};
 use tch::Tensor;
 
-use crate::line;
+use crate::json_lines;
 use exchange::Exchange;
-use pictures::Pictures;
+use image_dir::ImageDir;
 use review::Reviewer;
 use samples::{Sample, Samples};
-use spatial::OriginalTally;
+use spatial::OriginalSizeMetrics;
 
 #[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -49,16 +49,16 @@ pub(crate) struct PredictArguments {
     /// Write the warnings about the data into this file as JSON, instead of printing them.
     #[arg(long, requires = "evaluate")]
     warnings: Option<PathBuf>,
-    /// What `convoy export` needs.
+    /// Exchange tensors with `convoy export` in this mode.
     #[arg(long)]
     exchange: Option<Exchange>,
     /// Only check that the outputs are finite.
     #[arg(long)]
     probe: bool,
-    /// Where masks, boxes and Grad-CAM are drawn.
+    /// The folder for drawings of masks, boxes and Grad-CAM.
     #[arg(long)]
     draw: Option<PathBuf>,
-    /// Where masks are saved, with the indexes of their classes.
+    /// The folder for masks, saved as class indexes.
     #[arg(long)]
     masks: Option<PathBuf>,
     /// Refuse a network that predicts no boxes.
@@ -73,95 +73,97 @@ pub(crate) struct PredictArguments {
     /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
     #[arg(long)]
     gpu: bool,
-    /// The process that must outlive this one.
+    /// Exit when the process with this pid dies.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
 }
 
 struct Predictor<'a> {
     arguments: &'a PredictArguments,
-    processor: DeviceType,
+    device_type: DeviceType,
     model: Model,
-    trained: TrainedModel,
-    pictures: Option<Pictures>,
-    masks: Option<Pictures>,
+    metadata: TrainedModel,
+    draw_dir: Option<ImageDir>,
+    mask_dir: Option<ImageDir>,
     /// The standard metrics; present in an evaluation.
-    tally: Option<MetricAccumulator>,
-    original: Option<OriginalTally>,
+    standard_metrics: Option<MetricAccumulator>,
+    original_metrics: Option<OriginalSizeMetrics>,
     reviewer: Option<Reviewer>,
     /// Present in an evaluation of a network with custom metrics.
-    custom: Option<MetricSums>,
+    custom_metrics: Option<MetricSums>,
 }
 
-/// Reports an error as the last line, for `convoy` to show.
+/// Runs the command. An error is sent as the last reply, for `convoy` to display.
 pub(crate) fn serve(arguments: &PredictArguments) -> anyhow::Result<()> {
     let outcome = match arguments.probe {
         true => divergence::probe(arguments),
         false => Predictor::load(arguments).and_then(Predictor::run),
     };
-    outcome.or_else(|error| line::tell(&PredictReply::Failed(format!("{error:#}"))))
+    outcome.or_else(|error| json_lines::send(&PredictReply::Failed(format!("{error:#}"))))
 }
 
 impl<'a> Predictor<'a> {
     fn load(arguments: &'a PredictArguments) -> anyhow::Result<Self> {
-        let processor = prepare_processor(arguments.gpu)?;
+        let device_type = prepare_device(arguments.gpu)?;
         let file = &arguments.model;
-        let trained = WeightsFile::open(file)?.trained_model()?;
-        let spec = trained.model_spec(file);
+        let metadata = WeightsFile::open(file)?.trained_model()?;
+        let spec = metadata.model_spec(file);
         let shape = match convoy_network::model_task(&spec)?.map(|task| task.images) {
             Some([channels, height, width]) => ImageShape {
                 channels,
                 height,
                 width,
             },
-            None => ImageReader::new(&trained.images)?.shape(),
+            None => ImageReader::new(&metadata.images)?.shape(),
         };
         let mut model = model::build(&spec, shape, 0).map_err(divergence::load_error)?;
-        model.registry.move_to(processor.device())?;
-        if !processor.is_gpu() {
+        model.registry.move_to(device_type.device())?;
+        if !device_type.is_gpu() {
             model.prefer_channels_last()?;
         }
-        let is_whole = model
+        let has_all_weights = model
             .starting_weights
             .iter()
             .all(|start| start.fit.new_layers.is_none());
         ensure!(
-            is_whole,
+            has_all_weights,
             "{} lacks weights of its last layer",
             file.display()
         );
-        let custom = MetricSums::for_model(&model, processor)
+        let custom_metrics = MetricSums::for_model(&model, device_type)
             .filter(|_| arguments.evaluate && arguments.exchange.is_none());
-        check(arguments, &model, custom.is_some())?;
+        check_arguments(arguments, &model, custom_metrics.is_some())?;
         Ok(Self {
-            pictures: arguments.draw.as_deref().map(Pictures::new).transpose()?,
-            tally: arguments
+            draw_dir: arguments.draw.as_deref().map(ImageDir::new).transpose()?,
+            standard_metrics: arguments
                 .evaluate
                 .then(|| MetricAccumulator::new(&model.task)),
-            masks: arguments.masks.as_deref().map(Pictures::new).transpose()?,
-            original: arguments.evaluate.then(|| OriginalTally::new(&model.task)),
+            mask_dir: arguments.masks.as_deref().map(ImageDir::new).transpose()?,
+            original_metrics: arguments
+                .evaluate
+                .then(|| OriginalSizeMetrics::new(&model.task)),
             reviewer: arguments
                 .review
                 .as_ref()
-                .and_then(|_| Reviewer::new(&model.task, &trained)),
-            custom,
+                .and_then(|_| Reviewer::new(&model.task, &metadata)),
+            custom_metrics,
             arguments,
-            processor,
+            device_type,
             model,
-            trained,
+            metadata,
         })
     }
 
     fn run(mut self) -> anyhow::Result<()> {
         if self.arguments.exchange == Some(Exchange::Noise) {
             self.send_noise()?;
-            return line::tell(&PredictReply::Finished(Vec::new()));
+            return json_lines::send(&PredictReply::Finished(Vec::new()));
         }
         let mut warnings = Vec::new();
         let sources = Samples::open(
             self.arguments,
             &self.model.task,
-            &self.trained,
+            &self.metadata,
             &mut warnings,
         )?;
         match &self.arguments.warnings {
@@ -174,12 +176,12 @@ impl<'a> Predictor<'a> {
             sources
                 .iter()
                 .try_for_each(|source| self.send_calibration(source))?;
-            return line::tell(&PredictReply::Finished(Vec::new()));
+            return json_lines::send(&PredictReply::Finished(Vec::new()));
         }
-        line::tell(&PredictReply::Started {
+        json_lines::send(&PredictReply::Started {
             samples: sources.iter().map(Samples::len).sum(),
             is_classifier: self.model.task.is_classifier,
-            class_names: self.trained.classes.clone(),
+            class_names: self.metadata.classes.clone(),
         })?;
         for source in &sources {
             for batch in source.batches() {
@@ -188,18 +190,24 @@ impl<'a> Predictor<'a> {
         }
         if let Some((reviewer, folder)) = self.reviewer.as_ref().zip(self.arguments.review.as_ref())
         {
-            line::tell(&PredictReply::Review(reviewer.finish(folder)?))?;
+            json_lines::send(&PredictReply::Review(reviewer.finish(folder)?))?;
         }
-        let mut metrics = self.tally.map_or(Vec::new(), |tally| tally.results());
-        for mut custom in self.custom.iter().flat_map(MetricSums::results) {
+        let mut metrics = self
+            .standard_metrics
+            .map_or(Vec::new(), |accumulator| accumulator.results());
+        for mut metric in self.custom_metrics.iter().flat_map(MetricSums::results) {
             // A classifier may have its own `f1`.
-            if metrics.iter().any(|standard| standard.name == custom.name) {
-                custom.name.insert_str(0, "custom.");
+            if metrics.iter().any(|standard| standard.name == metric.name) {
+                metric.name.insert_str(0, "custom.");
             }
-            metrics.push(custom);
+            metrics.push(metric);
         }
-        metrics.extend(self.original.iter().flat_map(OriginalTally::results));
-        line::tell(&PredictReply::Finished(metrics))
+        metrics.extend(
+            self.original_metrics
+                .iter()
+                .flat_map(OriginalSizeMetrics::results),
+        );
+        json_lines::send(&PredictReply::Finished(metrics))
     }
 
     /// Reports each sample of a batch, in order.
@@ -212,7 +220,7 @@ impl<'a> Predictor<'a> {
             .iter()
             .filter_map(|(index, sample)| Some((*index, sample.as_ref().ok()?)));
         let readable = Vec::from_iter(readable);
-        let Inference { rows, not_finite } = self.rows(&readable)?;
+        let Inference { rows, not_finite } = self.infer(&readable)?;
         let not_finite = Vec::from_iter(not_finite.into_iter().map(|row| readable[row].0));
         if let Some(index) = not_finite.first() {
             self.check_on_noise()?;
@@ -226,7 +234,7 @@ impl<'a> Predictor<'a> {
         let mut rows = rows.chunks(width.max(1));
         for (index, sample) in batch {
             let (file, label) = (source.path(*index), source.label(*index));
-            let mut predicted = SamplePrediction {
+            let mut sample_prediction = SamplePrediction {
                 file_name: file.display().to_string(),
                 size: None,
                 targets: BTreeMap::new(),
@@ -234,52 +242,60 @@ impl<'a> Predictor<'a> {
             };
             if not_finite.contains(index) {
                 rows.next();
-                predicted.error = Some("the model's outputs are not finite for it".to_owned());
+                sample_prediction.error =
+                    Some("the model's outputs are not finite for it".to_owned());
             } else if let Ok(sample) = sample {
                 let row = rows.next().unwrap_or_default();
-                // An evaluation shows single samples only where they have a label.
+                // An evaluation reports per-sample predictions only for labelled samples.
                 if !self.arguments.evaluate || label.is_some() {
-                    self.answer(row, source, *index, &mut predicted)?;
+                    self.decode_row(row, source, *index, &mut sample_prediction)?;
                 }
-                if let Some((original, table)) = self.original.as_mut().zip(source.table()) {
-                    original.add(table, *index, row)?;
+                if let Some((original_metrics, table)) =
+                    self.original_metrics.as_mut().zip(source.table())
+                {
+                    original_metrics.add(table, *index, row)?;
                 }
                 if let Some(reviewer) = &mut self.reviewer {
-                    reviewer.add(&predicted.file_name, sample, row);
+                    reviewer.add(&sample_prediction.file_name, sample, row);
                 }
                 if self.arguments.explain {
                     self.explain(&sample.image, &file)?;
                 }
             }
-            line::tell(&PredictReply::Sample { label, predicted })?;
+            json_lines::send(&PredictReply::Sample {
+                label,
+                predicted: sample_prediction,
+            })?;
         }
         Ok(())
     }
 
-    /// A row of predictions for each sample. An evaluation also adds them to its metrics.
-    fn rows(&mut self, samples: &[(usize, &Sample)]) -> anyhow::Result<Inference> {
+    /// Computes one row of predictions per sample. In an evaluation, also updates the metrics.
+    fn infer(&mut self, samples: &[(usize, &Sample)]) -> anyhow::Result<Inference> {
         let Some((_, first)) = samples.first() else {
             return Ok(Inference::default());
         };
         let (mut images, mut fields) = (Vec::new(), vec![Vec::new(); first.fields.len()]);
         for (_, sample) in samples {
             images.extend(&sample.image);
-            for (all, own) in fields.iter_mut().zip(&sample.fields) {
-                all.extend(own);
+            for (batch_values, values) in fields.iter_mut().zip(&sample.fields) {
+                batch_values.extend(values);
             }
         }
         let inference = match self.arguments.exchange {
             Some(_) => Inference {
-                rows: self.ask_for_rows(samples.len(), &images, &fields)?,
+                rows: self.request_rows(samples.len(), &images, &fields)?,
                 not_finite: Vec::new(),
             },
-            None => self
-                .model
-                .predict(&self.tensor(&images)?, &fields, self.custom.as_mut())?,
+            None => self.model.predict(
+                &self.tensor(&images)?,
+                &fields,
+                self.custom_metrics.as_mut(),
+            )?,
         };
-        if let Some(tally) = &mut self.tally {
+        if let Some(standard_metrics) = &mut self.standard_metrics {
             let indexes: Vec<u64> = samples.iter().map(|(index, _)| *index as u64).collect();
-            tally.add(&indexes, &inference.rows, &fields);
+            standard_metrics.add(&indexes, &inference.rows, &fields);
         }
         Ok(inference)
     }
@@ -287,36 +303,40 @@ impl<'a> Predictor<'a> {
     fn tensor(&self, images: &[f32]) -> anyhow::Result<Tensor> {
         let [channels, height, width] = self.model.task.images.map(|side| side as i64);
         let images = Tensor::f_from_slice(images)?.f_view([-1, channels, height, width])?;
-        Ok(images.f_to_device(self.processor.device())?)
+        Ok(images.f_to_device(self.device_type.device())?)
     }
 
-    /// Saves what the network saw, with Grad-CAM over it.
+    /// Saves the network's input image with a Grad-CAM overlay.
     fn explain(&mut self, image: &[f32], file: &Path) -> anyhow::Result<()> {
-        let heat = self.model.explain(&self.tensor(image)?)?;
-        let heat = heat.context("--explain needs a network whose answer comes from feature maps by pooling or flatten(), as a CNN's does")?;
-        let (shape, input) = (self.model.task.images, &self.trained.images);
+        let heatmap = self.model.explain(&self.tensor(image)?)?;
+        let heatmap = heatmap.context("--explain needs a network whose answer comes from feature maps by pooling or flatten(), as a CNN's does")?;
+        let (shape, input) = (self.model.task.images, &self.metadata.images);
         let mut drawing = Drawing::from_normalised(image, shape, &input.mean, &input.std);
-        drawing.draw_heatmap(&heat, shape[2]);
-        if let Some(pictures) = &mut self.pictures {
-            drawing.save(&pictures.path(file, "gradcam"))?;
+        drawing.draw_heatmap(&heatmap, shape[2]);
+        if let Some(dir) = &mut self.draw_dir {
+            drawing.save(&dir.unique_path(file, "gradcam"))?;
         }
         Ok(())
     }
 }
 
-/// A GPU computes as in `"bitwise"`: in full f32, with the same answers each time.
-fn prepare_processor(gpu: bool) -> anyhow::Result<DeviceType> {
+/// Selects the device. A GPU is set up as for `"bitwise"`: full f32 and deterministic kernels.
+fn prepare_device(gpu: bool) -> anyhow::Result<DeviceType> {
     if !gpu {
         return Ok(DeviceType::Cpu);
     }
-    crate::check::library(DeviceType::Gpu)?;
+    crate::check::load_libtorch(DeviceType::Gpu)?;
     convoy_torch::use_deterministic_kernels(true)?;
     convoy_torch::check_kernels(DeviceType::Gpu.device())?;
     Ok(DeviceType::Gpu)
 }
 
-/// Whether the model can do what is asked.
-fn check(arguments: &PredictArguments, model: &Model, has_metrics: bool) -> anyhow::Result<()> {
+/// Checks that the model supports the requested options.
+fn check_arguments(
+    arguments: &PredictArguments,
+    model: &Model,
+    has_metrics: bool,
+) -> anyhow::Result<()> {
     let task = &model.task;
     let needs_only_outputs = arguments.probe || arguments.exchange == Some(Exchange::Noise);
     ensure!(
@@ -327,7 +347,11 @@ fn check(arguments: &PredictArguments, model: &Model, has_metrics: bool) -> anyh
         task.is_classifier || !arguments.explain,
         "--explain is for classifiers of images; this network declares inputs or targets"
     );
-    let kinds = || task.predictions.iter().filter_map(|one| task.kind_of(one));
+    let kinds = || {
+        task.predictions
+            .iter()
+            .filter_map(|prediction| task.kind_of(prediction))
+    };
     ensure!(
         !arguments.needs_boxes || kinds().any(|kind| matches!(kind, FieldKind::Boxes { .. })),
         "this network predicts no boxes: choose another --output than coco"
@@ -339,13 +363,13 @@ fn check(arguments: &PredictArguments, model: &Model, has_metrics: bool) -> anyh
         "this network predicts no masks: leave --masks out"
     );
     let is_drawn = kinds().any(|kind| task.shape(kind).len() > 1);
-    let refusal = match task.is_classifier {
+    let message = match task.is_classifier {
         true => "a classifier has no masks or boxes to draw: add --explain for Grad-CAM",
         false => "this network predicts no masks, boxes or images: leave --draw out",
     };
     ensure!(
         arguments.draw.is_none() || arguments.explain || is_drawn,
-        refusal
+        message
     );
     Ok(())
 }

@@ -1,4 +1,6 @@
-//! The session with the coordinator: directives in, membership decides, the replica performs, reports out.
+//! The worker's main loop. It receives the coordinator's directives, feeds them to the membership
+//! state machine, has the replica (the training thread) carry out the results, and sends reports
+//! back.
 
 mod groups;
 mod loading;
@@ -20,110 +22,111 @@ use convoy_process::ShutdownSignal;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 use convoy_session::{Instruction, PROGRESS_PERIOD, SentReports};
 use convoy_telemetry::Label;
-use convoy_wire as words;
+use convoy_wire as common_wire;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::arguments::Work;
+use crate::arguments::WorkerConfig;
 use crate::check::BUILD;
 use crate::convert;
-use crate::door::Door;
-use crate::replica::{Checkpoint, Event, Liveness, Outlets, Progress, Replica};
-use crate::room::Unwritten;
-use groups::Place;
-use loading::Loading;
+use crate::relay_port::RelayPort;
+use crate::replica::{Checkpoint, Event, Liveness, Progress, Replica, ReplicaOutputs};
+use crate::write_retry::WriteErrors;
+use groups::GroupHandle;
+use loading::LoadingMonitor;
 use ring_keys::RingKeys;
 
-/// Training goes on without a coordinator. How long that makes sense is for the agent to say, which ends this process.
-const REACH_LIMIT: Duration = Duration::from_secs(3600);
+/// Long, because training continues without a coordinator. The agent decides when to give up, and
+/// then terminates this process.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// With where it lies.
+/// A manifest and the result of writing it: its path, or an error.
 type WrittenManifest = (Manifest, Result<PathBuf, CheckpointError>);
 
-/// How the work came to its end.
-enum End {
-    /// Told so.
+/// Why the main loop ended.
+enum ExitReason {
+    /// The coordinator ordered the worker to finish.
     Finished { reason: String },
-    /// By a signal to this process.
+    /// The process received a signal.
     Terminated(ShutdownSignal),
-    /// For a reason of its own, which the coordinator must hear.
+    /// A local failure, which must be reported to the coordinator.
     Failed { reason: String },
-    /// The coordinators are gone, or refuse this worker.
+    /// The coordinators are unreachable, or reject this worker.
     SessionLost { reason: String },
 }
 
-/// Works until told to finish, or by one of `ends` to end.
+/// Runs the worker until the coordinator orders it to finish or a signal arrives.
 ///
 /// # Errors
-/// If the coordinators can't be reached or refuse this worker, or if it can't go on; the error says why.
+/// If the coordinators are unreachable or reject this worker, or if the worker fails.
 pub(crate) async fn run(
-    work: Work,
-    mut ends: mpsc::UnboundedReceiver<ShutdownSignal>,
+    args: WorkerConfig,
+    mut signals: mpsc::UnboundedReceiver<ShutdownSignal>,
     label: &Label,
 ) -> anyhow::Result<()> {
-    let (files, loading) = Loading::start()?;
+    let (files, loading) = LoadingMonitor::start()?;
     let mut listener =
-        RingListener::bind_within(work.listen_host, work.data_ports.clone(), &work.access)
+        RingListener::bind_within(args.listen_host, args.data_ports.clone(), &args.access)
             .context("cannot listen for other workers")?;
-    let door = match work.relay {
-        Some(relay) => Some(Door::open(relay, listener.local_addr()).await?),
+    let tunnel = match args.relay {
+        Some(relay) => Some(RelayPort::open(relay, listener.local_addr()).await?),
         None => None,
     };
-    if let Some(relay) = work.relay {
+    if let Some(relay) = args.relay {
         listener = listener.with_relay(relay);
     }
-    let port = door
+    let port = tunnel
         .as_ref()
-        .map_or(listener.local_addr().port(), |door| door.port);
-    let data_address = SocketAddr::new(work.advertised_host, port);
-    let hello = hello(&work.me, data_address);
-    let mut link = Link::<WorkerSide>::start(work.coordinators.clone(), hello, REACH_LIMIT);
+        .map_or(listener.local_addr().port(), |tunnel| tunnel.port);
+    let data_address = SocketAddr::new(args.advertised_host, port);
+    let hello = hello(&args.me, data_address);
+    let mut link = Link::<WorkerSide>::start(args.coordinators.clone(), hello, RECONNECT_TIMEOUT);
     let reporter = tokio::select! {
         opened = first_session(&mut link) => opened?,
-        Some(signal) = ends.recv() => {
+        Some(signal) = signals.recv() => {
             tracing::info!(%signal, "ended by a signal before any coordinator answered");
             return Ok(());
         }
     };
-    let ring_keys = RingKeys::new(&listener, &work.access);
-    let membership = Membership::new(work.me.clone());
-    let checkpoints = work.spec.checkpoints.folder.clone();
-    let (replica, outlets) = Replica::start(work.spec, files, work.me, listener, work.processor)
+    let ring_keys = RingKeys::new(&listener, &args.access);
+    let membership = Membership::new(args.me.clone());
+    let checkpoint_root = args.spec.checkpoints.folder.clone();
+    let (replica, outputs) = Replica::start(args.spec, files, args.me, listener, args.device_type)
         .context("could not start the replica")?;
-    let Outlets {
+    let ReplicaOutputs {
         events,
         progress,
         liveness,
-        unwritten,
-    } = outlets;
+        write_errors,
+    } = outputs;
     let mut worker = Worker {
         membership,
         replica,
         ring_keys,
         progress,
         liveness,
-        unwritten,
-        told_unwritten: Vec::new(),
-        checkpoints,
-        manifests: JoinSet::new(),
+        write_errors,
+        reported_write_errors: Vec::new(),
+        checkpoint_root,
+        manifest_writes: JoinSet::new(),
         reporter,
-        sent: SentReports::default(),
+        sent_reports: SentReports::default(),
         dataset: None,
         loading,
         label,
-        running: Place::default(),
-        next: Place::default(),
+        current_group: GroupHandle::default(),
+        next_group: GroupHandle::default(),
     };
-    let end = worker.work(&mut link, events, ends).await?;
-    worker.finish(end, link).await
+    let exit_reason = worker.event_loop(&mut link, events, signals).await?;
+    worker.finish(exit_reason, link).await
 }
 
-fn hello(me: &convoy_common::ids::WorkerRef, data_address: SocketAddr) -> v1::WorkerHello {
+fn hello(worker: &convoy_common::ids::WorkerRef, data_address: SocketAddr) -> v1::WorkerHello {
     v1::WorkerHello {
         protocol_version: PROTOCOL_VERSION,
         build: BUILD.to_owned(),
-        worker: Some(words::worker_ref(me)),
+        worker: Some(common_wire::worker_ref(worker)),
         pid: std::process::id(),
         data_address: data_address.to_string(),
     }
@@ -143,83 +146,81 @@ async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<W
     }
 }
 
-/// The parts of a worker at work.
+/// The state of the main loop.
 struct Worker<'a> {
     membership: Membership,
     replica: Replica,
     ring_keys: RingKeys,
     /// Written by the replica at every step.
     progress: watch::Receiver<Progress>,
-    /// The same, between two steps too.
+    /// Written by the replica, also between steps.
     liveness: Arc<Liveness>,
-    /// What can't be written at the moment.
-    unwritten: Unwritten,
-    /// What the session was told of that.
-    told_unwritten: Vec<String>,
-    /// The folder of those of all jobs.
-    checkpoints: PathBuf,
-    /// Those that are being written.
-    manifests: JoinSet<WrittenManifest>,
-    /// Of the newest session, which may be lost.
+    write_errors: WriteErrors,
+    /// The write errors last sent in the current session.
+    reported_write_errors: Vec<String>,
+    /// The folder that contains the checkpoints of all jobs.
+    checkpoint_root: PathBuf,
+    manifest_writes: JoinSet<WrittenManifest>,
+    /// Sends reports in the latest session, which may have been lost.
     reporter: Reporter<WorkerSide>,
-    sent: SentReports,
-    /// What was loaded.
+    sent_reports: SentReports,
+    /// Set once the dataset is loaded.
     dataset: Option<v1::DatasetFingerprint>,
-    loading: Loading,
+    loading: LoadingMonitor,
     label: &'a Label,
-    /// In the group that stands or is being built.
-    running: Place,
-    /// In the one that is to follow.
-    next: Place,
+    /// The group that is running or being built.
+    current_group: GroupHandle,
+    /// The group that will replace the current one.
+    next_group: GroupHandle,
 }
 
 impl Worker<'_> {
-    async fn work(
+    async fn event_loop(
         &mut self,
         link: &mut Link<WorkerSide>,
         mut events: mpsc::Receiver<Event>,
-        mut ends: mpsc::UnboundedReceiver<ShutdownSignal>,
-    ) -> anyhow::Result<End> {
+        mut signals: mpsc::UnboundedReceiver<ShutdownSignal>,
+    ) -> anyhow::Result<ExitReason> {
         let mut ticks = interval(PROGRESS_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let flow = tokio::select! {
-                event = link.next() => self.link_event(event).await?,
+                event = link.next() => self.on_link_event(event).await?,
                 event = events.recv() => match event {
-                    Some(event) => self.event(event).await,
-                    None => ControlFlow::Break(End::Failed { reason: "the replica thread ended".to_owned() }),
+                    Some(event) => self.on_replica_event(event).await,
+                    None => ControlFlow::Break(ExitReason::Failed { reason: "the replica thread ended".to_owned() }),
                 },
                 _ = ticks.tick() => {
                     self.report_progress().await;
                     self.report_liveness().await;
-                    self.report_unwritten().await;
-                    if self.dataset.is_none() && self.loading.has_moved() {
+                    self.report_write_errors().await;
+                    if self.dataset.is_none() && self.loading.has_progressed() {
                         self.send(convert::loading()).await;
                     }
                     ControlFlow::Continue(())
                 }
-                Some(written) = self.manifests.join_next() => match written {
-                    Ok(written) => self.manifest_written(written).await,
-                    Err(error) => ControlFlow::Break(End::Failed { reason: format!("a manifest was not written: {error}") }),
+                Some(written) = self.manifest_writes.join_next() => match written {
+                    Ok(written) => self.on_manifest_written(written).await,
+                    Err(error) => ControlFlow::Break(ExitReason::Failed { reason: format!("a manifest was not written: {error}") }),
                 },
-                Some(signal) = ends.recv() => ControlFlow::Break(End::Terminated(signal)),
+                Some(signal) = signals.recv() => ControlFlow::Break(ExitReason::Terminated(signal)),
             };
-            if let ControlFlow::Break(end) = flow {
-                return Ok(end);
+            if let ControlFlow::Break(exit_reason) = flow {
+                return Ok(exit_reason);
             }
         }
     }
 
-    async fn link_event(
+    async fn on_link_event(
         &mut self,
         event: LinkEvent<WorkerSide>,
-    ) -> anyhow::Result<ControlFlow<End>> {
+    ) -> anyhow::Result<ControlFlow<ExitReason>> {
         match event {
             LinkEvent::Directive(wire) => {
-                self.ring_keys.follow(&wire);
-                let checkpoint = |stored| convert::checkpoint(stored, &self.checkpoints);
+                self.ring_keys.update_from(&wire);
+                let checkpoint = |stored| convert::checkpoint(stored, &self.checkpoint_root);
                 let instruction = convoy_session::parse_instruction(wire, checkpoint)?;
-                return Ok(self.obey(instruction).await);
+                return Ok(self.on_instruction(instruction).await);
             }
             LinkEvent::Opened {
                 coordinator,
@@ -227,11 +228,12 @@ impl Worker<'_> {
             } => {
                 tracing::info!(%coordinator, "session opened again");
                 self.reporter = reporter;
-                self.told_unwritten.clear();
-                for report in self.sent.to_resend() {
+                self.reported_write_errors.clear();
+                for report in self.sent_reports.to_resend() {
                     self.send(report).await;
                 }
-                // A new leader knows only an old step, and the next one may be long in coming.
+                // Resend the progress: a new leader knows only a stale step, and the next step may
+                // take long.
                 if self.progress.borrow().total_steps > 0 {
                     self.progress.mark_changed();
                     self.report_progress().await;
@@ -239,13 +241,16 @@ impl Worker<'_> {
             }
             LinkEvent::Lost { reason } => tracing::warn!(reason, "session lost, trying again"),
             LinkEvent::Failed { reason } => {
-                return Ok(ControlFlow::Break(End::SessionLost { reason }));
+                return Ok(ControlFlow::Break(ExitReason::SessionLost { reason }));
             }
         }
         Ok(ControlFlow::Continue(()))
     }
 
-    async fn obey(&mut self, instruction: Instruction<Checkpoint>) -> ControlFlow<End> {
+    async fn on_instruction(
+        &mut self,
+        instruction: Instruction<Checkpoint>,
+    ) -> ControlFlow<ExitReason> {
         match instruction {
             Instruction::Welcome => {}
             Instruction::Membership(input) => return self.step(input).await,
@@ -255,49 +260,53 @@ impl Worker<'_> {
         ControlFlow::Continue(())
     }
 
-    async fn event(&mut self, event: Event) -> ControlFlow<End> {
+    async fn on_replica_event(&mut self, event: Event) -> ControlFlow<ExitReason> {
         match event {
             Event::Loaded { dataset, numerics } => {
                 let dataset = convert::fingerprint(&dataset);
                 self.dataset = Some(dataset.clone());
                 self.report(convert::loaded(dataset, numerics)).await;
             }
-            Event::Group(happened) => return self.step(happened).await,
+            Event::Membership(input) => return self.step(input).await,
             Event::Evaluated(evaluated) => self.report(convert::evaluated(*evaluated)).await,
             Event::StateHeld(held) => self.report(convert::state_held(&held)).await,
             Event::ShardComputed(computed) => self.report(convert::shard_computed(&computed)).await,
             Event::SliceWritten(written) => self.report(convert::slice_written(written)).await,
-            Event::Failed { reason } => return ControlFlow::Break(End::Failed { reason }),
+            Event::Failed { reason } => return ControlFlow::Break(ExitReason::Failed { reason }),
         }
         ControlFlow::Continue(())
     }
 }
 
 impl Worker<'_> {
-    /// Ends replica and session, in this order for a worker that is whole and in the other for one that failed: the
-    /// coordinator must not wait for its reason.
-    async fn finish(mut self, end: End, link: Link<WorkerSide>) -> anyhow::Result<()> {
-        self.leave("the worker ends");
-        // Lack of memory goes by the exit code and the agent, like a kill for it.
-        if let End::Failed { reason } = &end
+    /// Reports a failure, if any, closes the session and then stops the replica, so that the
+    /// coordinator doesn't have to wait for the failure's reason.
+    async fn finish(
+        mut self,
+        exit_reason: ExitReason,
+        link: Link<WorkerSide>,
+    ) -> anyhow::Result<()> {
+        self.leave_groups("the worker ends");
+        // Running out of memory is reported through the exit code and the agent, like an OOM kill.
+        if let ExitReason::Failed { reason } = &exit_reason
             && !crate::out_of_memory::is_cause_of(reason)
         {
             self.report(convert::failed(reason.clone())).await;
         }
         drop(self.reporter);
         link.close().await;
-        self.replica.end();
-        match end {
-            End::Finished { reason } => {
+        self.replica.shut_down();
+        match exit_reason {
+            ExitReason::Finished { reason } => {
                 tracing::info!(reason, "finished");
                 Ok(())
             }
-            End::Terminated(signal) => {
+            ExitReason::Terminated(signal) => {
                 tracing::info!(%signal, "ended by a signal");
                 Ok(())
             }
-            End::Failed { reason } => bail!(reason),
-            End::SessionLost { reason } => bail!("lost the coordinators: {reason}"),
+            ExitReason::Failed { reason } => bail!(reason),
+            ExitReason::SessionLost { reason } => bail!("lost the coordinators: {reason}"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! From a job spec to what a trainer is made from, for training and for estimates of its memory.
+//! Builds a [`TrainerSpec`] from a job spec, for training and for memory estimates.
 
 use anyhow::Context;
 use convoy_common::memory::{MemoryEstimate, MemoryQuery};
@@ -8,34 +8,34 @@ use convoy_data::ImageShape;
 use convoy_torch::DeviceType;
 use convoy_training::{LossFunction, MemorySpec, TrainerSpec, estimate_memory};
 
-use crate::line;
+use crate::json_lines;
 
-/// What follows from a job's data.
+/// The sizes that are derived from a job's dataset.
 #[derive(Clone, Copy)]
-pub(crate) struct Batches {
+pub(crate) struct BatchGeometry {
     pub(crate) shape: ImageShape,
     pub(crate) steps_per_epoch: u64,
-    /// Of the largest data shard.
+    /// The number of samples in the largest data shard.
     pub(crate) shard_samples: u64,
 }
 
 pub(crate) fn trainer_spec(
     spec: &JobSpec,
     model: ModelSpec,
-    batches: Batches,
-    processor: DeviceType,
+    batch_geometry: BatchGeometry,
+    device: DeviceType,
 ) -> TrainerSpec {
     let training = &spec.training;
-    let stages = if processor.is_gpu() {
+    let stages = if device.is_gpu() {
         training.gpus_per_worker()
     } else {
         1
     };
     TrainerSpec {
-        device_type: processor,
+        device_type: device,
         augment: spec.data.augment.clone(),
         model,
-        shape: batches.shape,
+        shape: batch_geometry.shape,
         seed: training.seed,
         precision: training.precision,
         reproducibility: training.reproducibility,
@@ -45,12 +45,12 @@ pub(crate) fn trainer_spec(
         class_names: Vec::new(),
         class_weights: training.class_weights.clone(),
         optimizer: spec.optimizer.clone(),
-        schedule: Schedule::from_spec(spec, batches.steps_per_epoch),
+        schedule: Schedule::from_spec(spec, batch_geometry.steps_per_epoch),
         memory: MemorySpec {
             recompute: training.recompute,
             stages: stages as usize,
-            shard_samples: usize::try_from(batches.shard_samples).unwrap_or(usize::MAX),
-            device_bytes: processor
+            shard_samples: usize::try_from(batch_geometry.shard_samples).unwrap_or(usize::MAX),
+            device_bytes: device
                 .is_gpu()
                 .then(convoy_collective::gpu_memory_bytes)
                 .and_then(Result::ok),
@@ -58,39 +58,39 @@ pub(crate) fn trainer_spec(
     }
 }
 
-/// `convoy-worker estimate`: answers one [`MemoryQuestion`] with an estimate, or with why there is none.
+/// `convoy-worker estimate`: reads one [`MemoryQuery`] and prints an estimate or an error.
 pub(crate) fn serve_estimate() -> anyhow::Result<()> {
-    let question: MemoryQuery = line::next()?.context("no question came")?;
+    let query: MemoryQuery = json_lines::receive()?.context("no question came")?;
     convoy_torch::check_library()?;
-    line::tell(&estimate(question).map_err(|error| format!("{error:#}")))
+    json_lines::send(&estimate(query).map_err(|error| format!("{error:#}")))
 }
 
-fn estimate(question: MemoryQuery) -> anyhow::Result<MemoryEstimate> {
-    let [channels, height, width] = question.images;
-    let batches = Batches {
+fn estimate(query: MemoryQuery) -> anyhow::Result<MemoryEstimate> {
+    let [channels, height, width] = query.images;
+    let batch_geometry = BatchGeometry {
         shape: ImageShape {
             channels,
             height,
             width,
         },
         steps_per_epoch: 1,
-        shard_samples: question.shard_samples,
+        shard_samples: query.shard_samples,
     };
-    let processor = match question.on_gpus {
+    let device = match query.on_gpus {
         true => DeviceType::Gpu,
         false => DeviceType::Cpu,
     };
     let model = ModelSpec {
         init: None,
-        ..question.model
+        ..query.model
     };
     let mut spec = trainer_spec(
-        &JobSpec::from_json(&question.spec_json)?,
+        &JobSpec::from_json(&query.spec_json)?,
         model,
-        batches,
-        processor,
+        batch_geometry,
+        device,
     );
-    let local = spec.memory.device_bytes.filter(|_| question.uses_local_gpu);
-    spec.memory.device_bytes = question.device_bytes.or(local);
+    let local_gpu_bytes = spec.memory.device_bytes.filter(|_| query.uses_local_gpu);
+    spec.memory.device_bytes = query.device_bytes.or(local_gpu_bytes);
     Ok(estimate_memory(&spec)?)
 }

@@ -1,5 +1,6 @@
-//! What a step takes from Rust's allocator, on all threads of a worker together: training, communication, preparation of batches.
-//! The one test of its binary, because it counts for the whole process. libtorch's own tensors come from the C allocator.
+//! Checks that a training step doesn't use Rust's allocator on any thread: training, communication
+//! or batch preparation. (libtorch's tensors come from the C allocator.) The count is process-wide,
+//! so this must be the only test in its binary.
 #![expect(clippy::unwrap_used, reason = "a test that can not go on should panic")]
 
 #[path = "../src/replica/reducer.rs"]
@@ -31,17 +32,17 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const SEED: u64 = 11;
-const WORLD: u32 = 2;
+const WORLD_SIZE: u32 = 2;
 const CLASSES: u32 = 4;
-/// Neither divides by the shards: micro-batches differ in size.
+/// Neither size is a multiple of `DATA_SHARDS`, so micro-batches differ in size.
 const SAMPLES: u32 = 203;
 const GLOBAL_BATCH: u64 = 41;
 const DATA_SHARDS: u32 = 4;
-/// An epoch and a bit.
-const WARM_UP: u64 = 8;
+/// A little more than one epoch.
+const WARMUP_STEPS: u64 = 8;
 const STEPS: u64 = 24;
 const EPOCHS: u32 = 8;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn step_allocates_nothing_once_it_is_warm() {
@@ -54,42 +55,42 @@ fn step_allocates_nothing_once_it_is_warm() {
     ];
     for model in models {
         for reproducibility in [Reproducibility::Fast, Reproducibility::Bitwise] {
-            check(&model, reproducibility);
+            assert_no_allocations(&model, reproducibility);
         }
     }
 }
 
-fn check(model: &ModelSpec, reproducibility: Reproducibility) {
+fn assert_no_allocations(model: &ModelSpec, reproducibility: Reproducibility) {
     let folder = tempfile::tempdir().unwrap();
     let files = write_idx_dataset(folder.path(), SAMPLES, 10, 12, CLASSES, SEED).unwrap();
     let data = files.data_spec();
-    let listeners: Vec<_> = (0..WORLD).map(|_| listener()).collect();
+    let listeners: Vec<_> = (0..WORLD_SIZE).map(|_| listener()).collect();
     let addresses: Vec<_> = listeners.iter().map(RingListener::local_addr).collect();
-    let barrier = Barrier::new(WORLD as usize);
-    let counted = std::thread::scope(|scope| {
-        let members: Vec<_> = (0..WORLD)
+    let barrier = Barrier::new(WORLD_SIZE as usize);
+    let stats = std::thread::scope(|scope| {
+        let members: Vec<_> = (0..WORLD_SIZE)
             .zip(&listeners)
             .map(|(rank, listener)| {
                 let (data, addresses, barrier) = (&data, &addresses, &barrier);
                 scope.spawn(move || {
                     let splits = convoy_data::open(data, Some(CLASSES)).unwrap();
                     let spec = trainer_spec(model, &splits, reproducibility);
-                    member(rank, listener, addresses, (data, &splits), spec, barrier)
+                    run_member(rank, listener, addresses, (data, &splits), spec, barrier)
                 })
             })
             .collect();
-        let counted = members.into_iter().map(|member| member.join().unwrap());
-        counted.collect::<Vec<_>>()
+        let stats = members.into_iter().map(|member| member.join().unwrap());
+        stats.collect::<Vec<_>>()
     });
     assert_eq!(
-        (counted[0].allocations, counted[0].reallocations),
+        (stats[0].allocations, stats[0].reallocations),
         (0, 0),
         "{} bytes in {STEPS} steps, {model:?}, {reproducibility:?}",
-        counted[0].bytes_allocated
+        stats[0].bytes_allocated
     );
 }
 
-fn member(
+fn run_member(
     rank: u32,
     listener: &RingListener,
     addresses: &[SocketAddr],
@@ -103,7 +104,7 @@ fn member(
     let reducer = GroupReducer::new(Arc::new(ring), trainer.reductions());
     trainer.connect(Arc::new(reducer));
     let plan = EpochPlan::new(u64::from(SAMPLES), GLOBAL_BATCH, DATA_SHARDS).unwrap();
-    let shards = owned_shards(DATA_SHARDS, WORLD, Rank(rank));
+    let shards = owned_shards(DATA_SHARDS, WORLD_SIZE, Rank(rank));
     let mut batches = pipeline(data, splits, &plan, &shards);
     let mut train = |steps: std::ops::Range<u64>| {
         for step in steps {
@@ -114,14 +115,14 @@ fn member(
                 .unwrap();
         }
     };
-    train(0..WARM_UP);
-    // Nobody counts what another does before or after: everyone is at a barrier meanwhile.
+    train(0..WARMUP_STEPS);
+    // The barriers keep the other member's setup and teardown out of the count.
     barrier.wait();
-    let counting = Region::new(ALLOCATOR);
-    train(WARM_UP..WARM_UP + STEPS);
-    let counted = counting.change();
+    let region = Region::new(ALLOCATOR);
+    train(WARMUP_STEPS..WARMUP_STEPS + STEPS);
+    let stats = region.change();
     barrier.wait();
-    counted
+    stats
 }
 
 fn tag(step: u64) -> ReduceTag {
@@ -193,16 +194,27 @@ fn ring(rank: u32, listener: &RingListener, addresses: &[SocketAddr]) -> TcpRing
         address: addresses[rank as usize],
         incarnation: Incarnation(u64::from(rank) + 1),
     };
-    let me = Identity {
+    let identity = Identity {
         job: JobId::try_from("allocations-1".to_owned()).unwrap(),
         attempt: Attempt {
             term: 1,
             counter: 1,
         },
         rank: Rank(rank),
-        world: WORLD,
+        world: WORLD_SIZE,
         incarnation: Incarnation(u64::from(rank) + 1),
     };
-    let (next, previous) = (peer((rank + 1) % WORLD), peer((rank + WORLD - 1) % WORLD));
-    TcpRing::connect(listener, me, next, previous, PATIENCE, AbortHandle::new()).unwrap()
+    let (next, previous) = (
+        peer((rank + 1) % WORLD_SIZE),
+        peer((rank + WORLD_SIZE - 1) % WORLD_SIZE),
+    );
+    TcpRing::connect(
+        listener,
+        identity,
+        next,
+        previous,
+        TIMEOUT,
+        AbortHandle::new(),
+    )
+    .unwrap()
 }

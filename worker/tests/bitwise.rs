@@ -1,6 +1,6 @@
-//! `training.reproducibility = "bitwise"`: the state of a job is the same bytes for any number of members, with all in play that
-//! could tell them apart: shards that don't divide by members, augmentation, BatchNorm, dropout, momentum, clipping, an average of
-//! the weights, steps that are computed again and steps that are skipped.
+//! Tests that `training.reproducibility = "bitwise"` gives a byte-identical state for any number of
+//! workers. Covers uneven shard assignment, augmentation, BatchNorm, dropout, momentum, clipping,
+//! weight averaging, and recomputed and skipped steps.
 #![expect(clippy::unwrap_used, reason = "a test that can not go on should panic")]
 
 #[path = "../src/replica/reducer.rs"]
@@ -33,11 +33,11 @@ const CLASSES: u32 = 4;
 /// Steps have 40 or 41 samples, shards 8 or 9.
 const SAMPLES: u32 = 203;
 const GLOBAL_BATCH: u64 = 41;
-/// Neither 2 nor 3 nor 4 members have equally many.
+/// Can't be split evenly among 2, 3 or 4 members.
 const DATA_SHARDS: u32 = 5;
-const MEMBERS: [u32; 4] = [1, 2, 3, 4];
+const GROUP_SIZES: [u32; 4] = [1, 2, 3, 4];
 
-/// A job, and what happens to it.
+/// A job's settings and the faults to inject into it.
 #[derive(Clone)]
 struct Job {
     model: ModelSpec,
@@ -45,15 +45,15 @@ struct Job {
     reproducibility: Reproducibility,
     precision: Precision,
     steps: u64,
-    /// A shard of a step has an image that is no number.
-    spoiled: Option<(StepIndex, ShardIndex)>,
-    /// Before this step all members believe that gradients were far smaller than they are.
-    misjudged: Option<u64>,
+    /// The step and shard in which an image contains a NaN.
+    nan_at: Option<(StepIndex, ShardIndex)>,
+    /// Before this step, all members' estimates of the gradient magnitudes are made far too small.
+    shrink_magnitudes_at: Option<u64>,
 }
 
-/// What a member holds in the end.
+/// A member's final state and step reports.
 #[derive(Clone, Debug, PartialEq)]
-struct End {
+struct Outcome {
     state_sha256: [u8; 32],
     weights_sha256: [u8; 32],
     reports: Vec<StepReport>,
@@ -78,8 +78,8 @@ fn small_cnn() -> Job {
         reproducibility: Reproducibility::Bitwise,
         precision: Precision::F32,
         steps: 12,
-        spoiled: None,
-        misjudged: None,
+        nan_at: None,
+        shrink_magnitudes_at: None,
     }
 }
 
@@ -130,68 +130,68 @@ fn dataset(folder: &Path) -> (DataSpec, Splits) {
     (data, splits)
 }
 
-/// What each of so many members holds after the job.
-fn train(job: &Job, members: u32) -> Vec<End> {
+/// Runs the job and returns the outcome of each member.
+fn train(job: &Job, group_size: u32) -> Vec<Outcome> {
     let folder = tempfile::tempdir().unwrap();
     let (data, splits) = dataset(folder.path());
     std::thread::scope(|scope| {
-        let threads: Vec<_> = InProcess::group(members)
+        let threads: Vec<_> = InProcess::group(group_size)
             .into_iter()
             .zip(0..)
             .map(|(group, rank)| {
                 let (data, splits) = (&data, &splits);
-                scope.spawn(move || member(job, group, Rank(rank), members, data, splits))
+                scope.spawn(move || run_member(job, group, Rank(rank), group_size, data, splits))
             })
             .collect();
-        let ends = threads.into_iter().map(|thread| thread.join().unwrap());
-        ends.collect()
+        let outcomes = threads.into_iter().map(|thread| thread.join().unwrap());
+        outcomes.collect()
     })
 }
 
-fn member(
+fn run_member(
     job: &Job,
     group: InProcess,
     rank: Rank,
-    members: u32,
+    group_size: u32,
     data: &DataSpec,
     splits: &Splits,
-) -> End {
+) -> Outcome {
     tch::set_num_threads(1);
     let mut trainer = Trainer::new(trainer_spec(job, splits)).unwrap();
     let reducer = GroupReducer::new(Arc::new(group), trainer.reductions());
     trainer.connect(Arc::new(reducer));
     let plan = plan();
-    let shards = owned_shards(DATA_SHARDS, members, rank);
-    let mut batches = Spoiled {
+    let shards = owned_shards(DATA_SHARDS, group_size, rank);
+    let mut batches = NanInjector {
         inner: pipeline(data, splits, &plan, &shards),
-        spoiled: job.spoiled,
+        nan_at: job.nan_at,
     };
     let mut reports = Vec::new();
     for step in 0..job.steps {
-        if job.misjudged == Some(step) {
-            misjudge(&mut trainer);
+        if job.shrink_magnitudes_at == Some(step) {
+            shrink_magnitudes(&mut trainer);
         }
-        let (epoch, within) = (step / plan.steps(), step % plan.steps());
-        let batch = plan.batch(within);
+        let (epoch, step_in_epoch) = (step / plan.steps(), step % plan.steps());
+        let batch = plan.batch(step_in_epoch);
         let size = batch.end - batch.start;
         let report = trainer
             .step(tag(step), shards.len(), size, &mut batches)
             .unwrap();
-        // What is no number is not equal to itself.
+        // Replace a skipped step's loss, because NaN is not equal to itself.
         let loss = if report.skipped { -1.0 } else { report.loss };
         reports.push(StepReport { loss, ..report });
-        if within + 1 == plan.steps() {
-            let whole = Accounting {
+        if step_in_epoch + 1 == plan.steps() {
+            let full_epoch = Accounting {
                 samples: u64::from(SAMPLES),
                 hash_sum: dataset_hash_sum(u64::from(SAMPLES)),
             };
             let epoch = EpochIndex(u32::try_from(epoch).unwrap());
-            trainer.check_epoch(epoch, whole).unwrap();
+            trainer.check_epoch(epoch, full_epoch).unwrap();
             trainer.begin_epoch();
         }
     }
     let state = trainer.snapshot().unwrap();
-    End {
+    Outcome {
         state_sha256: state.state_sha256(),
         weights_sha256: state.weights_sha256(),
         reports,
@@ -216,16 +216,16 @@ fn pipeline(data: &DataSpec, splits: &Splits, plan: &EpochPlan, shards: &[ShardI
     Pipeline::start(train, transform, ordering, requests, 1, 6).unwrap()
 }
 
-/// Passes batches on and spoils one of them.
-struct Spoiled {
+/// Forwards batches, writing a NaN into one of them.
+struct NanInjector {
     inner: Pipeline,
-    spoiled: Option<(StepIndex, ShardIndex)>,
+    nan_at: Option<(StepIndex, ShardIndex)>,
 }
 
-impl BatchSource for Spoiled {
+impl BatchSource for NanInjector {
     fn next_batch(&mut self) -> Result<Batch, TrainingError> {
         let mut batch = self.inner.next_batch()?;
-        if self.spoiled == Some((batch.request.step, batch.request.shard)) {
+        if self.nan_at == Some((batch.request.step, batch.request.shard)) {
             batch.images[3] = f32::NAN;
         }
         Ok(batch)
@@ -236,7 +236,7 @@ impl BatchSource for Spoiled {
     }
 }
 
-fn misjudge(trainer: &mut Trainer) {
+fn shrink_magnitudes(trainer: &mut Trainer) {
     let mut state = trainer.snapshot().unwrap();
     let magnitudes = state
         .tensors
@@ -249,35 +249,35 @@ fn misjudge(trainer: &mut Trainer) {
     trainer.restore(&state).unwrap();
 }
 
-/// All members of groups of all sizes end alike; how they end.
+/// Asserts that every member of every group size has the same outcome, and returns it.
 #[track_caller]
-fn check(job: &Job) -> End {
-    let ends = MEMBERS.map(|members| train(job, members));
-    for (ends, members) in ends.iter().zip(MEMBERS) {
-        for (end, rank) in ends.iter().zip(0..) {
-            assert_eq!(*end, ends[0], "rank {rank} of {members}");
+fn assert_reproducible(job: &Job) -> Outcome {
+    let outcomes = GROUP_SIZES.map(|group_size| train(job, group_size));
+    for (outcomes, group_size) in outcomes.iter().zip(GROUP_SIZES) {
+        for (outcome, rank) in outcomes.iter().zip(0..) {
+            assert_eq!(*outcome, outcomes[0], "rank {rank} of {group_size}");
         }
     }
-    let [alone, groups @ ..] = ends;
-    for (ends, members) in groups.iter().zip(&MEMBERS[1..]) {
-        assert_eq!(ends[0], alone[0], "{members} members");
+    let [single_member, groups @ ..] = outcomes;
+    for (outcomes, group_size) in groups.iter().zip(&GROUP_SIZES[1..]) {
+        assert_eq!(outcomes[0], single_member[0], "{group_size} members");
     }
-    alone[0].clone()
+    single_member[0].clone()
 }
 
 #[test]
 fn any_number_of_members_ends_with_the_same_bytes() {
-    let end = check(&small_cnn());
-    assert!(end.reports.iter().all(|report| !report.skipped));
-    let runs: Vec<u32> = end.reports.iter().map(|report| report.runs).collect();
+    let outcome = assert_reproducible(&small_cnn());
+    assert!(outcome.reports.iter().all(|report| !report.skipped));
+    let runs: Vec<u32> = outcome.reports.iter().map(|report| report.runs).collect();
     assert_eq!(runs[..2], [2, 1], "only the first step is computed twice");
-    let (first, last) = (end.reports[0].loss, end.reports[11].loss);
+    let (first, last) = (outcome.reports[0].loss, outcome.reports[11].loss);
     assert!(last < first, "from {first} to {last}");
 }
 
 #[test]
 fn any_number_of_members_ends_with_the_same_bytes_in_half_precision() {
-    check(&Job {
+    assert_reproducible(&Job {
         precision: Precision::Bf16,
         steps: 4,
         ..small_cnn()
@@ -287,7 +287,7 @@ fn any_number_of_members_ends_with_the_same_bytes_in_half_precision() {
 #[test]
 #[ignore = "half a minute"]
 fn long_any_number_of_members_ends_with_the_same_bytes_of_a_resnet_in_half_precision() {
-    check(&Job {
+    assert_reproducible(&Job {
         model: ModelSpec {
             stem: Stem::Cifar,
             ..ModelSpec::new(ModelName::Resnet18, CLASSES)
@@ -302,55 +302,55 @@ fn long_any_number_of_members_ends_with_the_same_bytes_of_a_resnet_in_half_preci
     });
 }
 
-/// The check can fail: floats are added in the order of members.
+/// Shows that the check can fail: in fast mode, the order of float additions depends on the group.
 #[test]
-fn sum_of_floats_tells_the_number_of_members() {
+fn float_sums_depend_on_the_number_of_members() {
     let fast = Job {
         reproducibility: Reproducibility::Fast,
         ..small_cnn()
     };
-    let weights: BTreeSet<_> = MEMBERS
+    let weights: BTreeSet<_> = GROUP_SIZES
         .iter()
-        .map(|members| train(&fast, *members)[0].weights_sha256)
+        .map(|group_size| train(&fast, *group_size)[0].weights_sha256)
         .collect();
-    assert_eq!(weights.len(), MEMBERS.len());
+    assert_eq!(weights.len(), GROUP_SIZES.len());
 }
 
 #[test]
-fn step_whose_gradients_outgrow_their_scales_is_computed_again_by_all() {
-    let end = check(&Job {
-        misjudged: Some(5),
+fn step_whose_gradients_overflow_their_scales_is_recomputed_by_all_members() {
+    let outcome = assert_reproducible(&Job {
+        shrink_magnitudes_at: Some(5),
         ..small_cnn()
     });
-    let again: Vec<usize> = (0..12)
-        .filter(|step| end.reports[*step].runs == 2)
+    let recomputed: Vec<usize> = (0..12)
+        .filter(|step| outcome.reports[*step].runs == 2)
         .collect();
-    assert_eq!(again, [0, 5]);
+    assert_eq!(recomputed, [0, 5]);
     assert_ne!(
-        end.state_sha256,
+        outcome.state_sha256,
         train(&small_cnn(), 1)[0].state_sha256,
         "with other scales, other roundings"
     );
 }
 
 #[test]
-fn step_that_is_not_finite_is_skipped_by_all() {
+fn non_finite_step_is_skipped_by_all_members() {
     for step in [0, 6] {
-        let end = check(&Job {
-            spoiled: Some((StepIndex(step), ShardIndex(3))),
+        let outcome = assert_reproducible(&Job {
+            nan_at: Some((StepIndex(step), ShardIndex(3))),
             ..small_cnn()
         });
         let skipped: Vec<u64> = (0..12)
-            .filter(|step| end.reports[*step as usize].skipped)
+            .filter(|step| outcome.reports[*step as usize].skipped)
             .collect();
         assert_eq!(skipped, [step]);
     }
 }
 
 #[test]
-fn other_optimizers_keep_the_bytes_too() {
+fn other_optimizers_are_reproducible_too() {
     for name in [OptimizerName::AdamW, OptimizerName::Lars] {
-        check(&Job {
+        assert_reproducible(&Job {
             optimizer: OptimizerSpec {
                 momentum: if name == OptimizerName::Lars {
                     0.9

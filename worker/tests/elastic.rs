@@ -1,5 +1,6 @@
-//! Moments of a re-form that only a group that the test controls comes to for sure: a member that finished a step which others saw
-//! fail, and a member that dies while it hands its state over.
+//! Tests the handover of training state when a group re-forms. An in-process group injects faults
+//! that are otherwise hard to time: one member completes a step that fails for the others, or the
+//! source crashes during the handover.
 #![expect(clippy::unwrap_used, reason = "a test that can not go on should panic")]
 
 #[path = "../src/replica/announcement.rs"]
@@ -38,21 +39,21 @@ use convoy_training::{
     EvaluationCounts, LossFunction, ReduceTag, Trainer, TrainerSpec, TrainingError, layout,
 };
 use epoch_end::{EpochEnd, EpochSkips};
-use handover::{Handover, HandoverError, History, Holding, hand_over};
+use handover::{Handover, HandoverError, History, StateInfo, hand_over};
 use reducer::GroupReducer;
 
 const SEED: u64 = 31;
 const CLASSES: u32 = 4;
 const SAMPLES: u32 = 203;
 const GLOBAL_BATCH: u64 = 41;
-/// Neither 2 nor 3 members have equally many.
+/// Can't be split evenly among 2 or 3 members.
 const DATA_SHARDS: u32 = 5;
-/// The step that not everyone finishes.
-const FATAL: u64 = 2;
+/// The step that only some members complete.
+const FAILING_STEP: u64 = 2;
 const STEPS: u64 = 5;
 
-/// Data, and how it is cut.
-struct Bench {
+/// The dataset, its batch plan and the model.
+struct Fixture {
     data: DataSpec,
     splits: Splits,
     plan: EpochPlan,
@@ -60,9 +61,9 @@ struct Bench {
     _folder: tempfile::TempDir,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
-        // As in the members' threads: with two, gradients have other bits.
+        // Match the members' threads: the bits of gradients depend on the thread count.
         tch::set_num_threads(1);
         let folder = tempfile::tempdir().unwrap();
         let files = write_idx_dataset(folder.path(), SAMPLES, 10, 12, CLASSES, SEED).unwrap();
@@ -128,22 +129,22 @@ impl Bench {
         }
     }
 
-    /// A member that trained so many steps alone.
-    fn ahead(&self, steps: u64) -> Member {
+    /// A member that has trained alone for `steps` steps.
+    fn trained_member(&self, steps: u64) -> Member {
         let mut member = self.member(SEED);
-        let alone = group(&[Fate::None]).remove(0);
-        self.train(&mut member, alone, steps).unwrap();
+        let solo_group = group(&[Fault::None]).remove(0);
+        self.train(&mut member, solo_group, steps).unwrap();
         member
     }
 
-    /// Trains as a member of `group` until `steps` are complete or it breaks.
+    /// Trains as a member of `group` until `steps` steps are complete or the group fails.
     fn train(
         &self,
         member: &mut Member,
         group: Arc<dyn Collective>,
         steps: u64,
     ) -> Result<(), TrainingError> {
-        let owned = owned_shards(DATA_SHARDS, group.world(), group.rank());
+        let shards = owned_shards(DATA_SHARDS, group.world(), group.rank());
         let train = Arc::clone(&self.splits.train);
         let DataSpec {
             mean, std, augment, ..
@@ -152,7 +153,7 @@ impl Bench {
             .unwrap()
             .with_layout(layout(MemoryFormat::ChannelsLast));
         let epochs = EpochIndex(0)..EpochIndex(1);
-        let requests = training_requests(&self.plan, epochs, &owned, StepIndex(member.step));
+        let requests = training_requests(&self.plan, epochs, &shards, StepIndex(member.step));
         let order = SampleOrdering::Shuffled { seed: SEED };
         let mut batches = Pipeline::start(train, transform, order, requests, 1, 6).unwrap();
         let reducer = GroupReducer::new(group, member.trainer.reductions());
@@ -165,8 +166,10 @@ impl Bench {
                 phase: Phase::Train,
             };
             let samples = batch.end - batch.start;
-            let stepped = member.trainer.step(tag, owned.len(), samples, &mut batches);
-            if let Err(error) = stepped {
+            let result = member
+                .trainer
+                .step(tag, shards.len(), samples, &mut batches);
+            if let Err(error) = result {
                 member.trainer.disconnect();
                 return Err(error);
             }
@@ -189,40 +192,40 @@ impl Member {
     }
 }
 
-/// What happens to a member in its group.
+/// A fault to inject into one member.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fate {
+enum Fault {
     None,
-    /// Everything of this step is reduced, but to this member its last reduction seems broken.
-    Misled {
+    /// All reductions of this step succeed, but this member sees the last one fail.
+    SpuriousFailure {
         step: u64,
     },
-    /// It leaves when it has begun to copy so many parts of the state.
-    DiesAfter {
+    /// The member aborts after it has started to copy this many parts of the state.
+    CrashAfter {
         copies: u32,
     },
-    /// A bit of what it receives is another one.
-    Garbles,
+    /// One bit is flipped in each float buffer that the member receives.
+    CorruptCopies,
 }
 
-/// A place in a group, with its fate.
-struct Seat {
+/// One member's end of an in-process group, with fault injection.
+struct FaultyCollective {
     inner: InProcess,
-    fate: Fate,
-    /// The newest submitted operation's.
+    fault: Fault,
+    /// The step of the latest submitted operation.
     step: AtomicU64,
-    /// Submitted and not waited for.
-    open: AtomicU64,
+    /// Operations submitted but not yet waited for.
+    in_flight: AtomicU64,
 }
 
-impl Seat {
-    fn submitted(&self, tag: OpTag) {
+impl FaultyCollective {
+    fn record_submit(&self, tag: OpTag) {
         self.step.store(tag.step, Ordering::Relaxed);
-        self.open.fetch_add(1, Ordering::Relaxed);
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-impl Collective for Seat {
+impl Collective for FaultyCollective {
     fn submit(
         &self,
         buffer: Arc<dyn SharedBuffer>,
@@ -231,7 +234,7 @@ impl Collective for Seat {
         ready: ReadyEvent,
     ) -> Result<Ticket, CollectiveError> {
         let ticket = self.inner.submit(buffer, op, tag, ready)?;
-        self.submitted(tag);
+        self.record_submit(tag);
         Ok(ticket)
     }
 
@@ -241,16 +244,16 @@ impl Collective for Seat {
         holders: &Holders,
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
-        let buffer = match self.fate {
-            Fate::DiesAfter { copies } if tag.bucket >= copies => {
+        let buffer = match self.fault {
+            Fault::CrashAfter { copies } if tag.bucket >= copies => {
                 self.inner.abort_handle().abort("killed");
                 buffer
             }
-            Fate::Garbles => Arc::new(Garbled(buffer)),
-            Fate::None | Fate::Misled { .. } | Fate::DiesAfter { .. } => buffer,
+            Fault::CorruptCopies => Arc::new(CorruptingBuffer(buffer)),
+            Fault::None | Fault::SpuriousFailure { .. } | Fault::CrashAfter { .. } => buffer,
         };
         let ticket = self.inner.submit_copy(buffer, holders, tag)?;
-        self.submitted(tag);
+        self.record_submit(tag);
         Ok(ticket)
     }
 
@@ -260,9 +263,9 @@ impl Collective for Seat {
 
     fn wait(&self, ticket: Ticket) -> Result<(), CollectiveError> {
         self.inner.wait(ticket)?;
-        let open = self.open.fetch_sub(1, Ordering::Relaxed) - 1;
+        let in_flight = self.in_flight.fetch_sub(1, Ordering::Relaxed) - 1;
         let step = self.step.load(Ordering::Relaxed);
-        if open == 0 && self.fate == (Fate::Misled { step }) {
+        if in_flight == 0 && self.fault == (Fault::SpuriousFailure { step }) {
             self.inner.abort_handle().abort("the cable was cut");
             return self.inner.check();
         }
@@ -282,10 +285,10 @@ impl Collective for Seat {
     }
 }
 
-/// Memory that does not keep what is written to it.
-struct Garbled(Arc<dyn SharedBuffer>);
+/// A buffer that negates its first float after every access.
+struct CorruptingBuffer(Arc<dyn SharedBuffer>);
 
-impl SharedBuffer for Garbled {
+impl SharedBuffer for CorruptingBuffer {
     fn dtype(&self) -> Dtype {
         self.0.dtype()
     }
@@ -305,41 +308,43 @@ impl SharedBuffer for Garbled {
     }
 }
 
-/// A group whose members have these fates.
-fn group(fates: &[Fate]) -> Vec<Arc<dyn Collective>> {
-    let places = InProcess::group(fates.len() as u32).into_iter().zip(fates);
-    places
-        .map(|(inner, fate)| {
-            Arc::new(Seat {
+/// Creates a group with one member per entry of `faults`.
+fn group(faults: &[Fault]) -> Vec<Arc<dyn Collective>> {
+    let collectives = InProcess::group(faults.len() as u32)
+        .into_iter()
+        .zip(faults);
+    collectives
+        .map(|(inner, fault)| {
+            Arc::new(FaultyCollective {
                 inner,
-                fate: *fate,
+                fault: *fault,
                 step: AtomicU64::new(0),
-                open: AtomicU64::new(0),
+                in_flight: AtomicU64::new(0),
             }) as Arc<dyn Collective>
         })
         .collect()
 }
 
-/// Each member on a thread of its own.
-fn each<R: Send>(
+/// Forms a group and runs `action` for each member on its own thread.
+fn run_each<R: Send>(
     members: &mut [Member],
-    fates: &[Fate],
-    act: impl Fn(&mut Member, Arc<dyn Collective>) -> R + Sync,
+    faults: &[Fault],
+    action: impl Fn(&mut Member, Arc<dyn Collective>) -> R + Sync,
 ) -> Vec<R> {
     std::thread::scope(|scope| {
-        let act = &act;
+        let action = &action;
         let threads: Vec<_> = members
             .iter_mut()
-            .zip(group(fates))
+            .zip(group(faults))
             .map(|(member, group)| {
                 scope.spawn(move || {
                     tch::set_num_threads(1);
-                    act(member, group)
+                    action(member, group)
                 })
             })
             .collect();
-        let ends = threads.into_iter().map(|thread| thread.join().unwrap());
-        ends.collect()
+        let results = threads.into_iter().map(|thread| thread.join().unwrap());
+        results.collect()
     })
 }
 
@@ -353,7 +358,7 @@ fn handover(source: u32, receivers: &[u32]) -> Handover {
     }
 }
 
-fn place(step: u64) -> TrainingPosition {
+fn position(step: u64) -> TrainingPosition {
     TrainingPosition {
         step: StepIndex(step),
         phase: Phase::Train,
@@ -361,8 +366,8 @@ fn place(step: u64) -> TrainingPosition {
     }
 }
 
-/// What the member of this rank has seen, of a network with so many metrics of its own.
-fn history(rank: Rank, metrics: usize) -> History {
+/// A training history that differs for each rank, with `metric_count` custom metrics.
+fn history(rank: Rank, metric_count: usize) -> History {
     History {
         epoch: EpochIndex(rank.0),
         loss: 0.25,
@@ -388,13 +393,13 @@ fn history(rank: Rank, metrics: usize) -> History {
                 samples: 10,
                 correct: 7,
                 loss: 0.5,
-                metrics: vec![-0.5; metrics],
+                metrics: vec![-0.5; metric_count],
             },
             validation: (rank.0 == 0).then_some(EvaluationCounts {
                 samples: 5,
                 correct: 4,
                 loss: 0.25,
-                metrics: vec![0.25; metrics],
+                metrics: vec![0.25; metric_count],
             }),
             sums: EpochSums {
                 epoch: EpochIndex(rank.0),
@@ -405,140 +410,146 @@ fn history(rank: Rank, metrics: usize) -> History {
     }
 }
 
-/// All take part in a handover; receivers stand at the source's step then.
+/// Runs a handover on all members. On success, the receivers are at the source's step.
 fn hand_over_all(
     members: &mut [Member],
-    fates: &[Fate],
+    faults: &[Fault],
     plan: &Handover,
-) -> Vec<Result<Holding, HandoverError>> {
-    each(members, fates, |member, group| {
-        let own = Holding {
-            place: place(member.step),
+) -> Vec<Result<StateInfo, HandoverError>> {
+    run_each(members, faults, |member, group| {
+        let own_state = StateInfo {
+            position: position(member.step),
             state_digest: member.trainer.state_digest(),
             history: history(group.rank(), plan.metric_count.min(2)),
         };
-        let handed = hand_over(&*group, plan, &mut member.trainer, &own)?;
-        member.step = handed.place.step.0;
-        Ok(handed)
+        let outcome = hand_over(&*group, plan, &mut member.trainer, &own_state)?;
+        member.step = outcome.position.step.0;
+        Ok(outcome)
     })
 }
 
 #[test]
-fn member_that_finished_a_step_which_others_saw_fail_is_ahead_and_hands_it_over() {
-    let bench = Bench::new();
-    let expected = bench.ahead(STEPS).state();
-    for ahead in 0..3 {
-        let mut members: Vec<_> = (0..3).map(|_| bench.member(SEED)).collect();
-        let mut fates = [Fate::Misled { step: FATAL }; 3];
-        fates[ahead] = Fate::None;
-        let ends = each(&mut members, &fates, |member, group| {
-            bench.train(member, group, STEPS)
+fn member_that_alone_completed_a_step_hands_its_state_to_the_others() {
+    let fixture = Fixture::new();
+    let expected = fixture.trained_member(STEPS).state();
+    for ahead_rank in 0..3 {
+        let mut members: Vec<_> = (0..3).map(|_| fixture.member(SEED)).collect();
+        let mut faults = [Fault::SpuriousFailure { step: FAILING_STEP }; 3];
+        faults[ahead_rank] = Fault::None;
+        let results = run_each(&mut members, &faults, |member, group| {
+            fixture.train(member, group, STEPS)
         });
-        assert!(ends.iter().all(Result::is_err));
+        assert!(results.iter().all(Result::is_err));
         for (member, rank) in members.iter().zip(0..) {
-            let steps = FATAL + u64::from(rank == ahead);
-            assert_eq!(member.step, steps, "rank {rank}, {ahead} is ahead");
-            assert_eq!(member.state(), bench.ahead(steps).state());
+            let steps = FAILING_STEP + u64::from(rank == ahead_rank);
+            assert_eq!(member.step, steps, "rank {rank}, {ahead_rank} is ahead");
+            assert_eq!(member.state(), fixture.trained_member(steps).state());
         }
-        let behind: Vec<u32> = (0..3).filter(|rank| *rank as usize != ahead).collect();
-        let plan = handover(ahead as u32, &behind);
-        for handed in hand_over_all(&mut members, &[Fate::None; 3], &plan) {
-            let handed = handed.unwrap();
-            assert_eq!(handed.place, place(FATAL + 1));
-            assert_eq!(handed.history, history(plan.source, 0));
+        let behind_ranks: Vec<u32> = (0..3).filter(|rank| *rank as usize != ahead_rank).collect();
+        let plan = handover(ahead_rank as u32, &behind_ranks);
+        for outcome in hand_over_all(&mut members, &[Fault::None; 3], &plan) {
+            let outcome = outcome.unwrap();
+            assert_eq!(outcome.position, position(FAILING_STEP + 1));
+            assert_eq!(outcome.history, history(plan.source, 0));
         }
-        let ends = each(&mut members, &[Fate::None; 3], |member, group| {
-            bench.train(member, group, STEPS)
+        let results = run_each(&mut members, &[Fault::None; 3], |member, group| {
+            fixture.train(member, group, STEPS)
         });
-        for (member, end) in members.iter().zip(ends) {
-            end.unwrap();
+        for (member, result) in members.iter().zip(results) {
+            result.unwrap();
             assert_eq!(member.state(), expected);
         }
     }
 }
 
 #[test]
-fn receivers_are_whole_after_their_source_died_halfway_and_another_takes_over() {
-    let bench = Bench::new();
+fn receivers_stay_intact_when_the_source_crashes_and_another_takes_over() {
+    let fixture = Fixture::new();
     let mut members = vec![
-        bench.ahead(FATAL),
-        bench.member(SEED + 1),
-        bench.member(SEED + 2),
+        fixture.trained_member(FAILING_STEP),
+        fixture.member(SEED + 1),
+        fixture.member(SEED + 2),
     ];
     let before: Vec<_> = members.iter().map(Member::state).collect();
     for copies in 0..3 {
-        let fates = [Fate::DiesAfter { copies }, Fate::None, Fate::None];
+        let faults = [Fault::CrashAfter { copies }, Fault::None, Fault::None];
         let plan = handover(0, &[1, 2]);
-        let ends = hand_over_all(&mut members, &fates, &plan);
-        assert!(ends.iter().all(Result::is_err), "{ends:?}");
+        let results = hand_over_all(&mut members, &faults, &plan);
+        assert!(results.iter().all(Result::is_err), "{results:?}");
         for (member, before) in members.iter().zip(&before) {
             assert_eq!(member.state(), *before, "{copies} parts were begun");
         }
     }
-    members[0] = bench.member(SEED + 3);
-    members.push(bench.ahead(FATAL));
+    members[0] = fixture.member(SEED + 3);
+    members.push(fixture.trained_member(FAILING_STEP));
     let plan = handover(3, &[0, 1, 2]);
-    for handed in hand_over_all(&mut members, &[Fate::None; 4], &plan) {
-        handed.unwrap();
+    for outcome in hand_over_all(&mut members, &[Fault::None; 4], &plan) {
+        outcome.unwrap();
     }
     assert!(members.iter().all(|member| member.state() == before[0]));
 }
 
 #[test]
-fn several_holders_hand_the_same_state_to_those_between_them() {
-    let bench = Bench::new();
+fn several_holders_hand_the_same_state_to_interleaved_receivers() {
+    let fixture = Fixture::new();
     let mut members: Vec<_> = (0..5)
         .map(|rank| match rank {
-            1 | 3 => bench.ahead(FATAL),
-            _ => bench.member(SEED + rank),
+            1 | 3 => fixture.trained_member(FAILING_STEP),
+            _ => fixture.member(SEED + rank),
         })
         .collect();
     let expected = members[1].state();
     let plan = handover(1, &[0, 2, 4]);
-    let handed = hand_over_all(&mut members, &[Fate::None; 5], &plan);
-    let digests: Vec<_> = handed
+    let results = hand_over_all(&mut members, &[Fault::None; 5], &plan);
+    let digests: Vec<_> = results
         .into_iter()
-        .map(|h| h.unwrap().state_digest)
+        .map(|outcome| outcome.unwrap().state_digest)
         .collect();
     assert!(digests.iter().all(|digest| *digest == digests[0]));
     assert!(members.iter().all(|member| member.state() == expected));
 }
 
 #[test]
-fn newcomer_learns_the_metrics_of_the_networks_own() {
-    let mut bench = Bench::new();
+fn joiner_receives_the_custom_metrics() {
+    let mut fixture = Fixture::new();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("net.graph");
     convoy_network::example::write(&path, [1, 12, 12], CLASSES).unwrap();
-    bench.model = ModelSpec::from_file(path, CLASSES);
-    let mut members = [bench.ahead(FATAL), bench.member(SEED + 1)];
+    fixture.model = ModelSpec::from_file(path, CLASSES);
+    let mut members = [
+        fixture.trained_member(FAILING_STEP),
+        fixture.member(SEED + 1),
+    ];
     for source in [0, 1] {
         let plan = Handover {
-            // The evaluation lacks one, as after an upgrade.
+            // One more metric than the evaluation has, as after an upgrade.
             metric_count: 3,
             ..handover(source, &[1 - source])
         };
-        for handed in hand_over_all(&mut members, &[Fate::None; 2], &plan) {
-            let handed = handed.unwrap().history;
-            assert_eq!(handed, history(Rank(source), 2));
-            let end = handed.epoch_end.unwrap();
+        for received in hand_over_all(&mut members, &[Fault::None; 2], &plan) {
+            let received = received.unwrap().history;
+            assert_eq!(received, history(Rank(source), 2));
+            let epoch_end = received.epoch_end.unwrap();
             let expected = [0.25, -0.5][source as usize];
-            assert_eq!(end.decisive().metrics, [expected; 2]);
+            assert_eq!(epoch_end.ranking_counts().metrics, [expected; 2]);
         }
     }
 }
 
 #[test]
-fn newcomer_to_a_job_that_may_end_early_learns_the_best_evaluation() {
-    let bench = Bench::new();
-    let mut members = [bench.ahead(FATAL), bench.member(SEED + 1)];
+fn joiner_of_an_early_stopping_job_receives_the_best_evaluation() {
+    let fixture = Fixture::new();
+    let mut members = [
+        fixture.trained_member(FAILING_STEP),
+        fixture.member(SEED + 1),
+    ];
     for member in &mut members {
         member.trainer.track_best_evaluation();
     }
     members[0].trainer.record_evaluation(7);
     members[0].trainer.record_evaluation(5);
-    for handed in hand_over_all(&mut members, &[Fate::None; 2], &handover(0, &[1])) {
-        handed.unwrap();
+    for outcome in hand_over_all(&mut members, &[Fault::None; 2], &handover(0, &[1])) {
+        outcome.unwrap();
     }
     let best = members.map(|member| member.trainer.best_evaluation());
     assert_eq!((best[0].score, best[0].evaluations_since), (7, 1));
@@ -546,17 +557,17 @@ fn newcomer_to_a_job_that_may_end_early_learns_the_best_evaluation() {
 }
 
 #[test]
-fn holders_that_differ_hand_nothing_over() {
-    let bench = Bench::new();
+fn handover_fails_if_the_holders_disagree() {
+    let fixture = Fixture::new();
     let mut members = vec![
-        bench.ahead(FATAL),
-        bench.ahead(FATAL - 1),
-        bench.member(SEED),
+        fixture.trained_member(FAILING_STEP),
+        fixture.trained_member(FAILING_STEP - 1),
+        fixture.member(SEED),
     ];
     let before: Vec<_> = members.iter().map(Member::state).collect();
     let plan = handover(0, &[2]);
-    for end in hand_over_all(&mut members, &[Fate::None; 3], &plan) {
-        let error = end.unwrap_err();
+    for result in hand_over_all(&mut members, &[Fault::None; 3], &plan) {
+        let error = result.unwrap_err();
         assert!(
             matches!(error, HandoverError::Disagreement { .. }),
             "{error}"
@@ -568,13 +579,19 @@ fn holders_that_differ_hand_nothing_over() {
 }
 
 #[test]
-fn state_that_was_damaged_on_its_way_is_not_taken() {
-    let bench = Bench::new();
-    let mut members = vec![bench.ahead(FATAL), bench.member(SEED + 1)];
+fn state_corrupted_in_transit_is_rejected() {
+    let fixture = Fixture::new();
+    let mut members = vec![
+        fixture.trained_member(FAILING_STEP),
+        fixture.member(SEED + 1),
+    ];
     let before = members[1].state();
     let plan = handover(0, &[1]);
-    let ends = hand_over_all(&mut members, &[Fate::None, Fate::Garbles], &plan);
-    let error = ends[1].as_ref().unwrap_err();
-    assert!(matches!(error, HandoverError::Damaged { .. }), "{error}");
+    let results = hand_over_all(&mut members, &[Fault::None, Fault::CorruptCopies], &plan);
+    let error = results[1].as_ref().unwrap_err();
+    assert!(
+        matches!(error, HandoverError::DigestMismatch { .. }),
+        "{error}"
+    );
     assert_eq!(members[1].state(), before);
 }

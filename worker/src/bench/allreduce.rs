@@ -1,35 +1,35 @@
-//! A member of `convoy bench allreduce` on one machine.
+//! One rank of `convoy bench allreduce` on a single machine.
 
 use convoy_torch::DeviceType;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::arguments::MemberArguments;
-use super::{Sums, ring};
-use crate::line;
+use super::{AllreduceBench, ring};
+use crate::json_lines;
 
 #[derive(Debug, Deserialize)]
-struct Turn {
-    /// Numbers in the buffer.
+struct AllreduceRequest {
+    /// The number of elements in the buffer.
     elements: usize,
-    /// Timed all-reduces.
+    /// The number of timed all-reduces.
     iterations: u64,
-    /// All-reduces before them, besides the one that is checked.
+    /// The number of untimed all-reduces, in addition to the correctness check.
     warm_up: u64,
 }
 
-/// Serves turns until the input ends.
+/// Serves requests until standard input closes.
 pub(super) fn serve(member: &MemberArguments) -> anyhow::Result<()> {
     let Some(ring) = ring::join(member)? else {
         return Ok(());
     };
-    line::tell(&json!({ "ready": { "version": crate::check::BUILD } }))?;
-    while let Some(turn) = line::next::<Turn>()? {
-        let mut sums = Sums::new(&ring, DeviceType::Cpu, turn.elements);
-        let wrong = sums.check()?;
-        sums.time(turn.warm_up)?;
-        let seconds = sums.time(turn.iterations)?.as_secs_f64();
-        line::tell(&json!({ "seconds": [seconds], "wrong": wrong }))?;
+    json_lines::send(&json!({ "ready": { "version": crate::check::BUILD } }))?;
+    while let Some(request) = json_lines::receive::<AllreduceRequest>()? {
+        let mut bench = AllreduceBench::new(&ring, DeviceType::Cpu, request.elements);
+        let mismatches = bench.check()?;
+        bench.time(request.warm_up)?;
+        let seconds = bench.time(request.iterations)?.as_secs_f64();
+        json_lines::send(&json!({ "seconds": [seconds], "wrong": mismatches }))?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Who a member is.
+//! The hidden subcommands through which `convoy bench` starts its member processes, one per rank.
 
 use clap::{Args, Subcommand};
 
@@ -10,13 +10,12 @@ pub(crate) enum BenchCommand {
     /// All-reduces of given sizes.
     #[command(hide = true)]
     BenchAllreduce(MemberArguments),
-    /// Training steps.
+    /// Timed training steps.
     #[command(hide = true)]
     BenchTrain(TrainArguments),
 }
 
 impl BenchCommand {
-    /// The member's place.
     pub(crate) fn member(&self) -> &MemberArguments {
         match self {
             Self::BenchAllreduce(member) => member,
@@ -25,16 +24,16 @@ impl BenchCommand {
     }
 }
 
-/// A member's place among those that work together.
+/// Identifies one process of a benchmark.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MemberArguments {
-    /// Its number, from 0.
+    /// This process's rank, from 0.
     #[arg(long)]
     pub(crate) rank: u32,
-    /// How many there are.
+    /// The number of processes.
     #[arg(long)]
     pub(crate) world: u32,
-    /// The process that must outlive this one.
+    /// Exit when the process with this pid dies.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
 }

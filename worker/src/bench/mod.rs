@@ -1,8 +1,9 @@
-//! What `convoy bench` measures of Convoy: members that do one turn of work for each line on their standard input and
-//! answer with one line of JSON on standard output.
+//! The worker side of `convoy bench`. Each *member* process reads one request per line from
+//! standard input, runs it, and replies with one line of JSON on standard output.
 //!
-//! A member says where it listens, is told where the others do, says that it is ready, and then waits, blocked, for its
-//! turns: `{"do": "..."}`. The end of its input ends it. The Python contenders speak the same (`cli/testbed/src/bench/protocol.py`).
+//! A member prints its listen address, reads its peers' addresses, reports that it is ready, and
+//! then blocks on requests: `{"do": "..."}`. It exits when its input closes. The Python baselines
+//! use the same protocol (`cli/testbed/src/bench/protocol.py`).
 
 mod allreduce;
 mod arguments;
@@ -11,12 +12,12 @@ mod sums;
 mod train;
 
 pub(crate) use arguments::BenchCommand;
-pub(crate) use sums::Sums;
+pub(crate) use sums::AllreduceBench;
 
-/// Serves turns until the input ends.
+/// Serves requests until standard input closes.
 ///
 /// # Errors
-/// Whatever goes wrong; the last lines on standard error are what the conductor shows.
+/// On any failure. `convoy bench` shows the last lines of standard error.
 pub(crate) fn run(command: &BenchCommand) -> anyhow::Result<()> {
     match command {
         BenchCommand::BenchAllreduce(member) => allreduce::serve(member),

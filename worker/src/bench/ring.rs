@@ -1,4 +1,4 @@
-//! The ring of a benchmark's members.
+//! Connects the member processes of a benchmark into a TCP ring.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -10,23 +10,24 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::arguments::MemberArguments;
-use crate::line;
+use crate::json_lines;
 
-/// What the conductor tells every member before the first turn.
+/// The message that `convoy bench` sends to every member before the first request.
 #[derive(Debug, Deserialize)]
 struct Peers {
     /// Where each rank listens.
     peers: Vec<String>,
 }
 
-/// Members start together; the slowest loads libtorch meanwhile.
-const JOIN_LIMIT: Duration = Duration::from_secs(60);
+/// Members start together; this allows for the slowest to load libtorch.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Says where this member listens, hears where the others do, and builds the ring. `None` if the input ended before.
+/// Prints this member's address, reads those of its peers and builds the ring. Returns `None` if
+/// standard input closes first.
 pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> {
     let listener = RingListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
-    line::tell(&json!({ "listening": listener.local_addr().to_string() }))?;
-    let Some(Peers { peers }) = line::next()? else {
+    json_lines::send(&json!({ "listening": listener.local_addr().to_string() }))?;
+    let Some(Peers { peers }) = json_lines::receive()? else {
         return Ok(None);
     };
     let MemberArguments { rank, world, .. } = *member;
@@ -45,7 +46,7 @@ pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> 
             incarnation: incarnation(rank),
         })
     };
-    let me = Identity {
+    let identity = Identity {
         job: JobId::try_from("bench".to_owned())?,
         attempt: Attempt {
             term: 1,
@@ -58,10 +59,10 @@ pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> 
     let (next, previous) = (peer((rank + 1) % world)?, peer((rank + world - 1) % world)?);
     let ring = TcpRing::connect(
         &listener,
-        me,
+        identity,
         next,
         previous,
-        JOIN_LIMIT,
+        JOIN_TIMEOUT,
         AbortHandle::new(),
     )?;
     verify(&ring, 1)?;

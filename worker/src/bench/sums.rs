@@ -1,4 +1,4 @@
-//! Timed all-reduces as nccl-tests has them: in place, sums of f32, one after the other.
+//! Times all-reduces in the style of nccl-tests: back-to-back, in-place sums of f32.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,80 +7,80 @@ use convoy_collective::{Collective, CollectiveError, OpTag, ReadyEvent, ReduceOp
 use convoy_torch::{DeviceType, FlatBuffer};
 use tch::Kind;
 
-use crate::replica::Lent;
+use crate::replica::RegionBuffer;
 
-/// Whole numbers up to this are exact in f32, so their sums don't depend on the order.
+/// Integers up to this are exact in f32, so their sums don't depend on the order.
 const MAX_EXACT: u64 = 1 << 24;
-/// Of the values of the check, unless so many members would make their sums inexact.
+/// The range of the values in the correctness check. Large groups use less, to keep the sums exact.
 const CHECK_RANGE: u64 = 1 << 16;
-/// Timed values start this small: sums of sums stay finite for long, and an infinity costs no more.
-const SMALL: f32 = 1e-30;
+/// Small, so that repeated sums stay finite for a long time. Infinities are no slower anyway.
+const INITIAL_VALUE: f32 = 1e-30;
 
-/// A buffer where the member computes, and the group that adds it up.
-pub(crate) struct Sums<'g> {
+/// A buffer on this member's device, and the group that reduces it.
+pub(crate) struct AllreduceBench<'g> {
     group: &'g dyn Collective,
     buffer: FlatBuffer,
-    done: u64,
+    completed: u64,
 }
 
-impl<'g> Sums<'g> {
-    pub(crate) fn new(group: &'g dyn Collective, processor: DeviceType, elements: usize) -> Self {
+impl<'g> AllreduceBench<'g> {
+    pub(crate) fn new(group: &'g dyn Collective, device_type: DeviceType, elements: usize) -> Self {
         Self {
             group,
-            buffer: FlatBuffer::zeros_on(processor, elements, Kind::Float),
-            done: 0,
+            buffer: FlatBuffer::zeros_on(device_type, elements, Kind::Float),
+            completed: 0,
         }
     }
 
     /// Adds up known values once, and returns how many sums are wrong.
     pub(crate) fn check(&mut self) -> Result<usize, CollectiveError> {
-        let (rank, world, all) = (
+        let (rank, world, range) = (
             self.group.rank().0,
             self.group.world(),
             0..self.buffer.len(),
         );
-        self.buffer.write(all.clone(), |values: &mut [f32]| {
-            for (index, own) in values.iter_mut().enumerate() {
-                *own = value(rank, world, index);
+        self.buffer.write(range.clone(), |values: &mut [f32]| {
+            for (index, element) in values.iter_mut().enumerate() {
+                *element = value(rank, world, index);
             }
         });
         self.time(1)?;
-        let wrong = self
+        let mismatches = self
             .buffer
-            .read(all.clone(), |sums| count_wrong(sums, world));
+            .read(range.clone(), |sums| count_mismatches(sums, world));
         self.buffer
-            .write(all, |values: &mut [f32]| values.fill(SMALL));
-        Ok(wrong)
+            .write(range, |values: &mut [f32]| values.fill(INITIAL_VALUE));
+        Ok(mismatches)
     }
 
-    /// How long this many all-reduces take in all.
+    /// Returns the total time of `iterations` all-reduces.
     pub(crate) fn time(&mut self, iterations: u64) -> Result<Duration, CollectiveError> {
         let region = self.buffer.region(0..self.buffer.len());
-        let lent: Arc<dyn SharedBuffer> = Arc::new(Lent(Arc::clone(&region)));
+        let shared: Arc<dyn SharedBuffer> = Arc::new(RegionBuffer(Arc::clone(&region)));
         region.lend();
         let start = Instant::now();
-        let summed = (0..iterations).try_for_each(|_| {
+        let result = (0..iterations).try_for_each(|_| {
             let tag = OpTag {
-                step: self.done,
+                step: self.completed,
                 ..OpTag::default()
             };
-            self.done += 1;
-            let (group, lent) = (self.group, Arc::clone(&lent));
-            group.wait(group.submit(lent, ReduceOp::Sum, tag, ReadyEvent::Queued)?)
+            self.completed += 1;
+            let (group, shared) = (self.group, Arc::clone(&shared));
+            group.wait(group.submit(shared, ReduceOp::Sum, tag, ReadyEvent::Queued)?)
         });
         region.take_back();
-        summed.map(|()| start.elapsed())
+        result.map(|()| start.elapsed())
     }
 }
 
-/// What `rank` puts at `index`; the Python contender puts the same.
+/// The test value of `rank` at `index`. The Python baseline uses the same formula.
 fn value(rank: u32, world: u32, index: usize) -> f32 {
     let range = CHECK_RANGE.min(MAX_EXACT / u64::from(world));
     ((index as u64 * 31 + u64::from(rank) * 977) % range) as f32
 }
 
-fn count_wrong(sums: &[f32], world: u32) -> usize {
-    // The values repeat, so the time does not grow with the product of size and members.
+fn count_mismatches(sums: &[f32], world: u32) -> usize {
+    // The values are periodic, so only one period of expected sums is computed.
     let period = CHECK_RANGE.min(MAX_EXACT / u64::from(world)) as usize;
     let exact = |index| {
         (0..world)
@@ -102,9 +102,9 @@ mod tests {
             let sum = |index| (0..world).rev().map(|rank| value(rank, world, index)).sum();
             let mut sums: Vec<f32> = (0..elements).map(sum).collect();
             assert!(sums.iter().all(|sum| *sum < MAX_EXACT as f32));
-            assert_eq!(count_wrong(&sums, world), 0);
+            assert_eq!(count_mismatches(&sums, world), 0);
             sums[elements - 1] += 1.0;
-            assert_eq!(count_wrong(&sums, world), 1);
+            assert_eq!(count_mismatches(&sums, world), 1);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Training steps as jobs make them: the same trainer, reducer, ring and pipeline; only membership and checkpoints are left out.
+//! Benchmarks training steps with the trainer, reducer, ring and data pipeline that jobs use, but
+//! without membership and checkpoints.
 
 mod batches;
 
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::arguments::MemberArguments;
 use super::ring;
-use crate::line;
+use crate::json_lines;
 use crate::replica::{GroupReducer, gpu_limits};
 use batches::{Batches, Source};
 
@@ -34,51 +35,51 @@ pub(crate) struct TrainArguments {
     config: String,
 }
 
-/// What to train; the Python contender reads the same, but for how gradients are summed.
+/// What to train. The Python baseline reads the same fields, except for how gradients are summed.
 #[derive(Debug, Deserialize)]
 struct Config {
     model: ModelSpec,
     /// Channels, height, width.
     shape: [usize; 3],
-    /// Samples of a step, over all members.
+    /// The global batch size.
     batch: u64,
     optimizer: OptimizerSpec,
     reproducibility: Reproducibility,
     /// Compute on a GPU.
     gpu: bool,
     precision: Precision,
-    /// Most micro-batches of a step, over all members.
+    /// The maximum number of micro-batches per step, over all members.
     data_shards: u32,
-    /// `[data]` of a job spec, for turns that read a dataset.
+    /// `[data]` of a job spec, for requests that read a dataset.
     data: Option<DataSpec>,
 }
 
-/// One turn.
+/// A request for one measurement.
 #[derive(Clone, Copy, Debug, Deserialize)]
-struct Turn {
-    /// Micro-batches of this member in a step.
+struct TrainRequest {
+    /// Micro-batches per member and step.
     micro_batches: u32,
-    /// Timed steps.
+    /// The number of timed steps.
     steps: u32,
-    /// Steps before them.
+    /// The number of untimed steps to run first.
     warm_up: u32,
-    /// Whether batches come from the dataset; else they are the same few all the time.
+    /// Whether to read the dataset instead of reusing fixed batches.
     #[serde(default)]
     dataset: bool,
 }
 
-/// Serves turns until the input ends.
+/// Serves requests until standard input closes.
 pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
     let config: Config =
         serde_json::from_str(&arguments.config).context("--config is not understood")?;
-    let processor = config.processor();
-    crate::check::library(processor)?;
+    let device_type = config.device_type();
+    crate::check::load_libtorch(device_type)?;
     tch::set_num_threads(1);
     if config.gpu {
         let bitwise = config.reproducibility == Reproducibility::Bitwise;
         convoy_torch::use_deterministic_kernels(bitwise)?;
     }
-    let splits = config.open()?;
+    let splits = config.open_dataset()?;
     let Some(ring) = ring::join(&arguments.member)? else {
         return Ok(());
     };
@@ -91,9 +92,9 @@ pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
         Arc::new(ring)
     };
     group.connect_devices()?;
-    let trainer = Trainer::new(config.trainer())?;
+    let trainer = Trainer::new(config.trainer_spec())?;
     trainer.connect(Arc::new(GroupReducer::new(group, trainer.reductions())));
-    line::tell(&json!({ "ready": {
+    json_lines::send(&json!({ "ready": {
         "version": crate::check::BUILD,
         "libtorch": convoy_torch::library_version(),
         "memory_format": format!("{FORMAT:?}"),
@@ -104,20 +105,20 @@ pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
         trainer,
         step: 0,
     };
-    while let Some(turn) = line::next::<Turn>()? {
-        bench.turn(turn)?;
+    while let Some(request) = json_lines::receive::<TrainRequest>()? {
+        bench.run(request)?;
     }
     Ok(())
 }
 
-/// What a job has by default.
+/// The default for jobs.
 const FORMAT: MemoryFormat = MemoryFormat::ChannelsLast;
 
-/// The same: kernels are chosen and compiled within the first steps.
+/// The default for jobs. It allows for selecting and compiling kernels in the first steps.
 const STEP_TIMEOUT_S: u32 = 60;
 
 impl Config {
-    fn processor(&self) -> DeviceType {
+    fn device_type(&self) -> DeviceType {
         if self.gpu {
             DeviceType::Gpu
         } else {
@@ -134,9 +135,9 @@ impl Config {
         }
     }
 
-    fn trainer(&self) -> TrainerSpec {
+    fn trainer_spec(&self) -> TrainerSpec {
         TrainerSpec {
-            device_type: self.processor(),
+            device_type: self.device_type(),
             augment: AugmentSpec::default(),
             model: self.model.clone(),
             shape: self.shape(),
@@ -160,7 +161,7 @@ impl Config {
         }
     }
 
-    fn open(&self) -> anyhow::Result<Option<(DataSpec, Splits)>> {
+    fn open_dataset(&self) -> anyhow::Result<Option<(DataSpec, Splits)>> {
         let Some(spec) = self.data.clone() else {
             return Ok(None);
         };
@@ -183,29 +184,29 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    fn turn(&mut self, turn: Turn) -> anyhow::Result<()> {
+    fn run(&mut self, request: TrainRequest) -> anyhow::Result<()> {
         let samples = self.batches.global_batch();
         let world = self.member.world;
-        let source = if turn.dataset {
+        let source = if request.dataset {
             Source::Dataset
         } else {
             Source::Fixed
         };
-        let batches = self.batches.get(source, turn.micro_batches * world)?;
-        let mut seconds = Vec::with_capacity(turn.steps as usize);
+        let batches = self.batches.get(source, request.micro_batches * world)?;
+        let mut seconds = Vec::with_capacity(request.steps as usize);
         let (mut loss, mut repeated) = (f64::NAN, 0);
         let mut times = StepTimes::default();
         let mut start = Instant::now();
-        for step in 0..turn.warm_up + turn.steps {
+        for step in 0..request.warm_up + request.steps {
             let tag = ReduceTag {
                 generation: Generation(1),
                 step: StepIndex(self.step),
                 phase: Phase::Train,
             };
             self.step += 1;
-            let report = self
-                .trainer
-                .step(tag, turn.micro_batches as usize, samples, batches)?;
+            let report =
+                self.trainer
+                    .step(tag, request.micro_batches as usize, samples, batches)?;
             ensure!(
                 !report.skipped,
                 "a step was skipped: the loss is {}",
@@ -213,22 +214,22 @@ impl Bench<'_> {
             );
             loss = report.loss;
             let end = Instant::now();
-            if step >= turn.warm_up {
+            if step >= request.warm_up {
                 seconds.push((end - start).as_secs_f64());
                 times += self.trainer.times();
                 repeated += u32::from(report.runs > 1);
             }
             start = end;
         }
-        let parts = parts(times, turn.steps);
-        line::tell(
+        let parts = mean_step_times(times, request.steps);
+        json_lines::send(
             &json!({ "seconds": seconds, "loss": loss, "parts": parts, "repeated": repeated }),
         )
     }
 }
 
-/// Mean seconds of a step by part.
-fn parts(times: StepTimes, steps: u32) -> Value {
+/// The mean duration of each phase of a step, in seconds.
+fn mean_step_times(times: StepTimes, steps: u32) -> Value {
     let mean = |part: Duration| part.as_secs_f64() / f64::from(steps.max(1));
     json!({
         "data": mean(times.data),

@@ -1,4 +1,5 @@
-//! What a worker says of its data, and of the bits that it holds and computes.
+//! Builds the reports with which the coordinator compares workers: the dataset fingerprint, and
+//! digests of the training state and of computed shards.
 
 use convoy_data::Fingerprint;
 use convoy_proto::v1;
@@ -10,7 +11,7 @@ pub(crate) fn loaded(dataset: v1::DatasetFingerprint, numerics: NumericsClass) -
     Report::Loaded(v1::Loaded {
         dataset: Some(dataset),
         numerics: Some(v1::NumericsClass {
-            declared: numerics.declared,
+            declared: numerics.description,
             canary_digest: numerics.canary.0.to_vec(),
             on_gpu: Some(numerics.on_gpu),
         }),
@@ -22,7 +23,7 @@ pub(crate) fn state_held(held: &StateHeld) -> Report {
         generation: held.generation.0,
         step: held.step.0,
         state_digest: held.state_digest.0.to_vec(),
-        verified_step: held.verified.0,
+        verified_step: held.verified_step.0,
     })
 }
 
@@ -32,8 +33,8 @@ pub(crate) fn shard_computed(computed: &ShardComputed) -> Report {
         step: computed.step.0,
         shard: computed.shard.0,
         digest: computed.digest.0.to_vec(),
-        before: computed.before.map(|before| before.0.to_vec()),
-        verified_step: computed.verified.0,
+        before: computed.first_digest.map(|before| before.0.to_vec()),
+        verified_step: computed.verified_step.0,
     })
 }
 

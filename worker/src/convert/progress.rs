@@ -1,36 +1,39 @@
-//! How far the job is, and where this worker stands.
+//! Builds the worker's progress and liveness reports for the coordinator.
 
 use std::time::Duration;
 
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report as WireReport;
 use convoy_training::StepTimes;
-use convoy_wire as words;
+use convoy_wire as common_wire;
 
 use crate::replica::{LivenessSample, Progress};
 
 pub(crate) fn liveness(sample: LivenessSample) -> WireReport {
     WireReport::Pulse(v1::Pulse {
-        position: Some(words::position(sample.position)),
+        position: Some(common_wire::position(sample.position)),
         waits_for_others: sample.waits_for_others,
         shard_us: sample.shard_us,
-        moves: sample.moves,
+        moves: sample.progress_ticks,
         reductions: sample.reductions,
         step_times: sample.step_times.map(step_times),
     })
 }
 
-/// In a heartbeat, as older coordinators would refuse a report of its own.
-pub(crate) fn unwritten(sentences: Vec<String>) -> WireReport {
+/// Reports output that could not be written. Sent in a heartbeat, since older coordinators would
+/// reject a new report type.
+pub(crate) fn unwritten(messages: Vec<String>) -> WireReport {
     WireReport::Heartbeat(v1::Heartbeat {
         withheld: None,
         load: None,
-        unwritten: Some(v1::Unwritten { sentences }),
+        unwritten: Some(v1::Unwritten {
+            sentences: messages,
+        }),
         is_loading: false,
     })
 }
 
-/// In a heartbeat too.
+/// Reports that the worker is still loading. Sent in a heartbeat, like [`unwritten`].
 pub(crate) fn loading() -> WireReport {
     WireReport::Heartbeat(v1::Heartbeat {
         is_loading: true,
@@ -41,7 +44,7 @@ pub(crate) fn loading() -> WireReport {
 pub(crate) fn progress(progress: &Progress) -> WireReport {
     let time = progress.time.goodput(progress.samples);
     WireReport::Progress(v1::Progress {
-        position: Some(words::position(progress.position)),
+        position: Some(common_wire::position(progress.position)),
         epoch: progress.epoch.0,
         epochs: progress.epochs,
         steps: progress.total_steps,
@@ -54,7 +57,7 @@ pub(crate) fn progress(progress: &Progress) -> WireReport {
         skipped_steps: progress.first_skipped.to_vec(),
         skipped: progress.skipped,
         coordinator_waits: progress.coordinator_waits,
-        time: Some(words::time_account(&progress.time)),
+        time: Some(common_wire::time_account(&progress.time)),
     })
 }
 

@@ -8,7 +8,7 @@ use convoy_output::eprint_line;
 use convoy_training::model::{ModelError, StartingWeightsError};
 
 use super::{PredictArguments, Predictor};
-use crate::line;
+use crate::json_lines;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -25,10 +25,11 @@ pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
         )),
         Ok(()) => {}
     }
-    line::tell(&PredictReply::Finished(Vec::new()))
+    json_lines::send(&PredictReply::Finished(Vec::new()))
 }
 
-/// A model is loaded as starting weights, whose error names `model.init`.
+/// Maps non-finite weights to [`Diverged`]. The original error would mention `model.init`, because
+/// the model is loaded as starting weights.
 pub(super) fn load_error(error: ModelError) -> anyhow::Error {
     match matches!(
         error,

@@ -1,7 +1,7 @@
-//! Hands tensors to the Python of `convoy export`, which runs an exported model on them.
+//! Sends tensors to the Python process of `convoy export`, which runs the exported model on them.
 //!
-//! A batch is a line `{"Batch": [LENGTH, ...]}`, followed by so many little-endian f32 of each tensor:
-//! the normalised images, then the named inputs.
+//! A batch is a line `{"Batch": [LENGTH, ...]}`, followed by LENGTH little-endian f32 values for
+//! each tensor: the normalised images, then the named inputs.
 
 use std::io::{Read, Write, stdin, stdout};
 
@@ -12,20 +12,20 @@ use serde_json::json;
 
 use super::Predictor;
 use super::samples::Samples;
-use crate::line;
+use crate::json_lines;
 
-/// Enough for the ranges of activations, and quickly read.
+/// Enough to estimate activation ranges, yet quick to read.
 const CALIBRATION_SAMPLES: usize = 128;
-/// Both differ from the batch that the export is traced with.
-const NOISE_BATCHES: [usize; 2] = [1, 3];
+/// Both differ from the batch size with which the export is traced.
+const NOISE_BATCH_SIZES: [usize; 2] = [1, 3];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Exchange {
-    /// Batches of noise, each also with this worker's outputs and rows.
+    /// Send random batches, each with this worker's outputs and predictions.
     Noise,
-    /// Samples from all over the training split.
+    /// Send evenly spaced samples of the training split.
     Calibration,
-    /// An evaluation, whose rows for each batch are read from standard input.
+    /// Evaluate, reading each batch's predictions from standard input.
     Rows,
 }
 
@@ -56,14 +56,14 @@ impl Predictor<'_> {
 
     pub(super) fn send_noise(&self) -> anyhow::Result<()> {
         let mut random = SplitMix64::new(1);
-        for samples in NOISE_BATCHES {
+        for samples in NOISE_BATCH_SIZES {
             let (images, inputs) = self.noise(samples, &mut random);
             let tensor = self.tensor(&images)?;
-            let answers = [
+            let outputs = [
                 self.model.outputs(&tensor, &inputs)?,
                 self.model.predict(&tensor, &inputs, None)?.rows,
             ];
-            send([&images].into_iter().chain(&inputs).chain(&answers))?;
+            send([&images].into_iter().chain(&inputs).chain(&outputs))?;
         }
         Ok(())
     }
@@ -81,8 +81,9 @@ impl Predictor<'_> {
         Ok(())
     }
 
-    /// In the place of the model's own rows.
-    pub(super) fn ask_for_rows(
+    /// Sends a batch and reads back the exported model's predictions, instead of computing them
+    /// here.
+    pub(super) fn request_rows(
         &self,
         samples: usize,
         images: &Vec<f32>,
@@ -90,7 +91,11 @@ impl Predictor<'_> {
     ) -> anyhow::Result<Vec<f32>> {
         let task = &self.model.task;
         send([images].into_iter().chain(&fields[..task.inputs.len()]))?;
-        let width: usize = task.predictions.iter().map(|one| one.values).sum();
+        let width: usize = task
+            .predictions
+            .iter()
+            .map(|prediction| prediction.values)
+            .sum();
         let mut bytes = vec![0; samples * width * size_of::<f32>()];
         stdin()
             .read_exact(&mut bytes)
@@ -106,7 +111,7 @@ impl Predictor<'_> {
 }
 
 fn send<'a>(tensors: impl Iterator<Item = &'a Vec<f32>> + Clone) -> anyhow::Result<()> {
-    line::tell(&json!({ "Batch": Vec::from_iter(tensors.clone().map(Vec::len)) }))?;
+    json_lines::send(&json!({ "Batch": Vec::from_iter(tensors.clone().map(Vec::len)) }))?;
     let bytes = Vec::from_iter(tensors.flatten().flat_map(|value| value.to_le_bytes()));
     let mut out = stdout().lock();
     out.write_all(&bytes)

@@ -1,4 +1,4 @@
-//! Counts the confusions of an evaluation, and draws its worst mistakes.
+//! Builds the confusion matrix of an evaluation, and draws the samples with the worst mistakes.
 
 use std::ops::Range;
 use std::path::Path;
@@ -9,23 +9,24 @@ use convoy_data::Drawing;
 use convoy_metrics::{Confusions, boxes, confident_detections, confusions};
 
 use super::samples::Sample;
-use super::spatial::{draw_boxes, writable};
+use super::spatial::{class_label, draw_boxes};
 
 /// Fills a few screens, and keeps a report within some megabytes.
 const MAX_MISTAKES: usize = 24;
-/// Pictures are scaled to this longer side.
+/// Drawings are scaled so that their longer side has this length.
 const SIDE_PX: u32 = 320;
 
 /// Reviews the first prediction that has classes.
 pub(super) struct Reviewer {
     kind: FieldKind,
-    /// Of the prediction in a row, and of its target among the fields.
+    /// The prediction's range within a row.
     range: Range<usize>,
+    /// The index of the prediction's target in `Sample::fields`.
     field: usize,
     shape: [usize; 3],
     model: TrainedModel,
     cells: Confusions,
-    /// The worst first.
+    /// Sorted by descending severity.
     worst: Vec<Candidate>,
 }
 
@@ -64,7 +65,7 @@ impl Reviewer {
         for (cell, count) in &cells {
             *self.cells.entry(*cell).or_default() += count;
         }
-        let Some((severity, summary)) = self.judge(&cells, predicted) else {
+        let Some((severity, summary)) = self.score_mistakes(&cells, predicted) else {
             return;
         };
         let rank = self
@@ -84,51 +85,61 @@ impl Reviewer {
         }
     }
 
-    /// How bad a sample's mistakes are, and what they are; none without any.
-    fn judge(&self, cells: &Confusions, predicted: &[f32]) -> Option<(f64, String)> {
-        let wrong = || cells.iter().filter(|((truth, said), _)| truth != said);
-        let (&(truth, said), _) = wrong().max_by_key(|(_, count)| **count)?;
+    /// The severity and a summary of a sample's mistakes, or `None` if it has none.
+    fn score_mistakes(&self, cells: &Confusions, predicted: &[f32]) -> Option<(f64, String)> {
+        let wrong = || {
+            cells
+                .iter()
+                .filter(|((truth, predicted_class), _)| truth != predicted_class)
+        };
+        let (&(truth, predicted_class), _) = wrong().max_by_key(|(_, count)| **count)?;
         let errors = wrong().map(|(_, count)| count).sum::<u64>() as f64;
         let name =
             |class: Option<usize>| class.map_or("nothing", |class| &self.model.classes[class]);
-        let commonest = format!("{} taken for {}", name(truth), name(said));
+        let top_confusion = format!("{} taken for {}", name(truth), name(predicted_class));
         if self.kind == FieldKind::Class {
-            let top = f64::from(predicted[said?]);
+            let top = f64::from(predicted[predicted_class?]);
             let sum: f64 = predicted
                 .iter()
                 .map(|score| (f64::from(*score) - top).exp())
                 .sum();
             let cross_entropy = top + sum.ln() - f64::from(predicted[truth?]);
-            return Some((cross_entropy, format!("{commonest} ({:.1} %)", 100.0 / sum)));
+            return Some((
+                cross_entropy,
+                format!("{top_confusion} ({:.1} %)", 100.0 / sum),
+            ));
         }
         if matches!(self.kind, FieldKind::Mask { .. }) {
             let share = errors / cells.values().sum::<u64>() as f64;
             return Some((
                 share,
                 format!(
-                    "{:.1} % of pixels wrong, most often {commonest}",
+                    "{:.1} % of pixels wrong, most often {top_confusion}",
                     100.0 * share
                 ),
             ));
         }
-        Some((errors, format!("{errors} wrong, most often {commonest}")))
+        Some((
+            errors,
+            format!("{errors} wrong, most often {top_confusion}"),
+        ))
     }
 
-    /// Saves the pictures into `folder`.
+    /// Saves the drawings to `folder` and returns the review.
     pub(super) fn finish(&self, folder: &Path) -> anyhow::Result<Review> {
         let mut worst = Vec::new();
-        for (one, rank) in self.worst.iter().zip(1..) {
-            let mut pictures = Vec::new();
-            for (drawing, index) in self.drawings(one).iter().zip(1..) {
+        for (candidate, rank) in self.worst.iter().zip(1..) {
+            let mut paths = Vec::new();
+            for (drawing, index) in self.drawings(candidate).iter().zip(1..) {
                 let path = folder.join(format!("{rank}-{index}.png"));
                 drawing.save(&path)?;
-                pictures.push(path);
+                paths.push(path);
             }
-            let (file_name, summary) = (one.file_name.clone(), one.summary.clone());
+            let (file_name, summary) = (candidate.file_name.clone(), candidate.summary.clone());
             worst.push(Mistake {
                 file_name,
                 summary,
-                images: pictures,
+                images: paths,
             });
         }
         let units = [
@@ -144,12 +155,12 @@ impl Reviewer {
         ];
         let unit = units
             .iter()
-            .find(|(_, is)| *is)
+            .find(|(_, applies)| *applies)
             .map_or(ReviewUnit::Images, |(unit, _)| *unit);
         let confusions = self
             .cells
             .iter()
-            .map(|(&(truth, said), &count)| (truth, said, count));
+            .map(|(&(truth, predicted_class), &count)| (truth, predicted_class, count));
         Ok(Review {
             unit,
             confusions: confusions.collect(),
@@ -157,34 +168,37 @@ impl Reviewer {
         })
     }
 
-    /// What the network saw; with masks or boxes, once with the true and once with the predicted ones.
-    fn drawings(&self, one: &Candidate) -> Vec<Drawing> {
+    /// Draws the input image. With masks or boxes, draws it twice: with the targets and with the
+    /// predictions.
+    fn drawings(&self, item: &Candidate) -> Vec<Drawing> {
         let ([_, height, width], input, names) =
             (self.shape, &self.model.images, &self.model.classes);
         let scale = f64::from(SIDE_PX) / height.max(width) as f64;
         let size = [width, height].map(|side| ((side as f64 * scale).round() as u32).max(1));
         let image = || {
-            Drawing::from_normalised(&one.image, self.shape, &input.mean, &input.std)
+            Drawing::from_normalised(&item.image, self.shape, &input.mean, &input.std)
                 .resized(size.into())
         };
         if let FieldKind::Boxes { nms_iou, .. } = self.kind {
-            let sides = [
-                boxes(&one.target, names.len()).collect(),
-                confident_detections(&one.predicted, names.len(), nms_iou),
+            let box_sets = [
+                boxes(&item.target, names.len()).collect(),
+                confident_detections(&item.predicted, names.len(), nms_iou),
             ];
-            return Vec::from(sides.map(|mut found: Vec<_>| {
+            return Vec::from(box_sets.map(|mut detections: Vec<_>| {
                 let mut drawing = image();
-                found
+                detections
                     .iter_mut()
-                    .for_each(|one| one.edges = one.edges.map(|edge| edge * scale));
-                draw_boxes(&found, &mut drawing, |one| writable(names, one.class));
+                    .for_each(|item| item.edges = item.edges.map(|edge| edge * scale));
+                draw_boxes(&detections, &mut drawing, |item| {
+                    class_label(names, item.class)
+                });
                 drawing
             }));
         }
         if !matches!(self.kind, FieldKind::Mask { .. }) {
             return vec![image()];
         }
-        Vec::from([&one.target, &one.predicted].map(|mask| {
+        Vec::from([&item.target, &item.predicted].map(|mask| {
             let mut drawing = image();
             drawing.draw_mask(mask, width);
             drawing

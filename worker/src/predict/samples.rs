@@ -1,4 +1,5 @@
-//! The samples that a trained model is run over, prepared as its test split was.
+//! Loads the samples for `convoy predict` and `convoy evaluate`, preprocessed like the model's test
+//! split.
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -18,12 +19,12 @@ use convoy_output::eprint_line;
 use super::{Exchange, PredictArguments};
 
 /// Larger batches are no faster on CPUs.
-const BATCH: usize = 32;
+const BATCH_SIZE: usize = 32;
 
 pub(super) struct Sample {
     /// Normalised, channel by channel.
     pub(super) image: Vec<f32>,
-    /// The values of the task's inputs, and in an evaluation then of its targets.
+    /// The values of the task's inputs, followed in an evaluation by its targets.
     pub(super) fields: Vec<Vec<f32>>,
 }
 
@@ -48,7 +49,7 @@ impl Samples {
         };
         if !task.is_classifier {
             let table = |path: &PathBuf| {
-                table(
+                open_table(
                     path,
                     evaluate.then_some(split),
                     task.clone(),
@@ -61,7 +62,7 @@ impl Samples {
         let mut files = Vec::new();
         for path in data {
             if *evaluate {
-                let labelled = labelled(path, split, task, model, warnings)?.into_iter();
+                let labelled = labelled_files(path, split, task, model, warnings)?.into_iter();
                 files.extend(labelled.map(|(file, label)| (file, Some(label))));
             } else {
                 files.extend(image_files(path)?.into_iter().map(|file| (file, None)));
@@ -101,11 +102,11 @@ impl Samples {
         }
     }
 
-    /// Each sample with its index, or why it can't be read; decoded on all CPUs.
+    /// Yields batches of (index, sample or read error), decoded on all CPUs.
     pub(super) fn batches(&self) -> impl Iterator<Item = Vec<(usize, Result<Sample, String>)>> {
         let size = match self {
-            Self::Images(..) => BATCH,
-            // Their images and outputs may be large.
+            Self::Images(..) => BATCH_SIZE,
+            // The images and outputs of other tasks may be large.
             Self::Table(_) => 1,
         };
         let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
@@ -120,10 +121,10 @@ impl Samples {
                 let readers =
                     Vec::from_iter(parts.map(|part| (part, scope.spawn(move || read(part)))));
                 let join = |(part, reader): (&[usize], thread::ScopedJoinHandle<'_, _>)| {
-                    let lost = |_| Err("reading it panicked".to_owned());
+                    let panicked = |_| Err("reading it panicked".to_owned());
                     reader
                         .join()
-                        .unwrap_or_else(|_| Vec::from_iter(part.iter().map(lost)))
+                        .unwrap_or_else(|_| Vec::from_iter(part.iter().map(panicked)))
                 };
                 readers.into_iter().flat_map(join).collect()
             });
@@ -141,7 +142,7 @@ impl Samples {
                 })
             }
             Self::Table(table) => {
-                let sample = table.get(index, None).map_err(reason)?;
+                let sample = table.get(index, None).map_err(error_message)?;
                 Ok(Sample {
                     image: table.normalised(&sample.pixels),
                     fields: sample.fields,
@@ -151,16 +152,16 @@ impl Samples {
     }
 }
 
-/// Without the cure for a broken file, which names a key of the job spec.
-fn reason(error: DataError) -> String {
+/// Omits the hint for a broken file, which refers to a job spec key.
+fn error_message(error: DataError) -> String {
     if let DataError::Images(ImagesError::Broken { path, defect }) = &error {
         return format!("{path:?} can't be used: {defect}");
     }
     error.to_string()
 }
 
-/// With all samples at `train` in the training split.
-fn undivided(spec: ImagesSpec) -> ImagesSpec {
+/// Puts all samples under `spec.train` in the training split.
+fn unsplit(spec: ImagesSpec) -> ImagesSpec {
     ImagesSpec {
         test_share: Some(0.0),
         validation_share: None,
@@ -168,25 +169,25 @@ fn undivided(spec: ImagesSpec) -> ImagesSpec {
     }
 }
 
-/// With the targets of `wanted`, or without any.
-fn table(
+/// Opens the `requested` split with its targets, or all samples without targets if it is `None`.
+fn open_table(
     path: &Path,
-    wanted: Option<Split>,
+    requested: Option<Split>,
     mut task: Task,
     model: &TrainedModel,
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<Samples> {
-    let Some(wanted) = wanted else {
+    let Some(requested) = requested else {
         task.targets.clear();
         let table = TaskDataset::for_model(
-            &undivided(ImagesSpec::new(path.into(), None)),
+            &unsplit(ImagesSpec::new(path.into(), None)),
             Split::Train,
             task,
             model,
         )?;
         return Ok(Samples::Table(table.into()));
     };
-    let (spec, split) = measured(path, wanted, &task, model)?;
+    let (spec, split) = select_split(path, requested, &task, model)?;
     if ![&MasksSpec::default(), &model.images.masks].contains(&&*spec.masks) {
         eprint_line(
             "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
@@ -198,82 +199,89 @@ fn table(
     Ok(Samples::Table(table.into()))
 }
 
-/// Of a job spec or a dataset with splits, an evaluation takes the test split, so that no training
-/// sample counts; a calibration wants the training split.
-fn measured(
+/// Resolves `path`, a job spec or a dataset, to the split to read. Evaluation requests the test
+/// split, to exclude training samples; calibration requests the training split.
+fn select_split(
     path: &Path,
-    wanted: Split,
+    requested: Split,
     task: &Task,
     model: &TrainedModel,
 ) -> anyhow::Result<(ImagesSpec, Split)> {
-    let shown = redacted_path(path);
-    let shown = shown.display();
-    if path.extension().is_some_and(|own| own == "toml") {
+    let display_path = redacted_path(path);
+    let display_path = display_path.display();
+    if path
+        .extension()
+        .is_some_and(|extension| extension == "toml")
+    {
         let spec: JobSpec = convoy_documents::read(path)?;
         let DataFiles::Images(images) = spec.data.files else {
-            bail!("{shown} has no data.format = \"images\": name a folder of images in --data");
+            bail!(
+                "{display_path} has no data.format = \"images\": name a folder of images in --data"
+            );
         };
-        return Ok((images, wanted));
+        return Ok((images, requested));
     }
     let choices = LayoutChoices {
         is_exact: true,
         ..LayoutChoices::default()
     };
-    let mut found = Files::default().recognise(path, task, &choices)?;
-    // A palette that no label map names may number the classes otherwise than the model's.
+    let mut dataset = Files::default().recognise(path, task, &choices)?;
+    // Without a label map, a palette may number the classes differently from the model.
     let is_named =
-        found.images.labels.class_names.is_some() && !found.images.masks.palette.is_empty();
-    if !is_named && ![&model.images.masks, &MasksSpec::default()].contains(&&*found.images.masks) {
+        dataset.images.labels.class_names.is_some() && !dataset.images.masks.palette.is_empty();
+    if !is_named && ![&model.images.masks, &MasksSpec::default()].contains(&&*dataset.images.masks)
+    {
         eprint_line(
             "warning: these masks look unlike those of training, and are read as those were; a job spec in --data can have its own [data.masks]",
         );
     }
     if !is_named {
-        *found.images.masks = MasksSpec::default();
+        *dataset.images.masks = MasksSpec::default();
     }
-    if wanted == Split::Train {
-        return Ok((found.images, wanted));
+    if requested == Split::Train {
+        return Ok((dataset.images, requested));
     }
     let is_unused = |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
-    for note in found.notes.iter().filter(|note| !is_unused(note)) {
+    for note in dataset.notes.iter().filter(|note| !is_unused(note)) {
         eprint_line(format_args!("note: {note}"));
     }
-    test_split(path, found)
+    test_split(path, dataset)
 }
 
-fn test_split(path: &Path, found: RecognisedDataset) -> anyhow::Result<(ImagesSpec, Split)> {
-    let shown = redacted_path(path);
-    let shown = shown.display();
-    let within =
-        |split: &Path| redacted_path(found.images.root.as_deref().unwrap_or(path)).join(split);
-    let Some(test) = &found.images.test else {
+fn test_split(path: &Path, dataset: RecognisedDataset) -> anyhow::Result<(ImagesSpec, Split)> {
+    let display_path = redacted_path(path);
+    let display_path = display_path.display();
+    let split_path =
+        |split: &Path| redacted_path(dataset.images.root.as_deref().unwrap_or(path)).join(split);
+    let Some(test) = &dataset.images.test else {
         ensure!(
-            !found.is_training_split,
-            "{shown} has a training split and no test split: to measure that, name {} in --data",
-            within(&found.images.train).display()
+            !dataset.is_training_split,
+            "{display_path} has a training split and no test split: to measure that, name {} in --data",
+            split_path(&dataset.images.train).display()
         );
-        return Ok((undivided(found.images), Split::Train));
+        return Ok((unsplit(dataset.images), Split::Train));
     };
-    // A split with a folder of its own goes by that.
+    // If the split has its own folder, name that folder in the note.
     let folder = test
         .parent()
-        .filter(|folder| Some(*folder) != found.images.train.parent());
+        .filter(|folder| Some(*folder) != dataset.images.train.parent());
     let test = folder
         .filter(|folder| *folder != Path::new(""))
         .unwrap_or(test);
-    let subset = found.images.labels.test_subset.as_ref();
+    let subset = dataset.images.labels.test_subset.as_ref();
     let subset = subset.map(|name| format!(" ({name})")).unwrap_or_default();
     eprint_line(format_args!(
-        "note: {shown} has splits: measuring {}{subset}; name another with --data",
-        within(test).display()
+        "note: {display_path} has splits: measuring {}{subset}; name another with --data",
+        split_path(test).display()
     ));
-    Ok((found.images, Split::Test))
+    Ok((dataset.images, Split::Test))
 }
 
-/// Where the layout is not clear, folders that are named as the model's classes decide.
-fn labelled(
+/// Lists a classifier's images with their labels. If the layout is not recognised, falls back to
+/// folders named after the model's classes.
+fn labelled_files(
     path: &Path,
-    wanted: Split,
+    requested: Split,
     task: &Task,
     model: &TrainedModel,
     warnings: &mut Vec<String>,
@@ -282,10 +290,10 @@ fn labelled(
         warnings.extend(Files::default().warnings(spec, task, split));
         labelled_images(spec, split, &model.classes)
     };
-    match measured(path, wanted, task, model) {
+    match select_split(path, requested, task, model) {
         Ok((spec, split)) => Ok(read(&spec, split)?),
         Err(error) => {
-            let implied = undivided(ImagesSpec::new(path.into(), None));
+            let implied = unsplit(ImagesSpec::new(path.into(), None));
             read(&implied, Split::Train).map_err(|_| error)
         }
     }

@@ -1,4 +1,5 @@
-//! Predicted boxes and masks in pixels of the image's file: reported, drawn, saved and measured.
+//! Maps predicted boxes and masks back to the original image's pixels, for reporting, drawing and
+//! metrics.
 
 use std::collections::BTreeMap;
 
@@ -8,23 +9,23 @@ use convoy_data::{Drawing, InverseTransform, TaskDataset};
 use convoy_metrics::{Detection, MetricAccumulator, detections};
 
 use super::Predictor;
-use super::answers::ranked;
+use super::decoding::ranked;
 
-/// The metrics of boxes and masks at the size of each image's file.
-pub(super) struct OriginalTally {
+/// Box and mask metrics, computed at each image's original size.
+pub(super) struct OriginalSizeMetrics {
     task: Task,
-    /// Of the task's boxes and masks only.
-    tally: MetricAccumulator,
+    /// Covers only the task's boxes and masks.
+    accumulator: MetricAccumulator,
 }
 
-impl OriginalTally {
+impl OriginalSizeMetrics {
     pub(super) fn new(task: &Task) -> Self {
         let mut spatial = task.clone();
         spatial
             .predictions
             .retain(|prediction| task.is_spatial(prediction));
         Self {
-            tally: MetricAccumulator::new(&spatial),
+            accumulator: MetricAccumulator::new(&spatial),
             task: task.clone(),
         }
     }
@@ -39,85 +40,97 @@ impl OriginalTally {
         let task = &self.task;
         for (prediction, range) in task
             .prediction_ranges()
-            .filter(|(one, _)| task.is_spatial(one))
+            .filter(|(candidate, _)| task.is_spatial(candidate))
         {
             let Some(target) = task.target_of(prediction) else {
                 continue;
             };
-            let frame = dataset.frame(Drawing::from_sample(dataset, index)?.size());
+            let inverse_transform = dataset.frame(Drawing::from_sample(dataset, index)?.size());
             let predicted = match matches!(task.targets[target].kind, FieldKind::Boxes { .. }) {
-                true => original_boxes(&row[range], frame),
-                false => frame.map_mask(&row[range]),
+                true => original_boxes(&row[range], inverse_transform),
+                false => inverse_transform.map_mask(&row[range]),
             };
-            let truth = dataset.original_target(index, target, frame.size)?;
-            self.tally
+            let truth = dataset.original_target(index, target, inverse_transform.size)?;
+            self.accumulator
                 .add_one(&prediction.name, index as u64, &predicted, &truth);
         }
         Ok(())
     }
 
     pub(super) fn results(&self) -> impl Iterator<Item = MetricResult> {
-        self.tally.results().into_iter().map(|metric| MetricResult {
-            name: format!("original.{}", metric.name),
-            ..metric
-        })
+        self.accumulator
+            .results()
+            .into_iter()
+            .map(|metric| MetricResult {
+                name: format!("original.{}", metric.name),
+                ..metric
+            })
     }
 }
 
-fn original_boxes(rows: &[f32], frame: InverseTransform) -> Vec<f32> {
+fn original_boxes(rows: &[f32], inverse_transform: InverseTransform) -> Vec<f32> {
     let original = |&[edges @ .., class, score]: &[f32; BOX_VALUES]| {
-        let [left, top, right, bottom] =
-            frame.map_box(edges.map(f64::from)).map(|edge| edge as f32);
+        let [left, top, right, bottom] = inverse_transform
+            .map_box(edges.map(f64::from))
+            .map(|edge| edge as f32);
         [left, top, right, bottom, class, score]
     };
     rows.as_chunks().0.iter().flat_map(original).collect()
 }
 
 impl Predictor<'_> {
-    /// The boxes from `--min-score` on, the surest first.
+    /// The boxes that reach `--min-score`, highest score first.
     pub(super) fn boxes(
         &self,
         rows: &[f32],
         nms_iou: f64,
-        frame: InverseTransform,
+        inverse_transform: InverseTransform,
         drawing: &mut Drawing,
     ) -> PredictedValue {
-        let names = &self.trained.classes;
-        let mut found = detections(rows, names.len(), nms_iou);
-        for one in &mut found {
-            one.edges = frame.map_box(one.edges);
+        let names = &self.metadata.classes;
+        let mut boxes = detections(rows, names.len(), nms_iou);
+        for detection in &mut boxes {
+            detection.edges = inverse_transform.map_box(detection.edges);
         }
         // A box in the padding is not in the image.
         let has_area = |[left, top, right, bottom]: [f64; 4]| left < right && top < bottom;
-        found.retain(|one| one.score >= self.arguments.min_score && has_area(one.edges));
-        if self.pictures.is_some() {
-            let label =
-                |one: &Detection| format!("{} {:.2}", writable(names, one.class), one.score);
-            draw_boxes(&found, drawing, label);
-        }
-        let found = found.into_iter().map(|one| ScoredLabel {
-            name: names[one.class].clone(),
-            score: one.score.into(),
-            edges: Some(one.edges),
+        boxes.retain(|detection| {
+            detection.score >= self.arguments.min_score && has_area(detection.edges)
         });
-        PredictedValue::Labels(found.collect())
+        if self.draw_dir.is_some() {
+            let label = |detection: &Detection| {
+                format!(
+                    "{} {:.2}",
+                    class_label(names, detection.class),
+                    detection.score
+                )
+            };
+            draw_boxes(&boxes, drawing, label);
+        }
+        let boxes = boxes.into_iter().map(|detection| ScoredLabel {
+            name: names[detection.class].clone(),
+            score: detection.score.into(),
+            edges: Some(detection.edges),
+        });
+        PredictedValue::Labels(boxes.collect())
     }
 
-    /// Each number of a mask with its share of the pixels. Instances have no `names`.
+    /// Each class or instance id in a mask, with its share of the pixels. `names` is empty for
+    /// instances.
     pub(super) fn regions(
         &self,
         mask: &[f32],
         names: &[String],
         drawing: &mut Drawing,
     ) -> PredictedValue {
-        if self.pictures.is_some() {
+        if self.draw_dir.is_some() {
             drawing.draw_mask(mask, drawing.size().0 as usize);
             if !names.is_empty() {
-                drawing.label_regions(mask, |class| writable(names, class));
+                drawing.label_regions(mask, |class| class_label(names, class));
             }
         }
         let mut pixels = BTreeMap::<usize, usize>::new();
-        for run in mask.chunk_by(|one, next| one == next) {
+        for run in mask.chunk_by(|value, next| value == next) {
             *pixels.entry(run[0] as usize).or_default() += run.len();
         }
         let share = |(number, count)| (number, count as f64 / mask.len() as f64);
@@ -125,22 +138,22 @@ impl Predictor<'_> {
     }
 }
 
-/// The label of the first is on top.
+/// Draws boxes and labels, with the first box's label on top.
 pub(super) fn draw_boxes(
-    found: &[Detection],
+    boxes: &[Detection],
     drawing: &mut Drawing,
     label: impl Fn(&Detection) -> String,
 ) {
-    for one in found {
-        drawing.draw_box(one.edges, one.class);
+    for detection in boxes {
+        drawing.draw_box(detection.edges, detection.class);
     }
-    for one in found.iter().rev() {
-        drawing.label_box(&label(one), one.edges, one.class);
+    for detection in boxes.iter().rev() {
+        drawing.label_box(&label(detection), detection.edges, detection.class);
     }
 }
 
-/// The name of a class, or its number where the font lacks its letters.
-pub(super) fn writable(names: &[String], class: usize) -> String {
+/// The class's name, or its number if the font can't render the name.
+pub(super) fn class_label(names: &[String], class: usize) -> String {
     let name = names.get(class).filter(|name| Drawing::can_write(name));
     name.cloned().unwrap_or_else(|| format!("class {class}"))
 }

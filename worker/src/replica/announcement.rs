@@ -1,4 +1,6 @@
-//! The numbers on which members agree before a state is handed over.
+//! The first phase of a handover, in which workers copy the training state to group members that
+//! lack it. The state's metadata is packed into `u64` words and exchanged in one all-reduce, which
+//! also checks that all holders agree.
 
 use std::sync::Arc;
 
@@ -13,25 +15,25 @@ use convoy_membership::TrainingPosition;
 use convoy_training::{Accounting, StateCounts};
 
 use super::epoch_end::{self, EpochEnd, EpochSkips};
-use super::handover::{Handover, HandoverError, History, Holding};
+use super::handover::{Handover, HandoverError, History, StateInfo};
 
-/// The number of the operation that comes before the memory's, which are counted from 0.
-const AGREEMENT: u32 = u32::MAX;
+/// The announcement's operation number. The memory copies that follow are numbered from 0.
+const ANNOUNCEMENT_OP: u32 = u32::MAX;
 
-/// What a member tells the others.
-pub(super) struct Announced<'a> {
-    /// Floats of the state.
+/// One member's contribution to the exchange.
+pub(super) struct Announcement<'a> {
+    /// The number of floats in the state.
     pub(super) size: u64,
-    /// Of who holds it.
-    pub(super) state: Option<(StateCounts, &'a Holding)>,
-    /// Whose history counts.
+    /// `None` if this member lacks the state.
+    pub(super) state: Option<(StateCounts, &'a StateInfo)>,
+    /// Only the source sends its history.
     pub(super) is_source: bool,
-    /// Metrics that the network has of its own; their values come last.
+    /// The number of metrics besides accuracy and loss. Their values follow the fixed words.
     pub(super) metric_count: usize,
 }
 
-/// What is agreed on, one number each; several numbers in a row may be about the same.
-const SUBJECTS: [&str; 8] = [
+/// What each of the first words holds, for error messages.
+const FIELD_NAMES: [&str; 8] = [
     "the size of the state",
     "the step",
     "the phase",
@@ -42,76 +44,79 @@ const SUBJECTS: [&str; 8] = [
     "the scale of the loss",
 ];
 const DIGEST_WORDS: usize = size_of::<StateDigest>() / size_of::<u64>();
-const DIGEST_AT: usize = SUBJECTS.len();
-const HISTORY_AT: usize = DIGEST_AT + DIGEST_WORDS;
-/// After epoch, loss, accuracy and number of listed steps.
-const TIME_AT: usize = HISTORY_AT + 4;
-const END_AT: usize = TIME_AT + TimeAccount::ARRAY_LEN;
-const LIST_AT: usize = END_AT + EpochEnd::NUMBERS;
-const WORDS: usize = LIST_AT + MAX_LISTED_SKIPPED_STEPS;
-/// Takes the last places of the list, in jobs that have a validation split: workers of older builds, which know none, expect as many words.
-const VALIDATION_AT: usize = WORDS - epoch_end::COUNTS;
-/// The same in jobs that may end early: the score of the best evaluation, and the evaluations since then.
-const BEST_AT: usize = VALIDATION_AT - 2;
-/// After all others, in groups that count skipped samples.
+const DIGEST_OFFSET: usize = FIELD_NAMES.len();
+const HISTORY_OFFSET: usize = DIGEST_OFFSET + DIGEST_WORDS;
+/// Follows the epoch, loss, accuracy and length of the list of skipped steps.
+const TIME_OFFSET: usize = HISTORY_OFFSET + 4;
+const EPOCH_END_OFFSET: usize = TIME_OFFSET + TimeAccount::ARRAY_LEN;
+const STEP_LIST_OFFSET: usize = EPOCH_END_OFFSET + EpochEnd::WORDS;
+const FIXED_WORDS: usize = STEP_LIST_OFFSET + MAX_LISTED_SKIPPED_STEPS;
+/// Validation counts reuse the end of the step list, because older workers expect the same total
+/// number of words.
+const VALIDATION_OFFSET: usize = FIXED_WORDS - epoch_end::COUNT_WORDS;
+/// With early stopping, two more words of the list hold the best score and the number of
+/// evaluations since.
+const BEST_OFFSET: usize = VALIDATION_OFFSET - 2;
+/// Appended at the very end, in groups that count skipped samples.
 const SKIPPED_WORDS: usize = 9;
 
-impl Announced<'_> {
-    /// Tells all others, and hears what they know.
-    pub(super) fn agree(
+impl Announcement<'_> {
+    /// Exchanges announcements with all members and returns the agreed metadata.
+    pub(super) fn exchange(
         &self,
         group: &dyn Collective,
         handover: &Handover,
-    ) -> Result<(StateCounts, Holding), HandoverError> {
-        // The largest of all x and the largest of all !x show whether all x are the same.
-        let mut own = self.words();
-        let skipped_at = own.len();
+    ) -> Result<(StateCounts, StateInfo), HandoverError> {
+        // Reducing both x and !x with `Max` yields the maximum and minimum, which are equal only if
+        // all members agree.
+        let mut local = self.encode();
+        let skipped_offset = local.len();
         if handover.has_skipped_samples {
             let source = self.state.filter(|_| self.is_source);
-            let words = source.map(|(_, holding)| skipped_words(&holding.history).map(Some));
-            own.extend(words.unwrap_or_default());
+            let words = source.map(|(_, info)| encode_skipped(&info.history).map(Some));
+            local.extend(words.unwrap_or_default());
         }
-        let told = own.into_iter().flat_map(|word| {
+        let pairs = local.into_iter().flat_map(|word| {
             word.map_or([i64::MIN; 2], |word| {
                 [word.cast_signed(), !word.cast_signed()]
             })
         });
-        let buffer = Arc::new(HostBuffer::new(told.collect()));
-        let lent = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
-        let tag = handover.tag(AGREEMENT);
-        let ticket = group.submit(lent, ReduceOp::Max, tag, ReadyEvent::Immediate)?;
+        let buffer = Arc::new(HostBuffer::new(pairs.collect()));
+        let shared = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
+        let tag = handover.tag(ANNOUNCEMENT_OP);
+        let ticket = group.submit(shared, ReduceOp::Max, tag, ReadyEvent::Immediate)?;
         group.wait(ticket)?;
-        let heard = buffer.values();
-        let mut words = vec![0; heard.len() / 2];
-        for (place, word) in words.iter_mut().enumerate() {
-            let (largest, smallest) = (heard[2 * place], !heard[2 * place + 1]);
+        let reduced = buffer.values();
+        let mut words = vec![0; reduced.len() / 2];
+        for (index, word) in words.iter_mut().enumerate() {
+            let (largest, smallest) = (reduced[2 * index], !reduced[2 * index + 1]);
             if largest != smallest {
                 return Err(HandoverError::Disagreement {
-                    what: subject(place),
+                    field: field_name(index),
                     source_rank: handover.source,
                 });
             }
             *word = largest.cast_unsigned();
         }
-        let (words, skipped) = words.split_at(skipped_at);
-        let (counts, mut holding) = understood(words);
+        let (words, skipped) = words.split_at(skipped_offset);
+        let (counts, mut info) = decode(words);
         if let Ok(skipped) = skipped.try_into() {
-            read_skipped(skipped, &mut holding.history);
+            decode_skipped(skipped, &mut info.history);
         }
-        Ok((counts, holding))
+        Ok((counts, info))
     }
 
-    fn words(&self) -> Vec<Option<u64>> {
-        let mut words = vec![None; WORDS + 2 * self.metric_count];
+    fn encode(&self) -> Vec<Option<u64>> {
+        let mut words = vec![None; FIXED_WORDS + 2 * self.metric_count];
         words[0] = Some(self.size);
-        let Some((counts, holding)) = self.state else {
+        let Some((counts, info)) = self.state else {
             return words;
         };
         let TrainingPosition {
             step,
             phase,
             generation_start,
-        } = holding.place;
+        } = info.position;
         let StateCounts {
             updates,
             accounting: Accounting { samples, hash_sum },
@@ -127,58 +132,58 @@ impl Announced<'_> {
             hash_sum,
             loss_scale,
         ];
-        words[1..DIGEST_AT].copy_from_slice(&numbers.map(Some));
-        let (digest, _) = holding.state_digest.0.as_chunks();
-        for (word, bytes) in words[DIGEST_AT..].iter_mut().zip(digest) {
+        words[1..DIGEST_OFFSET].copy_from_slice(&numbers.map(Some));
+        let (digest, _) = info.state_digest.0.as_chunks();
+        for (word, bytes) in words[DIGEST_OFFSET..].iter_mut().zip(digest) {
             *word = Some(u64::from_le_bytes(*bytes));
         }
         if self.is_source {
-            tell_history(&holding.history, best, &mut words);
+            encode_history(&info.history, best, &mut words);
         }
         words
     }
 }
 
-fn tell_history(history: &History, best: BestEvaluation, words: &mut [Option<u64>]) {
-    let (words, metrics) = words.split_at_mut(WORDS);
+fn encode_history(history: &History, best: BestEvaluation, words: &mut [Option<u64>]) {
+    let (words, metrics) = words.split_at_mut(FIXED_WORDS);
     let steps = &history.skipped_steps;
     let end = history.epoch_end.as_ref();
     let validation = end.filter(|end| end.validation.is_some());
     let list_end = match (best == BestEvaluation::default(), validation) {
-        (false, _) => BEST_AT,
-        (true, Some(_)) => VALIDATION_AT,
-        (true, None) => WORDS,
+        (false, _) => BEST_OFFSET,
+        (true, Some(_)) => VALIDATION_OFFSET,
+        (true, None) => FIXED_WORDS,
     };
-    let listed = steps.len().min(list_end - LIST_AT);
+    let list_len = steps.len().min(list_end - STEP_LIST_OFFSET);
     let numbers = [
         history.epoch.0.into(),
         history.loss.to_bits(),
         history.accuracy.to_bits(),
-        listed as u64,
+        list_len as u64,
     ];
-    words[HISTORY_AT..TIME_AT].copy_from_slice(&numbers.map(Some));
-    words[TIME_AT..END_AT].copy_from_slice(&history.time.as_array().map(Some));
+    words[HISTORY_OFFSET..TIME_OFFSET].copy_from_slice(&numbers.map(Some));
+    words[TIME_OFFSET..EPOCH_END_OFFSET].copy_from_slice(&history.time.as_array().map(Some));
     metrics.fill(Some(0));
     let bits = end.map(|end| end.metric_bits(metrics.len() / 2));
     for (word, bits) in metrics.iter_mut().zip(bits.into_iter().flatten()) {
         *word = Some(bits);
     }
-    let end = end.map_or([0; _], EpochEnd::numbers);
-    words[END_AT..LIST_AT].copy_from_slice(&end.map(Some));
-    words[LIST_AT..].fill(Some(0));
-    for (word, step) in words[LIST_AT..list_end].iter_mut().zip(steps) {
+    let end = end.map_or([0; _], EpochEnd::to_words);
+    words[EPOCH_END_OFFSET..STEP_LIST_OFFSET].copy_from_slice(&end.map(Some));
+    words[STEP_LIST_OFFSET..].fill(Some(0));
+    for (word, step) in words[STEP_LIST_OFFSET..list_end].iter_mut().zip(steps) {
         *word = Some(*step);
     }
-    if list_end == BEST_AT {
-        words[BEST_AT..VALIDATION_AT]
+    if list_end == BEST_OFFSET {
+        words[BEST_OFFSET..VALIDATION_OFFSET]
             .copy_from_slice(&[best.score, best.evaluations_since].map(Some));
     }
     if let Some(end) = validation {
-        words[VALIDATION_AT..].copy_from_slice(&end.validation_numbers().map(Some));
+        words[VALIDATION_OFFSET..].copy_from_slice(&end.validation_words().map(Some));
     }
 }
 
-fn skipped_words(history: &History) -> [u64; SKIPPED_WORDS] {
+fn encode_skipped(history: &History) -> [u64; SKIPPED_WORDS] {
     let end = history.epoch_end.as_ref().and_then(|end| end.skipped);
     let end = end.unwrap_or_default();
     [
@@ -194,7 +199,7 @@ fn skipped_words(history: &History) -> [u64; SKIPPED_WORDS] {
     ]
 }
 
-fn read_skipped([samples, skipped, end @ ..]: [u64; SKIPPED_WORDS], history: &mut History) {
+fn decode_skipped([samples, skipped, end @ ..]: [u64; SKIPPED_WORDS], history: &mut History) {
     history.epoch_skips = EpochSkips { samples, skipped };
     let skipped = SkippedSamples {
         train: end[0],
@@ -210,26 +215,26 @@ fn read_skipped([samples, skipped, end @ ..]: [u64; SKIPPED_WORDS], history: &mu
     }
 }
 
-fn best(words: &[u64], listed: usize) -> BestEvaluation {
-    match listed <= BEST_AT - LIST_AT {
+fn decode_best(words: &[u64], list_len: usize) -> BestEvaluation {
+    match list_len <= BEST_OFFSET - STEP_LIST_OFFSET {
         true => BestEvaluation {
-            score: words[BEST_AT],
-            evaluations_since: words[BEST_AT + 1],
+            score: words[BEST_OFFSET],
+            evaluations_since: words[BEST_OFFSET + 1],
         },
         false => BestEvaluation::default(),
     }
 }
 
-fn subject(place: usize) -> &'static str {
-    match place {
-        0..DIGEST_AT => SUBJECTS[place],
-        DIGEST_AT..HISTORY_AT => "its digest",
+fn field_name(index: usize) -> &'static str {
+    match index {
+        0..DIGEST_OFFSET => FIELD_NAMES[index],
+        DIGEST_OFFSET..HISTORY_OFFSET => "its digest",
         _ => "what happened before",
     }
 }
 
-fn understood(words: &[u64]) -> (StateCounts, Holding) {
-    let (words, metrics) = words.split_at(WORDS);
+fn decode(words: &[u64]) -> (StateCounts, StateInfo) {
+    let (words, metrics) = words.split_at(FIXED_WORDS);
     let [
         _,
         step,
@@ -241,48 +246,53 @@ fn understood(words: &[u64]) -> (StateCounts, Holding) {
         loss_scale,
     ] = std::array::from_fn(|word| words[word]);
     let phases = [Phase::Train, Phase::Evaluate, Phase::Finish];
-    let place = TrainingPosition {
+    let position = TrainingPosition {
         step: StepIndex(step),
         phase: phases
             .into_iter()
-            .find(|known| *known as u64 == phase)
+            .find(|candidate| *candidate as u64 == phase)
             .unwrap_or_default(),
         generation_start: StepIndex(generation_start),
     };
     let mut state_digest = StateDigest([0; size_of::<StateDigest>()]);
     let (bytes, _) = state_digest.0.as_chunks_mut();
-    for (bytes, word) in bytes.iter_mut().zip(&words[DIGEST_AT..HISTORY_AT]) {
+    for (bytes, word) in bytes.iter_mut().zip(&words[DIGEST_OFFSET..HISTORY_OFFSET]) {
         *bytes = word.to_le_bytes();
     }
-    let [epoch, loss, accuracy, listed] = std::array::from_fn(|word| words[HISTORY_AT + word]);
-    let listed = usize::try_from(listed).unwrap_or(usize::MAX);
+    let [epoch, loss, accuracy, list_len] =
+        std::array::from_fn(|word| words[HISTORY_OFFSET + word]);
+    let list_len = usize::try_from(list_len).unwrap_or(usize::MAX);
     let counts = StateCounts {
         updates,
         accounting: Accounting { samples, hash_sum },
-        best: best(words, listed),
+        best: decode_best(words, list_len),
         loss_scale,
     };
-    let validation = match listed <= VALIDATION_AT - LIST_AT {
-        true => std::array::from_fn(|number| words[VALIDATION_AT + number]),
+    let validation = match list_len <= VALIDATION_OFFSET - STEP_LIST_OFFSET {
+        true => std::array::from_fn(|number| words[VALIDATION_OFFSET + number]),
         false => [0; _],
     };
     let history = History {
         epoch: EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX)),
         loss: f64::from_bits(loss),
         accuracy: f64::from_bits(accuracy),
-        time: TimeAccount::from_array(std::array::from_fn(|number| words[TIME_AT + number])),
-        epoch_end: EpochEnd::of_numbers(
-            std::array::from_fn(|number| words[END_AT + number]),
+        time: TimeAccount::from_array(std::array::from_fn(|number| words[TIME_OFFSET + number])),
+        epoch_end: EpochEnd::from_words(
+            std::array::from_fn(|number| words[EPOCH_END_OFFSET + number]),
             validation,
             metrics,
         ),
-        skipped_steps: words[LIST_AT..].iter().take(listed).copied().collect(),
+        skipped_steps: words[STEP_LIST_OFFSET..]
+            .iter()
+            .take(list_len)
+            .copied()
+            .collect(),
         epoch_skips: EpochSkips::default(),
     };
     (
         counts,
-        Holding {
-            place,
+        StateInfo {
+            position,
             state_digest,
             history,
         },

@@ -1,4 +1,5 @@
-//! Work on a thread of its own. Whoever waits for it stops waiting when its group is aborted.
+//! Runs work on a background thread. A wait for its result ends early if the worker's group is
+//! aborted.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
@@ -6,82 +7,82 @@ use std::thread::JoinHandle;
 
 use convoy_collective::{AbortHandle, CollectiveError, Wake};
 
-/// A thread that will leave a `T`.
+/// A thread that produces a `T`.
 pub(super) struct Background<T> {
     thread: JoinHandle<T>,
-    bell: Arc<Bell>,
+    completion: Arc<Completion>,
 }
 
-/// Rung when the work is done, and when nobody should wait for it any longer.
+/// Notified when the work finishes or the wait is aborted.
 #[derive(Default)]
-struct Bell {
+struct Completion {
     is_done: Mutex<bool>,
-    rung: Condvar,
+    condvar: Condvar,
 }
 
-impl Wake for Bell {
+impl Wake for Completion {
     fn wake(&self) {
-        // Under the lock, so that nobody is between its look and its wait.
+        // Take the lock, so that a waiter can't miss the wakeup between its check and its wait.
         let _is_done = self.is_done.lock().unwrap_or_else(PoisonError::into_inner);
-        self.rung.notify_all();
+        self.condvar.notify_all();
     }
 }
 
-/// Rings when the work is done, also by a panic.
-struct Done(Arc<Bell>);
+/// Signals completion on drop, even if the work panics.
+struct DoneGuard(Arc<Completion>);
 
-impl Drop for Done {
+impl Drop for DoneGuard {
     fn drop(&mut self) {
-        let bell = &self.0;
-        *bell.is_done.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        bell.wake();
+        let completion = &self.0;
+        *completion
+            .is_done
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = true;
+        completion.wake();
     }
 }
 
 impl<T: Send + 'static> Background<T> {
-    /// Begins.
-    ///
     /// # Errors
-    /// If the operating system gives no thread.
+    /// If the thread can't be spawned.
     pub(super) fn spawn(name: &str, work: impl FnOnce() -> T + Send + 'static) -> io::Result<Self> {
-        let bell = Arc::new(Bell::default());
-        let done = Done(Arc::clone(&bell));
+        let completion = Arc::new(Completion::default());
+        let guard = DoneGuard(Arc::clone(&completion));
         let thread = std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || {
-                let _done = done;
+                let _guard = guard;
                 work()
             })?;
-        Ok(Self { thread, bell })
+        Ok(Self { thread, completion })
     }
 
-    /// Whether nobody has to wait for it any more.
     pub(super) fn is_done(&self) -> bool {
         *self.lock()
     }
 
-    /// Waits for its end.
+    /// Waits for the work to finish.
     ///
     /// # Errors
-    /// The abort's, if that comes first; the work goes on.
+    /// The abort error, if `abort` fires first. The work keeps running.
     pub(super) fn wait(&self, abort: &AbortHandle) -> Result<(), CollectiveError> {
-        let sleeper: Weak<Bell> = Arc::downgrade(&self.bell);
-        abort.attach(sleeper as Weak<dyn Wake>);
+        let waker: Weak<Completion> = Arc::downgrade(&self.completion);
+        abort.attach(waker as Weak<dyn Wake>);
         let mut is_done = self.lock();
         while !*is_done {
             if let Some(error) = abort.error() {
                 return Err(error);
             }
             is_done = self
-                .bell
-                .rung
+                .completion
+                .condvar
                 .wait(is_done)
                 .unwrap_or_else(PoisonError::into_inner);
         }
         Ok(())
     }
 
-    /// What it left, once it is done.
+    /// Waits for the thread and returns its result.
     ///
     /// # Errors
     /// If it panicked.
@@ -90,7 +91,7 @@ impl<T: Send + 'static> Background<T> {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, bool> {
-        self.bell
+        self.completion
             .is_done
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -105,11 +106,11 @@ mod tests {
 
     #[test]
     fn work_is_waited_for() {
-        let (go, signal) = mpsc::channel();
-        let work = move || signal.recv().unwrap();
+        let (sender, receiver) = mpsc::channel();
+        let work = move || receiver.recv().unwrap();
         let background = Background::spawn("test", work).unwrap();
         assert!(!background.is_done());
-        go.send(7).unwrap();
+        sender.send(7).unwrap();
         background.wait(&AbortHandle::new()).unwrap();
         assert!(background.is_done());
         assert_eq!(background.join().unwrap(), 7);
@@ -117,17 +118,17 @@ mod tests {
 
     #[test]
     fn abort_ends_the_wait_and_not_the_work() {
-        let (go, signal) = mpsc::channel();
-        let background = Background::spawn("test", move || signal.recv().unwrap()).unwrap();
+        let (sender, receiver) = mpsc::channel();
+        let background = Background::spawn("test", move || receiver.recv().unwrap()).unwrap();
         let abort = AbortHandle::new();
         let error = std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| background.wait(&abort).unwrap_err());
+            let waiter = scope.spawn(|| background.wait(&abort).unwrap_err());
             abort.abort("attempt 1.2 begins");
-            waiting.join().unwrap()
+            waiter.join().unwrap()
         });
         assert_eq!(error.to_string(), "aborted: attempt 1.2 begins");
         assert!(background.wait(&abort).is_err(), "for good");
-        go.send(7).unwrap();
+        sender.send(7).unwrap();
         background.wait(&AbortHandle::new()).unwrap();
         assert_eq!(background.join().unwrap(), 7);
     }

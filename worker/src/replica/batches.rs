@@ -1,4 +1,5 @@
-//! The batches of everything that is left to do.
+//! Sets up the data pipeline that produces a worker's training and evaluation batches for the rest
+//! of the job.
 
 use std::sync::Arc;
 
@@ -10,23 +11,24 @@ use convoy_data::{
 };
 use convoy_training::{BatchSource, TrainingError};
 
-use super::load::Loaded;
+use super::load::LoadedJob;
 
-/// Batches that are prepared ahead of each of a worker's shards.
+/// The number of batches prefetched per data shard.
 pub(crate) const BATCHES_AHEAD_PER_SHARD: usize = 3;
-/// Threads that prepare batches: one prepares some hundred thousand small images a second.
+/// The default number of data threads. One thread prepares several hundred thousand small images
+/// per second.
 pub(crate) const DATA_THREADS: usize = 1;
-/// Limits the default for threads that decode photographs for a GPU: each holds a batch in memory.
+/// Caps the default number of image decoding threads for a GPU, since each holds a batch in memory.
 const MAX_DECODING_THREADS: u32 = 16;
 /// Larger batches of a classifier outgrow the CPU's caches, and are evaluated no faster.
 const MAX_EVALUATION_BATCH: u64 = 250;
 
-/// How test and validation split are cut.
+/// How the test and validation splits are divided into batches.
 ///
 /// No batch is larger than a data shard of a step, so evaluation fits into the memory in which
 /// training does, on any device. The size follows from the spec alone: results don't depend on the
 /// number of workers.
-pub(super) fn evaluation(loaded: &Loaded) -> EvaluationSizes {
+pub(super) fn evaluation_plan(loaded: &LoadedJob) -> EvaluationSizes {
     let shard = loaded.plan.largest_shard();
     EvaluationSizes {
         samples: loaded.splits.test.len() as u64,
@@ -43,40 +45,47 @@ pub(super) fn evaluation(loaded: &Loaded) -> EvaluationSizes {
     }
 }
 
-/// Of the training, the test and the validation split.
-fn makers(loaded: &Loaded) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>), DataError> {
-    let Loaded { spec, splits, .. } = loaded;
+/// The batch makers for the training, test and validation splits.
+fn makers(loaded: &LoadedJob) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>), DataError> {
+    let LoadedJob { spec, splits, .. } = loaded;
     let (data, seed) = (&spec.data, spec.training.seed);
     let layout = convoy_training::layout(spec.training.memory_format);
     let shape = splits.train.shape();
-    let mut plain = Transform::evaluation(shape, &data.mean, &data.std)?;
-    let mut changed = match loaded.trainer.task().is_classifier {
-        // Its dataset moves images, since targets have to follow.
-        false => plain.clone(),
+    let mut eval_transform = Transform::evaluation(shape, &data.mean, &data.std)?;
+    let mut train_transform = match loaded.trainer.task().is_classifier {
+        // The dataset itself augments these images, since their targets must be transformed too.
+        false => eval_transform.clone(),
         true => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
     };
     let mut pin: Option<PinBatch> = None;
     if loaded.trainer.device_type().is_gpu() {
         pin = Some(convoy_training::pin_batch);
-        (changed, plain) = (changed.defer_to_gpu(), plain.defer_to_gpu());
+        (train_transform, eval_transform) = (
+            train_transform.defer_to_gpu(),
+            eval_transform.defer_to_gpu(),
+        );
     }
     let train = BatchMaker::new(
         Arc::clone(&splits.train),
-        changed.with_layout(layout),
+        train_transform.with_layout(layout),
         SampleOrdering::Shuffled { seed },
     )?
     .with_balancing(loaded.balanced.clone())
     .with_pinning(pin);
-    let plain = plain.with_layout(layout);
-    let evaluated = |split: &Arc<dyn Dataset>| {
-        BatchMaker::new(Arc::clone(split), plain.clone(), SampleOrdering::Sequential)
-            .map(|maker| maker.with_pinning(pin))
+    let eval_transform = eval_transform.with_layout(layout);
+    let eval_maker = |split: &Arc<dyn Dataset>| {
+        BatchMaker::new(
+            Arc::clone(split),
+            eval_transform.clone(),
+            SampleOrdering::Sequential,
+        )
+        .map(|maker| maker.with_pinning(pin))
     };
-    let validation = splits.validation.as_ref().map(evaluated).transpose()?;
-    Ok((train, evaluated(&splits.test)?, validation))
+    let validation = splits.validation.as_ref().map(eval_maker).transpose()?;
+    Ok((train, eval_maker(&splits.test)?, validation))
 }
 
-fn data_threads(loaded: &Loaded) -> usize {
+fn data_threads(loaded: &LoadedJob) -> usize {
     let spec = &loaded.spec;
     let is_costly =
         matches!(spec.data.files, DataFiles::Images(_)) || spec.data.augment.needs_pipeline();
@@ -92,39 +101,40 @@ fn data_threads(loaded: &Loaded) -> usize {
     }
 }
 
-/// One data shard of the step that follows on so many completed ones, whoever owns it.
+/// Builds the batch of one data shard for `step`, whichever worker owns the shard.
 ///
 /// # Errors
-/// As [`batches`].
+/// See [`start_pipeline`].
 pub(super) fn shard_batch(
-    loaded: &Loaded,
+    loaded: &LoadedJob,
     step: StepIndex,
     shard: ShardIndex,
 ) -> Result<Batch, TrainingError> {
     let (train, test, validation) = makers(loaded)?;
-    let epochs = EpochIndex(0)..EpochIndex(loaded.course.epochs);
+    let epochs = EpochIndex(0)..EpochIndex(loaded.timeline.epochs);
     let requests = training_requests(&loaded.plan, epochs, &[shard], step).take(1);
     Pipeline::start_job(train, test, validation, requests, 1, 1)?.next_batch()
 }
 
-/// From a position to the job's end, in order: epochs and the evaluations after them.
+/// Starts a pipeline that yields the batches from `start` to the end of the job: each epoch, then
+/// its evaluation.
 ///
 /// # Errors
-/// If data and spec don't fit, or the operating system gives no thread.
-pub(super) fn batches(
-    loaded: &Loaded,
+/// If the data does not match the spec, or a thread can't be spawned.
+pub(super) fn start_pipeline(
+    loaded: &LoadedJob,
     shards: &[ShardIndex],
     start: Position,
 ) -> Result<Pipeline, DataError> {
     let (train, test, validation) = makers(loaded)?;
-    let Loaded { plan, course, .. } = loaded;
+    let LoadedJob { plan, timeline, .. } = loaded;
     let requests = job_requests(
         plan,
-        EpochIndex(0)..EpochIndex(course.epochs),
+        EpochIndex(0)..EpochIndex(timeline.epochs),
         shards,
         start.step,
         start.phase,
-        evaluation(loaded),
+        evaluation_plan(loaded),
     );
     let threads = data_threads(loaded);
     tracing::info!(threads, "data threads start");

@@ -1,6 +1,6 @@
-//! The workers' side of `convoy bench allreduce --nodes`: all-reduces over the job's own group, and
-//! then between pairs of hosts. In a ring all wait for the slowest, so only pairs can show which
-//! that is.
+//! The workers' side of `convoy bench allreduce --nodes`: times all-reduces over the job's group,
+//! then between pairs of hosts. A ring runs at the speed of its slowest link, so only the pairs can
+//! identify that link.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,70 +11,83 @@ use convoy_common::spec::{AllreduceBenchmark, AllreduceReport};
 use convoy_membership::Member;
 use convoy_torch::DeviceType;
 
-use super::folders::{Talk, Topic};
-use super::group::Joined;
-use super::next::Next;
-use crate::bench::Sums;
+use super::folders::{GroupExchange, Topic};
+use super::group::JoinedGroup;
+use super::next::GroupBuilder;
+use crate::bench::AllreduceBench;
 
-/// Of one measurement, unless a single all-reduce takes longer.
+/// The duration of one measurement, unless a single all-reduce takes longer.
 const TARGET_TIME: Duration = Duration::from_millis(200);
 const MAX_ITERATIONS: u64 = 300;
 /// Enough to fill a link of 400 Gbit/s.
 const MAX_LINK_BYTES: u64 = 64 << 20;
-/// So that a host's best link is not to a slow one.
+/// Enough that each host is also paired with a host that is not slow.
 const MAX_PARTNERS: usize = 5;
-/// Set in the attempts of pairs; no leader counts that far.
+/// Marks the attempt counters of pair rings. A leader's counter never gets this high.
 const PAIR_ATTEMPT: u64 = 1 << 63;
 
-/// One worker's part.
+/// One worker's side of the benchmark.
 pub(super) struct Benchmark<'a> {
-    pub(super) joined: &'a Joined,
-    pub(super) next: &'a Next,
-    pub(super) processor: DeviceType,
+    pub(super) joined: &'a JoinedGroup,
+    pub(super) builder: &'a GroupBuilder,
+    pub(super) device_type: DeviceType,
 }
 
 impl Benchmark<'_> {
-    pub(super) fn run(&self, wanted: &AllreduceBenchmark) -> Result<(), CollectiveError> {
+    pub(super) fn run(&self, config: &AllreduceBenchmark) -> Result<(), CollectiveError> {
         let group = &*self.joined.ring;
-        let mut talk = Talk::about(Topic::Benchmark, group);
-        for &bytes in &wanted.sizes_bytes {
-            let mut sums = self.sums(group, bytes);
-            let wrong = talk.all(vec![sums.check()? as i64])?[0].unsigned_abs();
-            let iterations = iterations(&mut sums, &mut talk)?;
+        let mut exchange = GroupExchange::new(Topic::Benchmark, group);
+        for &bytes in &config.sizes_bytes {
+            let mut bench = self.new_bench(group, bytes);
+            let mismatches =
+                exchange.all_reduce_max(vec![bench.check()? as i64])?[0].unsigned_abs();
+            let iterations = choose_iterations(&mut bench, &mut exchange)?;
             let mut seconds = Vec::new();
-            for _ in 0..wanted.rounds {
-                let slowest = talk.all(vec![nanos(sums.time(iterations)?)])?[0];
+            for _ in 0..config.rounds {
+                let slowest = exchange.all_reduce_max(vec![nanos(bench.time(iterations)?)])?[0];
                 seconds.push(slowest as f64 / 1e9 / iterations as f64);
             }
             self.report(&AllreduceReport::Size {
                 bytes,
                 iterations,
                 seconds,
-                wrong,
+                wrong: mismatches,
             });
         }
-        let largest = wanted.sizes_bytes.iter().copied().max();
-        self.links(largest.unwrap_or(0).min(MAX_LINK_BYTES), &mut talk)?;
-        let over_nccl = self.processor.is_gpu();
+        let largest = config.sizes_bytes.iter().copied().max();
+        self.measure_links(largest.unwrap_or(0).min(MAX_LINK_BYTES), &mut exchange)?;
+        let over_nccl = self.device_type.is_gpu();
         self.report(&AllreduceReport::Done { over_nccl });
         Ok(())
     }
 
-    fn links(&self, bytes: u64, talk: &mut Talk<'_>) -> Result<(), CollectiveError> {
+    fn measure_links(
+        &self,
+        bytes: u64,
+        exchange: &mut GroupExchange<'_>,
+    ) -> Result<(), CollectiveError> {
         let mut hosts = BTreeSet::new();
         let members = self.joined.members.iter();
-        let firsts = Vec::from_iter(members.filter(|member| {
+        let one_per_host = Vec::from_iter(members.filter(|member| {
             hosts.insert(member.data_address.rsplit_once(':').map(|(host, _)| host))
         }));
-        for (round, pairs) in (0..).zip(tournament(firsts.len()).take(MAX_PARTNERS)) {
-            let pairs = Vec::from_iter(pairs.iter().map(|pair| pair.map(|index| firsts[index])));
-            let own = pairs.iter().find(|pair| pair.contains(&&self.joined.own));
-            let time = own.map(|pair| self.pair(*pair, round, bytes)).transpose()?;
-            let times = talk.each(time.map_or(0, nanos))?;
+        for (round, pairs) in (0..).zip(round_robin(one_per_host.len()).take(MAX_PARTNERS)) {
+            let pairs = Vec::from_iter(
+                pairs
+                    .iter()
+                    .map(|pair| pair.map(|index| one_per_host[index])),
+            );
+            let own_pair = pairs
+                .iter()
+                .find(|pair| pair.contains(&&self.joined.own_member));
+            let time = own_pair
+                .map(|pair| self.measure_pair(*pair, round, bytes))
+                .transpose()?;
+            let times = exchange.all_gather(time.map_or(0, nanos))?;
             for pair in pairs {
                 let ranks = pair.map(|member| member.rank.0);
-                let [one, other] = ranks.map(|rank| times[rank as usize]);
-                let seconds = one.max(other) as f64 / 1e9;
+                let [a, b] = ranks.map(|rank| times[rank as usize]);
+                let seconds = a.max(b) as f64 / 1e9;
                 self.report(&AllreduceReport::Link {
                     ranks,
                     bytes,
@@ -85,14 +98,14 @@ impl Benchmark<'_> {
         Ok(())
     }
 
-    /// The mean time of an all-reduce between these two, of whom this worker is one.
-    fn pair(
+    /// The mean all-reduce time within `pair`, which must include this worker.
+    fn measure_pair(
         &self,
         pair: [&Member; 2],
         round: u64,
         bytes: u64,
     ) -> Result<Duration, CollectiveError> {
-        let own = usize::from(*pair[1] == self.joined.own);
+        let own_index = usize::from(*pair[1] == self.joined.own_member);
         let members = (0..).zip(pair).map(|(rank, member)| Member {
             rank: Rank(rank),
             ..member.clone()
@@ -102,37 +115,43 @@ impl Benchmark<'_> {
             ..self.joined.attempt
         };
         let abort = AbortHandle::new();
-        let group = self
-            .next
-            .collective(attempt, &Vec::from_iter(members), own, &abort)?;
+        let group =
+            self.builder
+                .build_collective(attempt, &Vec::from_iter(members), own_index, &abort)?;
         group.connect_devices()?;
-        let mut sums = self.sums(&*group, bytes);
-        sums.time(1)?;
-        let iterations = iterations(&mut sums, &mut Talk::about(Topic::Benchmark, &*group))?;
-        let time = sums.time(iterations)?;
+        let mut bench = self.new_bench(&*group, bytes);
+        bench.time(1)?;
+        let iterations = choose_iterations(
+            &mut bench,
+            &mut GroupExchange::new(Topic::Benchmark, &*group),
+        )?;
+        let time = bench.time(iterations)?;
         group.exit_barrier();
         Ok(time.div_f64(iterations as f64))
     }
 
-    fn sums<'g>(&self, group: &'g dyn Collective, bytes: u64) -> Sums<'g> {
-        Sums::new(group, self.processor, bytes as usize / size_of::<f32>())
+    fn new_bench<'g>(&self, group: &'g dyn Collective, bytes: u64) -> AllreduceBench<'g> {
+        AllreduceBench::new(group, self.device_type, bytes as usize / size_of::<f32>())
     }
 
     fn report(&self, report: &AllreduceReport) {
-        if self.joined.own.rank == Rank(0)
-            && let Err(error) = crate::line::tell(report)
+        if self.joined.own_member.rank == Rank(0)
+            && let Err(error) = crate::json_lines::send(report)
         {
             tracing::error!(%error, "a result of the benchmark is lost");
         }
     }
 }
 
-/// As many as take about [`TARGET_TIME`]; the same at all members.
-fn iterations(sums: &mut Sums<'_>, talk: &mut Talk<'_>) -> Result<u64, CollectiveError> {
-    // The first all-reduce of a member also waits for the others to arrive.
-    talk.all(vec![0])?;
-    let one = talk.all(vec![nanos(sums.time(1)?)])?[0];
-    Ok((nanos(TARGET_TIME) / one.max(1))
+/// The number of iterations that take about [`TARGET_TIME`]. All members get the same result.
+fn choose_iterations(
+    bench: &mut AllreduceBench<'_>,
+    exchange: &mut GroupExchange<'_>,
+) -> Result<u64, CollectiveError> {
+    // A barrier, so that the timed all-reduce does not include waiting for other members.
+    exchange.all_reduce_max(vec![0])?;
+    let single_ns = exchange.all_reduce_max(vec![nanos(bench.time(1)?)])?[0];
+    Ok((nanos(TARGET_TIME) / single_ns.max(1))
         .unsigned_abs()
         .clamp(1, MAX_ITERATIONS))
 }
@@ -142,8 +161,8 @@ fn nanos(time: Duration) -> i64 {
 }
 
 /// Rounds of disjoint pairs in which each of `hosts` meets each other once, by the circle method.
-fn tournament(hosts: usize) -> impl Iterator<Item = Vec<[usize; 2]>> {
-    // With an odd number, whoever meets the last seat has a bye.
+fn round_robin(hosts: usize) -> impl Iterator<Item = Vec<[usize; 2]>> {
+    // With an odd number of hosts, one has a bye in each round.
     let circle = hosts.next_multiple_of(2).saturating_sub(1);
     (0..circle).filter(move |_| hosts > 1).map(move |round| {
         let across = |step| [(round + step) % circle, (round + circle - step) % circle];
@@ -160,12 +179,12 @@ mod tests {
     fn each_host_meets_each_other_once_and_one_at_a_time() {
         for hosts in 0..9 {
             let mut met = BTreeSet::new();
-            for round in tournament(hosts) {
+            for round in round_robin(hosts) {
                 let busy = BTreeSet::from_iter(round.iter().flatten());
                 assert_eq!(busy.len(), 2 * round.len(), "{round:?}");
                 assert!(busy.iter().all(|host| **host < hosts));
-                for [one, other] in round {
-                    assert!(met.insert((one.min(other), one.max(other))));
+                for [a, b] in round {
+                    assert!(met.insert((a.min(b), a.max(b))));
                 }
             }
             assert_eq!(met.len(), hosts * hosts.saturating_sub(1) / 2);

@@ -1,4 +1,4 @@
-//! What an evaluation made of single classes, added up over all members.
+//! Per-class results of an evaluation, summed over all workers of the group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,42 +9,42 @@ use convoy_collective::{
 use convoy_common::ids::{Generation, StepIndex};
 use convoy_common::limits::MAX_LISTED_CLASSES;
 
-/// The phase of the tags; see `super::handover`.
-const PHASE: u8 = 252;
+/// Distinguishes these collective operations from others; see `super::handover`.
+const TAG_PHASE: u8 = 252;
 
-/// What became of the samples of a class.
+/// The evaluation results of one class.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClassResult {
     pub(crate) name: String,
     pub(crate) samples: u64,
     pub(crate) correct: u64,
-    /// The class that they were most often mistaken for, and how often.
+    /// The class that this one was most often mistaken for, and how often.
     pub(crate) confused: Option<(String, u64)>,
 }
 
 /// Adds up what all members counted in an evaluation.
-pub(super) fn of_all(
-    own: Vec<i64>,
+pub(super) fn all_reduce_counts(
+    counts: Vec<i64>,
     group: &dyn Collective,
     (generation, step): (Generation, StepIndex),
 ) -> Result<Vec<i64>, CollectiveError> {
-    if own.is_empty() {
-        return Ok(own);
+    if counts.is_empty() {
+        return Ok(counts);
     }
     let tag = OpTag {
         generation: generation.0,
         step: step.0,
-        phase: PHASE,
+        phase: TAG_PHASE,
         bucket: 0,
     };
-    let buffer = Arc::new(HostBuffer::new(own));
-    let lent = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
-    let ticket = group.submit(lent, ReduceOp::Sum, tag, ReadyEvent::Immediate)?;
+    let buffer = Arc::new(HostBuffer::new(counts));
+    let shared = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
+    let ticket = group.submit(shared, ReduceOp::Sum, tag, ReadyEvent::Immediate)?;
     group.wait(ticket)?;
     Ok(buffer.values().to_vec())
 }
 
-/// The cells of a confusion matrix that are not 0, by their index in it, with their counts.
+/// A sparse confusion matrix: the nonzero counts by row-major index.
 #[derive(Default)]
 pub(super) struct Confusions(BTreeMap<usize, u64>);
 
@@ -54,7 +54,7 @@ impl Confusions {
         Self(cells.filter(|(_, count)| *count > 0).collect())
     }
 
-    /// From the cell of each sample, counted from 1.
+    /// Builds the matrix from each sample's 1-based cell index. Zeros are ignored.
     pub(super) fn from_cells(cells: &[i64]) -> Self {
         let mut counts = BTreeMap::new();
         for cell in cells.iter().filter(|cell| **cell > 0) {
@@ -63,9 +63,9 @@ impl Confusions {
         Self(counts)
     }
 
-    /// The classes with the lowest accuracy, the lowest first. Those without samples are left out.
-    /// Classes without names are numbers.
-    pub(super) fn lowest(&self, classes: usize, names: &[String]) -> Vec<ClassResult> {
+    /// The classes with the lowest accuracy, worst first. Classes without samples are omitted, and
+    /// unnamed classes are shown by number.
+    pub(super) fn worst_classes(&self, classes: usize, names: &[String]) -> Vec<ClassResult> {
         let name = |class: usize| {
             names
                 .get(class)
@@ -75,20 +75,24 @@ impl Confusions {
         let result = |class: usize| {
             let row = self.0.range(class * classes..(class + 1) * classes);
             let row = row.map(|(cell, count)| (cell % classes, *count));
-            let others = row.clone().filter(|(answer, _)| *answer != class);
-            // Of equal counts the first class.
+            let others = row.clone().filter(|(predicted, _)| *predicted != class);
+            // Ties go to the first class.
             let confused = others.rev().max_by_key(|(_, count)| *count);
             ClassResult {
                 name: name(class),
                 samples: row.map(|(_, count)| count).sum(),
                 correct: self.0.get(&(class * classes + class)).map_or(0, |n| *n),
-                confused: confused.map(|(answer, count)| (name(answer), count)),
+                confused: confused.map(|(predicted, count)| (name(predicted), count)),
             }
         };
-        let mut results = Vec::from_iter((0..classes).map(result).filter(|one| one.samples > 0));
-        results.sort_by(|one, other| {
-            let one_share = u128::from(one.correct) * u128::from(other.samples);
-            one_share.cmp(&(u128::from(other.correct) * u128::from(one.samples)))
+        let mut results = Vec::from_iter(
+            (0..classes)
+                .map(result)
+                .filter(|class_result| class_result.samples > 0),
+        );
+        results.sort_by(|class_result, other| {
+            let scaled_accuracy = u128::from(class_result.correct) * u128::from(other.samples);
+            scaled_accuracy.cmp(&(u128::from(other.correct) * u128::from(class_result.samples)))
         });
         results.truncate(MAX_LISTED_CLASSES);
         results
@@ -113,16 +117,19 @@ mod tests {
             result("2", 10, 5, ("tulip", 3)),
             result("rose", 10, 8, ("tulip", 1)),
         ];
-        assert_eq!(Confusions::from_matrix(&counts).lowest(3, &names), expected);
-        assert_eq!(Confusions::default().lowest(3, &names), []);
+        assert_eq!(
+            Confusions::from_matrix(&counts).worst_classes(3, &names),
+            expected
+        );
+        assert_eq!(Confusions::default().worst_classes(3, &names), []);
     }
 
     #[test]
     fn worst_hundred_of_1001_classes_are_listed() {
-        // One sample of each class; those from 900 on are taken for class 0.
+        // One sample per class; classes from 900 on are predicted as class 0.
         let cell = |class: i64| class * 1_001 + if class < 900 { class } else { 0 } + 1;
         let cells = Vec::from_iter((0..1_001).map(cell).chain([0]));
-        let lowest = Confusions::from_cells(&cells).lowest(1_001, &[]);
+        let lowest = Confusions::from_cells(&cells).worst_classes(1_001, &[]);
         assert_eq!(lowest.len(), MAX_LISTED_CLASSES);
         for (class, result) in (900..).zip(lowest) {
             assert_eq!((result.name, result.correct), (class.to_string(), 0));

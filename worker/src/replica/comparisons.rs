@@ -1,8 +1,10 @@
-//! Comparisons between members, by which a machine is found that keeps or computes other bits.
+//! Consistency checks between the members of a group, which detect a machine that stores or
+//! computes wrong bits.
 //!
-//! Every so many steps all tell the digest of their state, and the coordinator compares. More seldom one data shard is computed by a
-//! second member too, before its step: the two digests meet in the step's reduced counts, so that all members know in the same step
-//! whether they are the same, and write nothing if they are not. Then each computes the shard once more and tells what it made of it.
+//! Every member periodically reports its state digest, and the coordinator compares them. Less
+//! often, a second member recomputes one data shard before its step. The two digests are compared
+//! through the step's reduction, so on a mismatch all members notice in the same step and skip the
+//! update. Each member then computes the shard again and reports its digest.
 
 use std::time::Instant;
 
@@ -14,40 +16,40 @@ use convoy_training::TrainingError;
 
 use super::batches::shard_batch;
 use super::training::Training;
-use super::{Event, Teller};
+use super::{Event, EventSender};
 
-/// The state of this member after so many steps.
+/// This member's state digest after `step` steps.
 #[derive(Clone, Debug)]
 pub(crate) struct StateHeld {
     pub(crate) generation: Generation,
     pub(crate) step: StepIndex,
     pub(crate) state_digest: StateDigest,
-    pub(crate) verified: StepIndex,
+    pub(crate) verified_step: StepIndex,
 }
 
-/// What this member makes of a data shard about which two differ.
+/// This member's digest of a data shard on which two members disagreed.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardComputed {
     pub(crate) generation: Generation,
     pub(crate) step: StepIndex,
     pub(crate) shard: ShardIndex,
     pub(crate) digest: StateDigest,
-    /// At first, if it was one of the two.
-    pub(crate) before: Option<StateDigest>,
-    pub(crate) verified: StepIndex,
+    /// Its original digest, if this member was one of the two.
+    pub(crate) first_digest: Option<StateDigest>,
+    pub(crate) verified_step: StepIndex,
 }
 
-/// When what is compared, and with whom.
-pub(super) struct Comparisons {
+/// The schedule of the checks.
+pub(super) struct ConsistencyChecks {
     /// Steps between two digests of the state; 0 for none.
     digest_every: u64,
     /// Steps between two recomputations; 0 for none.
     recompute_every: u64,
-    /// Of the newest group, by rank.
+    /// The current group, by rank.
     members: Vec<Member>,
-    own: Rank,
-    /// The newest shard that was computed twice, and what this member made of it if it was one of the two.
-    newest: Option<(ShardIndex, Option<StateDigest>)>,
+    own_rank: Rank,
+    /// The last shard that was computed twice, with this member's digest if it took part.
+    last_recomputation: Option<(ShardIndex, Option<StateDigest>)>,
 }
 
 /// A data shard that is computed twice before a step.
@@ -55,49 +57,53 @@ pub(super) struct Comparisons {
 struct Recomputation {
     shard: ShardIndex,
     owner: Rank,
-    second: Rank,
+    verifier: Rank,
 }
 
-impl Comparisons {
+impl ConsistencyChecks {
     pub(super) fn new(spec: &JobSpec) -> Self {
         Self {
             digest_every: spec.checks.digest_every_steps.into(),
             recompute_every: spec.recompute_every_steps(),
             members: Vec::new(),
-            own: Rank(0),
-            newest: None,
+            own_rank: Rank(0),
+            last_recomputation: None,
         }
     }
 
-    /// From now on with these members.
-    pub(super) fn enter(&mut self, members: &[Member], own: Rank) {
+    pub(super) fn set_group(&mut self, members: &[Member], own_rank: Rank) {
         self.members = members.to_vec();
-        self.own = own;
+        self.own_rank = own_rank;
     }
 
-    /// What is to be computed twice before the step that follows on so many completed ones. Shards take turns, and with each round of them
-    /// the owner's partners.
+    /// The recomputation that is due before `step`, if any. It cycles through the shards, and picks
+    /// a different verifier in each cycle.
     fn recomputation(&self, step: StepIndex) -> Option<Recomputation> {
         let world = self.members.len() as u64;
         if world < 2 || step.0 == 0 || !is_due(step, self.recompute_every) {
             return None;
         }
-        let before = step.0 / self.recompute_every - 1;
-        let shards: u64 = self.members.iter().map(|one| one.shards.len() as u64).sum();
-        let shard = ShardIndex(u32::try_from(before % shards.max(1)).unwrap_or_default());
+        let round = step.0 / self.recompute_every - 1;
+        let shards: u64 = self
+            .members
+            .iter()
+            .map(|peer| peer.shards.len() as u64)
+            .sum();
+        let shard = ShardIndex(u32::try_from(round % shards.max(1)).unwrap_or_default());
         let mut members = self.members.iter();
         let owner = members.find(|member| member.shards.contains(&shard))?.rank;
-        let partner = 1 + before / shards.max(1) % (world - 1);
-        let second = (u64::from(owner.0) + partner) % world;
+        let partner = 1 + round / shards.max(1) % (world - 1);
+        let verifier = (u64::from(owner.0) + partner) % world;
         Some(Recomputation {
             shard,
             owner,
-            second: Rank(u32::try_from(second).unwrap_or_default()),
+            verifier: Rank(u32::try_from(verifier).unwrap_or_default()),
         })
     }
 
-    /// Completed steps at the newest recomputation that found nothing, once so many are complete; where there are none, all of them.
-    fn verified(&self, step: StepIndex) -> StepIndex {
+    /// The step of the last recomputation that passed before `step`, or `step` itself if
+    /// recomputation is disabled.
+    fn verified_step(&self, step: StepIndex) -> StepIndex {
         match self.recompute_every {
             0 => step,
             every => StepIndex(step.0.saturating_sub(1) / every * every),
@@ -110,13 +116,14 @@ fn is_due(step: StepIndex, every: u64) -> bool {
 }
 
 impl Training {
-    /// Before a step: computes a data shard of it, if this is one of the two members that do so.
+    /// Before a step: if a recomputation is due and this member is the owner or verifier, computes
+    /// the shard's digest.
     pub(super) fn compare_shard(&mut self) -> Result<(), TrainingError> {
-        let Some(due) = self.comparisons.recomputation(self.agenda.position().step) else {
+        let Some(due) = self.checks.recomputation(self.agenda.position().step) else {
             return Ok(());
         };
-        let (own, began) = (self.comparisons.own, Instant::now());
-        let made = if [due.owner, due.second].contains(&own) {
+        let (own_rank, started_at) = (self.checks.own_rank, Instant::now());
+        let digest = if [due.owner, due.verifier].contains(&own_rank) {
             Some(self.shard_digest(due.shard)?)
         } else {
             None
@@ -124,41 +131,46 @@ impl Training {
         tracing::debug!(
             step = self.agenda.position().step.0,
             shard = due.shard.0,
-            took_us = began.elapsed().as_micros(),
+            took_us = started_at.elapsed().as_micros(),
             "a data shard is computed twice"
         );
-        // What one adds the other takes away.
-        let word = made.map_or(0, word);
-        let part = if own == due.owner {
+        // The owner adds its digest and the verifier subtracts its own, so the sum is zero if they
+        // match.
+        let word = digest.map_or(0, digest_word);
+        let contribution = if own_rank == due.owner {
             word
         } else {
             word.wrapping_neg()
         };
-        self.loaded.trainer.set_comparison(part);
-        self.comparisons.newest = Some((due.shard, made));
+        self.loaded.trainer.set_comparison(contribution);
+        self.checks.last_recomputation = Some((due.shard, digest));
         Ok(())
     }
 
-    /// After a step: tells the digest of the state, if it is time.
-    pub(super) fn tell_state(&mut self, teller: &Teller) {
+    /// After a step: reports the state digest if one is due.
+    pub(super) fn report_state_digest(&mut self, sender: &EventSender) {
         let Position {
             generation, step, ..
         } = self.agenda.position();
-        if !is_due(step, self.comparisons.digest_every) {
+        if !is_due(step, self.checks.digest_every) {
             return;
         }
         let state_digest = self.state_digest();
-        teller.mention(Event::StateHeld(StateHeld {
+        sender.send_lossy(Event::StateHeld(StateHeld {
             generation,
             step,
             state_digest,
-            verified: self.comparisons.verified(step),
+            verified_step: self.checks.verified_step(step),
         }));
     }
 
-    /// Two members made different things of a data shard: computes it once more, and tells. The group is left by then.
-    pub(super) fn tell_shard(&mut self, teller: &Teller) -> Result<(), TrainingError> {
-        let Some((shard, before)) = self.comparisons.newest else {
+    /// After a mismatch, computes the disputed shard again and reports its digest. The member has
+    /// already left the group.
+    pub(super) fn report_disputed_shard(
+        &mut self,
+        sender: &EventSender,
+    ) -> Result<(), TrainingError> {
+        let Some((shard, first_digest)) = self.checks.last_recomputation else {
             return Ok(());
         };
         let digest = self.shard_digest(shard)?;
@@ -169,16 +181,16 @@ impl Training {
             step = step.0,
             shard = shard.0,
             %digest,
-            ?before,
+            before = ?first_digest,
             "two members made different things of a data shard"
         );
-        teller.tell(Event::ShardComputed(ShardComputed {
+        sender.send(Event::ShardComputed(ShardComputed {
             generation,
             step,
             shard,
             digest,
-            before,
-            verified: self.comparisons.verified(step),
+            first_digest,
+            verified_step: self.checks.verified_step(step),
         }));
         Ok(())
     }
@@ -193,8 +205,8 @@ impl Training {
     }
 }
 
-/// As many bits of a digest as are reduced.
-fn word(digest: StateDigest) -> u64 {
+/// The low 64 bits of a digest, which are the part that is reduced.
+fn digest_word(digest: StateDigest) -> u64 {
     u128::from_le_bytes(digest.0) as u64
 }
 
@@ -207,7 +219,7 @@ mod tests {
 
     use super::*;
 
-    fn comparisons(world: u32, data_shards: u32, every: u64) -> Comparisons {
+    fn checks(world: u32, data_shards: u32, every: u64) -> ConsistencyChecks {
         let member = |rank| Member {
             worker: WorkerRef {
                 job: JobId::try_from("tiny-1".to_owned()).unwrap(),
@@ -218,44 +230,45 @@ mod tests {
             data_address: String::new(),
             shards: owned_shards(data_shards, world, Rank(rank)),
         };
-        Comparisons {
+        ConsistencyChecks {
             digest_every: 0,
             recompute_every: every,
             members: (0..world).map(member).collect(),
-            own: Rank(0),
-            newest: None,
+            own_rank: Rank(0),
+            last_recomputation: None,
         }
     }
 
     #[test]
     fn every_shard_is_computed_by_every_other_member_in_turn() {
-        let comparisons = comparisons(3, 5, 10);
+        let checks = checks(3, 5, 10);
         let due: BTreeSet<_> = (0..=100)
-            .filter_map(|step| comparisons.recomputation(StepIndex(step)))
+            .filter_map(|step| checks.recomputation(StepIndex(step)))
             .map(|due| {
-                let owner = &comparisons.members[due.owner.0 as usize];
-                assert!(owner.shards.contains(&due.shard) && due.owner != due.second);
-                (due.shard, due.second)
+                let owner = &checks.members[due.owner.0 as usize];
+                assert!(owner.shards.contains(&due.shard) && due.owner != due.verifier);
+                (due.shard, due.verifier)
             })
             .collect();
         assert_eq!(due.len(), 10, "5 shards with 2 partners each");
     }
 
     #[test]
-    fn nothing_is_computed_twice_by_one_member_or_where_that_is_off() {
-        for comparisons in [comparisons(1, 5, 10), comparisons(3, 5, 0)] {
+    fn no_recomputation_with_one_member_or_when_disabled() {
+        for checks in [checks(1, 5, 10), checks(3, 5, 0)] {
             let mut steps = (0..100).map(StepIndex);
-            assert!(steps.all(|step| comparisons.recomputation(step).is_none()));
+            assert!(steps.all(|step| checks.recomputation(step).is_none()));
         }
     }
 
     #[test]
-    fn what_is_verified_is_the_newest_recomputation_that_was_passed() {
-        let verified = |every: u64, step: u64| comparisons(2, 2, every).verified(StepIndex(step)).0;
+    fn verified_step_is_the_last_passed_recomputation() {
+        let verified_step =
+            |every: u64, step: u64| checks(2, 2, every).verified_step(StepIndex(step)).0;
         assert_eq!(
-            [1, 10, 11, 20, 21].map(|step| verified(10, step)),
+            [1, 10, 11, 20, 21].map(|step| verified_step(10, step)),
             [0, 0, 10, 10, 20]
         );
-        assert_eq!([0, 7].map(|step| verified(0, step)), [0, 7]);
+        assert_eq!([0, 7].map(|step| verified_step(0, step)), [0, 7]);
     }
 }

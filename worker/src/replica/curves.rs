@@ -1,7 +1,8 @@
-//! A job's curves for TensorBoard, drawn by the member of rank 0.
+//! Writes a job's TensorBoard curves on the worker with rank 0.
 //!
-//! Training hands over what it knows anyway; files are the business of another thread (`convoy_tensorboard`). Each worker that
-//! comes to rank 0 begins a file of its own, named so that TensorBoard reads them in the order of their generations.
+//! The training thread only passes on values it already has; `convoy_tensorboard` writes the files
+//! on another thread. Each worker that becomes rank 0 starts a new file, named so that TensorBoard
+//! reads the files in generation order.
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -12,14 +13,14 @@ use convoy_common::metrics::{ACCURACY, Metric};
 use convoy_common::schedule::Schedule;
 use convoy_tensorboard::{EventWriter, Scalars, SessionStart};
 
-use super::load::Loaded;
+use super::load::LoadedJob;
 use super::progress::Progress;
 
-/// Of a whole job: ten times what TensorBoard shows, in about a megabyte.
+/// Points per curve for a whole job: ten times what TensorBoard shows, in about a megabyte.
 const MAX_POINTS: u64 = 10_000;
 
-/// What each step gives.
-const OF_STEPS: [&str; 5] = [
+/// The curves recorded for training steps.
+const STEP_CURVES: [&str; 5] = [
     "train/loss",
     "train/accuracy",
     "images_per_second",
@@ -27,58 +28,59 @@ const OF_STEPS: [&str; 5] = [
     "generation",
 ];
 
-/// At its end a worker waits so long for the disk, and not for what it does not take until then.
-const FINISH_LIMIT: Duration = Duration::from_secs(1);
+/// How long an exiting worker waits for pending writes.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) struct Curves {
-    /// Of this job; none where nobody said where.
+pub(super) struct CurveWriter {
+    /// The job's TensorBoard folder, if one is configured.
     folder: Option<PathBuf>,
     me: WorkerRef,
     schedule: Schedule,
     total_steps: u64,
-    /// All that an evaluation measures.
+    /// The names of the evaluation metrics.
     metrics: Vec<String>,
-    is_validated: bool,
-    /// Once this worker has come to rank 0.
+    has_validation: bool,
+    /// Started when this worker first becomes rank 0.
     writer: Option<EventWriter>,
-    /// What it writes to as long as it stays there.
+    /// The current file name. Set only while this worker is rank 0.
     file: Option<String>,
-    /// [`Progress::stepped`] at the newest point.
-    stepped: (u64, Duration),
+    /// [`Progress::step_totals`] at the last recorded point.
+    last_totals: (u64, Duration),
 }
 
-impl Curves {
-    pub(super) fn of(loaded: &Loaded) -> Self {
-        let Loaded {
-            spec, me, course, ..
+impl CurveWriter {
+    pub(super) fn new(loaded: &LoadedJob) -> Self {
+        let LoadedJob {
+            spec, me, timeline, ..
         } = loaded;
         let folder = spec.logging.tensorboard.as_ref();
         Self {
             folder: folder.map(|folder| folder.join(me.job.as_str())),
             me: me.clone(),
-            schedule: Schedule::from_spec(spec, course.steps_per_epoch),
-            total_steps: course.total_steps(),
+            schedule: Schedule::from_spec(spec, timeline.steps_per_epoch),
+            total_steps: timeline.total_steps(),
             metrics: loaded.metric_names.clone(),
-            is_validated: loaded.splits.validation.is_some(),
+            has_validation: loaded.splits.validation.is_some(),
             writer: None,
             file: None,
-            stepped: (0, Duration::ZERO),
+            last_totals: (0, Duration::ZERO),
         }
     }
 
-    /// A generation begins, in which this worker is of this rank. What others drew behind this position is of a history that was given up.
-    pub(super) fn begin(&mut self, rank: Rank, position: Position, progress: &Progress) {
-        let before = self.file.take();
+    /// Starts a generation in which this worker has `rank`. Existing points after `position` belong
+    /// to steps that were rolled back.
+    pub(super) fn start_generation(&mut self, rank: Rank, position: Position, progress: &Progress) {
+        let current_file = self.file.take();
         if rank != Rank(0) {
             return;
         }
-        let file = before.unwrap_or_else(|| self.name(position.generation));
-        let mut curves = OF_STEPS.map(Cow::Borrowed).to_vec();
-        curves.extend(self.of_split("test"));
-        if self.is_validated {
-            curves.extend(self.of_split("validation"));
+        let file = current_file.unwrap_or_else(|| self.file_name(position.generation));
+        let mut tags = STEP_CURVES.map(Cow::Borrowed).to_vec();
+        tags.extend(self.split_curves("test"));
+        if self.has_validation {
+            tags.extend(self.split_curves("validation"));
         }
-        curves.retain(|name| self.has(name));
+        tags.retain(|name| self.has_curve(name));
         let Some(writer) = self.writer() else {
             return;
         };
@@ -86,23 +88,22 @@ impl Curves {
             time: SystemTime::now(),
             file: file.clone(),
             first_step: first_step(position),
-            tags: curves,
+            tags,
         });
         self.file = Some(file);
-        self.stepped = progress.stepped();
+        self.last_totals = progress.step_totals();
     }
 
-    /// A step is complete.
-    pub(super) fn step(&mut self, progress: &Progress) {
+    pub(super) fn record_step(&mut self, progress: &Progress) {
         let step = progress.position.step.0;
         let is_due = step.is_multiple_of(self.total_steps.div_ceil(MAX_POINTS).max(1));
         if self.file.is_none() || !(is_due || step == self.total_steps) {
             return;
         }
-        let (samples, time) = progress.stepped();
-        let (samples_before, time_before) = self.stepped;
+        let (samples, time) = progress.step_totals();
+        let (samples_before, time_before) = self.last_totals;
         let seconds = time.saturating_sub(time_before).as_secs_f64();
-        self.stepped = (samples, time);
+        self.last_totals = (samples, time);
         let values = [
             progress.loss,
             progress.accuracy,
@@ -110,44 +111,47 @@ impl Curves {
             self.schedule.at(step.saturating_sub(1)),
             progress.position.generation.0 as f64,
         ];
-        self.add(progress.position.step, OF_STEPS.map(Cow::Borrowed), &values);
+        self.add(
+            progress.position.step,
+            STEP_CURVES.map(Cow::Borrowed),
+            &values,
+        );
     }
 
-    /// All members evaluated this step.
-    pub(super) fn evaluated(&self, step: StepIndex, metrics: &[Metric]) {
-        let test = Vec::from_iter(metrics.iter().map(|one| one.value));
-        self.add(step, self.of_split("test"), &test);
-        if self.is_validated {
-            let validation = Vec::from_iter(metrics.iter().filter_map(|one| one.validation));
-            self.add(step, self.of_split("validation"), &validation);
+    pub(super) fn record_evaluation(&self, step: StepIndex, metrics: &[Metric]) {
+        let test = Vec::from_iter(metrics.iter().map(|metric| metric.value));
+        self.add(step, self.split_curves("test"), &test);
+        if self.has_validation {
+            let validation = Vec::from_iter(metrics.iter().filter_map(|metric| metric.validation));
+            self.add(step, self.split_curves("validation"), &validation);
         }
-        // One for a whole epoch: not to be lost with this process.
-        self.rest();
+        // There is only one such point per epoch, so don't risk losing it in a crash.
+        self.flush();
     }
 
-    /// What was handed over is to be written, as no more may come for a while.
-    pub(super) fn rest(&self) {
+    /// Flushes pending points. Called when no more may follow for a while.
+    pub(super) fn flush(&self) {
         if let Some(writer) = &self.writer {
             writer.flush();
         }
     }
 
-    /// No more will come.
+    /// Writes the remaining points, waiting at most [`FINISH_TIMEOUT`].
     pub(super) fn finish(self) {
         if let Some(writer) = self.writer
-            && !writer.finish(FINISH_LIMIT)
+            && !writer.finish(FINISH_TIMEOUT)
         {
             tracing::warn!("the disk was too slow for the last numbers for TensorBoard");
         }
     }
 
-    /// What each evaluation of a split gives.
-    fn of_split(&self, split: &str) -> impl Iterator<Item = Cow<'static, str>> {
+    /// The names of the evaluation curves for `split`.
+    fn split_curves(&self, split: &str) -> impl Iterator<Item = Cow<'static, str>> {
         let names = self.metrics.iter();
         names.map(move |name| Cow::Owned(format!("{split}/{name}")))
     }
 
-    fn has(&self, curve: &str) -> bool {
+    fn has_curve(&self, curve: &str) -> bool {
         curve != "train/accuracy" || self.metrics.iter().any(|name| name == ACCURACY)
     }
 
@@ -164,14 +168,14 @@ impl Curves {
                 values: names
                     .into_iter()
                     .zip(values.iter().copied())
-                    .filter(|(name, _)| self.has(name))
+                    .filter(|(name, _)| self.has_curve(name))
                     .collect(),
             });
         }
     }
 
-    /// Of a file that begins with this generation: no two have the same, and later ones sort behind earlier ones.
-    fn name(&self, generation: Generation) -> String {
+    /// A unique name for a file that starts at `generation`. Names sort in generation order.
+    fn file_name(&self, generation: Generation) -> String {
         let (worker, incarnation) = (self.me.worker, self.me.incarnation);
         let generation = generation.0;
         format!("events.out.tfevents.{generation:010}.worker-{worker}.i{incarnation}")
@@ -190,10 +194,10 @@ impl Curves {
     }
 }
 
-/// The first step that may get another point than it has.
+/// The first step whose points may be rewritten when training continues from `position`.
 fn first_step(position: Position) -> u64 {
     match position.phase {
-        // The evaluation after this step is yet to come, or comes again.
+        // The evaluation after this step is still to run, or will be repeated.
         Phase::Evaluate => position.step.0,
         Phase::Train | Phase::Finish => position.step.next().0,
     }
@@ -209,8 +213,8 @@ mod tests {
 
     use super::*;
 
-    fn curves(folder: &Path, total_steps: u64) -> Curves {
-        Curves {
+    fn curves(folder: &Path, total_steps: u64) -> CurveWriter {
+        CurveWriter {
             folder: Some(folder.to_owned()),
             me: WorkerRef {
                 job: JobId::try_from("toy-1".to_owned()).unwrap(),
@@ -224,10 +228,10 @@ mod tests {
             },
             total_steps,
             metrics: Vec::new(),
-            is_validated: false,
+            has_validation: false,
             writer: None,
             file: None,
-            stepped: (0, Duration::ZERO),
+            last_totals: (0, Duration::ZERO),
         }
     }
 
@@ -240,22 +244,27 @@ mod tests {
     }
 
     /// Trains these steps in a generation.
-    fn train(curves: &mut Curves, generation: u64, rank: u32, steps: std::ops::Range<u64>) {
-        let mut progress = Progress::new(1, curves.total_steps);
+    fn train(
+        curve_writer: &mut CurveWriter,
+        generation: u64,
+        rank: u32,
+        steps: std::ops::Range<u64>,
+    ) {
+        let mut progress = Progress::new(1, curve_writer.total_steps);
         let start = position(generation, steps.start, Phase::Train);
-        curves.begin(Rank(rank), start, &progress);
+        curve_writer.start_generation(Rank(rank), start, &progress);
         for step in steps {
             progress.position = position(generation, step + 1, Phase::Train);
-            curves.step(&progress);
+            curve_writer.record_step(&progress);
         }
     }
 
-    /// Names of the files, and how often each has a loss.
+    /// Each file's name and number of loss points.
     fn files(folder: &Path) -> Vec<(String, usize)> {
         let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
         let count = |entry: fs::DirEntry| {
             let bytes = fs::read(entry.path()).unwrap();
-            // With a number behind it.
+            // The curve's name, followed by the protobuf tag of its value.
             let tag = b"train/loss\x15";
             let losses = bytes.windows(tag.len()).filter(|part| *part == tag);
             (entry.file_name().into_string().unwrap(), losses.count())
@@ -266,54 +275,54 @@ mod tests {
     }
 
     #[test]
-    fn worker_draws_while_it_is_of_rank_0_and_each_time_in_a_file_of_its_own() {
+    fn only_rank_0_writes_and_starts_a_new_file_when_it_regains_the_rank() {
         let folder = tempfile::tempdir().unwrap();
-        let mut curves = curves(folder.path(), 100);
-        train(&mut curves, 1, 1, 0..10);
-        train(&mut curves, 2, 0, 10..12);
-        train(&mut curves, 3, 0, 12..15);
-        train(&mut curves, 4, 1, 15..20);
-        train(&mut curves, 12, 0, 20..21);
-        curves.finish();
-        let drawn = [
+        let mut curve_writer = curves(folder.path(), 100);
+        train(&mut curve_writer, 1, 1, 0..10);
+        train(&mut curve_writer, 2, 0, 10..12);
+        train(&mut curve_writer, 3, 0, 12..15);
+        train(&mut curve_writer, 4, 1, 15..20);
+        train(&mut curve_writer, 12, 0, 20..21);
+        curve_writer.finish();
+        let expected = [
             ("events.out.tfevents.0000000002.worker-2.i5".to_owned(), 5),
             ("events.out.tfevents.0000000012.worker-2.i5".to_owned(), 1),
         ];
-        assert_eq!(files(folder.path()), drawn);
+        assert_eq!(files(folder.path()), expected);
     }
 
     #[test]
-    fn long_job_gets_fewer_points_and_its_last_step_one() {
+    fn long_job_is_downsampled_but_includes_its_last_step() {
         let folder = tempfile::tempdir().unwrap();
-        let mut curves = curves(folder.path(), 3 * MAX_POINTS - 1);
-        let end = curves.total_steps;
-        train(&mut curves, 1, 0, end - 7..end);
-        curves.finish();
+        let mut curve_writer = curves(folder.path(), 3 * MAX_POINTS - 1);
+        let end = curve_writer.total_steps;
+        train(&mut curve_writer, 1, 0, end - 7..end);
+        curve_writer.finish();
         assert_eq!(files(folder.path())[0].1, 3);
     }
 
     #[test]
-    fn metrics_of_the_networks_own_are_drawn_beside_accuracy() {
+    fn custom_metrics_are_written() {
         let folder = tempfile::tempdir().unwrap();
-        let mut curves = curves(folder.path(), 100);
-        curves.metrics = vec!["f1".to_owned()];
-        train(&mut curves, 1, 0, 0..1);
+        let mut curve_writer = curves(folder.path(), 100);
+        curve_writer.metrics = vec!["f1".to_owned()];
+        train(&mut curve_writer, 1, 0, 0..1);
         let metric = Metric {
             name: "f1".to_owned(),
             value: 0.25,
             validation: None,
         };
-        curves.evaluated(StepIndex(1), &[metric]);
-        curves.finish();
+        curve_writer.record_evaluation(StepIndex(1), &[metric]);
+        curve_writer.finish();
         let file = fs::read_dir(folder.path()).unwrap().next().unwrap();
         let bytes = fs::read(file.unwrap().path()).unwrap();
-        // With the number behind it.
+        // The curve's name, followed by its value.
         let point = [b"test/f1\x15".as_slice(), &0.25_f32.to_le_bytes()].concat();
         assert!(bytes.windows(point.len()).any(|part| part == point));
     }
 
     #[test]
-    fn evaluation_that_comes_again_takes_the_place_of_the_one_before() {
+    fn repeated_evaluation_replaces_the_earlier_one() {
         assert_eq!(first_step(position(1, 10, Phase::Train)), 11);
         assert_eq!(first_step(position(1, 10, Phase::Evaluate)), 10);
     }

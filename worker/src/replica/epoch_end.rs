@@ -1,4 +1,5 @@
-//! What came of an epoch.
+//! The results of a finished epoch, and their encoding as `u64` words for the handover of state to
+//! other workers.
 
 use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_common::ledger::EpochSums;
@@ -6,19 +7,20 @@ use convoy_common::metrics::{ACCURACY, LOSS, Metric};
 use convoy_common::skipped::SkippedSamples;
 use convoy_training::EvaluationCounts;
 
-/// In the place of a metric that an older group did not measure: a NaN that no computation gives.
+/// Stands for a metric that an older group did not measure: a NaN that no computation produces.
 const UNMEASURED: u64 = 0x7ff8_0000_dead_0000;
 
-/// The evaluation at an epoch's end, and what the epoch took. Every member knows the newest, also from whom it has the state: whoever
-/// evaluated may be gone before a coordinator heard of it.
+/// An epoch's evaluation and sample accounting. The latest one is handed over with the state,
+/// because the workers that evaluated may be lost before a coordinator receives their report.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct EpochEnd {
-    /// Completed steps.
+    /// The number of completed steps.
     pub(crate) step: StepIndex,
+    /// The counts on the test split.
     pub(crate) counts: EvaluationCounts,
-    /// Of the validation split, where there is one.
+    /// The counts on the validation split, if there is one.
     pub(crate) validation: Option<EvaluationCounts>,
-    /// None if none was skipped, or if the group did not count them.
+    /// `None` if no sample was skipped, or if the group did not count them.
     pub(crate) skipped: Option<SkippedSamples>,
     pub(crate) sums: EpochSums,
 }
@@ -26,7 +28,7 @@ pub(crate) struct EpochEnd {
 /// Skipped samples of the running epoch, over all members. Checkpoints don't hold them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EpochSkips {
-    /// Of the steps that were counted.
+    /// The total samples in the steps that were counted.
     pub(crate) samples: u64,
     pub(crate) skipped: u64,
 }
@@ -39,20 +41,20 @@ impl EpochSkips {
 }
 
 impl EpochEnd {
-    /// Of the split by which the best epoch is chosen.
-    pub(crate) fn decisive(&self) -> &EvaluationCounts {
+    /// The counts of the split by which the best epoch is chosen.
+    pub(crate) fn ranking_counts(&self) -> &EvaluationCounts {
         self.validation.as_ref().unwrap_or(&self.counts)
     }
 
-    /// Its metrics, for a network that measures these [`names`](convoy_common::metrics::names).
+    /// Pairs the values with the network's metric [`names`](convoy_common::metrics::names).
     pub(super) fn metrics(&self, names: &[String]) -> Vec<Metric> {
-        // A group with a worker of an older build measures only the first of them.
+        // A group with an older worker measures only a prefix of `names`.
         let values = |counts: &EvaluationCounts| -> Vec<f64> {
-            let mut others = counts.metrics.iter().copied();
+            let mut remaining = counts.metrics.iter().copied();
             let value = |name: &String| match name.as_str() {
                 ACCURACY => Some(counts.correct as f64 / counts.samples.max(1) as f64),
                 LOSS => Some(counts.loss),
-                _ => others.next(),
+                _ => remaining.next(),
             };
             names.iter().map_while(value).collect()
         };
@@ -65,11 +67,11 @@ impl EpochEnd {
         names.iter().zip(values(&self.counts)).map(metric).collect()
     }
 
-    /// As many as [`EpochEnd::numbers`] gives.
-    pub(super) const NUMBERS: usize = 7;
+    /// The length of [`EpochEnd::to_words`].
+    pub(super) const WORDS: usize = 7;
 
-    pub(super) fn numbers(&self) -> [u64; Self::NUMBERS] {
-        let (sums, [evaluated, correct, loss]) = (&self.sums, numbers(&self.counts));
+    pub(super) fn to_words(&self) -> [u64; Self::WORDS] {
+        let (sums, [evaluated, correct, loss]) = (&self.sums, encode_counts(&self.counts));
         [
             self.step.0,
             evaluated,
@@ -82,8 +84,10 @@ impl EpochEnd {
     }
 
     /// Zeros without a validation split.
-    pub(super) fn validation_numbers(&self) -> [u64; COUNTS] {
-        self.validation.as_ref().map_or([0; COUNTS], numbers)
+    pub(super) fn validation_words(&self) -> [u64; COUNT_WORDS] {
+        self.validation
+            .as_ref()
+            .map_or([0; COUNT_WORDS], encode_counts)
     }
 
     /// The first `count` metrics of the test split, then of the validation split.
@@ -98,18 +102,19 @@ impl EpochEnd {
         [bits(&self.counts.metrics), validation].concat()
     }
 
-    /// None of numbers without a step: no epoch ends before the first.
-    pub(super) fn of_numbers(
-        numbers: [u64; Self::NUMBERS],
-        validation: [u64; COUNTS],
+    /// Returns `None` if the step is 0, which encodes that no epoch has ended yet.
+    pub(super) fn from_words(
+        words: [u64; Self::WORDS],
+        validation: [u64; COUNT_WORDS],
         metrics: &[u64],
     ) -> Option<Self> {
-        let [step, evaluated, correct, loss, epoch, samples, hash_sum] = numbers;
-        let (own, validated) = metrics.split_at(metrics.len() / 2);
+        let [step, evaluated, correct, loss, epoch, samples, hash_sum] = words;
+        let (test_metrics, validation_metrics) = metrics.split_at(metrics.len() / 2);
         (step > 0).then(|| Self {
             step: StepIndex(step),
-            counts: counts([evaluated, correct, loss], own),
-            validation: (validation != [0; COUNTS]).then(|| counts(validation, validated)),
+            counts: decode_counts([evaluated, correct, loss], test_metrics),
+            validation: (validation != [0; COUNT_WORDS])
+                .then(|| decode_counts(validation, validation_metrics)),
             skipped: None,
             sums: EpochSums {
                 epoch: EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX)),
@@ -120,14 +125,17 @@ impl EpochEnd {
     }
 }
 
-/// Numbers of the counts over a split.
-pub(super) const COUNTS: usize = 3;
+/// The number of words that encode one split's counts.
+pub(super) const COUNT_WORDS: usize = 3;
 
-fn numbers(counts: &EvaluationCounts) -> [u64; COUNTS] {
+fn encode_counts(counts: &EvaluationCounts) -> [u64; COUNT_WORDS] {
     [counts.samples, counts.correct, counts.loss.to_bits()]
 }
 
-fn counts([samples, correct, loss]: [u64; COUNTS], metrics: &[u64]) -> EvaluationCounts {
+fn decode_counts(
+    [samples, correct, loss]: [u64; COUNT_WORDS],
+    metrics: &[u64],
+) -> EvaluationCounts {
     EvaluationCounts {
         samples,
         correct,

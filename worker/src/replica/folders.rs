@@ -1,8 +1,9 @@
-//! Whether the members of a group have one folder for checkpoints, found out among themselves.
+//! Detects whether the workers of a group share one checkpoint folder.
 //!
-//! Everyone tells the others which folder it has: on one machine that is enough. Folders of several machines may still be one, on a file
-//! server: then rank 0 leaves a file in its own, and everyone looks for it. What came of that is remembered, so that a group that forms
-//! anew touches no disk as long as one member was there before.
+//! Members first exchange folder ids, which is enough on a single machine. Folders on different
+//! machines may still be the same one on a file server, so rank 0 then writes a probe file and
+//! everyone looks for it. The result is cached: a re-formed group needs no disk access if one of
+//! its members took part before.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,179 +19,195 @@ use convoy_collective::{
 };
 use convoy_common::ids::{Attempt, JobId, Rank};
 
-/// The phase of the tags; see `super::handover`.
-const PHASE: u8 = 253;
+/// Distinguishes these collective operations from others; see `super::handover`.
+const TAG_PHASE: u8 = 253;
 
-/// A file system over a network may show a new file late: so often everyone looks, until all have seen it.
-const LOOKS: u32 = 10;
-/// Between two looks.
-const PAUSE: Duration = Duration::from_millis(50);
+/// How often members check for the probe file, which a network file system may show late.
+const MAX_POLLS: u32 = 10;
+const POLL_PERIOD: Duration = Duration::from_millis(50);
 
-/// What members say about a folder: that it is the one in which the file was left, or that it is not.
-const SEES: i64 = 1;
-const SEES_NOT: i64 = 2;
+/// Whether the probe file is visible in a member's folder. 0 means unknown.
+const VISIBLE: i64 = 1;
+const NOT_VISIBLE: i64 = 2;
 
-/// The folder for checkpoints, and what is known about those of others.
+/// This worker's checkpoint folder and the cached probe results.
 #[derive(Clone, Debug)]
-pub(super) struct Folders {
+pub(super) struct FolderDetector {
     root: PathBuf,
     job: JobId,
-    /// Names the own folder, once it was looked at.
-    name: Option<i64>,
-    /// By the name of a folder, whether it is the one in which the newest file was left.
-    known: BTreeMap<i64, bool>,
+    /// The id of this worker's folder, once known.
+    id: Option<i64>,
+    /// By folder id, whether the latest probe file was visible there.
+    cache: BTreeMap<i64, bool>,
 }
 
-/// The folders of a group.
+/// The result of the detection for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Found {
-    /// How the group keeps its checkpoints.
-    pub(super) keeping: StorageMode,
-    /// The name of each rank's folder; empty if all have the same.
-    names: Vec<i64>,
+pub(super) struct FolderLayout {
+    pub(super) storage_mode: StorageMode,
+    /// Each rank's folder id. Empty if all are equal.
+    ids: Vec<i64>,
 }
 
-impl Found {
-    const ONE: Self = Self {
-        keeping: StorageMode::SharedFolder,
-        names: Vec::new(),
+impl FolderLayout {
+    const SHARED: Self = Self {
+        storage_mode: StorageMode::SharedFolder,
+        ids: Vec::new(),
     };
 
-    /// Who may find a checkpoint in its folder where `first` does not, in turn.
+    /// The ranks that should try to read a checkpoint, in order, starting with `first`.
     pub(super) fn readers(&self, first: Rank) -> Vec<Rank> {
-        self.keeping.readers(first, &self.names)
+        self.storage_mode.readers(first, &self.ids)
     }
 }
 
-impl Folders {
+impl FolderDetector {
     pub(super) fn new(root: PathBuf, job: JobId) -> Self {
         Self {
             root,
             job,
-            name: None,
-            known: BTreeMap::new(),
+            id: None,
+            cache: BTreeMap::new(),
         }
     }
 
-    /// How the members of this group keep their checkpoints. All of them ask at the same time.
+    /// Determines how the group stores checkpoints. All members must call this together.
     ///
     /// # Errors
-    /// If the group breaks. What can't be read or written is no folder that others see.
-    pub(super) fn find_out(
+    /// If a collective operation fails. A folder that can't be read or written counts as not
+    /// shared.
+    pub(super) fn detect(
         &mut self,
         group: &dyn Collective,
         attempt: Attempt,
-    ) -> Result<Found, CollectiveError> {
-        let mut talk = Talk::about(Topic::Folders, group);
+    ) -> Result<FolderLayout, CollectiveError> {
+        let mut exchange = GroupExchange::new(Topic::FolderDetector, group);
         if group.world() == 1 {
-            return Ok(Found::ONE);
+            return Ok(FolderLayout::SHARED);
         }
-        let names = talk.each(self.own_name(group.rank()))?;
-        if names.iter().all(|name| *name == names[0]) {
-            return Ok(Found::ONE);
+        let ids = exchange.all_gather(self.own_id(group.rank()))?;
+        if ids.iter().all(|id| *id == ids[0]) {
+            return Ok(FolderLayout::SHARED);
         }
-        let own = self.recall(&names);
-        let mut said = talk.all(own.clone())?;
-        // Someone was there when all of these folders were looked at; else nobody knows of all.
-        if said.contains(&0) || !said.contains(&SEES) {
-            said = self.leave_and_look(&mut talk, attempt)?;
+        let cached = self.cached_visibility(&ids);
+        let mut visibility = exchange.all_reduce_max(cached.clone())?;
+        // Probe unless some member has a cached result for all these folders.
+        if visibility.contains(&0) || !visibility.contains(&VISIBLE) {
+            visibility = self.run_probe(&mut exchange, attempt)?;
         }
-        if own != said {
-            let sees = said.iter().map(|said| *said == SEES);
-            self.known = names.iter().copied().zip(sees).collect();
+        if cached != visibility {
+            let visible = visibility.iter().map(|visibility| *visibility == VISIBLE);
+            self.cache = ids.iter().copied().zip(visible).collect();
         }
-        let sees: Vec<bool> = said.iter().map(|said| *said == SEES).collect();
-        let keeping = choose_storage_mode(&sees);
-        if let (StorageMode::Copies([first, second]), Rank(0)) = (keeping, group.rank()) {
+        let visible: Vec<bool> = visibility
+            .iter()
+            .map(|visibility| *visibility == VISIBLE)
+            .collect();
+        let storage_mode = choose_storage_mode(&visible);
+        if let (StorageMode::Copies([first, second]), Rank(0)) = (storage_mode, group.rank()) {
             let folder = self.root.display();
             tracing::info!(
                 %folder,
                 "checkpoints.folder is not one folder for all members: ranks {first} and {second} keep a whole copy of each checkpoint"
             );
         }
-        Ok(Found { keeping, names })
+        Ok(FolderLayout { storage_mode, ids })
     }
 
-    /// Names the own folder; asks its file system only once, as that may not answer just when someone is lost. Never 0.
-    fn own_name(&mut self, rank: Rank) -> i64 {
-        self.name = self.name.or_else(|| folder_name(&self.root));
-        // Nobody else has one that can't be looked at.
-        self.name.unwrap_or(i64::from(rank.0) + 1)
+    /// The nonzero id of this worker's folder. It is cached, because the file system may hang just
+    /// when the group has to recover.
+    fn own_id(&mut self, rank: Rank) -> i64 {
+        self.id = self.id.or_else(|| folder_id(&self.root));
+        // An inaccessible folder gets an id that no other member has.
+        self.id.unwrap_or(i64::from(rank.0) + 1)
     }
 
-    /// What this member knows about these folders, if it knows all of them.
-    fn recall(&self, names: &[i64]) -> Vec<i64> {
-        let said = |name: &i64| {
-            let sees = self.known.get(name)?;
-            Some(if *sees { SEES } else { SEES_NOT })
+    /// The cached visibility of each folder, or all zeros if any is unknown.
+    fn cached_visibility(&self, ids: &[i64]) -> Vec<i64> {
+        let visibility = |id: &i64| {
+            let visible = self.cache.get(id)?;
+            Some(if *visible { VISIBLE } else { NOT_VISIBLE })
         };
-        let known: Option<Vec<i64>> = names.iter().map(said).collect();
-        known.unwrap_or_else(|| vec![0; names.len()])
+        let cached: Option<Vec<i64>> = ids.iter().map(visibility).collect();
+        cached.unwrap_or_else(|| vec![0; ids.len()])
     }
 
-    /// Rank 0 leaves a file, and everyone looks for it.
-    fn leave_and_look(
+    /// Rank 0 writes a probe file, and all members poll for it. Returns its visibility by rank.
+    fn run_probe(
         &self,
-        talk: &mut Talk<'_>,
+        exchange: &mut GroupExchange<'_>,
         attempt: Attempt,
     ) -> Result<Vec<i64>, CollectiveError> {
-        let leaves = talk.group.rank() == Rank(0);
-        let left = leaves.then(|| Left::below(&self.root, &self.job, attempt));
-        let left = left.flatten();
-        let number = talk.each(left.as_ref().map_or(0, |left| left.number()))?[0];
-        let sees = || {
+        let is_writer = exchange.group.rank() == Rank(0);
+        let probe_file = is_writer.then(|| ProbeFile::create(&self.root, &self.job, attempt));
+        let probe_file = probe_file.flatten();
+        let nonce = exchange.all_gather(
+            probe_file
+                .as_ref()
+                .map_or(0, |probe_file| probe_file.nonce()),
+        )?[0];
+        let visible = || {
             let found = read_probe(&self.root, &self.job, attempt);
-            let is_it =
-                matches!(found, Ok(ProbeResult::Nonce(found)) if found.cast_signed() == number);
-            leaves || (number != 0 && is_it)
+            let is_match =
+                matches!(found, Ok(ProbeResult::Nonce(found)) if found.cast_signed() == nonce);
+            is_writer || (nonce != 0 && is_match)
         };
-        let mut said = talk.each(i64::from(sees()))?;
-        for _ in 1..LOOKS {
-            if number == 0 || said.iter().all(|sees| *sees == SEES) {
+        let mut visibility = exchange.all_gather(i64::from(visible()))?;
+        for _ in 1..MAX_POLLS {
+            if nonce == 0 || visibility.iter().all(|visible| *visible == VISIBLE) {
                 break;
             }
-            std::thread::sleep(PAUSE);
-            said = talk.each(i64::from(sees()))?;
+            std::thread::sleep(POLL_PERIOD);
+            visibility = exchange.all_gather(i64::from(visible()))?;
         }
-        let answer = |sees: i64| if sees == SEES { SEES } else { SEES_NOT };
-        Ok(said.into_iter().map(answer).collect())
+        let to_visibility = |visible: i64| {
+            if visible == VISIBLE {
+                VISIBLE
+            } else {
+                NOT_VISIBLE
+            }
+        };
+        Ok(visibility.into_iter().map(to_visibility).collect())
     }
 }
 
-/// Names a folder, which is made if it's missing: the same for every process of one machine that has the same. None
-/// if it can't be looked at.
-fn folder_name(root: &Path) -> Option<i64> {
-    let made = fs::create_dir_all(root).and_then(|()| fs::metadata(root));
-    let machine = fs::read("/proc/sys/kernel/random/boot_id");
-    match (made, machine) {
-        (Ok(folder), Ok(machine)) => {
+/// Creates the folder if needed and returns an id that is the same for all processes on this
+/// machine. `None` if the folder is inaccessible.
+fn folder_id(root: &Path) -> Option<i64> {
+    let metadata = fs::create_dir_all(root).and_then(|()| fs::metadata(root));
+    let boot_id = fs::read("/proc/sys/kernel/random/boot_id");
+    match (metadata, boot_id) {
+        (Ok(folder), Ok(boot_id)) => {
             let mut hasher = DefaultHasher::new();
-            (machine, folder.dev(), folder.ino()).hash(&mut hasher);
+            (boot_id, folder.dev(), folder.ino()).hash(&mut hasher);
             Some((hasher.finish() >> 1).cast_signed().max(1))
         }
-        (made, machine) => {
-            // To write a checkpoint will fail with the reason.
-            let error = made.err().or(machine.err()).map(|error| error.to_string());
+        (metadata, boot_id) => {
+            // Writing a checkpoint will fail later and report the cause.
+            let error = metadata
+                .err()
+                .or(boot_id.err())
+                .map(|error| error.to_string());
             tracing::warn!(folder = %root.display(), error, "checkpoints.folder can't be looked at");
             None
         }
     }
 }
 
-/// The file that rank 0 left; it goes with this.
-struct Left<'f> {
+/// The probe file of rank 0. It is removed on drop.
+struct ProbeFile<'f> {
     probe: Probe,
     root: &'f Path,
 }
 
-impl<'f> Left<'f> {
-    /// None, with a line in the log, if it can't be written.
-    fn below(root: &'f Path, job: &JobId, attempt: Attempt) -> Option<Self> {
-        let drawn = RandomState::new().hash_one(attempt);
+impl<'f> ProbeFile<'f> {
+    /// Logs a warning and returns `None` if the file can't be written.
+    fn create(root: &'f Path, job: &JobId, attempt: Attempt) -> Option<Self> {
+        let random = RandomState::new().hash_one(attempt);
         let probe = Probe {
             job: job.clone(),
             attempt,
-            nonce: (drawn >> 1).max(1),
+            nonce: (random >> 1).max(1),
         };
         match probe.write(root) {
             Ok(()) => Some(Self { probe, root }),
@@ -201,12 +218,12 @@ impl<'f> Left<'f> {
         }
     }
 
-    fn number(&self) -> i64 {
+    fn nonce(&self) -> i64 {
         self.probe.nonce.cast_signed()
     }
 }
 
-impl Drop for Left<'_> {
+impl Drop for ProbeFile<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.probe.remove(self.root) {
             tracing::warn!(%error, "a file stays in checkpoints.folder");
@@ -214,48 +231,49 @@ impl Drop for Left<'_> {
     }
 }
 
-/// What members talk about. Each topic has rounds of its own, so that nobody is taken to speak of another.
+/// The purpose of an exchange. Each topic has its own range of tags, so that exchanges can't be
+/// confused.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Topic {
-    Folders,
+    FolderDetector,
     Clocks,
     Checkpoint,
     Benchmark,
 }
 
-/// Members that tell each other numbers, in rounds.
-pub(super) struct Talk<'g> {
+/// Exchanges small vectors of integers between the members of a group.
+pub(super) struct GroupExchange<'g> {
     group: &'g dyn Collective,
     round: u32,
 }
 
-impl<'g> Talk<'g> {
-    pub(super) fn about(topic: Topic, group: &'g dyn Collective) -> Self {
+impl<'g> GroupExchange<'g> {
+    pub(super) fn new(topic: Topic, group: &'g dyn Collective) -> Self {
         let round = (topic as u32) << 16;
         Self { group, round }
     }
 
-    /// What each member says, by rank; never less than 0.
-    pub(super) fn each(&mut self, own: i64) -> Result<Vec<i64>, CollectiveError> {
-        let mut said = vec![0; self.group.world() as usize];
-        said[self.group.rank().0 as usize] = own;
-        self.all(said)
+    /// Returns every member's `value`, by rank. Values must not be negative.
+    pub(super) fn all_gather(&mut self, value: i64) -> Result<Vec<i64>, CollectiveError> {
+        let mut values = vec![0; self.group.world() as usize];
+        values[self.group.rank().0 as usize] = value;
+        self.all_reduce_max(values)
     }
 
-    /// The largest number that anyone says, of each.
-    pub(super) fn all(&mut self, said: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
+    /// Returns the element-wise maximum over all members.
+    pub(super) fn all_reduce_max(&mut self, values: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
         let tag = OpTag {
             generation: 0,
             step: 0,
-            phase: PHASE,
+            phase: TAG_PHASE,
             bucket: self.round,
         };
         self.round += 1;
-        let buffer = Arc::new(HostBuffer::new(said));
-        let lent = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
+        let buffer = Arc::new(HostBuffer::new(values));
+        let shared = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
         let ticket = self
             .group
-            .submit(lent, ReduceOp::Max, tag, ReadyEvent::Immediate)?;
+            .submit(shared, ReduceOp::Max, tag, ReadyEvent::Immediate)?;
         self.group.wait(ticket)?;
         Ok(buffer.values().to_vec())
     }

@@ -1,8 +1,10 @@
-//! One generation after the other: how a member begins to train, goes over to the next group, and ends.
+//! Runs a worker through successive *generations* (fixed sets of workers): starting to train,
+//! switching to the next group, and finishing.
 //!
-//! A group that loses a member breaks, and everyone is stopped. One that takes a newcomer, or lets somebody go, switches between two
-//! steps: the next group stands already (`next`), and all its members meet there. **Invariant:** the old group's connections stay until
-//! all have come, because some may still wait for the end of its last step.
+//! Losing a member breaks the group and stops everyone. A planned join or departure instead
+//! switches between two steps, to a group built in advance (see `next`). **Invariant:** the old
+//! group's connections stay open until all members have reached the new one, because some may still
+//! be finishing its last step.
 
 use std::sync::Arc;
 
@@ -12,19 +14,19 @@ use convoy_data::Pipeline;
 use convoy_membership::Input;
 use convoy_training::TrainingError;
 
-use super::batches::batches;
+use super::batches::start_pipeline;
 use super::benchmark::Benchmark;
 use super::epoch_end::EpochEnd;
-use super::greeting::GroupVersion;
-use super::group::{JoinError, Joined};
+use super::group::{JoinError, JoinedGroup};
 use super::handover::Handover;
-use super::next::{Part, Prepared, Seat};
+use super::handshake::GroupVersion;
+use super::next::{PendingGroup, PreparedSwitch, SwitchRole};
 use super::training::{Interruption, Training};
-use super::{Event, Teller};
+use super::{Event, EventSender};
 
-/// How training ended, if nothing broke.
-enum End {
-    /// Everything of the job is done.
+/// How training ended, if there was no error.
+enum TrainingOutcome {
+    /// The job is complete.
     Complete,
     /// The group switched to this generation, without this member.
     Left {
@@ -34,94 +36,106 @@ enum End {
 }
 
 impl Training {
-    /// Trains from where the group was built for to the end of the job, or until the group breaks or goes on without this member.
+    /// Trains in the joined group until the job ends, the group fails, or it continues without this
+    /// member.
     pub(super) fn train(
         &mut self,
         attempt: Attempt,
         generation: Generation,
-        teller: &Teller,
+        sender: &EventSender,
     ) -> Event {
-        let Some(mut joined) = self.joined.take() else {
-            return without_group(attempt, generation);
+        let Some(mut group) = self.group.take() else {
+            return missing_group_event(attempt, generation);
         };
         self.agenda.start_generation(generation);
-        let ended = self.run(&mut joined, teller);
-        self.ended(joined, ended, teller)
+        let result = self.run(&mut group, sender);
+        self.finish_training(group, result, sender)
     }
 
-    /// Waits in the next group for those that train, and goes on with them as [`Training::train`] does.
+    /// For a joining worker: waits in the next group until the running members switch to it, then
+    /// trains like [`Training::train`].
     pub(super) fn follow(
         &mut self,
         attempt: Attempt,
         generation: Generation,
-        teller: &Teller,
+        sender: &EventSender,
     ) -> Event {
         self.leave();
-        let prepared = self.next.take().filter(|known| known.attempt == attempt);
-        let Some(Part::Goes(seat)) = prepared.map(|prepared| prepared.part) else {
-            return without_group(attempt, generation);
+        let prepared = self
+            .builder
+            .take()
+            .filter(|candidate| candidate.attempt == attempt);
+        let Some(SwitchRole::Continue(pending)) = prepared.map(|prepared| prepared.role) else {
+            return missing_group_event(attempt, generation);
         };
-        let Seat {
-            mut joined,
+        let PendingGroup {
+            mut group,
             source,
             receivers,
-        } = *seat;
-        // Those that train wait for this member from now on.
+        } = *pending;
+        // From now on, the running members may be waiting for this one.
         let liveness = Arc::clone(&self.liveness);
-        let _follows = liveness.follow(Position {
+        let _guard = liveness.start_following(Position {
             generation,
             ..self.agenda.position()
         });
-        let ended = match self.meet(&joined, generation, source, receivers) {
-            Ok(()) => self.run(&mut joined, teller),
+        let result = match self.sync_with_group(&group, generation, source, receivers) {
+            Ok(()) => self.run(&mut group, sender),
             Err(error) => Err(error.into()),
         };
-        self.ended(joined, ended, teller)
+        self.finish_training(group, result, sender)
     }
 
-    fn run(&mut self, joined: &mut Joined, teller: &Teller) -> Result<End, Interruption> {
-        self.account_begins(joined.met_unix_ms);
+    fn run(
+        &mut self,
+        group: &mut JoinedGroup,
+        sender: &EventSender,
+    ) -> Result<TrainingOutcome, Interruption> {
+        self.start_time_account(group.formed_unix_ms);
         let liveness = Arc::clone(&self.liveness);
         let start = self.agenda.position();
-        let _trains = liveness.begin(start);
-        let mut batches = batches(&self.loaded, &joined.own.shards, start)?;
+        let _guard = liveness.start_training(start);
+        let mut batches = start_pipeline(&self.loaded, &group.own_member.shards, start)?;
         loop {
-            self.progress.begin(self.completed());
-            let rank = joined.own.rank;
+            self.progress.start_generation(self.completed());
+            let rank = group.own_member.rank;
             let position = self.agenda.position();
-            self.curves.begin(rank, position, &self.progress);
-            teller.tell(Event::Group(Input::Entered {
-                attempt: joined.attempt,
+            self.curves.start_generation(rank, position, &self.progress);
+            sender.send(Event::Membership(Input::Entered {
+                attempt: group.attempt,
                 generation: position.generation,
                 start: self.agenda.training_position().generation_start,
             }));
-            self.tell_end_before(teller);
-            self.benchmark(joined, position.generation)?;
-            let next = self.train_generation(joined, &mut batches, teller)?;
-            let Some(Prepared {
+            self.resend_last_evaluation(sender);
+            self.run_benchmark(group, position.generation)?;
+            let next = self.train_generation(group, &mut batches, sender)?;
+            let Some(PreparedSwitch {
                 attempt,
                 generation,
-                part,
+                role,
             }) = next
             else {
-                self.saving.finish(&joined.abort)?;
-                self.spent_on(Activity::Checkpoints);
-                teller.publish(&self.progress);
-                return Ok(End::Complete);
+                self.checkpoints.finish(&group.abort)?;
+                self.record_time(Activity::Checkpoints);
+                sender.publish(&self.progress);
+                return Ok(TrainingOutcome::Complete);
             };
-            match part {
-                Part::Goes(seat) => batches = self.go_over(joined, generation, *seat)?,
-                Part::Leaves => {
-                    return Ok(End::Left {
+            match role {
+                SwitchRole::Continue(pending) => {
+                    batches = self.switch_group(group, generation, *pending)?
+                }
+                SwitchRole::Leave => {
+                    return Ok(TrainingOutcome::Left {
                         attempt,
                         generation,
                     });
                 }
-                Part::Last => {
-                    // Nobody goes on: what is complete is on the disk before this member leaves.
-                    self.saving.finish(&joined.abort)?;
-                    self.spent_on(Activity::Checkpoints);
-                    return Ok(End::Left {
+                SwitchRole::LastGroup => {
+                    // No group follows, so the last checkpoint must be durable before this member
+                    // leaves.
+                    self.checkpoints.finish(&group.abort)?;
+                    self.record_time(Activity::Checkpoints);
+                    return Ok(TrainingOutcome::Left {
                         attempt,
                         generation,
                     });
@@ -130,55 +144,57 @@ impl Training {
         }
     }
 
-    /// In the first generation only, where all members are at the same point.
-    fn benchmark(&self, joined: &Joined, generation: Generation) -> Result<(), JoinError> {
-        let wanted = self.loaded.spec.benchmark.as_ref();
-        let Some(wanted) = wanted.filter(|_| generation == Generation(1)) else {
+    /// Runs the spec's all-reduce benchmark, if any. Only in the first generation, when all members
+    /// are at the same point.
+    fn run_benchmark(&self, group: &JoinedGroup, generation: Generation) -> Result<(), JoinError> {
+        let config = self.loaded.spec.benchmark.as_ref();
+        let Some(config) = config.filter(|_| generation == Generation(1)) else {
             return Ok(());
         };
         let benchmark = Benchmark {
-            joined,
-            next: &self.next,
-            processor: self.loaded.trainer.device_type(),
+            joined: group,
+            builder: &self.builder,
+            device_type: self.loaded.trainer.device_type(),
         };
-        Ok(benchmark.run(wanted)?)
+        Ok(benchmark.run(config)?)
     }
 
-    /// Each generation tells of the newest evaluation before it too.
-    fn tell_end_before(&self, teller: &Teller) {
+    /// Each generation reports the latest earlier evaluation again, in case the report was lost.
+    fn resend_last_evaluation(&self, sender: &EventSender) {
         let is_past = |end: &EpochEnd| self.agenda.includes_evaluation(end.step);
         let end = self.progress.epoch_end.as_ref();
         if let Some(end) = end.filter(|end| is_past(end)) {
-            teller.tell(self.told(end.clone(), Vec::new()));
+            sender.send(self.evaluation_event(end.clone(), Vec::new()));
         }
     }
 
-    /// Goes over to the next group between two steps. Returns the batches of the own shards there.
-    fn go_over(
+    /// Switches to the next group between two steps. Returns the pipeline for this member's new
+    /// shards.
+    fn switch_group(
         &mut self,
-        joined: &mut Joined,
+        group: &mut JoinedGroup,
         generation: Generation,
-        seat: Seat,
+        pending: PendingGroup,
     ) -> Result<Pipeline, Interruption> {
-        let Seat {
-            joined: next,
+        let PendingGroup {
+            group: next,
             source,
             receivers,
-        } = seat;
-        // The first are made while all meet.
+        } = pending;
+        // Start prefetching while the members synchronize.
         let start = self.agenda.position();
-        let batches = batches(&self.loaded, &next.own.shards, start)?;
-        let before = std::mem::replace(joined, next);
-        self.meet(joined, generation, source, receivers)?;
-        drop(before);
-        self.spent_on(Activity::Recovery);
+        let batches = start_pipeline(&self.loaded, &next.own_member.shards, start)?;
+        let old_group = std::mem::replace(group, next);
+        self.sync_with_group(group, generation, source, receivers)?;
+        drop(old_group);
+        self.record_time(Activity::Recovery);
         Ok(batches)
     }
 
-    /// All members of the next group come to stand at the same place, with the same state; whoever comes first waits.
-    fn meet(
+    /// Waits for all members of the next group, and brings them to the same position and state.
+    fn sync_with_group(
         &mut self,
-        joined: &Joined,
+        group: &JoinedGroup,
         generation: Generation,
         source: Rank,
         receivers: Vec<Rank>,
@@ -187,43 +203,44 @@ impl Training {
             generation,
             source,
             receivers,
-            metric_count: joined.version.metric_count(&self.loaded.trainer),
-            has_skipped_samples: joined.version >= GroupVersion::SKIPPED_SAMPLES,
+            metric_count: group.version.metric_count(&self.loaded.trainer),
+            has_skipped_samples: group.version >= GroupVersion::SKIPPED_SAMPLES,
         };
-        self.agree(&*joined.ring, &handover)?;
-        self.enter(joined)?;
+        self.sync_state(&*group.ring, &handover)?;
+        self.activate_group(group)?;
         self.agenda.start_generation(generation);
         Ok(())
     }
 
-    fn ended(
+    fn finish_training(
         &mut self,
-        joined: Joined,
-        ended: Result<End, Interruption>,
-        teller: &Teller,
+        group: JoinedGroup,
+        result: Result<TrainingOutcome, Interruption>,
+        sender: &EventSender,
     ) -> Event {
-        self.spent_on(Activity::Recovery);
-        self.curves.rest();
-        let (attempt, unreachable) = (joined.attempt, joined.unreachable());
+        self.record_time(Activity::Recovery);
+        self.curves.flush();
+        let (attempt, unreachable) = (group.attempt, group.unreachable());
         let position = self.agenda.position();
-        let error = match ended {
-            Ok(End::Left {
+        let error = match result {
+            Ok(TrainingOutcome::Left {
                 attempt,
                 generation,
             }) => {
-                // Others may still wait for the end of its last step: the connections stay until this worker is told something.
-                self.joined = Some(joined);
-                return Event::Group(Input::Left {
+                // Others may still be finishing the last step, so keep the connections until the
+                // next command.
+                self.group = Some(group);
+                return Event::Membership(Input::Left {
                     attempt,
                     generation,
                     position,
                 });
             }
-            Ok(End::Complete) => {
-                joined.ring.exit_barrier();
-                drop(joined);
+            Ok(TrainingOutcome::Complete) => {
+                group.ring.exit_barrier();
+                drop(group);
                 self.leave();
-                return Event::Group(Input::TrainingDone {
+                return Event::Membership(Input::TrainingDone {
                     generation: position.generation,
                     position,
                 });
@@ -234,20 +251,20 @@ impl Training {
             error,
             Interruption::Training(TrainingError::ResultMismatch { .. })
         );
-        if is_disputed && joined.ring.needs_confirmation() {
-            // The others must learn of the dispute too, from the sum that they still receive.
-            let _trains = self.liveness.begin(position);
-            self.liveness.wait_uncounted(|| joined.ring.exit_barrier());
+        if is_disputed && group.ring.needs_confirmation() {
+            // Let the others finish receiving the sum, from which they also learn of the mismatch.
+            let _guard = self.liveness.start_training(position);
+            self.liveness.wait_uncounted(|| group.ring.exit_barrier());
         }
-        drop(joined);
+        drop(group);
         self.leave();
-        if is_disputed && let Err(error) = self.tell_shard(teller) {
+        if is_disputed && let Err(error) = self.report_disputed_shard(sender) {
             let reason = error.to_string();
             return Event::Failed { reason };
         }
         let reason = error.to_string();
-        if error.is_of_the_group() {
-            Event::Group(Input::CollectiveFailed {
+        if error.is_group_failure() {
+            Event::Membership(Input::CollectiveFailed {
                 attempt,
                 reason,
                 unreachable,
@@ -258,8 +275,8 @@ impl Training {
     }
 }
 
-fn without_group(attempt: Attempt, generation: Generation) -> Event {
-    Event::Group(Input::CollectiveFailed {
+fn missing_group_event(attempt: Attempt, generation: Generation) -> Event {
+    Event::Membership(Input::CollectiveFailed {
         attempt,
         reason: format!("told to train generation {generation} without a group"),
         unreachable: Vec::new(),

@@ -1,4 +1,5 @@
-//! Coming together: the ring of an attempt, and the same state at every member. Either after a Stop, or beside the running group.
+//! Joins a worker to a group: connects the ring and gives every member the same training state.
+//! This happens either after a `Stop` or alongside the running group.
 
 use std::sync::Arc;
 
@@ -10,64 +11,66 @@ use convoy_membership::{Input, Member, StartPoint, StateSource, TrainingPosition
 use convoy_training::TrainingError;
 
 use super::Event;
-use super::folders::{Found, Talk, Topic};
-use super::greeting::GroupVersion;
-use super::handover::{Handover, HandoverError, Holding, hand_over};
+use super::folders::{FolderLayout, GroupExchange, Topic};
+use super::handover::{Handover, HandoverError, StateInfo, hand_over};
+use super::handshake::GroupVersion;
 use super::reducer::GroupReducer;
-use super::restore::{Checkpoint, Unreadable, restore};
-use super::saving::SavingError;
+use super::restore::{Checkpoint, CheckpointReadError, restore};
+use super::saving::SaveError;
 use super::training::Training;
 
-/// A group to build, and the own place in it.
+/// Describes a group to join.
 #[derive(Clone, Debug)]
-pub(crate) struct Group {
+pub(crate) struct GroupSpec {
     pub(crate) attempt: Attempt,
     pub(crate) members: Vec<Member>,
-    /// Index of the own entry in `members`, which are ordered by rank.
-    pub(crate) own: usize,
-    /// From where it starts.
+    /// This worker's index in `members`, which is ordered by rank.
+    pub(crate) own_index: usize,
+    /// The position and state from which the group starts.
     pub(crate) start: StartPoint<Checkpoint>,
 }
 
-/// A group that stands.
-pub(super) struct Joined {
+/// A group whose ring is connected.
+pub(super) struct JoinedGroup {
     pub(super) attempt: Attempt,
-    pub(super) own: Member,
-    /// By rank.
+    pub(super) own_member: Member,
+    /// Ordered by rank.
     pub(super) members: Vec<Member>,
-    /// Ends it, and what waits for something else meanwhile.
+    /// Aborts the ring and any other waits tied to this group.
     pub(super) abort: AbortHandle,
     pub(super) ring: Arc<dyn Collective>,
-    /// How it keeps its checkpoints.
-    pub(super) folders: Found,
-    /// When it met, in milliseconds of Unix time by the clock of rank 0.
-    pub(super) met_unix_ms: u64,
+    /// How the group stores checkpoints.
+    pub(super) folders: FolderLayout,
+    /// When the group formed, by rank 0's clock.
+    pub(super) formed_unix_ms: u64,
     pub(super) version: GroupVersion,
 }
 
-impl Joined {
-    /// The neighbours that could not be reached any more, if that is what broke it.
+impl JoinedGroup {
+    /// The unreachable neighbours, if they are why the ring failed.
     pub(super) fn unreachable(&self) -> Vec<Rank> {
         let error = self.ring.check().err();
         error.map_or_else(Vec::new, |error| error.unreachable())
     }
 }
 
-/// Why a group does not stand.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JoinError {
     #[error(transparent)]
     Group(#[from] CollectiveError),
-    #[error("the checkpoint of step {step} can't be restored: {why}")]
-    Restore { step: StepIndex, why: Unreadable },
+    #[error("the checkpoint of step {step} can't be restored: {cause}")]
+    Restore {
+        step: StepIndex,
+        cause: CheckpointReadError,
+    },
     #[error(transparent)]
     Handover(HandoverError),
-    /// The worker can't go on.
+    /// Fatal for this worker.
     #[error(transparent)]
     Training(#[from] TrainingError),
-    /// As above.
+    /// Fatal for this worker.
     #[error(transparent)]
-    Saving(#[from] SavingError),
+    Saving(#[from] SaveError),
 }
 
 impl From<HandoverError> for JoinError {
@@ -75,7 +78,7 @@ impl From<HandoverError> for JoinError {
         match error {
             HandoverError::Group(error) => Self::Group(error),
             HandoverError::Training(error) => Self::Training(error),
-            HandoverError::Disagreement { .. } | HandoverError::Damaged { .. } => {
+            HandoverError::Disagreement { .. } | HandoverError::DigestMismatch { .. } => {
                 Self::Handover(error)
             }
         }
@@ -83,8 +86,8 @@ impl From<HandoverError> for JoinError {
 }
 
 impl JoinError {
-    /// Whether the worker itself could go on.
-    pub(super) fn is_of_the_group(&self) -> bool {
+    /// Whether only the group failed, so that this worker can join another.
+    pub(super) fn is_group_failure(&self) -> bool {
         match self {
             Self::Group(_) | Self::Restore { .. } | Self::Handover(_) => true,
             Self::Training(_) | Self::Saving(_) => false,
@@ -93,13 +96,13 @@ impl JoinError {
 }
 
 impl Training {
-    /// Builds the group of an attempt, proves that it adds up, and sees to it that this member holds the state of the start.
-    pub(super) fn join(&mut self, group: Group, abort: &AbortHandle) -> Event {
+    /// Connects and verifies the group's ring, and obtains the starting state.
+    pub(super) fn join(&mut self, spec: GroupSpec, abort: &AbortHandle) -> Event {
         self.leave();
-        let attempt = group.attempt;
-        let error = match self.connect(group, abort) {
+        let attempt = spec.attempt;
+        let error = match self.connect(spec, abort) {
             Ok(state_digest) => {
-                return Event::Group(Input::CollectiveBuilt {
+                return Event::Membership(Input::CollectiveBuilt {
                     attempt,
                     state_digest,
                 });
@@ -109,17 +112,17 @@ impl Training {
         let reason = error.to_string();
         match error {
             JoinError::Training(_) | JoinError::Saving(_) => Event::Failed { reason },
-            JoinError::Restore { step, .. } => Event::Group(Input::RestoreFailed {
+            JoinError::Restore { step, .. } => Event::Membership(Input::RestoreFailed {
                 attempt,
                 step,
                 reason,
             }),
-            JoinError::Group(error) => Event::Group(Input::CollectiveFailed {
+            JoinError::Group(error) => Event::Membership(Input::CollectiveFailed {
                 attempt,
                 reason,
                 unreachable: error.unreachable(),
             }),
-            JoinError::Handover(_) => Event::Group(Input::CollectiveFailed {
+            JoinError::Handover(_) => Event::Membership(Input::CollectiveFailed {
                 attempt,
                 reason,
                 unreachable: Vec::new(),
@@ -127,59 +130,67 @@ impl Training {
         }
     }
 
-    fn connect(&mut self, group: Group, abort: &AbortHandle) -> Result<StateDigest, JoinError> {
-        let Group {
+    fn connect(&mut self, spec: GroupSpec, abort: &AbortHandle) -> Result<StateDigest, JoinError> {
+        let GroupSpec {
             attempt,
             members,
-            own,
+            own_index,
             start,
-        } = group;
-        let joined = self.next.build_ring(attempt, &members, own, abort)?;
+        } = spec;
+        let joined = self
+            .builder
+            .build_group(attempt, &members, own_index, abort)?;
         joined.ring.connect_devices()?;
-        let state_digest = self.take_start(&joined, start)?;
-        self.enter(&joined)?;
-        self.joined = Some(joined);
+        let state_digest = self.load_start_state(&joined, start)?;
+        self.activate_group(&joined)?;
+        self.group = Some(joined);
         Ok(state_digest)
     }
 
-    /// From now on reductions and checkpoints are those of this group.
-    pub(super) fn enter(&mut self, joined: &Joined) -> Result<(), SavingError> {
-        let Joined { attempt, ring, .. } = joined;
+    /// Uses this group for all further reductions and checkpoints.
+    pub(super) fn activate_group(&mut self, joined: &JoinedGroup) -> Result<(), SaveError> {
+        let JoinedGroup { attempt, ring, .. } = joined;
         let trainer = &self.loaded.trainer;
         let reducer = GroupReducer::new(Arc::clone(ring), trainer.reductions());
-        trainer.connect(self.liveness.felt(reducer));
-        // Of the ring before, which may have broken, each came out of as many reductions as it happened to.
-        self.liveness.entered();
-        let place = (ring.rank(), ring.world());
-        self.saving
-            .enter(*attempt, place, joined.folders.keeping, trainer)?;
-        self.saving.describes = joined.version >= GroupVersion::CLASSES;
+        trainer.connect(self.liveness.instrument(reducer));
+        // Reset the reduction count, which may differ between members if the previous ring failed.
+        self.liveness.on_group_entered();
+        let rank_and_world = (ring.rank(), ring.world());
+        self.checkpoints.set_group(
+            *attempt,
+            rank_and_world,
+            joined.folders.storage_mode,
+            trainer,
+        )?;
+        self.checkpoints.writes_metadata = joined.version >= GroupVersion::CLASSES;
         let counts_skipped = joined.version >= GroupVersion::SKIPPED_SAMPLES;
         self.loaded.trainer.count_skipped_samples(counts_skipped);
-        self.comparisons.enter(&joined.members, ring.rank());
+        self.checks.set_group(&joined.members, ring.rank());
         Ok(())
     }
 
-    /// From now on this member stands where the generation starts, and holds the state of that.
-    fn take_start(
+    /// Moves this member to the generation's starting position and state. Returns the state's
+    /// digest.
+    fn load_start_state(
         &mut self,
-        joined: &Joined,
+        joined: &JoinedGroup,
         start: StartPoint<Checkpoint>,
     ) -> Result<StateDigest, JoinError> {
         let ring = &*joined.ring;
         let (source, receivers) = match start.state {
             StateSource::AllMembers => {
-                let place = TrainingPosition {
+                let position = TrainingPosition {
                     step: start.step,
                     phase: start.phase,
                     ..self.agenda.training_position()
                 };
-                self.agenda.set_position(start.parent, place);
+                self.agenda.set_position(start.parent, position);
                 (Rank(0), Vec::new())
             }
             StateSource::Members { source, receivers } => (source, receivers),
             StateSource::Checkpoint { source, checkpoint } => {
-                let source = self.read_in_turn(joined, source, &checkpoint, start.parent)?;
+                let source =
+                    self.restore_on_any_reader(joined, source, &checkpoint, start.parent)?;
                 let others = (0..ring.world()).map(Rank).filter(|rank| *rank != source);
                 (source, others.collect())
             }
@@ -194,56 +205,59 @@ impl Training {
             metric_count: joined.version.metric_count(&self.loaded.trainer),
             has_skipped_samples: joined.version >= GroupVersion::SKIPPED_SAMPLES,
         };
-        self.agree(ring, &handover)
+        self.sync_state(ring, &handover)
     }
 
-    /// All members of a group come to hold the same state, and stand where its holders do.
-    pub(super) fn agree(
+    /// Runs a handover, after which all members have the source's state and position.
+    pub(super) fn sync_state(
         &mut self,
         ring: &dyn Collective,
         handover: &Handover,
     ) -> Result<StateDigest, JoinError> {
-        self.spent_on(Activity::Recovery);
-        let own = Holding {
-            place: self.agenda.training_position(),
+        self.record_time(Activity::Recovery);
+        let local = StateInfo {
+            position: self.agenda.training_position(),
             state_digest: self.state_digest(),
             history: self.progress.history(),
         };
         let trainer = &mut self.loaded.trainer;
-        // One wait: who still examines its state must not look as if it were past those who wait for it.
-        let handed = self
-            .liveness
-            .meet(handover.generation, || -> Result<_, JoinError> {
-                // Not beside the running group, as the ring is: NCCL can deadlock unless all ranks
-                // use their communicators in one order, and setting one up or aborting it may wait
-                // for the kernels of the other.
-                ring.connect_devices()?;
-                Ok(hand_over(ring, handover, trainer, &own)?)
-            })?;
-        self.agenda.set_position(handover.generation, handed.place);
-        self.digest = Some(handed.state_digest);
-        self.progress.remember(handed.history);
+        // Count this as a single wait: a member that is still verifying its state must not appear
+        // to be ahead of those waiting for it.
+        let synced =
+            self.liveness
+                .rendezvous(handover.generation, || -> Result<_, JoinError> {
+                    // Unlike the ring, NCCL is not connected alongside the running group: it can
+                    // deadlock unless all ranks use their communicators in the same order, and creating
+                    // or aborting one may wait for the other's kernels.
+                    ring.connect_devices()?;
+                    Ok(hand_over(ring, handover, trainer, &local)?)
+                })?;
+        self.agenda
+            .set_position(handover.generation, synced.position);
+        self.digest = Some(synced.state_digest);
+        self.progress.set_history(synced.history);
         if handover.receivers.contains(&ring.rank()) {
-            // The account is the source's, who trained while this member waited.
+            // Discard the time spent waiting: the source's time account already covers it.
             self.stopwatch.lap();
         }
         if !handover.receivers.is_empty() {
             let (source, receivers) = (handover.source.0, &handover.receivers);
             tracing::info!(
-                step = handed.place.step.0,
+                step = synced.position.step.0,
                 source,
                 ?receivers,
                 "the state was handed over"
             );
         }
-        Ok(handed.state_digest)
+        Ok(synced.state_digest)
     }
 
-    /// Has those who may hold a checkpoint read it, one after the other, until one could. Who that was; or the last one, who leaves with the
-    /// reason if it could not either.
-    fn read_in_turn(
+    /// Lets each member that may hold the checkpoint try to restore it, until one succeeds. Returns
+    /// that member's rank, or else the last candidate's, which fails with its error if it can't
+    /// restore either.
+    fn restore_on_any_reader(
         &mut self,
-        joined: &Joined,
+        joined: &JoinedGroup,
         first: Rank,
         checkpoint: &Checkpoint,
         parent: Generation,
@@ -251,19 +265,19 @@ impl Training {
         let ring = &*joined.ring;
         let readers = joined.folders.readers(first);
         let (last, others) = readers.split_last().unwrap_or((&first, &[]));
-        let mut talk = Talk::about(Topic::Checkpoint, ring);
+        let mut exchange = GroupExchange::new(Topic::Checkpoint, ring);
         for reader in others {
             let read = (ring.rank() == *reader).then(|| self.restore(checkpoint, parent));
             let was_read = match read {
                 None => false,
                 Some(Ok(())) => true,
-                Some(Err(JoinError::Restore { step, why })) => {
-                    tracing::warn!(step = step.0, %why, "the copy of a checkpoint can't be read here; others may have one");
+                Some(Err(JoinError::Restore { step, cause })) => {
+                    tracing::warn!(step = step.0, why = %cause, "the copy of a checkpoint can't be read here; others may have one");
                     false
                 }
                 Some(Err(error)) => return Err(error),
             };
-            if talk.each(i64::from(was_read))?.contains(&1) {
+            if exchange.all_gather(i64::from(was_read))?.contains(&1) {
                 return Ok(*reader);
             }
         }
@@ -275,12 +289,12 @@ impl Training {
 
     fn restore(&mut self, checkpoint: &Checkpoint, parent: Generation) -> Result<(), JoinError> {
         let (step, trainer) = (checkpoint.manifest.step, &mut self.loaded.trainer);
-        restore(checkpoint, trainer)?.map_err(|why| JoinError::Restore { step, why })?;
+        restore(checkpoint, trainer)?.map_err(|cause| JoinError::Restore { step, cause })?;
         let (samples, best) = (trainer.accounting().samples, trainer.best_evaluation());
         self.agenda.restore(parent, step, samples, best);
-        self.progress.restored();
+        self.progress.on_restored();
         self.digest = None;
-        // The coordinators have the one until now.
+        // The coordinators keep the time account up to this point.
         self.progress.time = TimeAccount::default();
         let folder = checkpoint.folder.display();
         tracing::info!(step = step.0, %folder, "the checkpoint was restored");

@@ -1,7 +1,8 @@
-//! Hands the replicated state of a group's members over to those who lack it.
+//! A *handover* copies the training state from group members that have it to those that don't.
 //!
-//! First all agree on what is handed over, then the memory is copied along the ring. Who holds the state sends its live memory; who
-//! lacks it receives into its own, and puts a backup back unless all of it came and is what was announced.
+//! All members first agree on the metadata; then the memory is copied along the ring. Holders send
+//! their live memory. Receivers receive in place, and restore a backup unless the transfer
+//! completes and matches the announced digest.
 
 use std::sync::Arc;
 
@@ -13,153 +14,157 @@ use convoy_membership::TrainingPosition;
 use convoy_torch::Region;
 use convoy_training::{Trainer, TrainingError};
 
-use super::announcement::Announced;
+use super::announcement::Announcement;
 use super::epoch_end::{EpochEnd, EpochSkips};
-use super::reducer::Lent;
+use super::reducer::RegionBuffer;
 
-/// The phase of its tags; [`convoy_collective::verify`] has 255, and those of training are counted from 0.
-const PHASE: u8 = 254;
+/// The phase in a handover's operation tags. [`convoy_collective::verify`] uses 255, and training
+/// phases count from 0.
+const TAG_PHASE: u8 = 254;
 
-/// Who hands over to whom; the same for all members.
+/// The roles in a handover. Identical on all members.
 #[derive(Clone, Debug)]
 pub(crate) struct Handover {
-    /// Tags the operations, so that nobody takes another handover for this one.
+    /// Tags the operations, so that different handovers can't be confused.
     pub(crate) generation: Generation,
-    /// The member whose state it is.
+    /// The member whose state is authoritative.
     pub(crate) source: Rank,
-    /// Who lacks it; all others hold the same state as the source. Where nobody does, all prove that they hold the same.
+    /// The members that lack the state; all others already match the source. If empty, the handover
+    /// only verifies that all states match.
     pub(crate) receivers: Vec<Rank>,
     /// Metrics of the newest evaluation that travel with the state, besides accuracy and loss.
     pub(crate) metric_count: usize,
-    /// Whether the counts of skipped samples do too.
+    /// Whether the counts of skipped samples are sent too.
     pub(crate) has_skipped_samples: bool,
 }
 
 impl Handover {
-    fn lacks(&self, rank: Rank) -> bool {
+    fn is_receiver(&self, rank: Rank) -> bool {
         self.receivers.contains(&rank)
     }
 
     pub(super) fn tag(&self, operation: u32) -> OpTag {
         OpTag {
             generation: self.generation.0,
-            // Who lacks the state may not know its step.
+            // Receivers may not know the step.
             step: 0,
-            phase: PHASE,
+            phase: TAG_PHASE,
             bucket: operation,
         }
     }
 }
 
-/// The state was not handed over; who lacked it still does and is what it was.
+/// A failed handover. Receivers keep their previous state.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandoverError {
     #[error(transparent)]
     Group(#[from] CollectiveError),
     #[error(
-        "the state of rank {source_rank} can't be handed over: members that should agree about {what} don't"
+        "the state of rank {source_rank} can't be handed over: members that should agree about {field} don't"
     )]
     Disagreement {
-        what: &'static str,
+        field: &'static str,
         source_rank: Rank,
     },
     #[error(
-        "the state of step {step} came with digest {found}, rank {source_rank} announced {announced}"
+        "the state of step {step} came with digest {actual}, rank {source_rank} announced {announced}"
     )]
-    Damaged {
+    DigestMismatch {
         step: StepIndex,
         source_rank: Rank,
-        found: StateDigest,
+        actual: StateDigest,
         announced: StateDigest,
     },
-    /// The worker can't go on.
+    /// Fatal for this worker.
     #[error(transparent)]
     Training(#[from] TrainingError),
 }
 
-/// What a member has seen of the job and the state does not say; for those who look at it.
+/// Reporting data that is handed over with the state but can't be derived from it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct History {
-    /// Of the newest step.
+    /// The epoch of the latest step, to which `loss` and `accuracy` also refer.
     pub(crate) epoch: EpochIndex,
     pub(crate) loss: f64,
     pub(crate) accuracy: f64,
     /// Where the job's time went.
     pub(crate) time: TimeAccount,
-    /// Of the newest epoch that is complete and evaluated.
+    /// The latest evaluated epoch.
     pub(crate) epoch_end: Option<EpochEnd>,
     /// The first steps that were skipped.
     pub(crate) skipped_steps: Vec<u64>,
     pub(crate) epoch_skips: EpochSkips,
 }
 
-/// What a member knows of the state that it holds.
+/// The metadata of a member's training state.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Holding {
-    pub(crate) place: TrainingPosition,
+pub(crate) struct StateInfo {
+    pub(crate) position: TrainingPosition,
     pub(crate) state_digest: StateDigest,
     pub(crate) history: History,
 }
 
-/// Takes part in a handover. `own` is of the trainer's state as it is; who lacks the state brings it in vain. Returns what the source
-/// knows of the state that all hold now.
+/// Takes part in a handover. `local` describes the trainer's current state and is ignored on
+/// receivers. Returns the source's metadata for the state that all members now hold.
 ///
 /// # Errors
-/// If the group breaks or its members disagree, or if the state was damaged on its way: then nothing is changed. If libtorch fails.
+/// If the group fails, members disagree, or the state arrives corrupted; the trainer is then
+/// unchanged. Also if libtorch fails.
 pub(crate) fn hand_over(
     group: &dyn Collective,
     handover: &Handover,
     trainer: &mut Trainer,
-    own: &Holding,
-) -> Result<Holding, HandoverError> {
-    let lacks = handover.lacks(group.rank());
+    local: &StateInfo,
+) -> Result<StateInfo, HandoverError> {
+    let is_receiver = handover.is_receiver(group.rank());
     let regions = trainer.state_regions();
-    // Before the others are waited for: they may train meanwhile, and wait for this member later.
-    let backup = lacks.then(|| trainer.back_up_state());
-    let announced = Announced {
+    // Back up before waiting for the others, while they may still be training, so that they don't
+    // wait for the backup later.
+    let backup = is_receiver.then(|| trainer.back_up_state());
+    let announcement = Announcement {
         size: regions.iter().map(|region| region.len() as u64).sum(),
-        state: (!lacks).then(|| (trainer.state_counts(), own)),
+        state: (!is_receiver).then(|| (trainer.state_counts(), local)),
         is_source: group.rank() == handover.source,
         metric_count: handover.metric_count,
     };
-    let (counts, handed) = announced.agree(group, handover)?;
+    let (counts, agreed) = announcement.exchange(group, handover)?;
     let Some(backup) = backup else {
         if !handover.receivers.is_empty() {
-            copy(group, handover, &regions)?;
+            copy_regions(group, handover, &regions)?;
         }
-        return Ok(handed);
+        return Ok(agreed);
     };
-    if let Err(error) = copy(group, handover, &regions) {
+    if let Err(error) = copy_regions(group, handover, &regions) {
         trainer.restore_backup(&backup)?;
         return Err(error.into());
     }
     trainer.adopt_state(counts)?;
-    let found = trainer.state_digest();
-    if found != handed.state_digest {
+    let actual = trainer.state_digest();
+    if actual != agreed.state_digest {
         trainer.restore_backup(&backup)?;
-        return Err(HandoverError::Damaged {
-            step: handed.place.step,
+        return Err(HandoverError::DigestMismatch {
+            step: agreed.position.step,
             source_rank: handover.source,
-            found,
-            announced: handed.state_digest,
+            actual,
+            announced: agreed.state_digest,
         });
     }
-    Ok(handed)
+    Ok(agreed)
 }
 
-/// Copies the memory from who holds it to who lacks it, all parts in flight at once.
-fn copy(
+/// Copies the state from holders to receivers, with all regions in flight at once.
+fn copy_regions(
     group: &dyn Collective,
     handover: &Handover,
     regions: &[Arc<Region>],
 ) -> Result<(), CollectiveError> {
     let ranks = (0..group.world()).map(Rank);
-    let holders = Holders::new(ranks.filter(|rank| !handover.lacks(*rank)));
+    let holders = Holders::new(ranks.filter(|rank| !handover.is_receiver(*rank)));
     let mut tickets = Vec::with_capacity(regions.len());
     let mut outcome = Ok(());
     for (region, operation) in regions.iter().zip(0..) {
         region.lend();
-        let buffer = Arc::new(Lent(Arc::clone(region)));
+        let buffer = Arc::new(RegionBuffer(Arc::clone(region)));
         match group.submit_copy(buffer, &holders, handover.tag(operation)) {
             Ok(ticket) => tickets.push(ticket),
             Err(error) => {

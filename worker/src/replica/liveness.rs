@@ -1,7 +1,8 @@
-//! Where the replica's thread stands at this moment, for whoever looks from another thread.
+//! Publishes the training thread's current activity, so that a stalled worker can be detected.
 //!
-//! A worker that is heard may still stand still inside a step, and all others with it. So the thread writes down where it is as it goes,
-//! in a few atomic numbers that cost a step nothing, and the session says them every half second.
+//! A worker that still sends heartbeats may be stuck inside a step, blocking its whole group. The
+//! training thread therefore records its progress in a few atomics, at negligible cost, and the
+//! session reports them every half second.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -10,77 +11,79 @@ use std::time::Duration;
 use convoy_common::ids::{Generation, Phase, Position, StepIndex};
 use convoy_training::{ReduceError, ReduceTag, Reducer, StepTimes};
 
-/// Mean times follow the newest steps, of which each has this part in them.
-const NEWEST_PART: u64 = 16;
+/// The latest step has a weight of 1/`SMOOTHING_STEPS` in the moving averages.
+const SMOOTHING_STEPS: u64 = 16;
 
-/// What the replica's thread says while it trains. Each number is written and read by itself: a reader may see one that is newer than
-/// another, which the next look mends.
+/// The training thread's activity. Fields are updated independently, so a sample may be briefly
+/// inconsistent.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
-    trains: AtomicBool,
+    is_training: AtomicBool,
     generation: AtomicU64,
     step: AtomicU64,
     phase: AtomicU8,
-    waits: AtomicBool,
-    moves: AtomicU64,
+    is_waiting: AtomicBool,
+    progress_ticks: AtomicU64,
     reductions: AtomicU64,
     is_timed: AtomicBool,
-    shard: MeanTime,
-    data: MeanTime,
-    forward: MeanTime,
-    backward: MeanTime,
-    reduction: MeanTime,
-    update: MeanTime,
+    shard: MovingAverage,
+    data: MovingAverage,
+    forward: MovingAverage,
+    backward: MovingAverage,
+    reduction: MovingAverage,
+    update: MovingAverage,
 }
 
-/// In nanoseconds, as some parts of a step take few microseconds. Written by the replica's thread alone.
+/// An exponential moving average in nanoseconds, since some phases take only microseconds. Only the
+/// training thread writes it.
 #[derive(Debug, Default)]
-struct MeanTime(AtomicU64);
+struct MovingAverage(AtomicU64);
 
-/// One look at it.
+/// A snapshot of [`Liveness`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LivenessSample {
-    /// Of the step or evaluation that it is in.
+    /// The step or evaluation in progress.
     pub(crate) position: Position,
-    /// It did its part, and waits for what the others have to add.
+    /// Whether the worker has done its part and is waiting for other members.
     pub(crate) waits_for_others: bool,
-    /// The parts of steps and evaluations that it is done with.
-    pub(crate) moves: u64,
-    /// Reductions of this generation that it came out of, its members' meeting first: all members count alike.
+    /// Increases with each completed part of a step or evaluation.
+    pub(crate) progress_ticks: u64,
+    /// Reductions completed in this generation, counting the initial rendezvous as the first.
+    /// Comparable across members.
     pub(crate) reductions: u64,
-    /// Its own computing time for one data shard; 0 until it is known.
+    /// The worker's compute time per data shard, or 0 if not yet known.
     pub(crate) shard_us: u64,
-    /// Where the time of its newest steps went, a mean; none until it is known.
+    /// Moving averages of the step phases, once a step has completed.
     pub(crate) step_times: Option<StepTimes>,
 }
 
-/// Dropped when the thread trains no longer.
-pub(super) struct Trains<'p>(&'p Liveness);
+/// Marks the thread as training until dropped.
+pub(super) struct TrainingGuard<'p>(&'p Liveness);
 
-impl Drop for Trains<'_> {
+impl Drop for TrainingGuard<'_> {
     fn drop(&mut self) {
-        self.0.trains.store(false, Ordering::Release);
+        self.0.is_training.store(false, Ordering::Release);
     }
 }
 
 impl Liveness {
-    /// The thread trains from here on.
-    pub(super) fn begin(&self, position: Position) -> Trains<'_> {
-        self.stand(position.generation, position.step, position.phase);
-        self.moved();
-        self.trains.store(true, Ordering::Release);
-        Trains(self)
+    pub(super) fn start_training(&self, position: Position) -> TrainingGuard<'_> {
+        self.set_position(position.generation, position.step, position.phase);
+        self.tick();
+        self.is_training.store(true, Ordering::Release);
+        TrainingGuard(self)
     }
 
-    /// As [`Liveness::begin`], for who waits in a generation for those that train: it came out of nothing there yet.
-    pub(super) fn follow(&self, position: Position) -> Trains<'_> {
+    /// Like [`Liveness::start_training`], for a joining worker, which has completed no reduction in
+    /// this generation.
+    pub(super) fn start_following(&self, position: Position) -> TrainingGuard<'_> {
         self.reductions.store(0, Ordering::Relaxed);
-        self.begin(position)
+        self.start_training(position)
     }
 
-    /// A step is complete, of which these shards were the own part.
-    pub(super) fn computed(&self, times: StepTimes, shards: usize) {
-        let own = times.data + times.forward + times.backward;
+    /// Records the timing of a step in which this worker computed `shards` data shards.
+    pub(super) fn record_step(&self, times: StepTimes, shards: usize) {
+        let compute_time = times.data + times.forward + times.backward;
         let shards = u32::try_from(shards.max(1)).unwrap_or(u32::MAX);
         let StepTimes {
             data,
@@ -89,8 +92,8 @@ impl Liveness {
             reduction,
             update,
         } = times;
-        let newest = [
-            (&self.shard, own / shards),
+        let latest = [
+            (&self.shard, compute_time / shards),
             (&self.data, data),
             (&self.forward, forward),
             (&self.backward, backward),
@@ -98,14 +101,14 @@ impl Liveness {
             (&self.update, update),
         ];
         let is_first = !self.is_timed.load(Ordering::Relaxed);
-        for (mean, newest) in newest {
-            mean.follow(newest, is_first);
+        for (mean, latest) in latest {
+            mean.update(latest, is_first);
         }
         self.is_timed.store(true, Ordering::Release);
     }
 
-    /// Where the thread is; none while it does not train.
-    pub(crate) fn now(&self) -> Option<LivenessSample> {
+    /// Returns `None` while the thread is not training.
+    pub(crate) fn sample(&self) -> Option<LivenessSample> {
         let phases = [Phase::Train, Phase::Evaluate, Phase::Finish];
         let number = self.phase.load(Ordering::Relaxed);
         let phase = phases.into_iter().find(|phase| *phase as u8 == number);
@@ -116,44 +119,51 @@ impl Liveness {
                 step: StepIndex(self.step.load(Ordering::Relaxed)),
                 phase: phase.unwrap_or_default(),
             },
-            waits_for_others: self.waits.load(Ordering::Relaxed),
-            moves: self.moves.load(Ordering::Relaxed),
+            waits_for_others: self.is_waiting.load(Ordering::Relaxed),
+            progress_ticks: self.progress_ticks.load(Ordering::Relaxed),
             reductions: self.reductions.load(Ordering::Relaxed),
-            shard_us: u64::try_from(self.shard.now().as_micros()).unwrap_or(u64::MAX),
+            shard_us: u64::try_from(self.shard.get().as_micros()).unwrap_or(u64::MAX),
             step_times: is_timed.then(|| self.step_times()),
         };
-        self.trains.load(Ordering::Acquire).then_some(sample)
+        self.is_training.load(Ordering::Acquire).then_some(sample)
     }
 
-    /// Comes together with the others of a group that goes on with `generation`.
-    pub(super) fn meet<T>(&self, generation: Generation, meet: impl FnOnce() -> T) -> T {
+    /// Runs `rendezvous` as the first counted wait of `generation`.
+    pub(super) fn rendezvous<T>(
+        &self,
+        generation: Generation,
+        rendezvous: impl FnOnce() -> T,
+    ) -> T {
         self.reductions.store(0, Ordering::Relaxed);
         self.generation.store(generation.0, Ordering::Relaxed);
-        self.wait(meet)
+        self.wait(rendezvous)
     }
 
-    /// The members of a group have come together, by whatever way: they count alike from here on.
-    pub(super) fn entered(&self) {
+    /// Sets the reduction count to the same value on all members, however they joined.
+    pub(super) fn on_group_entered(&self) {
         self.reductions.store(1, Ordering::Relaxed);
     }
 
-    /// What a group reduces by, so that it is seen here how far each step is.
-    pub(super) fn felt(self: &Arc<Self>, reducer: impl Reducer + 'static) -> Arc<dyn Reducer> {
+    /// Wraps `reducer` so that its calls are recorded here.
+    pub(super) fn instrument(
+        self: &Arc<Self>,
+        reducer: impl Reducer + 'static,
+    ) -> Arc<dyn Reducer> {
         let (liveness, reducer) = (Arc::clone(self), reducer);
-        Arc::new(Felt { liveness, reducer })
+        Arc::new(InstrumentedReducer { liveness, reducer })
     }
 
     fn step_times(&self) -> StepTimes {
         StepTimes {
-            data: self.data.now(),
-            forward: self.forward.now(),
-            backward: self.backward.now(),
-            reduction: self.reduction.now(),
-            update: self.update.now(),
+            data: self.data.get(),
+            forward: self.forward.get(),
+            backward: self.backward.get(),
+            reduction: self.reduction.get(),
+            update: self.update.get(),
         }
     }
 
-    fn stand(&self, generation: Generation, step: StepIndex, phase: Phase) {
+    fn set_position(&self, generation: Generation, step: StepIndex, phase: Phase) {
         self.generation.store(generation.0, Ordering::Relaxed);
         self.step.store(step.0, Ordering::Relaxed);
         self.phase.store(phase as u8, Ordering::Relaxed);
@@ -161,52 +171,54 @@ impl Liveness {
 
     /// Waits for the others in a reduction that all members count.
     fn wait<T>(&self, wait: impl FnOnce() -> T) -> T {
-        let waited = self.wait_uncounted(wait);
+        let result = self.wait_uncounted(wait);
         self.reductions.fetch_add(1, Ordering::Relaxed);
-        waited
+        result
     }
 
-    /// Waits for the others in a reduction that workers of older builds don't count. The leader
-    /// finds a member that stands still only by one that reports waiting for it.
+    /// Waits for the others in a reduction that older workers don't count. The wait must still be
+    /// reported: the leader detects a stalled member only through another that waits for it.
     pub(super) fn wait_uncounted<T>(&self, wait: impl FnOnce() -> T) -> T {
-        self.waits.store(true, Ordering::Relaxed);
-        let waited = wait();
-        self.waits.store(false, Ordering::Relaxed);
-        self.moved();
-        waited
+        self.is_waiting.store(true, Ordering::Relaxed);
+        let result = wait();
+        self.is_waiting.store(false, Ordering::Relaxed);
+        self.tick();
+        result
     }
 
-    fn moved(&self) {
-        self.moves.fetch_add(1, Ordering::Relaxed);
+    fn tick(&self) {
+        self.progress_ticks.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-impl MeanTime {
-    fn follow(&self, newest: Duration, is_first: bool) {
-        let newest = u64::try_from(newest.as_nanos()).unwrap_or(u64::MAX);
+impl MovingAverage {
+    fn update(&self, latest: Duration, is_first: bool) {
+        let latest = u64::try_from(latest.as_nanos()).unwrap_or(u64::MAX);
         let mean = if is_first {
-            newest
+            latest
         } else {
             let mean = self.0.load(Ordering::Relaxed);
-            mean - mean / NEWEST_PART + newest / NEWEST_PART
+            mean - mean / SMOOTHING_STEPS + latest / SMOOTHING_STEPS
         };
         self.0.store(mean, Ordering::Relaxed);
     }
 
-    fn now(&self) -> Duration {
+    fn get(&self) -> Duration {
         Duration::from_nanos(self.0.load(Ordering::Relaxed))
     }
 }
 
-/// A reducer whose calls are felt in the liveness: a step asks between its parts whether its group still stands, and waits at its end.
-struct Felt<R> {
+/// Records reducer calls in [`Liveness`]. A step calls `check` between its parts and `wait` at its
+/// end.
+struct InstrumentedReducer<R> {
     liveness: Arc<Liveness>,
     reducer: R,
 }
 
-impl<R: Reducer> Reducer for Felt<R> {
+impl<R: Reducer> Reducer for InstrumentedReducer<R> {
     fn submit(&self, region: usize, tag: ReduceTag) -> Result<(), ReduceError> {
-        self.liveness.stand(tag.generation, tag.step, tag.phase);
+        self.liveness
+            .set_position(tag.generation, tag.step, tag.phase);
         self.reducer.submit(region, tag)
     }
 
@@ -219,7 +231,7 @@ impl<R: Reducer> Reducer for Felt<R> {
     }
 
     fn check(&self) -> Result<(), ReduceError> {
-        self.liveness.moved();
+        self.liveness.tick();
         self.reducer.check()
     }
 }
@@ -237,7 +249,7 @@ mod tests {
         phase: Phase::Evaluate,
     };
 
-    /// Says when it is waited in, and waits until it is told to go on.
+    /// A reducer whose `wait` signals `entered` and then blocks until released.
     struct Gate {
         entered: Sender<()>,
         open: Mutex<Receiver<()>>,
@@ -257,21 +269,24 @@ mod tests {
     }
 
     #[test]
-    fn report_tells_where_a_step_is_and_whether_it_waits_for_others() {
+    fn sample_shows_position_and_waiting() {
         let liveness = Arc::new(Liveness::default());
-        assert_eq!(liveness.now(), None, "it does not train yet");
-        let trains = liveness.begin(POSITION);
-        let began = liveness.now().unwrap();
-        assert_eq!((began.position, began.waits_for_others), (POSITION, false));
-        let ((entered, waits), (go_on, open)) = (channel(), channel());
+        assert_eq!(liveness.sample(), None, "it does not train yet");
+        let guard = liveness.start_training(POSITION);
+        let initial = liveness.sample().unwrap();
+        assert_eq!(
+            (initial.position, initial.waits_for_others),
+            (POSITION, false)
+        );
+        let ((entered, entered_rx), (release, open)) = (channel(), channel());
         let gate = Gate {
             entered,
             open: Mutex::new(open),
         };
-        let reducer = liveness.felt(gate);
+        let reducer = liveness.instrument(gate);
         reducer.check().unwrap();
-        let computed = liveness.now().unwrap();
-        assert!(computed.moves > began.moves);
+        let computed = liveness.sample().unwrap();
+        assert!(computed.progress_ticks > initial.progress_ticks);
         let tag = ReduceTag {
             generation: Generation(3),
             step: StepIndex(8),
@@ -279,41 +294,52 @@ mod tests {
         };
         reducer.submit(0, tag).unwrap();
         let waiting = std::thread::spawn(move || reducer.wait(0));
-        waits.recv().unwrap();
-        let inside = liveness.now().unwrap();
+        entered_rx.recv().unwrap();
+        let inside = liveness.sample().unwrap();
         assert!(inside.waits_for_others);
         assert_eq!(
-            (inside.position.step, inside.moves),
-            (tag.step, computed.moves)
+            (inside.position.step, inside.progress_ticks),
+            (tag.step, computed.progress_ticks)
         );
-        go_on.send(()).unwrap();
+        release.send(()).unwrap();
         waiting.join().unwrap().unwrap();
-        let done = liveness.now().unwrap();
-        assert!(!done.waits_for_others && done.moves > inside.moves);
+        let done = liveness.sample().unwrap();
+        assert!(!done.waits_for_others && done.progress_ticks > inside.progress_ticks);
         assert_eq!((inside.reductions, done.reductions), (0, 1));
-        let summing = liveness.wait_uncounted(|| liveness.now()).unwrap();
+        let summing = liveness.wait_uncounted(|| liveness.sample()).unwrap();
         assert!(summing.waits_for_others);
-        assert_eq!(liveness.now().unwrap().reductions, 1);
-        let meeting = liveness.meet(Generation(4), || liveness.now()).unwrap();
-        assert!(meeting.waits_for_others);
+        assert_eq!(liveness.sample().unwrap().reductions, 1);
+        let during_rendezvous = liveness
+            .rendezvous(Generation(4), || liveness.sample())
+            .unwrap();
+        assert!(during_rendezvous.waits_for_others);
         assert_eq!(
-            (meeting.position.generation, meeting.reductions),
+            (
+                during_rendezvous.position.generation,
+                during_rendezvous.reductions
+            ),
             (Generation(4), 0)
         );
-        let met = liveness.now().unwrap();
-        assert_eq!((met.waits_for_others, met.reductions), (false, 1));
+        let after_rendezvous = liveness.sample().unwrap();
+        assert_eq!(
+            (
+                after_rendezvous.waits_for_others,
+                after_rendezvous.reductions
+            ),
+            (false, 1)
+        );
         liveness.wait(|| ());
-        liveness.entered();
-        assert_eq!(liveness.now().unwrap().reductions, 1);
-        drop(liveness.follow(POSITION));
-        drop(trains);
-        assert_eq!(liveness.now(), None);
+        liveness.on_group_entered();
+        assert_eq!(liveness.sample().unwrap().reductions, 1);
+        drop(liveness.start_following(POSITION));
+        drop(guard);
+        assert_eq!(liveness.sample(), None);
     }
 
     #[test]
-    fn times_are_those_of_the_newest_steps_and_waiting_is_no_part_of_a_shard() {
+    fn times_track_recent_steps_and_shard_time_excludes_waiting() {
         let liveness = Liveness::default();
-        let _trains = liveness.begin(POSITION);
+        let _guard = liveness.start_training(POSITION);
         let step = |compute_ms: u64| StepTimes {
             data: Duration::from_micros(3),
             forward: Duration::from_millis(compute_ms / 3),
@@ -321,18 +347,18 @@ mod tests {
             reduction: Duration::from_secs(9),
             ..StepTimes::default()
         };
-        let unknown = liveness.now().unwrap();
+        let unknown = liveness.sample().unwrap();
         assert_eq!((unknown.shard_us, unknown.step_times), (0, None));
-        liveness.computed(step(60), 3);
-        let first = liveness.now().unwrap();
+        liveness.record_step(step(60), 3);
+        let first = liveness.sample().unwrap();
         assert_eq!(first.shard_us, 20_001);
         assert_eq!(first.step_times, Some(step(60)));
         for _ in 0..100 {
-            liveness.computed(step(120), 3);
+            liveness.record_step(step(120), 3);
         }
-        let slow = liveness.now().unwrap();
+        let slow = liveness.sample().unwrap();
         let times = slow.step_times.unwrap();
-        let reached = [
+        let cases = [
             (Duration::from_micros(slow.shard_us), 40_001),
             (times.data, 3),
             (times.forward, 40_000),
@@ -340,14 +366,11 @@ mod tests {
             (times.reduction, 9_000_000),
             (times.update, 0),
         ];
-        for (mean, newest_us) in reached {
-            let newest = Duration::from_micros(newest_us);
-            // What the first step still has in it, and what is lost in rounding.
-            let most_apart = newest / 100 + Duration::from_nanos(20);
-            assert!(
-                mean.abs_diff(newest) <= most_apart,
-                "{mean:?} of {newest:?}"
-            );
+        for (mean, latest_us) in cases {
+            let latest = Duration::from_micros(latest_us);
+            // Allow for the first step's remaining weight and for rounding.
+            let tolerance = latest / 100 + Duration::from_nanos(20);
+            assert!(mean.abs_diff(latest) <= tolerance, "{mean:?} of {latest:?}");
         }
     }
 }

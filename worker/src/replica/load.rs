@@ -1,4 +1,5 @@
-//! From a job spec to a replica that is ready to join a group.
+//! Loads a job's data, model and optimizer from its spec, so that the worker is ready to join a
+//! group.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
@@ -18,9 +19,8 @@ use convoy_membership::Agenda;
 use convoy_torch::DeviceType;
 use convoy_training::{Accounting, Trainer, TrainingError};
 
-use crate::trainer_spec::{Batches, trainer_spec};
+use crate::trainer_spec::{BatchGeometry, trainer_spec};
 
-/// Why a replica could not be made.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
     #[error(transparent)]
@@ -44,27 +44,27 @@ pub(crate) enum LoadError {
 }
 
 /// Everything a job needs that does not depend on the group.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedJob {
     pub(crate) spec: Arc<JobSpec>,
     pub(crate) me: WorkerRef,
     pub(crate) splits: Splits,
-    /// Which samples an epoch takes, where that is not each of them once.
+    /// Set if epochs use class-balanced sampling instead of visiting each sample once.
     pub(crate) balanced: Option<Arc<BalancedEpochs>>,
     pub(crate) plan: EpochPlan,
-    pub(crate) course: JobTimeline,
-    /// What decides which epoch is the best.
-    pub(crate) best: RankingMetric,
-    /// All that an evaluation measures.
+    pub(crate) timeline: JobTimeline,
+    /// The metric that selects the best epoch.
+    pub(crate) ranking: RankingMetric,
+    /// The names of all evaluation metrics.
     pub(crate) metric_names: Vec<String>,
-    /// What the accounting of a complete epoch must come to.
-    pub(crate) whole_epoch: Accounting,
+    /// The expected sample count and hash sum of a complete epoch.
+    pub(crate) full_epoch: Accounting,
     pub(crate) trainer: Trainer,
 }
 
-impl Loaded {
-    /// At the job's beginning, which for a fork is where its parent was.
+impl LoadedJob {
+    /// The agenda at the start of the job. A fork starts at its parent's step.
     pub(super) fn agenda(&self) -> Agenda {
-        let (mut agenda, trainer) = (Agenda::new(self.course), &self.trainer);
+        let (mut agenda, trainer) = (Agenda::new(self.timeline), &self.trainer);
         if let Some(fork) = &self.spec.fork {
             let (samples, best) = (trainer.accounting().samples, trainer.best_evaluation());
             agenda.restore(Generation(0), StepIndex(fork.step), samples, best);
@@ -72,7 +72,7 @@ impl Loaded {
         agenda
     }
 
-    /// What checkpoints say about the model, so that it can be used later.
+    /// The model metadata that checkpoints store for later use.
     pub(crate) fn trained_model(&self) -> Option<TrainedModel> {
         let (model, train) = (&self.spec.model, &self.splits.train);
         let numbers = || {
@@ -102,27 +102,28 @@ pub(crate) fn load(
     spec: Arc<JobSpec>,
     files: &Files,
     me: WorkerRef,
-    processor: DeviceType,
-) -> Result<Loaded, LoadError> {
+    device_type: DeviceType,
+) -> Result<LoadedJob, LoadError> {
     let threads = i32::try_from(spec.training.threads_per_worker).unwrap_or(i32::MAX);
     tch::set_num_threads(threads);
-    // A CPU's canary needs them in any job. A GPU in "fast" must never run unfused attention,
-    // which may not fit where the job does.
-    let is_fast_gpu = processor.is_gpu() && spec.training.reproducibility == Reproducibility::Fast;
+    // The CPU canary always needs deterministic kernels. A GPU in "fast" must not use them: unfused
+    // attention may not fit in its memory.
+    let is_fast_gpu =
+        device_type.is_gpu() && spec.training.reproducibility == Reproducibility::Fast;
     convoy_torch::use_deterministic_kernels(!is_fast_gpu).map_err(TrainingError::from)?;
-    let splits = splits(&spec, files)?;
+    let splits = open_splits(&spec, files)?;
     let samples = splits.train.len() as u64;
     let plan = EpochPlan::new(
         samples,
         u64::from(spec.training.global_batch),
         spec.data_shards(),
     )?;
-    let course = course(&spec, plan.steps());
+    let timeline = job_timeline(&spec, plan.steps());
     spec.check_fork(samples, plan.steps())?;
-    let mut trainer = trainer(&spec, &splits, course, processor)?;
-    super::restore::inherit(&spec, course, &mut trainer)?;
+    let mut trainer = build_trainer(&spec, &splits, timeline, device_type)?;
+    super::restore::restore_fork(&spec, timeline, &mut trainer)?;
     trainer.cache_features(usize::try_from(plan.largest_shard()).unwrap_or(usize::MAX))?;
-    let whole_epoch = Accounting {
+    let full_epoch = Accounting {
         samples,
         hash_sum: dataset_hash_sum(samples),
     };
@@ -133,22 +134,22 @@ pub(crate) fn load(
         "data and model are loaded"
     );
     let metric_names = metrics::names(trainer.task(), trainer.metric_names());
-    Ok(Loaded {
-        best: RankingMetric::from_spec(&spec.training, &metric_names)?,
+    Ok(LoadedJob {
+        ranking: RankingMetric::from_spec(&spec.training, &metric_names)?,
         metric_names,
-        balanced: balanced(&spec, &splits)?,
+        balanced: balanced_epochs(&spec, &splits)?,
         spec,
         me,
         splits,
         plan,
-        course,
-        whole_epoch,
+        timeline,
+        full_epoch,
         trainer,
     })
 }
 
-/// With the inputs and targets that the network declares.
-fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
+/// Opens the dataset with the inputs and targets that the network declares.
+fn open_splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
     let task = convoy_network::model_task(&spec.model)?;
     let memory = std::env::var(convoy_data::MEMORY_VARIABLE).ok();
     let memory = memory.and_then(|bytes| bytes.parse().ok());
@@ -163,46 +164,49 @@ fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
 }
 
 /// The replica's model and optimizer.
-pub(super) fn trainer(
+pub(super) fn build_trainer(
     spec: &JobSpec,
     splits: &Splits,
-    course: JobTimeline,
-    processor: DeviceType,
+    timeline: JobTimeline,
+    device_type: DeviceType,
 ) -> Result<Trainer, LoadError> {
-    if processor.is_gpu() && spec.training.precision == Precision::Tf32 {
+    if device_type.is_gpu() && spec.training.precision == Precision::Tf32 {
         convoy_torch::allow_tf32(true).map_err(TrainingError::from)?;
     }
     let mut model = spec.model_for(splits.train.classes())?;
-    // That of a fork is a whole state.
+    // A fork's `model.init` is a full training state, which is restored separately.
     model.init = model.init.filter(|_| spec.fork.is_none());
-    let batches = Batches {
+    let batch_geometry = BatchGeometry {
         shape: splits.train.shape(),
-        steps_per_epoch: course.steps_per_epoch,
+        steps_per_epoch: timeline.steps_per_epoch,
         shard_samples: (splits.train.len() as u64)
-            .div_ceil(course.steps_per_epoch * u64::from(spec.data_shards())),
+            .div_ceil(timeline.steps_per_epoch * u64::from(spec.data_shards())),
     };
-    let mut trainer_spec = trainer_spec(spec, model, batches, processor);
+    let mut trainer_spec = trainer_spec(spec, model, batch_geometry, device_type);
     trainer_spec.class_names = splits.train.class_names().to_vec();
     if spec.training.balance_classes == Balance::Weights {
         trainer_spec.class_weights = balanced_weights(&*splits.train)?;
     }
     let mut trainer = Trainer::new(trainer_spec)?;
     if let Some(epochs) = spec.model.freeze_epochs {
-        trainer.unfreeze_at(StepIndex(u64::from(epochs) * course.steps_per_epoch));
+        trainer.unfreeze_at(StepIndex(u64::from(epochs) * timeline.steps_per_epoch));
     }
     if let Some(epsilon) = spec.training.adversarial_epsilon {
         let (mean, std) =
             convoy_data::mean_and_std(splits.train.shape(), &spec.data.mean, &spec.data.std);
         trainer.train_adversarially(epsilon, &mean, &std)?;
     }
-    if course.patience.is_some() {
+    if timeline.patience.is_some() {
         trainer.track_best_evaluation();
     }
-    tell_start(&trainer);
+    log_starting_weights(&trainer);
     Ok(trainer)
 }
 
-fn balanced(spec: &JobSpec, splits: &Splits) -> Result<Option<Arc<BalancedEpochs>>, DataError> {
+fn balanced_epochs(
+    spec: &JobSpec,
+    splits: &Splits,
+) -> Result<Option<Arc<BalancedEpochs>>, DataError> {
     match spec.training.balance_classes {
         Balance::Sampling => {
             let epochs = BalancedEpochs::new(&*splits.train, spec.training.seed)?;
@@ -212,7 +216,7 @@ fn balanced(spec: &JobSpec, splits: &Splits) -> Result<Option<Arc<BalancedEpochs
     }
 }
 
-fn course(spec: &JobSpec, steps_per_epoch: u64) -> JobTimeline {
+fn job_timeline(spec: &JobSpec, steps_per_epoch: u64) -> JobTimeline {
     JobTimeline {
         steps_per_epoch,
         epochs: spec.training.epochs,
@@ -225,7 +229,7 @@ fn course(spec: &JobSpec, steps_per_epoch: u64) -> JobTimeline {
     }
 }
 
-fn tell_start(trainer: &Trainer) {
+fn log_starting_weights(trainer: &Trainer) {
     let Some(start) = trainer.starting_weights() else {
         return;
     };

@@ -1,7 +1,9 @@
-//! The thread that owns the model: it takes commands, trains, and tells what happened.
+//! The *replica*: the worker thread that owns the model. It receives commands from the session,
+//! trains, and sends back events.
 //!
-//! **Boundary:** the only thread of a worker that calls libtorch. It blocks in training for as long as its group lasts; what must
-//! end that sooner goes through the collective's abort handle, what is to follow lies ready in `next`, never in the queue of commands.
+//! **Boundary:** the only thread of a worker that calls libtorch. It reads no commands while it
+//! trains, so training is interrupted through the collective's abort handle, and the next group is
+//! passed through [`GroupBuilder`].
 
 mod announcement;
 mod background;
@@ -12,11 +14,12 @@ mod classes;
 mod comparisons;
 mod curves;
 mod epoch_end;
+mod events;
 mod folders;
 mod generations;
-mod greeting;
 mod group;
 mod handover;
+mod handshake;
 mod liveness;
 mod load;
 mod next;
@@ -26,7 +29,6 @@ mod restore;
 mod ring;
 mod saving;
 mod stopwatch;
-mod teller;
 #[cfg(test)]
 mod tests;
 mod training;
@@ -53,80 +55,80 @@ pub(crate) use canary::NumericsClass;
 pub(crate) use classes::ClassResult;
 pub(crate) use comparisons::{ShardComputed, StateHeld};
 use epoch_end::EpochEnd;
-use folders::Folders;
-pub(crate) use group::Group;
+use events::{EventQueue, EventSender, WeakEventQueue};
+use folders::FolderDetector;
+pub(crate) use group::GroupSpec;
 pub(crate) use liveness::{Liveness, LivenessSample};
-use next::Next;
-pub(crate) use next::Plan;
+use next::GroupBuilder;
+pub(crate) use next::SwitchPlan;
 pub(crate) use progress::Progress;
-pub(crate) use reducer::{GroupReducer, Lent};
+pub(crate) use reducer::{GroupReducer, RegionBuffer};
 pub(crate) use restore::Checkpoint;
-use teller::{Events, Teller, WeakEvents};
 
-use crate::room::Unwritten;
+use crate::write_retry::WriteErrors;
 
-/// Commands come one per membership change; more than this many unanswered ones mean that the other side is broken.
+/// There is one command per membership change, so a longer backlog indicates a bug.
 const MAX_COMMANDS: usize = 64;
-/// Events come a few per epoch.
+/// There are only a few events per epoch.
 const MAX_EVENTS: usize = 64;
 
-/// NCCL lets go of a GPU within a second, if it does.
-const GPU_ABORT_LIMIT: Duration = Duration::from_secs(10);
+/// An NCCL abort takes under a second, if it completes at all.
+const GPU_ABORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the thread is told.
+/// A command for the replica thread.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Leave the group, if there is one, and say where you stand.
-    Stand { attempt: Attempt },
-    /// Build the group of this attempt, and hold the state of its start.
+    /// Leave the current group, if any, and report the position and state digest.
+    Stop { attempt: Attempt },
+    /// Connect to a group and obtain its starting state.
     Join {
-        group: Box<Group>,
+        group: Box<GroupSpec>,
         abort: AbortHandle,
     },
-    /// Train from the start until the job's end or the group's.
+    /// Train until the job or the group ends.
     Train {
         attempt: Attempt,
         generation: Generation,
     },
-    /// Wait in the next group of this attempt for those that train, and train with them.
+    /// Wait in this attempt's next group for the running members, then train with them.
     Follow {
         attempt: Attempt,
         generation: Generation,
     },
 }
 
-/// What the thread tells.
+/// An event from the replica thread.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// Data and model are loaded; comes first and once.
+    /// Data and model are loaded. Sent once, before any other event.
     Loaded {
         dataset: Fingerprint,
         numerics: NumericsClass,
     },
-    /// What came of a command or became of the group, in the words of membership.
-    Group(Input<Checkpoint>),
+    /// A command's result or a change of the group, as an input to the membership state machine.
+    Membership(Input<Checkpoint>),
     /// All members evaluated an epoch.
-    Evaluated(Box<Evaluated>),
-    /// The state after some step.
+    Evaluated(Box<EvaluationReport>),
+    /// A periodic digest of the training state.
     StateHeld(StateHeld),
-    /// What is made of a data shard about which two members differ.
+    /// This worker's digest of a data shard on which two members disagreed.
     ShardComputed(ShardComputed),
-    /// The own slice of a checkpoint is durable.
+    /// This worker's slice of a checkpoint is durable.
     SliceWritten(WrittenSlice),
-    /// The worker can't go on.
+    /// A fatal error.
     Failed { reason: String },
 }
 
-/// What came of an epoch.
+/// The results of an epoch.
 #[derive(Debug)]
-pub(crate) struct Evaluated {
-    /// That of who tells it.
+pub(crate) struct EvaluationReport {
+    /// The generation of the reporting worker.
     pub(crate) generation: Generation,
     pub(crate) end: EpochEnd,
-    /// All that `end` measured.
+    /// The named metrics of `end`.
     pub(crate) metrics: Vec<Metric>,
     pub(crate) ranking: RankingMetric,
-    /// What it made of single classes; one member tells.
+    /// Per-class results. Only one member reports them.
     pub(crate) classes: Vec<ClassResult>,
 }
 
@@ -136,13 +138,13 @@ pub(crate) struct WrittenSlice {
     pub(crate) generation: Generation,
     pub(crate) attempt: Attempt,
     pub(crate) step: StepIndex,
-    /// Completed epochs.
+    /// The number of completed epochs.
     pub(crate) epochs: EpochIndex,
     pub(crate) slice: SliceRecord,
     pub(crate) weights_sha256: [u8; 32],
     pub(crate) folder: PathBuf,
     pub(crate) is_final: bool,
-    /// The ranks that each write all of it; none where each rank writes its own slice.
+    /// The ranks that each write a full copy. Empty if each rank writes only its own slice.
     pub(crate) copy_ranks: Vec<Rank>,
 }
 
@@ -150,23 +152,24 @@ pub(crate) struct WrittenSlice {
 pub(crate) struct Replica {
     commands: mpsc::Sender<Command>,
     thread: Option<JoinHandle<()>>,
-    next: Arc<Next>,
-    events: WeakEvents,
+    builder: Arc<GroupBuilder>,
+    events: WeakEventQueue,
 }
 
 /// What the thread sends and publishes.
-pub(crate) struct Outlets {
+pub(crate) struct ReplicaOutputs {
     pub(crate) events: mpsc::Receiver<Event>,
-    /// The newest progress; written at every step, read when someone wants it.
+    /// The latest progress, updated after every step.
     pub(crate) progress: watch::Receiver<Progress>,
-    /// Where the thread stands at this moment.
+    /// The thread's current activity.
     pub(crate) liveness: Arc<Liveness>,
-    /// What of a checkpoint can't be written at this moment.
-    pub(crate) unwritten: Unwritten,
+    /// Checkpoint writes that are currently failing.
+    pub(crate) write_errors: WriteErrors,
 }
 
 impl Replica {
-    /// Starts the thread, which loads the data and builds the model before it takes its first command.
+    /// Starts the thread, which loads the data and builds the model before it takes its first
+    /// command.
     ///
     /// # Errors
     /// If the thread can't be started.
@@ -175,76 +178,77 @@ impl Replica {
         files: convoy_data::Files,
         me: WorkerRef,
         listener: RingListener,
-        processor: DeviceType,
-    ) -> std::io::Result<(Self, Outlets)> {
+        device_type: DeviceType,
+    ) -> std::io::Result<(Self, ReplicaOutputs)> {
         let (commands, inbox) = mpsc::channel(MAX_COMMANDS);
         let (outbox, events) = mpsc::channel(MAX_EVENTS);
-        let (publish, progress) = watch::channel(Progress::default());
-        let folders = Folders::new(spec.checkpoints.folder.clone(), me.job.clone());
-        let gpus = processor.is_gpu().then(|| {
+        let (progress_sender, progress) = watch::channel(Progress::default());
+        let folder_detector = FolderDetector::new(spec.checkpoints.folder.clone(), me.job.clone());
+        let gpus = device_type.is_gpu().then(|| {
             WorkerGpus::new(
                 spec.training.gpus_per_worker() as usize,
                 gpu_limits(spec.elastic.step_timeout_s),
             )
         });
         let liveness = Arc::new(Liveness::default());
-        let teller = Teller::new(Events::into(outbox), publish);
-        let unwritten = teller.events().unwritten;
+        let sender = EventSender::new(EventQueue::new(outbox), progress_sender);
+        let write_errors = sender.events().write_errors;
         let replica = Self {
             commands,
             thread: None,
-            next: Arc::new(Next::new(listener, folders, gpus)),
-            events: teller.events().downgrade(),
+            builder: Arc::new(GroupBuilder::new(listener, folder_detector, gpus)),
+            events: sender.events().downgrade(),
         };
-        let (next, own_liveness) = (Arc::clone(&replica.next), Arc::clone(&liveness));
+        let (builder, thread_liveness) = (Arc::clone(&replica.builder), Arc::clone(&liveness));
         let thread = std::thread::Builder::new()
             .name("replica".to_owned())
             .spawn(move || {
                 run(
-                    (spec, files, me, processor),
-                    next,
+                    (spec, files, me, device_type),
+                    builder,
                     inbox,
-                    &teller,
-                    own_liveness,
+                    &sender,
+                    thread_liveness,
                 )
             })?;
         let thread = Some(thread);
-        let outlets = Outlets {
+        let outputs = ReplicaOutputs {
             events,
             progress,
             liveness,
-            unwritten,
+            write_errors,
         };
-        Ok((Self { thread, ..replica }, outlets))
+        Ok((Self { thread, ..replica }, outputs))
     }
 
-    /// Queues a command; a thread that ended has said why in an event.
-    pub(crate) fn tell(&self, command: Command) {
+    /// Queues a command. If the thread has exited, it has already reported why in an event.
+    pub(crate) fn send(&self, command: Command) {
         if let Err(error) = self.commands.try_send(command) {
             tracing::warn!(%error, "the replica takes no more commands");
         }
     }
 
-    /// Has the next group built on a thread of its own, while training goes on; an event says what came of it. The one before must have
-    /// been aborted.
-    pub(crate) fn prepare_next(&self, plan: Plan, abort: AbortHandle) {
-        let Some(events) = self.events.upgrade() else {
+    /// Builds the next group on a background thread while training continues, and sends the result
+    /// as an event. Any earlier next group must have been aborted.
+    pub(crate) fn prepare_next(&self, plan: SwitchPlan, abort: AbortHandle) {
+        let Some(event_queue) = self.events.upgrade() else {
             return tracing::warn!("the replica takes no more groups");
         };
-        let next = Arc::clone(&self.next);
-        let build = move || events.tell(Event::Group(next.build(plan, &abort)));
+        let builder = Arc::clone(&self.builder);
+        let build = move || event_queue.send(Event::Membership(builder.build_next(plan, &abort)));
         if let Err(error) = Background::spawn("next-group", build) {
             tracing::warn!(%error, "there is no thread to build the next group");
         }
     }
 
-    /// The next group of this attempt is committed as this generation: switch to it as soon as all members hold it.
-    pub(crate) fn hold(&self, attempt: Attempt, generation: Generation) {
-        self.next.hold(attempt, generation);
+    /// Records that this attempt's next group is committed as `generation`. The switch happens once
+    /// all members have armed it.
+    pub(crate) fn arm_switch(&self, attempt: Attempt, generation: Generation) {
+        self.builder.arm(attempt, generation);
     }
 
-    /// Ends the thread and waits for it. The group's abort handle must have been used, or the thread trains on.
-    pub(crate) fn end(mut self) {
+    /// Stops the thread and joins it. Abort the group first, or the thread keeps training.
+    pub(crate) fn shut_down(mut self) {
         drop(self.commands);
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
@@ -254,14 +258,14 @@ impl Replica {
     }
 }
 
-/// How long a group of GPUs may take for its parts, where a step has so many seconds.
+/// The timeouts of GPU collectives, given the job's step timeout.
 pub(crate) fn gpu_limits(step_timeout_s: u32) -> GpuTimeouts {
     GpuTimeouts {
         connect: convoy_process::STARTUP_TIMEOUT.get(),
-        // Whoever stands still is given up on first.
+        // Longer than the step timeout, so that a stalled worker is evicted first.
         operation: 2 * Duration::from_secs(step_timeout_s.into()),
-        abort: GPU_ABORT_LIMIT,
-        // Its agent starts the next life.
+        abort: GPU_ABORT_TIMEOUT,
+        // Exit, so that the agent starts a new incarnation.
         on_hang: Arc::new(|| {
             if let Err(error) = convoy_process::force_exit_after(Duration::ZERO) {
                 tracing::error!(%error, "this worker can't end itself");
@@ -271,42 +275,42 @@ pub(crate) fn gpu_limits(step_timeout_s: u32) -> GpuTimeouts {
 }
 
 fn run(
-    (spec, files, me, processor): (JobSpec, convoy_data::Files, WorkerRef, DeviceType),
-    next: Arc<Next>,
+    (spec, files, me, device_type): (JobSpec, convoy_data::Files, WorkerRef, DeviceType),
+    builder: Arc<GroupBuilder>,
     mut inbox: mpsc::Receiver<Command>,
-    teller: &Teller,
+    sender: &EventSender,
     liveness: Arc<Liveness>,
 ) {
-    let loaded = load::load(Arc::new(spec), &files, me, processor).and_then(|mut loaded| {
+    let loaded = load::load(Arc::new(spec), &files, me, device_type).and_then(|mut loaded| {
         let numerics = canary::numerics_class(&mut loaded)?;
         Ok((loaded, numerics))
     });
     let (mut training, numerics) = match loaded {
-        Ok((loaded, numerics)) => (training::Training::new(loaded, next, liveness), numerics),
+        Ok((loaded, numerics)) => (training::Training::new(loaded, builder, liveness), numerics),
         Err(error) => {
-            return teller.tell(Event::Failed {
+            return sender.send(Event::Failed {
                 reason: error.to_string(),
             });
         }
     };
-    teller.tell(Event::Loaded {
+    sender.send(Event::Loaded {
         dataset: training.loaded.splits.fingerprint(),
         numerics,
     });
     while let Some(command) = inbox.blocking_recv() {
-        let answer = match command {
-            Command::Stand { attempt } => training.stand(attempt),
+        let event = match command {
+            Command::Stop { attempt } => training.stop(attempt),
             Command::Join { group, abort } => training.join(*group, &abort),
             Command::Train {
                 attempt,
                 generation,
-            } => training.train(attempt, generation, teller),
+            } => training.train(attempt, generation, sender),
             Command::Follow {
                 attempt,
                 generation,
-            } => training.follow(attempt, generation, teller),
+            } => training.follow(attempt, generation, sender),
         };
-        teller.tell(answer);
+        sender.send(event);
     }
     training.curves.finish();
 }

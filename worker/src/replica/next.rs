@@ -1,7 +1,9 @@
-//! The group that is to follow the running one, until the switch.
+//! Builds worker groups, and holds the *next* group, which replaces the running one between two
+//! steps.
 //!
-//! Three threads meet here. One of its own builds the ring, while the replica's trains and can't take commands; the session says when the
-//! generation is committed; and the replica's asks at every step whether one is held, and takes the group at the switch.
+//! Three threads share this state. A background thread builds the next ring while the training
+//! thread is busy. The session *arms* the switch once the new generation is committed. The training
+//! thread checks at every step whether a switch is armed, and takes the group when it switches.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,89 +15,88 @@ use convoy_common::ids::{Attempt, Generation, Rank};
 use convoy_membership::{Input, Member, NextGroup, Successor};
 
 use super::Checkpoint;
-use super::folders::Folders;
-use super::greeting::{GroupVersion, greet};
-use super::group::Joined;
-use super::ring::ring;
+use super::folders::FolderDetector;
+use super::group::JoinedGroup;
+use super::handshake::{GroupVersion, handshake};
+use super::ring::connect_ring;
 use super::stopwatch::unix_ms;
 
-/// The next group as this worker is told of it.
+/// The coordinator's description of the next group.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct SwitchPlan {
     pub(crate) attempt: Attempt,
     pub(crate) next: NextGroup,
-    /// Index of the own entry in its members; none if this worker is to leave.
-    pub(crate) own: Option<usize>,
+    /// This worker's index in `next.members`, or `None` if it is to leave.
+    pub(crate) own_index: Option<usize>,
 }
 
-/// What there is for the switch.
-pub(super) struct Prepared {
+/// A switch that is ready to happen.
+pub(super) struct PreparedSwitch {
     pub(super) attempt: Attempt,
     /// 0 until it is committed.
     pub(super) generation: Generation,
-    pub(super) part: Part,
+    pub(super) role: SwitchRole,
 }
 
-impl Prepared {
+impl PreparedSwitch {
     pub(super) fn successor(&self) -> Successor {
-        match self.part {
-            Part::Goes(_) | Part::Leaves => Successor::Group,
-            Part::Last => Successor::NoGroup,
+        match self.role {
+            SwitchRole::Continue(_) | SwitchRole::Leave => Successor::Group,
+            SwitchRole::LastGroup => Successor::NoGroup,
         }
     }
 }
 
-/// What becomes of this worker.
-pub(super) enum Part {
-    /// It goes on in a group that stands.
-    Goes(Box<Seat>),
-    /// It leaves, and others go on.
-    Leaves,
-    /// Nobody goes on: a checkpoint is left behind.
-    Last,
+/// What this worker does at the switch.
+pub(super) enum SwitchRole {
+    /// It continues in the next group.
+    Continue(Box<PendingGroup>),
+    /// It leaves, and others continue.
+    Leave,
+    /// No group follows, so all members leave after writing a checkpoint.
+    LastGroup,
 }
 
-/// A place in a group whose members do not hold the same state yet.
-pub(super) struct Seat {
-    pub(super) joined: Joined,
+/// A connected group whose members have not yet synchronized their state.
+pub(super) struct PendingGroup {
+    pub(super) group: JoinedGroup,
     pub(super) source: Rank,
     pub(super) receivers: Vec<Rank>,
 }
 
-/// Where it is built and kept.
-pub(super) struct Next {
-    /// Also for the running group. It serves one ring that is being built, and whoever builds it has the lock.
-    door: Mutex<RingListener>,
-    /// What is known about the folders for checkpoints of the members.
-    folders: Mutex<Folders>,
-    /// The generation that is held; 0 for none. Asked at every step, without the lock.
-    held: AtomicU64,
-    prepared: Mutex<Option<Prepared>>,
+pub(super) struct GroupBuilder {
+    /// Used for all groups. Locked while a ring is being connected, since it serves one at a time.
+    listener: Mutex<RingListener>,
+    /// Detects whether members share a checkpoint folder.
+    folders: Mutex<FolderDetector>,
+    /// 0 if no switch is armed. Read at every step, without a lock.
+    armed_generation: AtomicU64,
+    prepared: Mutex<Option<PreparedSwitch>>,
     /// None for a worker on CPUs.
     gpus: Option<Arc<WorkerGpus>>,
 }
 
-impl Next {
+impl GroupBuilder {
     pub(super) fn new(
         listener: RingListener,
-        folders: Folders,
+        folder_detector: FolderDetector,
         gpus: Option<Arc<WorkerGpus>>,
     ) -> Self {
         Self {
             gpus,
-            door: Mutex::new(listener),
-            folders: Mutex::new(folders),
-            held: AtomicU64::new(0),
+            listener: Mutex::new(listener),
+            folders: Mutex::new(folder_detector),
+            armed_generation: AtomicU64::new(0),
             prepared: Mutex::new(None),
         }
     }
 
-    /// Builds the group and keeps it. Returns what membership has to know.
-    pub(super) fn build(&self, plan: Plan, abort: &AbortHandle) -> Input<Checkpoint> {
+    /// Builds and stores the next group. Returns the result as a membership input.
+    pub(super) fn build_next(&self, plan: SwitchPlan, abort: &AbortHandle) -> Input<Checkpoint> {
         let attempt = plan.attempt;
-        let kept = self.prepare(plan, abort);
-        let kept = kept.and_then(|prepared| self.keep(prepared, abort));
-        match kept {
+        let result = self.prepare(plan, abort);
+        let result = result.and_then(|prepared| self.store(prepared, abort));
+        match result {
             Ok(()) => Input::NextBuilt { attempt },
             Err(error) => Input::NextFailed {
                 attempt,
@@ -105,60 +106,71 @@ impl Next {
         }
     }
 
-    fn prepare(&self, plan: Plan, abort: &AbortHandle) -> Result<Prepared, CollectiveError> {
-        let Plan { attempt, next, own } = plan;
-        let part = match own {
-            Some(own) => Part::Goes(Box::new(Seat {
-                joined: self.build_ring(attempt, &next.members, own, abort)?,
+    fn prepare(
+        &self,
+        plan: SwitchPlan,
+        abort: &AbortHandle,
+    ) -> Result<PreparedSwitch, CollectiveError> {
+        let SwitchPlan {
+            attempt,
+            next,
+            own_index,
+        } = plan;
+        let role = match own_index {
+            Some(own_index) => SwitchRole::Continue(Box::new(PendingGroup {
+                group: self.build_group(attempt, &next.members, own_index, abort)?,
                 source: next.source,
                 receivers: next.receivers,
             })),
-            None if next.members.is_empty() => Part::Last,
-            None => Part::Leaves,
+            None if next.members.is_empty() => SwitchRole::LastGroup,
+            None => SwitchRole::Leave,
         };
-        Ok(Prepared {
+        Ok(PreparedSwitch {
             attempt,
             generation: Generation::default(),
-            part,
+            role,
         })
     }
 
-    /// Has the group of these members stand, of whom this is number `own`: the running one, or the next.
-    pub(super) fn build_ring(
+    /// Connects to `members` and runs the handshake. Used for both the current and the next group.
+    pub(super) fn build_group(
         &self,
         attempt: Attempt,
         members: &[Member],
-        own: usize,
+        own_index: usize,
         abort: &AbortHandle,
-    ) -> Result<Joined, CollectiveError> {
-        let ring = ring(&self.door, attempt, members, own, abort)?;
-        let mut folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = folders.find_out(&ring, attempt)?;
-        drop(folders);
-        let (met_unix_ms, version) = greet(&ring, unix_ms())?;
+    ) -> Result<JoinedGroup, CollectiveError> {
+        let ring = connect_ring(&self.listener, attempt, members, own_index, abort)?;
+        let mut folder_detector = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        let layout = folder_detector.detect(&ring, attempt)?;
+        drop(folder_detector);
+        let (formed_unix_ms, version) = handshake(&ring, unix_ms())?;
         let ring = self.with_devices(ring, version < GroupVersion::NCCL_STEPS);
-        Ok(Joined {
+        Ok(JoinedGroup {
             attempt,
-            own: members[own].clone(),
+            own_member: members[own_index].clone(),
             members: members.to_vec(),
             abort: abort.clone(),
             ring,
-            folders: found,
-            met_unix_ms,
+            folders: layout,
+            formed_unix_ms,
             version,
         })
     }
 
-    /// A group that only adds up, and holds no state.
-    pub(super) fn collective(
+    /// Connects a group that only runs reductions and has no training state.
+    pub(super) fn build_collective(
         &self,
         attempt: Attempt,
         members: &[Member],
-        own: usize,
+        own_index: usize,
         abort: &AbortHandle,
     ) -> Result<Arc<dyn Collective>, CollectiveError> {
-        // Its members exchange no versions.
-        Ok(self.with_devices(ring(&self.door, attempt, members, own, abort)?, true))
+        // There is no version handshake, so assume older members.
+        Ok(self.with_devices(
+            connect_ring(&self.listener, attempt, members, own_index, abort)?,
+            true,
+        ))
     }
 
     fn with_devices(&self, ring: TcpRing, has_older_members: bool) -> Arc<dyn Collective> {
@@ -170,41 +182,45 @@ impl Next {
         }
     }
 
-    /// Whoever does not want it any more has aborted it first, and clears this place then: so nothing is left here for good.
-    fn keep(&self, prepared: Prepared, abort: &AbortHandle) -> Result<(), CollectiveError> {
-        let mut place = self.lock();
+    /// Stores the switch unless it was aborted. Cancellation aborts first and then clears the slot,
+    /// so a stale switch never remains.
+    fn store(&self, prepared: PreparedSwitch, abort: &AbortHandle) -> Result<(), CollectiveError> {
+        let mut slot = self.lock();
         if let Some(error) = abort.error() {
             return Err(error);
         }
-        let before = place.replace(prepared);
-        drop(place);
-        // Its ring ends here, not under the lock.
-        drop(before);
+        let previous = slot.replace(prepared);
+        drop(slot);
+        // Close the previous ring outside the lock.
+        drop(previous);
         Ok(())
     }
 
-    /// The group of this attempt is committed.
-    pub(super) fn hold(&self, attempt: Attempt, generation: Generation) {
-        let mut place = self.lock();
-        if let Some(prepared) = place.as_mut().filter(|known| known.attempt == attempt) {
+    /// Arms the prepared switch of `attempt`, which has been committed as `generation`.
+    pub(super) fn arm(&self, attempt: Attempt, generation: Generation) {
+        let mut slot = self.lock();
+        if let Some(prepared) = slot
+            .as_mut()
+            .filter(|candidate| candidate.attempt == attempt)
+        {
             prepared.generation = generation;
-            self.held.store(generation.0, Ordering::Relaxed);
+            self.armed_generation.store(generation.0, Ordering::Relaxed);
         }
     }
 
-    /// The generation that is held; 0 for none.
-    pub(super) fn held(&self) -> Generation {
-        Generation(self.held.load(Ordering::Relaxed))
+    /// Returns 0 if no switch is armed.
+    pub(super) fn armed_generation(&self) -> Generation {
+        Generation(self.armed_generation.load(Ordering::Relaxed))
     }
 
-    /// Takes whatever there is.
-    pub(super) fn take(&self) -> Option<Prepared> {
-        let mut place = self.lock();
-        self.held.store(0, Ordering::Relaxed);
-        place.take()
+    /// Removes the prepared switch, armed or not.
+    pub(super) fn take(&self) -> Option<PreparedSwitch> {
+        let mut slot = self.lock();
+        self.armed_generation.store(0, Ordering::Relaxed);
+        slot.take()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Prepared>> {
+    fn lock(&self) -> MutexGuard<'_, Option<PreparedSwitch>> {
         self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -220,49 +236,57 @@ mod tests {
         counter: 3,
     };
 
-    fn leaving() -> Plan {
+    fn leaving_plan() -> SwitchPlan {
         let next = NextGroup {
             parent: Generation(1),
             members: Vec::new(),
             source: Rank(0),
             receivers: Vec::new(),
         };
-        Plan {
+        SwitchPlan {
             attempt: ATTEMPT,
             next,
-            own: None,
+            own_index: None,
         }
     }
 
-    fn next() -> Next {
+    fn new_builder() -> GroupBuilder {
         let listener = RingListener::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let job = JobId::try_from("job-1".to_owned()).unwrap();
-        Next::new(listener, Folders::new("checkpoints".into(), job), None)
+        GroupBuilder::new(
+            listener,
+            FolderDetector::new("checkpoints".into(), job),
+            None,
+        )
     }
 
     #[test]
-    fn what_is_prepared_is_held_once_it_is_committed_and_taken_once() {
-        let next = next();
-        let built = next.build(leaving(), &AbortHandle::new());
+    fn prepared_switch_is_armed_by_its_attempt_and_taken_once() {
+        let builder = new_builder();
+        let built = builder.build_next(leaving_plan(), &AbortHandle::new());
         assert_eq!(built, Input::NextBuilt { attempt: ATTEMPT });
-        assert_eq!(next.held(), Generation(0));
-        next.hold(Attempt::default(), Generation(5));
-        assert_eq!(next.held(), Generation(0), "that was another attempt");
-        next.hold(ATTEMPT, Generation(5));
-        assert_eq!(next.held(), Generation(5));
-        let taken = next.take().unwrap();
+        assert_eq!(builder.armed_generation(), Generation(0));
+        builder.arm(Attempt::default(), Generation(5));
+        assert_eq!(
+            builder.armed_generation(),
+            Generation(0),
+            "that was another attempt"
+        );
+        builder.arm(ATTEMPT, Generation(5));
+        assert_eq!(builder.armed_generation(), Generation(5));
+        let taken = builder.take().unwrap();
         assert_eq!(taken.generation, Generation(5));
-        assert!(matches!(taken.part, Part::Last));
-        assert_eq!(next.held(), Generation(0));
-        assert!(next.take().is_none());
+        assert!(matches!(taken.role, SwitchRole::LastGroup));
+        assert_eq!(builder.armed_generation(), Generation(0));
+        assert!(builder.take().is_none());
     }
 
     #[test]
-    fn what_nobody_wants_any_more_is_not_kept() {
-        let (next, abort) = (next(), AbortHandle::new());
+    fn aborted_switch_is_not_stored() {
+        let (builder, abort) = (new_builder(), AbortHandle::new());
         abort.abort("attempt 1.4 begins");
-        let built = next.build(leaving(), &abort);
+        let built = builder.build_next(leaving_plan(), &abort);
         assert!(matches!(built, Input::NextFailed { .. }), "{built:?}");
-        assert!(next.take().is_none());
+        assert!(builder.take().is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! How far the job is, as this member knows it from reduced numbers. Pure.
+//! A worker's view of the job's progress, derived from the values reduced in each step. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use convoy_training::StepReport;
 use super::epoch_end::{EpochEnd, EpochSkips};
 use super::handover::History;
 
-/// What holds for every member at a position, however long it has been one.
+/// The totals at a position. They are the same on every member, whenever it joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Completed {
+pub(crate) struct CompletedWork {
     pub(crate) position: Position,
     /// Samples of the completed steps.
     pub(crate) samples: u64,
@@ -22,32 +22,32 @@ pub(crate) struct Completed {
     pub(crate) updates: u64,
 }
 
-/// The newest state of training. Position and counts are those of the job since its start, the rate is that of this worker since
-/// it began to train, through all generations.
+/// The latest training progress. The position and counts cover the whole job; the rate covers the
+/// steps that this worker took part in, across generations.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Progress {
     pub(crate) position: Position,
     pub(crate) epoch: EpochIndex,
     pub(crate) epochs: u32,
     pub(crate) total_steps: u64,
-    /// Mean loss and share of right answers of the newest step that was seen, here or by whoever handed the state over.
+    /// Mean loss and accuracy of the latest step, measured here or received in a handover.
     pub(crate) loss: f64,
     pub(crate) accuracy: f64,
-    /// Of all completed steps of the job, also of those before this worker's time.
+    /// Samples in all completed steps, including those before this worker joined.
     pub(crate) samples: u64,
     /// Steps of the job whose gradients were not finite.
     pub(crate) skipped: u64,
-    /// The first of them, as they were handed over and seen. Shared, as the progress is copied at every step and they change at
-    /// few.
+    /// The first skipped steps. In an `Arc`, because `Progress` is cloned at every step and this
+    /// rarely changes.
     pub(crate) first_skipped: Arc<Vec<u64>>,
-    /// Where the job's time went, since it went back to a checkpoint if it did; handed over as the samples are.
+    /// The job's time by activity, since its start or last restore. Included in handovers.
     pub(crate) time: TimeAccount,
-    /// Of the newest epoch that is complete and evaluated, once this worker knows of one.
+    /// The latest evaluated epoch that this worker knows of.
     pub(crate) epoch_end: Option<EpochEnd>,
     pub(crate) epoch_skips: EpochSkips,
-    /// Spent in steps by this worker.
-    in_steps: Duration,
-    /// Of the steps that took `in_steps`.
+    /// The time that this worker has spent in steps.
+    step_time: Duration,
+    /// The samples of the steps in `step_time`.
     stepped_samples: u64,
     /// How often this worker waited for the coordinators since it started.
     pub(crate) coordinator_waits: u64,
@@ -64,17 +64,17 @@ impl Progress {
         }
     }
 
-    /// The state comes from a checkpoint, which does not say what its last step measured.
-    pub(crate) fn restored(&mut self) {
+    /// Clears the measurements that a checkpoint does not store.
+    pub(crate) fn on_restored(&mut self) {
         (self.loss, self.accuracy) = (NO_LOSS, NO_ACCURACY);
         self.epoch_skips = EpochSkips::default();
     }
 
-    /// A generation goes on from here, which may be before what this worker has seen.
-    pub(crate) fn begin(&mut self, completed: Completed) {
-        self.reached(completed);
+    /// Starts a generation at `completed`, which may be earlier than the current position.
+    pub(crate) fn start_generation(&mut self, completed: CompletedWork) {
+        self.set_completed(completed);
         let step = completed.position.step.0;
-        // Where nobody saw these steps, as after a checkpoint was read, nothing else says it.
+        // Derive the epoch from the step, since after a restore there is no other source.
         let steps_per_epoch = self.total_steps / u64::from(self.epochs.max(1));
         let epoch = step.saturating_sub(1) / steps_per_epoch.max(1);
         self.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));
@@ -83,31 +83,30 @@ impl Progress {
         }
     }
 
-    /// A step is complete.
-    pub(crate) fn step(
+    pub(crate) fn record_step(
         &mut self,
-        completed: Completed,
+        completed: CompletedWork,
         epoch: EpochIndex,
         report: &StepReport,
         members: u32,
-        took: Duration,
+        elapsed: Duration,
     ) {
-        self.reached(completed);
+        self.set_completed(completed);
         self.epoch = epoch;
         self.loss = report.loss;
         self.accuracy = report.correct.map_or(NO_ACCURACY, |correct| {
             correct as f64 / report.samples.max(1) as f64
         });
         self.stepped_samples += report.samples;
-        self.in_steps += took;
-        self.time.record_step(members, report.samples, took);
+        self.step_time += elapsed;
+        self.time.record_step(members, report.samples, elapsed);
         if report.skipped && self.first_skipped.len() < MAX_LISTED_SKIPPED_STEPS {
             let step = completed.position.step.0.saturating_sub(1);
             Arc::make_mut(&mut self.first_skipped).push(step);
         }
     }
 
-    /// What others can't know from the state.
+    /// The data for a handover that receivers can't derive from the state.
     pub(crate) fn history(&self) -> History {
         History {
             epoch: self.epoch,
@@ -120,8 +119,8 @@ impl Progress {
         }
     }
 
-    /// This is what the member whose state this one took over has seen.
-    pub(crate) fn remember(&mut self, history: History) {
+    /// Adopts the history of a handover's source.
+    pub(crate) fn set_history(&mut self, history: History) {
         let History {
             epoch,
             loss,
@@ -140,8 +139,8 @@ impl Progress {
         self.first_skipped = Arc::new(skipped_steps);
     }
 
-    fn reached(&mut self, completed: Completed) {
-        let Completed {
+    fn set_completed(&mut self, completed: CompletedWork) {
+        let CompletedWork {
             position,
             samples,
             updates,
@@ -151,14 +150,15 @@ impl Progress {
         self.skipped = position.step.0.saturating_sub(updates);
     }
 
-    /// Samples of the steps that this worker took part in, over all members, and the time that these steps took.
-    pub(crate) fn stepped(&self) -> (u64, Duration) {
-        (self.stepped_samples, self.in_steps)
+    /// Samples of the steps that this worker took part in, over all members, and the time that
+    /// these steps took.
+    pub(crate) fn step_totals(&self) -> (u64, Duration) {
+        (self.stepped_samples, self.step_time)
     }
 
-    /// Over all members, in steps alone; 0 before the first.
+    /// The whole group's throughput, counting only time in steps. 0 before the first step.
     pub(crate) fn images_per_second(&self) -> f64 {
-        let seconds = self.in_steps.as_secs_f64();
+        let seconds = self.step_time.as_secs_f64();
         if seconds > 0.0 {
             self.stepped_samples as f64 / seconds
         } else {
@@ -175,8 +175,8 @@ mod tests {
 
     const HALF_A_SECOND: Duration = Duration::from_millis(500);
 
-    fn completed(step: u64, updates: u64) -> Completed {
-        Completed {
+    fn completed(step: u64, updates: u64) -> CompletedWork {
+        CompletedWork {
             position: Position {
                 generation: Generation(1),
                 step: StepIndex(step),
@@ -200,20 +200,20 @@ mod tests {
     }
 
     #[test]
-    fn worker_that_goes_on_from_a_checkpoint_knows_its_epoch() {
+    fn restored_worker_derives_its_epoch_from_the_step() {
         let mut progress = Progress::new(60, 3_000);
         for (step, epoch) in [(0, 0), (750, 14), (751, 15), (3_000, 59)] {
-            progress.begin(completed(step, step));
+            progress.start_generation(completed(step, step));
             assert_eq!(progress.epoch, EpochIndex(epoch), "after step {step}");
         }
     }
 
     #[test]
     fn no_loss_is_reported_before_the_first_step_or_after_a_restore() {
-        let is_measured = |at: &Progress| at.loss.is_finite() || at.accuracy >= 0.0;
+        let is_measured = |current: &Progress| current.loss.is_finite() || current.accuracy >= 0.0;
         let mut progress = Progress::new(2, 20);
         assert!(!is_measured(&progress));
-        progress.step(
+        progress.record_step(
             completed(5, 5),
             EpochIndex(0),
             &report(false),
@@ -221,21 +221,21 @@ mod tests {
             HALF_A_SECOND,
         );
         assert!(is_measured(&progress));
-        progress.restored();
+        progress.on_restored();
         assert!(!is_measured(&progress));
     }
 
     #[test]
     fn rate_counts_time_in_steps_only_and_skipped_steps_are_listed() {
         let mut progress = Progress::new(2, 20);
-        progress.begin(completed(0, 0));
+        progress.start_generation(completed(0, 0));
         assert!(
             progress.images_per_second().abs() < f64::EPSILON,
             "no step, no rate"
         );
         let epoch = EpochIndex(0);
-        progress.step(completed(1, 1), epoch, &report(false), 2, HALF_A_SECOND);
-        progress.step(completed(2, 1), epoch, &report(true), 2, HALF_A_SECOND);
+        progress.record_step(completed(1, 1), epoch, &report(false), 2, HALF_A_SECOND);
+        progress.record_step(completed(2, 1), epoch, &report(true), 2, HALF_A_SECOND);
         assert!((progress.images_per_second() - 200.0).abs() < 1e-9);
         assert!((progress.accuracy - 0.4).abs() < 1e-9);
         assert_eq!(
@@ -246,11 +246,11 @@ mod tests {
     }
 
     #[test]
-    fn newcomer_counts_what_was_before_it_and_rates_what_it_took_part_in() {
+    fn joiner_counts_all_samples_but_its_rate_covers_only_its_own_steps() {
         let mut progress = Progress::new(2, 2_000);
-        progress.begin(completed(1_000, 998));
+        progress.start_generation(completed(1_000, 998));
         assert_eq!((progress.samples, progress.skipped), (100_000, 2));
-        progress.step(
+        progress.record_step(
             completed(1_001, 999),
             EpochIndex(1),
             &report(false),
@@ -262,13 +262,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_job_forgets_is_listed_no_more() {
+    fn rolled_back_steps_are_no_longer_listed_as_skipped() {
         let mut progress = Progress::new(1, 20);
         let epoch = EpochIndex(0);
         for step in 1..=4 {
-            progress.step(completed(step, 0), epoch, &report(true), 2, HALF_A_SECOND);
+            progress.record_step(completed(step, 0), epoch, &report(true), 2, HALF_A_SECOND);
         }
-        progress.begin(completed(2, 0));
+        progress.start_generation(completed(2, 0));
         assert_eq!(
             (progress.skipped, progress.first_skipped.as_slice()),
             (2, [0, 1].as_slice())
@@ -279,7 +279,7 @@ mod tests {
     fn job_that_diverged_counts_every_skipped_step_and_lists_the_first() {
         let mut progress = Progress::new(1, 1_000);
         for step in 1..=1_000 {
-            progress.step(
+            progress.record_step(
                 completed(step, 0),
                 EpochIndex(0),
                 &report(true),

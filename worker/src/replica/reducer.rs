@@ -1,4 +1,5 @@
-//! The training step's reductions over the collective: the one place that knows both.
+//! Implements the trainer's [`Reducer`] on top of a [`Collective`], so that neither crate depends
+//! on the other.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,7 +14,7 @@ use convoy_training::{ReduceError, ReduceOperation, ReduceTag, Reducer, Reductio
 pub(crate) struct GroupReducer {
     collective: Arc<dyn Collective>,
     reductions: Vec<(Arc<dyn SharedBuffer>, ReduceOp)>,
-    /// The operation in flight of each.
+    /// The operation in flight for each region, if any.
     tickets: Mutex<Vec<Option<Ticket>>>,
 }
 
@@ -21,7 +22,7 @@ impl GroupReducer {
     pub(crate) fn new(collective: Arc<dyn Collective>, reductions: &[Reduction]) -> Self {
         let tickets = Mutex::new(reductions.iter().map(|_| None).collect());
         let reduction = |Reduction { region, operation }: &Reduction| {
-            let buffer: Arc<dyn SharedBuffer> = Arc::new(Lent(Arc::clone(region)));
+            let buffer: Arc<dyn SharedBuffer> = Arc::new(RegionBuffer(Arc::clone(region)));
             let op = match operation {
                 ReduceOperation::Sum => ReduceOp::Sum,
                 ReduceOperation::Max => ReduceOp::Max,
@@ -77,10 +78,10 @@ fn reduce_error(error: CollectiveError) -> ReduceError {
     ReduceError(error.to_string())
 }
 
-/// A region of the trainer's memory as the collective takes it.
-pub(crate) struct Lent(pub(crate) Arc<Region>);
+/// Exposes a region of the trainer's memory to the collective.
+pub(crate) struct RegionBuffer(pub(crate) Arc<Region>);
 
-impl SharedBuffer for Lent {
+impl SharedBuffer for RegionBuffer {
     fn dtype(&self) -> Dtype {
         match self.0.dtype() {
             ElementType::F32 => Dtype::F32,

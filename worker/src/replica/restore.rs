@@ -1,4 +1,4 @@
-//! Reads the state of a checkpoint back, or that which a fork begins with.
+//! Restores a trainer's state from a checkpoint or, for a forked job, from its parent's state file.
 
 use std::path::{Path, PathBuf};
 
@@ -10,30 +10,31 @@ use convoy_common::spec::{ForkMismatch, ForkSpec, JobSpec, WeightsSource};
 use convoy_common::timeline::JobTimeline;
 use convoy_training::{RestoreError, Trainer, TrainingError};
 
-/// A committed checkpoint and where it lies.
+/// A committed checkpoint and its folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
     pub(crate) manifest: Manifest,
     pub(crate) folder: PathBuf,
 }
 
-/// Why a checkpoint was not read; the trainer is what it was.
+/// Why a checkpoint could not be restored. The trainer is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unreadable {
+pub(super) enum CheckpointReadError {
     #[error(transparent)]
     Stored(#[from] CheckpointError),
     #[error(transparent)]
     State(#[from] RestoreError),
 }
 
-/// Makes the trainer what it was when the checkpoint was written.
+/// Restores the trainer from `checkpoint`.
 ///
 /// # Errors
-/// The inner one if the checkpoint can't be read, or is none of this job: then nothing is changed. The outer one if libtorch fails.
+/// The inner error if the checkpoint is unreadable or does not match this job, in which case
+/// nothing changes. The outer error if libtorch fails.
 pub(super) fn restore(
     checkpoint: &Checkpoint,
     trainer: &mut Trainer,
-) -> Result<Result<(), Unreadable>, TrainingError> {
+) -> Result<Result<(), CheckpointReadError>, TrainingError> {
     let stored = match StoredCheckpoint::open(&checkpoint.folder, &checkpoint.manifest) {
         Ok(stored) => stored,
         Err(error) => return Ok(Err(error.into())),
@@ -46,23 +47,23 @@ pub(super) fn restore(
 }
 
 /// Gives the trainer of a fork the state of its parent. Does nothing for other jobs.
-pub(super) fn inherit(
+pub(super) fn restore_fork(
     spec: &JobSpec,
-    course: JobTimeline,
+    timeline: JobTimeline,
     trainer: &mut Trainer,
 ) -> Result<(), ForkMismatch> {
     let Some(fork) = &spec.fork else {
         return Ok(());
     };
-    let misfit = |error: anyhow::Error| fork.mismatch(format!("{error:#}"));
+    let mismatch = |error: anyhow::Error| fork.mismatch(format!("{error:#}"));
     let Some(WeightsSource::File(path)) = &spec.model.init else {
         return Err(
             fork.mismatch("model.init must be the file that `convoy fork` wrote".to_owned())
         );
     };
-    restore_file(path, fork, trainer).map_err(misfit)?;
+    restore_file(path, fork, trainer).map_err(mismatch)?;
     let (samples, best) = (trainer.accounting().samples, trainer.best_evaluation());
-    if course.phase_after_restore(StepIndex(fork.step), samples, best) == Phase::Finish {
+    if timeline.phase_after_restore(StepIndex(fork.step), samples, best) == Phase::Finish {
         let reason = "nothing is left to train: raise training.epochs or training.patience";
         return Err(fork.mismatch(reason.to_owned()));
     }

@@ -1,4 +1,4 @@
-//! The ring of an attempt, from what its members are told of each other.
+//! Connects a worker to its two neighbours in the TCP ring of a group.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
@@ -10,38 +10,40 @@ use convoy_collective::{
 use convoy_common::ids::Attempt;
 use convoy_membership::Member;
 
-/// Every member is told to build at the same time, and has nothing else to do, or a thread for it: one that isn't there by then can't be
-/// reached.
-const JOIN_LIMIT: Duration = Duration::from_secs(10);
+/// All members start connecting at the same time, on a thread with no other work, so one that takes
+/// longer is unreachable.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Builds the ring of these members, of whom this is number `own`, and proves that it adds up. Waits until no other is being built: that
-/// one must have been aborted.
-pub(super) fn ring(
-    door: &Mutex<RingListener>,
+/// Connects the ring and verifies it with a test reduction. First waits for any other ring that is
+/// being connected, which the caller must have aborted.
+pub(super) fn connect_ring(
+    shared_listener: &Mutex<RingListener>,
     attempt: Attempt,
     members: &[Member],
-    own: usize,
+    own_index: usize,
     abort: &AbortHandle,
 ) -> Result<TcpRing, CollectiveError> {
-    let (identity, next, previous) = neighbours(attempt, members, own)?;
-    let listener = door.lock().unwrap_or_else(PoisonError::into_inner);
+    let (identity, next, previous) = neighbours(attempt, members, own_index)?;
+    let listener = shared_listener
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
     let abort = abort.clone();
-    let ring = TcpRing::connect(&listener, identity, next, previous, JOIN_LIMIT, abort)?;
+    let ring = TcpRing::connect(&listener, identity, next, previous, JOIN_TIMEOUT, abort)?;
     drop(listener);
     verify(&ring, 0)?;
     Ok(ring)
 }
 
-/// Who the own neighbours in the ring are.
+/// Returns this worker's identity, its next peer and its previous peer.
 fn neighbours(
     attempt: Attempt,
     members: &[Member],
-    own: usize,
+    own_index: usize,
 ) -> Result<(Identity, Peer, Peer), CollectiveError> {
     let world = members.len();
     let me = members
-        .get(own)
-        .ok_or_else(|| invalid(format!("member {own} of a group of {world}")))?;
+        .get(own_index)
+        .ok_or_else(|| invalid(format!("member {own_index} of a group of {world}")))?;
     let identity = Identity {
         job: me.worker.job.clone(),
         attempt,
@@ -49,8 +51,8 @@ fn neighbours(
         world: u32::try_from(world).unwrap_or(u32::MAX),
         incarnation: me.worker.incarnation,
     };
-    let next = peer(&members[(own + 1) % world])?;
-    let previous = peer(&members[(own + world - 1) % world])?;
+    let next = peer(&members[(own_index + 1) % world])?;
+    let previous = peer(&members[(own_index + world - 1) % world])?;
     Ok((identity, next, previous))
 }
 

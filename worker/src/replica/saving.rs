@@ -1,9 +1,10 @@
-//! Writes the own slice of each checkpoint on a thread of its own, while training goes on.
+//! Writes this worker's slice of each checkpoint on a background thread while training continues.
 //!
-//! Training waits for a copy into memory that is kept between two checkpoints; order, digests and disk are the thread's. What a disk does
-//! not take is tried again for as long as it is wanted, and whoever looks at the job is told.
-//! At most one checkpoint is in flight. Where one is due while some member still writes, all members leave it out: they know
-//! from the newest step's report, so that they agree, and none writes a slice that others don't.
+//! Training waits only for a copy into a reused buffer; reordering, hashing and disk I/O happen in
+//! the background. Failed writes are reported to the user and retried until superseded.
+//!
+//! At most one checkpoint is in flight. If another is due while any member is still writing, all
+//! members skip it. They decide from the latest step's report, so they always agree.
 
 #[cfg(test)]
 mod tests;
@@ -20,100 +21,102 @@ use convoy_membership::DueCheckpoint;
 use convoy_training::{SliceContent, SliceCopy, Trainer};
 
 use super::background::Background;
-use super::load::Loaded;
-use super::teller::Events;
+use super::events::EventQueue;
+use super::load::LoadedJob;
 use super::{Event, WrittenSlice};
-use crate::room::Patience;
+use crate::write_retry::WriteRetry;
 
-/// A checkpoint could not be begun, or its thread broke. A slice that can never be written is an [`Event::Failed`].
+/// A checkpoint could not be started, or its thread failed. A permanent write error is reported as
+/// [`Event::Failed`] instead.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SavingError {
+pub(super) enum SaveError {
     #[error("could not start the thread that writes checkpoints: {0}")]
     NoThread(#[from] std::io::Error),
     #[error("the thread that writes checkpoints panicked")]
     Panicked,
-    /// The group ended while a checkpoint was waited for, which is still being written.
+    /// The group was aborted during the wait for a checkpoint, which is still being written.
     #[error(transparent)]
     Interrupted(#[from] CollectiveError),
 }
 
-/// The checkpoints of a job, of which at most one is being written.
-pub(super) struct Saving {
+/// Writes a job's checkpoints, one at a time.
+pub(super) struct CheckpointWriter {
     root: PathBuf,
     job: JobId,
     attempt: Attempt,
-    keeping: StorageMode,
-    /// How to use the model.
-    description: BTreeMap<String, String>,
-    /// Whether slices say it: two copies must have the same bytes, whoever writes them.
-    pub(super) describes: bool,
-    /// The slice to write, as of which rank of how many; none where others keep all of it.
+    storage_mode: StorageMode,
+    /// Describes how to use the model.
+    metadata: BTreeMap<String, String>,
+    /// Whether slices include `metadata`. This depends on the group's version, since both copies of
+    /// a checkpoint must be identical.
+    pub(super) writes_metadata: bool,
+    /// The slice to write, as (rank, world size). `None` if other ranks write full copies.
     share: Option<(Rank, u32)>,
-    writer: Writer,
-    /// Checkpoints that were left out.
+    state: WriterState,
+    /// The number of skipped checkpoints.
     skipped: u64,
 }
 
-/// Who has the memory.
-enum Writer {
+/// Tracks which thread owns the copy buffer.
+enum WriterState {
     Idle(SliceCopy),
-    /// Room is made for the first copy.
+    /// The buffer is being allocated.
     Preparing(Background<SliceCopy>),
-    /// A checkpoint is written, or was.
+    /// A checkpoint is being written, or has been.
     Writing {
         step: StepIndex,
         thread: Background<SliceCopy>,
-        /// Dropped when a newer one takes its place: then it is not tried again.
-        wanted: Option<Sender<()>>,
+        /// Dropped to stop the retries when a newer checkpoint supersedes this one.
+        retry_guard: Option<Sender<()>>,
     },
 }
 
-/// What a thread writes.
-struct Slice {
+/// The parameters of one background write.
+struct SliceTask {
     folder: PathBuf,
     identity: SliceIdentity,
     is_final: bool,
     copy_ranks: Vec<Rank>,
-    description: BTreeMap<String, String>,
+    metadata: BTreeMap<String, String>,
 }
 
-impl Saving {
-    pub(super) fn new(loaded: &Loaded) -> Self {
+impl CheckpointWriter {
+    pub(super) fn new(loaded: &LoadedJob) -> Self {
         let root = loaded.spec.checkpoints.folder.clone();
         Self {
-            description: description(loaded),
-            ..Self::below(root, loaded.me.job.clone())
+            metadata: model_metadata(loaded),
+            ..Self::with_root(root, loaded.me.job.clone())
         }
     }
 
-    fn below(root: PathBuf, job: JobId) -> Self {
+    fn with_root(root: PathBuf, job: JobId) -> Self {
         Self {
             root,
             job,
             attempt: Attempt::default(),
-            keeping: StorageMode::SharedFolder,
-            description: BTreeMap::new(),
-            describes: true,
+            storage_mode: StorageMode::SharedFolder,
+            metadata: BTreeMap::new(),
+            writes_metadata: true,
             share: Some((Rank(0), 1)),
-            writer: Writer::Idle(SliceCopy::default()),
+            state: WriterState::Idle(SliceCopy::default()),
             skipped: 0,
         }
     }
 
-    /// From now on slices belong to this group, of which this is member `rank` of `world`.
-    pub(super) fn enter(
+    /// Sets the group for future checkpoints, and preallocates the buffer for this rank's slice.
+    pub(super) fn set_group(
         &mut self,
         attempt: Attempt,
         (rank, world): (Rank, u32),
-        keeping: StorageMode,
+        storage_mode: StorageMode,
         trainer: &Trainer,
-    ) -> Result<(), SavingError> {
-        (self.attempt, self.keeping) = (attempt, keeping);
-        self.share = keeping.slice_of(rank, world);
-        if let (Writer::Idle(copy), Some((rank, world))) = (&mut self.writer, self.share) {
+    ) -> Result<(), SaveError> {
+        (self.attempt, self.storage_mode) = (attempt, storage_mode);
+        self.share = storage_mode.slice_of(rank, world);
+        if let (WriterState::Idle(copy), Some((rank, world))) = (&mut self.state, self.share) {
             let mut copy = std::mem::take(copy);
             let values = trainer.slice_len(rank, world);
-            self.writer = Writer::Preparing(spawn(move || {
+            self.state = WriterState::Preparing(spawn(move || {
                 copy.reserve(values);
                 copy
             })?);
@@ -123,21 +126,22 @@ impl Saving {
 
     /// Whether a checkpoint is still being written.
     pub(super) fn is_writing(&self) -> bool {
-        match &self.writer {
-            Writer::Writing { thread, .. } => !thread.is_done(),
-            Writer::Idle(_) | Writer::Preparing(_) => false,
+        match &self.state {
+            WriterState::Writing { thread, .. } => !thread.is_done(),
+            WriterState::Idle(_) | WriterState::Preparing(_) => false,
         }
     }
 
-    /// Copies the own part of the state and starts to write it; the final one after the one before is durable, or given up where its disk
-    /// does not take it. Any other is left out if some member is still at the one before. Waits no longer than the group stands.
+    /// Copies this worker's slice and starts writing it. A regular checkpoint is skipped if any
+    /// member is still writing. The final one instead waits until the previous one is durable or,
+    /// after a write error, abandoned. `abort` ends the wait.
     pub(super) fn save(
         &mut self,
         due: DueCheckpoint,
         trainer: &Trainer,
-        events: Events,
+        event_queue: EventQueue,
         abort: &AbortHandle,
-    ) -> Result<(), SavingError> {
+    ) -> Result<(), SaveError> {
         if due.is_skipped() {
             self.skip(due);
             return Ok(());
@@ -145,10 +149,10 @@ impl Saving {
         let Some((rank, world)) = self.share else {
             return Ok(());
         };
-        if let Writer::Writing { wanted, .. } = &mut self.writer {
-            *wanted = None;
+        if let WriterState::Writing { retry_guard, .. } = &mut self.state {
+            *retry_guard = None;
         }
-        let mut copy = self.take_memory(abort)?;
+        let mut copy = self.take_buffer(abort)?;
         trainer.copy_slice(rank, world, &mut copy);
         let step = due.position.step;
         let identity = SliceIdentity {
@@ -160,49 +164,49 @@ impl Saving {
             rank,
             world,
         };
-        let copy_ranks = match self.keeping {
+        let copy_ranks = match self.storage_mode {
             StorageMode::SharedFolder => Vec::new(),
-            StorageMode::Copies(keepers) => keepers.to_vec(),
+            StorageMode::Copies(ranks) => ranks.to_vec(),
         };
-        let slice = Slice {
+        let slice = SliceTask {
             folder: checkpoint_folder(&self.root, &self.job, step),
             identity,
             is_final: due.is_final,
             copy_ranks,
-            description: if self.describes {
-                self.description.clone()
+            metadata: if self.writes_metadata {
+                self.metadata.clone()
             } else {
                 BTreeMap::new()
             },
         };
-        let what = format!("rank {rank}'s part of the checkpoint of step {step}");
-        let patience = events.unwritten.patience(what);
-        let (wanted, until) = channel();
+        let label = format!("rank {rank}'s part of the checkpoint of step {step}");
+        let retry = event_queue.write_errors.track_write(label);
+        let (retry_guard, cancelled) = channel();
         let write = move || {
-            // While this waits, checkpoints that are due are left out, and training goes on.
-            if let Some(event) = written(slice, &copy.content(), patience, &until) {
-                events.tell(event);
+            // While this retries, training continues and further checkpoints are skipped.
+            if let Some(event) = write_with_retry(slice, &copy.content(), retry, &cancelled) {
+                event_queue.send(event);
             }
             copy
         };
-        let (thread, wanted) = (spawn(write)?, Some(wanted));
-        self.writer = Writer::Writing {
+        let (thread, retry_guard) = (spawn(write)?, Some(retry_guard));
+        self.state = WriterState::Writing {
             step,
             thread,
-            wanted,
+            retry_guard,
         };
         Ok(())
     }
 
     fn skip(&mut self, due: DueCheckpoint) {
         self.skipped += 1;
-        let own = match &self.writer {
-            Writer::Writing { step, .. } => Some(step.0),
-            Writer::Idle(_) | Writer::Preparing(_) => None,
+        let last_step = match &self.state {
+            WriterState::Writing { step, .. } => Some(step.0),
+            WriterState::Idle(_) | WriterState::Preparing(_) => None,
         };
         tracing::warn!(
             step = due.position.step.0,
-            newest_step = own,
+            newest_step = last_step,
             still_writing = due.writers,
             skipped = self.skipped,
             "a checkpoint is left out: the one before is still being written; a faster checkpoints.folder, or a longer time \
@@ -210,35 +214,38 @@ impl Saving {
         );
     }
 
-    /// Waits for the checkpoint in flight, no longer than the group stands; whether it was written is told in an event.
-    pub(super) fn finish(&mut self, abort: &AbortHandle) -> Result<(), SavingError> {
-        let copy = self.take_memory(abort)?;
-        self.writer = Writer::Idle(copy);
+    /// Waits for the checkpoint in flight, or until `abort`. The write's result is sent as an
+    /// event.
+    pub(super) fn finish(&mut self, abort: &AbortHandle) -> Result<(), SaveError> {
+        let copy = self.take_buffer(abort)?;
+        self.state = WriterState::Idle(copy);
         Ok(())
     }
 
-    /// The memory, once nobody has it. Waits no longer than the group stands.
-    fn take_memory(&mut self, abort: &AbortHandle) -> Result<SliceCopy, SavingError> {
-        match &self.writer {
-            Writer::Idle(_) => {}
-            Writer::Preparing(thread) | Writer::Writing { thread, .. } => thread.wait(abort)?,
+    /// Takes the buffer once the background thread is done with it. `abort` ends the wait.
+    fn take_buffer(&mut self, abort: &AbortHandle) -> Result<SliceCopy, SaveError> {
+        match &self.state {
+            WriterState::Idle(_) => {}
+            WriterState::Preparing(thread) | WriterState::Writing { thread, .. } => {
+                thread.wait(abort)?
+            }
         }
-        match std::mem::replace(&mut self.writer, Writer::Idle(SliceCopy::default())) {
-            Writer::Idle(copy) => Ok(copy),
-            Writer::Preparing(thread) | Writer::Writing { thread, .. } => {
-                thread.join().map_err(|_| SavingError::Panicked)
+        match std::mem::replace(&mut self.state, WriterState::Idle(SliceCopy::default())) {
+            WriterState::Idle(copy) => Ok(copy),
+            WriterState::Preparing(thread) | WriterState::Writing { thread, .. } => {
+                thread.join().map_err(|_| SaveError::Panicked)
             }
         }
     }
 }
 
-/// What every file with the model says about it.
-fn description(loaded: &Loaded) -> BTreeMap<String, String> {
+/// The metadata stored in every file that contains the model.
+fn model_metadata(loaded: &LoadedJob) -> BTreeMap<String, String> {
     let model = loaded.trained_model();
-    let mut description = model.as_ref().map(describe).unwrap_or_default();
-    let own = loaded.trainer.custom_network_json();
-    description.extend(own.map(|json| (NETWORK_KEY.to_owned(), json.to_owned())));
-    description
+    let mut metadata = model.as_ref().map(describe).unwrap_or_default();
+    let network = loaded.trainer.custom_network_json();
+    metadata.extend(network.map(|json| (NETWORK_KEY.to_owned(), json.to_owned())));
+    metadata
 }
 
 fn spawn(
@@ -247,33 +254,34 @@ fn spawn(
     Background::spawn("checkpoint", work)
 }
 
-/// Writes a slice, and tries again while the disk does not take it, until nobody wants it any more. What there is to tell of it.
-fn written(
-    slice: Slice,
+/// Writes a slice, retrying disk errors until `cancelled` disconnects. Returns the event to send,
+/// or `None` if cancelled.
+fn write_with_retry(
+    slice: SliceTask,
     content: &SliceContent<'_>,
-    mut patience: Patience,
-    until: &Receiver<()>,
+    mut retry: WriteRetry,
+    cancelled: &Receiver<()>,
 ) -> Option<Event> {
-    let Slice {
+    let SliceTask {
         folder,
         identity,
         is_final,
         copy_ranks,
-        description,
+        metadata,
     } = slice;
     let record = loop {
-        let error = match write_slice(&folder, &identity, &content.tensors, &description) {
+        let error = match write_slice(&folder, &identity, &content.tensors, &metadata) {
             Ok(record) => break record,
             Err(error) => error,
         };
-        let Some(pause) = patience.pause_after(&error) else {
+        let Some(pause) = retry.backoff_after(&error) else {
             let reason = format!(
                 "rank {} could not write its slice of the checkpoint of step {}: {error}",
                 identity.rank, identity.step
             );
             return Some(Event::Failed { reason });
         };
-        if until.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+        if cancelled.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             tracing::warn!(
                 step = identity.step.0,
                 "a checkpoint is given up for a newer one"

@@ -1,4 +1,5 @@
-//! The job's time as this member lives through it: nothing of it is left out, and nothing counted twice.
+//! Attributes a worker's wall time to activities for the goodput report, without gaps or double
+//! counting.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -6,7 +7,7 @@ use convoy_common::goodput::{Activity, TimeAccount};
 
 use super::training::Training;
 
-/// Tells the time since it was last asked.
+/// Measures the time between calls of `lap`.
 pub(super) struct Stopwatch(Instant);
 
 impl Stopwatch {
@@ -15,29 +16,29 @@ impl Stopwatch {
     }
 
     pub(super) fn lap(&mut self) -> Duration {
-        let before = std::mem::replace(&mut self.0, Instant::now());
-        self.0.duration_since(before)
+        let previous = std::mem::replace(&mut self.0, Instant::now());
+        self.0.duration_since(previous)
     }
 }
 
 impl Training {
-    /// What went by since the last entry of the account was spent on this.
-    pub(super) fn spent_on(&mut self, activity: Activity) {
-        let took = self.stopwatch.lap();
-        self.progress.time.record(activity, took);
+    /// Attributes the time since the last lap to `activity`.
+    pub(super) fn record_time(&mut self, activity: Activity) {
+        let elapsed = self.stopwatch.lap();
+        self.progress.time.record(activity, elapsed);
     }
 
-    /// A generation begins. The account does too, if the job has none or went back to a checkpoint: for all members at the same moment, by
-    /// which it is known whoever reports it.
-    pub(super) fn account_begins(&mut self, met_unix_ms: u64) {
-        self.spent_on(Activity::Recovery);
+    /// Called when a generation starts. Opens a time account if the job is new or was restored. All
+    /// members use the same start time, which identifies the account whichever member reports it.
+    pub(super) fn start_time_account(&mut self, formed_unix_ms: u64) {
+        self.record_time(Activity::Recovery);
         if !self.progress.time.has_started() {
-            self.progress.time = TimeAccount::starting_at(met_unix_ms);
+            self.progress.time = TimeAccount::starting_at(formed_unix_ms);
         }
     }
 }
 
-/// The time by this machine's clock; at least 1.
+/// This machine's Unix time in milliseconds; at least 1.
 pub(super) fn unix_ms() -> i64 {
     let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let unix_ms = unix.map_or(1, |since| since.as_millis());

@@ -1,8 +1,8 @@
-//! What the replica does between commands: stand, and train. How it comes to a group stands in `group`, how it changes from one to the next
-//! in `generations`.
+//! The training loop of the replica thread: steps, evaluations and checkpoints. See `group` for
+//! joining a group and `generations` for switching between groups.
 //!
-//! **Invariant:** the state never changes without the position. A step that is complete moves both, a state that was handed over or
-//! restored comes with its position, and what was interrupted has changed neither.
+//! **Invariant:** state and position change together. A completed step advances both, a handover or
+//! restore sets both, and an interrupted step changes neither.
 
 use std::sync::Arc;
 
@@ -15,20 +15,20 @@ use convoy_data::{DataError, Pipeline, Split};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_training::{Accounting, EvaluationCounts, ReduceTag, TrainingError};
 
-use super::batches::evaluation;
+use super::batches::evaluation_plan;
 use super::classes::{self, ClassResult, Confusions};
-use super::comparisons::Comparisons;
-use super::curves::Curves;
+use super::comparisons::ConsistencyChecks;
+use super::curves::CurveWriter;
 use super::epoch_end::{EpochEnd, EpochSkips};
-use super::greeting::GroupVersion;
-use super::group::{JoinError, Joined};
+use super::group::{JoinError, JoinedGroup};
+use super::handshake::GroupVersion;
 use super::liveness::Liveness;
-use super::load::Loaded;
-use super::next::{Next, Prepared};
-use super::progress::{Completed, Progress};
-use super::saving::{Saving, SavingError};
+use super::load::LoadedJob;
+use super::next::{GroupBuilder, PreparedSwitch};
+use super::progress::{CompletedWork, Progress};
+use super::saving::{CheckpointWriter, SaveError};
 use super::stopwatch::Stopwatch;
-use super::{Evaluated, Event, Teller};
+use super::{EvaluationReport, Event, EventSender};
 
 /// Why training ended before the job did.
 #[derive(Debug, thiserror::Error)]
@@ -38,19 +38,19 @@ pub(super) enum Interruption {
     #[error(transparent)]
     Joining(#[from] JoinError),
     #[error(transparent)]
-    Saving(#[from] SavingError),
+    Saving(#[from] SaveError),
 }
 
 impl Interruption {
-    /// Whether the worker itself could go on.
-    pub(super) fn is_of_the_group(&self) -> bool {
+    /// Whether only the group failed, so that this worker can join another.
+    pub(super) fn is_group_failure(&self) -> bool {
         match self {
-            Self::Joining(error) => error.is_of_the_group(),
+            Self::Joining(error) => error.is_group_failure(),
             Self::Training(error) => matches!(
                 error,
                 TrainingError::Reduce(_) | TrainingError::ResultMismatch { .. }
             ),
-            Self::Saving(error) => matches!(error, SavingError::Interrupted(_)),
+            Self::Saving(error) => matches!(error, SaveError::Interrupted(_)),
         }
     }
 }
@@ -61,59 +61,63 @@ impl From<DataError> for Interruption {
     }
 }
 
-/// A loaded replica and its place in a group.
+/// The replica thread's state: the loaded job and its current group.
 pub(super) struct Training {
-    pub(super) loaded: Loaded,
-    /// Where the group that follows is built and kept until the switch.
-    pub(super) next: Arc<Next>,
-    /// Where the replica stands, and what follows from it.
+    pub(super) loaded: LoadedJob,
+    /// Builds groups, and holds the next one until the switch.
+    pub(super) builder: Arc<GroupBuilder>,
+    /// The current position, which determines the next task.
     pub(super) agenda: Agenda,
-    /// Of the state at the position, once it was asked for.
+    /// The cached digest of the current state.
     pub(super) digest: Option<StateDigest>,
-    /// The group that stands.
-    pub(super) joined: Option<Joined>,
+    /// The connected group, while the replica is not training.
+    pub(super) group: Option<JoinedGroup>,
     pub(super) progress: Progress,
-    /// Since the newest entry in the account of the job's time.
+    /// Measures the time not yet attributed to an activity.
     pub(super) stopwatch: Stopwatch,
-    pub(super) saving: Saving,
-    pub(super) comparisons: Comparisons,
+    pub(super) checkpoints: CheckpointWriter,
+    pub(super) checks: ConsistencyChecks,
     pub(super) liveness: Arc<Liveness>,
-    pub(super) curves: Curves,
-    /// All members hold it: the group switches before its next step.
-    switch: Option<Prepared>,
+    pub(super) curves: CurveWriter,
+    /// Set once all members have armed the switch, which then happens before the next step.
+    switch: Option<PreparedSwitch>,
 }
 
 impl Training {
-    pub(super) fn new(loaded: Loaded, next: Arc<Next>, liveness: Arc<Liveness>) -> Self {
-        let saving = Saving::new(&loaded);
-        let comparisons = Comparisons::new(&loaded.spec);
-        let curves = Curves::of(&loaded);
+    pub(super) fn new(
+        loaded: LoadedJob,
+        builder: Arc<GroupBuilder>,
+        liveness: Arc<Liveness>,
+    ) -> Self {
+        let checkpoints = CheckpointWriter::new(&loaded);
+        let checks = ConsistencyChecks::new(&loaded.spec);
+        let curve_writer = CurveWriter::new(&loaded);
         let agenda = loaded.agenda();
-        let progress = Progress::new(loaded.course.epochs, loaded.course.total_steps());
+        let progress = Progress::new(loaded.timeline.epochs, loaded.timeline.total_steps());
         Self {
             loaded,
-            next,
+            builder,
             agenda,
             digest: None,
-            joined: None,
+            group: None,
             progress,
             stopwatch: Stopwatch::start(),
-            saving,
-            comparisons,
+            checkpoints,
+            checks,
             liveness,
-            curves,
+            curves: curve_writer,
             switch: None,
         }
     }
 
-    /// Leaves the group, gives up the next one, and says where the replica stands.
-    pub(super) fn stand(&mut self, attempt: Attempt) -> Event {
+    /// Leaves the group, discards any next group, and reports the position and state digest.
+    pub(super) fn stop(&mut self, attempt: Attempt) -> Event {
         self.leave();
         self.switch = None;
-        drop(self.next.take());
-        // Since the last group ended, until there is another to come.
-        self.spent_on(Activity::Waiting);
-        Event::Group(Input::WorkerState {
+        drop(self.builder.take());
+        // The time since the last group ended counts as waiting.
+        self.record_time(Activity::Waiting);
+        Event::Membership(Input::WorkerState {
             attempt,
             position: self.agenda.position(),
             generation_start: self.agenda.training_position().generation_start,
@@ -121,10 +125,10 @@ impl Training {
         })
     }
 
-    /// Ends the ring, its thread and its connections.
+    /// Closes the ring, with its thread and connections.
     pub(super) fn leave(&mut self) {
         self.loaded.trainer.disconnect();
-        self.joined = None;
+        self.group = None;
     }
 
     pub(super) fn state_digest(&mut self) -> StateDigest {
@@ -132,34 +136,34 @@ impl Training {
         *self.digest.get_or_insert_with(|| trainer.state_digest())
     }
 
-    /// Trains to the end of the job, or up to the step before which the group switches.
+    /// Trains until the job ends, or until a switch is due, which it then returns.
     pub(super) fn train_generation(
         &mut self,
-        joined: &Joined,
+        group: &JoinedGroup,
         batches: &mut Pipeline,
-        teller: &Teller,
-    ) -> Result<Option<Prepared>, Interruption> {
+        sender: &EventSender,
+    ) -> Result<Option<PreparedSwitch>, Interruption> {
         loop {
-            let successor = self.switch.as_ref().map(Prepared::successor);
+            let successor = self.switch.as_ref().map(PreparedSwitch::successor);
             match self.agenda.next_task(successor) {
-                WorkerTask::Step { epoch } => self.step(epoch, joined, batches, teller)?,
+                WorkerTask::Step { epoch } => self.step(epoch, group, batches, sender)?,
                 WorkerTask::Save(due) => {
-                    self.save(due, joined, teller)?;
-                    self.spent_on(Activity::Checkpoints);
+                    self.save(due, group, sender)?;
+                    self.record_time(Activity::Checkpoints);
                 }
                 WorkerTask::Evaluate { epoch } => {
                     let validation = match self.loaded.splits.validation {
-                        Some(_) => Some(self.evaluate(Split::Validation, joined, batches)?),
+                        Some(_) => Some(self.evaluate(Split::Validation, group, batches)?),
                         None => None,
                     };
                     let skipped = validation
                         .as_ref()
                         .and(self.loaded.trainer.skipped_samples());
-                    let counts = self.evaluate(Split::Test, joined, batches)?;
+                    let counts = self.evaluate(Split::Test, group, batches)?;
                     let skipped = self.skipped_samples(skipped);
-                    let classes = self.class_results(joined)?;
-                    self.spent_on(Activity::Evaluation);
-                    self.tell_evaluation(epoch, (counts, validation), skipped, classes, teller);
+                    let classes = self.class_results(group)?;
+                    self.record_time(Activity::Evaluation);
+                    self.finish_evaluation(epoch, (counts, validation), skipped, classes, sender);
                 }
                 WorkerTask::Switch => return Ok(self.switch.take()),
                 WorkerTask::Done => return Ok(None),
@@ -170,65 +174,69 @@ impl Training {
     fn step(
         &mut self,
         epoch: EpochIndex,
-        joined: &Joined,
+        group: &JoinedGroup,
         batches: &mut Pipeline,
-        teller: &Teller,
+        sender: &EventSender,
     ) -> Result<(), TrainingError> {
         self.compare_shard()?;
-        let members = joined.ring.world();
+        let members = group.ring.world();
         let Position {
             generation, step, ..
         } = self.agenda.position();
         let plan = &self.loaded.plan;
         let batch = plan.batch(step.0 % plan.steps());
-        let held = self.next.held();
-        self.loaded.trainer.set_next_generation(held);
-        self.loaded.trainer.set_writing(self.saving.is_writing());
+        let armed = self.builder.armed_generation();
+        self.loaded.trainer.set_next_generation(armed);
+        self.loaded
+            .trainer
+            .set_writing(self.checkpoints.is_writing());
         let report = self.loaded.trainer.step(
             self.tag(Phase::Train),
-            joined.own.shards.len(),
+            group.own_member.shards.len(),
             batch.end - batch.start,
             batches,
         )?;
         let times = self.loaded.trainer.times();
-        self.liveness.computed(times, joined.own.shards.len());
+        self.liveness
+            .record_step(times, group.own_member.shards.len());
         self.advance(epoch, report.writers)?;
-        self.tell_state(teller);
-        // Benchmarks ask for it.
+        self.report_state_digest(sender);
+        // Benchmarks rely on this log event.
         tracing::trace!(
             target: "convoy::step",
             generation = generation.0,
             step = step.0,
             "step completed"
         );
-        if all_ready_to_switch(held, report.next_generation_sum, members) {
+        if all_ready_to_switch(armed, report.next_generation_sum, members) {
             self.decide_to_switch();
         }
-        let (completed, took) = (self.completed(), self.stopwatch.lap());
-        self.progress.step(completed, epoch, &report, members, took);
+        let (completed, elapsed) = (self.completed(), self.stopwatch.lap());
+        self.progress
+            .record_step(completed, epoch, &report, members, elapsed);
         if let Some(skipped) = self.loaded.trainer.skipped_samples() {
             self.progress.epoch_skips.add(report.samples, skipped);
         }
-        self.curves.step(&self.progress);
-        teller.publish(&self.progress);
+        self.curves.record_step(&self.progress);
+        sender.publish(&self.progress);
         Ok(())
     }
 
-    /// As all members do, from the same reduced numbers.
+    /// All members call this in the same step, since they decide from the same reduced values.
     fn decide_to_switch(&mut self) {
-        let Some(next) = self.next.take() else {
+        let Some(next) = self.builder.take() else {
             unreachable!("what is held is only given up by a Stop, which this thread obeys");
         };
         self.switch = Some(next);
     }
 
-    /// A step is complete. With the last of an epoch its accounting is checked.
+    /// Advances the position by one step. At the end of an epoch, verifies its sample accounting.
     fn advance(&mut self, epoch: EpochIndex, writers: u64) -> Result<(), TrainingError> {
         self.digest = None;
         self.agenda.on_step_completed(writers);
         if self.agenda.position().phase == Phase::Evaluate {
-            let whole = self.loaded.whole_epoch;
-            self.loaded.trainer.check_epoch(epoch, whole)?;
+            let expected = self.loaded.full_epoch;
+            self.loaded.trainer.check_epoch(epoch, expected)?;
         }
         Ok(())
     }
@@ -236,20 +244,22 @@ impl Training {
     fn evaluate(
         &mut self,
         split: Split,
-        joined: &Joined,
+        group: &JoinedGroup,
         batches: &mut Pipeline,
     ) -> Result<EvaluationCounts, Interruption> {
-        let cut = evaluation(&self.loaded);
-        let count = cut.batches(&self.loaded.plan, &joined.own.shards, split);
+        let eval_plan = evaluation_plan(&self.loaded);
+        let count = eval_plan.batches(&self.loaded.plan, &group.own_member.shards, split);
         let tag = self.tag(Phase::Evaluate);
         let mut counts = self.loaded.trainer.evaluate(tag, count, batches)?;
         let trainer = &mut self.loaded.trainer;
-        let (names, count) = (trainer.metric_names(), joined.version.metric_count(trainer));
+        let (names, count) = (trainer.metric_names(), group.version.metric_count(trainer));
         let standard = &names[trainer.custom_metric_count()..count];
         if !standard.is_empty() {
-            let mut tally = std::mem::take(&mut trainer.prediction_counts().tally);
-            tally.all_reduce(counts.samples as usize, |own| self.sum(own, joined))?;
-            let results = tally.results().into_iter();
+            let mut accumulator = std::mem::take(&mut trainer.prediction_counts().tally);
+            accumulator.all_reduce(counts.samples as usize, |local| {
+                self.sum_over_group(local, group)
+            })?;
+            let results = accumulator.results().into_iter();
             let results = results.filter(|metric| standard.contains(&metric.name));
             counts
                 .metrics
@@ -259,36 +269,39 @@ impl Training {
     }
 
     /// Adds up counts of an evaluation over all members.
-    fn sum(&self, own: Vec<i64>, joined: &Joined) -> Result<Vec<i64>, JoinError> {
-        let at = self.agenda.position();
-        let sum = || classes::of_all(own, &*joined.ring, (at.generation, at.step));
+    fn sum_over_group(&self, local: Vec<i64>, group: &JoinedGroup) -> Result<Vec<i64>, JoinError> {
+        let position = self.agenda.position();
+        let sum = || {
+            classes::all_reduce_counts(local, &*group.ring, (position.generation, position.step))
+        };
         Ok(self.liveness.wait_uncounted(sum)?)
     }
 
-    /// What the newest evaluation made of single classes, if this member is to tell.
-    fn class_results(&mut self, joined: &Joined) -> Result<Vec<ClassResult>, Interruption> {
-        if joined.version < GroupVersion::CLASSES {
+    /// Sums the per-class results of the latest evaluation. Only rank 0 returns them.
+    fn class_results(&mut self, group: &JoinedGroup) -> Result<Vec<ClassResult>, Interruption> {
+        if group.version < GroupVersion::CLASSES {
             return Ok(Vec::new());
         }
         let counts = self.loaded.trainer.prediction_counts();
         let (matrix, cells) = (std::mem::take(&mut counts.confusions), counts.cells.take());
-        let confusions = match cells.filter(|_| joined.version >= GroupVersion::MANY_CLASSES) {
+        let confusions = match cells.filter(|_| group.version >= GroupVersion::MANY_CLASSES) {
             Some(mut cells) => {
                 cells.resize(self.loaded.splits.test.len(), 0);
-                Confusions::from_cells(&self.sum(cells, joined)?)
+                Confusions::from_cells(&self.sum_over_group(cells, group)?)
             }
-            None => Confusions::from_matrix(&self.sum(matrix, joined)?),
+            None => Confusions::from_matrix(&self.sum_over_group(matrix, group)?),
         };
         let classes = self.loaded.trainer.task().classes as usize;
-        Ok(match joined.own.rank {
-            Rank(0) => confusions.lowest(classes, self.loaded.splits.train.class_names()),
+        Ok(match group.own_member.rank {
+            Rank(0) => confusions.worst_classes(classes, self.loaded.splits.train.class_names()),
             Rank(_) => Vec::new(),
         })
     }
 
-    /// What the epoch skipped, with the test split just evaluated and `validation` before it.
+    /// The epoch's skipped samples. Call right after the test evaluation, with the validation
+    /// split's count.
     fn skipped_samples(&self, validation: Option<u64>) -> Option<SkippedSamples> {
-        let Loaded { splits, plan, .. } = &self.loaded;
+        let LoadedJob { splits, plan, .. } = &self.loaded;
         let epoch = self.progress.epoch_skips;
         let skipped = SkippedSamples {
             train: epoch.skipped,
@@ -296,21 +309,25 @@ impl Training {
             test: self.loaded.trainer.skipped_samples()?,
             test_samples: splits.test.len() as u64,
             validation: validation.unwrap_or(0),
-            validation_samples: splits.validation.as_ref().map_or(0, |all| all.len() as u64),
+            validation_samples: splits
+                .validation
+                .as_ref()
+                .map_or(0, |split| split.len() as u64),
             is_lower_bound: epoch.samples < plan.samples(),
         };
         skipped.any().then_some(skipped)
     }
 
-    /// The evaluation is complete, and the position behind it. At once the accounting begins anew, so that the state is the same
-    /// wherever the position is, and whoever evaluates an epoch can tell what it took.
-    fn tell_evaluation(
+    /// Reports a finished evaluation and advances the position. The sample accounting is reset at
+    /// the same time, so that equal positions have equal state and any member that evaluates an
+    /// epoch can report its totals.
+    fn finish_evaluation(
         &mut self,
         epoch: EpochIndex,
         (counts, validation): (EvaluationCounts, Option<EvaluationCounts>),
         skipped: Option<SkippedSamples>,
         classes: Vec<ClassResult>,
-        teller: &Teller,
+        sender: &EventSender,
     ) {
         let Accounting { samples, hash_sum } = self.loaded.trainer.begin_epoch();
         self.progress.epoch_skips = EpochSkips::default();
@@ -326,26 +343,26 @@ impl Training {
             },
         };
         let metrics = end.metrics(&self.loaded.metric_names);
-        let score = self.loaded.best.score(&metrics);
+        let score = self.loaded.ranking.score(&metrics);
         self.loaded
             .trainer
-            .record_evaluation(score.unwrap_or(end.decisive().correct));
+            .record_evaluation(score.unwrap_or(end.ranking_counts().correct));
         self.digest = None;
         self.agenda
             .on_evaluated(self.loaded.trainer.best_evaluation());
         self.progress.position = self.agenda.position();
-        self.curves.evaluated(end.step, &metrics);
+        self.curves.record_evaluation(end.step, &metrics);
         self.progress.epoch_end = Some(end.clone());
-        teller.publish(&self.progress);
-        teller.tell(self.told(end, classes));
+        sender.publish(&self.progress);
+        sender.send(self.evaluation_event(end, classes));
     }
 
-    /// What came of an epoch, for the coordinators.
-    pub(super) fn told(&self, end: EpochEnd, classes: Vec<ClassResult>) -> Event {
-        Event::Evaluated(Box::new(Evaluated {
+    /// The event that reports an epoch's results to the coordinators.
+    pub(super) fn evaluation_event(&self, end: EpochEnd, classes: Vec<ClassResult>) -> Event {
+        Event::Evaluated(Box::new(EvaluationReport {
             generation: self.agenda.position().generation,
             metrics: end.metrics(&self.loaded.metric_names),
-            ranking: self.loaded.best.clone(),
+            ranking: self.loaded.ranking.clone(),
             end,
             classes,
         }))
@@ -354,13 +371,13 @@ impl Training {
     fn save(
         &mut self,
         due: DueCheckpoint,
-        joined: &Joined,
-        teller: &Teller,
-    ) -> Result<(), SavingError> {
+        group: &JoinedGroup,
+        sender: &EventSender,
+    ) -> Result<(), SaveError> {
         self.agenda.on_checkpoint_handled();
         let trainer = &self.loaded.trainer;
-        self.saving
-            .save(due, trainer, teller.events(), &joined.abort)
+        self.checkpoints
+            .save(due, trainer, sender.events(), &group.abort)
     }
 
     pub(super) fn tag(&self, phase: Phase) -> ReduceTag {
@@ -374,15 +391,15 @@ impl Training {
         }
     }
 
-    /// What the position and the state say of the job so far.
-    pub(super) fn completed(&self) -> Completed {
-        let Loaded { plan, trainer, .. } = &self.loaded;
+    /// The job's totals, derived from the position and the state.
+    pub(super) fn completed(&self) -> CompletedWork {
+        let LoadedJob { plan, trainer, .. } = &self.loaded;
         let position = self.agenda.position();
         let step = position.step.0;
-        let (epochs, within) = (step / plan.steps(), step % plan.steps());
-        Completed {
+        let (epochs, step_in_epoch) = (step / plan.steps(), step % plan.steps());
+        CompletedWork {
             position,
-            samples: epochs * plan.samples() + plan.batch(within).start,
+            samples: epochs * plan.samples() + plan.batch(step_in_epoch).start,
             updates: trainer.state_counts().updates,
         }
     }

@@ -1,22 +1,23 @@
-//! The group that a worker is in, the one that is to follow, and how both end.
+//! Joins, switches and leaves groups (the workers that train together). The next group can be built
+//! while the current one is still training.
 
 use convoy_collective::AbortHandle;
 use convoy_common::ids::{Attempt, Generation, Rank};
 
 use super::Worker;
-use crate::replica::{Command, Group, Plan};
+use crate::replica::{Command, GroupSpec, SwitchPlan};
 
-/// A place in a group.
+/// This worker's membership in one group.
 #[derive(Default)]
-pub(super) struct Place {
-    /// Ends the group for this worker.
+pub(super) struct GroupHandle {
+    /// Aborts this worker's operations in the group.
     pub(super) abort: AbortHandle,
-    /// None for who has no group, or is to leave.
+    /// `None` if the worker has no group or is about to leave.
     pub(super) rank: Option<Rank>,
 }
 
-impl Place {
-    fn of_rank(rank: Option<Rank>) -> Self {
+impl GroupHandle {
+    fn new(rank: Option<Rank>) -> Self {
         Self {
             abort: AbortHandle::new(),
             rank,
@@ -25,48 +26,51 @@ impl Place {
 }
 
 impl Worker<'_> {
-    pub(super) fn build(&mut self, group: Group) {
-        let rank = group.members[group.own].rank;
-        self.take_place(Place::of_rank(Some(rank)));
-        self.replica.tell(Command::Join {
+    pub(super) fn build_group(&mut self, group: GroupSpec) {
+        let rank = group.members[group.own_index].rank;
+        self.set_current_group(GroupHandle::new(Some(rank)));
+        self.replica.send(Command::Join {
             group: Box::new(group),
-            abort: self.running.abort.clone(),
+            abort: self.current_group.abort.clone(),
         });
     }
 
-    /// Has a group built beside the running one.
-    pub(super) fn build_next(&mut self, plan: Plan) {
-        self.next.abort.abort("another group is to follow");
-        self.next = Place::of_rank(plan.own.map(|own| plan.next.members[own].rank));
-        self.replica.prepare_next(plan, self.next.abort.clone());
+    /// Starts building the next group alongside the running one.
+    pub(super) fn build_next_group(&mut self, plan: SwitchPlan) {
+        self.next_group.abort.abort("another group is to follow");
+        self.next_group = GroupHandle::new(
+            plan.own_index
+                .map(|own_index| plan.next.members[own_index].rank),
+        );
+        self.replica
+            .prepare_next(plan, self.next_group.abort.clone());
     }
 
-    /// Waits in the next group for those that train.
-    pub(super) fn follow(&self, attempt: Attempt, generation: Generation) {
+    /// Makes the replica wait in the next group until the training workers switch to it.
+    pub(super) fn enter_next_group(&self, attempt: Attempt, generation: Generation) {
         tracing::info!(%generation, %attempt, "waits for the group to switch");
-        self.replica.hold(attempt, generation);
-        self.replica.tell(Command::Follow {
+        self.replica.arm_switch(attempt, generation);
+        self.replica.send(Command::Follow {
             attempt,
             generation,
         });
     }
 
-    /// The group switched.
-    pub(super) fn go_over(&mut self) {
-        let next = std::mem::take(&mut self.next);
-        self.take_place(next);
+    pub(super) fn on_switched(&mut self) {
+        let next = std::mem::take(&mut self.next_group);
+        self.set_current_group(next);
     }
 
-    fn take_place(&mut self, place: Place) {
-        if let Some(rank) = place.rank {
+    fn set_current_group(&mut self, group: GroupHandle) {
+        if let Some(rank) = group.rank {
             self.label.set(format!("rank {rank}"));
         }
-        self.running = place;
+        self.current_group = group;
     }
 
-    /// Ends whatever the replica does in a group, or waits for.
-    pub(super) fn leave(&self, reason: &str) {
-        self.running.abort.abort(reason);
-        self.next.abort.abort(reason);
+    /// Aborts whatever the replica is doing or waiting for in either group.
+    pub(super) fn leave_groups(&self, reason: &str) {
+        self.current_group.abort.abort(reason);
+        self.next_group.abort.abort(reason);
     }
 }

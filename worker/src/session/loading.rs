@@ -1,5 +1,5 @@
-//! Whether a worker gets on with loading its job: the leader's timeout counts only the time in
-//! which it doesn't.
+//! Detects whether a worker is making progress in loading its job. The leader's load timeout counts
+//! only time without progress.
 
 use std::sync::Arc;
 
@@ -7,28 +7,28 @@ use anyhow::Context;
 use convoy_data::Files;
 use convoy_inputs::{PinnedFiles, Progress};
 
-/// Watches the work on a job's files.
-pub(super) struct Loading {
+pub(super) struct LoadingMonitor {
     progress: Arc<Progress>,
-    reported_moves: u64,
+    last_count: u64,
 }
 
-impl Loading {
-    /// The files that the agent has staged, or else those on the disk.
+impl LoadingMonitor {
+    /// Returns the job's files (those staged by the agent, or else those on disk) and a monitor of
+    /// the work done on them.
     pub(super) fn start() -> anyhow::Result<(Files, Self)> {
         let pinned = PinnedFiles::from_environment().context("the pinned data can't be opened")?;
         let progress = Arc::<Progress>::default();
         let files = Files::new(pinned, Arc::clone(&progress));
-        let loading = Self {
+        let monitor = Self {
             progress,
-            reported_moves: 0,
+            last_count: 0,
         };
-        Ok((files, loading))
+        Ok((files, monitor))
     }
 
-    /// Since the last call.
-    pub(super) fn has_moved(&mut self) -> bool {
-        let moves = self.progress.ticks();
-        std::mem::replace(&mut self.reported_moves, moves) != moves
+    /// Whether loading has advanced since the last call.
+    pub(super) fn has_progressed(&mut self) -> bool {
+        let count = self.progress.ticks();
+        std::mem::replace(&mut self.last_count, count) != count
     }
 }

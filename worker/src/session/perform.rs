@@ -1,4 +1,5 @@
-//! What a worker does once membership has decided, and what it tells.
+//! Carries out the outputs of the membership state machine, sends reports to the coordinator, and
+//! writes manifests and deletes checkpoints at its request.
 
 use std::ops::ControlFlow;
 
@@ -8,13 +9,13 @@ use convoy_proto::v1;
 use convoy_session::needs_progress_first;
 use tokio::time::sleep;
 
-use super::{End, Worker, WrittenManifest};
+use super::{ExitReason, Worker, WrittenManifest};
 use crate::convert;
-use crate::replica::{Checkpoint, Command, Group, Plan};
+use crate::replica::{Checkpoint, Command, GroupSpec, SwitchPlan};
 
 impl Worker<'_> {
-    /// Lets membership decide, and does what it says.
-    pub(super) async fn step(&mut self, input: Input<Checkpoint>) -> ControlFlow<End> {
+    /// Feeds `input` to the membership state machine and performs its outputs.
+    pub(super) async fn step(&mut self, input: Input<Checkpoint>) -> ControlFlow<ExitReason> {
         for output in self.membership.step(input) {
             if let flow @ ControlFlow::Break(_) = self.perform(output).await {
                 return flow;
@@ -23,56 +24,60 @@ impl Worker<'_> {
         ControlFlow::Continue(())
     }
 
-    async fn perform(&mut self, output: Output<Checkpoint>) -> ControlFlow<End> {
-        self.sent.on_output(&output);
+    async fn perform(&mut self, output: Output<Checkpoint>) -> ControlFlow<ExitReason> {
+        self.sent_reports.on_output(&output);
         match output {
-            // As a rule the end of a group that was told to end.
-            Output::Ignored { description: what } => tracing::info!(what, "ignored"),
-            Output::LeaveCollective { reason } => self.leave(&reason),
-            Output::QueryState { attempt } => self.replica.tell(Command::Stand { attempt }),
+            // Usually the end of a group that was already ordered to stop.
+            Output::Ignored { description } => tracing::info!(what = description, "ignored"),
+            Output::LeaveCollective { reason } => self.leave_groups(&reason),
+            Output::QueryState { attempt } => self.replica.send(Command::Stop { attempt }),
             Output::BuildCollective {
                 attempt,
                 members,
-                own_index: own,
+                own_index,
                 start,
             } => {
-                self.build(Group {
+                self.build_group(GroupSpec {
                     attempt,
                     members,
-                    own,
+                    own_index,
                     start,
                 });
             }
             Output::StartTraining {
                 attempt,
                 generation,
-            } => self.replica.tell(Command::Train {
+            } => self.replica.send(Command::Train {
                 attempt,
                 generation,
             }),
             Output::BuildNext {
                 attempt,
                 next,
-                own_index: own,
+                own_index,
             } => {
-                self.build_next(Plan { attempt, next, own });
+                self.build_next_group(SwitchPlan {
+                    attempt,
+                    next,
+                    own_index,
+                });
             }
             Output::ArmSwitch {
                 attempt,
                 generation,
-            } => self.replica.hold(attempt, generation),
+            } => self.replica.arm_switch(attempt, generation),
             Output::EnterNext {
                 attempt,
                 generation,
-            } => self.follow(attempt, generation),
-            Output::Switched => self.go_over(),
-            Output::Exit { reason } => return ControlFlow::Break(End::Finished { reason }),
-            Output::Report(report) => self.say(report).await,
+            } => self.enter_next_group(attempt, generation),
+            Output::Switched => self.on_switched(),
+            Output::Exit { reason } => return ControlFlow::Break(ExitReason::Finished { reason }),
+            Output::Report(report) => self.report_membership(report).await,
         }
         ControlFlow::Continue(())
     }
 
-    async fn say(&mut self, report: Report) {
+    async fn report_membership(&mut self, report: Report) {
         match &report {
             Report::Stopped {
                 attempt, position, ..
@@ -99,42 +104,45 @@ impl Worker<'_> {
             } => tracing::info!(%generation, ?position, "left: the others switched"),
             Report::Trained { .. } | Report::Ready { .. } | Report::NextReady { .. } => {}
         }
-        let wire = self.sent.encode_and_record(report, self.dataset.as_ref());
-        self.send_news(wire).await;
+        let wire = self
+            .sent_reports
+            .encode_and_record(report, self.dataset.as_ref());
+        self.send_after_progress(wire).await;
     }
 
-    /// Says how far the job is, if this is rank 0 and that is news. Others speak up once they had to wait for a coordinator.
+    /// Reports the job's progress if it has changed. Only rank 0 does so, and any worker that has
+    /// had to wait for a coordinator.
     pub(super) async fn report_progress(&mut self) {
-        let speaks =
-            self.running.rank == Some(Rank(0)) || self.progress.borrow().coordinator_waits > 0;
-        if speaks && self.progress.has_changed().unwrap_or(false) {
-            let newest = convert::progress(&self.progress.borrow_and_update());
-            self.send(newest).await;
+        let should_report = self.current_group.rank == Some(Rank(0))
+            || self.progress.borrow().coordinator_waits > 0;
+        if should_report && self.progress.has_changed().unwrap_or(false) {
+            let latest = convert::progress(&self.progress.borrow_and_update());
+            self.send(latest).await;
         }
     }
 
-    /// Says where this worker stands, if it trains.
+    /// Reports this worker's position while it is training.
     pub(super) async fn report_liveness(&self) {
-        if let Some(sample) = self.liveness.now() {
+        if let Some(sample) = self.liveness.sample() {
             self.send(convert::liveness(sample)).await;
         }
     }
 
-    /// Says what can't be written, when that changes.
-    pub(super) async fn report_unwritten(&mut self) {
-        let newest = self.unwritten.sentences();
-        if newest != self.told_unwritten {
-            self.told_unwritten.clone_from(&newest);
-            self.send(convert::unwritten(newest)).await;
+    /// Reports the failing writes whenever they change.
+    pub(super) async fn report_write_errors(&mut self) {
+        let latest = self.write_errors.messages();
+        if latest != self.reported_write_errors {
+            self.reported_write_errors.clone_from(&latest);
+            self.send(convert::unwritten(latest)).await;
         }
     }
 
     pub(super) async fn report(&mut self, report: v1::worker_report::Report) {
-        self.sent.record(&report);
-        self.send_news(report).await;
+        self.sent_reports.record(&report);
+        self.send_after_progress(report).await;
     }
 
-    async fn send_news(&mut self, report: v1::worker_report::Report) {
+    async fn send_after_progress(&mut self, report: v1::worker_report::Report) {
         if needs_progress_first(&report) {
             self.report_progress().await;
         }
@@ -142,22 +150,22 @@ impl Worker<'_> {
     }
 
     pub(super) async fn send(&self, report: v1::worker_report::Report) {
-        // A session that was lost shows up as such where directives are awaited, and what matters is said in the next.
+        // The main loop notices a lost session, and resends the important reports in the next one.
         if self.reporter.send(report).await.is_err() {
             tracing::debug!("a report found the session closed");
         }
     }
 
-    /// Beside everything else: the disk may be full for a while.
+    /// Writes the manifest in a background task, because the disk may be full for a while.
     pub(super) fn write_manifest(&mut self, checkpoint: Checkpoint) {
         let Checkpoint { manifest, folder } = checkpoint;
-        let what = format!("the manifest of the checkpoint of step {}", manifest.step);
-        let mut patience = self.unwritten.patience(what);
-        self.manifests.spawn(async move {
+        let description = format!("the manifest of the checkpoint of step {}", manifest.step);
+        let mut retry = self.write_errors.track_write(description);
+        self.manifest_writes.spawn(async move {
             loop {
                 let written = convoy_checkpoint::write_manifest(&folder, &manifest);
-                let failed = written.as_ref().err();
-                match failed.and_then(|error| patience.pause_after(error)) {
+                let failure = written.as_ref().err();
+                match failure.and_then(|error| retry.backoff_after(error)) {
                     Some(pause) => sleep(pause).await,
                     None => return (manifest, written),
                 }
@@ -165,7 +173,10 @@ impl Worker<'_> {
         });
     }
 
-    pub(super) async fn manifest_written(&mut self, written: WrittenManifest) -> ControlFlow<End> {
+    pub(super) async fn on_manifest_written(
+        &mut self,
+        written: WrittenManifest,
+    ) -> ControlFlow<ExitReason> {
         match written {
             (manifest, Ok(path)) => {
                 tracing::info!(step = manifest.step.0, manifest = %path.display(), "checkpoint is complete");
@@ -177,16 +188,16 @@ impl Worker<'_> {
                     "could not write the manifest of the checkpoint of step {}: {error}",
                     manifest.step
                 );
-                ControlFlow::Break(End::Failed { reason })
+                ControlFlow::Break(ExitReason::Failed { reason })
             }
         }
     }
 
-    /// Deletes the files of a checkpoint that is not kept. What can't be deleted is left: a job does not end for it.
+    /// Deletes the files of a checkpoint that is no longer retained. A failure is only logged.
     pub(super) async fn delete_checkpoint(&mut self, checkpoint: Checkpoint) {
         let Checkpoint { manifest, folder } = checkpoint;
         let step = manifest.step.0;
-        // A checkpoint lies in a folder of its own, below the job's.
+        // The layout is `<root>/<job>/<checkpoint>`.
         let root = folder.ancestors().nth(2);
         match root.map(|root| convoy_checkpoint::delete(root, &manifest)) {
             Some(Ok(_)) => {

@@ -1,4 +1,5 @@
-//! Which key authenticates the next ring: that of the job, or the cluster key while a member has no other.
+//! Selects the key that authenticates the next all-reduce ring: the job's own key, or the cluster
+//! key as long as some member has only that.
 
 use convoy_access::{Access, ClusterKey};
 use convoy_collective::{RingKey, RingListener};
@@ -6,29 +7,29 @@ use convoy_proto::v1;
 use convoy_proto::v1::worker_directive::Directive;
 
 pub(super) struct RingKeys {
-    of_listener: RingKey,
-    /// For a ring without a key of its job.
-    initial: Option<ClusterKey>,
+    listener_key: RingKey,
+    /// The fallback for a ring without a job key.
+    cluster_key: Option<ClusterKey>,
 }
 
 impl RingKeys {
     pub(super) fn new(listener: &RingListener, access: &Access) -> Self {
         Self {
-            of_listener: listener.ring_key(),
-            initial: access.key().cloned(),
+            listener_key: listener.ring_key(),
+            cluster_key: access.key().cloned(),
         }
     }
 
-    /// Takes the key from a directive that begins a ring.
-    pub(super) fn follow(&self, directive: &Directive) {
+    /// Installs the key of a directive that starts a ring. Ignores other directives.
+    pub(super) fn update_from(&self, directive: &Directive) {
         let (Directive::Prepare(v1::Prepare { ring_key, .. })
         | Directive::PrepareNext(v1::PrepareNext { ring_key, .. })) = directive
         else {
             return;
         };
-        let of_job = (!ring_key.is_empty()).then(|| ClusterKey::derive(ring_key));
-        if let Some(key) = of_job.or_else(|| self.initial.clone()) {
-            self.of_listener.set(key);
+        let job_key = (!ring_key.is_empty()).then(|| ClusterKey::derive(ring_key));
+        if let Some(key) = job_key.or_else(|| self.cluster_key.clone()) {
+            self.listener_key.set(key);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where a benchmark's batches come from.
+//! Batch sources for the training benchmark: synthetic batches in memory, or a real dataset.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,19 +24,19 @@ const SEED: u64 = 1;
 /// Where batches come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
-    /// The same few in memory, all the time.
+    /// A few in-memory batches, reused in every step.
     Fixed,
-    /// The job's own pipeline.
+    /// The data pipeline that jobs use.
     Dataset,
 }
 
-/// The sources of one member, made when they are first asked for.
+/// One member's batch sources, created on first use.
 pub(super) struct Batches {
     rank: u32,
     world: u32,
     config: Config,
     dataset: Option<(DataSpec, Splits)>,
-    made: BTreeMap<(Source, u32), Box<dyn BatchSource>>,
+    sources: BTreeMap<(Source, u32), Box<dyn BatchSource>>,
 }
 
 impl Batches {
@@ -51,7 +51,7 @@ impl Batches {
             world,
             config,
             dataset,
-            made: BTreeMap::new(),
+            sources: BTreeMap::new(),
         }
     }
 
@@ -59,32 +59,32 @@ impl Batches {
         self.config.batch
     }
 
-    /// Batches of this member's part of `shards` shards.
+    /// The batch source for this member's share of `shards` data shards.
     pub(super) fn get(
         &mut self,
         source: Source,
         shards: u32,
     ) -> anyhow::Result<&mut dyn BatchSource> {
-        if !self.made.contains_key(&(source, shards)) {
-            let made: Box<dyn BatchSource> = match source {
+        if !self.sources.contains_key(&(source, shards)) {
+            let batches: Box<dyn BatchSource> = match source {
                 Source::Fixed => Box::new(self.fixed(shards)),
                 Source::Dataset => Box::new(self.pipeline(shards)?),
             };
-            self.made.insert((source, shards), made);
+            self.sources.insert((source, shards), batches);
         }
-        let made = self.made.get_mut(&(source, shards));
-        Ok(made
+        let batches = self.sources.get_mut(&(source, shards));
+        Ok(batches
             .context("a source that was just made is there")?
             .as_mut())
     }
 
-    fn own(&self, shards: u32) -> Vec<ShardIndex> {
-        let own = part(shards.into(), self.world.into(), self.rank.into());
+    fn assigned_shards(&self, shards: u32) -> Vec<ShardIndex> {
+        let assigned = part(shards.into(), self.world.into(), self.rank.into());
         // Below `shards`, which is a u32.
-        own.map(|shard| ShardIndex(shard as u32)).collect()
+        assigned.map(|shard| ShardIndex(shard as u32)).collect()
     }
 
-    fn fixed(&self, shards: u32) -> Fixed {
+    fn fixed(&self, shards: u32) -> FixedBatches {
         let values = self.config.shape().values() as u64;
         let batch = |shard: ShardIndex| {
             let samples = part(self.config.batch, shards.into(), shard.0.into());
@@ -111,22 +111,27 @@ impl Batches {
                 skipped: 0,
             }
         };
-        Fixed(self.own(shards).into_iter().map(batch).collect())
+        FixedBatches(
+            self.assigned_shards(shards)
+                .into_iter()
+                .map(batch)
+                .collect(),
+        )
     }
 
-    /// As a job's worker starts it, without evaluations.
+    /// Starts the pipeline as a job's worker would, but without evaluation batches.
     fn pipeline(&self, shards: u32) -> anyhow::Result<Pipeline> {
         let (spec, splits) = self.dataset.as_ref().context("no dataset was given")?;
-        let own = self.own(shards);
+        let assigned = self.assigned_shards(shards);
         let train = Arc::clone(&splits.train);
         let plan = EpochPlan::new(train.len() as u64, self.config.batch, shards)?;
         let (mean, std, augment) = (&spec.mean, &spec.std, &spec.augment);
         let transform = Transform::training(train.shape(), mean, std, augment, SEED)?
             .with_layout(convoy_training::layout(FORMAT));
         let epochs = EpochIndex(0)..EpochIndex(EPOCHS);
-        let requests = training_requests(&plan, epochs, &own, StepIndex(0));
+        let requests = training_requests(&plan, epochs, &assigned, StepIndex(0));
         let ordering = SampleOrdering::Shuffled { seed: SEED };
-        let depth = BATCHES_AHEAD_PER_SHARD * own.len();
+        let depth = BATCHES_AHEAD_PER_SHARD * assigned.len();
         Ok(Pipeline::start(
             train,
             transform,
@@ -138,16 +143,17 @@ impl Batches {
     }
 }
 
-/// Number `index` of the images' values, -1 to 1: noise that Python makes in the same way.
+/// Deterministic noise in -1..1 for the pixel at `index`. The Python baseline uses the same
+/// formula.
 fn pixel(index: u64) -> f32 {
     let mixed = index.wrapping_mul(2_654_435_761) & 0xffff_ffff;
     (mixed as f64 / f64::from(1u32 << 31) - 1.0) as f32
 }
 
-/// Batches that are handed out in turn and come back.
-struct Fixed(VecDeque<Batch>);
+/// Cycles through a fixed set of batches.
+struct FixedBatches(VecDeque<Batch>);
 
-impl BatchSource for Fixed {
+impl BatchSource for FixedBatches {
     fn next_batch(&mut self) -> Result<Batch, TrainingError> {
         self.0.pop_front().ok_or(TrainingError::NoMoreBatches)
     }

@@ -70,7 +70,7 @@ fn due(step: u64, is_final: bool, writers: u64) -> DueCheckpoint {
     }
 }
 
-fn slice(event: Option<Event>) -> WrittenSlice {
+fn expect_slice(event: Option<Event>) -> WrittenSlice {
     match event {
         Some(Event::SliceWritten(slice)) => slice,
         other => panic!("{other:?} instead of a slice"),
@@ -84,27 +84,32 @@ fn filler() -> Event {
 }
 
 #[test]
-fn slices_of_two_ranks_are_the_state_when_the_checkpoint_was_due() {
+fn slices_of_two_ranks_combine_to_the_full_state() {
     let root = tempfile::tempdir().unwrap();
     let trainer = trainer();
     let (queue, mut inbox) = mpsc::channel(2);
     let slices: Vec<WrittenSlice> = (0..2)
         .map(|rank| {
-            let mut saving = Saving::below(root.path().to_path_buf(), job());
-            saving
-                .enter(
+            let mut writer = CheckpointWriter::with_root(root.path().to_path_buf(), job());
+            writer
+                .set_group(
                     ATTEMPT,
                     (Rank(rank), 2),
                     StorageMode::SharedFolder,
                     &trainer,
                 )
                 .unwrap();
-            let events = Events::into(queue.clone());
-            saving
-                .save(due(10, false, 0), &trainer, events, &AbortHandle::new())
+            let event_queue = EventQueue::new(queue.clone());
+            writer
+                .save(
+                    due(10, false, 0),
+                    &trainer,
+                    event_queue,
+                    &AbortHandle::new(),
+                )
                 .unwrap();
-            saving.finish(&AbortHandle::new()).unwrap();
-            slice(inbox.blocking_recv())
+            writer.finish(&AbortHandle::new()).unwrap();
+            expect_slice(inbox.blocking_recv())
         })
         .collect();
     let state = trainer.snapshot().unwrap();
@@ -125,12 +130,12 @@ fn slices_of_two_ranks_are_the_state_when_the_checkpoint_was_due() {
     };
     let stored = StoredCheckpoint::open(&slices[0].folder, &manifest).unwrap();
     let mut expected = state.tensors;
-    expected.sort_by(|one, other| one.name.cmp(&other.name));
-    let found: Vec<_> = stored.tensors("").collect();
-    assert_eq!(found.len(), expected.len());
-    for (found, expected) in found.iter().zip(&expected) {
+    expected.sort_by(|a, b| a.name.cmp(&b.name));
+    let actual: Vec<_> = stored.tensors("").collect();
+    assert_eq!(actual.len(), expected.len());
+    for (actual, expected) in actual.iter().zip(&expected) {
         assert_eq!(
-            (found.name, found.shape, found.bytes),
+            (actual.name, actual.shape, actual.bytes),
             (
                 expected.name.as_str(),
                 expected.shape.as_slice(),
@@ -141,103 +146,103 @@ fn slices_of_two_ranks_are_the_state_when_the_checkpoint_was_due() {
 }
 
 #[test]
-fn checkpoint_is_left_out_while_one_is_written_and_the_final_one_waits() {
+fn checkpoint_is_skipped_during_a_write_but_the_final_one_waits() {
     let root = tempfile::tempdir().unwrap();
     let trainer = trainer();
     let (queue, mut inbox) = mpsc::channel(1);
-    let events = Events::into(queue);
-    let mut saving = Saving::below(root.path().to_path_buf(), job());
-    saving
-        .enter(ATTEMPT, (Rank(0), 1), StorageMode::SharedFolder, &trainer)
+    let event_queue = EventQueue::new(queue);
+    let mut writer = CheckpointWriter::with_root(root.path().to_path_buf(), job());
+    writer
+        .set_group(ATTEMPT, (Rank(0), 1), StorageMode::SharedFolder, &trainer)
         .unwrap();
-    assert!(!saving.is_writing(), "it only makes room");
-    // A slice is on its way until it was told, and the queue has no room.
-    events.tell(filler());
-    saving
+    assert!(!writer.is_writing(), "it only makes room");
+    // Fill the queue: a write stays in flight until its event has been sent.
+    event_queue.send(filler());
+    writer
         .save(
             due(10, false, 0),
             &trainer,
-            events.clone(),
+            event_queue.clone(),
             &AbortHandle::new(),
         )
         .unwrap();
-    assert!(saving.is_writing());
-    saving
+    assert!(writer.is_writing());
+    writer
         .save(
             due(20, false, 1),
             &trainer,
-            events.clone(),
+            event_queue.clone(),
             &AbortHandle::new(),
         )
         .unwrap();
-    assert_eq!(saving.skipped, 1);
+    assert_eq!(writer.skipped, 1);
 
     let reader = std::thread::spawn(move || {
-        let heard = inbox.blocking_recv();
-        assert!(matches!(heard, Some(Event::Failed { .. })), "{heard:?}");
+        let event = inbox.blocking_recv();
+        assert!(matches!(event, Some(Event::Failed { .. })), "{event:?}");
         [
-            slice(inbox.blocking_recv()).step,
-            slice(inbox.blocking_recv()).step,
+            expect_slice(inbox.blocking_recv()).step,
+            expect_slice(inbox.blocking_recv()).step,
         ]
     });
-    saving
-        .save(due(30, true, 1), &trainer, events, &AbortHandle::new())
+    writer
+        .save(due(30, true, 1), &trainer, event_queue, &AbortHandle::new())
         .unwrap();
-    saving.finish(&AbortHandle::new()).unwrap();
+    writer.finish(&AbortHandle::new()).unwrap();
     assert_eq!(reader.join().unwrap(), [StepIndex(10), StepIndex(30)]);
     assert!(!checkpoint_folder(root.path(), &job(), StepIndex(20)).exists());
 }
 
-/// Waits until something, or nothing any more, is told to be unwritten.
-fn until_told(events: &Events, is_told: bool) -> Vec<String> {
+/// Waits until write errors are reported or, without `expect_errors`, until they have cleared.
+fn wait_for_write_errors(event_queue: &EventQueue, expect_errors: bool) -> Vec<String> {
     loop {
-        let told = events.unwritten.sentences();
-        if told.is_empty() != is_told {
-            return told;
+        let errors = event_queue.write_errors.messages();
+        if errors.is_empty() != expect_errors {
+            return errors;
         }
         std::thread::yield_now();
     }
 }
 
 #[test]
-fn slice_that_the_disk_refuses_is_told_and_written_once_it_can_be() {
+fn failed_write_is_reported_and_retried() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("checkpoints");
     std::fs::write(&folder, "no folder").unwrap();
     let trainer = trainer();
     let (queue, mut inbox) = mpsc::channel(1);
-    let events = Events::into(queue);
-    let mut saving = Saving::below(folder.clone(), job());
-    let save = |saving: &mut Saving, due: DueCheckpoint| {
-        let (events, abort) = (events.clone(), AbortHandle::new());
-        saving.save(due, &trainer, events, &abort).unwrap();
+    let event_queue = EventQueue::new(queue);
+    let mut writer = CheckpointWriter::with_root(folder.clone(), job());
+    let save = |writer: &mut CheckpointWriter, due: DueCheckpoint| {
+        let (event_queue, abort) = (event_queue.clone(), AbortHandle::new());
+        writer.save(due, &trainer, event_queue, &abort).unwrap();
     };
-    save(&mut saving, due(10, false, 0));
-    let told = until_told(&events, true);
-    let begin = "rank 0's part of the checkpoint of step 10 is not written yet: cannot ";
-    assert!(told[0].starts_with(begin), "{told:?}");
-    assert!(saving.is_writing(), "others leave out theirs");
+    save(&mut writer, due(10, false, 0));
+    let errors = wait_for_write_errors(&event_queue, true);
+    let prefix = "rank 0's part of the checkpoint of step 10 is not written yet: cannot ";
+    assert!(errors[0].starts_with(prefix), "{errors:?}");
+    assert!(writer.is_writing(), "others leave out theirs");
     std::fs::remove_file(&folder).unwrap();
-    assert_eq!(slice(inbox.blocking_recv()).step, StepIndex(10));
-    until_told(&events, false);
+    assert_eq!(expect_slice(inbox.blocking_recv()).step, StepIndex(10));
+    wait_for_write_errors(&event_queue, false);
 }
 
 #[test]
-fn final_checkpoint_takes_the_place_of_one_that_the_disk_refuses() {
+fn final_checkpoint_supersedes_one_that_keeps_failing() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("checkpoints");
     std::fs::write(&folder, "no folder").unwrap();
     let trainer = trainer();
     let (queue, mut inbox) = mpsc::channel(1);
-    let events = Events::into(queue);
-    let mut saving = Saving::below(folder.clone(), job());
+    let event_queue = EventQueue::new(queue);
+    let mut writer = CheckpointWriter::with_root(folder.clone(), job());
     for due in [due(10, false, 0), due(20, true, 1)] {
-        let (events, abort) = (events.clone(), AbortHandle::new());
-        saving.save(due, &trainer, events, &abort).unwrap();
+        let (event_queue, abort) = (event_queue.clone(), AbortHandle::new());
+        writer.save(due, &trainer, event_queue, &abort).unwrap();
     }
-    let told = until_told(&events, true);
-    assert!(told[0].contains("step 20 "), "{told:?}");
+    let errors = wait_for_write_errors(&event_queue, true);
+    assert!(errors[0].contains("step 20 "), "{errors:?}");
     std::fs::remove_file(&folder).unwrap();
-    saving.finish(&AbortHandle::new()).unwrap();
-    assert_eq!(slice(inbox.blocking_recv()).step, StepIndex(20));
+    writer.finish(&AbortHandle::new()).unwrap();
+    assert_eq!(expect_slice(inbox.blocking_recv()).step, StepIndex(20));
 }

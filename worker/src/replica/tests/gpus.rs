@@ -1,17 +1,17 @@
-//! The same stories where every worker computes on a GPU, and NCCL reduces what lies there.
+//! Replica tests in which every worker trains on a GPU and reduces through NCCL.
 
 use convoy_common::ids::{Generation, Rank};
 use convoy_common::spec::{Freeze, Reproducibility};
 use convoy_gpu_stand_in::rerun_with_gpu;
 use convoy_torch::DeviceType;
 
-use super::job::{End, Job, STEPS_PER_EPOCH, Worker};
-use super::{EARLY, alone, evaluations_cut_off};
+use super::job::{Job, JobResult, STEPS_PER_EPOCH, Worker};
+use super::{EARLY_STEP, run_alone, run_with_interrupted_evaluations};
 use crate::replica::canary::{numerics_class, numerics_class_on};
 use crate::replica::load;
 
-fn undisturbed() -> End {
-    alone(Job::new().on_gpus())
+fn baseline() -> JobResult {
+    run_alone(Job::new().on_gpus())
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn job_that_loses_gpus_and_gets_others_ends_with_the_same_bytes() {
     let mut job = Job::new().on_gpus();
     let mut workers: Vec<Worker> = (0..3).map(|id| job.worker(id)).collect();
     job.form(&mut workers);
-    workers[1].wait_for_step(EARLY);
+    workers[1].wait_for_step(EARLY_STEP);
     let before = workers[1].step();
     workers.remove(0).kill();
     job.form(&mut workers);
@@ -33,16 +33,16 @@ fn job_that_loses_gpus_and_gets_others_ends_with_the_same_bytes() {
         formed.receivers.contains(&Rank(0)),
         "its state came over NCCL"
     );
-    assert_eq!(job.finish(&mut workers), undisturbed());
+    assert_eq!(job.finish(&mut workers), baseline());
 }
 
 #[test]
-fn what_gpus_counted_before_they_were_cut_off_is_not_counted_twice() {
+fn interrupted_gpu_evaluation_is_not_counted_twice() {
     if rerun_with_gpu() {
         return;
     }
     let job = Job::new().on_gpus();
-    assert_eq!(evaluations_cut_off(job), undisturbed());
+    assert_eq!(run_with_interrupted_evaluations(job), baseline());
 }
 
 #[test]
@@ -54,10 +54,14 @@ fn gpu_joins_between_two_steps() {
     let mut workers: Vec<Worker> = (0..3).map(|id| job.worker(id)).collect();
     job.prepare(&mut workers[..2]);
     let planned = job.plan(&mut workers, &[0, 2, 1]);
-    workers.iter().for_each(|worker| worker.hold(planned));
-    job.go(&mut workers[..2]);
-    assert_eq!(job.finish(&mut workers), undisturbed());
-    let generations: Vec<Generation> = workers[0].entered.iter().map(|(one, _)| *one).collect();
+    workers.iter().for_each(|worker| worker.arm_switch(planned));
+    job.start_training(&mut workers[..2]);
+    assert_eq!(job.finish(&mut workers), baseline());
+    let generations: Vec<Generation> = workers[0]
+        .entered
+        .iter()
+        .map(|(generation, _)| *generation)
+        .collect();
     assert_eq!(generations, [Generation(1), planned.generation]);
 }
 
@@ -72,18 +76,18 @@ fn model_of_the_gpu_changes_the_canary_only_in_fast() {
         (Reproducibility::Fast, true),
     ] {
         let mut loaded = job.load(|spec| spec.training.reproducibility = mode);
-        let own = numerics_class(&mut loaded).unwrap();
+        let local = numerics_class(&mut loaded).unwrap();
         let mut canary_on = |gpu: &str| {
             let class = numerics_class_on(&mut loaded, Some(Ok(gpu.to_owned())));
             class.unwrap().canary
         };
-        assert_eq!(canary_on("Stand-in GPU, NCCL 2.28.9"), own.canary);
-        assert_eq!(canary_on("Other GPU, NCCL 2.28.9") != own.canary, differs);
+        assert_eq!(canary_on("Stand-in GPU, NCCL 2.28.9"), local.canary);
+        assert_eq!(canary_on("Other GPU, NCCL 2.28.9") != local.canary, differs);
     }
 }
 
 #[test]
-fn gpu_that_caches_features_has_another_canary_than_one_that_does_not() {
+fn feature_cache_changes_the_gpu_canary() {
     if rerun_with_gpu() {
         return;
     }
@@ -91,11 +95,16 @@ fn gpu_that_caches_features_has_another_canary_than_one_that_does_not() {
     let mut loaded = job.load(|spec| spec.model.freeze = Freeze::Backbone);
     assert!(loaded.trainer.caches_features_on_gpu());
     let caching = numerics_class(&mut loaded).unwrap().canary;
-    // As after a trial that failed.
-    let uncached = load::trainer(&loaded.spec, &loaded.splits, loaded.course, DeviceType::Gpu);
+    // Simulate a worker on which the feature cache could not be enabled.
+    let uncached = load::build_trainer(
+        &loaded.spec,
+        &loaded.splits,
+        loaded.timeline,
+        DeviceType::Gpu,
+    );
     loaded.trainer = uncached.unwrap();
     let other = numerics_class(&mut loaded).unwrap().canary;
     // The computation itself gives the same bits.
     let bytes = caching.0.iter().zip(&other.0);
-    assert_eq!(bytes.filter(|(one, other)| one != other).count(), 1);
+    assert_eq!(bytes.filter(|(byte, other)| byte != other).count(), 1);
 }

@@ -1,9 +1,10 @@
-//! A job, and its workers without their sessions.
+//! The harness for replica tests: [`Job`] plays the coordinator, and [`Worker`] drives a real
+//! replica thread as its session would.
 
 mod loading;
 mod switch;
 
-pub(super) use switch::Planned;
+pub(super) use switch::PlannedGroup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,46 +28,45 @@ use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
 use crate::replica::{
-    Checkpoint, Command, Event, Group, Liveness, LivenessSample, Outlets, Progress, Replica,
-    ShardComputed, StateHeld, WrittenSlice,
+    Checkpoint, Command, Event, GroupSpec, Liveness, LivenessSample, Progress, Replica,
+    ReplicaOutputs, ShardComputed, StateHeld, WrittenSlice,
 };
 
 pub(super) const EPOCHS: u32 = 12;
 pub(super) const STEPS_PER_EPOCH: u64 = 5;
 pub(super) const CHECKPOINT_EPOCHS: u32 = 8;
 const DATA_SHARDS: u32 = 5;
-/// Only a hang takes so long.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Only a hang takes this long.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Where a worker stands.
+/// The position and state digest of a stopped worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WorkerState {
     pub(super) position: Position,
     state_digest: StateDigest,
 }
 
-/// How a job ends.
+/// The results that must be identical between runs.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct End {
+pub(super) struct JobResult {
     state_digest: StateDigest,
     weights_sha256: [u8; 32],
-    /// By step, as samples, right answers and the bits of loss and macro F1.
+    /// By step: samples, correct predictions, and the bits of loss and macro F1.
     evaluations: BTreeMap<u64, [u64; 4]>,
 }
 
-impl End {
-    /// As of those who came in the end of an epoch.
-    pub(super) fn from(mut self, step: StepIndex) -> Self {
+impl JobResult {
+    /// Drops the evaluations before `step`, which workers restored at that step never see.
+    pub(super) fn since(mut self, step: StepIndex) -> Self {
         self.evaluations = self.evaluations.split_off(&step.0);
         self
     }
 }
 
-/// A group that was formed.
 #[derive(Clone, Debug)]
-pub(super) struct Formed {
+pub(super) struct FormedGroup {
     pub(super) attempt: Attempt,
-    /// Where it starts.
+    /// The group's starting position.
     pub(super) position: Position,
     pub(super) receivers: Vec<Rank>,
 }
@@ -79,12 +79,12 @@ pub(super) struct Job {
     attempts: u64,
     generation: u64,
     incarnations: u64,
-    processor: DeviceType,
+    device_type: DeviceType,
 }
 
 impl Job {
-    /// With all in play that could tell members apart: shards that nobody has equally many of, augmentation, dropout, BatchNorm,
-    /// momentum, clipping, an average.
+    /// A job with every feature that could make members diverge: unevenly divided shards,
+    /// augmentation, dropout, BatchNorm, momentum, clipping and EMA.
     pub(super) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         write_idx_dataset(folder.path(), 203, 61, 12, 4, 7).unwrap();
@@ -114,27 +114,27 @@ impl Job {
             attempts: 0,
             generation: 0,
             incarnations: 0,
-            processor: DeviceType::Cpu,
+            device_type: DeviceType::Cpu,
         }
     }
 
-    /// Its workers compute on the GPU of the test's process.
+    /// Makes the workers use the test process's GPU.
     pub(super) fn on_gpus(self) -> Self {
         Self {
-            processor: DeviceType::Gpu,
+            device_type: DeviceType::Gpu,
             ..self
         }
     }
 
-    /// A new process that has loaded.
+    /// Starts a worker and waits until it has loaded.
     pub(super) fn worker(&mut self, id: u32) -> Worker {
         let mut worker = self.unloaded_worker(id);
         worker.wait_until_loaded();
         worker
     }
 
-    /// The same where one pixel of every training image is another one.
-    pub(super) fn worker_with_spoilt_images(&mut self, id: u32) -> Worker {
+    /// Starts a worker whose training images each differ in one pixel.
+    pub(super) fn worker_with_corrupt_images(&mut self, id: u32) -> Worker {
         let path = |name: &str| self.folder.path().join(name);
         let mut bytes = std::fs::read(path("train-images-idx3-ubyte")).unwrap();
         // The header has 16 bytes, an image 12 x 12.
@@ -142,15 +142,16 @@ impl Job {
             image[78] ^= 1;
         }
         std::fs::write(path("spoilt-images"), bytes).unwrap();
-        let spoilt = self.spec.to_json().unwrap();
-        let spoilt = spoilt.replace("train-images-idx3-ubyte", "spoilt-images");
-        let whole = std::mem::replace(&mut self.spec, serde_json::from_str(&spoilt).unwrap());
+        let corrupt_spec = self.spec.to_json().unwrap();
+        let corrupt_spec = corrupt_spec.replace("train-images-idx3-ubyte", "spoilt-images");
+        let original_spec =
+            std::mem::replace(&mut self.spec, serde_json::from_str(&corrupt_spec).unwrap());
         let worker = self.worker(id);
-        self.spec = whole;
+        self.spec = original_spec;
         worker
     }
 
-    /// A new process that may still be loading.
+    /// Starts a worker without waiting for it to load.
     pub(super) fn unloaded_worker(&mut self, id: u32) -> Worker {
         self.incarnations += 1;
         let me = WorkerRef {
@@ -160,20 +161,20 @@ impl Job {
         };
         let listener = RingListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
         let address = listener.local_addr();
-        let (replica, outlets) = Replica::start(
+        let (replica, outputs) = Replica::start(
             self.spec.clone(),
             Default::default(),
             me.clone(),
             listener,
-            self.processor,
+            self.device_type,
         )
         .unwrap();
-        let Outlets {
+        let ReplicaOutputs {
             events,
             progress,
             liveness,
-            unwritten: _,
-        } = outlets;
+            write_errors: _,
+        } = outputs;
         Worker {
             me,
             address,
@@ -184,7 +185,7 @@ impl Job {
             runtime: self.runtime.handle().clone(),
             aborts: Vec::new(),
             is_loaded: false,
-            follows: false,
+            is_joiner: false,
             entered: Vec::new(),
             next_groups: Vec::new(),
             evaluations: Vec::new(),
@@ -194,17 +195,17 @@ impl Job {
         }
     }
 
-    /// Begins an attempt: everyone leaves what it does and says where it stands.
+    /// Starts a new attempt: stops all workers and returns their states.
     pub(super) fn stop(&mut self, workers: &mut [Worker]) -> Vec<WorkerState> {
         self.attempts += 1;
         let attempt = self.attempt();
         for worker in workers.iter_mut() {
             worker.abort(&format!("attempt {attempt} begins"));
-            worker.replica.tell(Command::Stand { attempt });
+            worker.replica.send(Command::Stop { attempt });
         }
         workers
             .iter_mut()
-            .map(|worker| worker.worker_state(attempt))
+            .map(|worker| worker.wait_for_state(attempt))
             .collect()
     }
 
@@ -215,13 +216,13 @@ impl Job {
         }
     }
 
-    /// What each of the workers is told to build, to start where the first of those stand who are furthest.
+    /// The group spec for each worker, starting from the furthest position of any.
     pub(super) fn groups(
         &self,
         workers: &[Worker],
         worker_state: &[WorkerState],
         state: StateSource<Checkpoint>,
-    ) -> Vec<Group> {
+    ) -> Vec<GroupSpec> {
         let world = workers.len() as u32;
         let members: Vec<_> = workers
             .iter()
@@ -244,17 +245,17 @@ impl Job {
             phase,
             state,
         };
-        let group = |own| Group {
+        let group = |own_index| GroupSpec {
             attempt: self.attempt(),
             members: members.clone(),
-            own,
+            own_index,
             start: start.clone(),
         };
         (0..workers.len()).map(group).collect()
     }
 
-    /// Stop, and a group that stands and holds the state of those who are furthest.
-    pub(super) fn prepare(&mut self, workers: &mut [Worker]) -> Formed {
+    /// Stops the workers and connects them in a new group with the furthest worker's state.
+    pub(super) fn prepare(&mut self, workers: &mut [Worker]) -> FormedGroup {
         let worker_state = self.stop(workers);
         let furthest = worker_state
             .iter()
@@ -274,45 +275,49 @@ impl Job {
             }
         };
         let groups = self.groups(workers, &worker_state, state);
-        let digest = build(workers, groups);
+        let digest = join_all(workers, groups);
         assert_eq!(digest, winner.state_digest);
-        Formed {
+        FormedGroup {
             attempt: self.attempt(),
             position: winner.position,
             receivers,
         }
     }
 
-    /// The same, and all train.
-    pub(super) fn form(&mut self, workers: &mut [Worker]) -> Formed {
+    /// Prepares a group and starts training.
+    pub(super) fn form(&mut self, workers: &mut [Worker]) -> FormedGroup {
         let formed = self.prepare(workers);
-        self.go(workers);
+        self.start_training(workers);
         formed
     }
 
-    /// All train from a checkpoint.
-    pub(super) fn restore(&mut self, workers: &mut [Worker], checkpoint: &Checkpoint) -> Formed {
+    /// Restores a checkpoint and starts training.
+    pub(super) fn restore(
+        &mut self,
+        workers: &mut [Worker],
+        checkpoint: &Checkpoint,
+    ) -> FormedGroup {
         let formed = self.prepare_restored(workers, checkpoint);
-        self.go(workers);
+        self.start_training(workers);
         formed
     }
 
-    /// The same, and nobody trains yet.
+    /// Restores a checkpoint without starting to train.
     pub(super) fn prepare_restored(
         &mut self,
         workers: &mut [Worker],
         checkpoint: &Checkpoint,
-    ) -> Formed {
-        let worker_state = self.stop(workers);
+    ) -> FormedGroup {
+        let states = self.stop(workers);
         let state = StateSource::Checkpoint {
             source: Rank(0),
             checkpoint: checkpoint.clone(),
         };
         // The generation of the restore itself.
         self.generation += 1;
-        let groups = self.groups(workers, &worker_state, state);
-        build(workers, groups);
-        Formed {
+        let groups = self.groups(workers, &states, state);
+        join_all(workers, groups);
+        FormedGroup {
             attempt: self.attempt(),
             position: Position {
                 generation: Generation(self.generation),
@@ -323,65 +328,69 @@ impl Job {
         }
     }
 
-    pub(super) fn go(&mut self, workers: &mut [Worker]) {
+    pub(super) fn start_training(&mut self, workers: &mut [Worker]) {
         self.generation += 1;
         for worker in workers {
-            worker.replica.tell(Command::Train {
+            worker.replica.send(Command::Train {
                 attempt: self.attempt(),
                 generation: Generation(self.generation),
             });
         }
     }
 
-    /// Waits until everyone has trained everything; all end alike.
-    pub(super) fn finish(&mut self, workers: &mut [Worker]) -> End {
+    /// Waits for training to finish, and asserts that all workers have the same result.
+    pub(super) fn finish(&mut self, workers: &mut [Worker]) -> JobResult {
         for worker in workers.iter_mut() {
-            let event = worker.next();
-            let Event::Group(Input::TrainingDone { position, .. }) = event else {
+            let event = worker.next_event();
+            let Event::Membership(Input::TrainingDone { position, .. }) = event else {
                 panic!("{event:?} instead of the end")
             };
             let last = StepIndex(u64::from(EPOCHS) * STEPS_PER_EPOCH);
             assert_eq!((position.step, position.phase), (last, Phase::Finish));
         }
         let evaluations = workers.iter().flat_map(Worker::evaluations).collect();
-        let told: BTreeSet<_> = workers.iter().flat_map(Worker::evaluations).collect();
+        let reported: BTreeSet<_> = workers.iter().flat_map(Worker::evaluations).collect();
         let slices = workers.iter().map(|worker| worker.slices.last().unwrap());
         let weights: BTreeSet<_> = slices.map(|slice| slice.weights_sha256).collect();
-        let worker_state = self.stop(workers);
-        assert!(worker_state.iter().all(|other| *other == worker_state[0]));
-        let end = End {
-            state_digest: worker_state[0].state_digest,
+        let states = self.stop(workers);
+        assert!(states.iter().all(|other| *other == states[0]));
+        let result = JobResult {
+            state_digest: states[0].state_digest,
             weights_sha256: *weights.first().unwrap(),
             evaluations,
         };
         assert_eq!(weights.len(), 1, "everyone says the same of the weights");
-        assert_eq!(told.len(), end.evaluations.len(), "and of the evaluations");
-        end
+        assert_eq!(
+            reported.len(),
+            result.evaluations.len(),
+            "and of the evaluations"
+        );
+        result
     }
 
-    /// Those that the workers wrote in the generation that trained to the end.
+    /// The checkpoints written by the generation that trained to the end.
     pub(super) fn checkpoints(&self, workers: &[Worker]) -> Vec<Checkpoint> {
         let steps: BTreeSet<_> = workers[0].slices.iter().map(|slice| slice.step).collect();
         let checkpoint = |step: StepIndex| {
-            let of_step = |worker: &Worker| {
+            let slice_at_step = |worker: &Worker| {
                 let mut slices = worker.slices.iter();
                 slices.rfind(|slice| slice.step == step).cloned().unwrap()
             };
-            let slices: Vec<WrittenSlice> = workers.iter().map(of_step).collect();
-            let one = slices[0].clone();
+            let slices: Vec<WrittenSlice> = workers.iter().map(slice_at_step).collect();
+            let first = slices[0].clone();
             let manifest = Manifest {
                 format_version: FORMAT_VERSION,
                 job: workers[0].me.job.clone(),
                 step,
-                epoch: one.epochs,
-                generation: one.generation,
-                attempt: one.attempt,
+                epoch: first.epochs,
+                generation: first.generation,
+                attempt: first.attempt,
                 slices: slices.into_iter().map(|written| written.slice).collect(),
-                weights_sha256: Digest(one.weights_sha256),
-                is_final: one.is_final,
+                weights_sha256: Digest(first.weights_sha256),
+                is_final: first.is_final,
                 holders: Vec::new(),
             };
-            let folder = one.folder;
+            let folder = first.folder;
             assert!(folder.starts_with(self.folder.path()));
             Checkpoint { manifest, folder }
         };
@@ -389,14 +398,14 @@ impl Job {
     }
 }
 
-/// Builds a group; the digest of the state that all of it hold.
-fn build(workers: &mut [Worker], groups: Vec<Group>) -> StateDigest {
+/// Joins all workers to a group. Returns their common state digest.
+fn join_all(workers: &mut [Worker], groups: Vec<GroupSpec>) -> StateDigest {
     for (worker, group) in workers.iter_mut().zip(groups) {
         worker.join(group);
     }
     let joined = |worker: &mut Worker| {
-        let event = worker.next();
-        let Event::Group(Input::CollectiveBuilt { state_digest, .. }) = event else {
+        let event = worker.next_event();
+        let Event::Membership(Input::CollectiveBuilt { state_digest, .. }) = event else {
             panic!("{event:?} instead of a group")
         };
         state_digest
@@ -406,7 +415,7 @@ fn build(workers: &mut [Worker], groups: Vec<Group>) -> StateDigest {
     digests[0]
 }
 
-/// A process, as its session would hold it.
+/// A replica and the events received from it.
 pub(super) struct Worker {
     me: WorkerRef,
     address: SocketAddr,
@@ -415,14 +424,14 @@ pub(super) struct Worker {
     progress: watch::Receiver<Progress>,
     liveness: Arc<Liveness>,
     runtime: tokio::runtime::Handle,
-    /// Of all its groups since it was stopped.
+    /// The abort handles of all groups since the last stop.
     aborts: Vec<AbortHandle>,
     is_loaded: bool,
-    /// It had no group when the next one was built.
-    follows: bool,
-    /// The generations that it trained, with their starts.
+    /// Whether the worker had no group when the next one was built.
+    is_joiner: bool,
+    /// The generations that the worker entered, with their starting steps.
     pub(super) entered: Vec<(Generation, StepIndex)>,
-    /// What came of the groups that were built beside the running one.
+    /// The results of building next groups alongside the running one.
     next_groups: Vec<Input<Checkpoint>>,
     evaluations: Vec<(StepIndex, EvaluationCounts)>,
     pub(super) slices: Vec<WrittenSlice>,
@@ -431,35 +440,35 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Where its thread is once it waits for the others of this group.
-    pub(super) fn wait_until_it_waits(&self, planned: Planned) -> LivenessSample {
-        let began = Instant::now();
+    /// Waits until the replica blocks on the other members of the planned group.
+    pub(super) fn wait_until_blocked(&self, planned: PlannedGroup) -> LivenessSample {
+        let started_at = Instant::now();
         loop {
-            let sample = self.liveness.now();
-            let waits = |sample: &LivenessSample| {
+            let sample = self.liveness.sample();
+            let is_blocked = |sample: &LivenessSample| {
                 sample.waits_for_others && sample.position.generation == planned.generation
             };
-            if let Some(sample) = sample.filter(waits) {
+            if let Some(sample) = sample.filter(is_blocked) {
                 return sample;
             }
-            assert!(began.elapsed() < PATIENCE, "{sample:?}");
+            assert!(started_at.elapsed() < TIMEOUT, "{sample:?}");
             std::thread::yield_now();
         }
     }
 
     fn wait_until_loaded(&mut self) {
         while !self.is_loaded {
-            self.hear();
+            self.receive_event();
         }
     }
 
-    /// One event; facts are kept.
-    fn hear(&mut self) -> Option<Event> {
+    /// Receives one event. Informational events are recorded; others are returned.
+    fn receive_event(&mut self) -> Option<Event> {
         let event = self.events.recv();
-        let heard = self
+        let result = self
             .runtime
-            .block_on(async { tokio::time::timeout(PATIENCE, event).await });
-        match heard.unwrap().unwrap() {
+            .block_on(async { tokio::time::timeout(TIMEOUT, event).await });
+        match result.unwrap().unwrap() {
             Event::Loaded { .. } => self.is_loaded = true,
             Event::Evaluated(evaluated) => {
                 let end = evaluated.end;
@@ -468,40 +477,40 @@ impl Worker {
             Event::SliceWritten(slice) => self.slices.push(slice),
             Event::StateHeld(held) => self.states.push(held),
             Event::ShardComputed(computed) => self.computed.push(computed),
-            Event::Group(Input::Entered {
+            Event::Membership(Input::Entered {
                 generation, start, ..
             }) => self.entered.push((generation, start)),
-            Event::Group(next @ (Input::NextBuilt { .. } | Input::NextFailed { .. })) => {
+            Event::Membership(next @ (Input::NextBuilt { .. } | Input::NextFailed { .. })) => {
                 self.next_groups.push(next);
             }
-            event @ (Event::Group(_) | Event::Failed { .. }) => return Some(event),
+            event @ (Event::Membership(_) | Event::Failed { .. }) => return Some(event),
         }
         None
     }
 
-    /// The next event that is no fact.
-    pub(super) fn next(&mut self) -> Event {
+    /// The next event that is not merely informational.
+    pub(super) fn next_event(&mut self) -> Event {
         loop {
-            if let Some(event) = self.hear() {
+            if let Some(event) = self.receive_event() {
                 return event;
             }
         }
     }
 
-    /// Its answer to a stop; what its old group came to is passed over.
-    fn worker_state(&mut self, attempt: Attempt) -> WorkerState {
+    /// Waits for the reply to a stop, skipping events from the old group.
+    fn wait_for_state(&mut self, attempt: Attempt) -> WorkerState {
         loop {
-            let event = self.next();
+            let event = self.next_event();
             if let Event::Failed { reason } = event {
                 panic!("{reason}");
             }
-            if let Event::Group(Input::WorkerState {
-                attempt: asked,
+            if let Event::Membership(Input::WorkerState {
+                attempt: reported_attempt,
                 position,
                 state_digest,
                 ..
             }) = event
-                && asked == attempt
+                && reported_attempt == attempt
             {
                 return WorkerState {
                     position,
@@ -511,9 +520,9 @@ impl Worker {
         }
     }
 
-    pub(super) fn join(&mut self, group: Group) {
+    pub(super) fn join(&mut self, group: GroupSpec) {
         let abort = self.new_abort();
-        self.replica.tell(Command::Join {
+        self.replica.send(Command::Join {
             group: Box::new(group),
             abort,
         });
@@ -525,7 +534,7 @@ impl Worker {
         abort
     }
 
-    /// Ends all its groups.
+    /// Aborts all of the worker's groups.
     fn abort(&mut self, reason: &str) {
         for abort in self.aborts.drain(..) {
             abort.abort(reason);
@@ -544,18 +553,18 @@ impl Worker {
         self.wait_for(|progress| progress.position.step.0 >= step);
     }
 
-    /// In a position that it has not reached yet.
+    /// Waits for `phase` at a step after the current one.
     pub(super) fn wait_for_phase(&mut self, phase: Phase) {
-        let seen = self.step();
+        let current_step = self.step();
         self.wait_for(|progress| {
-            progress.position.step.0 > seen && progress.position.phase == phase
+            progress.position.step.0 > current_step && progress.position.phase == phase
         });
     }
 
     fn wait_for(&mut self, reached: impl FnMut(&Progress) -> bool) {
         let (runtime, waiting) = (self.runtime.clone(), self.progress.wait_for(reached));
-        let waited = runtime.block_on(async { tokio::time::timeout(PATIENCE, waiting).await });
-        waited.unwrap().unwrap();
+        let result = runtime.block_on(async { tokio::time::timeout(TIMEOUT, waiting).await });
+        result.unwrap().unwrap();
     }
 
     fn evaluations(&self) -> impl Iterator<Item = (u64, [u64; 4])> {
@@ -565,10 +574,10 @@ impl Worker {
         })
     }
 
-    /// Its connections close, and nothing of it is heard any more.
+    /// Simulates a crash: closes the worker's connections and discards its events.
     pub(super) fn kill(mut self) {
         self.abort("killed");
         drop(self.events);
-        self.replica.end();
+        self.replica.shut_down();
     }
 }

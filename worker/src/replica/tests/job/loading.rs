@@ -1,4 +1,4 @@
-//! What a worker of the job loads, without a thread that trains it.
+//! Loads the test job's data and model without starting a training thread.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use convoy_common::spec::JobSpec;
 use convoy_data::Files;
 
 use super::Job;
-use crate::replica::load::{Loaded, load};
+use crate::replica::load::{LoadedJob, load};
 
 impl Job {
-    /// Loads a changed copy of its spec.
-    pub(in crate::replica::tests) fn load(&self, change: impl FnOnce(&mut JobSpec)) -> Loaded {
+    /// Loads the job with `change` applied to a copy of its spec.
+    pub(in crate::replica::tests) fn load(&self, change: impl FnOnce(&mut JobSpec)) -> LoadedJob {
         let mut spec = self.spec.clone();
         change(&mut spec);
         let me = WorkerRef {
@@ -19,6 +19,6 @@ impl Job {
             worker: WorkerId(0),
             incarnation: Incarnation(1),
         };
-        load(Arc::new(spec), &Files::default(), me, self.processor).unwrap()
+        load(Arc::new(spec), &Files::default(), me, self.device_type).unwrap()
     }
 }

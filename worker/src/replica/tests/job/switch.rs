@@ -1,50 +1,52 @@
-//! Groups that are built beside the running one.
+//! Harness support for planned switches, in which the next group is built alongside the running
+//! one.
 
 use convoy_common::ids::{Attempt, Generation, Position, Rank};
 use convoy_common::partition::owned_shards;
 use convoy_membership::{Input, Member, NextGroup};
 
 use super::{DATA_SHARDS, Job, Worker};
-use crate::replica::{Command, Event, Plan};
+use crate::replica::{Command, Event, SwitchPlan};
 
-/// A group that is to follow, and its generation.
+/// The attempt and generation of a next group.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica::tests) struct Planned {
+pub(in crate::replica::tests) struct PlannedGroup {
     pub(in crate::replica::tests) attempt: Attempt,
     pub(in crate::replica::tests) generation: Generation,
 }
 
 impl Job {
-    /// Tells some of `workers`, which are those of the running group and newcomers, to build the next group: of these members, by rank.
+    /// Asks the `notified` workers to build a next group of `members`, in rank order. Both are
+    /// indexes into `workers`.
     pub(in crate::replica::tests) fn prepare_next(
         &mut self,
         workers: &mut [Worker],
         members: &[usize],
-        told: &[usize],
-    ) -> Planned {
+        notified: &[usize],
+    ) -> PlannedGroup {
         self.attempts += 1;
-        let planned = Planned {
+        let planned = PlannedGroup {
             attempt: self.attempt(),
-            // The running one may not have begun.
+            // Add 2, because the current group's generation may not have started yet.
             generation: Generation(self.generation + 2),
         };
         let next = next_group(workers, members);
-        for index in told {
-            workers[*index].prepare_next(Plan {
+        for index in notified {
+            workers[*index].prepare_next(SwitchPlan {
                 attempt: planned.attempt,
                 next: next.clone(),
-                own: members.iter().position(|member| member == index),
+                own_index: members.iter().position(|member| member == index),
             });
         }
         planned
     }
 
-    /// Tells all, and waits until the next group stands.
+    /// Asks all workers to build the next group, and waits until they have.
     pub(in crate::replica::tests) fn plan(
         &mut self,
         workers: &mut [Worker],
         members: &[usize],
-    ) -> Planned {
+    ) -> PlannedGroup {
         let all: Vec<usize> = (0..workers.len()).collect();
         let planned = self.prepare_next(workers, members, &all);
         for worker in workers {
@@ -53,8 +55,7 @@ impl Job {
         planned
     }
 
-    /// The group has switched.
-    pub(in crate::replica::tests) fn switched(&mut self, planned: Planned) {
+    pub(in crate::replica::tests) fn record_switch(&mut self, planned: PlannedGroup) {
         self.generation = planned.generation.0;
     }
 }
@@ -80,13 +81,13 @@ fn next_group(workers: &[Worker], members: &[usize]) -> NextGroup {
 }
 
 impl Worker {
-    /// Whether it trains, or would if it was told.
+    /// Whether the worker is training or ready to train.
     fn has_group(&self) -> bool {
         !self.aborts.is_empty()
     }
 
-    fn prepare_next(&mut self, plan: Plan) {
-        self.follows = !self.has_group();
+    fn prepare_next(&mut self, plan: SwitchPlan) {
+        self.is_joiner = !self.has_group();
         let abort = self.new_abort();
         self.replica.prepare_next(plan, abort);
     }
@@ -94,29 +95,29 @@ impl Worker {
     fn wait_for_next(&mut self, attempt: Attempt) {
         let built = Input::NextBuilt { attempt };
         while !self.next_groups.contains(&built) {
-            assert!(self.hear().is_none(), "{:?}", self.next_groups);
+            assert!(self.receive_event().is_none(), "{:?}", self.next_groups);
         }
     }
 
-    /// Is told that the next group is committed.
-    pub(in crate::replica::tests) fn hold(&self, planned: Planned) {
-        let Planned {
+    /// Notifies the worker that the next group is committed.
+    pub(in crate::replica::tests) fn arm_switch(&self, planned: PlannedGroup) {
+        let PlannedGroup {
             attempt,
             generation,
         } = planned;
-        self.replica.hold(attempt, generation);
-        if self.follows {
-            self.replica.tell(Command::Follow {
+        self.replica.arm_switch(attempt, generation);
+        if self.is_joiner {
+            self.replica.send(Command::Follow {
                 attempt,
                 generation,
             });
         }
     }
 
-    /// Waits until its group went on without it; where it stands then.
-    pub(in crate::replica::tests) fn wait_until_left(&mut self, planned: Planned) -> Position {
-        let event = self.next();
-        let Event::Group(Input::Left {
+    /// Waits until the group switches without this worker. Returns the worker's position.
+    pub(in crate::replica::tests) fn wait_until_left(&mut self, planned: PlannedGroup) -> Position {
+        let event = self.next_event();
+        let Event::Membership(Input::Left {
             attempt,
             generation,
             position,

@@ -1,11 +1,13 @@
-//! What the members of a new group tell each other: the time, and what their builds understand.
+//! The handshake of a new worker group: its members agree on a start time and on a feature version
+//! that all their builds support.
 
 use convoy_collective::{Collective, CollectiveError};
 use convoy_training::Trainer;
 
-use super::folders::{Talk, Topic};
+use super::folders::{GroupExchange, Topic};
 
-/// What all members of a group understand. During an upgrade they are of different builds, so whatever they have to do alike waits for a version.
+/// The feature level that all members support. Builds differ during an upgrade, so behaviour that
+/// must match across members is gated on this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct GroupVersion(i64);
 
@@ -31,23 +33,24 @@ impl GroupVersion {
     }
 }
 
-/// The clock of rank 0, and the group's version.
+/// Returns rank 0's clock and the group's version.
 ///
-/// Workers of the first release put their clocks at their ranks and 0 elsewhere, and read the first place only. So the version travels negated in the
-/// other places: the maximum is that of the oldest member.
-pub(super) fn greet(
+/// Workers of the first release put their clock at their rank's index and 0 elsewhere, and read
+/// only index 0. The version is therefore sent negated at the other indexes, where the maximum
+/// selects the oldest member's.
+pub(super) fn handshake(
     group: &dyn Collective,
     unix_ms: i64,
 ) -> Result<(u64, GroupVersion), CollectiveError> {
-    let mut said = vec![-GroupVersion::NEWEST.0; group.world() as usize];
+    let mut values = vec![-GroupVersion::NEWEST.0; group.world() as usize];
     if group.rank().0 == 0 {
-        said[0] = unix_ms;
+        values[0] = unix_ms;
     }
-    let heard = Talk::about(Topic::Clocks, group).all(said)?;
-    let version = heard.get(1).map_or(GroupVersion::NEWEST, |oldest| {
+    let reduced = GroupExchange::new(Topic::Clocks, group).all_reduce_max(values)?;
+    let version = reduced.get(1).map_or(GroupVersion::NEWEST, |oldest| {
         GroupVersion(-*oldest.min(&0))
     });
-    Ok((heard[0].unsigned_abs(), version))
+    Ok((reduced[0].unsigned_abs(), version))
 }
 
 #[cfg(test)]
@@ -57,17 +60,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_worker_of_the_first_release_at_any_rank_lowers_the_version_and_reads_the_same_clock() {
-        for old in [None, Some(0), Some(1), Some(2)] {
-            let version = old.map_or(GroupVersion::NEWEST, |_| GroupVersion(0));
+    fn first_release_worker_at_any_rank_lowers_the_version_and_gets_the_same_clock() {
+        for old_rank in [None, Some(0), Some(1), Some(2)] {
+            let version = old_rank.map_or(GroupVersion::NEWEST, |_| GroupVersion(0));
             std::thread::scope(|scope| {
                 for (rank, group) in (0..).zip(InProcess::group(3)) {
-                    scope.spawn(move || match Some(rank) == old {
+                    scope.spawn(move || match Some(rank) == old_rank {
                         true => assert_eq!(
-                            Talk::about(Topic::Clocks, &group).each(100 + rank).unwrap()[0],
+                            GroupExchange::new(Topic::Clocks, &group)
+                                .all_gather(100 + rank)
+                                .unwrap()[0],
                             100
                         ),
-                        false => assert_eq!(greet(&group, 100 + rank).unwrap(), (100, version)),
+                        false => assert_eq!(handshake(&group, 100 + rank).unwrap(), (100, version)),
                     });
                 }
             });

@@ -1,4 +1,5 @@
-//! From a row of predictions to what people read and see, by the kind of each target.
+//! Decodes a row of network predictions into readable results and drawings, according to the kind
+//! of each target.
 
 use convoy_common::task::{FieldKind, decode};
 use convoy_common::trained::{PredictedValue, SamplePrediction, ScoredLabel};
@@ -13,65 +14,66 @@ use super::samples::Samples;
 const MAX_CLASSES: usize = 5;
 
 impl Predictor<'_> {
-    /// Fills in what is predicted of sample `index`; saves the files that the flags ask for.
-    pub(super) fn answer(
+    /// Fills in `predicted` for sample `index`, and saves the drawings and masks that the flags
+    /// request.
+    pub(super) fn decode_row(
         &mut self,
         row: &[f32],
         source: &Samples,
         index: usize,
-        predicted: &mut SamplePrediction,
+        sample_prediction: &mut SamplePrediction,
     ) -> anyhow::Result<()> {
         let (task, file) = (&self.model.task, source.path(index));
         for (prediction, range) in task.prediction_ranges() {
             let (name, kind, values) = (&prediction.name, task.kind_of(prediction), &row[range]);
-            let (mut answer, drawing) = match source.table().filter(|_| task.is_spatial(prediction))
+            let (mut value, drawing) = match source.table().filter(|_| task.is_spatial(prediction))
             {
-                None => self.of_whole_image(kind, values)?,
+                None => self.decode_non_spatial(kind, values)?,
                 Some(table) => {
                     let mut drawing = Drawing::from_sample(table, index)?;
                     let frame = table.frame(drawing.size());
-                    predicted.size = Some(frame.size);
-                    let answer = if let Some(FieldKind::Boxes { nms_iou, .. }) = kind {
+                    sample_prediction.size = Some(frame.size);
+                    let value = if let Some(FieldKind::Boxes { nms_iou, .. }) = kind {
                         self.boxes(values, *nms_iou, frame, &mut drawing)
                     } else {
                         let mask = frame.map_mask(values);
-                        if let Some(masks) = &mut self.masks {
+                        if let Some(masks) = &mut self.mask_dir {
                             save_mask(
                                 &mask,
                                 frame.size,
-                                &masks.path(&file, &format!("{name}-ids")),
+                                &masks.unique_path(&file, &format!("{name}-ids")),
                             )?;
                         }
                         let has_classes = matches!(kind, Some(FieldKind::Mask { .. }));
                         let names = if has_classes {
-                            &self.trained.classes[..]
+                            &self.metadata.classes[..]
                         } else {
                             &[]
                         };
                         self.regions(&mask, names, &mut drawing)
                     };
-                    (answer, Some(drawing))
+                    (value, Some(drawing))
                 }
             };
-            if let Some((pictures, drawing)) = self.pictures.as_mut().zip(drawing) {
-                let path = pictures.path(&file, name);
+            if let Some((draw_dir, drawing)) = self.draw_dir.as_mut().zip(drawing) {
+                let path = draw_dir.unique_path(&file, name);
                 drawing.save(&path)?;
-                if let PredictedValue::Text(text) = &mut answer {
+                if let PredictedValue::Text(text) = &mut value {
                     *text = path.display().to_string();
                 }
             }
-            predicted.targets.insert(name.clone(), answer);
+            sample_prediction.targets.insert(name.clone(), value);
         }
         Ok(())
     }
 
-    fn of_whole_image(
+    fn decode_non_spatial(
         &self,
         kind: Option<&FieldKind>,
         values: &[f32],
     ) -> anyhow::Result<(PredictedValue, Option<Drawing>)> {
-        let (names, shape) = (&self.trained.classes[..], self.model.task.images);
-        let answer = match kind {
+        let (names, shape) = (&self.metadata.classes[..], self.model.task.images);
+        let value = match kind {
             None | Some(FieldKind::Numbers { .. }) => {
                 PredictedValue::Numbers(values.iter().copied().map(Some).collect())
             }
@@ -85,8 +87,9 @@ impl Predictor<'_> {
                 ranked(probabilities.into_iter().enumerate(), names, MAX_CLASSES)
             }
             Some(FieldKind::Classes) => {
-                let all = values.iter().copied().map(f64::from).enumerate();
-                let present = all.filter(|(_, probability)| *probability >= LABEL_THRESHOLD.into());
+                let scores = values.iter().copied().map(f64::from).enumerate();
+                let present =
+                    scores.filter(|(_, probability)| *probability >= LABEL_THRESHOLD.into());
                 ranked(present, names, usize::MAX)
             }
             Some(
@@ -95,7 +98,7 @@ impl Predictor<'_> {
                 unreachable!("only tables have these, and they are spatial")
             }
             Some(FieldKind::Image | FieldKind::View) => {
-                let input = &self.trained.images;
+                let input = &self.metadata.images;
                 let drawing = Drawing::from_normalised(values, shape, &input.mean, &input.std);
                 return Ok((
                     PredictedValue::Text("an image: --draw writes it".to_owned()),
@@ -103,25 +106,25 @@ impl Predictor<'_> {
                 ));
             }
         };
-        Ok((answer, None))
+        Ok((value, None))
     }
 }
 
-/// The highest first.
+/// The `limit` classes with the highest finite scores, best first.
 pub(super) fn ranked(
     scores: impl Iterator<Item = (usize, f64)>,
     names: &[String],
-    most: usize,
+    limit: usize,
 ) -> PredictedValue {
     let mut scores: Vec<_> = scores.filter(|(_, score)| score.is_finite()).collect();
-    scores.sort_by(|one, other| other.1.total_cmp(&one.1));
-    let found = |(number, score): (usize, f64)| ScoredLabel {
+    scores.sort_by(|a, b| b.1.total_cmp(&a.1));
+    let to_label = |(class, score): (usize, f64)| ScoredLabel {
         name: names
-            .get(number)
+            .get(class)
             .cloned()
-            .unwrap_or_else(|| number.to_string()),
+            .unwrap_or_else(|| class.to_string()),
         score,
         edges: None,
     };
-    PredictedValue::Labels(scores.into_iter().take(most).map(found).collect())
+    PredictedValue::Labels(scores.into_iter().take(limit).map(to_label).collect())
 }

@@ -1,15 +1,16 @@
-//! Questions and answers of hidden commands: one line of JSON each.
+//! The protocol of the worker's hidden subcommands: one line of JSON per request on standard input,
+//! and per response on standard output.
 
 use std::io::{BufRead, Read, Write, stdin, stdout};
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
-/// Far more than any question of a benchmark has.
+/// Far larger than any benchmark request.
 const MAX_LINE_BYTES: u64 = 1 << 20;
 
-/// The next line, `None` at the end of the input. Blocks, so that a member that waits costs nothing.
-pub(crate) fn next<T: for<'a> Deserialize<'a>>() -> anyhow::Result<Option<T>> {
+/// Reads the next request, or `None` at end of input. Blocks, so an idle process uses no CPU.
+pub(crate) fn receive<T: for<'a> Deserialize<'a>>() -> anyhow::Result<Option<T>> {
     let mut line = String::new();
     let read = stdin()
         .lock()
@@ -22,14 +23,14 @@ pub(crate) fn next<T: for<'a> Deserialize<'a>>() -> anyhow::Result<Option<T>> {
     if !line.ends_with('\n') {
         bail!("a line of more than {MAX_LINE_BYTES} bytes, or one cut short");
     }
-    let question = serde_json::from_str(&line)
+    let request = serde_json::from_str(&line)
         .with_context(|| format!("not understood: {}", line.trim_end()))?;
-    Ok(Some(question))
+    Ok(Some(request))
 }
 
-/// One line.
-pub(crate) fn tell(answer: &impl Serialize) -> anyhow::Result<()> {
-    let mut line = serde_json::to_vec(answer)?;
+/// Writes and flushes one response.
+pub(crate) fn send(response: &impl Serialize) -> anyhow::Result<()> {
+    let mut line = serde_json::to_vec(response)?;
     line.push(b'\n');
     let mut out = stdout().lock();
     out.write_all(&line)
