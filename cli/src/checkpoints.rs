@@ -13,8 +13,8 @@ use convoy_checkpoint::{
     ExportReport, MANIFEST_FILE, Manifest, Overwrite, StoredCheckpoint, checkpoint_folder,
     export_stored, find_manifest, read_manifest,
 };
-use convoy_cli::failure::Misuse;
-use convoy_cli::words::{count, grouped};
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::{count, grouped};
 use convoy_common::ids::{JobId, StepIndex};
 
 use crate::arguments::CheckpointChoice;
@@ -130,8 +130,8 @@ pub(crate) fn manifest_in(
     Ok(path)
 }
 
-fn no_choice(named: &Path) -> Misuse {
-    Misuse(format!(
+fn no_choice(named: &Path) -> UsageError {
+    UsageError(format!(
         "{} holds one model, so --best and --step have nothing to choose from: name its job instead",
         named.display()
     ))

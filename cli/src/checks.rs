@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
 
-use convoy_cli::words::{count, size};
+use convoy_cli::formatting::{count, size};
 use convoy_process::nccl;
 use nvml_wrapper::Nvml;
 

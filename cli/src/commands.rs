@@ -102,7 +102,7 @@ fn warn(warnings: &[String]) {
     for warning in warnings {
         convoy_output::eprint_line(format_args!(
             "warning: {}",
-            convoy_cli::words::one_line(warning)
+            convoy_cli::formatting::one_line(warning)
         ));
     }
 }

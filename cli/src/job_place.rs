@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use convoy_cli::arguments::Coordinators;
+use convoy_cli::arguments::ClusterFlags;
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
@@ -22,7 +22,7 @@ pub(crate) struct JobPlace {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["lists", "cluster-name"])]
     pub(crate) work_dir: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 /// A job, and who answers for it.
@@ -35,7 +35,7 @@ pub(crate) struct FoundJob {
 }
 
 impl JobPlace {
-    pub(crate) fn cluster(coordinators: &Coordinators) -> Self {
+    pub(crate) fn cluster(coordinators: &ClusterFlags) -> Self {
         Self {
             work_dir: None,
             coordinators: coordinators.clone(),

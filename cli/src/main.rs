@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         Err(error) => {
             // Help and version come here too, with code 0. A closed terminal is no reason to complain.
             let _ = error.print();
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::USAGE));
+            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::EXIT_USAGE));
         }
     };
     perform(&arguments.command).unwrap_or_else(|error| failure::report(&error))

@@ -34,7 +34,7 @@ use std::time::Instant;
 
 use anyhow::Context;
 use convoy_cli::display::Screen;
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 use convoy_cli::{result_file, summary};
 use convoy_output::eprint_line;
 use convoy_process::{cpus_per_slot, memory_limit_bytes};
@@ -63,7 +63,7 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
     let is_secondary = matches!(&mode, Mode::Allocation(launch) if launch.is_secondary_task());
     if let Some(file) = summary.filter(|_| !is_secondary) {
         result_file::check("--summary", file)?;
-        summary::forget(file)?;
+        summary::remove_stale_summary(file)?;
     }
     let finished = if arguments.resume_or_start {
         finished::newest(arguments)
@@ -91,7 +91,7 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
     };
     let mut screen = Screen::new(arguments.plain, checked.setup.folder.clone(), started);
     for line in preflight::summary(&checked) {
-        screen.say(&line);
+        screen.print_line(&line);
     }
     let mut ending = runtime.block_on(conduct::conduct(&checked, &mut screen, started));
     if let Err(error) = &ending
@@ -99,7 +99,7 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
         && checked.may_start
     {
         let job = checked.job();
-        screen.say(&format!(
+        screen.print_line(&format!(
             "the run of job {job} ended before it began to train: starts over"
         ));
         ending = checked
@@ -160,7 +160,7 @@ fn mode(arguments: &RunArguments) -> anyhow::Result<Mode> {
     };
     let Some(workers) = arguments.workers else {
         let launch = Launch::detect(&flags)?.ok_or_else(|| {
-            Misuse("add --workers N to train on this machine; on several, start this command with srun, or add --nnodes".to_owned())
+            UsageError("add --workers N to train on this machine; on several, start this command with srun, or add --nnodes".to_owned())
         })?;
         return Ok(Mode::Allocation(Box::new(launch)));
     };

@@ -1,8 +1,8 @@
 //! How large data shards should be: the sizes that `convoy new` writes, and the warning about
 //! shards that are too small.
 
+use convoy_cli::formatting::count;
 use convoy_cli::spec_file::{Workload, uses_batch_statistics};
-use convoy_cli::words::count;
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{Freeze, JobSpec};
 use convoy_network::NetworkFile;

@@ -6,9 +6,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use convoy_checkpoint::{Dtype, WeightsFile};
 use convoy_cli::display::TransferBar;
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::printable;
 use convoy_cli::spec_file::Workload;
-use convoy_cli::words::printable;
 use convoy_common::best::{RankingMetric, is_reserved};
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
@@ -87,7 +87,7 @@ pub(crate) fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
 
 /// Refuses a `training.best_by` that a built-in network lacks. Needs no data: where `model` does
 /// not say how many classes there are, there may be many.
-pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), Misuse> {
+pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), UsageError> {
     let NetworkSource::BuiltIn(_) = model.network() else {
         return Ok(());
     };
@@ -96,7 +96,7 @@ pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result
     let task = BuiltInNetwork::task(model).unwrap_or_else(classifier);
     let names = metrics::names(&task, standard_metric_names(&task));
     let best = RankingMetric::from_spec(&spec.training, &names)
-        .map_err(|error| Misuse(error.to_string()))?;
+        .map_err(|error| UsageError(error.to_string()))?;
     check_direction(&best)
 }
 
@@ -122,9 +122,9 @@ fn check_direction(
         metric,
         direction: is,
     }: &RankingMetric,
-) -> Result<(), Misuse> {
+) -> Result<(), UsageError> {
     match *is == BestIs::Lowest && metric != metrics::LOSS {
-        true => Err(Misuse(format!(
+        true => Err(UsageError(format!(
             "training.best_is: the highest {metric} is the best; leave the key out"
         ))),
         false => Ok(()),
@@ -148,7 +148,7 @@ fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<
     let Workload { model, plan, .. } = data;
     if let Some(fork) = &spec.fork {
         spec.check_fork(plan.samples(), plan.steps())
-            .map_err(|error| Misuse(error.to_string()))?;
+            .map_err(|error| UsageError(error.to_string()))?;
         let rate = Schedule::from_spec(spec, plan.steps()).at(fork.step);
         let (parent, step) = (printable(&fork.job), fork.step);
         return Ok(Some(format!(

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_cli::display::colour;
-use convoy_cli::failure::Misuse;
-use convoy_cli::moment::now_unix_ms;
+use convoy_cli::failure::UsageError;
+use convoy_cli::timestamps::now_unix_ms;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::Caller;
 use crossterm::event::{Event as Input, EventStream, KeyEventKind};
@@ -37,7 +37,7 @@ const TICK: Duration = Duration::from_secs(1);
 pub(crate) fn top(arguments: &TopArguments) -> anyhow::Result<ExitCode> {
     if !stdout().is_terminal() {
         let instead = "`convoy top` needs a terminal; `convoy ps` and `convoy nodes` print once what it shows, `convoy events -f` goes on";
-        return Err(Misuse(instead.to_owned()).into());
+        return Err(UsageError(instead.to_owned()).into());
     }
     let caller = arguments.coordinators.caller()?;
     let job = arguments.job.as_ref().map(ToString::to_string);
@@ -83,7 +83,7 @@ async fn show(
     job: Option<String>,
     mut interrupts: Interrupts,
 ) -> anyhow::Result<Option<Interrupt>> {
-    let mut top = Top::new(colour::is_wanted());
+    let mut top = Top::new(colour::is_enabled());
     let mut newsroom = Newsroom::open(caller);
     let mut keys = EventStream::new();
     let mut ticks = interval(TICK);

@@ -1,4 +1,4 @@
-//! Flags and values that several commands take.
+//! Command-line flags and value parsers shared by several `convoy` commands.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -9,15 +9,15 @@ use convoy_client::{Caller, CoordinatorAddress, Endpoints};
 use convoy_common::ids::{InvalidId, JobId};
 use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
 
-use crate::clusters::{self, Choice};
+use crate::clusters::{self, ClusterSelection};
 
-/// Which cluster: the same flags for every command that speaks with one.
+/// Flags that select a cluster, shared by all commands that connect to one.
 #[derive(Clone, Debug, Default, Args)]
-pub struct Coordinators {
+pub struct ClusterFlags {
     /// Addresses of coordinators, http://HOST:PORT, separated by commas; any of them will do.
     ///
-    /// By default those of the variable CONVOY_COORDINATORS, of the default cluster in the configuration file, or
-    /// http://127.0.0.1:7700.
+    /// Defaults to the variable CONVOY_COORDINATORS, then to the default cluster in the
+    /// configuration file, then to http://127.0.0.1:7700.
     #[arg(
         long = "coordinator",
         alias = "coordinators",
@@ -28,7 +28,8 @@ pub struct Coordinators {
     lists: Vec<Endpoints>,
     /// Name of the cluster in the configuration file.
     ///
-    /// That is ~/.config/convoy/config.toml, or the file in the variable CONVOY_CONFIG. The variable CONVOY_CLUSTER does the same.
+    /// The file is ~/.config/convoy/config.toml, unless CONVOY_CONFIG names another. Can also be
+    /// set with the variable CONVOY_CLUSTER.
     #[arg(
         long = "cluster",
         id = "cluster-name",
@@ -40,7 +41,7 @@ pub struct Coordinators {
     cluster: Option<String>,
     /// File with the cluster key, if the cluster has one.
     ///
-    /// The variable CONVOY_CLUSTER_KEY does the same.
+    /// Can also be set with the variable CONVOY_CLUSTER_KEY.
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     cluster_key: Option<PathBuf>,
     /// Act as an admin with the credentials of a coordinator on this host, instead of a login.
@@ -50,11 +51,12 @@ pub struct Coordinators {
 
 const HEADING: &str = "Which cluster";
 
-impl Coordinators {
-    /// Calls their leader. Where nobody listens, that is said at once.
+impl ClusterFlags {
+    /// A client for the cluster's leader. Its calls fail immediately if no coordinator is
+    /// listening.
     ///
     /// # Errors
-    /// As [`Coordinators::endpoints`].
+    /// See [`Self::endpoints`].
     pub fn caller(&self) -> anyhow::Result<Caller> {
         Ok(Caller::new(self.endpoints()?.with_fail_fast()))
     }
@@ -71,49 +73,51 @@ impl Coordinators {
         !self.lists.is_empty() || self.cluster.is_some()
     }
 
-    /// Whether any of these flags was typed.
+    /// Whether any of these flags was given.
     #[must_use]
     pub fn is_given(&self) -> bool {
         self.is_named() || self.cluster_key.is_some() || self.credentials.is_some()
     }
 
-    /// Where they are, with our credentials.
+    /// The coordinators' addresses, with the user's credentials.
     ///
     /// # Errors
-    /// If no cluster is named rightly, there are too many of them, or the configuration file or the credentials can't be read.
+    /// If the cluster selection is invalid, there are too many addresses, or the configuration file
+    /// or the credentials can't be read.
     pub fn endpoints(&self) -> anyhow::Result<Endpoints> {
         let addresses = self.lists.iter().flat_map(Endpoints::addresses);
         let addresses: Vec<CoordinatorAddress> = addresses.cloned().collect();
-        let choice = Choice {
+        let selection = ClusterSelection {
             coordinators: Some(addresses).filter(|addresses| !addresses.is_empty()),
             cluster: self.cluster.clone(),
             key: self.cluster_key.clone(),
         };
-        clusters::endpoints(choice, self.credentials.as_deref())
+        clusters::endpoints(selection, self.credentials.as_deref())
     }
 }
 
-/// How nodes that run the same command find each other; the names are torchrun's.
+/// Flags with which nodes that run the same command find each other, named as in torchrun.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "On several nodes (under srun, none of these is needed)")]
 pub struct RendezvousFlags {
     /// Number of nodes that run this command, N or MIN:MAX.
     #[arg(long, value_name = "MIN:MAX", value_parser = node_range)]
     pub nnodes: Option<NodeRange>,
-    /// Where they meet: one of them, the same on all. The default port is 29400. Give all the same
-    /// --cluster-key too.
+    /// Rendezvous address: one of the nodes, the same on all of them. The default port is 29400.
+    /// All nodes also need the same --cluster-key.
     #[arg(long, alias = "rdzv_endpoint", value_name = "HOST:PORT", value_parser = rendezvous_endpoint)]
     pub rdzv_endpoint: Option<String>,
     /// Workers on this node; by default one for each GPU with --gpus, or else one.
     #[arg(long, alias = "nproc_per_node", value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
     pub nproc_per_node: Option<u32>,
-    /// Address or interface at which the others reach this node; by default that of its route to the rendezvous.
+    /// Address or interface at which other nodes reach this one; by default the one on its route to
+    /// the rendezvous.
     #[arg(long, alias = "local_addr", value_name = "IP|INTERFACE")]
     pub local_addr: Option<String>,
 }
 
 impl RendezvousFlags {
-    /// Whether any of them is.
+    /// Whether any of these flags was given.
     #[must_use]
     pub fn is_given(&self) -> bool {
         self.nnodes.is_some()
@@ -123,16 +127,14 @@ impl RendezvousFlags {
     }
 }
 
-/// The nodes that a run starts with at least, and has at most.
+/// The minimum number of nodes that a run needs to start, and the maximum that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub struct NodeRange {
     pub min: u32,
     pub max: u32,
 }
 
 impl NodeRange {
-    /// Neither fewer nor more.
     #[must_use]
     pub fn exactly(nodes: u32) -> Self {
         Self {
@@ -182,7 +184,7 @@ fn rendezvous_endpoint(text: &str) -> Result<String, String> {
 /// Parses the id of a job.
 ///
 /// # Errors
-/// If no job can have it.
+/// If `text` is not a valid job id.
 pub fn job_id(text: &str) -> Result<JobId, InvalidId> {
     JobId::try_from(text.to_owned())
 }

@@ -1,4 +1,5 @@
-//! Whether each sample entered a job's history exactly once in each epoch, as its ledger has it.
+//! Audits a job: checks in its ledger (the record of what each generation and epoch contributed)
+//! that every sample was trained on exactly once per epoch.
 
 use anyhow::{Context, bail};
 use convoy_client::JobsClient;
@@ -10,21 +11,22 @@ use convoy_common::spec::{Balance, JobSpec};
 use convoy_proto::v1;
 use convoy_wire::metrics::parse_skipped_samples;
 
-use crate::words::{count, grouped, printable};
+use crate::formatting::{count, grouped, printable};
 
-/// Whether every epoch of the job is proven, and the verdict in one sentence.
-pub async fn judged(jobs: &JobsClient, job: &JobId) -> anyhow::Result<(bool, String)> {
-    let (ledger, audit) = audited(jobs.ledger(job).await?)?;
+/// Fetches and audits the job's ledger. Returns whether the job finished with every epoch proven,
+/// and a one-line verdict.
+pub async fn audit_job(jobs: &JobsClient, job: &JobId) -> anyhow::Result<(bool, String)> {
+    let (ledger, audit) = audit_ledger(jobs.ledger(job).await?)?;
     let is_proven = audit.is_clean() && ledger.is_finished;
     Ok((is_proven, verdict(&ledger, &audit)))
 }
 
-/// What the coordinators know about the job, and what follows from it.
+/// Parses the coordinator's ledger and audits it.
 ///
 /// # Errors
 /// If the job has no generation yet, or its spec can't be read.
-pub fn audited(reply: v1::LedgerReply) -> anyhow::Result<(Ledger, Audit)> {
-    let ledger = ledger(reply)?;
+pub fn audit_ledger(reply: v1::LedgerReply) -> anyhow::Result<(Ledger, Audit)> {
+    let ledger = parse_ledger(reply)?;
     if ledger.samples == 0 {
         bail!("nothing is to be audited yet: the job has no generation that fixed its dataset");
     }
@@ -32,23 +34,23 @@ pub fn audited(reply: v1::LedgerReply) -> anyhow::Result<(Ledger, Audit)> {
     Ok((ledger, audit))
 }
 
-fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
+fn parse_ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
     let is_finished = reply.state() == v1::JobState::Finished;
     let spec =
         JobSpec::from_masked_json(&reply.spec_json).context("the job's spec can't be read")?;
-    let generation = |known: v1::LedgerGeneration| LedgerGeneration {
-        number: Generation(known.number),
-        parent: Generation(known.parent),
-        start: StepIndex(known.start_step),
-        restored: known.restored,
-        reached: known.reached_step.map(StepIndex),
+    let generation = |record: v1::LedgerGeneration| LedgerGeneration {
+        number: Generation(record.number),
+        parent: Generation(record.parent),
+        start: StepIndex(record.start_step),
+        restored: record.restored,
+        reached: record.reached_step.map(StepIndex),
     };
-    let end = |known: v1::LedgerEpoch| LedgerEpoch {
-        step: StepIndex(known.step),
+    let epoch_end = |record: v1::LedgerEpoch| LedgerEpoch {
+        step: StepIndex(record.step),
         sums: EpochSums {
-            epoch: EpochIndex(known.epoch),
-            samples: known.samples,
-            hash_sum: known.hash_sum,
+            epoch: EpochIndex(record.epoch),
+            samples: record.samples,
+            hash_sum: record.hash_sum,
         },
     };
     Ok(Ledger {
@@ -61,7 +63,7 @@ fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
         fork: spec.fork,
         generations: reply.generations.into_iter().map(generation).collect(),
         forgotten_epochs: reply.forgotten_epochs,
-        ends: reply.epochs.into_iter().map(end).collect(),
+        ends: reply.epochs.into_iter().map(epoch_end).collect(),
         comparable_until: reply.comparable_until_step.map(StepIndex),
         reached: StepIndex(reply.reached_step),
         is_finished,
@@ -71,7 +73,7 @@ fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
     })
 }
 
-/// The result in one sentence.
+/// Summarizes the audit in one line.
 #[must_use]
 pub fn verdict(ledger: &Ledger, audit: &Audit) -> String {
     let mut samples = verdict_on_samples(ledger, audit);
@@ -102,8 +104,8 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
         return "nothing speaks against it, and nothing is proven yet: no epoch is complete"
             .to_owned();
     }
-    let taken = if ledger.is_resampled {
-        // Balanced epochs take samples of small classes again.
+    let sample_count = if ledger.is_resampled {
+        // With class balancing, an epoch repeats samples of small classes.
         format!("{} entries", grouped(ledger.samples))
     } else {
         count(ledger.samples, "sample")
@@ -122,7 +124,7 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
     });
     format!(
         "exactly once: each of {} in each of {}{skipped}",
-        taken,
+        sample_count,
         count(u64::from(audit.proven_epochs), "epoch")
     )
 }
@@ -135,8 +137,8 @@ mod tests {
 
     const SAMPLES: u64 = 100;
 
-    /// A finished job of one epoch in ten steps, whose steps summed up this.
-    fn finished(samples: u64, hash_sum: u64) -> v1::LedgerReply {
+    /// The ledger of a finished job with one epoch of ten steps and the given totals.
+    fn finished_ledger(samples: u64, hash_sum: u64) -> v1::LedgerReply {
         let spec_json = r#"{"name": "digits", "model": {"name": "small_cnn", "classes": 4},
             "data": {"format": "idx", "train_images": "/a", "train_labels": "/b", "test_images": "/c", "test_labels": "/d",
             "mean": [0.3], "std": [0.3]}, "training": {"epochs": 1, "global_batch": 10, "data_shards": 2},
@@ -161,24 +163,24 @@ mod tests {
         }
     }
 
-    fn told(samples: u64, hash_sum: u64) -> String {
-        let (ledger, audit) = audited(finished(samples, hash_sum)).unwrap();
+    fn verdict_for(samples: u64, hash_sum: u64) -> String {
+        let (ledger, audit) = audit_ledger(finished_ledger(samples, hash_sum)).unwrap();
         verdict(&ledger, &audit)
     }
 
     #[test]
     fn verdict_names_samples_that_were_counted_twice_or_left_out() {
-        let whole = dataset_hash_sum(SAMPLES);
+        let correct_sum = dataset_hash_sum(SAMPLES);
         let clean = "exactly once: each of 100 samples in each of 1 epoch";
-        assert_eq!(told(SAMPLES, whole), clean);
-        for (samples, what) in [(101, "more than once"), (99, "left out")] {
-            let told = told(samples, whole);
+        assert_eq!(verdict_for(SAMPLES, correct_sum), clean);
+        for (samples, expected) in [(101, "more than once"), (99, "left out")] {
+            let text = verdict_for(samples, correct_sum);
             assert!(
-                told.starts_with("not exactly once") && told.contains(what),
-                "{told}"
+                text.starts_with("not exactly once") && text.contains(expected),
+                "{text}"
             );
         }
-        let told = told(SAMPLES, whole ^ 1);
-        assert!(told.contains("but not each once"), "{told}");
+        let text = verdict_for(SAMPLES, correct_sum ^ 1);
+        assert!(text.contains("but not each once"), "{text}");
     }
 }

@@ -1,4 +1,6 @@
-//! Which cluster is meant: by flags, by variables, by the configuration file, or else the coordinator on this machine.
+//! Determines which cluster a command connects to, and with which credentials. In order of
+//! precedence: flags, environment variables, the configuration file, and the coordinator on
+//! localhost.
 
 use std::env::var_os;
 use std::ffi::OsString;
@@ -12,28 +14,28 @@ use convoy_client::{CoordinatorAddress, Endpoints};
 use convoy_common::config::{ClientConfig, ClusterConfig};
 use convoy_common::nearest;
 
-use crate::failure::Misuse;
+use crate::failure::UsageError;
 use crate::profile::read_token_file;
 
-/// Names another configuration file.
-const CONFIG: &str = "CONVOY_CONFIG";
-const COORDINATORS: &str = "CONVOY_COORDINATORS";
-const CLUSTER: &str = "CONVOY_CLUSTER";
-const CLUSTER_KEY: &str = "CONVOY_CLUSTER_KEY";
+/// Overrides the path of the configuration file.
+const CONFIG_VARIABLE: &str = "CONVOY_CONFIG";
+const COORDINATORS_VARIABLE: &str = "CONVOY_COORDINATORS";
+const CLUSTER_VARIABLE: &str = "CONVOY_CLUSTER";
+const CLUSTER_KEY_VARIABLE: &str = "CONVOY_CLUSTER_KEY";
 
-/// Of the certificate that a command makes for itself from a coordinator's credentials.
+/// Lifetime of the certificate that a command issues to itself from a coordinator's credentials.
 const COMMAND_LIFETIME_S: u64 = 86_400;
 
-/// What somebody said about a cluster, in flags or in variables.
+/// The cluster settings from one source: flags or environment variables.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Choice {
+pub(crate) struct ClusterSelection {
     pub(crate) coordinators: Option<Vec<CoordinatorAddress>>,
-    /// Its name in the configuration file.
+    /// The cluster's name in the configuration file.
     pub(crate) cluster: Option<String>,
     pub(crate) key: Option<PathBuf>,
 }
 
-/// How to reach the cluster that is meant.
+/// The addresses and credential files of the selected cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Target {
     coordinators: Vec<CoordinatorAddress>,
@@ -41,26 +43,29 @@ struct Target {
     token_file: Option<PathBuf>,
 }
 
-/// The cluster that `flags` mean, or what is said elsewhere; with its credentials, which are read.
-/// `authority` is the folder of a coordinator's.
+/// Resolves the cluster and reads its credentials. `authority` is a coordinator's credentials
+/// folder, from `--credentials`.
 ///
 /// # Errors
-/// If what is said names none, or the configuration file or the credentials can't be read.
-pub(crate) fn endpoints(flags: Choice, authority: Option<&Path>) -> anyhow::Result<Endpoints> {
-    let is_key_named = flags.key.is_some() || set(CLUSTER_KEY).is_some();
+/// If the selection is invalid, or the configuration file or the credentials can't be read.
+pub(crate) fn endpoints(
+    flags: ClusterSelection,
+    authority: Option<&Path>,
+) -> anyhow::Result<Endpoints> {
+    let is_key_named = flags.key.is_some() || non_empty_var(CLUSTER_KEY_VARIABLE).is_some();
     let Target {
         coordinators,
         key,
         token_file,
-    } = target(flags, variables()?, configuration)?;
+    } = resolve_target(flags, selection_from_env()?, load_configuration)?;
     let credentials =
         Credentials::default().with_key(key.as_deref().map(ClusterKey::read).transpose()?);
-    let stored = || {
+    let stored_token_file = || {
         token_file
-            .or_else(|| token_file_of(&coordinators))
+            .or_else(|| find_token_file(&coordinators))
             .filter(|_| !is_key_named)
     };
-    // One made with a cluster key is for the status API, which commands don't use.
+    // A token derived from a cluster key is only for the status API, which commands don't use.
     let is_for_commands = |token: &OsString| !KeyTokens::is_key_token(&token.to_string_lossy());
     let credentials = if let Some(folder) = authority {
         credentials.with_identity(Identity::coordinator(
@@ -68,16 +73,17 @@ pub(crate) fn endpoints(flags: Choice, authority: Option<&Path>) -> anyhow::Resu
             "localhost",
             COMMAND_LIFETIME_S,
         )?)
-    } else if let Some(token) = set(TOKEN_VARIABLE).filter(is_for_commands) {
+    } else if let Some(token) = non_empty_var(TOKEN_VARIABLE).filter(is_for_commands) {
         let token = token.to_string_lossy().parse();
-        credentials.with_token(token.map_err(|error| Misuse(format!("{TOKEN_VARIABLE}: {error}")))?)
-    } else if let Some(file) = stored() {
+        credentials
+            .with_token(token.map_err(|error| UsageError(format!("{TOKEN_VARIABLE}: {error}")))?)
+    } else if let Some(file) = stored_token_file() {
         credentials.with_token(read_token_file(&file)?)
     } else {
         credentials
     };
     let endpoints = Endpoints::new(coordinators)?.with_credentials(credentials);
-    // A certificate, unlike a token, is not passed on with a call.
+    // A follower can forward a call with its token, but not with its client certificate.
     Ok(if authority.is_some() {
         endpoints
     } else {
@@ -85,24 +91,24 @@ pub(crate) fn endpoints(flags: Choice, authority: Option<&Path>) -> anyhow::Resu
     })
 }
 
-/// That of a login to one of these addresses. A broken configuration has none.
-fn token_file_of(coordinators: &[CoordinatorAddress]) -> Option<PathBuf> {
-    let mut clusters = configuration().ok()?.clusters.clusters.into_values();
+/// The token file of a saved login to one of these addresses. An invalid configuration is ignored.
+fn find_token_file(coordinators: &[CoordinatorAddress]) -> Option<PathBuf> {
+    let mut clusters = load_configuration().ok()?.clusters.clusters.into_values();
     clusters
         .find(|cluster| {
-            cluster.coordinators.iter().any(|one| {
+            cluster.coordinators.iter().any(|saved| {
                 (coordinators.iter())
-                    .any(|named| named.clone().with_https() == one.clone().with_https())
+                    .any(|named| named.clone().with_https() == saved.clone().with_https())
             })
         })?
         .token_file
 }
 
-/// What was typed comes before variables, and these come before the file, which is read only where it is needed. The file's key of a
-/// cluster goes with that cluster alone.
-fn target(
-    flags: Choice,
-    variables: Choice,
+/// Flags override variables, which override the file. The file is read only if needed, and a key in
+/// it applies only to its own cluster.
+fn resolve_target(
+    flags: ClusterSelection,
+    variables: ClusterSelection,
     file: impl FnOnce() -> anyhow::Result<Configuration>,
 ) -> anyhow::Result<Target> {
     if let Some(coordinators) = flags.coordinators {
@@ -127,10 +133,12 @@ fn target(
         });
     }
     let key = flags.key.or(variables.key);
-    let known = match (variables.coordinators, variables.cluster) {
+    let configured = match (variables.coordinators, variables.cluster) {
         (Some(_), Some(_)) => {
-            let both = format!("{COORDINATORS} and {CLUSTER} are both set: unset one of them");
-            return Err(Misuse(both).into());
+            let message = format!(
+                "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set: unset one of them"
+            );
+            return Err(UsageError(message).into());
         }
         (Some(coordinators), None) => {
             return Ok(Target {
@@ -142,50 +150,50 @@ fn target(
         (None, Some(name)) => Some(file()?.cluster(&name)?),
         (None, None) => file()?.default_cluster(),
     };
-    Ok(match known {
-        Some(known) => Target {
-            coordinators: known.coordinators,
-            key: key.or(known.cluster_key),
-            token_file: known.token_file,
+    Ok(match configured {
+        Some(configured) => Target {
+            coordinators: configured.coordinators,
+            key: key.or(configured.cluster_key),
+            token_file: configured.token_file,
         },
         None => Target {
-            coordinators: vec![DEFAULT.parse()?],
+            coordinators: vec![DEFAULT_ADDRESS.parse()?],
             key,
             token_file: None,
         },
     })
 }
 
-/// Where nothing names a cluster.
-const DEFAULT: &str = "http://127.0.0.1:7700";
+/// Used when no cluster is selected.
+const DEFAULT_ADDRESS: &str = "http://127.0.0.1:7700";
 
-/// Whether this is the cluster that commands look for where none is named.
+/// Whether `endpoints` is the localhost address used when no cluster is selected.
 #[must_use]
 pub fn is_default(endpoints: &Endpoints) -> bool {
-    matches!(endpoints.addresses(), [only] if only.to_string() == DEFAULT)
+    matches!(endpoints.addresses(), [only] if only.to_string() == DEFAULT_ADDRESS)
 }
 
-fn variables() -> anyhow::Result<Choice> {
+fn selection_from_env() -> anyhow::Result<ClusterSelection> {
     let text = |name: &str| {
-        let value = set(name).map(OsString::into_string).transpose();
-        value.map_err(|_| Misuse(format!("{name} is no text")))
+        let value = non_empty_var(name).map(OsString::into_string).transpose();
+        value.map_err(|_| UsageError(format!("{name} is no text")))
     };
-    let coordinators = text(COORDINATORS)?;
+    let coordinators = text(COORDINATORS_VARIABLE)?;
     let coordinators = coordinators.map(|list| list.parse::<Endpoints>());
-    let coordinators = coordinators.transpose().context(COORDINATORS)?;
-    Ok(Choice {
+    let coordinators = coordinators.transpose().context(COORDINATORS_VARIABLE)?;
+    Ok(ClusterSelection {
         coordinators: coordinators.map(|list| list.addresses().to_vec()),
-        cluster: text(CLUSTER)?,
-        key: set(CLUSTER_KEY).map(PathBuf::from),
+        cluster: text(CLUSTER_VARIABLE)?,
+        key: non_empty_var(CLUSTER_KEY_VARIABLE).map(PathBuf::from),
     })
 }
 
-/// A variable that is set to nothing is as good as none.
-fn set(name: &str) -> Option<OsString> {
+/// Treats an empty environment variable as unset.
+fn non_empty_var(name: &str) -> Option<OsString> {
     var_os(name).filter(|value| !value.is_empty())
 }
 
-/// What the configuration file says, and where it lies or would lie.
+/// The configuration file's contents and path. The file may not exist.
 #[derive(Clone, Debug, Default)]
 struct Configuration {
     file: PathBuf,
@@ -193,13 +201,13 @@ struct Configuration {
 }
 
 impl Configuration {
-    fn cluster(mut self, name: &str) -> Result<ClusterConfig, Misuse> {
-        if let Some(known) = self.clusters.clusters.remove(name) {
-            return Ok(known);
+    fn cluster(mut self, name: &str) -> Result<ClusterConfig, UsageError> {
+        if let Some(configured) = self.clusters.clusters.remove(name) {
+            return Ok(configured);
         }
         let names = self.clusters.clusters.keys().map(String::as_str);
         let hint = match nearest(name, names.clone()) {
-            Some(meant) => format!("; did you mean {meant}?"),
+            Some(suggestion) => format!("; did you mean {suggestion}?"),
             None if names.len() == 0 => ", which names none".to_owned(),
             None => format!(", only {}", names.collect::<Vec<_>>().join(", ")),
         };
@@ -207,7 +215,7 @@ impl Configuration {
             Some("") => "~/.config/convoy/config.toml".to_owned(),
             Some(_) | None => self.file.display().to_string(),
         };
-        Err(Misuse(format!(
+        Err(UsageError(format!(
             "there is no cluster {name:?} in {file}{hint}"
         )))
     }
@@ -217,30 +225,30 @@ impl Configuration {
     }
 }
 
-/// Where the configuration lies or would lie.
+/// The path of the configuration file, which may not exist.
 pub(crate) fn config_file() -> Option<PathBuf> {
-    let named = set(CONFIG).map(PathBuf::from);
-    named.or_else(|| usual_file(set("XDG_CONFIG_HOME"), set("HOME")))
+    let named = non_empty_var(CONFIG_VARIABLE).map(PathBuf::from);
+    named.or_else(|| default_config_file(non_empty_var("XDG_CONFIG_HOME"), non_empty_var("HOME")))
 }
 
-fn configuration() -> anyhow::Result<Configuration> {
+fn load_configuration() -> anyhow::Result<Configuration> {
     let Some(file) = config_file() else {
-        // Who has no home has no configuration, and nothing is looked for where this was started.
+        // Without a home folder there is no configuration. The working directory is not searched.
         return Ok(Configuration::default());
     };
-    let clusters = read(&file, set(CONFIG).is_some())?;
+    let clusters = read(&file, non_empty_var(CONFIG_VARIABLE).is_some())?;
     Ok(Configuration { file, clusters })
 }
 
-/// As the XDG base directory specification has it: a relative folder is not valid.
-fn usual_file(config_home: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
+/// Follows the XDG base directory specification, which ignores a relative `XDG_CONFIG_HOME`.
+fn default_config_file(config_home: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
     let config_home = config_home.map(PathBuf::from);
     let config_home = config_home.filter(|folder| folder.is_absolute());
     let folder = config_home.or_else(|| Some(PathBuf::from(home?).join(".config")))?;
     Some(folder.join("convoy/config.toml"))
 }
 
-/// Nobody needs a configuration; but one that was named must be there.
+/// A missing file is an error only if it was named explicitly.
 fn read(path: &Path, is_named: bool) -> anyhow::Result<ClientConfig> {
     match path.try_exists() {
         Ok(false) if !is_named => Ok(ClientConfig::default()),
@@ -256,15 +264,15 @@ mod tests {
         [clusters.lab]\ncoordinators = [\"http://lab:1\"]\ncluster_key = \"/lab.key\"\n\
         [clusters.open]\ncoordinators = [\"http://open:1\"]\n";
 
-    /// As `host key`, or why nothing is meant; `said` has pairs of what is said and where.
-    fn meant(flags: &Choice, variables: &Choice) -> String {
+    /// Returns the selected cluster as `"HOST KEY"`, or the error message.
+    fn resolve(flags: &ClusterSelection, variables: &ClusterSelection) -> String {
         let file = || {
             Ok(Configuration {
                 file: "config.toml".into(),
                 clusters: ClientConfig::parse(FILE, "config.toml")?,
             })
         };
-        match target(flags.clone(), variables.clone(), file) {
+        match resolve_target(flags.clone(), variables.clone(), file) {
             Ok(Target {
                 coordinators, key, ..
             }) => {
@@ -275,75 +283,81 @@ mod tests {
         }
     }
 
-    fn coordinators(host: &str) -> Choice {
-        Choice {
+    fn coordinators(host: &str) -> ClusterSelection {
+        ClusterSelection {
             coordinators: Some(vec![format!("http://{host}:1").parse().unwrap()]),
-            ..Choice::default()
+            ..ClusterSelection::default()
         }
     }
 
-    fn cluster(name: &str) -> Choice {
-        Choice {
+    fn cluster(name: &str) -> ClusterSelection {
+        ClusterSelection {
             cluster: Some(name.to_owned()),
-            ..Choice::default()
+            ..ClusterSelection::default()
         }
     }
 
-    fn with_key(said: Choice, key: &str) -> Choice {
-        Choice {
+    fn with_key(selection: ClusterSelection, key: &str) -> ClusterSelection {
+        ClusterSelection {
             key: Some(key.into()),
-            ..said
+            ..selection
         }
     }
 
     #[test]
-    fn what_was_typed_comes_before_variables_and_these_before_the_file() {
-        let (nothing, typed, set) = (
-            Choice::default(),
+    fn flags_override_variables_and_variables_override_the_file() {
+        let (empty, from_flags, from_env) = (
+            ClusterSelection::default(),
             coordinators("typed"),
             coordinators("set"),
         );
-        assert_eq!(meant(&nothing, &nothing), "lab /lab.key");
-        assert_eq!(meant(&nothing, &cluster("open")), "open -");
-        assert_eq!(meant(&nothing, &set), "set -");
-        assert_eq!(meant(&typed, &set), "typed -");
-        assert_eq!(meant(&cluster("lab"), &set), "lab /lab.key");
+        assert_eq!(resolve(&empty, &empty), "lab /lab.key");
+        assert_eq!(resolve(&empty, &cluster("open")), "open -");
+        assert_eq!(resolve(&empty, &from_env), "set -");
+        assert_eq!(resolve(&from_flags, &from_env), "typed -");
+        assert_eq!(resolve(&cluster("lab"), &from_env), "lab /lab.key");
     }
 
     #[test]
-    fn key_goes_with_the_cluster_that_is_meant() {
-        let key_set = with_key(Choice::default(), "set.key");
+    fn key_matches_the_selected_cluster() {
+        let key_set = with_key(ClusterSelection::default(), "set.key");
         let both_set = with_key(coordinators("set"), "set.key");
-        assert_eq!(meant(&coordinators("typed"), &key_set), "typed set.key");
-        assert_eq!(meant(&Choice::default(), &key_set), "lab set.key");
-        assert_eq!(meant(&cluster("lab"), &both_set), "lab /lab.key");
-        let typed = with_key(cluster("lab"), "typed.key");
-        assert_eq!(meant(&typed, &both_set), "lab typed.key");
+        assert_eq!(resolve(&coordinators("typed"), &key_set), "typed set.key");
+        assert_eq!(
+            resolve(&ClusterSelection::default(), &key_set),
+            "lab set.key"
+        );
+        assert_eq!(resolve(&cluster("lab"), &both_set), "lab /lab.key");
+        let from_flags = with_key(cluster("lab"), "typed.key");
+        assert_eq!(resolve(&from_flags, &both_set), "lab typed.key");
     }
 
     #[test]
-    fn cluster_that_nobody_named_is_refused() {
-        let refused = meant(&cluster("labs"), &Choice::default());
+    fn unknown_or_ambiguous_cluster_is_rejected() {
+        let error = resolve(&cluster("labs"), &ClusterSelection::default());
         assert_eq!(
-            refused,
+            error,
             "there is no cluster \"labs\" in config.toml; did you mean lab?"
         );
-        let refused = meant(&cluster("prod"), &Choice::default());
+        let error = resolve(&cluster("prod"), &ClusterSelection::default());
         assert_eq!(
-            refused,
+            error,
             "there is no cluster \"prod\" in config.toml, only lab, open"
         );
-        let both = Choice {
+        let both = ClusterSelection {
             cluster: Some("lab".to_owned()),
             ..coordinators("set")
         };
-        assert!(meant(&Choice::default(), &both).ends_with("are both set: unset one of them"));
+        assert!(
+            resolve(&ClusterSelection::default(), &both)
+                .ends_with("are both set: unset one of them")
+        );
     }
 
     #[test]
-    fn file_lies_where_the_specification_says() {
+    fn default_file_follows_the_xdg_specification() {
         let file = |config_home: Option<&str>, home: Option<&str>| {
-            let file = usual_file(config_home.map(Into::into), home.map(Into::into));
+            let file = default_config_file(config_home.map(Into::into), home.map(Into::into));
             file.map(|file| file.display().to_string())
         };
         let at_home = Some("/h/.config/convoy/config.toml".to_owned());

@@ -1,4 +1,4 @@
-//! Changes a configuration file, and keeps its comments and everything else.
+//! Edits a TOML configuration file while preserving its comments and formatting.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,38 +18,37 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 pub struct ConfigFile {
     file: PathBuf,
     document: DocumentMut,
-    /// What it held, if that is to be kept beside it.
-    replaced: Option<String>,
+    /// The content before `clear`, to be saved as a backup file.
+    backup: Option<String>,
 }
 
 impl ConfigFile {
-    /// One that does not exist is empty.
+    /// A missing file is treated as empty.
     ///
     /// # Errors
-    /// If it can't be read, or is no TOML.
+    /// If the file can't be read, or is not valid TOML.
     pub fn open(file: PathBuf) -> anyhow::Result<Self> {
         let mut text = String::new();
-        let read = match File::open(&file)
+        let parsed = match File::open(&file)
             .and_then(|open| open.take(MAX_FILE_BYTES).read_to_string(&mut text))
         {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
             Ok(_) | Err(_) => text.parse().map_err(anyhow::Error::new),
         };
-        let document = read.with_context(|| format!("cannot read {}", file.display()))?;
+        let document = parsed.with_context(|| format!("cannot read {}", file.display()))?;
         Ok(Self {
             file,
             document,
-            replaced: None,
+            backup: None,
         })
     }
 
-    /// The same content, to be saved as `file`; relative paths then start from its folder.
+    /// Changes where the file is saved. Relative paths are then resolved against the new folder.
     #[must_use]
-    pub fn moved_to(self, file: PathBuf) -> Self {
+    pub fn with_path(self, file: PathBuf) -> Self {
         Self { file, ..self }
     }
 
-    /// Where it is saved.
     #[must_use]
     pub fn file(&self) -> &Path {
         &self.file
@@ -63,40 +62,38 @@ impl ConfigFile {
             .is_some_and(|item| item.as_bool() != Some(false))
     }
 
-    /// The value of a key, if it is text.
+    /// The value of `key`, if it is a string.
     #[must_use]
     pub fn text(&self, key: &str) -> Option<String> {
         self.document.get(key)?.as_str().map(str::to_owned)
     }
 
-    /// The same as a path, which starts from the folder of the file.
+    /// The value of `key` as a path, resolved against the file's folder.
     #[must_use]
     pub fn path(&self, key: &str) -> Option<PathBuf> {
         Some(self.file.parent()?.join(self.text(key)?))
     }
 
-    /// Starts anew; the old content is saved with the ending `.orig`.
+    /// Removes all content. `save` then keeps the old content in a `.orig` file.
     pub fn clear(&mut self) {
         let old = std::mem::take(&mut self.document);
-        self.replaced = (!old.is_empty()).then(|| old.to_string());
+        self.backup = (!old.is_empty()).then(|| old.to_string());
     }
 
-    /// Sets a key.
-    pub fn set(&mut self, key: &str, new: impl Into<Value>) {
-        self.document[key] = value(new);
+    pub fn set(&mut self, key: &str, new_value: impl Into<Value>) {
+        self.document[key] = value(new_value);
     }
 
     /// Sets a key that is not set yet.
-    pub fn set_default(&mut self, key: &str, new: impl Into<Value>) {
-        self.document.entry(key).or_insert(value(new));
+    pub fn set_default(&mut self, key: &str, new_value: impl Into<Value>) {
+        self.document.entry(key).or_insert(value(new_value));
     }
 
-    /// Sets a key to a list of texts.
+    /// Sets a key to an array of strings.
     pub fn set_list(&mut self, key: &str, texts: impl IntoIterator<Item = String>) {
         self.set(key, Array::from_iter(texts));
     }
 
-    /// Removes a key, if it is there.
     pub fn remove(&mut self, key: &str) {
         self.document.remove(key);
     }
@@ -117,7 +114,7 @@ impl ConfigFile {
         Ok(())
     }
 
-    /// The table `[clusters.NAME]` of a file that was checked, made if it is not there.
+    /// The table `[clusters.NAME]`, created if missing. The file must have been validated.
     pub(crate) fn cluster(&mut self, name: &str) -> &mut Item {
         let mut implicit = Table::new();
         implicit.set_implicit(true);
@@ -133,29 +130,29 @@ impl ConfigFile {
         })
     }
 
-    /// What a program would read from it.
+    /// Parses the current content as a program would when loading the file.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
-    pub fn checked<D: Document>(&self) -> anyhow::Result<D> {
+    /// All problems found in the content.
+    pub fn validate<D: Document>(&self) -> anyhow::Result<D> {
         let name = self.file.display().to_string();
-        let mut checked: D = document::parse(&self.document.to_string(), &name)?;
-        convoy_documents::expand_home(&mut checked, &name)?;
-        document::resolve_paths(&mut checked, self.file.parent().unwrap_or(Path::new(".")));
-        Ok(checked)
+        let mut config: D = document::parse(&self.document.to_string(), &name)?;
+        convoy_documents::expand_home(&mut config, &name)?;
+        document::resolve_paths(&mut config, self.file.parent().unwrap_or(Path::new(".")));
+        Ok(config)
     }
 
-    /// Writes it, whole or not at all, with the permissions that it had.
+    /// Writes the file atomically, preserving its permissions.
     ///
     /// # Errors
-    /// If the disk refuses.
+    /// If the file cannot be written.
     pub fn save(&self) -> anyhow::Result<()> {
         if fs::read_to_string(&self.file).is_ok_and(|old| old == self.document.to_string()) {
             return Ok(());
         }
         let permissions = fs::metadata(&self.file).map(|old| old.permissions());
         convoy_files::ensure_folder(self.file.parent().unwrap_or(Path::new(".")))?;
-        if let Some(old) = &self.replaced {
+        if let Some(old) = &self.backup {
             convoy_files::replace(&self.file.with_extension("toml.orig"), |file| {
                 file.write_all(old.as_bytes())
             })?;

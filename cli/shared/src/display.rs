@@ -1,18 +1,18 @@
-//! What a person sees while a job runs: events as lines that stay, and one progress line.
+//! Terminal output while a job runs: a permanent line for each event, and one progress line.
 //!
-//! What is said is decided without looking at a terminal or a clock ([`narrator`], [`progress`], [`pace`]); [`screen`]
-//! puts it there.
+//! [`event_lines`], [`progress`] and [`throttle`] decide what to print, without access to a
+//! terminal or a clock; [`screen`] prints it.
 
-mod closing;
 pub mod colour;
+mod event_lines;
 pub mod list;
-mod narrator;
-mod pace;
 mod progress;
 mod screen;
+mod summary_table;
+mod throttle;
 mod transfer;
 
-pub use closing::{closing_rows, plain_table, table};
 pub use progress::step_results;
 pub use screen::Screen;
+pub use summary_table::{plain_table, summary_rows, table};
 pub use transfer::TransferBar;

@@ -1,4 +1,4 @@
-//! How a command that could not do its work says so.
+//! Formats a failed command's error and chooses its exit code.
 
 use std::error::Error;
 use std::fmt;
@@ -9,44 +9,44 @@ use convoy_common::partition::PlanError;
 use convoy_common::spec::{SpecErrors, SpecTooLong, WorkerCountError};
 use convoy_output::eprint_line;
 
-/// What was typed or written in the spec is wrong.
-pub const USAGE: u8 = 2;
+/// Exit code for invalid arguments or an invalid spec.
+pub const EXIT_USAGE: u8 = 2;
 
-/// Everything else.
-pub const FAILED: u8 = 1;
+/// Exit code for all other errors.
+pub const EXIT_FAILURE: u8 = 1;
 
-/// Something was typed or written in a way that can't be done, and no other error says so.
+/// Invalid arguments or configuration, where no more specific error type applies.
 #[derive(Debug)]
-pub struct Misuse(pub String);
+pub struct UsageError(pub String);
 
-impl fmt::Display for Misuse {
+impl fmt::Display for UsageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl Error for Misuse {}
+impl Error for UsageError {}
 
-/// Prints the error and gives the exit code that goes with it.
+/// Prints the error and returns the matching exit code.
 pub fn report(error: &anyhow::Error) -> ExitCode {
-    eprint_line(format_args!("error: {}", text(error)));
+    eprint_line(format_args!("error: {}", error_text(error)));
     ExitCode::from(exit_code(error))
 }
 
-/// The error and the chain of its causes, each on a line of its own. Most of our errors repeat their cause's text, so that a
-/// cause is left out when the line before it says it already.
-pub fn text(error: &anyhow::Error) -> String {
+/// Formats the error and its causes, one per line. Many of our errors include their cause's text,
+/// so a cause is omitted if the previous line contains it.
+pub fn error_text(error: &anyhow::Error) -> String {
     causes(error).join("\n  because: ")
 }
 
-/// The same in one line: of each cause its first.
-pub fn sentence(error: &anyhow::Error) -> String {
+/// Like [`error_text`], but joins the first line of each cause into a single line.
+pub fn error_line(error: &anyhow::Error) -> String {
     let causes = causes(error);
-    let firsts: Vec<&str> = causes
+    let first_lines: Vec<&str> = causes
         .iter()
         .filter_map(|cause| cause.lines().next())
         .collect();
-    firsts.join(": ")
+    first_lines.join(": ")
 }
 
 fn causes(error: &anyhow::Error) -> Vec<String> {
@@ -62,9 +62,9 @@ fn causes(error: &anyhow::Error) -> Vec<String> {
 
 fn exit_code(error: &anyhow::Error) -> u8 {
     if error.chain().any(is_usage) {
-        USAGE
+        EXIT_USAGE
     } else {
-        FAILED
+        EXIT_FAILURE
     }
 }
 
@@ -74,7 +74,7 @@ fn is_usage(cause: &(dyn Error + 'static)) -> bool {
         || cause.is::<SpecTooLong>()
         || cause.is::<PlanError>()
         || cause.is::<InvalidEndpoints>()
-        || cause.is::<Misuse>()
+        || cause.is::<UsageError>()
 }
 
 #[cfg(test)]
@@ -85,27 +85,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn causes_stand_below_and_none_is_said_twice() {
+    fn causes_are_listed_without_repetition() {
         let inner = std::io::Error::other("the disk is on fire");
         let error = anyhow::Error::new(inner)
             .context("cannot write /x: the disk is on fire")
             .context("the checkpoint failed");
         assert_eq!(
-            text(&error),
+            error_text(&error),
             "the checkpoint failed\n  because: cannot write /x: the disk is on fire"
         );
         assert_eq!(
-            sentence(&error.context("no\nexcerpt")),
+            error_line(&error.context("no\nexcerpt")),
             "no: the checkpoint failed: cannot write /x: the disk is on fire"
         );
     }
 
     #[test]
-    fn wrong_spec_and_other_trouble_have_different_codes() {
-        let wrong = EpochPlan::new(7, 8, 4)
+    fn invalid_spec_and_other_errors_have_different_exit_codes() {
+        let invalid_spec = EpochPlan::new(7, 8, 4)
             .context("cannot cut the epochs")
             .unwrap_err();
-        assert_eq!(exit_code(&wrong), USAGE);
-        assert_eq!(exit_code(&anyhow::anyhow!("no room")), FAILED);
+        assert_eq!(exit_code(&invalid_spec), EXIT_USAGE);
+        assert_eq!(exit_code(&anyhow::anyhow!("no room")), EXIT_FAILURE);
     }
 }

@@ -1,35 +1,37 @@
-//! What a job's wall time was worth, for people.
+//! Formats a job's goodput (the share of its wall time spent training at full speed) and a
+//! breakdown of the remaining time.
 
 use std::time::Duration;
 
 use convoy_common::goodput::Goodput;
 use convoy_proto::v1;
 
-use crate::words::{duration, percent_roughly};
+use crate::formatting::{duration, percent_roughly};
 
-/// A smaller part of the time is not worth a word.
-const LEAST_SHOWN: f64 = 0.0005;
+/// Smaller shares of the wall time are omitted.
+const MIN_SHOWN_SHARE: f64 = 0.0005;
 
-/// As the coordinators tell it.
+/// The goodput in a coordinator's view of the job.
 pub fn goodput(view: &v1::JobView) -> Option<Goodput> {
-    view.goodput.map(|told| of(told.into()))
+    view.goodput.map(|reported| from_status(reported.into()))
 }
 
-/// The same, from what programs are told.
-pub fn of(told: convoy_status::Goodput) -> Goodput {
+/// Converts from the type of the JSON status API.
+pub fn from_status(reported: convoy_status::Goodput) -> Goodput {
     Goodput {
-        share: told.share,
-        wall_seconds: told.wall_seconds,
-        steps_seconds: told.steps_seconds,
-        evaluation_seconds: told.evaluation_seconds,
-        checkpoints_seconds: told.checkpoints_seconds,
-        recovery_seconds: told.recovery_seconds,
-        waiting_seconds: told.waiting_seconds,
-        rework_seconds: told.rework_seconds,
+        share: reported.share,
+        wall_seconds: reported.wall_seconds,
+        steps_seconds: reported.steps_seconds,
+        evaluation_seconds: reported.evaluation_seconds,
+        checkpoints_seconds: reported.checkpoints_seconds,
+        recovery_seconds: reported.recovery_seconds,
+        waiting_seconds: reported.waiting_seconds,
+        rework_seconds: reported.rework_seconds,
     }
 }
 
-/// `95.0 % of 1 min 05 s: steps 95.0 %, missing workers 1.2 %, evaluation 3.8 %`; none before the first step.
+/// `95.0 % of 1 min 05 s: steps 95.0 %, missing workers 1.2 %, evaluation 3.8 %`; none before the
+/// first step.
 pub fn line(goodput: &Goodput) -> Option<String> {
     let wall = goodput.wall_seconds;
     let full_speed = goodput.share? * wall;
@@ -42,10 +44,10 @@ pub fn line(goodput: &Goodput) -> Option<String> {
         ("waiting", goodput.waiting_seconds),
         ("rework", goodput.rework_seconds),
     ];
-    let shares = parts.map(|(what, seconds)| (what, seconds / wall));
-    let shown = shares.iter().filter(|(_, share)| *share >= LEAST_SHOWN);
+    let shares = parts.map(|(label, seconds)| (label, seconds / wall));
+    let shown = shares.iter().filter(|(_, share)| *share >= MIN_SHOWN_SHARE);
     let parts: Vec<String> = shown
-        .map(|(what, share)| format!("{what} {}", percent_roughly(*share)))
+        .map(|(label, share)| format!("{label} {}", percent_roughly(*share)))
         .collect();
     let wall = duration(Duration::try_from_secs_f64(wall).unwrap_or_default());
     let share = percent_roughly(goodput.share?);
@@ -57,8 +59,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn line_names_what_took_time() {
-        let told = v1::JobView {
+    fn line_breaks_down_the_wall_time() {
+        let view = v1::JobView {
             goodput: Some(v1::Goodput {
                 share: Some(0.95),
                 wall_seconds: 65.0,
@@ -71,11 +73,11 @@ mod tests {
             ..Default::default()
         };
         let expected = "95.0 % of 1 min 05 s: steps 95.0 %, missing workers 1.2 %, evaluation 3.0 %, recovery 0.8 %";
-        assert_eq!(line(&goodput(&told).unwrap()).unwrap(), expected);
+        assert_eq!(line(&goodput(&view).unwrap()).unwrap(), expected);
     }
 
     #[test]
-    fn nothing_is_said_before_the_first_step() {
+    fn there_is_no_goodput_before_the_first_step() {
         assert_eq!(goodput(&v1::JobView::default()), None);
         assert_eq!(line(&Goodput::default()), None);
     }

@@ -1,5 +1,5 @@
-//! Decides for each input of a job whose files it uses, and uploads those that only this machine
-//! has.
+//! Prepares a job's inputs (network file, data, starting weights) for submission. For each, decides
+//! whether to use files that the nodes already have or to upload this machine's.
 
 mod comparison;
 mod nodes;
@@ -21,57 +21,58 @@ use convoy_network::NetworkFile;
 use convoy_proto::v1;
 
 use crate::display::TransferBar;
+use crate::formatting::{count, printable, size};
 use crate::spec_file::{declared_task, pin_network, uses_batch_statistics};
-use crate::words::{count, printable, size};
-use nodes::Nodes;
+use nodes::UploadNodes;
 
-/// For a node to look at its disks.
+/// How long a node may take to search its disks.
 const FIND_TIMEOUT: Duration = Duration::from_secs(30);
-/// For a node to ask the Hub. One that takes longer is likely to have no internet.
+/// How long a node may take to query the Hugging Face Hub. A slower one probably has no internet
+/// access.
 const HUB_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a job's inputs get to a cluster.
-pub struct Shipping<'a> {
-    /// Reaches the cluster.
+/// Makes a job's inputs available to a cluster.
+pub struct InputUploader<'a> {
     pub caller: &'a Caller,
-    /// Where the relative paths of the spec start on this machine; absolute.
+    /// The absolute local folder against which the spec's relative paths are resolved.
     pub folder: &'a Path,
-    /// Whether to upload also what the nodes have.
+    /// Upload even the inputs that the nodes already have (`--upload`).
     pub always_uploads: bool,
     /// Whether progress is shown in plain lines.
     pub plain: bool,
-    /// Takes a line for the user.
-    pub say: &'a dyn Fn(&str),
+    /// Prints a message for the user.
+    pub print_line: &'a dyn Fn(&str),
 }
 
-/// What shipping found out about network and cluster.
+/// Facts about the network and the cluster that were learned while preparing the inputs.
 #[derive(Clone, Copy, Debug)]
-pub struct Shipped {
-    /// As [`uses_batch_statistics`].
+pub struct UploadSummary {
+    /// See [`uses_batch_statistics`].
     pub uses_batch_statistics: bool,
     /// Whether some node reports a GPU.
     pub has_gpus: bool,
 }
 
-/// One submission.
-struct Shipment<'a> {
-    how: &'a Shipping<'a>,
+/// The state of one call to [`InputUploader::prepare_inputs`].
+struct Submission<'a> {
+    uploader: &'a InputUploader<'a>,
     spec: &'a mut JobSpec,
     data: DataSource,
-    nodes: Nodes<'a>,
-    /// What the network declares.
+    nodes: UploadNodes<'a>,
+    /// The inputs and targets that the network declares.
     task: Option<Task>,
-    /// Those that hold the network.
+    /// The nodes that hold the network file.
     network_sources: Vec<InputSource>,
     uploaded: Vec<(InputKind, Arc<PinnedFiles>)>,
 }
 
-impl Shipping<'_> {
-    /// Uploads what has to be, and makes `spec`, whose paths are as written, name that.
+impl InputUploader<'_> {
+    /// Uploads the inputs that need it and updates `spec` to refer to them. The paths in `spec`
+    /// must be unresolved.
     ///
     /// # Errors
-    /// If files that are to be uploaded can't be used or don't fit, or no node takes them.
-    pub async fn ship(&self, spec: &mut JobSpec) -> anyhow::Result<Shipped> {
+    /// If files to be uploaded are unusable or don't fit, or no node accepts them.
+    pub async fn prepare_inputs(&self, spec: &mut JobSpec) -> anyhow::Result<UploadSummary> {
         let data = DataSource::new(spec, self.folder);
         let network = pin_network(spec, self.folder)?;
         let opened = network
@@ -80,9 +81,9 @@ impl Shipping<'_> {
         let opened = opened.transpose().context("model.file can't be used")?;
         let uses_batch_statistics = uses_batch_statistics(&spec.model, opened.as_ref());
         let task = declared_task(&spec.model, opened.as_ref());
-        let mut shipment = Shipment {
-            how: self,
-            nodes: Nodes::connect(self.caller, data.origin().key()).await?,
+        let mut submission = Submission {
+            uploader: self,
+            nodes: UploadNodes::connect(self.caller, data.origin().key()).await?,
             spec,
             data,
             task,
@@ -90,50 +91,54 @@ impl Shipping<'_> {
             uploaded: Vec::new(),
         };
         if let Some(network) = network {
-            shipment.network(&network.path, &network.sha256).await?;
+            submission
+                .prepare_network(&network.path, &network.sha256)
+                .await?;
         }
-        // A fork has its parent's.
-        if !shipment.spec.inputs.contains_key(&InputKind::Data) {
-            shipment.data().await?;
+        // A fork already has its parent's data.
+        if !submission.spec.inputs.contains_key(&InputKind::Data) {
+            submission.prepare_data().await?;
         }
-        match shipment.spec.model.init.clone() {
-            Some(WeightsSource::File(path)) => shipment.weights(&self.folder.join(path)).await?,
-            Some(WeightsSource::Hub(address)) => shipment.hub_weights(address).await?,
+        match submission.spec.model.init.clone() {
+            Some(WeightsSource::File(path)) => {
+                submission.prepare_weights(&self.folder.join(path)).await?
+            }
+            Some(WeightsSource::Hub(address)) => submission.prepare_hub_weights(address).await?,
             None => {}
         }
-        shipment.confirm().await?;
-        Ok(Shipped {
+        submission.verify_earlier_uploads().await?;
+        Ok(UploadSummary {
             uses_batch_statistics,
-            has_gpus: shipment.nodes.has_gpus(),
+            has_gpus: submission.nodes.has_gpus(),
         })
     }
 }
 
-impl Shipment<'_> {
-    async fn network(&mut self, path: &Path, sha256: &str) -> anyhow::Result<()> {
-        if !self.nodes.all_take_uploads() {
-            let kept = upload_network(self.how.caller, path, sha256).await;
-            return kept.context("model.file could not be sent to the coordinators");
+impl Submission<'_> {
+    async fn prepare_network(&mut self, path: &Path, sha256: &str) -> anyhow::Result<()> {
+        if !self.nodes.all_accept_uploads() {
+            let result = upload_network(self.uploader.caller, path, sha256).await;
+            return result.context("model.file could not be sent to the coordinators");
         }
         let name = ModelSpec::content_address(sha256);
         self.network_sources = self.upload_file(InputKind::Network, path, name).await?;
         Ok(())
     }
 
-    async fn data(&mut self) -> anyhow::Result<()> {
+    async fn prepare_data(&mut self) -> anyhow::Result<()> {
         let kind = InputKind::Data;
-        if self.data.local_paths().next().is_none() && !self.how.always_uploads {
-            self.say("data: a node downloads them");
+        if self.data.local_paths().next().is_none() && !self.uploader.always_uploads {
+            self.print_line("data: a node downloads them");
             return Ok(());
         }
-        let missing_here = self.data.missing_path().map(Path::to_path_buf);
+        let missing_locally = self.data.missing_path().map(Path::to_path_buf);
         let identity = self.data.identity();
-        if !self.must_upload(kind, missing_here, &identity).await? {
+        if !self.must_upload(kind, missing_locally, &identity).await? {
             return Ok(());
         }
         let store = Store::for_user();
         let listed = {
-            let bar = TransferBar::start(self.how.plain);
+            let bar = TransferBar::start(self.uploader.plain);
             self.list_data(&store, Vec::new(), bar.progress()).await?
         };
         self.upload(kind, PinnedFiles::at_origin(listed.list, store))
@@ -141,12 +146,12 @@ impl Shipment<'_> {
             .map(drop)
     }
 
-    async fn weights(&mut self, path: &Path) -> anyhow::Result<()> {
+    async fn prepare_weights(&mut self, path: &Path) -> anyhow::Result<()> {
         let kind = InputKind::Weights;
-        let missing_here = (!path.is_file()).then(|| path.to_path_buf());
+        let missing_locally = (!path.is_file()).then(|| path.to_path_buf());
         if self.spec.fork.is_some()
             || self
-                .must_upload(kind, missing_here, &path_identity(path))
+                .must_upload(kind, missing_locally, &path_identity(path))
                 .await?
         {
             let name = path.file_name().unwrap_or_default().into();
@@ -155,33 +160,33 @@ impl Shipment<'_> {
         Ok(())
     }
 
-    /// Pins the commit. The weights are uploaded only where the nodes don't reach the Hub.
-    async fn hub_weights(&mut self, address: HubAddress) -> anyhow::Result<()> {
+    /// Pins the Hub commit. The weights are uploaded only if the nodes cannot reach the Hub.
+    async fn prepare_hub_weights(&mut self, address: HubAddress) -> anyhow::Result<()> {
         let (kind, hub) = (InputKind::Weights, convoy_hub::for_job(self.spec));
-        if !self.how.always_uploads {
-            let answers = self
+        if !self.uploader.always_uploads {
+            let replies = self
                 .nodes
                 .find(&self.spec.to_json()?, kind, 2, HUB_TIMEOUT)
                 .await;
-            let pinned = answers
+            let pinned = replies
                 .iter()
-                .map(|(_, answer)| WeightsSource::from(PathBuf::from(&answer.found)));
+                .map(|(_, reply)| WeightsSource::from(PathBuf::from(&reply.found)));
             if let Some(pinned) = pinned
                 .into_iter()
                 .find(|found| matches!(found, WeightsSource::Hub(_)))
             {
-                self.say(&format!("weights: a node downloads {pinned}"));
+                self.print_line(&format!("weights: a node downloads {pinned}"));
                 self.spec.model.init = Some(pinned);
                 return Ok(());
             }
-            if !self.nodes.all_take_uploads() {
+            if !self.nodes.all_accept_uploads() {
                 let pinned = run_on_thread(move || hub.pin(&address).unwrap_or(address)).await;
-                self.say(&format!("weights: a node downloads {pinned}"));
+                self.print_line(&format!("weights: a node downloads {pinned}"));
                 self.spec.model.init = Some(WeightsSource::Hub(pinned));
                 return Ok(());
             }
         }
-        let bar = TransferBar::start(self.how.plain);
+        let bar = TransferBar::start(self.uploader.plain);
         let progress = Arc::clone(bar.progress());
         let found =
             run_on_thread(move || convoy_hub::pin_and_download(&hub, &address, &progress)).await;
@@ -192,23 +197,25 @@ impl Shipment<'_> {
                     .await?;
                 self.spec.model.init = Some(WeightsSource::Hub(pinned));
             }
-            Err(error) if self.how.always_uploads => bail!("model.init can't be used: {error}"),
-            Err(error) => self.say(&format!(
+            Err(error) if self.uploader.always_uploads => {
+                bail!("model.init can't be used: {error}")
+            }
+            Err(error) => self.print_line(&format!(
                 "warning: model.init is left to the nodes: {error}"
             )),
         }
         Ok(())
     }
 
-    /// Says whose files are used, unless they are to be uploaded.
+    /// Decides whether to upload an input. If not, prints whose files are used.
     async fn must_upload(
         &mut self,
         kind: InputKind,
-        missing_here: Option<PathBuf>,
+        missing_locally: Option<PathBuf>,
         identity: &[u8],
     ) -> anyhow::Result<bool> {
-        if self.how.always_uploads {
-            let Some(path) = missing_here else {
+        if self.uploader.always_uploads {
+            let Some(path) = missing_locally else {
                 return Ok(true);
             };
             bail!(
@@ -216,76 +223,79 @@ impl Shipment<'_> {
                 path.display()
             );
         }
-        let answers = self
+        let replies = self
             .nodes
             .find(&self.spec.to_json()?, kind, usize::MAX, FIND_TIMEOUT)
             .await;
-        let has_it = |(_, answer): &&(RemoteStore, v1::FindReply)| answer.missing.is_empty();
-        let Some((node, answer)) = answers.iter().find(has_it) else {
-            return Ok(self.nobody_has(kind, answers.first(), missing_here));
+        let has_input = |(_, reply): &&(RemoteStore, v1::FindReply)| reply.missing.is_empty();
+        let Some((node, reply)) = replies.iter().find(has_input) else {
+            return Ok(self.handle_missing_on_nodes(kind, replies.first(), missing_locally));
         };
-        let is_same = |(_, answer): &(RemoteStore, v1::FindReply)| answer.identity == identity;
-        let is_here = missing_here.is_none();
-        let warning = match is_here && !answers.iter().any(is_same) {
+        let is_same = |(_, reply): &(RemoteStore, v1::FindReply)| reply.identity == identity;
+        let exists_locally = missing_locally.is_none();
+        let warning = match exists_locally && !replies.iter().any(is_same) {
             true => self.difference_from(kind, node).await,
             false => None,
         };
-        // Nodes find the data of other nodes by themselves, but not their weights.
-        let is_on_all = answers.iter().all(|answer| has_it(&answer));
+        // Nodes fetch data from each other automatically, but not weights.
+        let is_on_all = replies.iter().all(|reply| has_input(&reply));
         if kind == InputKind::Weights
-            && is_here
+            && exists_locally
             && warning.is_none()
             && !is_on_all
-            && self.nodes.all_take_uploads()
+            && self.nodes.all_accept_uploads()
         {
             return Ok(true);
         }
-        self.say(&format!(
+        self.print_line(&format!(
             "{kind}: uses the files of the nodes, {} on node {}",
-            answer.found,
+            reply.found,
             node.node()
         ));
         if let Some(warning) = warning {
-            self.say(&format!(
+            self.print_line(&format!(
                 "warning: the {kind} on this machine {warning}; --upload trains on those of this machine"
             ));
         }
         Ok(false)
     }
 
-    /// What to say of the files of this machine, unless they equal those of `node`.
+    /// A warning about how the local files differ from those on `node`, or `None` if they are
+    /// equal.
     async fn difference_from(&self, kind: InputKind, node: &RemoteStore) -> Option<String> {
         let name = node.node();
         match self.compare(kind, node).await {
-            Ok(difference) if difference.is_empty() => None,
-            Ok(difference) => Some(format!("differ from those of node {name}: {difference}")),
+            Ok(file_mismatches) if file_mismatches.is_empty() => None,
+            Ok(file_mismatches) => Some(format!(
+                "differ from those of node {name}: {file_mismatches}"
+            )),
             Err(error) => Some(format!(
                 "could not be compared with those of node {name}: {error}"
             )),
         }
     }
 
-    /// Whether to upload what no node was found to have. Where that can't be, the job is submitted
-    /// all the same: its files may come before it starts.
-    fn nobody_has(
+    /// Returns whether to upload an input that was found on no node. If that is impossible, the job
+    /// is still submitted, since the files may appear before it starts.
+    fn handle_missing_on_nodes(
         &self,
         kind: InputKind,
-        answer: Option<&(RemoteStore, v1::FindReply)>,
-        missing_here: Option<PathBuf>,
+        reply: Option<&(RemoteStore, v1::FindReply)>,
+        missing_locally: Option<PathBuf>,
     ) -> bool {
-        match (answer, missing_here) {
-            // An older agent can't be asked, and may have them.
-            (Some(_), None) if self.nodes.all_answer() => return true,
-            (Some((node, answer)), Some(path)) => self.say(&format!(
+        match (reply, missing_locally) {
+            // Only if all nodes can be queried: one with an older agent may have the files.
+            (Some(_), None) if self.nodes.all_support_queries() => return true,
+            (Some((node, reply)), Some(path)) => self.print_line(&format!(
                 "warning: the {kind} were not found: there is no {} on this machine, and on node {} {}",
                 path.display(),
                 node.node(),
-                answer.missing
+                reply.missing
             )),
-            (None, Some(_)) => self.say(&format!("{kind}: uses the files of the nodes")),
-            (Some(_) | None, None) => self.say(&format!(
+            (None, Some(_)) => self.print_line(&format!("{kind}: uses the files of the nodes")),
+            (Some(_) | None, None) => self.print_line(&format!(
                 "warning: the {kind} are not uploaded and must be on the nodes, as {}",
-                self.nodes.trouble()
+                self.nodes.unavailable_reason()
             )),
         }
         false
@@ -315,20 +325,20 @@ impl Shipment<'_> {
         path: &Path,
         name: PathBuf,
     ) -> anyhow::Result<Vec<InputSource>> {
-        let content = self.content_of(kind, path).await?;
+        let content = self.hash_file(kind, path).await?;
         let list = FileList::single(&name, content)?;
         self.upload(kind, PinnedFiles::from_file(list, path)).await
     }
 
-    async fn content_of(
+    async fn hash_file(
         &self,
         kind: InputKind,
         path: &Path,
     ) -> anyhow::Result<convoy_inputs::ContentId> {
-        let bar = TransferBar::start(self.how.plain);
+        let bar = TransferBar::start(self.uploader.plain);
         let (path, progress) = (path.to_path_buf(), Arc::clone(bar.progress()));
-        let what = format!("reading the {kind}");
-        Ok(run_on_thread(move || Store::for_user().hash_file(&path, &what, &progress)).await?)
+        let label = format!("reading the {kind}");
+        Ok(run_on_thread(move || Store::for_user().hash_file(&path, &label, &progress)).await?)
     }
 
     async fn upload(
@@ -337,43 +347,44 @@ impl Shipment<'_> {
         files: PinnedFiles,
     ) -> anyhow::Result<Vec<InputSource>> {
         let files = Arc::new(files);
-        let uploaded = self.send(kind, &files).await?;
-        let (count_of_files, bytes) = files.list().totals();
+        let upload_result = self.send(kind, &files).await?;
+        let (file_count, bytes) = files.list().totals();
         let nodes = Vec::from_iter(
-            uploaded
+            upload_result
                 .holders
                 .iter()
                 .map(|source| source.node.to_string()),
         );
-        let sent = match uploaded.sent_bytes {
+        let sent = match upload_result.sent_bytes {
             0 => "already there".to_owned(),
             sent => format!("{} sent", size(sent)),
         };
-        self.say(&format!(
+        self.print_line(&format!(
             "{kind}: uses the files of this machine, {} of {} ({sent}), kept on {} {}",
-            count(count_of_files, "file"),
+            count(file_count, "file"),
             size(bytes),
             if nodes.len() == 1 { "node" } else { "nodes" },
             nodes.join(" and ")
         ));
         self.spec.inputs.insert(kind, files.list().id());
         self.uploaded.push((kind, files));
-        Ok(uploaded.holders)
+        Ok(upload_result.holders)
     }
 
     async fn send(
         &mut self,
         kind: InputKind,
         files: &Arc<PinnedFiles>,
-    ) -> anyhow::Result<upload::Uploaded> {
-        let bar = TransferBar::start(self.how.plain);
+    ) -> anyhow::Result<upload::UploadResult> {
+        let bar = TransferBar::start(self.uploader.plain);
         let upload = upload::upload(&mut self.nodes, kind, files, bar.progress());
-        let uploaded = upload::explaining_interrupts(upload).await;
-        uploaded.with_context(|| format!("the {kind} could not be uploaded"))
+        let upload_result = upload::with_interrupt_hint(upload).await;
+        upload_result.with_context(|| format!("the {kind} could not be uploaded"))
     }
 
-    /// An input that was sent early may have been lost with a node, or evicted, since.
-    async fn confirm(&mut self) -> anyhow::Result<()> {
+    /// Sends all but the last input again if needed: it may since have been evicted, or lost with a
+    /// node.
+    async fn verify_earlier_uploads(&mut self) -> anyhow::Result<()> {
         let mut earlier = std::mem::take(&mut self.uploaded);
         earlier.pop();
         for (kind, files) in earlier {
@@ -382,7 +393,7 @@ impl Shipment<'_> {
         Ok(())
     }
 
-    fn say(&self, line: &str) {
-        (self.how.say)(&printable(line));
+    fn print_line(&self, line: &str) {
+        (self.uploader.print_line)(&printable(line));
     }
 }

@@ -1,4 +1,4 @@
-//! Ctrl-C and its kin.
+//! Handles Ctrl-C, SIGTERM and SIGHUP in `convoy` commands.
 
 use std::future::pending;
 use std::sync::Once;
@@ -8,38 +8,38 @@ use anyhow::Context;
 use convoy_process::{ShutdownRequest, ShutdownSignal, SignalDebouncer, listen_for_shutdown};
 use tokio::sync::mpsc;
 
-/// Whether [`Interrupts`] decides what a signal does. A handler can't be removed again.
+/// Set once [`Interrupts`] handles the signals. Needed because a handler can't be removed.
 static IS_TAKEN_OVER: AtomicBool = AtomicBool::new(false);
 
-/// Until [`Interrupts::listen`], a signal calls `explain` before it ends the process as usual. Only
-/// the first call counts.
-pub(crate) fn before_ending(explain: fn(Interrupt)) {
+/// Makes a signal call `explain` and then terminate the process as usual, until
+/// [`Interrupts::listen`] takes over. Only the first call has an effect.
+pub(crate) fn before_signal_exit(explain: fn(Interrupt)) {
     static LISTENER: Once = Once::new();
-    let end = move |request: ShutdownRequest| {
+    let on_signal = move |request: ShutdownRequest| {
         if !IS_TAKEN_OVER.load(Ordering::SeqCst) {
             explain(request.signal.into());
             request.signal.terminate_process();
         }
     };
     // Without a listener, only the explanation is lost.
-    LISTENER.call_once(|| drop(listen_for_shutdown(end)));
+    LISTENER.call_once(|| drop(listen_for_shutdown(on_signal)));
 }
 
-/// Someone wants the run to end.
+/// The reason why a run is asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interrupt {
     /// Ctrl-C.
     Keyboard,
-    /// `kill`, or who manages this process.
+    /// SIGTERM, from `kill` or a process manager.
     Terminate,
-    /// The terminal is gone.
+    /// SIGHUP: the terminal was closed.
     HangUp,
     /// The run has reached `--pause-after-epoch`.
     Planned,
 }
 
 impl Interrupt {
-    /// Why the job ends, or its run.
+    /// A description for the user.
     pub fn reason(self) -> &'static str {
         match self {
             Self::Keyboard => "interrupted from the keyboard (Ctrl-C)",
@@ -49,7 +49,7 @@ impl Interrupt {
         }
     }
 
-    /// For a signal, 128 and its number, as shells have it.
+    /// For a signal, 128 plus its number, as in shells.
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Keyboard => 130,
@@ -70,36 +70,36 @@ impl From<ShutdownSignal> for Interrupt {
     }
 }
 
-/// Waits for signals; from its creation on they no longer end the process.
+/// Receives signals. Once this is created, they no longer terminate the process.
 pub struct Interrupts {
     requests: mpsc::UnboundedReceiver<ShutdownRequest>,
-    insistence: SignalDebouncer,
+    debouncer: SignalDebouncer,
 }
 
 impl Interrupts {
-    /// Takes over the signals.
+    /// Installs the signal handlers.
     pub fn listen() -> anyhow::Result<Self> {
-        let (told, requests) = mpsc::unbounded_channel();
-        let tell = move |request| {
-            // Nobody may wait for them any more.
-            let _ = told.send(request);
+        let (sender, requests) = mpsc::unbounded_channel();
+        let on_signal = move |request| {
+            // The receiver may have been dropped.
+            let _ = sender.send(request);
         };
-        listen_for_shutdown(tell).context("cannot listen for signals")?;
+        listen_for_shutdown(on_signal).context("cannot listen for signals")?;
         IS_TAKEN_OVER.store(true, Ordering::SeqCst);
         Ok(Self {
             requests,
-            insistence: SignalDebouncer::default(),
+            debouncer: SignalDebouncer::default(),
         })
     }
 
-    /// The next one that says something new: the first, and whoever insists. Cancelling the wait loses nothing.
+    /// Waits for the next signal. A burst counts as one, except for repeated Ctrl-C. Cancel safe.
     pub async fn next(&mut self) -> Interrupt {
         while let Some(request) = self.requests.recv().await {
-            if self.insistence.is_new(&request) {
+            if self.debouncer.is_new(&request) {
                 return request.signal.into();
             }
         }
-        // The thread that listens never ends.
+        // Not reached in practice: the listener thread never exits.
         pending().await
     }
 }

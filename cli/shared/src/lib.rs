@@ -1,6 +1,7 @@
-//! What the commands of `convoy` share: which cluster is meant, how specs are read, what people see, and how errors end a command.
+//! Code shared by the `convoy` commands: cluster selection, job specs, terminal output and error
+//! reporting.
 //!
-//! **Boundary:** no command of its own.
+//! **Boundary:** implements no command itself.
 
 pub mod arguments;
 pub mod audit;
@@ -8,17 +9,17 @@ pub mod clusters;
 pub mod config_file;
 pub mod display;
 pub mod failure;
+pub mod formatting;
 pub mod goodput;
 pub mod inputs;
 mod interrupt;
-pub mod moment;
 pub mod profile;
 pub mod queue;
 pub mod result_file;
 pub mod settings;
 pub mod spec_file;
 pub mod summary;
-pub mod words;
+pub mod timestamps;
 pub mod worker_program;
 
 pub use interrupt::{Interrupt, Interrupts};

@@ -1,5 +1,5 @@
-//! Stores a login in the configuration of the command line. The token gets a file of its own, which
-//! only its owner can read.
+//! Stores a login in the CLI's configuration file. The token goes into a separate file that only
+//! its owner can read.
 
 use std::fmt;
 use std::fs::File;
@@ -18,28 +18,26 @@ use crate::config_file::ConfigFile;
 /// Several times the longest token.
 pub const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
-/// What later commands need.
+/// What later commands need to connect to a cluster.
 #[derive(Debug)]
 pub struct Login<'a> {
-    /// For a cluster that the configuration does not have yet.
+    /// The name to use if the cluster is not in the configuration yet.
     pub name: &'a str,
-    /// Where it is reached.
     pub coordinators: Vec<CoordinatorAddress>,
-    /// The user's.
     pub token: &'a Token,
-    /// For coordinators that have no certificate yet.
+    /// Needed for coordinators that have no certificate yet.
     pub cluster_key: Option<&'a Path>,
 }
 
-/// Where a login went; shown as the end of a sentence.
+/// Where a login was stored. Displays as a hint that completes a message to the user.
 #[derive(Debug)]
-pub struct Saved {
+pub struct SavedLogin {
     name: String,
     file: PathBuf,
     is_default: bool,
 }
 
-impl fmt::Display for Saved {
+impl fmt::Display for SavedLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, file) = (&self.name, self.file.display());
         match self.is_default {
@@ -52,34 +50,36 @@ impl fmt::Display for Saved {
     }
 }
 
-/// Replaces an earlier login to the same cluster, and never that to another.
+/// Stores the login. Replaces an earlier one for the same cluster, but never one for another
+/// cluster.
 ///
 /// # Errors
 /// If there is no home folder, or the configuration can't be read or written.
-pub fn save(login: &Login<'_>) -> anyhow::Result<Saved> {
+pub fn save(login: &Login<'_>) -> anyhow::Result<SavedLogin> {
     let file = config_file()
         .context("there is no home folder: name a configuration file in CONVOY_CONFIG")?;
     let mut config = ConfigFile::open(std::path::absolute(&file)?)?;
-    let known: ClientConfig = config.checked()?;
-    let name = choose_name(&known, login);
+    let existing: ClientConfig = config.validate()?;
+    let name = choose_name(&existing, login);
     let token_file = format!("{name}.token");
     let cluster = config.cluster(&name);
     cluster["coordinators"] = value(Array::from_iter(
         login.coordinators.iter().map(ToString::to_string),
     ));
     cluster["token_file"] = value(&token_file);
-    // With a key, whoever sits in between could make commands speak plaintext.
+    // Remove a key that is not needed: it would let a man in the middle downgrade commands to
+    // plaintext.
     cluster["cluster_key"] = (login.cluster_key.and_then(Path::to_str)).map_or(Item::None, value);
     config.set_default("default", &name);
-    config.checked::<ClientConfig>()?;
+    config.validate::<ClientConfig>()?;
     let token_file = config.file().with_file_name(token_file);
     convoy_files::ensure_folder(token_file.parent().unwrap_or(Path::new(".")))?;
     convoy_files::replace_private(&token_file, |file| {
         writeln!(file, "{}", login.token.expose())
     })?;
     config.save()?;
-    let is_default = known.default.is_none_or(|default| default == name);
-    Ok(Saved {
+    let is_default = existing.default.is_none_or(|default| default == name);
+    Ok(SavedLogin {
         name,
         file,
         is_default,
@@ -99,43 +99,51 @@ pub fn move_coordinator(
         return Ok(());
     };
     let mut config = ConfigFile::open(std::path::absolute(file)?)?;
-    for (name, cluster) in config.checked::<ClientConfig>()?.clusters {
+    for (name, cluster) in config.validate::<ClientConfig>()?.clusters {
         let token = cluster.token_file.as_deref().map(read_token_file);
-        let is_same = matches!(token, Some(Ok(token)) if token.fingerprint() == authority);
-        if is_same && cluster.coordinators.contains(old) {
+        let is_same_cluster = matches!(token, Some(Ok(token)) if token.fingerprint() == authority);
+        if is_same_cluster && cluster.coordinators.contains(old) {
             let others = cluster
                 .coordinators
                 .iter()
-                .filter(|one| ![old, new].contains(one));
-            let all = others.chain([new]).map(ToString::to_string);
-            config.cluster(&name)["coordinators"] = value(Array::from_iter(all));
+                .filter(|address| ![old, new].contains(address));
+            let addresses = others.chain([new]).map(ToString::to_string);
+            config.cluster(&name)["coordinators"] = value(Array::from_iter(addresses));
             config.save()?;
         }
     }
     Ok(())
 }
 
-fn choose_name(known: &ClientConfig, login: &Login<'_>) -> String {
-    let is_same = |cluster: &ClusterConfig| match cluster.token_file.as_deref().map(read_token_file)
+fn choose_name(existing: &ClientConfig, login: &Login<'_>) -> String {
+    let is_same_cluster =
+        |cluster: &ClusterConfig| match cluster.token_file.as_deref().map(read_token_file) {
+            Some(Ok(token)) if token.fingerprint() == login.token.fingerprint() => true,
+            // An entry with the same non-loopback address is for a cluster that this one replaced.
+            Some(_) | None => cluster
+                .coordinators
+                .iter()
+                .any(|address| !address.is_loopback() && login.coordinators.contains(address)),
+        };
+    if let Some((name, _)) = existing
+        .clusters
+        .iter()
+        .find(|(_, cluster)| is_same_cluster(cluster))
     {
-        Some(Ok(token)) if token.fingerprint() == login.token.fingerprint() => true,
-        // Whatever stood at these addresses was replaced by this cluster.
-        Some(_) | None => cluster
-            .coordinators
-            .iter()
-            .any(|address| !address.is_loopback() && login.coordinators.contains(address)),
-    };
-    if let Some((name, _)) = known.clusters.iter().find(|(_, cluster)| is_same(cluster)) {
         return name.clone();
     }
-    let plain = login.name.replace(
+    let sanitized = login.name.replace(
         |letter: char| !letter.is_ascii_alphanumeric() && letter != '_',
         "-",
     );
-    let plain = if plain.is_empty() { "convoy" } else { &plain };
-    match known.clusters.contains_key(plain) {
-        true => format!("{plain}-{:.8}", login.token.fingerprint().to_string()),
-        false => plain.to_owned(),
+    let sanitized = if sanitized.is_empty() {
+        "convoy"
+    } else {
+        &sanitized
+    };
+    match existing.clusters.contains_key(sanitized) {
+        true => format!("{sanitized}-{:.8}", login.token.fingerprint().to_string()),
+        false => sanitized.to_owned(),
     }
 }
 

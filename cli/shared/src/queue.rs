@@ -1,14 +1,14 @@
-//! How lists show the queue.
+//! Formats scheduling information for job lists.
 
 use std::collections::BTreeMap;
 
 use convoy_common::scheduling::WorkerRange;
 use convoy_status::{JobSummary, Scheduling};
 
-use crate::moment::age;
-use crate::words::one_line;
+use crate::formatting::one_line;
+use crate::timestamps::age;
 
-/// `2/4`, or `2/1:8` for a job that may be resized.
+/// Live and requested workers: `2/4`, or `2/1:8` for a job that may be resized.
 pub fn workers(job: &JobSummary) -> String {
     let min = job
         .scheduling
@@ -30,7 +30,8 @@ pub fn expected_start(scheduling: &Scheduling, now_unix_ms: u64) -> Option<Strin
     Some(format!("in {}", age(now_unix_ms, start)))
 }
 
-/// `ada 6, bob 2`: the slots that each user holds, most first. None without users.
+/// The slots that each user holds, in descending order: `ada 6, bob 2`. `None` if no active job has
+/// an owner.
 pub fn slots_by_user(jobs: &[JobSummary]) -> Option<String> {
     let mut users: BTreeMap<&str, u32> = BTreeMap::new();
     for job in jobs.iter().filter(|job| job.ended_unix_ms.is_none()) {

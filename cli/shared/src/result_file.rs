@@ -1,12 +1,12 @@
-//! Files that a user names for results: `--summary`, `--json`.
+//! Writes the result files that users request with `--summary` or `--json`.
 
 use std::path::Path;
 
 use anyhow::Context;
 use serde::Serialize;
 
-/// Whether `file`, named by `option`, can be written, as far as that can be told without writing it: better known before
-/// hours of training than after.
+/// Checks, without writing it, that `file` is writable, so as to fail before hours of training
+/// rather than after. `option` is the flag that named it.
 pub fn check(option: &str, file: &Path) -> anyhow::Result<()> {
     anyhow::ensure!(
         !file.is_dir(),
@@ -16,14 +16,14 @@ pub fn check(option: &str, file: &Path) -> anyhow::Result<()> {
     convoy_files::probe_replaceable(file).with_context(|| format!("{option} can't be written"))
 }
 
-/// Puts `result` as JSON in the place of `file`.
+/// Replaces `file` with `result` as JSON.
 pub fn write(file: &Path, result: &impl Serialize) -> anyhow::Result<()> {
     let mut json = serde_json::to_vec_pretty(result)?;
     json.push(b'\n');
     write_bytes(file, &json)
 }
 
-/// Puts `text` in the place of `file`.
+/// Replaces `file` with `text`.
 pub fn write_text(file: &Path, text: &str) -> anyhow::Result<()> {
     write_bytes(file, text.as_bytes())
 }

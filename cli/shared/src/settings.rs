@@ -1,5 +1,5 @@
-//! `--set KEY=VALUE`: changes to a job spec from the command line. They are made to its text, so
-//! that the result is checked as a file is.
+//! `--set KEY=VALUE`: overrides values in a job spec. The changes are applied to the TOML text, so
+//! that the result is validated like any spec file.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,26 +9,26 @@ use convoy_common::limits::MAX_SPEC_BYTES;
 use convoy_common::spec::JobSpec;
 use toml_edit::{DocumentMut, Item, Key, TableLike, Value};
 
-use crate::failure::Misuse;
+use crate::failure::UsageError;
 
 /// A key with its new value.
 #[derive(Clone, Debug)]
 pub struct Setting {
     tables: Vec<Key>,
     name: Key,
-    /// As it was typed; empty to remove the key.
+    /// The unparsed value. Empty to remove the key.
     value: String,
 }
 
 impl Setting {
-    /// With its tables: `optimizer.learning_rate`.
+    /// The dotted key, such as `optimizer.learning_rate`.
     #[must_use]
     pub fn key(&self) -> String {
         let parts = self.tables.iter().chain([&self.name]);
         Vec::from_iter(parts.map(|part| part.display_repr())).join(".")
     }
 
-    /// As it was typed.
+    /// The unparsed value.
     #[must_use]
     pub fn value(&self) -> &str {
         &self.value
@@ -43,30 +43,32 @@ impl Setting {
         }
     }
 
-    fn apply(&self, document: &mut DocumentMut) -> Result<(), Misuse> {
+    fn apply(&self, document: &mut DocumentMut) -> Result<(), UsageError> {
         let mut table: &mut dyn TableLike = document.as_table_mut();
         for name in &self.tables {
             let inner = table
                 .entry(name)
                 .or_insert(toml_edit::value(toml_edit::InlineTable::new()));
             table = inner.as_table_like_mut().ok_or_else(|| {
-                Misuse(format!(
+                UsageError(format!(
                     "--set {self}: {name} is no table, so it has no keys"
                 ))
             })?;
         }
         if self.value.is_empty() {
-            let missing = || Misuse(format!("--set {self}: the spec has no such key to remove"));
+            let missing =
+                || UsageError(format!("--set {self}: the spec has no such key to remove"));
             return table.remove(&self.name).map(drop).ok_or_else(missing);
         }
-        // A shell takes the quotes away. These keys hold text alone, and no key holds a date.
+        // The shell strips quotes, so infer strings: these keys are always strings, and no key is a
+        // date.
         let is_text = self.key() == "name" || self.key().starts_with("env.");
         let value = self
             .value
             .parse()
             .ok()
             .filter(|value: &Value| value.is_str() || !(is_text || value.is_datetime()));
-        // TOML has no `.01`.
+        // Also accept numbers like `.01`, which TOML does not.
         let number = self.value.parse::<f64>().ok().filter(|_| !is_text);
         let value = value.or(number.filter(|number| number.is_finite()).map(Value::from));
         let value = value.unwrap_or_else(|| self.value.as_str().into());
@@ -79,11 +81,11 @@ impl FromStr for Setting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || "write KEY=VALUE, as optimizer.learning_rate=0.01".to_owned();
-        let (key, value) = text.split_once('=').ok_or_else(wrong)?;
-        let mut tables = Key::parse(key.trim()).map_err(|_| wrong())?;
+        let syntax_error = || "write KEY=VALUE, as optimizer.learning_rate=0.01".to_owned();
+        let (key, value) = text.split_once('=').ok_or_else(syntax_error)?;
+        let mut tables = Key::parse(key.trim()).map_err(|_| syntax_error())?;
         Ok(Self {
-            name: tables.pop().ok_or_else(wrong)?,
+            name: tables.pop().ok_or_else(syntax_error)?,
             tables,
             value: value.trim().to_owned(),
         })
@@ -96,16 +98,16 @@ impl fmt::Display for Setting {
     }
 }
 
-/// The checked spec that a file with this content and name has after `settings`, in their order.
+/// Parses and validates a spec file after applying `settings` in order.
 ///
 /// # Errors
-/// If the result is wrong, or a setting names no key.
+/// If the resulting spec or the key of a setting is invalid.
 pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow::Result<JobSpec> {
     let is_edited = !settings.is_empty() && bytes.len() <= MAX_SPEC_BYTES;
     let text = is_edited
         .then(|| decode_text(bytes, file_name).ok())
         .flatten();
-    // What is no TOML gets the usual messages.
+    // If the text is not valid TOML, let the normal parser report it.
     let Some(mut document) = text.and_then(|text| text.parse::<DocumentMut>().ok()) else {
         return Ok(convoy_documents::parse(bytes, file_name)?);
     };
@@ -119,10 +121,10 @@ pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow
     )?)
 }
 
-/// The file of a spec, without what was uploaded for it.
+/// Serializes a spec as TOML, without its references to uploaded inputs.
 ///
 /// # Errors
-/// If a path is no UTF-8, or a number is beyond TOML's.
+/// If a path is not UTF-8, or a number is out of TOML's range.
 pub fn spec_text(spec: &JobSpec) -> anyhow::Result<String> {
     let mut spec = spec.clone();
     spec.inputs.clear();
@@ -137,14 +139,14 @@ mod tests {
 
     const SPEC: &str = include_str!("../../../deploy/examples/fashion-mnist.toml");
 
-    fn changed(settings: &[&str]) -> anyhow::Result<JobSpec> {
+    fn spec_with(settings: &[&str]) -> anyhow::Result<JobSpec> {
         let settings = Vec::from_iter(settings.iter().map(|text| text.parse().unwrap()));
         parse_spec(SPEC.as_bytes(), "job.toml", &settings)
     }
 
     #[test]
-    fn values_are_toml_or_else_text_and_the_last_one_counts() {
-        let spec = changed(&[
+    fn values_parse_as_toml_or_else_as_strings_and_the_last_one_wins() {
+        let spec = spec_with(&[
             "training.epochs=1",
             "training.epochs = 7",
             "name=2026-12-27",
@@ -163,30 +165,30 @@ mod tests {
     }
 
     #[test]
-    fn empty_value_removes_a_key_and_no_other() {
-        let spec = changed(&["optimizer.clip_norm=1", "optimizer.clip_norm="]).unwrap();
-        assert_eq!(spec, changed(&[]).unwrap());
+    fn empty_value_removes_a_key_that_must_exist() {
+        let spec = spec_with(&["optimizer.clip_norm=1", "optimizer.clip_norm="]).unwrap();
+        assert_eq!(spec, spec_with(&[]).unwrap());
         for missing in ["optimizer.clip_nrom=", "nothing.name="] {
-            let error = changed(&[missing]).unwrap_err().to_string();
+            let error = spec_with(&[missing]).unwrap_err().to_string();
             assert!(error.contains("no such key"), "{error}");
         }
     }
 
     #[test]
-    fn spec_is_read_from_its_text_as_it_was() {
-        let spec = changed(&["data.mean=[0.1]", "env.A=b"]).unwrap();
+    fn spec_round_trips_through_its_text() {
+        let spec = spec_with(&["data.mean=[0.1]", "env.A=b"]).unwrap();
         let text = spec_text(&spec).unwrap();
         assert_eq!(parse_spec(text.as_bytes(), "fork.toml", &[]).unwrap(), spec);
     }
 
     #[test]
-    fn wrong_key_is_answered_as_in_a_file() {
-        let error = changed(&["optimizer.learning_rat=1"])
+    fn unknown_key_gets_the_same_error_as_in_a_file() {
+        let error = spec_with(&["optimizer.learning_rat=1"])
             .unwrap_err()
             .to_string();
         assert!(error.contains("job.toml with --set"), "{error}");
         assert!(error.contains("learning_rate"), "{error}");
-        let error = changed(&["name.first=1"]).unwrap_err().to_string();
+        let error = spec_with(&["name.first=1"]).unwrap_err().to_string();
         assert!(error.contains("name is no table"), "{error}");
         assert!("epochs".parse::<Setting>().is_err());
     }

@@ -1,4 +1,5 @@
-//! Whether the data that a job spec names can be trained on, and whether two specs mean the same run.
+//! Opens and validates the data and network file that a job spec names, and checks whether two
+//! specs describe the same run.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,9 +14,9 @@ use convoy_inputs::Store;
 use convoy_network::{BuiltInNetwork, NetworkFile};
 
 use crate::display::TransferBar;
-use crate::words::{grouped, printable};
+use crate::formatting::{grouped, printable};
 
-/// How much work the data of a spec makes.
+/// The size and shape of a spec's data, as found by [`check_data`].
 #[derive(Clone, Debug)]
 pub struct Workload {
     /// How epochs are cut into steps.
@@ -26,24 +27,24 @@ pub struct Workload {
     pub validation_samples: u64,
     /// Shape of all images.
     pub images: ImageShape,
-    /// The network for as many classes as the data have.
+    /// The model spec with the dataset's number of classes.
     pub model: ModelSpec,
-    /// As [`uses_batch_statistics`].
+    /// See [`uses_batch_statistics`].
     pub uses_batch_statistics: bool,
     /// Names of the classes, if the data name any.
     pub class_names: Vec<String>,
-    /// The same wherever the same samples have the same labels.
+    /// Equal for datasets with the same samples and labels.
     pub fingerprint: convoy_data::Fingerprint,
-    /// What the network declares.
+    /// The inputs and targets that the network declares.
     pub task: Option<Task>,
-    /// What may be a mistake in the data, a line each.
+    /// Possible mistakes in the data, one line each.
     pub notes: Vec<String>,
 }
 
 impl Workload {
-    /// How many samples each split has, as part of a sentence.
+    /// For example, `60,000 training and 10,000 test`.
     #[must_use]
-    pub fn splits(&self) -> String {
+    pub fn describe_splits(&self) -> String {
         let train = grouped(self.plan.samples());
         let test = grouped(self.test_samples);
         match self.validation_samples {
@@ -56,30 +57,31 @@ impl Workload {
     }
 }
 
-/// Whether a run that began with the spec `json` can go on with `spec`, whose relative paths started from `folder`. That folder may
-/// have had another name then.
+/// Whether a run that started with the spec `json` can resume with `spec`, whose paths were
+/// resolved against `folder`. The folder may have been renamed since.
 #[must_use]
-pub fn is_same(json: &str, spec: &JobSpec, folder: &Path) -> bool {
-    JobSpec::from_json(json).is_ok_and(|mut known| {
-        known.resolve_paths(folder);
-        known == *spec
+pub fn is_same_spec(json: &str, spec: &JobSpec, folder: &Path) -> bool {
+    JobSpec::from_json(json).is_ok_and(|mut original| {
+        original.resolve_paths(folder);
+        original == *spec
     })
 }
 
-/// The file of a network that goes with a job.
+/// A custom network file that must be sent with a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NetworkToSend {
-    /// Where it lies here.
+pub struct PinnedNetwork {
+    /// The path on this machine.
     pub path: PathBuf,
-    /// By which the job knows it.
+    /// The content hash, by which the spec refers to the file.
     pub sha256: String,
 }
 
-/// From now on `spec`, whose relative paths start from `folder`, names a network of the user's own by its content: another file is another run.
+/// Makes `spec` refer to its custom network file by content hash, so that a changed file means a
+/// different run. Relative paths are resolved against `folder`.
 ///
 /// # Errors
-/// If it can't be read.
-pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<NetworkToSend>> {
+/// If the file can't be read.
+pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<PinnedNetwork>> {
     let is_pinned = spec.model.network_sha256().is_some();
     let Some(file) = spec.model.file.as_ref().filter(|_| !is_pinned) else {
         return Ok(None);
@@ -87,10 +89,10 @@ pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<N
     let path = folder.join(file);
     let sha256 = sha256_of(&path).context("model.file can't be used")?;
     spec.model.set_network_sha256(&sha256);
-    Ok(Some(NetworkToSend { path, sha256 }))
+    Ok(Some(PinnedNetwork { path, sha256 }))
 }
 
-/// The folder of the store that [`open_data`] downloads the data of `spec` into, if it does.
+/// The folder that [`open_data`] downloads into, or `None` if all data of `spec` is local.
 #[must_use]
 pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
     let is_downloaded = spec
@@ -102,7 +104,7 @@ pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
     is_downloaded.then(|| Store::for_user().folder().to_path_buf())
 }
 
-/// With the inputs and targets that the network declares.
+/// Opens the data with the inputs and targets that the network declares.
 pub fn open_data(data: &DataSpec, model: &ModelSpec) -> anyhow::Result<Splits> {
     let task = convoy_network::model_task(model).context("model.file can't be used")?;
     Ok(with_files(|files| {
@@ -110,13 +112,14 @@ pub fn open_data(data: &DataSpec, model: &ModelSpec) -> anyhow::Result<Splits> {
     })?)
 }
 
-/// Shows the progress of what `read` downloads.
+/// Calls `read`, showing a progress bar for any downloads.
 pub fn with_files<T>(read: impl FnOnce(&Files) -> T) -> T {
     let bar = TransferBar::start(false);
     read(&Files::new(None, Arc::clone(bar.progress())))
 }
 
-/// Whether the network is known to normalise by a shard's statistics. `file` is `model.file`, if that is open.
+/// Whether the network is known to normalise with per-shard batch statistics. `file` is the opened
+/// `model.file`, if available.
 #[must_use]
 pub fn uses_batch_statistics(model: &ModelSpec, file: Option<&NetworkFile>) -> bool {
     match model.network() {
@@ -129,8 +132,8 @@ pub fn uses_batch_statistics(model: &ModelSpec, file: Option<&NetworkFile>) -> b
     }
 }
 
-/// What a built-in network or the open `file` declares; none for a classifier, and for a file that
-/// is not open.
+/// The task that the built-in network or `file` declares. `None` for a classifier, or if the file
+/// was not opened.
 #[must_use]
 pub fn declared_task(model: &ModelSpec, file: Option<&NetworkFile>) -> Option<Task> {
     match model.network() {
@@ -151,7 +154,8 @@ pub fn recognise(
     })?)
 }
 
-/// Opens the data as [`Files::inspect`] does, with a line for each kind of file or row that is not used.
+/// Opens the data as [`Files::inspect`] does, with a line for each kind of file or row that is not
+/// used.
 pub fn inspect_data(
     data: &DataSpec,
     classes: Option<u32>,
@@ -162,8 +166,8 @@ pub fn inspect_data(
     Ok((splits, notes.iter().map(|note| printable(note)).collect()))
 }
 
-/// Opens both splits, checks everything but the pixels, also against the network, and cuts the epochs.
-/// `is_new` is false for a job that may have begun already.
+/// Opens the splits, validates everything but the pixels (also against the network), and divides
+/// the epochs into steps. `is_new` is false for a job that may have started already.
 pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
     let (data, seed) = (&spec.data, spec.training.seed);
     let file = spec.model.file.as_deref().map(NetworkFile::open);
@@ -180,11 +184,11 @@ pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
         u64::from(spec.training.global_batch),
         spec.data_shards(),
     )?;
-    let named = [("training", &splits.train), ("test", &splits.test)]
+    let named_splits = [("training", &splits.train), ("test", &splits.test)]
         .into_iter()
         .chain(splits.validation.iter().map(|split| ("validation", split)));
     Ok(Workload {
-        notes: named
+        notes: named_splits
             .flat_map(|(name, split)| {
                 split
                     .notes()
@@ -216,7 +220,7 @@ mod tests {
     const SPEC: &str = include_str!("../../../deploy/examples/fashion-mnist.toml");
 
     #[test]
-    fn run_with_another_network_file_of_the_same_name_is_another_one() {
+    fn changed_network_file_makes_it_a_different_run() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("net.graph");
         let spec_with = |content: &str| {
@@ -231,7 +235,7 @@ mod tests {
         let json = spec_with("one").to_json().unwrap();
         let is_same_run = |mut spec: JobSpec| {
             spec.resolve_paths(folder.path());
-            is_same(&json, &spec, folder.path())
+            is_same_spec(&json, &spec, folder.path())
         };
         assert!(is_same_run(spec_with("one")));
         assert!(!is_same_run(spec_with("another")));

@@ -1,4 +1,4 @@
-//! The outcome of a run, for scripts.
+//! Builds the machine-readable summary of a run (`--summary`).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,31 +12,31 @@ use convoy_status::Job;
 
 use crate::goodput::goodput;
 
-/// The logs of as many workers as there may be, with the longest paths, are shorter.
+/// More than a summary needs with the maximum number of workers and the longest log paths.
 const MAX_SUMMARY_BYTES: u64 = 4 << 20;
 
-/// What the view of a job that has ended, or was given up, amounts to.
+/// Summarises the last view of a job that has ended or was abandoned.
 pub fn summarise(
     job: Option<JobId>,
     outcome: Outcome,
     reason: String,
     view: &v1::JobView,
-    wall: Duration,
+    wall_time: Duration,
 ) -> RunSummary {
     let progress = view.progress.clone().unwrap_or_default();
     let checkpoint = view.checkpoints.last();
-    let shown = Job::from(view.clone());
-    let evaluation = shown.evaluations.last();
-    // A checkpoint can be newer than the progress, which is reported now and then.
-    let (reached, epochs) =
+    let status = Job::from(view.clone());
+    let evaluation = status.evaluations.last();
+    // A checkpoint can be newer than the progress, which is only reported periodically.
+    let (checkpoint_step, epochs) =
         checkpoint.map_or((0, 0), |checkpoint| (checkpoint.step, checkpoint.epoch));
     let steps = progress
         .position
         .map_or(0, |position| position.step)
-        .max(reached);
+        .max(checkpoint_step);
     let mut workers: Vec<_> = view.workers.iter().collect();
     workers.sort_by_key(|worker| worker.worker_id);
-    // Others were lost on the way, or left.
+    // Workers without shards were lost or have left.
     let members = workers.iter().filter(|worker| !worker.shards.is_empty());
     RunSummary {
         format: SUMMARY_FORMAT,
@@ -50,14 +50,14 @@ pub fn summarise(
             count: progress.skipped,
             first: progress.skipped_steps,
         },
-        skipped_samples: shown.skipped_samples.map(Into::into),
+        skipped_samples: status.skipped_samples.map(Into::into),
         coordinator_waits: progress.coordinator_waits,
-        test_accuracy: shown.test_accuracy,
+        test_accuracy: status.test_accuracy,
         test_loss: evaluation.map(|evaluation| evaluation.loss),
         metrics: evaluation
-            .map(|one| one.metrics.clone())
+            .map(|entry| entry.metrics.clone())
             .unwrap_or_default(),
-        wall_seconds: wall.as_secs_f64(),
+        wall_seconds: wall_time.as_secs_f64(),
         images_per_second: Some(progress.images_per_second).filter(|rate| *rate > 0.0),
         goodput: goodput(view),
         workers: u32::try_from(members.count()).unwrap_or(u32::MAX),
@@ -67,8 +67,12 @@ pub fn summarise(
             .and_then(|c| Digest::try_from(c.weights_sha256.as_slice()).ok())
             .map(|d| d.to_string()),
         checkpoint: checkpoint.map(manifest),
-        best_checkpoint: view.checkpoints.iter().find(|one| one.best).map(manifest),
-        best_not_kept: shown.best_not_kept,
+        best_checkpoint: view
+            .checkpoints
+            .iter()
+            .find(|entry| entry.best)
+            .map(manifest),
+        best_not_kept: status.best_not_kept,
         logs: workers
             .iter()
             .filter(|w| !w.log_path.is_empty())
@@ -81,7 +85,7 @@ fn manifest(checkpoint: &v1::Manifest) -> PathBuf {
     Path::new(&checkpoint.folder).join(MANIFEST_FILE)
 }
 
-/// All epochs of a job have the same number of steps.
+/// The number of epochs completed after `steps`. All epochs of a job have equally many steps.
 pub fn completed_epochs(steps: u64, progress: &v1::Progress) -> u32 {
     if progress.steps == 0 {
         return 0;
@@ -92,10 +96,11 @@ pub fn completed_epochs(steps: u64, progress: &v1::Progress) -> u32 {
         .min(progress.epochs)
 }
 
-/// Removes the summary of an earlier run: what is there after this one, however it ends, is its own. A file that is
-/// something else stays until there is something to put in its place.
-pub fn forget(file: &Path) -> Result<(), FileError> {
-    // Where a link leads to; the link stays. What is only written to (`>> all.txt`, named /dev/stdout) is nobody's to remove.
+/// Removes an earlier run's summary, so that it cannot be mistaken for this run's. A file that is
+/// not a summary is left until it is overwritten.
+pub fn remove_stale_summary(file: &Path) -> Result<(), FileError> {
+    // For a symlink, remove the target. Never remove a file named by a descriptor, such as
+    // /dev/stdout with `>> all.txt`.
     let Some(file) = convoy_files::replaced_file(file)? else {
         return Ok(());
     };
@@ -106,10 +111,10 @@ pub fn forget(file: &Path) -> Result<(), FileError> {
 }
 
 fn is_summary(file: &Path) -> bool {
-    let small = std::fs::metadata(file)
-        .is_ok_and(|found| found.is_file() && found.len() <= MAX_SUMMARY_BYTES);
+    let is_small = std::fs::metadata(file)
+        .is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MAX_SUMMARY_BYTES);
     let read = || serde_json::from_slice::<RunSummary>(&std::fs::read(file).ok()?).ok();
-    small && read().is_some()
+    is_small && read().is_some()
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Starts `convoy-worker` with its libtorch, and offers to fetch that where there is none.
+//! Locates the `convoy-worker` binary and its libtorch, and offers to download libtorch if it is
+//! missing.
 
 use std::io::{IsTerminal, stderr, stdin};
 use std::path::{Path, PathBuf};
@@ -9,14 +10,14 @@ use convoy_process::sibling_binary;
 use convoy_setup::libtorch::{self, SETUP_HINT, VERSION, wheels};
 use convoy_setup::{data_folder, installed, staging};
 
-/// The worker beside this program.
+/// The worker binary next to this executable, with the environment variable that locates libtorch.
 pub struct WorkerProgram {
     path: PathBuf,
     environment: Option<(String, String)>,
 }
 
 impl WorkerProgram {
-    /// With whatever libtorch there is.
+    /// Succeeds even if libtorch is missing.
     pub fn find() -> anyhow::Result<Self> {
         Ok(Self {
             path: sibling_binary("convoy-worker")?,
@@ -24,26 +25,26 @@ impl WorkerProgram {
         })
     }
 
-    /// With a libtorch: at a terminal, one that is fetched now if the user agrees.
-    pub fn ready() -> anyhow::Result<Self> {
+    /// Like [`Self::find`], but requires libtorch. On a terminal, offers to download it.
+    pub fn find_with_libtorch() -> anyhow::Result<Self> {
         let program = Self::find()?;
         if !program.lacks_libtorch() {
             return Ok(program);
         }
         let folder = data_folder()?;
-        let question = format!(
+        let prompt = format!(
             "libtorch {VERSION} was not found. Download it now (544 MB, into {})? [Y/n]",
             folder.display()
         );
         anyhow::ensure!(
-            agrees(&question),
+            confirm(&prompt),
             "libtorch {VERSION} was not found: {SETUP_HINT}"
         );
         fetch_libtorch(&folder)?;
         Self::find()
     }
 
-    /// Without arguments yet.
+    /// A command that runs the worker, without arguments.
     #[must_use]
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
@@ -51,38 +52,39 @@ impl WorkerProgram {
         command
     }
 
-    /// Whether the dynamic linker knows none either.
+    /// Whether neither Convoy nor the dynamic linker finds libtorch.
     #[must_use]
     pub fn lacks_libtorch(&self) -> bool {
-        let is_missed = |said: &str| {
+        let is_link_error = |message: &str| {
             ["libtorch_cpu.so: ", "libc10.so: "]
                 .iter()
-                .any(|name| said.contains(&format!("shared libraries: {name}")))
+                .any(|name| message.contains(&format!("shared libraries: {name}")))
         };
         self.environment.is_none()
             && self
                 .command()
                 .arg("--version")
                 .output()
-                .is_ok_and(|ran| is_missed(&String::from_utf8_lossy(&ran.stderr)))
+                .is_ok_and(|output| is_link_error(&String::from_utf8_lossy(&output.stderr)))
     }
 }
 
-/// Into a data folder, unless it is there and whole. Returns where it is.
+/// Downloads libtorch into the data folder `folder`, unless it is already installed intact. Returns
+/// its path.
 pub fn fetch_libtorch(folder: &Path) -> anyhow::Result<PathBuf> {
-    let (_lock, place) = (staging::lock(folder)?, libtorch::install_path(folder));
-    if installed::find_mismatch(&place, &wheels::identity()).is_some() {
+    let (_lock, install_dir) = (staging::lock(folder)?, libtorch::install_path(folder));
+    if installed::find_mismatch(&install_dir, &wheels::identity()).is_some() {
         eprint_line(format_args!("downloading libtorch {VERSION} (544 MB)"));
-        wheels::fetch(&place)?;
+        wheels::fetch(&install_dir)?;
     }
-    Ok(place)
+    Ok(install_dir)
 }
 
-fn agrees(question: &str) -> bool {
+fn confirm(prompt: &str) -> bool {
     if !stdin().is_terminal() || !stderr().is_terminal() {
         return false;
     }
-    eprint_line(question);
+    eprint_line(prompt);
     let answer = stdin().lines().next().and_then(Result::ok);
     answer.is_some_and(|answer| ["", "y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }

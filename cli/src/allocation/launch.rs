@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use convoy_access::{Access, ClusterKey};
 use convoy_cli::arguments::{NodeRange, RendezvousFlags};
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 
 use super::gpus;
 use super::slurm::{Step, StepFiles};
@@ -55,7 +55,7 @@ impl Launch {
         let tasks = slurm.as_ref().map(|step| NodeRange::exactly(step.tasks));
         let Some(nodes) = flags.rendezvous.nnodes.or(tasks) else {
             return match flags.rendezvous.is_given() {
-                true => Err(Misuse(
+                true => Err(UsageError(
                     "add --nnodes, with the number of nodes that run this command".to_owned(),
                 )
                 .into()),
@@ -68,7 +68,9 @@ impl Launch {
             (None, Some(step)) => Venue::Slurm(step.files(&absolute(flags.work_dir)?)),
             (None, None) => {
                 let cure = "add --rdzv-endpoint HOST, with the same one of them on all";
-                return Err(Misuse(format!("{nodes} nodes need a place to meet: {cure}")).into());
+                return Err(
+                    UsageError(format!("{nodes} nodes need a place to meet: {cure}")).into(),
+                );
             }
         };
         if nodes.max == 1 && slurm.as_ref().is_some_and(|step| step.absent_tasks > 0) {
@@ -160,7 +162,7 @@ fn local_address(text: &str) -> anyhow::Result<IpAddr> {
                 .iter()
                 .map(|found| format!("{} ({})", found.name, found.ip())),
         );
-        Misuse(format!(
+        UsageError(format!(
             "--local-addr {text} is no IP address, and no interface with one; there are {}",
             known.join(", ")
         ))

@@ -188,7 +188,7 @@ async fn take_part(
         Answer::Start(roster, seat) => (roster, seat, false),
         Answer::Running(roster) => (roster, late_seat(&hello)?, true),
         Answer::CalledOff(_) if launch.slurm.is_some() => {
-            return Ok(Outcome::Left(failure::FAILED.into()));
+            return Ok(Outcome::Left(failure::EXIT_FAILURE.into()));
         }
         Answer::Refused(reason) | Answer::CalledOff(reason) => anyhow::bail!(reason),
     };

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use convoy_cli::arguments::Coordinators;
+use convoy_cli::arguments::ClusterFlags;
 use convoy_client::{CoordinatorAddress, InvalidAddress};
 use convoy_common::accounts::Role;
 use convoy_common::ids::{InvalidId, UserName};
@@ -38,7 +38,7 @@ pub(crate) struct TokenArguments {
     #[arg(long)]
     pub(crate) for_agents: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -57,7 +57,7 @@ pub(crate) struct LoginArguments {
 #[derive(Debug, Args)]
 pub(crate) struct UserArguments {
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
     #[command(subcommand)]
     pub(crate) command: UserCommand,
 }

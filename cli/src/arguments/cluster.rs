@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use convoy_cli::arguments::Coordinators;
+use convoy_cli::arguments::ClusterFlags;
 use convoy_client::CoordinatorAddress;
 use convoy_common::accounts::HostRole;
 use convoy_common::ids::NodeId;
@@ -18,7 +18,7 @@ pub(crate) const JOIN_TOKEN_HOURS: u32 = 24;
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArguments {
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
     #[command(subcommand)]
     pub(crate) command: ClusterCommand,
 }

@@ -1,7 +1,7 @@
 //! What can be typed about the jobs and nodes of a cluster.
 
 use clap::Args;
-use convoy_cli::arguments::{Coordinators, job_id, label};
+use convoy_cli::arguments::{ClusterFlags, job_id, label};
 use convoy_common::ids::{InvalidId, JobId, NodeId, UserName};
 use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
@@ -39,7 +39,7 @@ pub(crate) struct SubmitArguments {
     #[arg(long, requires = "wait")]
     pub(crate) plain: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -54,7 +54,7 @@ pub(crate) struct PsArguments {
     #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
     pub(crate) output: ListForm,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -63,7 +63,7 @@ pub(crate) struct NodesArguments {
     #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
     pub(crate) output: ListForm,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -81,7 +81,7 @@ pub(crate) struct DrainArguments {
     #[arg(long, conflicts_with = "undo")]
     pub(crate) wait: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -93,7 +93,7 @@ pub(crate) struct ForgetArguments {
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -120,7 +120,7 @@ pub(crate) struct CancelArguments {
     #[arg(long, value_name = "TEXT", default_value = "as `convoy cancel` asked")]
     pub(crate) reason: String,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -132,7 +132,7 @@ pub(crate) struct PauseArguments {
     #[arg(long, value_name = "TEXT", default_value = "as `convoy pause` asked")]
     pub(crate) reason: String,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -144,7 +144,7 @@ pub(crate) struct ResumeArguments {
     #[arg(long)]
     pub(crate) from_start: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -165,7 +165,7 @@ pub(crate) struct LogsArguments {
     #[arg(long, value_name = "LINES", value_parser = clap::value_parser!(u32).range(..=i64::from(MAX_TAIL_LINES)))]
     pub(crate) tail: Option<u32>,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -186,7 +186,7 @@ pub(crate) struct EventsArguments {
     #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
     pub(crate) output: OutputForm,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -195,7 +195,7 @@ pub(crate) struct TopArguments {
     #[arg(value_parser = job_id)]
     pub(crate) job: Option<JobId>,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 /// One answer of a coordinator has no room for more.
@@ -228,7 +228,7 @@ pub(crate) struct ResubmitArguments {
     #[arg(long)]
     pub(crate) as_admin: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 pub(super) fn node_id(text: &str) -> Result<NodeId, InvalidId> {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use convoy_cli::arguments::{Coordinators, RendezvousFlags};
+use convoy_cli::arguments::{ClusterFlags, RendezvousFlags};
 
 #[derive(Debug, Args)]
 pub(crate) struct DemoArguments {
@@ -47,5 +47,5 @@ pub(crate) struct DoctorArguments {
     #[command(flatten)]
     pub(crate) rendezvous: RendezvousFlags,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }

@@ -1,7 +1,7 @@
 //! What can be typed about sizes, priorities and quotas.
 
 use clap::{Args, Subcommand};
-use convoy_cli::arguments::{Coordinators, job_id};
+use convoy_cli::arguments::{ClusterFlags, job_id};
 use convoy_common::ids::{InvalidId, JobId, UserName};
 use convoy_common::scheduling::{Priority, WorkerRange};
 
@@ -16,7 +16,7 @@ pub(crate) struct ScaleArguments {
     #[arg(value_name = "N|MIN:MAX")]
     pub(crate) workers: WorkerRange,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -28,13 +28,13 @@ pub(crate) struct PriorityArguments {
     #[arg(value_name = "high|normal|low")]
     pub(crate) priority: Priority,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct QuotaArguments {
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
     #[command(subcommand)]
     pub(crate) command: QuotaCommand,
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use convoy_cli::arguments::{Coordinators, job_id};
+use convoy_cli::arguments::{ClusterFlags, job_id};
 use convoy_common::ids::JobId;
 
 #[derive(Debug, Args)]
@@ -45,5 +45,5 @@ pub(crate) struct RemovalOptions {
     #[arg(long, requires = "work_dir")]
     pub(crate) unfinished: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }

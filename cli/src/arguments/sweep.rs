@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use convoy_cli::arguments::Coordinators;
+use convoy_cli::arguments::ClusterFlags;
 use convoy_common::scheduling::WorkerRange;
 
 use super::{OutputForm, WORK_DIR};
@@ -45,5 +45,5 @@ pub(crate) struct SweepArguments {
     #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
     pub(crate) output: OutputForm,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use convoy_checkpoint::{MANIFEST_FILE, WeightsFile};
-use convoy_cli::failure::sentence;
-use convoy_cli::words::printable;
+use convoy_cli::failure::error_line;
+use convoy_cli::formatting::printable;
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_output::eprint_line;
 use tempfile::TempDir;
@@ -98,7 +98,7 @@ pub(crate) fn resolve_init(
             // It may be a file on the nodes, and whoever needs that says if it is missing.
             eprint_line(format_args!(
                 "note: model.init is taken for a file: {}",
-                sentence(&error)
+                error_line(&error)
             ));
             return Ok(());
         }

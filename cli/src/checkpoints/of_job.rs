@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use convoy_checkpoint::{
     Digest, FORMAT_VERSION, Manifest, SliceRecord, StoredCheckpoint, checkpoint_folder,
 };
-use convoy_cli::words::{grouped, one_line};
+use convoy_cli::formatting::{grouped, one_line};
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
 use convoy_output::eprint_line;
 use convoy_proto::v1;

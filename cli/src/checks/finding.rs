@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
 use serde::{Deserialize, Serialize};
 
 /// A node's findings must fit into one message of the rendezvous.

@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode, Stdio};
 use convoy_access::tokens::{KeyTokens, Scope};
 use convoy_access::unix_seconds;
 use convoy_cli::Interrupts;
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 use convoy_client::{AccountsClient, Caller, CoordinatorsClient};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
@@ -38,7 +38,7 @@ pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
     let token = issue(&arguments.coordinators.caller()?, request)?;
     print_line(token.ok_or_else(|| {
         let why = "a token needs `convoy login` first, or the cluster's key with --cluster-key; a cluster without a key needs no token";
-        Misuse(why.to_owned())
+        UsageError(why.to_owned())
     })?);
     Ok(ExitCode::SUCCESS)
 }

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use convoy_cli::audit::{audited, judged, verdict};
+use convoy_cli::audit::{audit_job, audit_ledger, verdict};
 use convoy_cli::display::table;
-use convoy_cli::failure::FAILED;
-use convoy_cli::words::{count, grouped, printable, skipped_samples};
+use convoy_cli::failure::EXIT_FAILURE;
+use convoy_cli::formatting::{count, grouped, printable, skipped_samples};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::ledger::{Audit, Contribution, Ledger};
@@ -22,7 +22,7 @@ const SHOWN_CONTRIBUTIONS: usize = 12;
 
 /// Proves that each sample entered the job's history exactly once in each epoch, or says what speaks against it.
 pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
-    let ledger = async |found: &FoundJob| audited(found.jobs.ledger(&found.id).await?);
+    let ledger = async |found: &FoundJob| audit_ledger(found.jobs.ledger(&found.id).await?);
     let (ledger, audit) = block_on(arguments.place.with_job(&arguments.job, ledger))?;
     match arguments.output {
         OutputForm::Table => print_line(table(&rows(&arguments.job, &ledger, &audit))),
@@ -37,13 +37,13 @@ pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
     Ok(if audit.is_clean() {
         ExitCode::SUCCESS
     } else {
-        ExitCode::from(FAILED)
+        ExitCode::from(EXIT_FAILURE)
     })
 }
 
 /// The verdict about a job that is over, in one sentence; none where the ledger can't be read any more.
 pub(crate) async fn closing_verdict(jobs: &JobsClient, job: &JobId) -> Option<String> {
-    judged(jobs, job).await.ok().map(|(_, verdict)| verdict)
+    audit_job(jobs, job).await.ok().map(|(_, verdict)| verdict)
 }
 
 #[derive(Serialize)]

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use convoy_cli::formatting::grouped;
 use convoy_cli::result_file;
-use convoy_cli::words::grouped;
 use convoy_client::{BackupDownload, Caller};
 use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, summarize_state};
 use convoy_output::{eprint_line, print_line};

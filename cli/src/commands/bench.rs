@@ -49,7 +49,7 @@ async fn in_allocation(
     launch: Launch,
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<ExitCode> {
-    let checked = WorkerProgram::ready().and_then(|_| {
+    let checked = WorkerProgram::find_with_libtorch().and_then(|_| {
         Ok(command
             .spec()
             .map(convoy_documents::base_folder)

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use anyhow::Context;
-use convoy_cli::words::{count, printable};
+use convoy_cli::formatting::{count, printable};
 use convoy_common::spec::{DataFiles, JobSpec, OnBroken};
 use convoy_common::task::Task;
 use convoy_data::{ContentCheck, DataError, Dataset, Defect, ImagesError, Sample, SampleId};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::process::ExitCode;
 
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
 use convoy_client::JobsClient;
 use convoy_common::ids::{InvalidId, JobId, UserName};
 use convoy_output::print_line;

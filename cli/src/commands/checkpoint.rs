@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_checkpoint::{ExportReport, MANIFEST_FILE, Manifest, read_manifest, verify};
-use convoy_cli::display::list::{Column, known, list};
+use convoy_cli::display::list::{Column, list, or_dash};
 use convoy_cli::display::table;
+use convoy_cli::formatting::{count, grouped, size};
 use convoy_cli::result_file;
-use convoy_cli::words::{count, grouped, size};
 use convoy_output::{eprint_line, print_line};
 use convoy_status::{Checkpoint, Job};
 use serde::Serialize;
@@ -32,10 +32,10 @@ const COLUMNS: [Column<Line>; 7] = [
     Column::always("STEP", |one| Cell::new(grouped(one.checkpoint.step))),
     Column::always("EPOCH", |one| Cell::new(one.checkpoint.epoch)),
     Column::always("SIZE", |one| Cell::new(size(one.checkpoint.bytes))),
-    Column::always("TEST METRICS", |one| known(one.metrics.as_ref())),
-    Column::always("BEST", |one| known(one.best)),
+    Column::always("TEST METRICS", |one| or_dash(one.metrics.as_ref())),
+    Column::always("BEST", |one| or_dash(one.best)),
     Column::always("FINAL", |one| {
-        known(one.checkpoint.is_final.then_some("yes"))
+        or_dash(one.checkpoint.is_final.then_some("yes"))
     }),
     Column::always("WHERE", |one| Cell::new(places(&one.checkpoint))),
 ];

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, known, list};
-use convoy_cli::words::{grouped, one_line};
+use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::formatting::{grouped, one_line};
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient, JobsClient};
 use convoy_common::ids::NodeId;
 use convoy_output::{eprint_line, print_line};
@@ -136,8 +136,8 @@ const COLUMNS: [Column<Coordinator>; 6] = [
             Standing::Leaving => "leaving",
         })
     }),
-    Column::always("STATE", |one| known(one.state.as_ref())),
-    Column::always("MATCHED", |one| known(one.matched.map(grouped))),
+    Column::always("STATE", |one| or_dash(one.state.as_ref())),
+    Column::always("MATCHED", |one| or_dash(one.matched.map(grouped))),
     Column::always("BUILD", |one| Cell::new(one_line(&one.build))),
     Column::always("ADDRESS", |one| Cell::new(one_line(&one.address))),
 ];

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use convoy_cli::words::{count, grouped};
+use convoy_cli::formatting::{count, grouped};
 use convoy_common::spec::{BoxFormat, DataFiles, DataLayout};
 use convoy_data::{ContentFindings, Dataset, Occurrences, SampleId, similar_classes};
 

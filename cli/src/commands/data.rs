@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
+use convoy_cli::formatting::{count, printable};
 use convoy_cli::spec_file;
-use convoy_cli::words::{count, printable};
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
 use convoy_data::{Files, ImagesError, PackOptions, Split, pack, spec_lines};

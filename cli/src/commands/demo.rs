@@ -16,7 +16,7 @@ const SPEC: &str = ".convoy/fashion-mnist.toml";
 
 /// Fetches what is missing, and runs the example spec.
 pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
-    WorkerProgram::ready()?;
+    WorkerProgram::find_with_libtorch()?;
     let data = match &arguments.data {
         Some(folder) => absolute(folder)?,
         None => {

@@ -4,11 +4,11 @@ use std::fmt::Write;
 use std::process::ExitCode;
 
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, known, list};
+use convoy_cli::display::list::{Column, list, or_dash};
 use convoy_cli::display::{step_results, table};
+use convoy_cli::formatting::{duration_ms, grouped, one_line, printable, skipped_samples};
 use convoy_cli::goodput;
-use convoy_cli::moment::{age, now_unix_ms, utc};
-use convoy_cli::words::{duration_ms, grouped, one_line, printable, skipped_samples};
+use convoy_cli::timestamps::{age, now_unix_ms, utc};
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::scheduling::WorkerRange;
@@ -24,7 +24,7 @@ const SHOWN: usize = 5;
 
 const WORKERS: [Column<Worker>; 15] = [
     Column::always("WORKER", |worker| Cell::new(worker.worker)),
-    Column::always("RANK", |worker| known(worker.rank)),
+    Column::always("RANK", |worker| or_dash(worker.rank)),
     Column::always("STATE", |worker| {
         Cell::new(match &worker.gone {
             None => one_line(&worker.state),
@@ -34,7 +34,7 @@ const WORKERS: [Column<Worker>; 15] = [
     Column::always("NODE", |worker| Cell::new(&worker.node)),
     Column::always("SLOT", |worker| Cell::new(worker.slot)),
     Column::wide("SHARDS", |worker| Cell::new(shards(&worker.shards))),
-    Column::always("MS/SHARD", |worker| known(worker.shard_ms.map(tenths))),
+    Column::always("MS/SHARD", |worker| or_dash(worker.shard_ms.map(tenths))),
     Column::wide("DATA", |worker| part(worker, |times| times.data_ms)),
     Column::wide("FORWARD", |worker| part(worker, |times| times.forward_ms)),
     Column::wide("BACKWARD", |worker| part(worker, |times| times.backward_ms)),
@@ -43,8 +43,8 @@ const WORKERS: [Column<Worker>; 15] = [
     }),
     Column::wide("WAITING", |worker| part(worker, |times| times.waiting_ms)),
     Column::wide("UPDATE", |worker| part(worker, |times| times.update_ms)),
-    Column::always("PID", |worker| known(worker.pid)),
-    Column::always("LOG", |worker| known(worker.log.as_deref().map(one_line))),
+    Column::always("PID", |worker| or_dash(worker.pid)),
+    Column::always("LOG", |worker| or_dash(worker.log.as_deref().map(one_line))),
 ];
 
 /// Shows one job.
@@ -83,7 +83,7 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
     rows.extend(warnings.map(|warning| ("warning", lines(warning))));
     rows.extend(times(job, now_unix_ms).map(|line| ("submitted", line)));
     rows.extend(job.progress.iter().map(|one| ("progress", progress(one))));
-    let goodput = job.goodput.map(goodput::of);
+    let goodput = job.goodput.map(goodput::from_status);
     let goodput = goodput.as_ref().and_then(goodput::line);
     rows.extend(goodput.map(|line| ("goodput", line)));
     let newest = |count: usize| count.saturating_sub(SHOWN);
@@ -226,7 +226,7 @@ fn shards(shards: &[u32]) -> String {
 }
 
 fn part(worker: &Worker, part: fn(&StepTimes) -> f64) -> Cell {
-    known(worker.step_times.as_ref().map(part).map(tenths))
+    or_dash(worker.step_times.as_ref().map(part).map(tenths))
 }
 
 fn tenths(ms: f64) -> String {

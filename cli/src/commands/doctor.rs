@@ -9,7 +9,7 @@ mod libraries;
 use std::cell::RefCell;
 use std::process::ExitCode;
 
-use convoy_cli::words::{count, one_line};
+use convoy_cli::formatting::{count, one_line};
 use convoy_output::print_line;
 
 use crate::allocation::{Launch, LaunchFlags};

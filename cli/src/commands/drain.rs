@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
 use convoy_client::{Caller, JobsClient, NodesClient};
 use convoy_common::ids::NodeId;
 use convoy_output::{eprint_line, print_line};

@@ -9,9 +9,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, known, list};
+use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::formatting::{count, grouped, percent, printable};
 use convoy_cli::result_file;
-use convoy_cli::words::{count, grouped, percent, printable};
 use convoy_common::redaction::redacted_path;
 use convoy_common::trained::MetricResult;
 use convoy_output::{eprint_line, print_line};
@@ -26,18 +26,18 @@ const BY_CLASS: [Column<ClassResult>; 5] = [
     Column::always("CLASS", |one| Cell::new(printable(&one.name))),
     Column::always("IMAGES", |one| Cell::new(grouped(one.images))),
     Column::always("CORRECT", |one| Cell::new(grouped(one.correct))),
-    Column::always("ACCURACY", |one| known(one.accuracy().map(percent))),
+    Column::always("ACCURACY", |one| or_dash(one.accuracy().map(percent))),
     Column::always("CONFUSED WITH", |one| {
         let others = one.predicted.iter().filter(|(name, _)| **name != one.name);
         let most = others.max_by_key(|(_, count)| **count);
-        known(most.map(|(name, count)| format!("{} {}", printable(name), grouped(*count))))
+        or_dash(most.map(|(name, count)| format!("{} {}", printable(name), grouped(*count))))
     }),
 ];
 
 const BY_METRIC: [Column<(String, String, Option<f64>)>; 3] = [
     Column::always("METRIC", |line| Cell::new(printable(&line.0))),
     Column::always("CLASS", |line| Cell::new(printable(&line.1))),
-    Column::always("VALUE", |line| known(line.2.map(decimal))),
+    Column::always("VALUE", |line| or_dash(line.2.map(decimal))),
 ];
 
 /// The metrics of a classifier that have fields of their own in [`ByClass`].

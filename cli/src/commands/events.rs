@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind, Write, stdout};
 use std::process::ExitCode;
 
-use convoy_cli::moment::utc;
-use convoy_cli::words::{count, one_line};
+use convoy_cli::formatting::{count, one_line};
+use convoy_cli::timestamps::utc;
 use convoy_client::{EventBatch, EventReader, EventsFrom, JobsClient};
 use convoy_output::eprint_line;
 use convoy_status::Event;

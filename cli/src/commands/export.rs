@@ -8,10 +8,10 @@ use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::WeightsFile;
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::{printable, size};
 use convoy_cli::result_file;
 use convoy_cli::settings::spec_text;
-use convoy_cli::words::{printable, size};
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{DataFiles, JobSpec};
@@ -98,7 +98,7 @@ fn check_outputs(model: &ModelFile) -> anyhow::Result<()> {
 }
 
 /// That of `--out` in lower case, if it is a format that the other flags suit.
-fn ending(arguments: &ExportModelArguments) -> Result<String, Misuse> {
+fn ending(arguments: &ExportModelArguments) -> Result<String, UsageError> {
     let ending = arguments
         .out
         .extension()
@@ -111,7 +111,7 @@ fn ending(arguments: &ExportModelArguments) -> Result<String, Misuse> {
         ONNX | "pt2" | SAFETENSORS => return Ok(ending),
         _ => "its ending chooses the format: .onnx, .pt2 or .safetensors",
     };
-    Err(Misuse(format!(
+    Err(UsageError(format!(
         "--out {}: {problem}",
         arguments.out.display()
     )))
@@ -127,7 +127,9 @@ fn plan(arguments: &ExportModelArguments, file: &WeightsFile, out: &Path) -> any
         .iter()
         .any(|one| matches!(task.kind_of(one), Some(FieldKind::Boxes { .. })));
     if arguments.nms && !has_boxes {
-        return Err(Misuse("this network predicts no boxes: leave --nms out".to_owned()).into());
+        return Err(
+            UsageError("this network predicts no boxes: leave --nms out".to_owned()).into(),
+        );
     }
     let data = match (&arguments.data, arguments.int8) {
         (None, true) => Some(data_of_run(
@@ -137,7 +139,7 @@ fn plan(arguments: &ExportModelArguments, file: &WeightsFile, out: &Path) -> any
         )?),
         (data, _) => data.clone(),
     };
-    let worker = WorkerProgram::ready()?.command();
+    let worker = WorkerProgram::find_with_libtorch()?.command();
     let variables = worker
         .get_envs()
         .filter_map(|(name, value)| name.to_str().zip(value?.to_str()));
@@ -199,7 +201,9 @@ fn data_of_run(
     file: &Path,
 ) -> anyhow::Result<PathBuf> {
     let unknown = || {
-        Misuse("--int8 needs the images of the job: name them, or its spec, with --data".to_owned())
+        UsageError(
+            "--int8 needs the images of the job: name them, or its spec, with --data".to_owned(),
+        )
     };
     let spec = spec_of_run(&arguments.model.place, model)?
         .filter(|spec| matches!(spec.data.files, DataFiles::Images(_)))

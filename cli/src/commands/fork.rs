@@ -15,9 +15,9 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use convoy_checkpoint::write_weights;
 use convoy_cli::Interrupts;
-use convoy_cli::audit::{audited, verdict};
-use convoy_cli::failure::Misuse;
-use convoy_cli::inputs::Shipping;
+use convoy_cli::audit::{audit_ledger, verdict};
+use convoy_cli::failure::UsageError;
+use convoy_cli::inputs::InputUploader;
 use convoy_cli::settings::{parse_spec, spec_text};
 use convoy_client::JobsClient;
 use convoy_common::inputs::InputKind;
@@ -104,7 +104,7 @@ async fn submit(arguments: &ForkArguments, parent: &FoundJob) -> anyhow::Result<
         let why = format!(
             "job {id} is one of a cluster, and --gpus and --resume are for runs of this machine"
         );
-        return Err(Misuse(why).into());
+        return Err(UsageError(why).into());
     }
     let submitted = jobs.spec(id).await?;
     let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
@@ -136,14 +136,14 @@ async fn submit(arguments: &ForkArguments, parent: &FoundJob) -> anyhow::Result<
     let workers = arguments.workers.unwrap_or(usual);
     request.min_workers = workers.min;
     check_range(&fork, workers)?;
-    let shipping = Shipping {
+    let shipping = InputUploader {
         caller: jobs.caller(),
         folder: folder.path(),
         always_uploads: false,
         plain: arguments.plain,
-        say: &|line| eprint_line(line),
+        print_line: &|line| eprint_line(line),
     };
-    shipping.ship(&mut fork).await?;
+    shipping.prepare_inputs(&mut fork).await?;
     drop(folder);
     let spec_json = fork.to_json()?;
     check_message_size(&spec_json, workers.max.min(MAX_SLOTS))?;
@@ -178,7 +178,7 @@ async fn begin(
     let fork = changed(spec, arguments)?;
     changes::check(spec, &fork)?;
     let checkpoint = of_job::read(parent, arguments.choice, |_| Ok(())).await?;
-    let (ledger, audit) = audited(parent.jobs.ledger(&parent.id).await?)?;
+    let (ledger, audit) = audit_ledger(parent.jobs.ledger(&parent.id).await?)?;
     ensure!(
         audit.is_clean(),
         "job {} can't be forked: {}",
@@ -192,7 +192,7 @@ async fn begin(
     let goes_on = begun < after.epochs.into() && (!ended_early || after.patience > before.patience);
     if checkpoint.manifest.is_final && before.patience.is_some() && !goes_on {
         let key = if ended_early { "patience" } else { "epochs" };
-        return Err(Misuse(format!(
+        return Err(UsageError(format!(
             "{checkpoint} has nothing left to train: raise training.{key} with --set"
         ))
         .into());
@@ -209,7 +209,7 @@ async fn begin(
         ..fork
     };
     fork.check_fork(ledger.samples, audit.steps_per_epoch)
-        .map_err(|error| Misuse(error.to_string()))?;
+        .map_err(|error| UsageError(error.to_string()))?;
     Ok(checkpoint)
 }
 

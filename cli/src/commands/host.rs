@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use convoy_access::Fingerprint;
 use convoy_access::tls::fingerprint_in;
 use convoy_cli::config_file::ConfigFile;
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 use convoy_common::accounts::HostRole;
 use convoy_common::document::Document;
 use convoy_output::eprint_line;
@@ -76,7 +76,7 @@ impl Host {
                 let is_root = rustix::process::geteuid().is_root();
                 ensure!(
                     is_root,
-                    Misuse("--systemd needs root: run it with sudo".to_owned())
+                    UsageError("--systemd needs root: run it with sudo".to_owned())
                 );
                 let file = Path::new(SYSTEM_CONFIG).join(format!("{service}.toml"));
                 ensure!(
@@ -140,7 +140,7 @@ impl Host {
     fn checked<D: Document>(&mut self) -> anyhow::Result<D> {
         self.config
             .set_default("credentials", text(&self.credentials)?);
-        self.config.checked()
+        self.config.validate()
     }
 
     /// Does not return in the foreground, unless the program can't be started.
@@ -182,13 +182,13 @@ impl Host {
 }
 
 /// Fails for the configuration of a cluster without credentials, which a new one would replace.
-fn check_unused(config: &ConfigFile, start: Start) -> Result<(), Misuse> {
+fn check_unused(config: &ConfigFile, start: Start) -> Result<(), UsageError> {
     let file = config.file().display();
     match start {
-        Start::ByItsOwner => Err(Misuse(format!(
+        Start::ByItsOwner => Err(UsageError(format!(
             "{file} names no cluster_key, so there is nothing to move: leave --config out"
         ))),
-        Start::Systemd | Start::Foreground if config.has("insecure") => Err(Misuse(format!(
+        Start::Systemd | Start::Foreground if config.has("insecure") => Err(UsageError(format!(
             "{file} is that of a cluster with `insecure = true`: give that cluster a cluster_key first, or remove the setting to replace the file"
         ))),
         Start::Systemd | Start::Foreground => Ok(()),
@@ -212,7 +212,7 @@ fn state_folder(options: &HostOptions) -> anyhow::Result<PathBuf> {
         .filter(|folder| folder.is_absolute());
     let folder = named.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
     Ok(folder
-        .ok_or_else(|| Misuse("there is no home folder: name a folder with --dir".to_owned()))?
+        .ok_or_else(|| UsageError("there is no home folder: name a folder with --dir".to_owned()))?
         .join("convoy"))
 }
 

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use convoy_access::tls::Credentials;
 use convoy_access::{Token, TokenKind};
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::one_line;
 use convoy_cli::profile::{self, Login, MAX_TOKEN_BYTES};
-use convoy_cli::words::one_line;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, Endpoints};
 use convoy_common::limits::MAX_COORDINATORS;
 use convoy_output::{eprint_line, print_line};
@@ -20,7 +20,7 @@ use crate::arguments::LoginArguments;
 pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let (address, token) = (&arguments.address, read_token(arguments.token.as_deref())?);
     if let TokenKind::Join(_) = token.kind() {
-        bail!(Misuse(
+        bail!(UsageError(
             "this token is for `convoy join`: an admin makes one for you with `convoy user add`"
                 .to_owned()
         ));
@@ -68,11 +68,11 @@ pub(super) fn read_token(typed: Option<&str>) -> anyhow::Result<Token> {
         let first = first.context("cannot read the token from standard input as UTF-8")?;
         line = first.unwrap_or_default();
         if line.is_empty() {
-            bail!(Misuse(
+            bail!(UsageError(
                 "a token is needed: give it with --token, or on standard input".to_owned()
             ));
         }
     }
     line.parse()
-        .map_err(|error: convoy_access::InvalidToken| Misuse(error.to_string()).into())
+        .map_err(|error: convoy_access::InvalidToken| UsageError(error.to_string()).into())
 }

@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, Stdout, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use convoy_cli::failure::FAILED;
+use convoy_cli::failure::EXIT_FAILURE;
 use convoy_client::{ClientError, JobsClient, LogFrom};
 use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_output::eprint_line;
@@ -33,7 +33,7 @@ pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
     let ended = block_on(Reading::of(&jobs, arguments).read(arguments.follow));
     match ended {
         Ok(true) => Ok(ExitCode::SUCCESS),
-        Ok(false) => Ok(ExitCode::from(FAILED)),
+        Ok(false) => Ok(ExitCode::from(EXIT_FAILURE)),
         // `convoy logs ... | head` is no error.
         Err(error) if is_reader_gone(&error) => Ok(ExitCode::SUCCESS),
         Err(error) => Err(error),

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
-use convoy_cli::words::printable;
+use convoy_cli::formatting::printable;
 use convoy_common::spec::ModelName;
 use convoy_network::{NetworkError, NetworkFile, python_source, write_exporter};
 use convoy_output::print_line;

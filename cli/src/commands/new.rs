@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
+use convoy_cli::formatting::{count, printable};
 use convoy_cli::spec_file::{self, Workload};
-use convoy_cli::words::{count, printable};
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
 use convoy_data::{RecognisedDataset, TaskStats, image_files};
@@ -87,7 +87,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     print_line(format_args!(
         "{} has {} images; {}",
         out.display(),
-        workload.splits(),
+        workload.describe_splits(),
         class_list(&workload.class_names)
     ));
     if let Err(error) = starting_weights::prefetch(&first) {

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, known, list, node_state};
-use convoy_cli::words::{grouped, heard, memory, one_line, percent_roughly, size};
+use convoy_cli::display::list::{Column, list, node_state, or_dash};
+use convoy_cli::formatting::{grouped, last_seen, memory, one_line, percent_roughly, size};
 use convoy_client::JobsClient;
 use convoy_output::print_line;
 use convoy_status::{Device, Node, NodePage};
@@ -20,31 +20,31 @@ const COLUMNS: [Column<Node>; 13] = [
     }),
     Column::wide("CPU", |node| {
         let load = node.load.as_ref();
-        known(load.map(|load| format!("{:.1}/{}", load.busy_processors, load.processors)))
+        or_dash(load.map(|load| format!("{:.1}/{}", load.busy_processors, load.processors)))
     }),
     Column::wide("MEMORY", |node| {
         let load = node.load.as_ref();
-        known(load.map(|load| memory(load.memory_used_bytes, load.memory_bytes)))
+        or_dash(load.map(|load| memory(load.memory_used_bytes, load.memory_bytes)))
     }),
     Column::wide("DEVICES", |node| {
         let devices = node.load.iter().flat_map(|load| &load.devices);
-        known(joined(devices.map(device)))
+        or_dash(joined(devices.map(device)))
     }),
-    Column::wide("HEARTBEAT", |node| known(node.silent_ms.map(heard))),
+    Column::wide("HEARTBEAT", |node| or_dash(node.silent_ms.map(last_seen))),
     Column::always("ADDRESS", |node| Cell::new(one_line(&node.address))),
     Column::always("MEM/WORKER", |node| {
         let limit = node.worker_memory_bytes;
-        known(limit.map(|bytes| format!("{} MiB", grouped(bytes >> 20))))
+        or_dash(limit.map(|bytes| format!("{} MiB", grouped(bytes >> 20))))
     }),
     Column::always("LABELS", |node| {
         let labels = node.labels.iter();
-        known(joined(labels.map(|(key, value)| format!("{key}={value}"))))
+        or_dash(joined(labels.map(|(key, value)| format!("{key}={value}"))))
     }),
     Column::always("BUILD", |node| Cell::new(one_line(&node.build))),
     // After the older columns, which scripts count.
     Column::always("DISK-FREE", |node| {
         let load = node.load.as_ref();
-        known(load.and_then(|load| load.disk_free_bytes).map(size))
+        or_dash(load.and_then(|load| load.disk_free_bytes).map(size))
     }),
     Column::always("REASON", |node| Cell::new(one_line(&node.reason))),
 ];

@@ -40,7 +40,10 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     print_line(match from_start {
         true => format!("job {job} begins again from its first step"),
         false if is_lost && view.checkpoints.is_empty() => {
-            format!("job {job} {}", convoy_cli::words::one_line(&view.reason))
+            format!(
+                "job {job} {}",
+                convoy_cli::formatting::one_line(&view.reason)
+            )
         }
         false => format!(
             "job {job} continues from its newest checkpoint, or from its start if there is none"

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, known, list};
-use convoy_cli::words::{percent, printable};
+use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::formatting::{percent, printable};
 use convoy_common::trained::{PredictedValue, SamplePrediction, ScoredLabel};
 use convoy_output::{eprint_line, print_line};
 use serde::Serialize;
@@ -28,13 +28,13 @@ const BY_IMAGE: [Column<SamplePrediction>; 4] = [
     Column::always("IMAGE", |one| Cell::new(printable(&one.file_name))),
     Column::always("CLASS", |one| match &one.error {
         Some(error) => Cell::new(format!("can't be read: {}", printable(error))),
-        None => known(classes(one).first().map(|best| printable(&best.name))),
+        None => or_dash(classes(one).first().map(|best| printable(&best.name))),
     }),
     Column::always("PROBABILITY", |one| {
-        known(classes(one).first().map(|best| percent(best.score)))
+        or_dash(classes(one).first().map(|best| percent(best.score)))
     }),
     Column::always("NEXT", |one| {
-        known(classes(one).get(1).map(|next| printable(&with_score(next))))
+        or_dash(classes(one).get(1).map(|next| printable(&with_score(next))))
     }),
 ];
 

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, job_state, known, list};
-use convoy_cli::moment::{age, now_unix_ms};
+use convoy_cli::display::list::{Column, job_state, list, or_dash};
+use convoy_cli::formatting::{grouped, one_line, percent, rate};
 use convoy_cli::queue;
-use convoy_cli::words::{grouped, one_line, percent, rate};
+use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_client::JobsClient;
 use convoy_common::scheduling::Priority;
 use convoy_output::{eprint_line, print_line};
@@ -34,19 +34,19 @@ const COLUMNS: [Column<Line>; 12] = [
         part(epoch.map(|at| at.min(epochs.unwrap_or(at))), epochs)
     }),
     Column::wide("LOSS", |line| {
-        known(line.job.loss.map(|loss| format!("{loss:.3}")))
+        or_dash(line.job.loss.map(|loss| format!("{loss:.3}")))
     }),
     Column::wide("TEST METRICS", |Line { job, .. }| {
         let all = job.evaluation.as_ref().map(|one| one.test_text(usize::MAX));
         // All that an older coordinator lists.
-        known(all.or(job.test_accuracy.map(percent)))
+        or_dash(all.or(job.test_accuracy.map(percent)))
     }),
     Column::always("SPEED", |line| {
         let speed = line.job.images_per_second;
-        known(speed.filter(|speed| *speed > 0.0).map(rate))
+        or_dash(speed.filter(|speed| *speed > 0.0).map(rate))
     }),
     Column::always("AGE", |Line { job, now_unix_ms }| {
-        known(job.submitted_unix_ms.map(|since| age(since, *now_unix_ms)))
+        or_dash(job.submitted_unix_ms.map(|since| age(since, *now_unix_ms)))
     }),
     Column::wide("TRAINED FOR", |Line { job, now_unix_ms }| {
         let until = job
@@ -54,7 +54,7 @@ const COLUMNS: [Column<Line>; 12] = [
             .or(job.ended_unix_ms)
             .unwrap_or(*now_unix_ms);
         let until = until.saturating_sub(job.idle_ms);
-        known(job.started_unix_ms.map(|since| age(since, until)))
+        or_dash(job.started_unix_ms.map(|since| age(since, until)))
     }),
     Column::always("REASON", |line| {
         Cell::new(one_line(&line.job.reason_with_warnings()))
@@ -91,13 +91,13 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
     let mut add = |column| columns.insert(columns.len() - 1, column);
     if jobs.iter().any(|job| job.owner.is_some()) {
         add(Column::always("OWNER", |line: &Line| {
-            known(line.job.owner.as_deref().map(one_line))
+            or_dash(line.job.owner.as_deref().map(one_line))
         }));
     }
     let scheduled = || jobs.iter().flat_map(|job| &job.scheduling);
     if scheduled().any(|job| job.priority != Priority::default().to_string()) {
         add(Column::always("PRIORITY", |line: &Line| {
-            known(
+            or_dash(
                 line.job
                     .scheduling
                     .as_ref()
@@ -107,10 +107,10 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
     }
     if scheduled().any(|job| job.position.is_some()) {
         add(Column::always("QUEUE", |line: &Line| {
-            known(line.job.scheduling.as_ref().and_then(|job| job.position))
+            or_dash(line.job.scheduling.as_ref().and_then(|job| job.position))
         }));
         add(Column::always("START", |Line { job, now_unix_ms }| {
-            known(
+            or_dash(
                 job.scheduling
                     .as_ref()
                     .and_then(|job| queue::expected_start(job, *now_unix_ms)),
@@ -123,7 +123,7 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
 
 /// `1,200/5,000`, as far as it is known.
 fn part(done: Option<u64>, all: Option<u64>) -> Cell {
-    known(done.map(|done| match all {
+    or_dash(done.map(|done| match all {
         Some(all) => format!("{}/{}", grouped(done), grouped(all)),
         None => grouped(done),
     }))

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, known, list};
-use convoy_cli::words::{count, one_line};
+use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::formatting::{count, one_line};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::WorkerRange;
@@ -19,9 +19,9 @@ use crate::arguments::{
 };
 
 const COLUMNS: [Column<UserUsage>; 6] = [
-    Column::always("USER", |user| known(user.user.as_deref().map(one_line))),
+    Column::always("USER", |user| or_dash(user.user.as_deref().map(one_line))),
     Column::always("SLOTS", |user| Cell::new(user.slots)),
-    Column::always("QUOTA", |user| known(user.quota)),
+    Column::always("QUOTA", |user| or_dash(user.quota)),
     Column::always("RUNNING JOBS", |user| Cell::new(user.running_jobs)),
     Column::always("QUEUED JOBS", |user| Cell::new(user.queued_jobs)),
     Column::always("QUEUED SLOTS", |user| Cell::new(user.queued_slots)),

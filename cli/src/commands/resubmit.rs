@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::bail;
-use convoy_cli::words::printable;
+use convoy_cli::formatting::printable;
 use convoy_client::{AccountsClient, Caller, JobsClient};
 use convoy_common::accounts::Role;
 use convoy_common::ids::JobId;

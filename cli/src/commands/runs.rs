@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, job_state, known, list};
-use convoy_cli::moment::{age, now_unix_ms};
-use convoy_cli::words::{grouped, printable};
+use convoy_cli::display::list::{Column, job_state, list, or_dash};
+use convoy_cli::formatting::{grouped, printable};
+use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{JobSpec, json_schema};
@@ -30,16 +30,16 @@ struct Run {
 const COLUMNS: [Column<Run>; 6] = [
     Column::always("RUN", |run| Cell::new(&run.job.job)),
     Column::always("STATE", |run| job_state(run.job.state)),
-    Column::always("STEPS", |run| known(run.job.step.map(grouped))),
+    Column::always("STEPS", |run| or_dash(run.job.step.map(grouped))),
     Column::always("AGE", |run| {
-        known(
+        or_dash(
             run.job
                 .submitted_unix_ms
                 .map(|since| age(since, now_unix_ms())),
         )
     }),
     Column::always("TEST METRICS", |run| {
-        known(
+        or_dash(
             run.job
                 .evaluation
                 .as_ref()

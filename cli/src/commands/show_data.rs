@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
+use convoy_cli::formatting::grouped;
 use convoy_cli::spec_file;
-use convoy_cli::words::grouped;
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::order::SampleOrder;
 use convoy_common::partition::EpochPlan;

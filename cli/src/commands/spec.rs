@@ -4,8 +4,8 @@ mod memory;
 
 use std::process::ExitCode;
 
+use convoy_cli::formatting::{count, grouped, printable};
 use convoy_cli::spec_file::{self, Workload};
-use convoy_cli::words::{count, grouped, printable};
 use convoy_common::spec::{JobSpec, check_message_size, json_schema};
 use convoy_output::{eprint_line, print_line};
 
@@ -102,7 +102,7 @@ fn facts(spec: &JobSpec, workload: Option<&Workload>) -> String {
         Some(workload) => format!(
             "job {name}, {epochs} of {}, {shards}, {} samples",
             count(workload.plan.steps(), "step"),
-            workload.splits()
+            workload.describe_splits()
         ),
     }
 }

@@ -8,8 +8,8 @@ use std::time::Instant;
 use anyhow::Context;
 use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
-use convoy_cli::failure::Misuse;
-use convoy_cli::inputs::Shipping;
+use convoy_cli::failure::UsageError;
+use convoy_cli::inputs::InputUploader;
 use convoy_cli::spec_file;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
@@ -40,15 +40,15 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::new(caller.clone());
     block_on(async {
-        let shipping = Shipping {
+        let shipping = InputUploader {
             caller: &caller,
             folder: &folder,
             always_uploads: arguments.upload,
             plain: arguments.plain,
-            say: &|line| eprint_line(line),
+            print_line: &|line| eprint_line(line),
         };
         let as_written = spec.clone();
-        let shipped = shipping.ship(&mut spec).await?;
+        let shipped = shipping.prepare_inputs(&mut spec).await?;
         check_local_data(
             as_written,
             &folder,
@@ -81,7 +81,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     })
 }
 
-fn request(arguments: &SubmitArguments) -> Result<JobRequest, Misuse> {
+fn request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
     let mut request = JobRequest {
         min_workers: arguments.workers.min,
         priority: arguments.priority,
@@ -90,7 +90,7 @@ fn request(arguments: &SubmitArguments) -> Result<JobRequest, Misuse> {
     for (key, value) in &arguments.require {
         let other = request.required_labels.insert(key.clone(), value.clone());
         if let Some(other) = other.filter(|other| other != value) {
-            return Err(Misuse(format!(
+            return Err(UsageError(format!(
                 "a node has one value for the label {key}: require either {other} or {value}"
             )));
         }

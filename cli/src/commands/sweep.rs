@@ -14,9 +14,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use convoy_cli::Interrupts;
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::count;
 use convoy_cli::settings::Setting;
-use convoy_cli::words::count;
 use convoy_client::JobsClient;
 use convoy_common::spec::DataFiles;
 use convoy_output::eprint_line;
@@ -45,7 +45,9 @@ struct Sweep<'a> {
 
 pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
     if arguments.coordinators.is_named() && !arguments.submit {
-        return Err(Misuse("add --submit to train the trials in that cluster".to_owned()).into());
+        return Err(
+            UsageError("add --submit to train the trials in that cluster".to_owned()).into(),
+        );
     }
     let variants = space::trials(&arguments.over, arguments.trials, arguments.seed)?;
     if arguments

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use comfy_table::Cell;
 use convoy_access::{Fingerprint, Token, TokenKind, unix_seconds};
-use convoy_cli::display::list::{Column, known, list};
-use convoy_cli::failure::Misuse;
-use convoy_cli::moment::utc;
-use convoy_cli::words::one_line;
+use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::one_line;
+use convoy_cli::timestamps::utc;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, JobsClient};
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::ids::UserName;
@@ -36,7 +36,7 @@ const COLUMNS: [Column<ListedUser>; 4] = [
     Column::always("USER", |user| Cell::new(one_line(&user.name))),
     Column::always("ROLE", |user| Cell::new(one_line(&user.role))),
     Column::always("STATE", |user| Cell::new(user.state)),
-    Column::always("EXPIRES", |user| known(user.expires_unix_ms.map(utc))),
+    Column::always("EXPIRES", |user| or_dash(user.expires_unix_ms.map(utc))),
 ];
 
 /// Runs one of the commands.
@@ -185,9 +185,9 @@ pub(super) fn answering(caller: &Caller) -> CoordinatorAddress {
         .unwrap_or_else(|| endpoints.addresses()[0].clone())
 }
 
-fn fingerprint(caller: &Caller) -> Result<Fingerprint, Misuse> {
+fn fingerprint(caller: &Caller) -> Result<Fingerprint, UsageError> {
     caller.endpoints().credentials().fingerprint().ok_or_else(|| {
-        Misuse("tokens need a cluster with certificates: run `convoy login` as an admin, or make one with `convoy cluster init`".to_owned())
+        UsageError("tokens need a cluster with certificates: run `convoy login` as an admin, or make one with `convoy cluster init`".to_owned())
     })
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_cli::Interrupt;
-use convoy_cli::display::{closing_rows, table};
-use convoy_cli::words::{self, grouped};
+use convoy_cli::display::{summary_rows, table};
+use convoy_cli::formatting::{self, grouped};
 use convoy_cli::{failure, result_file, summary};
 use convoy_common::ids::JobId;
 use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
@@ -57,7 +57,7 @@ pub(crate) fn conclude(
 ) -> anyhow::Result<ExitCode> {
     let summary = summary_of(job, &ending, wall);
     let written = summary_file.map_or(Ok(()), |file| result_file::write(file, &summary));
-    print_line(table(&closing_rows(&summary, folder)));
+    print_line(table(&summary_rows(&summary, folder)));
     if let Some(warning) = skipped_warning(&summary) {
         eprint_line(format_args!("warning: {warning}"));
     }
@@ -88,7 +88,7 @@ pub(crate) fn repeat(
     eprint_line(format_args!(
         "{job} finished before: there is nothing left to do"
     ));
-    print_line(table(&closing_rows(finished, &folder)));
+    print_line(table(&summary_rows(finished, &folder)));
     summary_file.map_or(Ok(()), |file| result_file::write(file, finished))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -108,10 +108,10 @@ fn write_failure(
         return;
     };
     let nothing = v1::JobView::default();
-    let sentence = failure::sentence(error);
+    let sentence = failure::error_line(error);
     let summary = summary::summarise(job, Outcome::Failed, sentence, &nothing, wall);
     if let Err(error) = result_file::write(file, &summary) {
-        eprint_line(format_args!("error: {}", failure::text(&error)));
+        eprint_line(format_args!("error: {}", failure::error_text(&error)));
     }
 }
 
@@ -123,7 +123,7 @@ fn skipped_warning(summary: &RunSummary) -> Option<String> {
             "{} of {} changed no weights, as gradients were not finite: the training may diverge; a lower \
              optimizer.learning_rate, a higher schedule.warmup_epochs or a set optimizer.clip_norm helps then",
             grouped(count),
-            words::count(summary.steps, "step"),
+            formatting::count(summary.steps, "step"),
         )
     })
 }
@@ -134,7 +134,7 @@ fn exit_code(ending: &Ending) -> u8 {
     }
     ending
         .interrupt
-        .map_or(failure::FAILED, Interrupt::exit_code)
+        .map_or(failure::EXIT_FAILURE, Interrupt::exit_code)
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use anyhow::{Context, ensure};
 use convoy_cleanup::names::{AGENT_LOG, LOGS_FOLDER};
 use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
-use convoy_cli::spec_file::{self, NetworkToSend};
-use convoy_cli::words::path_from;
+use convoy_cli::formatting::relative_to;
+use convoy_cli::spec_file::{self, PinnedNetwork};
 use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient, upload_network};
 use convoy_common::ids::JobId;
 use convoy_common::summary::Outcome;
@@ -133,10 +133,10 @@ async fn with_coordinator(
         // Who interrupted the run had its workers leave this node; where it failed, it goes on as if it had not.
         jobs.drain_node(&LocalAgent::node()?, None).await?;
         jobs.resume(checked.job(), false).await?;
-        screen.say("resumed from its newest checkpoint, or from the start if there is none");
+        screen.print_line("resumed from its newest checkpoint, or from the start if there is none");
         (checked.job().clone(), view)
     } else {
-        if let Some(NetworkToSend { path, sha256 }) = &checked.setup.network {
+        if let Some(PinnedNetwork { path, sha256 }) = &checked.setup.network {
             upload_network(&Caller::new(endpoints.clone()), path, sha256).await?;
         }
         let spec_json = checked.setup.spec_json.clone();
@@ -189,10 +189,10 @@ fn start_agent(
         peers: None,
     })
     .context("cannot start the agent")?;
-    screen.say(&format!(
+    screen.print_line(&format!(
         "agent started: pid {}, log {}",
         agent.pid(),
-        path_from(&checked.setup.folder, agent.log())
+        relative_to(&checked.setup.folder, agent.log())
     ));
     Ok(agent)
 }
@@ -232,7 +232,7 @@ pub(super) async fn check_same_spec(jobs: &JobsClient, checked: &Checked) -> any
     let known = jobs.spec(job).await;
     let known = known.with_context(|| format!("job {job} can't be resumed"))?;
     ensure!(
-        spec_file::is_same(&known.spec_json, &setup.spec, &setup.specs_from),
+        spec_file::is_same_spec(&known.spec_json, &setup.spec, &setup.specs_from),
         other_spec(job)
     );
     Ok(known.workers)
@@ -261,7 +261,7 @@ pub(super) async fn stop(agent: &mut LocalAgent, interrupts: &mut Interrupts) {
 
 /// Without a token, which would stay in whatever keeps these lines: the page says how to sign in.
 fn show_dashboard(coordinator: &str, checked: &Checked, screen: &mut Screen) {
-    screen.say(&format!(
+    screen.print_line(&format!(
         "dashboard: {coordinator}/; `convoy top --coordinator {coordinator}` shows the same here"
     ));
     if checked.setup.opens_dashboard {

@@ -57,7 +57,7 @@ pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSumma
     let mut variant = None;
     for job in newest_first(&spec.name, &work_dir)? {
         match read(&file(&work_dir, &job))? {
-            Some(run) if spec_file::is_same(&run.spec_json, &spec, &folder) => {
+            Some(run) if spec_file::is_same_spec(&run.spec_json, &spec, &folder) => {
                 return Ok(Some(run.summary));
             }
             Some(_) => variant = variant.or(Some(job)),
@@ -85,7 +85,7 @@ pub(crate) fn before_requeue(arguments: &RunArguments) -> Option<RunSummary> {
     let mut runs = jobs.filter_map(|job| read(&file(&arguments.work_dir, &job)).ok()?);
     let is_earlier = |(job, restarts)| job == step.job && restarts < step.restarts;
     let run = runs.find(|run| {
-        run.slurm.is_some_and(is_earlier) && spec_file::is_same(&run.spec_json, &spec, &folder)
+        run.slurm.is_some_and(is_earlier) && spec_file::is_same_spec(&run.spec_json, &spec, &folder)
     });
     Some(run?.summary)
 }

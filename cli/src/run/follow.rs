@@ -221,7 +221,7 @@ impl<'a> Run<'a> {
             let view = self.jobs.describe(&self.job).await;
             let goes_on = |view| outcome(&view).is_none() && view.state() != v1::JobState::Paused;
             self.screen.set_silent(!view.is_ok_and(goes_on));
-            self.screen.say(&format!(
+            self.screen.print_line(&format!(
                 "node {} shows the progress from here on",
                 member.node()
             ));
@@ -267,7 +267,7 @@ impl<'a> Run<'a> {
         } else {
             "to wait no longer"
         };
-        self.screen.say(&format!(
+        self.screen.print_line(&format!(
             "{reason}: {what}; press Ctrl-C{once_more} {again}"
         ));
         let begun = if outcome == Outcome::Interrupted {
@@ -278,7 +278,7 @@ impl<'a> Run<'a> {
         };
         let mut overdue = Instant::now() + END_LIMIT;
         if let Err(error) = &begun {
-            self.screen.say(&format!("{error}"));
+            self.screen.print_line(&format!("{error}"));
             if is_ours {
                 // They would train on, and nothing of that would be saved.
                 overdue = Instant::now();
@@ -296,9 +296,9 @@ impl<'a> Run<'a> {
         let reason = stop.interrupt.reason();
         let reason = match self.workers.agent() {
             Some(agent) => {
-                self.screen.say("killing the agent and its workers");
+                self.screen.print_line("killing the agent and its workers");
                 if let Err(error) = agent.kill().await {
-                    self.screen.say(&format!("{error}"));
+                    self.screen.print_line(&format!("{error}"));
                 }
                 if stop.outcome == Outcome::Interrupted {
                     return self.stopped(stop);

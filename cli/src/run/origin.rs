@@ -60,8 +60,9 @@ pub(super) fn past(
     };
     let run = job_number::all_unfinished(name, work_dir, named)?.find(is_wanted);
     if let Some(run) = &run {
-        let is_same =
-            |origin: Origin| spec_file::is_same(&origin.spec_json, &setup.spec, &setup.specs_from);
+        let is_same = |origin: Origin| {
+            spec_file::is_same_spec(&origin.spec_json, &setup.spec, &setup.specs_from)
+        };
         ensure!(
             Origin::read(work_dir, run.job()).is_none_or(is_same),
             other_spec(run.job())

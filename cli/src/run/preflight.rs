@@ -6,8 +6,8 @@ use std::path::{PathBuf, absolute};
 
 use anyhow::{Context, anyhow};
 use convoy_access::Access;
-use convoy_cli::spec_file::{self, NetworkToSend, Workload};
-use convoy_cli::words::count;
+use convoy_cli::formatting::count;
+use convoy_cli::spec_file::{self, PinnedNetwork, Workload};
 use convoy_common::ids::JobId;
 use convoy_common::spec::{JobSpec, check_message_size};
 
@@ -29,7 +29,7 @@ pub(crate) struct Setup {
     /// What the weights start from, if that is a file.
     pub(crate) weights: Option<String>,
     /// Set if the job has a network of the user's own.
-    pub(crate) network: Option<NetworkToSend>,
+    pub(crate) network: Option<PinnedNetwork>,
     pub(crate) opens_dashboard: bool,
     /// From `--pause-after-epoch`.
     pub(crate) pause_step: Option<u64>,
@@ -144,7 +144,7 @@ pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow:
     let work_dir = absolute(&arguments.work_dir).context("--work-dir is no path")?;
     convoy_files::probe_writable(&work_dir).context("--work-dir can't be written to")?;
     let agent_binary = convoy_process::sibling_binary("convoy-agent")?;
-    convoy_cli::worker_program::WorkerProgram::ready()?;
+    convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;
     let pause_epoch = arguments
         .pause_after_epoch
         .filter(|epoch| *epoch < spec.training.epochs);
@@ -206,7 +206,7 @@ pub(crate) fn summary(checked: &Checked) -> Vec<String> {
             count(steps, "step"),
             spec.training.global_batch
         ),
-        format!("data: {} images", workload.splits()),
+        format!("data: {} images", workload.describe_splits()),
     ];
     lines.extend(workload.notes.clone());
     lines.extend(weights.clone());

@@ -8,8 +8,8 @@ use anyhow::{Context, ensure};
 use convoy_cleanup::names::LOGS_FOLDER;
 use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
-use convoy_cli::spec_file::{self, NetworkToSend};
-use convoy_cli::words::{count, path_from};
+use convoy_cli::formatting::{count, relative_to};
+use convoy_cli::spec_file::{self, PinnedNetwork};
 use convoy_client::upload_network;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::WorkerBounds;
@@ -223,7 +223,7 @@ async fn submit(checked: &Checked, member: &mut Member, screen: &Screen) -> anyh
         .into_iter()
         .chain(describe(checked, member))
     {
-        screen.say(&line);
+        screen.print_line(&line);
     }
     if let Some(first) = member
         .caller
@@ -235,18 +235,18 @@ async fn submit(checked: &Checked, member: &mut Member, screen: &Screen) -> anyh
         crate::commands::open_in_browser(&format!("{first}/"));
     }
     member.assemble().await?;
-    if let Some(NetworkToSend { path, sha256 }) = &setup.network {
+    if let Some(PinnedNetwork { path, sha256 }) = &setup.network {
         upload_network(&member.caller, path, sha256).await?;
     }
     if member.is_continued {
         check_same_spec(&jobs, checked).await?;
         jobs.change(job, Some(workers), None).await?;
         jobs.resume(job, false).await?;
-        screen.say("resumed from its newest checkpoint, or from the start if there is none");
+        screen.print_line("resumed from its newest checkpoint, or from the start if there is none");
     } else {
         if checked.resumes {
             job_number::disown(&setup.spec.checkpoints.folder.join(job.as_str()));
-            screen.say("the earlier run ended before it began to train: starts over");
+            screen.print_line("the earlier run ended before it began to train: starts over");
         }
         let request = JobRequest {
             min_workers: workers.min,
@@ -300,7 +300,7 @@ fn describe(checked: &Checked, member: &Member) -> Vec<String> {
         count(roster.nodes.into(), unit),
         count(roster.slots.into(), slot),
         count(coordinators.len() as u64, "coordinator"),
-        path_from(&setup.folder, &member.agent.log().with_file_name("")),
+        relative_to(&setup.folder, &member.agent.log().with_file_name("")),
     )];
     if checked.workers < roster.slots {
         let bounds = setup.spec.worker_bounds();
@@ -314,7 +314,7 @@ fn describe(checked: &Checked, member: &Member) -> Vec<String> {
         ));
     }
     let key = member.launch.key_file.as_deref();
-    let key = key.map(|file| format!(" --cluster-key {}", path_from(&setup.folder, file)));
+    let key = key.map(|file| format!(" --cluster-key {}", relative_to(&setup.folder, file)));
     lines.extend(coordinators.first().map(|first| {
         format!(
             "dashboard: {first}/; `convoy top --coordinator {first}{}` shows the same here",

@@ -7,8 +7,8 @@ mod sparkline;
 #[cfg(test)]
 mod tests;
 
-use convoy_cli::moment::utc;
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
+use convoy_cli::timestamps::utc;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Flex, Layout, Rect};
 use ratatui::text::{Line, Span};

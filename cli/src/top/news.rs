@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::time::Duration;
 
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
 use convoy_client::{Caller, CoordinatorsClient, EventBatch, EventReader, EventsFrom, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_proto::v1;

@@ -34,9 +34,9 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Context;
-use convoy_cli::audit::judged;
+use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
-use convoy_cli::failure::{self, FAILED};
+use convoy_cli::failure::{self, EXIT_FAILURE};
 use convoy_cli::result_file;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_common::ids::JobId;
@@ -128,7 +128,9 @@ impl Stage {
                 let spec = job::ship(scenario, conductor, arguments.plain, &screen).await?;
                 let workers = scenario.job.workers;
                 if scenario.replaces_disks() {
-                    screen.say("before the faults, one job trains to its end and one is paused");
+                    screen.print_line(
+                        "before the faults, one job trains to its end and one is paused",
+                    );
                     self.idle_jobs = Some(IdleJobs::prepare(conductor, &spec, workers).await?);
                 }
                 conductor.before_job(&mut course, &screen).await?;
@@ -149,7 +151,7 @@ impl Stage {
         conductor.calm().await;
         let idle_checks = match &self.idle_jobs {
             Some(idle_jobs) => {
-                screen.say("the finished job is fetched, and the paused one resumed");
+                screen.print_line("the finished job is fetched, and the paused one resumed");
                 idle_jobs.check(conductor).await
             }
             None => Vec::new(),
@@ -205,7 +207,7 @@ impl Stage {
         if let Some(IdleJobs { finished, .. }) = &self.idle_jobs {
             return Ok(Reference::Weights(finished.weights_sha256.clone()));
         }
-        screen.say("the same once more without faults, to compare the weights");
+        screen.print_line("the same once more without faults, to compare the weights");
         let (jobs, spec) = (&conductor.jobs, submitted.spec_json);
         let request = convoy_client::parse_request(submitted.request)?;
         let again = self
@@ -233,14 +235,14 @@ impl Stage {
         idle_checks: Vec<Check>,
     ) -> anyhow::Result<bool> {
         let conductor = self.conductor.as_ref().context("there is no cluster")?;
-        let audit = judged(&conductor.jobs, job).await;
+        let audit = audit_job(&conductor.jobs, job).await;
         let recoveries = record.recoveries();
         let weights = job::weights(view);
         let outcome = Outcome {
             view,
             record,
             recoveries: &recoveries,
-            audit: audit.unwrap_or_else(|error| (false, failure::sentence(&error))),
+            audit: audit.unwrap_or_else(|error| (false, failure::error_line(&error))),
             weights: weights.clone(),
             reference,
             crashes: conductor.own.as_ref().map(OwnCluster::crashes),
@@ -288,7 +290,7 @@ impl Stage {
         }
         Ok(match played? {
             true => ExitCode::SUCCESS,
-            false => ExitCode::from(FAILED),
+            false => ExitCode::from(EXIT_FAILURE),
         })
     }
 

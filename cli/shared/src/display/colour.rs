@@ -1,18 +1,19 @@
-//! Whether colours are wanted. Nothing is ever told by a colour alone.
+//! Decides whether to colour the output. Colour is never the only way that information is conveyed.
 
 use std::env::var_os;
 use std::ffi::OsStr;
 use std::io::{IsTerminal, stdout};
 
-/// On a terminal that knows them, unless `NO_COLOR` (a convention of many programs) says otherwise.
-pub fn is_wanted() -> bool {
+/// True if stdout is a terminal that supports colour and the conventional `NO_COLOR` variable is
+/// unset or empty.
+pub fn is_enabled() -> bool {
     let (no_color, term) = (var_os("NO_COLOR"), var_os("TERM"));
-    stdout().is_terminal() && allows(no_color.as_deref(), term.as_deref())
+    stdout().is_terminal() && env_allows_colour(no_color.as_deref(), term.as_deref())
 }
 
-fn allows(no_color: Option<&OsStr>, term: Option<&OsStr>) -> bool {
-    let is_refused = no_color.is_some_and(|value| !value.is_empty());
-    !is_refused && term.is_none_or(|term| term != "dumb")
+fn env_allows_colour(no_color: Option<&OsStr>, term: Option<&OsStr>) -> bool {
+    let is_disabled = no_color.is_some_and(|value| !value.is_empty());
+    !is_disabled && term.is_none_or(|term| term != "dumb")
 }
 
 #[cfg(test)]
@@ -20,9 +21,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_are_refused_by_any_value_but_an_empty_one() {
+    fn non_empty_no_color_or_dumb_terminal_disables_colour() {
         let allowed = |no_color: Option<&str>, term: &str| {
-            allows(no_color.map(OsStr::new), Some(OsStr::new(term)))
+            env_allows_colour(no_color.map(OsStr::new), Some(OsStr::new(term)))
         };
         assert!(allowed(None, "xterm"));
         assert!(allowed(Some(""), "xterm"));

@@ -1,4 +1,4 @@
-//! Lists for people: a line for each thing, and more columns where more is asked for.
+//! Tables for list commands: one row per item, with extra columns for `-o wide`.
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, Color, Table};
@@ -15,7 +15,7 @@ pub struct Column<T> {
 }
 
 impl<T> Column<T> {
-    /// One that is always there.
+    /// A column that is always shown.
     pub const fn always(title: &'static str, cell: fn(&T) -> Cell) -> Self {
         Self {
             title,
@@ -24,7 +24,7 @@ impl<T> Column<T> {
         }
     }
 
-    /// One that is there with `-o wide`.
+    /// A column that is shown only with `-o wide`.
     pub const fn wide(title: &'static str, cell: fn(&T) -> Cell) -> Self {
         Self {
             title,
@@ -34,28 +34,28 @@ impl<T> Column<T> {
     }
 }
 
-/// One row of text per line however wide the terminal is, so that `grep` and `awk` can read it.
-pub fn list<T>(columns: &[Column<T>], is_wide: bool, lines: &[T]) -> Table {
-    let shown = || columns.iter().filter(|column| is_wide || !column.is_wide);
+/// Rows are never wrapped, so that `grep` and `awk` can read them.
+pub fn list<T>(columns: &[Column<T>], is_wide: bool, items: &[T]) -> Table {
+    let visible = || columns.iter().filter(|column| is_wide || !column.is_wide);
     let mut table = Table::new();
     table
         .load_style(NOTHING)
-        .set_header(shown().map(|column| column.title));
-    if !colour::is_wanted() {
+        .set_header(visible().map(|column| column.title));
+    if !colour::is_enabled() {
         table.force_no_tty();
     }
-    for line in lines {
-        table.add_row(shown().map(|column| (column.cell)(line)));
+    for item in items {
+        table.add_row(visible().map(|column| (column.cell)(item)));
     }
     table
 }
 
-/// What is known, or a dash.
-pub fn known<T: ToString>(value: Option<T>) -> Cell {
+/// A cell with the value, or `-` if there is none.
+pub fn or_dash<T: ToString>(value: Option<T>) -> Cell {
     value.map_or_else(|| Cell::new("-"), Cell::new)
 }
 
-/// Where a job stands.
+/// A coloured cell for a job's state.
 pub fn job_state(state: JobState) -> Cell {
     let cell = Cell::new(state);
     match state {
@@ -66,7 +66,7 @@ pub fn job_state(state: JobState) -> Cell {
     }
 }
 
-/// Whether a node takes workers.
+/// A coloured cell for a node's state.
 pub fn node_state(state: NodeState) -> Cell {
     match state {
         NodeState::Alive => Cell::new("alive").fg(Color::Green),
@@ -85,7 +85,7 @@ mod tests {
     const COLUMNS: [Column<u32>; 3] = [
         Column::always("NUMBER", |number| Cell::new(number)),
         Column::wide("TWICE", |number| Cell::new(2 * number)),
-        Column::always("REASON", |_| known(None::<u32>)),
+        Column::always("REASON", |_| or_dash(None::<u32>)),
     ];
 
     fn lines(is_wide: bool) -> Vec<String> {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_list_has_more_columns_in_their_places() {
+    fn wide_columns_appear_in_declaration_order() {
         assert_eq!(lines(false), ["NUMBER  REASON", "7       -"]);
         assert_eq!(lines(true), ["NUMBER  TWICE  REASON", "7       14     -"]);
     }

@@ -1,42 +1,41 @@
-//! The progress line.
+//! Formats a running job's progress line, including the estimate of the time left.
 
 use std::time::Duration;
 
 use convoy_proto::v1;
 
+use crate::formatting;
 use crate::summary::completed_epochs;
-use crate::words;
 
-/// Steps done and all steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Done {
+pub(crate) struct StepCount {
     /// Completed steps.
     pub(crate) steps: u64,
-    /// Steps of the job; 0 when not known yet.
-    pub(crate) of: u64,
+    /// The job's total steps; 0 if not known yet.
+    pub(crate) total: u64,
 }
 
-/// How far the job is.
-pub(crate) fn done(progress: &v1::Progress) -> Done {
-    Done {
+pub(crate) fn step_count(progress: &v1::Progress) -> StepCount {
+    StepCount {
         steps: progress.position.map_or(0, |position| position.step),
-        of: progress.steps,
+        total: progress.steps,
     }
 }
 
-/// What the job does: how far training is, or what it waits for. Nothing once it is over: the closing table tells that.
+/// The job's training progress, or what it is waiting for. `None` once it has ended, since the
+/// summary table follows.
 pub(crate) fn status(view: &v1::JobView) -> Option<String> {
     let reason = || view.reason.lines().next().unwrap_or_default();
     match view.state() {
-        // As "generation 3 lost worker 0; waits for ...".
+        // The reason reads like "generation 3 lost worker 0; waits for ...".
         v1::JobState::Waiting if view.generation > 0 => Some(format!("waiting: {}", reason())),
-        // With staging, the reason begins with a sentence of its own.
+        // While inputs are being staged, the reason is a complete sentence.
         v1::JobState::Waiting | v1::JobState::Forming if view.staging.is_some() => {
             Some(reason().to_owned())
         }
-        // The reason goes on: "waits for ...", "forms generation ...".
+        // The reason starts with a verb: "waits for ...", "forms generation ...".
         v1::JobState::Waiting | v1::JobState::Forming => Some(format!("the job {}", reason())),
-        // As "paused after step 600: ...".
+        // The reason reads like "paused after step 600: ...".
         v1::JobState::Paused => Some(format!("the job is {}", reason())),
         v1::JobState::Training => Some(
             view.progress
@@ -52,52 +51,53 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
 
 /// `epoch 2/5  step 600/2345  loss 0.412  accuracy 85.3 %  5,120 images/s  1 min 12 s left`
 fn line(progress: &v1::Progress) -> String {
-    let Done { steps, of } = done(progress);
+    let StepCount { steps, total } = step_count(progress);
     // At the end of the last epoch there is no next one.
     let epoch = (completed_epochs(steps, progress) + 1).min(progress.epochs);
     let mut parts = vec![
         format!("epoch {epoch}/{}", progress.epochs),
-        format!("step {steps}/{of}"),
+        format!("step {steps}/{total}"),
     ];
     if steps > 0 {
         parts.extend(step_results(&progress.clone().into()));
     }
     if let Some(left) = time_left(progress) {
-        parts.push(format!("{} left", words::duration(left)));
+        parts.push(format!("{} left", formatting::duration(left)));
     }
     if progress.skipped > 0 {
         parts.push(format!(
             "{} skipped",
-            words::count(progress.skipped, "step")
+            formatting::count(progress.skipped, "step")
         ));
     }
     parts.join("  ")
 }
 
-/// Loss, accuracy and speed of the newest step, each only if it was measured. A loss that is not
-/// finite shows in the skipped steps.
+/// Loss, accuracy and speed of the newest step, omitting those that were not measured. A non-finite
+/// loss is reported as a skipped step instead.
 pub fn step_results(progress: &convoy_status::Progress) -> impl Iterator<Item = String> + use<> {
     let loss = progress.loss.map(|loss| format!("loss {loss:.3}"));
-    let accuracy = progress.accuracy.map(words::percent_roughly);
+    let accuracy = progress.accuracy.map(formatting::percent_roughly);
     let accuracy = accuracy.map(|share| format!("accuracy {share}"));
     let rate = Some(progress.images_per_second).filter(|rate| *rate > 0.0);
-    [loss, accuracy, rate.map(words::rate)]
+    [loss, accuracy, rate.map(formatting::rate)]
         .into_iter()
         .flatten()
 }
 
-/// The rest at the pace so far, evaluation and checkpoints included.
+/// Extrapolates from the average speed so far, including evaluations and checkpoints.
 fn time_left(progress: &v1::Progress) -> Option<Duration> {
-    let Done { steps, of } = done(progress);
-    if steps == 0 || of < steps {
+    let StepCount { steps, total } = step_count(progress);
+    if steps == 0 || total < steps {
         return None;
     }
-    let spent = progress.step_seconds + progress.other_seconds;
+    let elapsed_s = progress.step_seconds + progress.other_seconds;
     let timed = timed_steps(progress, steps).unwrap_or(steps as f64);
-    Duration::try_from_secs_f64(spent * (of - steps) as f64 / timed).ok()
+    Duration::try_from_secs_f64(elapsed_s * (total - steps) as f64 / timed).ok()
 }
 
-/// How many of the `steps` its seconds are for: not those before a fork or a restored checkpoint.
+/// How many of `steps` the measured time covers. Steps before a fork or a restored checkpoint were
+/// not timed.
 fn timed_steps(progress: &v1::Progress, steps: u64) -> Option<f64> {
     let time = progress.time.as_ref()?;
     let samples = time.steps_us as f64 * time.pace_samples as f64 / time.pace_steps_us as f64;
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn line_has_place_quality_speed_and_rest() {
+    fn line_shows_position_metrics_speed_and_time_left() {
         assert_eq!(
             line(&progress(600)),
             "epoch 2/5  step 600/2345  loss 0.412  accuracy 85.3 %  5,120 images/s  1 min 09 s left"
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn job_that_does_not_train_yet_says_what_it_waits_for() {
+    fn waiting_job_shows_what_it_waits_for() {
         let reason = "waits for 2 slots\nmore".to_owned();
         let view = |state: v1::JobState| v1::JobView {
             state: state.into(),
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_is_left_out() {
+    fn unmeasured_values_are_omitted() {
         let restored = v1::Progress {
             loss: convoy_common::metrics::NO_LOSS,
             accuracy: convoy_common::metrics::NO_ACCURACY,
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn rest_of_a_fork_follows_from_its_own_steps() {
+    fn time_left_of_a_fork_is_estimated_from_its_own_steps() {
         let fork = v1::Progress {
             samples: 20_000,
             step_seconds: 10.0,
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn skipped_steps_are_told() {
+    fn skipped_steps_are_shown() {
         let text = line(&v1::Progress {
             skipped: 2,
             ..progress(600)
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn rest_of_a_broken_clock_is_not_shown() {
+    fn invalid_timings_give_no_time_left() {
         assert_eq!(
             time_left(&v1::Progress {
                 step_seconds: f64::NAN,

@@ -1,4 +1,5 @@
-//! Puts lines and progress on the terminal or into a file.
+//! Prints a running job's events and progress: as a live bar on a terminal, otherwise as plain
+//! lines.
 
 use std::io::{IsTerminal, stderr};
 use std::path::PathBuf;
@@ -8,57 +9,57 @@ use convoy_output::eprint_line;
 use convoy_proto::v1;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::narrator::Narrator;
-use super::pace::Pace;
-use super::progress::{self, Done};
+use super::event_lines::EventLines;
+use super::progress::{self, StepCount};
+use super::throttle::StatusThrottle;
 use crate::summary::completed_epochs;
 
-/// Smooth enough for an eye, and cheap.
+/// Smooth enough, and cheap.
 const SPINNER_PERIOD: Duration = Duration::from_millis(120);
 
-/// Where the user looks: standard error, so that standard output holds the closing table alone.
+/// Writes to stderr, so that stdout contains only the summary table.
 pub struct Screen {
     started: Instant,
-    narrator: Narrator,
+    events: EventLines,
     progress: ProgressView,
     is_silent: bool,
 }
 
 enum ProgressView {
-    /// One line at the bottom that is drawn again and again.
+    /// A line at the bottom that is redrawn in place.
     Live(ProgressBar),
-    /// A line now and then.
-    Plain(Pace),
+    /// Periodic status lines.
+    Plain(StatusThrottle),
 }
 
 impl Screen {
-    /// Live on a terminal unless `plain`; for a reader who is in `folder`; the clock of plain lines starts with the run.
+    /// Uses a live bar if stderr is a terminal and `plain` is false. Paths are shown relative to
+    /// `folder`; `started` is the start of the run.
     pub fn new(plain: bool, folder: PathBuf, started: Instant) -> Self {
         let progress = if plain || !stderr().is_terminal() {
-            ProgressView::Plain(Pace::default())
+            ProgressView::Plain(StatusThrottle::default())
         } else {
             ProgressView::Live(live_bar())
         };
         Self {
             started,
-            narrator: Narrator::new(folder),
+            events: EventLines::new(folder),
             progress,
             is_silent: false,
         }
     }
 
-    /// A plain screen that is silent prints nothing, but keeps up with the job.
+    /// While silent, a plain screen prints nothing but still tracks the job's events.
     pub fn set_silent(&mut self, is_silent: bool) {
         self.is_silent = is_silent;
     }
 
-    /// See [`Screen::set_silent`].
     pub fn is_silent(&self) -> bool {
         self.is_silent
     }
 
-    /// A line that stays.
-    pub fn say(&self, line: &str) {
+    /// Prints a permanent line, above the live bar if there is one.
+    pub fn print_line(&self, line: &str) {
         if self.is_silent {
             return;
         }
@@ -68,29 +69,29 @@ impl Screen {
         }
     }
 
-    /// What is new in `view`, and how far it is.
+    /// Prints the new events in `view` and updates the progress.
     pub fn show(&mut self, view: &v1::JobView) {
-        for line in self.narrator.tell(view) {
-            self.say(&line);
+        for line in self.events.update(view) {
+            self.print_line(&line);
         }
         let Some(status) = progress::status(view) else {
             return;
         };
         let progress = view.progress.clone().unwrap_or_default();
-        let done = progress::done(&progress);
+        let count = progress::step_count(&progress);
         let now = self.started.elapsed();
         match &mut self.progress {
-            ProgressView::Live(bar) => draw(bar, done, status),
-            ProgressView::Plain(pace) => {
-                let milestone = (view.state(), completed_epochs(done.steps, &progress));
-                if pace.is_due(now, milestone) {
-                    self.say(&status);
+            ProgressView::Live(bar) => draw(bar, count, status),
+            ProgressView::Plain(throttle) => {
+                let milestone = (view.state(), completed_epochs(count.steps, &progress));
+                if throttle.is_due(now, milestone) {
+                    self.print_line(&status);
                 }
             }
         }
     }
 
-    /// Takes the live line away.
+    /// Removes the live bar.
     pub fn close(&self) {
         match &self.progress {
             ProgressView::Live(bar) => bar.finish_and_clear(),
@@ -106,13 +107,13 @@ fn live_bar() -> ProgressBar {
     bar
 }
 
-fn draw(bar: &ProgressBar, done: Done, status: String) {
-    if done.of > 0 {
+fn draw(bar: &ProgressBar, count: StepCount, status: String) {
+    if count.total > 0 {
         if bar.length().is_none() {
             bar.set_style(style("{spinner} {bar:10} {wide_msg}"));
         }
-        bar.set_length(done.of);
-        bar.set_position(done.steps);
+        bar.set_length(count.total);
+        bar.set_position(count.steps);
     }
     bar.set_message(status);
 }

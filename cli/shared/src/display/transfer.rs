@@ -1,4 +1,4 @@
-//! Shows how far the reading, upload or download of an input is.
+//! Shows the progress of reading, uploading or downloading a job's input files.
 
 use std::io::{IsTerminal, stderr};
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use convoy_inputs::Progress;
 use convoy_output::eprint_line;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::words::printable;
+use crate::formatting::printable;
 
-/// Often enough to look alive. Work that takes less shows nothing.
+/// Often enough to appear live. Shorter operations show nothing.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
-/// Without a terminal, one line this often.
+/// The initial interval between lines when there is no terminal.
 const LINE_PERIOD: Duration = Duration::from_secs(2);
 /// Long transfers must not fill a log: the pause between lines doubles up to this.
 const MAX_LINE_PERIOD: Duration = Duration::from_secs(30);
 
-/// A bar on a terminal, else a line now and then, until it is dropped.
+/// Shows a bar on a terminal, or periodic lines otherwise, until it is dropped.
 #[derive(Debug)]
 pub struct TransferBar {
     progress: Arc<Progress>,
@@ -28,21 +28,22 @@ pub struct TransferBar {
 }
 
 impl TransferBar {
-    /// Shows nothing until a stage of its progress begins. `plain` asks for lines in any case.
+    /// Shows nothing until a stage is started on [`Self::progress`]. `plain` forces lines instead
+    /// of a bar.
     #[must_use]
     pub fn start(plain: bool) -> Self {
         let progress = Arc::<Progress>::default();
         let (stop, stopped) = mpsc::channel();
-        let shown = Arc::clone(&progress);
+        let shared = Arc::clone(&progress);
         let is_live = !plain && stderr().is_terminal();
-        let thread = thread::spawn(move || show(&shown, &stopped, is_live));
+        let thread = thread::spawn(move || show(&shared, &stopped, is_live));
         Self {
             progress,
             thread: Some((stop, thread)),
         }
     }
 
-    /// What it shows.
+    /// The progress that the transfer should update.
     #[must_use]
     pub fn progress(&self) -> &Arc<Progress> {
         &self.progress

@@ -1,4 +1,4 @@
-//! Compares the files of this machine with those that a node has under the same paths.
+//! Compares a job's input files on this machine with those that a node has under the same paths.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,39 +9,39 @@ use convoy_common::inputs::InputKind;
 use convoy_common::spec::WeightsSource;
 use convoy_inputs::{ContentId, FileList, FileMismatches, Store};
 
-use super::Shipment;
+use super::Submission;
 use crate::display::TransferBar;
 
-impl Shipment<'_> {
-    /// Both sides read what they have not read before.
+impl Submission<'_> {
+    /// Each side hashes only the files that it has not hashed before.
     pub(super) async fn compare(
         &self,
         kind: InputKind,
         node: &RemoteStore,
     ) -> anyhow::Result<FileMismatches> {
-        let bar = TransferBar::start(self.how.plain);
+        let bar = TransferBar::start(self.uploader.plain);
         let progress = bar.progress();
         let id = node
             .scan(&self.spec.to_json()?, kind, &self.network_sources, progress)
             .await?;
-        let theirs = node.read_list(id, progress).await?;
+        let remote = node.read_list(id, progress).await?;
         if let (InputKind::Weights, Some(WeightsSource::File(path))) = (kind, &self.spec.model.init)
         {
             drop(bar);
-            let path = self.how.folder.join(path);
-            let there = contents(&theirs).next().context("it has no such file")?.1;
-            let mut difference = FileMismatches::default();
-            if self.content_of(kind, &path).await? != there {
-                difference.add(&path, "has other content");
+            let path = self.uploader.folder.join(path);
+            let remote_content = contents(&remote).next().context("it has no such file")?.1;
+            let mut file_mismatches = FileMismatches::default();
+            if self.hash_file(kind, &path).await? != remote_content {
+                file_mismatches.add(&path, "has other content");
             }
-            return Ok(difference);
+            return Ok(file_mismatches);
         }
-        let stamps = node.read_stamps(theirs.origin().key(), progress).await;
-        let ours = self
+        let stamps = node.read_stamps(remote.origin().key(), progress).await;
+        let local = self
             .list_data(&Store::for_user(), stamps, progress)
             .await?
             .list;
-        Ok(difference(&ours, &theirs))
+        Ok(difference(&local, &remote))
     }
 }
 
@@ -50,19 +50,20 @@ fn contents(list: &FileList) -> impl Iterator<Item = (&Path, ContentId)> {
         .filter_map(|(_, entry)| Some((entry.name, entry.kind.content()?)))
 }
 
-/// By the paths of this machine.
-fn difference(ours: &FileList, theirs: &FileList) -> FileMismatches {
-    let mut here: BTreeMap<&Path, ContentId> = contents(ours).collect();
-    let mut difference = FileMismatches::default();
-    for (name, there) in contents(theirs) {
-        let path = theirs.origin().location(name, &ours.origin().base);
-        match here.remove(&*path) {
-            Some(content) if content == there => {}
-            Some(_) => difference.add(&path, "has other content"),
-            None => difference.add(&path, "is only on the node"),
+/// Lists the differing files by their local paths.
+fn difference(local: &FileList, remote: &FileList) -> FileMismatches {
+    let mut unmatched: BTreeMap<&Path, ContentId> = contents(local).collect();
+    let mut file_mismatches = FileMismatches::default();
+    for (name, remote_content) in contents(remote) {
+        let path = remote.origin().location(name, &local.origin().base);
+        match unmatched.remove(&*path) {
+            Some(content) if content == remote_content => {}
+            Some(_) => file_mismatches.add(&path, "has other content"),
+            None => file_mismatches.add(&path, "is only on the node"),
         }
     }
-    here.into_keys()
-        .for_each(|path| difference.add(path, "is only here"));
-    difference
+    unmatched
+        .into_keys()
+        .for_each(|path| file_mismatches.add(path, "is only here"));
+    file_mismatches
 }

@@ -1,4 +1,4 @@
-//! The nodes that a submission talks to.
+//! Selects and connects to the nodes whose input stores a job submission queries and uploads to.
 
 use std::time::{Duration, Instant};
 
@@ -13,51 +13,52 @@ use tokio::time::sleep;
 
 use super::upload::SETTLE_TIMEOUT;
 
-/// Between two looks at nodes that have only just joined.
-const SETTLE_PAUSE: Duration = Duration::from_millis(100);
+/// How often to check again on nodes that have only just joined.
+const SETTLE_POLL_PERIOD: Duration = Duration::from_millis(100);
 
-/// Some nodes of a cluster, always in the same order for one data set: an upload then resumes
-/// where it was, and a new version meets the files of the old one.
-pub(super) struct Nodes<'a> {
+/// A subset of the cluster's nodes, in an order that is stable for a given dataset. An interrupted
+/// upload thus resumes on the same nodes, and a new version can reuse the old one's files.
+pub(super) struct UploadNodes<'a> {
     caller: &'a Caller,
     key: Digest,
     stores: Vec<RemoteStore>,
-    /// Those that were tried in vain, each with why.
-    unreached: Vec<String>,
-    /// A live node for which a job can't pin an upload.
+    /// One message for each node that could not be reached.
+    connect_errors: Vec<String>,
+    /// The id of a live node that does not support uploaded inputs, if any.
     outdated: Option<String>,
     /// Whether a node answered that it has no store.
     has_old_agent: bool,
-    /// Whether a node has no address for its store: it is old, or the cluster has only just begun.
+    /// Whether a node has no store address, because its agent is old or the cluster has only just
+    /// started.
     lacks_address: bool,
     /// Whether some node of the cluster reports a GPU.
     has_gpus: bool,
 }
 
-impl<'a> Nodes<'a> {
-    /// `key` names the data set. Waits a moment for a node that has only just joined, or just found
-    /// a new leader: until it has reported on its store, it looks like one that takes no uploads.
+impl<'a> UploadNodes<'a> {
+    /// `key` identifies the dataset. Waits briefly for nodes that have just joined or reconnected:
+    /// until they report on their store, they appear not to accept uploads.
     pub(super) async fn connect(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
-        let began = Instant::now();
-        let mut nodes = Self::as_they_are(caller, key).await?;
-        while nodes.may_settle() && began.elapsed() < SETTLE_TIMEOUT {
-            sleep(SETTLE_PAUSE).await;
+        let started = Instant::now();
+        let mut nodes = Self::connect_once(caller, key).await?;
+        while nodes.may_become_ready() && started.elapsed() < SETTLE_TIMEOUT {
+            sleep(SETTLE_POLL_PERIOD).await;
             nodes.reconnect().await?;
         }
         Ok(nodes)
     }
 
-    fn may_settle(&self) -> bool {
-        let has_nodes = self.outdated.is_some() || !self.unreached.is_empty();
-        has_nodes && !self.has_old_agent && !self.all_take_uploads()
+    fn may_become_ready(&self) -> bool {
+        let has_nodes = self.outdated.is_some() || !self.connect_errors.is_empty();
+        has_nodes && !self.has_old_agent && !self.all_accept_uploads()
     }
 
-    async fn as_they_are(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
+    async fn connect_once(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
         let mut nodes = JobsClient::new(caller.clone()).list_nodes().await?;
         let mut loads = nodes.iter().filter_map(|node| node.load.as_ref());
         let has_gpus = loads.any(|load| !load.devices.is_empty());
         nodes.retain(|node| node.lost.is_none());
-        // One without a session has just been killed, or looks for a new leader.
+        // Skip nodes without a session: they were just killed, or are searching for a new leader.
         let outdated = nodes
             .iter()
             .find(|node| node.silent_ms.is_some() && !node.takes_uploads);
@@ -80,7 +81,7 @@ impl<'a> Nodes<'a> {
             caller,
             key,
             stores: Vec::new(),
-            unreached: Vec::new(),
+            connect_errors: Vec::new(),
             outdated,
             has_old_agent: false,
             lacks_address: false,
@@ -92,20 +93,20 @@ impl<'a> Nodes<'a> {
                 Err(error) => {
                     nodes.lacks_address |= address.is_empty();
                     nodes.has_old_agent |= !address.is_empty() && !error.is_transient();
-                    nodes.unreached.push(format!("node {node}: {error}"));
+                    nodes.connect_errors.push(format!("node {node}: {error}"));
                 }
             }
         }
         Ok(nodes)
     }
 
-    /// Lists and connects anew.
+    /// Lists the nodes and connects again.
     pub(super) async fn reconnect(&mut self) -> anyhow::Result<()> {
-        *self = Self::as_they_are(self.caller, self.key).await?;
+        *self = Self::connect_once(self.caller, self.key).await?;
         Ok(())
     }
 
-    /// Those that answered.
+    /// The stores of the nodes that were reached.
     pub(super) fn stores(&self) -> &[RemoteStore] {
         &self.stores
     }
@@ -114,41 +115,42 @@ impl<'a> Nodes<'a> {
         self.has_gpus
     }
 
-    /// Whether no node is too old to be asked what it has.
-    pub(super) fn all_answer(&self) -> bool {
+    /// Whether every node is recent enough to be queried for its files.
+    pub(super) fn all_support_queries(&self) -> bool {
         !self.has_old_agent && !self.lacks_address
     }
 
-    /// Whether there are nodes to upload to, and a job with uploads can run on all.
-    pub(super) fn all_take_uploads(&self) -> bool {
-        !self.stores.is_empty() && self.outdated.is_none() && self.all_answer()
+    /// Whether there are nodes to upload to, and every node can run a job with uploads.
+    pub(super) fn all_accept_uploads(&self) -> bool {
+        !self.stores.is_empty() && self.outdated.is_none() && self.all_support_queries()
     }
 
-    /// Why not all take uploads, or answer.
-    pub(super) fn trouble(&self) -> String {
-        match (&self.outdated, self.unreached.first()) {
+    /// Explains why not all nodes accept uploads or queries.
+    pub(super) fn unavailable_reason(&self) -> String {
+        match (&self.outdated, self.connect_errors.first()) {
             (Some(node), _) => format!(
                 "node {node} takes no uploads; start and upgrade all coordinators, and upgrade its agent"
             ),
-            (None, Some(why)) => format!("not every node can be asked ({why})"),
+            (None, Some(reason)) => format!("not every node can be asked ({reason})"),
             (None, None) => "the cluster has no live node; start an agent".to_owned(),
         }
     }
 
-    /// What the first `count` nodes say about an input of a spec, as far as they answer in time.
+    /// Asks the first `count` nodes to locate an input of the spec. Omits nodes that fail or time
+    /// out.
     pub(super) async fn find(
         &self,
         spec_json: &str,
         kind: InputKind,
         count: usize,
-        limit: Duration,
+        timeout: Duration,
     ) -> Vec<(RemoteStore, v1::FindReply)> {
         let find = async |store: &RemoteStore| {
-            let answer = store.find(spec_json, kind, limit).await.ok()?;
-            Some((store.clone(), answer))
+            let reply = store.find(spec_json, kind, timeout).await.ok()?;
+            Some((store.clone(), reply))
         };
-        let answers = join_all(self.stores.iter().take(count).map(find)).await;
-        answers.into_iter().flatten().collect()
+        let replies = join_all(self.stores.iter().take(count).map(find)).await;
+        replies.into_iter().flatten().collect()
     }
 }
 

@@ -1,4 +1,5 @@
-//! Puts one input on two nodes: it is sent to the first, and the second fetches it from there.
+//! Uploads one input of a job to two nodes: it is sent to the first, and the second fetches it from
+//! there.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,28 +14,26 @@ use convoy_output::eprint_line;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::nodes::Nodes;
-use crate::interrupt::{Interrupt, before_ending};
+use super::nodes::UploadNodes;
+use crate::interrupt::{Interrupt, before_signal_exit};
 
-/// Between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// For a cluster that has just started or elected a leader; an outdated one stays so.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long to wait for a cluster that has just started or elected a leader. Waiting longer would
+/// not help an outdated cluster.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 static IS_UPLOADING: AtomicBool = AtomicBool::new(false);
 
-/// An input that is on the nodes.
-pub(super) struct Uploaded {
+pub(super) struct UploadResult {
     pub(super) holders: Vec<InputSource>,
-    /// From this machine.
+    /// Bytes sent from this machine, not between nodes.
     pub(super) sent_bytes: u64,
 }
 
-/// Why an attempt ended.
-enum Failure {
-    /// A node went away or is busy: the next attempt chooses anew, and resumes.
+enum AttemptError {
+    /// A node is gone or busy. The next attempt chooses nodes again and resumes.
     Transient(String),
-    Final(String),
+    Permanent(String),
 }
 
 struct Upload<'a> {
@@ -44,9 +43,9 @@ struct Upload<'a> {
     sent_bytes: u64,
 }
 
-/// While `work` runs, Ctrl-C says what becomes of the upload.
-pub(super) async fn explaining_interrupts<T>(work: impl Future<Output = T>) -> T {
-    before_ending(|interrupt: Interrupt| {
+/// If Ctrl-C is pressed while `work` runs, prints how to resume or discard the upload.
+pub(super) async fn with_interrupt_hint<T>(work: impl Future<Output = T>) -> T {
+    before_signal_exit(|interrupt: Interrupt| {
         if IS_UPLOADING.load(Ordering::SeqCst) {
             eprint_line(format_args!(
                 "\n{}: no job was submitted; the same command continues the upload, or an admin's `convoy prune` frees it",
@@ -60,75 +59,76 @@ pub(super) async fn explaining_interrupts<T>(work: impl Future<Output = T>) -> T
     result
 }
 
-/// Goes on, with other nodes if need be, for as long as anything moves.
+/// Retries, with other nodes if necessary, for as long as the upload makes progress.
 pub(super) async fn upload(
-    nodes: &mut Nodes<'_>,
+    nodes: &mut UploadNodes<'_>,
     kind: InputKind,
     files: &Arc<PinnedFiles>,
     progress: &Arc<Progress>,
-) -> anyhow::Result<Uploaded> {
+) -> anyhow::Result<UploadResult> {
     let mut upload = Upload {
         kind,
         files,
         progress,
         sent_bytes: 0,
     };
-    let (mut moves, mut moved_at) = (0, Instant::now());
+    let (mut progress_count, mut last_progress) = (0, Instant::now());
     loop {
-        let attempt = match nodes.all_take_uploads() {
+        let attempt = match nodes.all_accept_uploads() {
             true => upload.attempt(nodes.stores()).await,
-            false => Err(Failure::Transient(nodes.trouble())),
+            false => Err(AttemptError::Transient(nodes.unavailable_reason())),
         };
-        let why = match attempt {
+        let reason = match attempt {
             Ok(holders) => {
                 let sent_bytes = upload.sent_bytes;
-                return Ok(Uploaded {
+                return Ok(UploadResult {
                     holders,
                     sent_bytes,
                 });
             }
-            Err(Failure::Final(why)) => bail!(why),
-            Err(Failure::Transient(why)) => why,
+            Err(AttemptError::Permanent(reason)) => bail!(reason),
+            Err(AttemptError::Transient(reason)) => reason,
         };
-        if std::mem::replace(&mut moves, progress.ticks()) != moves {
-            moved_at = Instant::now();
+        if std::mem::replace(&mut progress_count, progress.ticks()) != progress_count {
+            last_progress = Instant::now();
         }
-        let has_begun = moves > 0 || nodes.all_take_uploads();
-        if moved_at.elapsed()
-            > if has_begun {
+        let has_started = progress_count > 0 || nodes.all_accept_uploads();
+        if last_progress.elapsed()
+            > if has_started {
                 STALL_TIMEOUT
             } else {
                 SETTLE_TIMEOUT
             }
         {
-            bail!("{why}; the same command resumes the upload");
+            bail!("{reason}; the same command resumes the upload");
         }
-        progress.start_stage(format!("trying again ({why})"), 0);
-        sleep(RETRY_PAUSE).await;
+        progress.start_stage(format!("trying again ({reason})"), 0);
+        sleep(RETRY_DELAY).await;
         nodes.reconnect().await?;
     }
 }
 
 impl Upload<'_> {
-    /// Returns the holders.
-    async fn attempt(&mut self, stores: &[RemoteStore]) -> Result<Vec<InputSource>, Failure> {
-        let (mut holders, targets) = self.choose(stores).await?;
-        for (store, wanted) in targets {
+    /// Returns the nodes that hold the complete input afterwards.
+    async fn attempt(&mut self, stores: &[RemoteStore]) -> Result<Vec<InputSource>, AttemptError> {
+        let (mut holders, targets) = self.choose_nodes(stores).await?;
+        for (store, missing) in targets {
             let sources = Vec::from_iter(holders.iter().map(|holder| holder.source().clone()));
             let id = self.files.list().id();
-            let fetched = match sources.is_empty() || wanted.is_empty() {
+            let fetched = match sources.is_empty() || missing.is_empty() {
                 true => None,
                 false => Some(store.fetch(id, &sources, self.progress).await),
             };
             match fetched {
                 Some(Ok(())) => {}
-                None => self.write(store, wanted).await?,
-                // The nodes don't reach each other, or the first is gone.
+                None => self.write(store, missing).await?,
+                // The nodes cannot reach each other, or the first is gone: upload directly.
                 Some(Err(TransferError::Rejected(_))) => {
-                    let wanted = store.reserve(self.files).await;
-                    self.write(store, wanted.map_err(failure(store))?).await?;
+                    let missing = store.reserve(self.files).await;
+                    self.write(store, missing.map_err(node_error(store))?)
+                        .await?;
                 }
-                Some(Err(error)) => return Err(failure(store)(error)),
+                Some(Err(error)) => return Err(node_error(store)(error)),
             }
             holders.push(store);
         }
@@ -136,10 +136,10 @@ impl Upload<'_> {
             if !store
                 .lookup(self.files.list().id())
                 .await
-                .map_err(failure(store))?
+                .map_err(node_error(store))?
                 .is_complete
             {
-                return Err(Failure::Transient(format!(
+                return Err(AttemptError::Transient(format!(
                     "node {} has lost it",
                     store.node()
                 )));
@@ -151,88 +151,89 @@ impl Upload<'_> {
             .collect())
     }
 
-    /// The nodes that have it all, and those that have made room for it. All room is made before
-    /// the first byte is sent.
-    async fn choose<'s>(
+    /// Returns the nodes that already have the whole input, and the targets with the files that
+    /// each lacks. Space is reserved on all targets before any data is sent.
+    async fn choose_nodes<'s>(
         &self,
         stores: &'s [RemoteStore],
-    ) -> Result<(Vec<&'s RemoteStore>, Vec<(&'s RemoteStore, MissingFiles)>), Failure> {
-        let look = async |store: &'s RemoteStore| {
-            let found = store
+    ) -> Result<(Vec<&'s RemoteStore>, Vec<(&'s RemoteStore, MissingFiles)>), AttemptError> {
+        let query = async |store: &'s RemoteStore| {
+            let status = store
                 .lookup(self.files.list().id())
                 .await
-                .map_err(failure(store))?;
-            Ok((store, found))
+                .map_err(node_error(store))?;
+            Ok((store, status))
         };
-        let looked = join_all(stores.iter().map(look)).await.into_iter();
-        let mut looked = looked.collect::<Result<Vec<_>, _>>()?;
-        looked.sort_by_key(|(_, found)| (!found.is_complete, !found.has_list));
+        let statuses = join_all(stores.iter().map(query)).await.into_iter();
+        let mut statuses = statuses.collect::<Result<Vec<_>, _>>()?;
+        statuses.sort_by_key(|(_, status)| (!status.is_complete, !status.has_list));
         let copies = INPUT_COPIES.min(stores.len());
-        let (mut holders, mut targets, mut refusals) = (Vec::new(), Vec::new(), Vec::new());
-        for (store, found) in looked {
+        let (mut holders, mut targets, mut rejections) = (Vec::new(), Vec::new(), Vec::new());
+        for (store, status) in statuses {
             if holders.len() + targets.len() == copies {
                 break;
             }
-            if found.is_complete {
+            if status.is_complete {
                 holders.push(store);
                 continue;
             }
             self.progress
                 .start_stage(format!("making room on node {}", store.node()), 0);
-            match store.reserve(self.files).await.map_err(failure(store)) {
-                Ok(wanted) => targets.push((store, wanted)),
-                Err(Failure::Final(why)) => refusals.push(why),
-                Err(transient @ Failure::Transient(_)) => return Err(transient),
+            match store.reserve(self.files).await.map_err(node_error(store)) {
+                Ok(missing) => targets.push((store, missing)),
+                Err(AttemptError::Permanent(reason)) => rejections.push(reason),
+                Err(transient @ AttemptError::Transient(_)) => return Err(transient),
             }
         }
         if holders.len() + targets.len() < copies {
-            refusals.truncate(INPUT_COPIES);
-            let why = refusals.join("; ");
+            rejections.truncate(INPUT_COPIES);
+            let reason = rejections.join("; ");
             if holders.is_empty() && targets.is_empty() {
-                return Err(Failure::Final(why));
+                return Err(AttemptError::Permanent(reason));
             }
-            let (kind, why) = (self.kind, crate::words::one_line(&why));
+            let (kind, reason) = (self.kind, crate::formatting::one_line(&reason));
             convoy_output::eprint_line(format_args!(
-                "warning: only one node keeps the {kind} until another has room: {why}"
+                "warning: only one node keeps the {kind} until another has room: {reason}"
             ));
         }
-        targets.sort_by_cached_key(|(_, wanted)| wanted.bytes(self.files.list()));
+        targets.sort_by_cached_key(|(_, missing)| missing.bytes(self.files.list()));
         Ok((holders, targets))
     }
 
-    /// A second time for files whose beginning on the node turned out to be damaged.
+    /// Sends the missing files. A second pass resends those whose partial copy on the node was
+    /// corrupt.
     async fn write(
         &mut self,
         store: &RemoteStore,
-        mut wanted: MissingFiles,
-    ) -> Result<(), Failure> {
+        mut missing: MissingFiles,
+    ) -> Result<(), AttemptError> {
         for _ in 0..2 {
-            if wanted.is_empty() {
+            if missing.is_empty() {
                 break;
             }
-            let what = format!("uploading the {} to node {}", self.kind, store.node());
+            let label = format!("uploading the {} to node {}", self.kind, store.node());
             self.progress
-                .start_stage(what, wanted.bytes(self.files.list()));
-            let written = store.write(self.files, wanted, self.progress).await;
+                .start_stage(label, missing.bytes(self.files.list()));
+            let written = store.write(self.files, missing, self.progress).await;
             self.sent_bytes += self.progress.status().map_or(0, |status| status.done_bytes);
-            wanted = written.map_err(failure(store))?;
+            missing = written.map_err(node_error(store))?;
         }
-        match wanted.is_empty() {
+        match missing.is_empty() {
             true => Ok(()),
-            false => Err(Failure::Final(format!(
+            false => Err(AttemptError::Permanent(format!(
                 "files changed during the upload: {}; submit again when nothing writes to them",
-                self.files.mismatches(wanted.indexes())
+                self.files.mismatches(missing.indexes())
             ))),
         }
     }
 }
 
-fn failure(store: &RemoteStore) -> impl Fn(TransferError) -> Failure {
+fn node_error(store: &RemoteStore) -> impl Fn(TransferError) -> AttemptError {
     |error| {
-        let why = format!("node {}: {error}", store.node());
+        let reason = format!("node {}: {error}", store.node());
         match error.is_transient() {
-            true => Failure::Transient(why),
-            false => Failure::Final(why),
+            true => AttemptError::Transient(reason),
+            false => AttemptError::Permanent(reason),
         }
     }
 }

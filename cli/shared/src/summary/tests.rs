@@ -1,4 +1,4 @@
-//! What a summary says, from the last view of a job.
+//! Tests building a run summary from a job's last view, and removing stale summary files.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
@@ -108,7 +108,7 @@ fn finished_run_is_summarised_from_its_last_view() {
 }
 
 #[test]
-fn run_that_got_nowhere_has_no_figures() {
+fn run_that_never_trained_has_no_metrics() {
     let view = v1::JobView::default();
     let summary = summarise(
         Some(job()),
@@ -174,7 +174,7 @@ fn epochs_of_a_checkpoint_count_without_any_progress() {
     assert_eq!((summary.epochs, summary.steps), (2, 20));
 }
 
-fn failed() -> RunSummary {
+fn failed_summary() -> RunSummary {
     summarise(
         None,
         Outcome::Failed,
@@ -185,16 +185,16 @@ fn failed() -> RunSummary {
 }
 
 #[test]
-fn file_of_a_summary_can_be_read_back_and_is_forgotten() {
+fn summary_file_round_trips_and_is_removed_through_a_symlink() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("summary.json");
-    forget(&file).unwrap();
-    result_file::write(&file, &failed()).unwrap();
+    remove_stale_summary(&file).unwrap();
+    result_file::write(&file, &failed_summary()).unwrap();
     let read: RunSummary = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    assert_eq!(read, failed());
+    assert_eq!(read, failed_summary());
     let link = folder.path().join("link");
     std::os::unix::fs::symlink(&file, &link).unwrap();
-    forget(&link).unwrap();
+    remove_stale_summary(&link).unwrap();
     assert!(!file.exists());
     assert!(link.is_symlink());
 }
@@ -203,19 +203,19 @@ fn file_of_a_summary_can_be_read_back_and_is_forgotten() {
 fn summary_that_is_named_by_an_open_descriptor_stays() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("all.txt");
-    result_file::write(&file, &failed()).unwrap();
+    result_file::write(&file, &failed_summary()).unwrap();
     let open = std::fs::File::open(&file).unwrap();
-    forget(&PathBuf::from(format!("/dev/fd/{}", open.as_raw_fd()))).unwrap();
+    remove_stale_summary(&PathBuf::from(format!("/dev/fd/{}", open.as_raw_fd()))).unwrap();
     assert!(file.exists());
 }
 
 #[test]
-fn file_that_is_no_summary_is_not_removed() {
+fn file_that_is_not_a_summary_is_not_removed() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("notes.json");
     for text in ["{}", "", "name = \"job\""] {
         std::fs::write(&file, text).unwrap();
-        forget(&file).unwrap();
+        remove_stale_summary(&file).unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), text);
     }
 }

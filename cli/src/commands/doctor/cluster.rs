@@ -1,8 +1,8 @@
 //! The nodes of a cluster, and the links between them as their agents measure them.
 
 use convoy_access::tls::Credentials;
-use convoy_cli::moment::now_unix_ms;
-use convoy_cli::words::{count, one_line, size};
+use convoy_cli::formatting::{count, one_line, size};
+use convoy_cli::timestamps::now_unix_ms;
 use convoy_client::{AccountsClient, Caller, Endpoints, JobsClient, agents};
 use convoy_common::accounts::Role;
 use convoy_proto::v1;

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use convoy_cli::words::{count, percent};
+use convoy_cli::formatting::{count, percent};
 use convoy_cli::{Interrupts, result_file};
 use convoy_common::summary::{Outcome, RunSummary};
 use convoy_output::{eprint_line, print_line};

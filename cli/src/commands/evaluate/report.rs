@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use convoy_cli::words::{count, grouped, percent, printable};
+use convoy_cli::formatting::{count, grouped, percent, printable};
 use convoy_common::trained::{Review, ReviewUnit};
 use convoy_data::Drawing;
 use convoy_files::FileError;

@@ -1,6 +1,6 @@
 //! Which keys a fork may change.
 
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 use convoy_common::spec::{JobSpec, Precision};
 
 use crate::differences::{differing, keys};
@@ -46,7 +46,7 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         (None, Some(key)) => format!("switch {key} on or off"),
         (None, None) => return Ok(()),
     };
-    Err(Misuse(format!(
+    Err(UsageError(format!(
         "a fork can't {what}, since it continues with its parent's state: to start a new job from the weights alone, add --set model.init=JOB to `convoy run` or `convoy submit`"
     ))
     .into())
@@ -54,12 +54,12 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
 
 /// Refuses a thaw that is moved from or to before the fork: the optimizer counts the backbone's
 /// updates from it. `epochs` have begun there.
-pub(super) fn check_thaw(parent: &JobSpec, fork: &JobSpec, epochs: u64) -> Result<(), Misuse> {
+pub(super) fn check_thaw(parent: &JobSpec, fork: &JobSpec, epochs: u64) -> Result<(), UsageError> {
     let thaws = [parent, fork].map(|spec| spec.model.freeze_epochs.map_or(u64::MAX, u64::from));
     if thaws[0] == thaws[1] || thaws[0].min(thaws[1]) >= epochs {
         return Ok(());
     }
-    Err(Misuse(match thaws[0] < epochs {
+    Err(UsageError(match thaws[0] < epochs {
         true => "a fork can't change model.freeze_epochs after the thaw: fork an earlier checkpoint with --step".to_owned(),
         false => format!("a fork can't thaw before its own start: set model.freeze_epochs to {epochs} or more"),
     }))

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use convoy_access::tls::Authority;
 use convoy_access::{Access, ClusterKey, Fingerprint, Token};
-use convoy_cli::arguments::Coordinators;
-use convoy_cli::failure::Misuse;
+use convoy_cli::arguments::ClusterFlags;
+use convoy_cli::failure::UsageError;
 use convoy_cli::profile;
 use convoy_client::{AccountsClient, Caller, Endpoints};
 use convoy_common::accounts::{HostRole, Role};
@@ -33,10 +33,10 @@ struct FirstTokens {
 }
 
 /// Sets up the first coordinator, or gives one of a cluster with a key its certificate authority.
-pub(crate) fn init(arguments: &InitArguments, cluster: &Coordinators) -> anyhow::Result<ExitCode> {
+pub(crate) fn init(arguments: &InitArguments, cluster: &ClusterFlags) -> anyhow::Result<ExitCode> {
     ensure!(
         !cluster.is_given(),
-        Misuse("--coordinator, --cluster, --cluster-key and --credentials choose a running cluster: `cluster init` takes --advertise, --name and --config instead".to_owned())
+        UsageError("--coordinator, --cluster, --cluster-key and --credentials choose a running cluster: `cluster init` takes --advertise, --name and --config instead".to_owned())
     );
     let mut host = Host::find(HostRole::Coordinator, &arguments.host)?;
     if host.found == Found::Nothing {
@@ -99,7 +99,7 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
     if let Some(name) = &arguments.name {
         ensure!(
             *name == cluster || cluster.starts_with(&format!("{name}-recovered-")),
-            Misuse(format!(
+            UsageError(format!(
                 "--name {name}: this host coordinates the cluster {cluster}, which can't be renamed; leave the flag out, or make another cluster with --dir"
             ))
         );
@@ -109,7 +109,7 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
             "--admin {admin} adds no user to a cluster that exists: leave it out, and run `convoy user add {admin} --role admin`"
         );
         match fs::read_to_string(host.credentials.join(FIRST_ADMIN_FILE)) {
-            Ok(first) => ensure!(first == admin.as_str(), Misuse(hint)),
+            Ok(first) => ensure!(first == admin.as_str(), UsageError(hint)),
             // Older builds kept no record, and their line must still start the coordinator.
             Err(_) => eprint_line(format_args!("warning: {hint} if there is no such user")),
         }

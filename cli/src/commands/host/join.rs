@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use convoy_access::tls::{Authority, Credentials, Identity, generate_key};
 use convoy_access::{Token, TokenKind};
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 use convoy_client::{
     AccountsClient, Caller, ClientError, CoordinatorAddress, CoordinatorsClient, Endpoints,
 };
@@ -40,7 +40,7 @@ const OTHER_ROLE: &str = "the coordinator sent the credentials of another role";
 pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
     let token = read_token(arguments.token.as_deref())?;
     let TokenKind::Join(role) = token.kind() else {
-        bail!(Misuse("this is a user's token, for `convoy login`: `convoy cluster token node` prints one for a host".to_owned()));
+        bail!(UsageError("this is a user's token, for `convoy login`: `convoy cluster token node` prints one for a host".to_owned()));
     };
     check_flags(arguments, role)?;
     let mut host = Host::find(role, &arguments.host)?;
@@ -55,7 +55,7 @@ pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// Refuses the flags of the other role.
-fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), Misuse> {
+fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), UsageError> {
     let has_folders = !arguments.member_folders.is_empty();
     let flags = [
         (
@@ -72,7 +72,7 @@ fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), Misuse> 
         .iter()
         .find(|(_, owner, is_typed)| *is_typed && *owner != role)
     {
-        Some((flag, owner, _)) => Err(Misuse(format!(
+        Some((flag, owner, _)) => Err(UsageError(format!(
             "{flag} is for a {owner}, and this token makes a {role}: leave the flag out, or use the line of `convoy cluster token {owner}`"
         ))),
         None => Ok(()),

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::{Context, ensure};
 use convoy_access::tls::fingerprint_in;
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 use convoy_cli::profile;
 use convoy_client::CoordinatorAddress;
 use convoy_common::config::CoordinatorConfig;
@@ -17,9 +17,9 @@ use crate::arguments::{DEFAULT_PORT, HostOptions};
 /// Reserved for documentation (RFC 5737), so that only the default route leads there.
 const NOWHERE: (&str, u16) = ("192.0.2.1", 9);
 
-pub(super) fn check_advertised(options: &HostOptions) -> Result<(), Misuse> {
+pub(super) fn check_advertised(options: &HostOptions) -> Result<(), UsageError> {
     match options.advertise.filter(IpAddr::is_unspecified) {
-        Some(address) => Err(Misuse(format!(
+        Some(address) => Err(UsageError(format!(
             "--advertise {address}: name an address that other hosts reach"
         ))),
         None => Ok(()),
@@ -55,7 +55,7 @@ pub(crate) fn default_address() -> anyhow::Result<IpAddr> {
         .collect();
     match addresses[..] {
         [only] => Ok(only),
-        _ => Err(Misuse(format!(
+        _ => Err(UsageError(format!(
             "this host has no default route, and the addresses {addresses:?}: name the one that others reach with --advertise"
         ))
         .into()),
@@ -111,7 +111,7 @@ impl Host {
         let (id, file) = (config.id, self.config.file().display());
         ensure!(
             self.found == Found::Credentials,
-            Misuse(format!(
+            UsageError(format!(
                 "coordinator {id} stays at {old} while it gets a certificate: leave --advertise and --listen out, or edit {file}"
             ))
         );

@@ -16,13 +16,13 @@ use crate::commands::login::read_token;
 
 /// Returns the file of its configuration.
 pub(super) async fn prepare(pod: &AgentPod) -> anyhow::Result<PathBuf> {
-    let mut file = ConfigFile::open(pod.config.clone())?.moved_to(pod.dir.join("agent.toml"));
+    let mut file = ConfigFile::open(pod.config.clone())?.with_path(pod.dir.join("agent.toml"));
     file.set("node_id", pod.name.as_str());
     file.set("credentials", "credentials");
     if !file.has("interface") {
         file.set("listen", pod.address.to_string());
     }
-    let config: AgentConfig = file.checked()?;
+    let config: AgentConfig = file.validate()?;
     let key = generate_key()?;
     let request = v1::JoinRequest {
         node_id: pod.name.to_string(),

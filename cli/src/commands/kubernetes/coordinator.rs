@@ -67,7 +67,7 @@ impl Membership {
 /// Returns the file of its configuration.
 pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
     // Before anything is waited for.
-    let config: CoordinatorConfig = configuration(pod, &Membership::founder(None))?.checked()?;
+    let config: CoordinatorConfig = configuration(pod, &Membership::founder(None))?.validate()?;
     let path = pod.dir.join(MEMBERSHIP);
     let stored = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -88,7 +88,8 @@ pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
 }
 
 fn configuration(pod: &CoordinatorPod, membership: &Membership) -> anyhow::Result<ConfigFile> {
-    let mut file = ConfigFile::open(pod.config.clone())?.moved_to(pod.dir.join("coordinator.toml"));
+    let mut file =
+        ConfigFile::open(pod.config.clone())?.with_path(pod.dir.join("coordinator.toml"));
     file.set("id", i64::try_from(membership.id)?);
     file.set("advertised_address", pod.address.to_string());
     file.set("data_dir", DATA);
@@ -169,7 +170,7 @@ async fn create(
         Authority::generate()?.write(&credentials)?;
         (Membership::founder(None), StartMode::Create)
     };
-    let config: CoordinatorConfig = configuration(pod, &membership)?.checked()?;
+    let config: CoordinatorConfig = configuration(pod, &membership)?.validate()?;
     let authority = Authority::read(&credentials)?;
     let fingerprint = authority.fingerprint();
     let add_token = async |accounts: &AccountsClient| {

@@ -1,6 +1,6 @@
 //! Whose logs are wanted.
 
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
 use convoy_proto::v1;
 
 /// Which workers of a job.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context, bail};
-use convoy_cli::words::printable;
+use convoy_cli::formatting::printable;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::task::LABEL;
 use convoy_common::trained::{
@@ -44,7 +44,7 @@ impl Results {
         data: &[PathBuf],
     ) -> anyhow::Result<Self> {
         let (output, for_output) = pipe().context("cannot make a pipe")?;
-        let mut command = WorkerProgram::ready()?.command();
+        let mut command = WorkerProgram::find_with_libtorch()?.command();
         command.args(["predict", "--model"]).arg(model.path());
         command.args(options);
         command.args(data.iter().map(|path| option("--data=", path)));

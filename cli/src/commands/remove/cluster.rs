@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use convoy_cli::moment::now_unix_ms;
-use convoy_cli::words::count;
+use convoy_cli::formatting::count;
+use convoy_cli::timestamps::now_unix_ms;
 use convoy_client::{AccountsClient, Caller, ClientError, JobsClient, RemovalsClient};
 use convoy_common::accounts::Role;
 use convoy_common::ids::JobId;

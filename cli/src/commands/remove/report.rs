@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use convoy_cli::words::{count, one_line, size};
+use convoy_cli::formatting::{count, one_line, size};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use convoy_cli::words::printable;
+use convoy_cli::formatting::printable;
 use convoy_common::spec::DataSpec;
 use convoy_common::task::{self, BOX_VALUES, Field, FieldKind, MISSING, Task};
 use convoy_data::{Batch, Dataset, Drawing, mean_and_std};

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::process::Stdio;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use convoy_cli::formatting::{one_line, printable};
 use convoy_cli::spec_file::Workload;
-use convoy_cli::words::{one_line, printable};
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::memory::{MemoryEstimate, MemoryQuery};
 use convoy_common::spec::JobSpec;

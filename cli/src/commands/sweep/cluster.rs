@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use convoy_cli::inputs::Shipping;
+use convoy_cli::formatting::printable;
+use convoy_cli::inputs::InputUploader;
 use convoy_cli::settings::Setting;
 use convoy_cli::spec_file::check_data;
-use convoy_cli::words::printable;
 use convoy_client::{AccountsClient, ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
@@ -72,18 +72,18 @@ impl Queue {
             .transpose()?;
         // Named first: what is uploaded depends on the nodes of the moment.
         let mut trial = Trial::new(settings, spec, folder, workload.as_ref())?;
-        let shipping = Shipping {
+        let shipping = InputUploader {
             caller: self.jobs.caller(),
             folder,
             always_uploads: false,
             plain: true,
-            say: &|line| {
+            print_line: &|line| {
                 if self.printed.borrow_mut().insert(line.to_owned()) {
                     eprint_line(line);
                 }
             },
         };
-        shipping.ship(&mut trial.spec).await?;
+        shipping.prepare_inputs(&mut trial.spec).await?;
         check_message_size(&trial.spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
         Ok(trial)
     }

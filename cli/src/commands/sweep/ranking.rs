@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
+use convoy_cli::formatting::{count, grouped, one_line, printable};
 use convoy_cli::settings::Setting;
-use convoy_cli::words::{count, grouped, one_line, printable};
 use convoy_common::metrics;
 use convoy_output::print_line;
 use convoy_status::Metric;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 use convoy_cli::settings::Setting;
 use convoy_common::order::SplitMix64;
 
@@ -122,14 +122,14 @@ pub(super) fn trials(
     axes: &[Axis],
     draws: Option<u32>,
     seed: u64,
-) -> Result<Vec<Vec<Setting>>, Misuse> {
+) -> Result<Vec<Vec<Setting>>, UsageError> {
     let mut keys = BTreeSet::new();
     if let Some(key) = axes
         .iter()
         .map(Axis::key)
         .find(|key| !keys.insert(key.clone()))
     {
-        return Err(Misuse(format!(
+        return Err(UsageError(format!(
             "--over names {key} twice: list all its values in one"
         )));
     }
@@ -145,17 +145,17 @@ pub(super) fn trials(
     Ok(drawn.filter(is_new).take(draws as usize).collect())
 }
 
-fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, Misuse> {
+fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, UsageError> {
     let mut trials = vec![Vec::new()];
     for axis in axes {
         let Values::List(values) = &axis.values else {
-            return Err(Misuse(format!(
+            return Err(UsageError(format!(
                 "--over {} is a range: say how many to draw with --trials N",
                 axis.key
             )));
         };
         if trials.len() * values.len() > MAX_TRIALS as usize {
-            return Err(Misuse(format!(
+            return Err(UsageError(format!(
                 "the grid has more than {MAX_TRIALS} trials: draw some of them with --trials N"
             )));
         }
@@ -173,7 +173,7 @@ fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, Misuse> {
 mod tests {
     use super::*;
 
-    fn values(axes: &[&str], draws: Option<u32>) -> Result<Vec<String>, Misuse> {
+    fn values(axes: &[&str], draws: Option<u32>) -> Result<Vec<String>, UsageError> {
         let axes = Vec::from_iter(axes.iter().map(|text| text.parse().unwrap()));
         let text =
             |trial: &Vec<Setting>| Vec::from_iter(trial.iter().map(Setting::value)).join(" ");

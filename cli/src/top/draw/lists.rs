@@ -1,8 +1,8 @@
 //! The four lists.
 
-use convoy_cli::moment::{age, utc};
+use convoy_cli::formatting::{grouped, memory, one_line};
 use convoy_cli::queue;
-use convoy_cli::words::{grouped, memory, one_line};
+use convoy_cli::timestamps::{age, utc};
 use convoy_status::{JobState, JobSummary, NodeState};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Rect};

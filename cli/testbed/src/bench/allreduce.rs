@@ -103,7 +103,7 @@ async fn start(
     processes: u32,
     python: Option<&Python>,
 ) -> anyhow::Result<Contenders> {
-    let worker = WorkerProgram::ready()?;
+    let worker = WorkerProgram::find_with_libtorch()?;
     let own = || {
         let mut command = worker.command();
         command.arg("bench-allreduce");

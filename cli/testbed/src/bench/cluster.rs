@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use convoy_cli::arguments::{Coordinators, RendezvousFlags, label};
-use convoy_cli::inputs::Shipping;
-use convoy_cli::words::one_line;
+use convoy_cli::arguments::{ClusterFlags, RendezvousFlags, label};
+use convoy_cli::formatting::one_line;
+use convoy_cli::inputs::InputUploader;
 use convoy_client::{Caller, JobWatch, JobsClient, RemovalsClient};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::JobRequest;
@@ -36,7 +36,7 @@ pub struct ClusterArguments {
     pub gpus: bool,
     /// A cluster that runs, unless this command is started by srun or with --nnodes.
     #[command(flatten)]
-    pub coordinators: Coordinators,
+    pub coordinators: ClusterFlags,
     /// Makes the nodes that run this command a cluster of their own.
     #[command(flatten)]
     pub rendezvous: RendezvousFlags,
@@ -97,14 +97,14 @@ impl Runner {
         folder: &Path,
         say: &dyn Fn(&str),
     ) -> anyhow::Result<()> {
-        let shipping = Shipping {
+        let shipping = InputUploader {
             caller: &self.caller,
             folder,
             always_uploads: false,
             plain: true,
-            say,
+            print_line: say,
         };
-        shipping.ship(spec).await.map(drop)
+        shipping.prepare_inputs(spec).await.map(drop)
     }
 
     /// Submits a job, and waits until it trains or has finished.

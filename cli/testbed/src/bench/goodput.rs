@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use convoy_cli::words::count;
+use convoy_cli::formatting::count;
 use convoy_output::{eprint_line, print_line};
 use convoy_process::{Signal, Spawner, signal_process};
 use serde::Serialize;

@@ -44,7 +44,7 @@ impl Machine {
     /// One line for people.
     pub(super) fn summary(&self) -> String {
         let Self { cpu, cores, .. } = self;
-        let cores = convoy_cli::words::count(*cores as u64, "core");
+        let cores = convoy_cli::formatting::count(*cores as u64, "core");
         match self.load_before {
             Some(load) if load > BUSY => {
                 format!("{cpu}, {cores}; the machine is busy (load {load}), so figures are rough")

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use convoy_cli::failure::Misuse;
-use convoy_cli::words::grouped;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::grouped;
 use convoy_common::ids::{JobId, NodeId, UserName};
 use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
 use convoy_common::scheduling::JobRequest;
@@ -94,7 +94,7 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
         MAX_DATA_SHARDS
     };
     if largest > limit.into() {
-        return Err(Misuse(format!("the largest job has {largest} workers, and can have {limit}: lower --scale, or raise --slots")).into());
+        return Err(UsageError(format!("the largest job has {largest} workers, and can have {limit}: lower --scale, or raise --slots")).into());
     }
     let mut figures = replay(&entries, arguments).await?;
     figures.minutes.sort_by(f64::total_cmp);

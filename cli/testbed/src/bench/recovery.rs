@@ -9,7 +9,7 @@ mod turn;
 use std::path::Path;
 
 use anyhow::bail;
-use convoy_cli::words::{count, one_line};
+use convoy_cli::formatting::{count, one_line};
 use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde::Serialize;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::{count, grouped, percent_roughly, rate};
 use convoy_cli::result_file;
-use convoy_cli::words::{count, grouped, percent_roughly, rate};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
@@ -78,7 +78,7 @@ pub(super) async fn run(arguments: &ScalingArguments, runner: &mut Runner) -> an
             .is_some_and(|ending| ending.eq_ignore_ascii_case("svg"));
         ensure!(
             is_svg,
-            Misuse("--plot writes SVG: give it a name that ends with .svg".to_owned())
+            UsageError("--plot writes SVG: give it a name that ends with .svg".to_owned())
         );
         result_file::check("--plot", file)?;
     }

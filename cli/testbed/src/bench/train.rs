@@ -65,7 +65,7 @@ pub(super) async fn run(arguments: &TrainArguments, spawner: &Spawner) -> anyhow
     let workloads = workloads(arguments)?;
     if arguments.gpu {
         // Before a PyTorch is installed for it.
-        let mut check = WorkerProgram::ready()?.command();
+        let mut check = WorkerProgram::find_with_libtorch()?.command();
         check.args(["--check", "--gpu"]);
         python::run(spawner, check, &[], Errors::Kept).await?;
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use convoy_cli::arguments::{Coordinators, job_id};
+use convoy_cli::arguments::{ClusterFlags, job_id};
 use convoy_common::ids::JobId;
 
 /// What `convoy chaos` can be told.
@@ -39,5 +39,5 @@ pub struct ChaosArguments {
     #[arg(long)]
     pub(crate) plain: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }

@@ -1,6 +1,6 @@
 //! What must hold in the end. Pure.
 
-use convoy_cli::words::{count, percent_roughly};
+use convoy_cli::formatting::{count, percent_roughly};
 use convoy_common::scenario::ScenarioChecks;
 use convoy_proto::v1;
 use convoy_status::JobState;

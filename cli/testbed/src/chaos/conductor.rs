@@ -115,7 +115,7 @@ impl Conductor {
         self.urgent.end(&self.jobs).await;
         let healed = self.own.as_mut().map_or(Ok(()), |own| own.heal(None));
         if let Err(error) = healed.and(self.mend().await) {
-            let reason = failure::sentence(&error);
+            let reason = failure::error_line(&error);
             eprint_line(format_args!(
                 "what could not be mended ends by itself: {reason}"
             ));
@@ -237,7 +237,7 @@ impl Conductor {
                     }
                     if let Some(caused) = tried.caused {
                         let seconds = progress.seconds.unwrap_or(0.0);
-                        screen.say(&format!("{seconds:.1} s: {}", caused.done.join("; ")));
+                        screen.print_line(&format!("{seconds:.1} s: {}", caused.done.join("; ")));
                         record.caused.push(caused);
                     }
                     let failed = tried.failed.into_iter();

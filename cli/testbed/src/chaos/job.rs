@@ -6,9 +6,9 @@ use std::path::Path;
 use anyhow::Context;
 use convoy_checkpoint::Digest;
 use convoy_cli::display::Screen;
-use convoy_cli::failure::Misuse;
-use convoy_cli::inputs::Shipping;
-use convoy_cli::words::count;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::count;
+use convoy_cli::inputs::InputUploader;
 use convoy_common::scenario::{FaultSpec, Scenario};
 use convoy_common::spec::{JobSpec, Reproducibility};
 use convoy_proto::v1;
@@ -58,7 +58,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
         let epochs = match &scenario.job.spec {
             Some(spec) if !spec.exists() => {
                 let reason = format!("job.spec: there is no file {}", spec.display());
-                return Err(Misuse(reason).into());
+                return Err(UsageError(reason).into());
             }
             Some(spec) => {
                 convoy_documents::read_unresolved::<JobSpec>(spec)?
@@ -77,7 +77,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
     }
     if scenario.replaces_disks() && !starts_cluster(&scenario, arguments) {
         let reason = "replace_disk deletes the files of nodes, so it needs the scenario's own cluster: write a [cluster], and leave out --attach and --job";
-        return Err(Misuse(reason.to_owned()).into());
+        return Err(UsageError(reason.to_owned()).into());
     }
     Ok(scenario)
 }
@@ -92,7 +92,7 @@ fn find_scenario(path: &Path) -> anyhow::Result<Scenario> {
     }
     let names = Vec::from_iter(BUILT_IN.iter().map(|(name, _)| *name)).join(", ");
     let path = path.display();
-    Err(Misuse(format!(
+    Err(UsageError(format!(
         "there is no scenario {path}: name a TOML file, or one of {names}"
     ))
     .into())
@@ -103,13 +103,13 @@ pub(super) fn check_reachable(
     fault: &FaultSpec,
     epochs: u32,
     steps: Option<u64>,
-) -> Result<(), Misuse> {
+) -> Result<(), UsageError> {
     let (unit, at, end) = match (fault.at_epoch, fault.at_step, steps) {
         (Some(at), ..) if at > epochs => ("epoch", at.into(), epochs.into()),
         (_, Some(at), Some(steps)) if at > steps => ("step", at, steps),
         _ => return Ok(()),
     };
-    Err(Misuse(format!(
+    Err(UsageError(format!(
         "the fault with at_{unit} = {at} would never happen: the job has {}; lower it, or raise job.epochs",
         count(end, unit)
     )))
@@ -122,7 +122,7 @@ pub(super) fn starts_cluster(scenario: &Scenario, arguments: &ChaosArguments) ->
 
 fn no_job() -> anyhow::Error {
     let reason = "the scenario names no job for this cluster: set job.spec to a job spec, or name one that runs already by --job";
-    Misuse(reason.to_owned()).into()
+    UsageError(reason.to_owned()).into()
 }
 
 /// Brings the job's inputs to the cluster as `convoy submit` does, and returns its spec as JSON.
@@ -137,14 +137,14 @@ pub(super) async fn ship(
         Some(path) => convoy_documents::base_folder(path)?,
         None => current_dir().context("the working directory is gone")?,
     };
-    let shipping = Shipping {
+    let shipping = InputUploader {
         caller: &conductor.caller,
         folder: &folder,
         always_uploads: scenario.job.upload,
         plain,
-        say: &|line| screen.say(line),
+        print_line: &|line| screen.print_line(line),
     };
-    shipping.ship(&mut spec).await?;
+    shipping.prepare_inputs(&mut spec).await?;
     Ok(spec.to_json()?)
 }
 

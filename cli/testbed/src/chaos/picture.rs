@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use convoy_cli::words::{count, grouped, one_line};
+use convoy_cli::formatting::{count, grouped, one_line};
 
 use super::orders::Subject;
 use super::report::Report;

@@ -2,7 +2,7 @@
 
 use comfy_table::Table;
 use convoy_cli::display::{plain_table, table};
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::JobId;
 use convoy_common::scenario::Action;

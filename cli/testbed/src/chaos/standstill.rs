@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use convoy_cli::words::{duration, one_line};
+use convoy_cli::formatting::{duration, one_line};
 use convoy_proto::v1;
 use convoy_status::JobState;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
 use serde::Serialize;
 
 use super::super::report::headed;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use convoy_cli::words::count;
+use convoy_cli::formatting::count;
 use convoy_client::LogFrom;
 use convoy_common::ids::{Incarnation, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_DATA_SHARDS;

@@ -1,7 +1,7 @@
 //! The figures.
 
 use comfy_table::Table;
-use convoy_cli::words::{count, grouped};
+use convoy_cli::formatting::{count, grouped};
 
 use super::super::report::headed;
 use super::agents::Figures;

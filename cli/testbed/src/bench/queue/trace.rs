@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
 use csv::{Position, StringRecord};
 
 const COLUMNS: [&str; 3] = ["submit_minute", "gpus", "minutes"];
@@ -33,7 +33,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Entry>> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     read.with_context(|| format!("cannot read the trace {}", path.display()))?;
-    parse(&bytes).map_err(|error| Misuse(format!("{}: {error:#}", path.display())).into())
+    parse(&bytes).map_err(|error| UsageError(format!("{}: {error:#}", path.display())).into())
 }
 
 fn parse(bytes: &[u8]) -> anyhow::Result<Vec<Entry>> {

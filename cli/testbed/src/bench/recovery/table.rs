@@ -1,6 +1,6 @@
 //! The figures.
 
-use convoy_cli::words::count;
+use convoy_cli::formatting::count;
 
 use super::super::report::headed;
 use super::leaders::{Figures, middle_and_p99};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use convoy_cli::words::one_line;
+use convoy_cli::formatting::one_line;
 use convoy_client::random_u64;
 use convoy_output::eprint_line;
 use convoy_process::{Signal, Spawner, signal_process};

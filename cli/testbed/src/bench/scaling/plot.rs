@@ -1,6 +1,6 @@
 //! Two panels with a column for each number of workers: images a second, and the parts of a step.
 
-use convoy_cli::words::{grouped, percent_roughly, rate};
+use convoy_cli::formatting::{grouped, percent_roughly, rate};
 
 use super::{PARTS, Point};
 use crate::svg::Svg;

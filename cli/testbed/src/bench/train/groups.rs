@@ -32,7 +32,7 @@ impl Groups {
         workers: u32,
         contenders: &[Contender],
     ) -> anyhow::Result<Self> {
-        let worker = WorkerProgram::ready()?;
+        let worker = WorkerProgram::find_with_libtorch()?;
         let data_shards = arguments.shards.iter().copied().max().unwrap_or(1);
         let (mut groups, mut indexes) = (Vec::<(Side, Group)>::new(), Vec::new());
         for side in contenders.iter().map(Contender::side) {

@@ -2,7 +2,7 @@
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{ContentArrangement, Table};
-use convoy_cli::words::{count, grouped};
+use convoy_cli::formatting::{count, grouped};
 use convoy_common::spec::Reproducibility;
 
 use super::super::group::Parts;

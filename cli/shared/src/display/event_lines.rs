@@ -1,4 +1,5 @@
-//! What is worth a line of its own: what is new in a view compared with those before it.
+//! Compares successive views (status snapshots) of a job, and produces a line of text for each new
+//! event, such as a worker start, an evaluation or a checkpoint.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,35 +10,34 @@ use convoy_common::ledger::comparability_note;
 use convoy_proto::v1;
 use convoy_status::Evaluation;
 
-use crate::words::{count, one_line, path_from, printable};
+use crate::formatting::{count, one_line, printable, relative_to};
 
-/// Remembers what was told.
+/// Tracks which events have already been reported.
 #[derive(Debug)]
-pub(crate) struct Narrator {
-    /// Paths below it are told without its own.
+pub(crate) struct EventLines {
+    /// Paths inside this folder are shown relative to it.
     folder: PathBuf,
     generation: u64,
-    /// Of the newest one told.
-    evaluated: Option<u64>,
-    /// Of the newest one told.
-    checkpointed: Option<u64>,
+    last_evaluation_step: Option<u64>,
+    last_checkpoint_step: Option<u64>,
+    /// The (worker id, incarnation) of each reported start; `ended` has the exits.
     started: BTreeSet<(u32, u64)>,
     ended: BTreeSet<(u32, u64)>,
-    /// Those that hold.
+    /// The currently active warnings.
     warnings: Vec<String>,
     cannot_save: bool,
     repeated_breaks: Option<String>,
     comparable_until: Option<u64>,
 }
 
-impl Narrator {
-    /// For a reader who is in `folder`.
+impl EventLines {
+    /// `folder` is the user's working directory.
     pub(crate) fn new(folder: PathBuf) -> Self {
         Self {
             folder,
             generation: 0,
-            evaluated: None,
-            checkpointed: None,
+            last_evaluation_step: None,
+            last_checkpoint_step: None,
             started: BTreeSet::new(),
             ended: BTreeSet::new(),
             warnings: Vec::new(),
@@ -47,8 +47,8 @@ impl Narrator {
         }
     }
 
-    /// The lines that `view` adds, in the order in which things happened.
-    pub(crate) fn tell(&mut self, view: &v1::JobView) -> Vec<String> {
+    /// Returns a line for each new event in `view`, in the order in which they happened.
+    pub(crate) fn update(&mut self, view: &v1::JobView) -> Vec<String> {
         let mut lines = Vec::new();
         lines.extend(self.workers(view));
         lines.extend(self.hardware(view));
@@ -61,9 +61,9 @@ impl Narrator {
     }
 
     fn warnings(&mut self, view: &v1::JobView) -> Vec<String> {
-        let told = std::mem::replace(&mut self.warnings, view.warnings.clone());
+        let previous = std::mem::replace(&mut self.warnings, view.warnings.clone());
         let new = view.warnings.iter();
-        let new = new.filter(|warning| !told.contains(warning));
+        let new = new.filter(|warning| !previous.contains(warning));
         let mut lines: Vec<String> = new
             .map(|warning| format!("warning: {}", one_line(warning)))
             .collect();
@@ -75,14 +75,16 @@ impl Narrator {
     }
 
     fn repeated_breaks(&mut self, view: &v1::JobView) -> Option<String> {
-        let before = std::mem::replace(&mut self.repeated_breaks, view.repeated_breaks.clone());
+        let previous = std::mem::replace(&mut self.repeated_breaks, view.repeated_breaks.clone());
         let breaks = self.repeated_breaks.as_ref()?;
-        (before.as_ref() != Some(breaks)).then(|| format!("warning: {}", one_line(breaks)))
+        (previous.as_ref() != Some(breaks)).then(|| format!("warning: {}", one_line(breaks)))
     }
 
     fn hardware(&mut self, view: &v1::JobView) -> Option<String> {
-        let told = std::mem::replace(&mut self.comparable_until, view.comparable_until_step);
-        let step = self.comparable_until.filter(|step| told != Some(*step))?;
+        let previous = std::mem::replace(&mut self.comparable_until, view.comparable_until_step);
+        let step = self
+            .comparable_until
+            .filter(|step| previous != Some(*step))?;
         Some(format!(
             "note: the job's {}",
             comparability_note(StepIndex(step))
@@ -94,7 +96,7 @@ impl Narrator {
             return None;
         }
         self.generation = view.generation;
-        // A generation without members stands for a checkpoint that the job goes back to.
+        // A generation without members represents a rollback to a checkpoint.
         let members = view
             .workers
             .iter()
@@ -122,46 +124,47 @@ impl Narrator {
                 gone,
                 ..
             } = worker;
-            let log = path_from(&self.folder, Path::new(log_path));
+            let log = relative_to(&self.folder, Path::new(log_path));
             if *pid > 0 && self.started.insert((*worker_id, *incarnation)) {
                 lines.push(format!("worker {worker_id} started: pid {pid}, log {log}"));
             }
-            // At a job's end all workers end, which is no news.
+            // Exits at the end of a job are expected, and not reported.
             let running = matches!(view.state(), v1::JobState::Forming | v1::JobState::Training)
                 || (view.state() == v1::JobState::Waiting && view.generation > 0);
             if running && state == "exited" && self.ended.insert((*worker_id, *incarnation)) {
-                let how = gone.as_deref().and_then(|how| how.lines().next());
-                let how = how.map_or_else(String::new, |how| format!("{}, ", one_line(how)));
-                // One whose inputs could not be staged never had a process.
-                let place = match pid {
+                let reason = gone.as_deref().and_then(|reason| reason.lines().next());
+                let reason =
+                    reason.map_or_else(String::new, |reason| format!("{}, ", one_line(reason)));
+                // A worker whose inputs could not be staged never had a process.
+                let location = match pid {
                     0 => format!("on node {}", printable(&worker.node_id)),
                     _ => format!("pid {pid}, log {log}"),
                 };
-                lines.push(format!("worker {worker_id} ended: {how}{place}"));
+                lines.push(format!("worker {worker_id} ended: {reason}{location}"));
             }
         }
         lines
     }
 
     fn evaluations(&mut self, view: &v1::JobView) -> Vec<String> {
-        let told = self.evaluated;
+        let previous = self.last_evaluation_step;
         let new: Vec<_> = view
             .evaluations
             .iter()
-            .filter(|e| told.is_none_or(|step| e.step > step))
+            .filter(|e| previous.is_none_or(|step| e.step > step))
             .collect();
-        self.evaluated = new.last().map(|evaluation| evaluation.step).or(told);
+        self.last_evaluation_step = new.last().map(|evaluation| evaluation.step).or(previous);
         new.into_iter().map(evaluation_line).collect()
     }
 
     fn checkpoints(&mut self, view: &v1::JobView) -> Vec<String> {
-        let told = self.checkpointed;
+        let previous = self.last_checkpoint_step;
         let new: Vec<_> = view
             .checkpoints
             .iter()
-            .filter(|c| told.is_none_or(|step| c.step > step))
+            .filter(|c| previous.is_none_or(|step| c.step > step))
             .collect();
-        self.checkpointed = new.last().map(|checkpoint| checkpoint.step).or(told);
+        self.last_checkpoint_step = new.last().map(|checkpoint| checkpoint.step).or(previous);
         new.into_iter()
             .map(|checkpoint| self.checkpoint_line(checkpoint))
             .collect()
@@ -172,7 +175,7 @@ impl Narrator {
         format!(
             "checkpoint after step {}: {}",
             checkpoint.step,
-            path_from(&self.folder, &path)
+            relative_to(&self.folder, &path)
         )
     }
 }
@@ -205,20 +208,20 @@ mod tests {
     }
 
     #[test]
-    fn story_of_a_run_is_told_once() {
-        let mut narrator = Narrator::new(PathBuf::from("/jobs/ada"));
+    fn each_event_is_reported_once() {
+        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
         let mut training = view(v1::JobState::Training);
         training.generation = 1;
         training.workers = vec![worker(0, "training"), worker(1, "training")];
         assert_eq!(
-            narrator.tell(&training),
+            events.update(&training),
             [
                 "worker 0 started: pid 40, log logs/worker-0.log",
                 "worker 1 started: pid 41, log logs/worker-1.log",
                 "training: generation 1 with 2 workers",
             ]
         );
-        assert!(narrator.tell(&training).is_empty());
+        assert!(events.update(&training).is_empty());
 
         training.evaluations = vec![v1::Evaluation {
             step: 469,
@@ -243,7 +246,7 @@ mod tests {
             ..Default::default()
         }];
         assert_eq!(
-            narrator.tell(&training),
+            events.update(&training),
             [
                 "evaluation after step 469: accuracy 87.31 %, loss 0.3491, top5 0.9877; validation accuracy 86.00 %, loss 0.4000, top5 0.9000",
                 "checkpoint after step 469: /c/step-469/manifest.json",
@@ -253,34 +256,34 @@ mod tests {
             step: 938,
             ..Default::default()
         });
-        assert_eq!(narrator.tell(&training).len(), 1);
+        assert_eq!(events.update(&training).len(), 1);
     }
 
     #[test]
-    fn warning_is_told_when_it_comes_and_when_it_is_over() {
-        let mut narrator = Narrator::new(PathBuf::from("/jobs/ada"));
+    fn warning_is_reported_when_it_appears_and_when_it_is_resolved() {
+        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
         let mut training = view(v1::JobState::Training);
         training.warnings = vec!["the disk is full".to_owned()];
-        assert_eq!(narrator.tell(&training), ["warning: the disk is full"]);
-        assert!(narrator.tell(&training).is_empty());
+        assert_eq!(events.update(&training), ["warning: the disk is full"]);
+        assert!(events.update(&training).is_empty());
         training.warnings.clear();
-        let over = ["checkpoints can be written again"];
-        assert_eq!(narrator.tell(&training), over);
-        assert!(narrator.tell(&training).is_empty());
+        let resolved = ["checkpoints can be written again"];
+        assert_eq!(events.update(&training), resolved);
+        assert!(events.update(&training).is_empty());
     }
 
     #[test]
-    fn worker_that_ends_too_early_is_told_and_the_end_of_all_is_not() {
-        let mut narrator = Narrator::new(PathBuf::from("/jobs/ada"));
+    fn early_exit_is_reported_but_exits_at_the_end_are_not() {
+        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
         let mut training = view(v1::JobState::Training);
         training.workers = vec![worker(0, "training"), worker(1, "exited")];
         assert!(
-            narrator
-                .tell(&training)
+            events
+                .update(&training)
                 .contains(&"worker 1 ended: pid 41, log logs/worker-1.log".to_owned())
         );
         let mut finished = view(v1::JobState::Finished);
         finished.workers = vec![worker(0, "exited"), worker(1, "exited")];
-        assert!(narrator.tell(&finished).is_empty());
+        assert!(events.update(&finished).is_empty());
     }
 }

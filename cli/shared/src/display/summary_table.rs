@@ -1,4 +1,4 @@
-//! The table at the end.
+//! The summary table that is printed when a run ends, and the table styles that commands share.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,15 +10,15 @@ use convoy_common::ledger::comparability_note;
 use convoy_common::metrics::{self, ACCURACY, LOSS};
 use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
 
-use crate::{goodput, words};
+use crate::{formatting, goodput};
 
-/// Where there is no terminal, lines in files should still be readable.
+/// Keeps lines readable when the output goes to a file.
 const WIDTH_WITHOUT_TERMINAL: u16 = 120;
 
-/// Skipped steps that are named: where it began. The summary has more of them.
-const SHOWN_STEPS: usize = 5;
+/// How many of the first skipped steps the table lists. The summary file has more.
+const MAX_LISTED_STEPS: usize = 5;
 
-/// Two columns, folded to the width of the terminal if there is one.
+/// A two-column table, wrapped to the terminal's width.
 pub fn table(rows: &[(&'static str, String)]) -> Table {
     let mut table = Table::new();
     table
@@ -33,18 +33,18 @@ pub fn table(rows: &[(&'static str, String)]) -> Table {
     table
 }
 
-/// A table without lines, one row of text per line however wide the terminal is, so that `grep` and `awk` can read it.
+/// A table without borders or wrapping, so that `grep` and `awk` can read it.
 pub fn plain_table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header);
     table
 }
 
-/// What the table says, with paths as one would type them in `folder`. What a run did not get to is left out, and so is
-/// the reason of a success, which only repeats the figures.
-pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, String)> {
-    let wall = Duration::try_from_secs_f64(summary.wall_seconds).unwrap_or_default();
-    let path = |path: &PathBuf| words::path_from(folder, path);
+/// The rows of the summary table, with paths relative to `folder`. Omits missing values, and the
+/// reason of a successful run, which only repeats the other rows.
+pub fn summary_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, String)> {
+    let wall_time = Duration::try_from_secs_f64(summary.wall_seconds).unwrap_or_default();
+    let path = |path: &PathBuf| formatting::relative_to(folder, path);
     let logs: Vec<_> = summary.logs.iter().map(path).collect();
     let best = summary.best_checkpoint.as_ref();
     let best = best.filter(|best| summary.checkpoint.as_ref() != Some(best));
@@ -52,8 +52,8 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         Some(_) => "best kept checkpoint",
         None => "best checkpoint",
     };
-    // An audit's verdict says it too.
-    let moved = summary
+    // Shown only without an audit, whose verdict includes this note.
+    let hardware_note = summary
         .comparable_until_step
         .map(StepIndex)
         .map(comparability_note);
@@ -65,28 +65,31 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
             Some(summary.reason.clone()).filter(|_| summary.outcome != Outcome::Finished),
         ),
         ("epochs", Some(epochs(summary))),
-        ("steps", Some(words::grouped(summary.steps))),
+        ("steps", Some(formatting::grouped(summary.steps))),
         ("skipped steps", skipped(&summary.skipped_steps)),
         (
             "skipped samples",
-            summary.skipped_samples.map(words::skipped_samples),
+            summary.skipped_samples.map(formatting::skipped_samples),
         ),
         (
             "coordinator waits",
             Some(summary.coordinator_waits)
                 .filter(|waits| *waits > 0)
-                .map(words::grouped),
+                .map(formatting::grouped),
         ),
         ("test metrics", metrics(summary)),
-        ("wall time", Some(words::duration(wall))),
-        ("speed", summary.images_per_second.map(words::rate)),
+        ("wall time", Some(formatting::duration(wall_time))),
+        ("speed", summary.images_per_second.map(formatting::rate)),
         ("goodput", summary.goodput.as_ref().and_then(goodput::line)),
         (
             "workers",
             Some(summary.workers.to_string()).filter(|_| summary.workers > 0),
         ),
         ("audit", summary.audit.clone()),
-        ("hardware", moved.filter(|_| summary.audit.is_none())),
+        (
+            "hardware",
+            hardware_note.filter(|_| summary.audit.is_none()),
+        ),
         ("weights SHA-256", summary.weights_sha256.clone()),
         ("checkpoint", summary.checkpoint.as_ref().map(path)),
         (best_name, best.map(path)),
@@ -112,13 +115,13 @@ fn outcome(outcome: Outcome) -> &'static str {
 
 /// `accuracy 87.31 %, loss 0.3491, f1 0.8123`
 fn metrics(summary: &RunSummary) -> Option<String> {
-    let counted = [(ACCURACY, summary.test_accuracy), (LOSS, summary.test_loss)];
-    let counted = counted
+    let standard = [(ACCURACY, summary.test_accuracy), (LOSS, summary.test_loss)];
+    let standard = standard
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)));
     let custom = summary.metrics.iter();
     let custom = custom.map(|(name, value)| (name.as_str(), value.unwrap_or(f64::NAN)));
-    Some(metrics::format_metrics(counted.chain(custom))).filter(|all| !all.is_empty())
+    Some(metrics::format_metrics(standard.chain(custom))).filter(|text| !text.is_empty())
 }
 
 fn epochs(summary: &RunSummary) -> String {
@@ -139,15 +142,15 @@ fn skipped(steps: &SkippedSteps) -> Option<String> {
     let mut first: Vec<_> = steps
         .first
         .iter()
-        .take(SHOWN_STEPS)
-        .map(|step| words::grouped(*step))
+        .take(MAX_LISTED_STEPS)
+        .map(|step| formatting::grouped(*step))
         .collect();
     if steps.count > first.len() as u64 {
         first.push("...".to_owned());
     }
     Some(format!(
         "{}: {}",
-        words::grouped(steps.count),
+        formatting::grouped(steps.count),
         first.join(", ")
     ))
 }
@@ -163,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_shows_what_there_is() {
+    fn table_omits_missing_values() {
         let summary = RunSummary {
             format: SUMMARY_FORMAT,
             job: Some(JobId::try_from("fashion-1".to_owned()).unwrap()),
@@ -218,7 +221,7 @@ mod tests {
 │               ┆ logs/worker-1.log                            │
 └───────────────┴──────────────────────────────────────────────┘";
         assert_eq!(
-            table(&closing_rows(&summary, Path::new("/jobs/ada"))).to_string(),
+            table(&summary_rows(&summary, Path::new("/jobs/ada"))).to_string(),
             expected
         );
     }

@@ -1,28 +1,28 @@
-//! When a plain status line is due.
+//! Limits how often a job's status line is printed when there is no live progress bar.
 
 use std::time::Duration;
 
 use convoy_proto::v1::JobState;
 
-/// Often enough to see that it moves, seldom enough that the log of a night can be read.
+/// Often enough to show progress, rarely enough to keep an overnight log readable.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Decides for each view whether its status is worth a line.
+/// Remembers the time and milestone of the last printed line.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct StatusThrottle {
     last: Option<(Duration, Milestone)>,
 }
 
-/// What is told as soon as it changes: the state and how many epochs are complete.
+/// The job's state and its number of completed epochs. A change is printed immediately.
 pub(crate) type Milestone = (JobState, u32);
 
-impl Pace {
-    /// Whether a line is due `now` (since the start of the run): the first time, at a milestone, and when the last line
-    /// is 10 s old.
+impl StatusThrottle {
+    /// Whether to print a line at `now` (time since the run started): on the first call, on a new
+    /// milestone, or `PERIOD` after the last line.
     pub(crate) fn is_due(&mut self, now: Duration, milestone: Milestone) -> bool {
-        let due = self
-            .last
-            .is_none_or(|(at, last)| last != milestone || now.saturating_sub(at) >= PERIOD);
+        let due = self.last.is_none_or(|(printed_at, last)| {
+            last != milestone || now.saturating_sub(printed_at) >= PERIOD
+        });
         if due {
             self.last = Some((now, milestone));
         }
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn line_comes_every_ten_seconds_and_with_each_milestone() {
-        let mut pace = Pace::default();
+        let mut throttle = StatusThrottle::default();
         let (forming, training) = (JobState::Forming, JobState::Training);
         let views = [
             (0, forming, 0),
@@ -47,7 +47,7 @@ mod tests {
             (13, training, 1),
         ];
         let due = views.map(|(seconds, state, epochs)| {
-            pace.is_due(Duration::from_secs(seconds), (state, epochs))
+            throttle.is_due(Duration::from_secs(seconds), (state, epochs))
         });
         assert_eq!(due, [true, false, true, false, true, true]);
     }

@@ -1,4 +1,4 @@
-//! Numbers as people read them.
+//! Formats numbers, paths and untrusted text for terminal output.
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,30 +30,30 @@ pub fn percent(share: f64) -> String {
     format!("{:.2} %", 100.0 * share)
 }
 
-/// The same as `91.3 %`, for a figure of one batch.
+/// A share with one decimal, `91.3 %`, for values such as one batch's accuracy.
 pub fn percent_roughly(share: f64) -> String {
     format!("{:.1} %", 100.0 * share)
 }
 
-/// Images per second, without decimals that no one believes.
+/// Images per second, rounded to an integer.
 pub fn rate(images_per_second: f64) -> String {
-    // Casts saturate, and a rate that is not a number becomes 0.
+    // Casts saturate, and NaN becomes 0.
     format!("{} images/s", grouped(images_per_second.round() as u64))
 }
 
-/// Memory in use of all: `12.0/64.0 GiB`.
-pub fn memory(used_bytes: u64, all_bytes: u64) -> String {
+/// Used and total memory: `12.0/64.0 GiB`.
+pub fn memory(used_bytes: u64, total_bytes: u64) -> String {
     let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
-    format!("{:.1}/{:.1} GiB", gib(used_bytes), gib(all_bytes))
+    format!("{:.1}/{:.1} GiB", gib(used_bytes), gib(total_bytes))
 }
 
-/// When somebody was heard last: `0.4 s ago`.
-pub fn heard(silent_ms: u64) -> String {
+/// The time since a peer's last message: `0.4 s ago`.
+pub fn last_seen(silent_ms: u64) -> String {
     format!("{} ago", duration_ms(silent_ms))
 }
 
-/// A path as one would type it in `folder`: without the folder's own path where it lies below.
-pub fn path_from(folder: &Path, path: &Path) -> String {
+/// `path` relative to `folder` if it is inside it, otherwise unchanged.
+pub fn relative_to(folder: &Path, path: &Path) -> String {
     path.strip_prefix(folder)
         .unwrap_or(path)
         .display()
@@ -66,22 +66,22 @@ pub fn count(number: u64, noun: &str) -> String {
     format!("{} {noun}{plural}", grouped(number))
 }
 
-/// The first line of what came from elsewhere, without characters that would control a terminal.
+/// The first line of untrusted text, made [`printable`].
 pub fn one_line(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     printable(line)
 }
 
-/// The same text without characters that would control a terminal.
+/// Replaces control characters, so that the text is safe to print on a terminal.
 pub fn printable(text: &str) -> String {
-    let shown = |symbol: char| match symbol.is_control() {
+    let sanitize = |symbol: char| match symbol.is_control() {
         true => char::REPLACEMENT_CHARACTER,
         false => symbol,
     };
-    text.chars().map(shown).collect()
+    text.chars().map(sanitize).collect()
 }
 
-/// The samples that a job skips, and where to learn which they are.
+/// Describes the samples that a job skips, with a hint on how to identify them.
 #[must_use]
 pub fn skipped_samples(skipped: SkippedSamples) -> String {
     format!("{skipped} are broken; `convoy validate` names their files")
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn paths_below_the_folder_are_short() {
-        let text = |path: &str| path_from(Path::new("/jobs/ada"), Path::new(path));
+        let text = |path: &str| relative_to(Path::new("/jobs/ada"), Path::new(path));
         assert_eq!(text("/jobs/ada/.convoy/log"), ".convoy/log");
         assert_eq!(text("/jobs/adam/log"), "/jobs/adam/log");
     }
