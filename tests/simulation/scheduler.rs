@@ -327,7 +327,7 @@ impl Schedule {
             .job(job)
             .filter(|job| !job.generations.is_empty());
         match job.and_then(|job| job.live_workers().next()) {
-            Some(worker) => self.cluster.end_worker(worker).map_err(broken),
+            Some(worker) => self.cluster.report_worker_exit(worker).map_err(broken),
             None => Ok(()),
         }
     }

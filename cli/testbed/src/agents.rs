@@ -1,4 +1,4 @@
-//! Agents of a cluster on this machine.
+//! Starts the agent processes of a test cluster on this machine.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,18 +6,19 @@ use std::process::Command;
 use convoy_process::{Spawner, sibling_binary};
 use convoy_telemetry::LOG_VARIABLE;
 
-use crate::coordinators::Coordinators;
+use crate::child_process::ChildProcess;
+use crate::coordinators::LocalCoordinators;
 use crate::hosts::Host;
-use crate::member::Member;
 use crate::steps::LOG_FILTER;
 
-/// As agents have it that are configured by a file: a link may be cut for a while.
+/// The same as for agents with a configuration file, because a link may be cut for a while.
 const COORDINATOR_TIMEOUT_MS: &str = "600000";
 
-/// Has nodes of one machine share its GPUs: NCCL refuses a GPU twice on one host, and takes each node for a host of its own if it is told so.
-/// What only works on the real host is then left out, and connections go over sockets as between machines. A few blocks each, or the
-/// kernels of one rank keep those of another that they wait for off the GPU.
-const NCCL_AS_BETWEEN_HOSTS: [(&str, &str); 8] = [
+/// Lets several nodes on one machine share its GPUs. NCCL rejects a GPU that is used twice on a
+/// host, so each node poses as a separate host (`NCCL_HOSTID`). These settings disable the
+/// intra-host transports in favour of sockets. Each rank gets only a few thread blocks, or its
+/// kernels would starve those of the rank that they wait for.
+const SHARED_GPU_NCCL_ENV: [(&str, &str); 8] = [
     ("NCCL_NET", "Socket"),
     ("NCCL_IB_DISABLE", "1"),
     ("NCCL_P2P_DISABLE", "1"),
@@ -28,30 +29,29 @@ const NCCL_AS_BETWEEN_HOSTS: [(&str, &str); 8] = [
     ("NCCL_MAX_CTAS", "2"),
 ];
 
-/// How an agent is started, again and again if need be.
+/// The settings for starting or restarting a node's agent.
 pub(crate) struct Node<'a> {
     /// Unique in the cluster.
     pub(crate) name: &'a str,
-    /// Workers that it may run.
+    /// The number of workers that the node may run.
     pub(crate) slots: u32,
-    /// Whether they compute on GPUs.
+    /// Whether the workers compute on GPUs.
     pub(crate) gpus: bool,
-    /// Whether other nodes use the same GPUs. A node that is alone leaves NCCL its fastest transports.
+    /// Whether other nodes use the same GPUs. If not, NCCL keeps its fastest transports.
     pub(crate) shares_gpus: bool,
-    /// Where it runs.
     pub(crate) host: &'a Host,
-    /// Holds a folder of its name for its jobs, and its log.
+    /// Contains the agent's work folder and log, both named after the node.
     pub(crate) folder: &'a Path,
 }
 
 impl Node<'_> {
-    /// Starts it. Its workers log each step.
+    /// Starts the agent. Its workers log every step.
     pub(crate) fn start(
         &self,
         spawner: &Spawner,
-        coordinators: &Coordinators,
-        more: &[&str],
-    ) -> anyhow::Result<Member> {
+        coordinators: &LocalCoordinators,
+        extra_args: &[&str],
+    ) -> anyhow::Result<ChildProcess> {
         let (endpoints, signer) = (
             coordinators.endpoints().addresses().iter(),
             &coordinators.signer,
@@ -66,7 +66,7 @@ impl Node<'_> {
             .args(["--drain-s", "0", "--advertised-host"])
             .arg(self.host.address.to_string())
             .args(["--coordinator-timeout-ms", COORDINATOR_TIMEOUT_MS])
-            .args(more)
+            .args(extra_args)
             .env(LOG_VARIABLE, LOG_FILTER);
         match signer {
             Some(signer) => {
@@ -74,7 +74,7 @@ impl Node<'_> {
                 signer.node(self.name, Some(&folder))?;
                 command.arg("--credentials").arg(folder)
             }
-            // Only processes of this machine reach any host of a cluster on it.
+            // Safe, because only local processes can reach the hosts of a test cluster.
             None => command.arg("--insecure"),
         };
         if self.gpus {
@@ -83,10 +83,10 @@ impl Node<'_> {
         if self.gpus && self.shares_gpus {
             command
                 .env("NCCL_HOSTID", self.name)
-                .envs(NCCL_AS_BETWEEN_HOSTS);
+                .envs(SHARED_GPU_NCCL_ENV);
         }
         let log = self.folder.join(format!("{}.log", self.name));
         let name = format!("the agent of {}", self.name);
-        Member::start_on(self.host, spawner, &name, &command, &log)
+        ChildProcess::start_on(self.host, spawner, &name, &command, &log)
     }
 }

@@ -1,10 +1,11 @@
-//! `convoy bench`: figures beside those of others, on this machine.
+//! `convoy bench`: benchmarks that compare Convoy with other systems on this machine.
 //!
-//! Contenders take turns, so that whatever disturbs the machine disturbs all of them. Beside PyTorch this process only
-//! conducts: contenders are [`group`]s of processes, ours hidden commands of `convoy-worker`, the others Python scripts that
-//! stand beside this file. Beside etcd ([`coordinator`]) it is the client of both.
+//! The competitors take turns, so that noise on the machine affects them equally. In comparisons
+//! with PyTorch, this process only orchestrates: each competitor is a [`group`] of processes that
+//! run either a hidden `convoy-worker` command or one of the Python scripts in this module. In the
+//! comparison with etcd ([`coordinator`]), it is the client of both.
 //!
-//! Benchmarks across nodes are jobs of a [`cluster`].
+//! Multi-node benchmarks run as jobs on a [`cluster`].
 
 mod allreduce;
 mod arguments;
@@ -35,9 +36,9 @@ use convoy_process::Spawner;
 pub use arguments::BenchCommand;
 pub use cluster::ClusterArguments;
 
-use crate::member;
+use crate::child_process;
 
-/// Measures until it is done or someone wants it to end; nothing that was started is left then.
+/// Runs a benchmark until it completes or is interrupted. Leaves no processes behind.
 pub fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -52,7 +53,9 @@ pub fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
                 BenchCommand::Coordinator(arguments) => coordinator::run(arguments, &spawner).await,
                 BenchCommand::Data(arguments) => data::run(arguments, &spawner).await,
                 BenchCommand::Goodput(arguments) => goodput::run(arguments, &spawner).await,
-                BenchCommand::Member(arguments) => Err(member::become_member(&arguments.command)),
+                BenchCommand::Member(arguments) => {
+                    Err(child_process::exec_child(&arguments.command))
+                }
                 BenchCommand::Queue(arguments) => queue::run(arguments).await,
                 BenchCommand::Recovery(arguments) => recovery::run(arguments, &spawner).await,
                 BenchCommand::Scaling(_) => bail!("this benchmark needs a cluster"),
@@ -64,7 +67,7 @@ pub fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The same for a benchmark that has [`BenchCommand::cluster`]; no job of it is left then.
+/// Like [`bench()`], for a benchmark with a [`BenchCommand::cluster`]. Leaves no job running.
 pub async fn bench_on_cluster(
     command: &BenchCommand,
     caller: &Caller,
@@ -73,7 +76,7 @@ pub async fn bench_on_cluster(
     let cluster = command
         .cluster()
         .context("this benchmark runs on one machine")?;
-    let mut runner = cluster::Runner::new(caller, cluster);
+    let mut runner = cluster::JobRunner::new(caller, cluster);
     let measure = async {
         if let BenchCommand::Scaling(arguments) = command {
             scaling::run(arguments, &mut runner).await?;
@@ -82,9 +85,9 @@ pub async fn bench_on_cluster(
         }
         Ok(())
     };
-    let ended = until_interrupted(measure, interrupts).await;
+    let result = until_interrupted(measure, interrupts).await;
     runner.clean_up().await;
-    ended
+    result
 }
 
 async fn until_interrupted(
@@ -92,7 +95,7 @@ async fn until_interrupted(
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<ExitCode> {
     tokio::select! {
-        measured = measure => measured.map(|()| ExitCode::SUCCESS),
+        result = measure => result.map(|()| ExitCode::SUCCESS),
         interrupt = interrupts.next() => {
             eprint_line(interrupt.reason());
             Ok(ExitCode::from(interrupt.exit_code()))
@@ -101,7 +104,7 @@ async fn until_interrupted(
 }
 
 impl BenchCommand {
-    /// Where it runs, if that is not this machine alone.
+    /// The cluster to run on, or `None` for a single-machine benchmark.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterArguments> {
         if let Self::Scaling(arguments) = self {
@@ -115,7 +118,7 @@ impl BenchCommand {
         (arguments.nodes.is_some() || is_named).then_some(cluster)
     }
 
-    /// The job spec that it trains, if it is given one.
+    /// The job spec that the benchmark trains, if it takes one.
     #[must_use]
     pub fn spec(&self) -> Option<&Path> {
         let Self::Scaling(arguments) = self else {

@@ -1,4 +1,4 @@
-//! The certificate authority of a cluster on this machine that uses TLS.
+//! The certificate authority for local benchmark clusters that use TLS.
 
 use std::path::Path;
 
@@ -10,19 +10,19 @@ use convoy_common::config::CERTIFICATE_LIFETIME_S;
 use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
 
-/// How the processes of a cluster talk to each other.
+/// The transport security between a cluster's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Security {
     Plaintext,
     Tls,
 }
 
-/// Signs without a coordinator, so that thousands of nodes need not join one by one.
+/// Issues certificates without a coordinator, so that thousands of nodes need not join one by one.
 #[derive(Clone, Debug)]
 pub(crate) struct Signer(Authority);
 
 impl Signer {
-    /// Writes the credentials of coordinators to `folder`.
+    /// Generates an authority and writes the coordinators' credentials to `folder`.
     pub(crate) fn create(folder: &Path) -> anyhow::Result<Self> {
         let authority = Authority::generate()?;
         authority.write(folder)?;
@@ -34,7 +34,8 @@ impl Signer {
         Ok(Credentials::default().with_identity(identity))
     }
 
-    /// Adds an admin through `caller`, so that calls carry a token as those of people do.
+    /// Adds an admin user and returns its credentials, so that calls carry a token as real users'
+    /// calls do.
     pub(crate) async fn admin(&self, caller: Caller) -> anyhow::Result<Credentials> {
         let token = Token::generate(TokenKind::User, self.0.fingerprint())?;
         let user = v1::NewToken {
@@ -49,7 +50,7 @@ impl Signer {
         Ok(Credentials::default().with_token(token))
     }
 
-    /// The credentials of a node, also written to `folder` if there is one.
+    /// Issues credentials for a node, and also writes them to `folder` if given.
     pub(crate) fn node(&self, name: &str, folder: Option<&Path>) -> anyhow::Result<Credentials> {
         let (node, key) = (name.to_owned().try_into()?, generate_key()?);
         let chain = self

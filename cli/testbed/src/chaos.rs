@@ -1,31 +1,32 @@
-//! `convoy chaos`: disturbs a cluster while a job trains, and proves that nothing was lost.
+//! `convoy chaos`: injects faults into a cluster while a job trains, and verifies that nothing was
+//! lost.
 //!
-//! What happens when follows from the scenario and its seed alone ([`schedule`]), whom it hits from what is known of the cluster at
-//! that moment ([`orders`]); [`conductor`] asks agents and coordinators for it and takes notes ([`record`]), which [`checks`],
-//! [`report`] and [`picture`] read.
+//! [`schedule`] derives the timing from the scenario and its seed alone, and [`targeting`] picks
+//! targets from the cluster's current state. [`driver`] injects the faults and keeps a [`record`],
+//! which [`checks`], [`report`] and [`plot`] read.
 //!
-//! **Invariant:** whoever disturbs also ends it: faults have an end from the beginning, and what was left is mended at the end and
-//! at Ctrl-C.
+//! **Invariant:** no fault is left behind: each has an expiry, and those still active are cleared
+//! at the end and on Ctrl-C.
 
-mod answers;
 mod arguments;
 mod checks;
-mod conductor;
-mod course;
 mod disk_replacement;
+mod dispatch;
 mod drains;
+mod driver;
+mod fault_queue;
 mod idle_jobs;
 mod job;
+mod local_cluster;
 mod network;
-mod orders;
-mod own_cluster;
-mod picture;
+mod plot;
 mod record;
 mod report;
 mod schedule;
 mod spans;
-mod standstill;
+mod stall;
 mod step_times;
+mod targeting;
 mod urgent;
 mod watcher;
 
@@ -46,16 +47,16 @@ use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
 pub use self::arguments::ChaosArguments;
-use self::checks::{Check, Outcome, Reference, check};
-use self::conductor::Conductor;
-use self::course::Course;
+use self::checks::{Check, ReferenceWeights, ScenarioOutcome, run_checks};
+use self::driver::ChaosDriver;
+use self::fault_queue::FaultQueue;
 use self::idle_jobs::IdleJobs;
-use self::own_cluster::OwnCluster;
-use self::record::Record;
-use self::report::Report;
+use self::local_cluster::LocalCluster;
+use self::record::ChaosRecord;
+use self::report::ChaosReport;
 use crate::submission::Submission;
 
-/// Runs a scenario; 0 only if all its checks hold.
+/// Runs a scenario. The exit code is 0 only if all its checks pass.
 pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
     for (option, file) in [("--json", &arguments.json), ("--svg", &arguments.svg)] {
         if let Some(file) = file {
@@ -68,12 +69,12 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
         .build()
         .context("cannot start the runtime")?;
     runtime.block_on(async {
-        // First, so that Ctrl-C finds the orderly end from here on.
+        // Install signal handlers first, so that Ctrl-C always triggers cleanup.
         let mut interrupts = Interrupts::listen()?;
-        let mut stage = Stage::default();
+        let mut run = ChaosRun::default();
         let interrupt = tokio::select! {
-            played = stage.play(&scenario, arguments) => {
-                return stage.close(played).await;
+            result = run.execute(&scenario, arguments) => {
+                return run.finish(result).await;
             }
             interrupt = interrupts.next() => interrupt,
         };
@@ -82,59 +83,59 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
             interrupt.reason()
         ));
         tokio::select! {
-            () = stage.clear(interrupt) => {}
+            () = run.on_interrupt(interrupt) => {}
             _ = interrupts.next() => {}
         }
         Ok(ExitCode::from(interrupt.exit_code()))
     })
 }
 
-/// Starts the scenario's own cluster, or takes the one that the command line names.
-async fn connect(scenario: &Scenario, arguments: &ChaosArguments) -> anyhow::Result<Conductor> {
-    let is_own = job::starts_cluster(scenario, arguments);
-    let Some(size) = scenario.cluster.filter(|_| is_own) else {
-        return Ok(Conductor::new(arguments.coordinators.caller()?, None));
+/// Starts a local cluster for the scenario, or connects to the one named on the command line.
+async fn connect(scenario: &Scenario, arguments: &ChaosArguments) -> anyhow::Result<ChaosDriver> {
+    let is_local = job::starts_cluster(scenario, arguments);
+    let Some(size) = scenario.cluster.filter(|_| is_local) else {
+        return Ok(ChaosDriver::new(arguments.coordinators.caller()?, None));
     };
-    let own = OwnCluster::start(arguments, scenario, size).await?;
-    Ok(Conductor::new(own.coordinators.caller(), Some(own)))
+    let local = LocalCluster::start(arguments, scenario, size).await?;
+    Ok(ChaosDriver::new(local.coordinators.caller(), Some(local)))
 }
 
-/// What there is to clear away.
+/// The state of a run that needs cleanup, even after an interrupt.
 #[derive(Default)]
-struct Stage {
-    conductor: Option<Conductor>,
+struct ChaosRun {
+    driver: Option<ChaosDriver>,
     submission: Submission,
     idle_jobs: Option<IdleJobs>,
 }
 
-impl Stage {
-    /// Everything from the first process to the last check, and whether all of them hold.
-    async fn play(
+impl ChaosRun {
+    /// Runs the whole scenario and returns whether all checks passed.
+    async fn execute(
         &mut self,
         scenario: &Scenario,
         arguments: &ChaosArguments,
     ) -> anyhow::Result<bool> {
         let started = Instant::now();
-        let conductor = self.conductor.insert(connect(scenario, arguments).await?);
-        conductor.wait_for_nodes(scenario).await?;
-        conductor.mend().await?;
+        let driver = self.driver.insert(connect(scenario, arguments).await?);
+        driver.wait_for_nodes(scenario).await?;
+        driver.clear_faults().await?;
         let folder = current_dir().context("the working directory is gone")?;
         let mut screen = Screen::new(arguments.plain, folder, started);
         let is_short = arguments.short && scenario.short.is_some();
-        let mut course = Course::new(schedule::schedule(scenario), is_short);
+        let mut fault_queue = FaultQueue::new(schedule::schedule(scenario), is_short);
         let job = match &arguments.job {
             Some(job) => job.clone(),
             None => {
-                let spec = job::ship(scenario, conductor, arguments.plain, &screen).await?;
+                let spec = job::upload_inputs(scenario, driver, arguments.plain, &screen).await?;
                 let workers = scenario.job.workers;
                 if scenario.replaces_disks() {
                     screen.print_line(
                         "before the faults, one job trains to its end and one is paused",
                     );
-                    self.idle_jobs = Some(IdleJobs::prepare(conductor, &spec, workers).await?);
+                    self.idle_jobs = Some(IdleJobs::prepare(driver, &spec, workers).await?);
                 }
-                conductor.before_job(&mut course, &screen).await?;
-                let jobs = &conductor.jobs;
+                driver.inject_before_job(&mut fault_queue, &screen).await?;
+                let jobs = &driver.jobs;
                 let request = JobRequest {
                     min_workers: scenario.job.min_workers,
                     ..JobRequest::default()
@@ -142,25 +143,25 @@ impl Stage {
                 self.submission.submit(jobs, spec, workers, request).await?
             }
         };
-        let (view, mut record) = conductor.follow(&job, course, &mut screen).await?;
-        self.submission.forget();
+        let (view, mut record) = driver.follow(&job, fault_queue, &mut screen).await?;
+        self.submission.clear();
         if let Some(progress) = view.progress.as_ref().filter(|_| is_short) {
-            // Until it trained nobody knew how many steps its epochs have.
-            record.end_at(progress.steps);
+            // The total number of steps is known only once the job has trained.
+            record.drop_missed_from_step(progress.steps);
         }
-        conductor.calm().await;
+        driver.clean_up().await;
         let idle_checks = match &self.idle_jobs {
             Some(idle_jobs) => {
                 screen.print_line("the finished job is fetched, and the paused one resumed");
-                idle_jobs.check(conductor).await
+                idle_jobs.check(driver).await
             }
             None => Vec::new(),
         };
         let reference = self
-            .reference(&job, &view, &scenario.checks, &mut screen)
+            .reference_weights(&job, &view, &scenario.checks, &mut screen)
             .await?;
         screen.close();
-        self.judge(
+        self.check_and_report(
             (scenario, arguments),
             &job,
             &view,
@@ -171,84 +172,86 @@ impl Stage {
         .await
     }
 
-    /// What the weights are to be compared with: those of another run of the same spec, to which nothing happens.
-    async fn reference(
+    /// Finds the expected final weights, if necessary by rerunning the spec without faults.
+    async fn reference_weights(
         &mut self,
         job: &JobId,
         view: &v1::JobView,
-        wanted: &ScenarioChecks,
+        checks: &ScenarioChecks,
         screen: &mut Screen,
-    ) -> anyhow::Result<Reference> {
-        if let Some(weights) = &wanted.weights_sha256 {
-            return Ok(Reference::Weights(weights.clone()));
+    ) -> anyhow::Result<ReferenceWeights> {
+        if let Some(weights) = &checks.weights_sha256 {
+            return Ok(ReferenceWeights::Weights(weights.clone()));
         }
-        if !wanted.reference {
-            return Ok(Reference::LeftOut(
+        if !checks.reference {
+            return Ok(ReferenceWeights::Skipped(
                 "not compared, as checks.reference has it",
             ));
         }
         if view.state() != v1::JobState::Finished {
-            return Ok(Reference::LeftOut(
+            return Ok(ReferenceWeights::Skipped(
                 "not compared: the job has no final weights",
             ));
         }
-        let conductor = self.conductor.as_mut().context("there is no cluster")?;
-        let submitted = conductor.jobs.spec(job).await?;
+        let driver = self.driver.as_mut().context("there is no cluster")?;
+        let submitted = driver.jobs.spec(job).await?;
         if !job::is_bitwise(&submitted.spec_json)? {
-            return Ok(Reference::LeftOut(
+            return Ok(ReferenceWeights::Skipped(
                 "not compared: training.reproducibility is \"fast\"",
             ));
         }
         if submitted.is_masked {
-            return Ok(Reference::LeftOut(
+            return Ok(ReferenceWeights::Skipped(
                 "not compared: only the job's owner and admins may see all of its spec",
             ));
         }
         if let Some(IdleJobs { finished, .. }) = &self.idle_jobs {
-            return Ok(Reference::Weights(finished.weights_sha256.clone()));
+            return Ok(ReferenceWeights::Weights(finished.weights_sha256.clone()));
         }
         screen.print_line("the same once more without faults, to compare the weights");
-        let (jobs, spec) = (&conductor.jobs, submitted.spec_json);
+        let (jobs, spec) = (&driver.jobs, submitted.spec_json);
         let request = convoy_client::parse_request(submitted.request)?;
-        let again = self
+        let rerun = self
             .submission
             .submit(jobs, spec, submitted.workers, request);
-        let again = again.await?;
-        let (view, _) = conductor
-            .follow(&again, Course::new(Vec::new(), false), screen)
+        let rerun = rerun.await?;
+        let (view, _) = driver
+            .follow(&rerun, FaultQueue::new(Vec::new(), false), screen)
             .await?;
-        self.submission.forget();
-        Ok(match job::weights(&view) {
-            Some(weights) if view.state() == v1::JobState::Finished => Reference::Weights(weights),
-            Some(_) | None => Reference::Failed(view.reason),
+        self.submission.clear();
+        Ok(match job::weights_sha256(&view) {
+            Some(weights) if view.state() == v1::JobState::Finished => {
+                ReferenceWeights::Weights(weights)
+            }
+            Some(_) | None => ReferenceWeights::Failed(view.reason),
         })
     }
 
-    /// Checks, prints and writes what it came to.
-    async fn judge(
+    /// Runs the checks, prints and writes the report, and returns whether all passed.
+    async fn check_and_report(
         &self,
         (scenario, arguments): (&Scenario, &ChaosArguments),
         job: &JobId,
         view: &v1::JobView,
-        record: &Record,
-        reference: Reference,
+        record: &ChaosRecord,
+        reference: ReferenceWeights,
         idle_checks: Vec<Check>,
     ) -> anyhow::Result<bool> {
-        let conductor = self.conductor.as_ref().context("there is no cluster")?;
-        let audit = audit_job(&conductor.jobs, job).await;
+        let driver = self.driver.as_ref().context("there is no cluster")?;
+        let audit = audit_job(&driver.jobs, job).await;
         let recoveries = record.recoveries();
-        let weights = job::weights(view);
-        let outcome = Outcome {
+        let weights = job::weights_sha256(view);
+        let outcome = ScenarioOutcome {
             view,
             record,
             recoveries: &recoveries,
             audit: audit.unwrap_or_else(|error| (false, failure::error_line(&error))),
             weights: weights.clone(),
             reference,
-            crashes: conductor.own.as_ref().map(OwnCluster::crashes),
+            crashes: driver.local.as_ref().map(LocalCluster::crashes),
         };
-        let checks = [check(&outcome, &scenario.checks), idle_checks].concat();
-        let report = Report {
+        let checks = [run_checks(&outcome, &scenario.checks), idle_checks].concat();
+        let report = ChaosReport {
             scenario: &scenario.name,
             seed: scenario.seed,
             job,
@@ -264,52 +267,52 @@ impl Stage {
             result_file::write(file, &report.json())?;
         }
         if let Some(file) = &arguments.svg {
-            result_file::write_text(file, &picture::draw(&report))?;
+            result_file::write_text(file, &plot::draw(&report))?;
         }
         Ok(report.is_passed())
     }
 
-    /// The end of a scenario that was played, or could not be: with its files, where somebody will want to know why.
-    async fn close(mut self, played: anyhow::Result<bool>) -> anyhow::Result<ExitCode> {
-        if played.is_err() {
-            self.cancel("its chaos scenario could not go on").await;
-            self.mend().await;
+    /// Cleans up and returns the exit code. After a failure, keeps a local cluster's files for
+    /// debugging.
+    async fn finish(mut self, result: anyhow::Result<bool>) -> anyhow::Result<ExitCode> {
+        if result.is_err() {
+            self.cancel_job("its chaos scenario could not go on").await;
+            self.clear_faults().await;
         }
-        let own = self
-            .conductor
+        let local = self
+            .driver
             .as_mut()
-            .and_then(|conductor| conductor.own.as_mut());
-        if let Some(own) = own
-            && !matches!(played, Ok(true))
+            .and_then(|driver| driver.local.as_mut());
+        if let Some(local) = local
+            && !matches!(result, Ok(true))
         {
-            own.keep_files();
+            local.keep_files();
             eprint_line(format_args!(
                 "the files of the cluster stay in {}",
-                own.folder().display()
+                local.folder().display()
             ));
         }
-        Ok(match played? {
+        Ok(match result? {
             true => ExitCode::SUCCESS,
             false => ExitCode::from(EXIT_FAILURE),
         })
     }
 
-    /// Somebody wants it to end: nothing that it did stays.
-    async fn clear(&mut self, interrupt: Interrupt) {
-        self.cancel(interrupt.reason()).await;
-        self.mend().await;
+    async fn on_interrupt(&mut self, interrupt: Interrupt) {
+        self.cancel_job(interrupt.reason()).await;
+        self.clear_faults().await;
     }
 
-    /// Ends the job that was submitted here to a cluster that goes on without us.
-    async fn cancel(&mut self, reason: &str) {
-        let conductor = self.conductor.as_ref();
-        let Some(conductor) = conductor.filter(|conductor| conductor.own.is_none()) else {
+    /// Cancels the job that this run submitted to an external cluster.
+    async fn cancel_job(&mut self, reason: &str) {
+        let driver = self.driver.as_ref();
+        let Some(driver) = driver.filter(|driver| driver.local.is_none()) else {
             return;
         };
         match self.submission.job().await {
             Ok(None) => {}
             Ok(Some(job)) => {
-                if let Err(error) = conductor.jobs.cancel(&job, reason).await {
+                if let Err(error) = driver.jobs.cancel(&job, reason).await {
                     eprint_line(format_args!("job {job} goes on: {error}"));
                 }
             }
@@ -317,12 +320,12 @@ impl Stage {
         }
     }
 
-    /// Ends what lasts in a cluster that goes on without us; one of our own just ends.
-    async fn mend(&mut self) {
-        if let Some(conductor) = &mut self.conductor
-            && conductor.own.is_none()
+    /// Clears active faults in an external cluster; a local one simply shuts down.
+    async fn clear_faults(&mut self) {
+        if let Some(driver) = &mut self.driver
+            && driver.local.is_none()
         {
-            conductor.calm().await;
+            driver.clean_up().await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Coordinators of a cluster on this machine, with real folders.
+//! Starts, kills and restarts local coordinator processes for benchmarks and chaos runs.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,42 +11,43 @@ use convoy_process::{Spawner, sibling_binary};
 use convoy_proto::v1;
 
 use crate::certificates::{Security, Signer};
+use crate::child_process::ChildProcess;
 use crate::hosts::Host;
-use crate::member::Member;
-use crate::workplace::eventually;
+use crate::support::eventually;
 
-/// Until somebody leads; the files of a new log are written before.
-const START_LIMIT: Duration = Duration::from_secs(30);
+/// Covers creating the log files and electing a leader.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The folder that all of them share.
-const CREDENTIALS: &str = "credentials";
+/// Shared by all coordinators.
+const CREDENTIALS_DIR: &str = "credentials";
 
-/// Coordinators of one cluster, with folders of their own.
-pub(crate) struct Coordinators {
+/// The coordinators of one cluster, each with its own data folder.
+pub(crate) struct LocalCoordinators {
     program: PathBuf,
     host: Host,
     folder: PathBuf,
     addresses: Vec<SocketAddr>,
-    members: Vec<Option<Member>>,
+    members: Vec<Option<ChildProcess>>,
     caller: Caller,
-    /// None in plaintext.
+    /// `None` without TLS.
     pub(crate) signer: Option<Signer>,
 }
 
-impl Coordinators {
-    /// Starts so many on `host` with their data below `folder` and waits until one leads. `more` are lines for their configurations.
+impl LocalCoordinators {
+    /// Starts `count` coordinators on `host`, with their data under `folder`, and waits for a
+    /// leader. `extra_config` is added to each TOML configuration.
     pub(crate) async fn start(
         spawner: &Spawner,
         host: &Host,
         folder: &Path,
         count: usize,
         security: Security,
-        more: &str,
+        extra_config: &str,
     ) -> anyhow::Result<Self> {
         let addresses = host.free_addresses(count)?;
         let mut endpoints = Endpoints::new(addresses.iter().map(|address| (*address).into()))?;
         let signer = (security == Security::Tls)
-            .then(|| Signer::create(&folder.join(CREDENTIALS)))
+            .then(|| Signer::create(&folder.join(CREDENTIALS_DIR)))
             .transpose()?;
         if let Some(signer) = &signer {
             endpoints = endpoints.with_credentials(signer.coordinator()?);
@@ -60,10 +61,10 @@ impl Coordinators {
             caller: Caller::new(endpoints),
             signer,
         };
-        for place in 0..count {
-            coordinators.write_config(place, more)?;
-            let member = coordinators.start_member(spawner, place, &["--create-cluster"])?;
-            coordinators.members.push(Some(member));
+        for index in 0..count {
+            coordinators.write_config(index, extra_config)?;
+            let child_process = coordinators.start_member(spawner, index, &["--create-cluster"])?;
+            coordinators.members.push(Some(child_process));
         }
         coordinators.leader().await?;
         if let Some(signer) = &coordinators.signer {
@@ -77,119 +78,123 @@ impl Coordinators {
     fn start_member(
         &self,
         spawner: &Spawner,
-        place: usize,
-        more: &[&str],
-    ) -> anyhow::Result<Member> {
+        index: usize,
+        extra_args: &[&str],
+    ) -> anyhow::Result<ChildProcess> {
         let mut command = Command::new(&self.program);
         command
             .arg("--config")
-            .arg(self.config_path(place))
-            .args(more);
-        let name = format!("coordinator {}", place + 1);
-        let log = self.folder.join(format!("coordinator-{}.log", place + 1));
-        Member::start_on(&self.host, spawner, &name, &command, &log)
+            .arg(self.config_path(index))
+            .args(extra_args);
+        let name = format!("coordinator {}", index + 1);
+        let log = self.folder.join(format!("coordinator-{}.log", index + 1));
+        ChildProcess::start_on(&self.host, spawner, &name, &command, &log)
     }
 
-    fn config_path(&self, place: usize) -> PathBuf {
-        self.folder.join(format!("coordinator-{}.toml", place + 1))
+    fn config_path(&self, index: usize) -> PathBuf {
+        self.folder.join(format!("coordinator-{}.toml", index + 1))
     }
 
-    fn write_config(&self, place: usize, more: &str) -> anyhow::Result<()> {
-        let (id, listen) = (place + 1, self.addresses[place]);
+    fn write_config(&self, index: usize, extra_config: &str) -> anyhow::Result<()> {
+        let (id, listen) = (index + 1, self.addresses[index]);
         let access = match self.signer {
-            Some(_) => format!("credentials = \"{CREDENTIALS}\""),
-            // Only processes of this machine reach any host of a cluster on it.
+            Some(_) => format!("credentials = \"{CREDENTIALS_DIR}\""),
+            // Acceptable, because only processes on this machine can reach the cluster.
             None => "insecure = true".to_owned(),
         };
         let mut text = format!(
-            "id = {id}\nlisten = \"{listen}\"\ndata_dir = \"coordinator-{id}\"\n{access}\n{more}"
+            "id = {id}\nlisten = \"{listen}\"\ndata_dir = \"coordinator-{id}\"\n{access}\n{extra_config}"
         );
-        for (place, address) in self.addresses.iter().enumerate() {
-            let id = place + 1;
+        for (index, address) in self.addresses.iter().enumerate() {
+            let id = index + 1;
             text += &format!("[[peers]]\nid = {id}\naddress = \"http://{address}\"\n");
         }
-        let path = self.config_path(place);
+        let path = self.config_path(index);
         std::fs::write(&path, text).with_context(|| format!("can't write {}", path.display()))
     }
 
     /// # Errors
-    /// If one that should run does not.
+    /// If a coordinator has exited unexpectedly.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
-        self.members.iter().flatten().try_for_each(Member::check)
+        self.members
+            .iter()
+            .flatten()
+            .try_for_each(ChildProcess::check)
     }
 
-    /// Where any of them is reached.
     pub(crate) fn endpoints(&self) -> &Endpoints {
         self.caller.endpoints()
     }
 
-    /// Clients of their own, found as any client is.
+    /// A new, independent caller, which finds the leader as any client does.
     pub(crate) fn caller(&self) -> Caller {
         Caller::new(self.caller.endpoints().clone())
     }
 
-    /// The place of whoever leads, as it says itself.
+    /// Waits until a coordinator reports itself as leader, and returns its index.
     pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
         let coordinators = CoordinatorsClient::new(self.caller());
-        let found = eventually("a coordinator to lead", START_LIMIT, async || {
+        let leader = eventually("a coordinator to lead", START_TIMEOUT, async || {
             self.check()?;
             let status = coordinators.status().await.ok();
-            let leads = status.filter(|status| status.role() == v1::CoordinatorRole::Leader);
-            Ok(leads.and_then(|status| usize::try_from(status.id).ok()?.checked_sub(1)))
+            let leader_status =
+                status.filter(|status| status.role() == v1::CoordinatorRole::Leader);
+            Ok(leader_status.and_then(|status| usize::try_from(status.id).ok()?.checked_sub(1)))
         });
-        found.await
+        leader.await
     }
 
-    /// The process of whoever leads.
-    pub(crate) async fn leading_member(&self) -> anyhow::Result<(SocketAddr, &Member)> {
-        let place = self.leader().await?;
-        let member = self.members.get(place).and_then(Option::as_ref);
-        let member = member.with_context(|| format!("coordinator {} was stopped", place + 1))?;
-        Ok((self.addresses[place], member))
+    /// The leader's address and process.
+    pub(crate) async fn leader_process(&self) -> anyhow::Result<(SocketAddr, &ChildProcess)> {
+        let index = self.leader().await?;
+        let child_process = self.members.get(index).and_then(Option::as_ref);
+        let child_process =
+            child_process.with_context(|| format!("coordinator {} was stopped", index + 1))?;
+        Ok((self.addresses[index], child_process))
     }
 
-    pub(crate) fn kill(&mut self, place: usize) -> anyhow::Result<()> {
-        match self.members[place].take() {
-            Some(member) => member.kill(),
+    pub(crate) fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        match self.members[index].take() {
+            Some(child_process) => child_process.kill(),
             None => Ok(()),
         }
     }
 
-    /// Places of those whose processes have ended, each with how.
-    pub(crate) fn ended(&self) -> Vec<(usize, anyhow::Error)> {
+    /// The index and exit reason of each coordinator that is not running.
+    pub(crate) fn exited(&self) -> Vec<(usize, anyhow::Error)> {
         let members = self.members.iter().enumerate();
-        let ended = members.filter_map(|(place, member)| {
-            let checked = match member {
-                Some(member) => member.check(),
-                None => Err(anyhow!("coordinator {} was stopped", place + 1)),
+        let exited = members.filter_map(|(index, child_process)| {
+            let result = match child_process {
+                Some(child_process) => child_process.check(),
+                None => Err(anyhow!("coordinator {} was stopped", index + 1)),
             };
-            Some((place, checked.err()?))
+            Some((index, result.err()?))
         });
-        ended.collect()
+        exited.collect()
     }
 
-    /// Starts one again that has ended.
-    pub(crate) fn start_again(&mut self, spawner: &Spawner, place: usize) -> anyhow::Result<()> {
-        self.members[place] = Some(self.start_member(spawner, place, &[])?);
+    /// Restarts an exited coordinator without waiting for it.
+    pub(crate) fn respawn(&mut self, spawner: &Spawner, index: usize) -> anyhow::Result<()> {
+        self.members[index] = Some(self.start_member(spawner, index, &[])?);
         Ok(())
     }
 
-    /// Starts one that was killed and waits until it holds what the leader holds.
-    pub(crate) async fn restart(&mut self, spawner: &Spawner, place: usize) -> anyhow::Result<()> {
-        self.start_again(spawner, place)?;
+    /// Restarts a killed coordinator and waits until it has caught up with the leader.
+    pub(crate) async fn restart(&mut self, spawner: &Spawner, index: usize) -> anyhow::Result<()> {
+        self.respawn(spawner, index)?;
         let coordinators = CoordinatorsClient::new(self.caller());
-        eventually("a coordinator to catch up", START_LIMIT, async || {
+        eventually("a coordinator to catch up", START_TIMEOUT, async || {
             self.check()?;
             let Ok(status) = coordinators.status().await else {
                 return Ok(None);
             };
-            let mut others = status.members.iter();
-            let other = others.find(|member| member.id == place as u64 + 1);
-            let progress = other.and_then(|member| member.progress.as_ref());
-            let is_even = progress.is_some_and(|progress| {
+            let mut members = status.members.iter();
+            let restarted = members.find(|member| member.id == index as u64 + 1);
+            let progress = restarted.and_then(|member| member.progress.as_ref());
+            let is_caught_up = progress.is_some_and(|progress| {
                 progress.is_active && progress.matched >= status.last_index
             });
-            Ok(is_even.then_some(()))
+            Ok(is_caught_up.then_some(()))
         })
         .await
     }

@@ -1,7 +1,7 @@
-//! A small disk of their own for processes on this machine, so that it can be full without harm to anybody else. It needs root.
+//! A small private tmpfs that chaos scenarios can fill without affecting the machine. Needs root.
 //!
-//! **Invariant:** nothing of it is left, however this process ends: it is mounted where only those see it who enter, and goes with
-//! the process that holds that place.
+//! **Invariant:** the mount never outlives this process: it exists only in the mount namespace of a
+//! child process.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,53 +10,52 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_process::Spawner;
 
-use crate::member::Member;
-use crate::workplace::eventually;
+use crate::child_process::ChildProcess;
+use crate::support::eventually;
 
-/// A process starts and mounts a file system.
-const START_LIMIT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Mounts a file system in memory at $1, says so by a file in it, and stays.
-const HOLD: &str =
+/// Mounts a tmpfs of $2 MiB at $1, creates a marker file, and sleeps to keep the namespace alive.
+const MOUNT_SCRIPT: &str =
     "mount -t tmpfs -o size=\"$2\"m tmpfs \"$1\" && touch \"$1/mounted\" && exec sleep infinity";
 
-/// The disk. Dropped, it is gone with all that it holds.
+/// Dropping the disk discards its contents.
 pub(crate) struct SmallDisk {
-    holder: Member,
+    holder: ChildProcess,
 }
 
 impl SmallDisk {
-    /// Mounts one of so many mebibytes at `folder`, which is made.
+    /// Creates `folder` and mounts a disk of `mib` MiB there.
     ///
     /// # Errors
-    /// If this machine lacks what that needs, or forbids it.
+    /// If the required tools or privileges are missing.
     pub(crate) async fn mount(spawner: &Spawner, folder: &Path, mib: u32) -> anyhow::Result<Self> {
         let create = std::fs::create_dir_all(folder);
         create.with_context(|| format!("can't create {}", folder.display()))?;
         let mut command = Command::new("unshare");
         command
-            .args(["--mount", "sh", "-c", HOLD, "sh"])
+            .args(["--mount", "sh", "-c", MOUNT_SCRIPT, "sh"])
             .arg(folder)
             .arg(mib.to_string());
         let log = folder.with_extension("log");
-        let holder = Member::start(spawner, "a small disk", &command, &log)?;
-        let seen = Path::new("/proc")
+        let holder = ChildProcess::start(spawner, "a small disk", &command, &log)?;
+        let namespace_root = Path::new("/proc")
             .join(holder.pid().to_string())
             .join("root");
-        let mounted = seen
+        let marker = namespace_root
             .join(folder.strip_prefix("/").unwrap_or(folder))
             .join("mounted");
-        eventually("a small disk", START_LIMIT, async || {
+        eventually("a small disk", START_TIMEOUT, async || {
             holder.check()?;
-            Ok(mounted.exists().then_some(()))
+            Ok(marker.exists().then_some(()))
         })
         .await
         .context("a disk that can be full needs root, `unshare` and `nsenter`")?;
         Ok(Self { holder })
     }
 
-    /// The process whose view of the file system has it.
-    pub(crate) fn holder(&self) -> u32 {
+    /// The process whose mount namespace contains the disk.
+    pub(crate) fn holder_pid(&self) -> u32 {
         self.holder.pid()
     }
 }

@@ -1,8 +1,8 @@
-//! Machines for a contender's processes: this one, or some that are made of network namespaces on a switch, so that the link
-//! of one can be cut. They need root and `ip`.
+//! The hosts on which testbed processes run: either this machine, or network namespaces joined by a
+//! bridge, so that a host's link can be cut. Namespaces need root and `ip`.
 //!
-//! **Invariant:** nothing of them is left, however this process ends: a namespace lasts as long as the process that holds it,
-//! which ends with this one, and links go with the namespace at either end.
+//! **Invariant:** nothing outlives this process: each namespace is held by a child that dies with
+//! it, and a link vanishes with either of its namespaces.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,85 +13,87 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use convoy_process::Spawner;
 
+use crate::child_process::{ChildProcess, free_addresses};
 use crate::disk::SmallDisk;
-use crate::member::{Member, free_addresses};
-use crate::workplace::eventually;
+use crate::support::eventually;
 
-/// Addresses that nobody routes: they are for benchmarks (RFC 2544).
-const NET: [u8; 2] = [198, 18];
-/// Last parts of addresses, of a network that has its third part from this process: two benchmarks don't meet.
-const CENTER: u8 = 1;
+/// An unrouted range reserved for benchmarks (RFC 2544).
+const NETWORK_PREFIX: [u8; 2] = [198, 18];
+/// The last octets of addresses. The third comes from the PID, to keep concurrent benchmarks apart.
+const HUB: u8 = 1;
 const THIS_MACHINE: u8 = 254;
 const FIRST_NODE: u8 = 10;
-/// In a network of its own all ports are free.
+/// All ports are free in a new namespace.
 const FIRST_PORT: u16 = 7_700;
-/// The only one of each machine that is made; in the center it is the switch.
+/// The interface of each namespace; in the hub it is the bridge.
 const INTERFACE: &str = "eth0";
-/// A process starts and makes a namespace.
-const START_LIMIT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One machine.
+/// This machine, or a simulated one.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
-    /// Where the others reach what runs on it.
     pub(crate) address: IpAddr,
-    /// The process that holds its network; none for this machine's own.
-    holder: Option<u32>,
-    /// The process whose view of the file system it has; none for this machine's own.
-    disk: Option<u32>,
+    /// The process that holds the host's network namespace; `None` for this machine's.
+    network_pid: Option<u32>,
+    /// The process that holds the host's mount namespace; `None` for this machine's.
+    mount_pid: Option<u32>,
 }
 
-/// The machines of one contender after the other.
+/// A star network of hosts, which competitors use in turn.
 pub(crate) struct Hosts {
-    /// With the switch, which has no link that could be cut.
-    center: Host,
-    /// Behind links of their own; none where everything runs on this machine.
+    /// Has the bridge, and can't be partitioned.
+    hub: Host,
+    /// Each has its own link to the hub. Empty if everything runs on this machine.
     nodes: Vec<Host>,
-    /// Dropped, they take all of it along.
-    holders: Vec<Member>,
+    /// The processes that keep the namespaces alive.
+    holders: Vec<ChildProcess>,
 }
 
 impl Host {
     /// This machine, on loopback.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn local() -> Self {
         Self {
             address: Ipv4Addr::LOCALHOST.into(),
-            holder: None,
-            disk: None,
+            network_pid: None,
+            mount_pid: None,
         }
     }
 
-    /// The same with a disk of its own.
-    pub(crate) fn with_disk(self, disk: &SmallDisk) -> Self {
-        let disk = Some(disk.holder());
-        Self { disk, ..self }
+    /// Makes `disk` visible to the host's processes.
+    pub(crate) fn with_disk(self, mount_pid: &SmallDisk) -> Self {
+        let mount_pid = Some(mount_pid.holder_pid());
+        Self { mount_pid, ..self }
     }
 
-    /// The network interface that has its address.
+    /// The network interface that has the host's address.
     pub(crate) fn interface(&self) -> &'static str {
-        match self.holder {
+        match self.network_pid {
             None => "lo",
             Some(_) => INTERFACE,
         }
     }
 
-    /// What stands before a program so that it runs there, as the same process.
-    pub(crate) fn entrance(&self) -> Vec<OsString> {
-        let spaces = [("net", "net", self.holder), ("mount", "mnt", self.disk)];
-        let entered = spaces.iter().filter_map(|(option, name, holder)| {
+    /// The `nsenter` arguments that run a program on this host without forking; empty if none are
+    /// needed.
+    pub(crate) fn command_prefix(&self) -> Vec<OsString> {
+        let namespaces = [
+            ("net", "net", self.network_pid),
+            ("mount", "mnt", self.mount_pid),
+        ];
+        let options = namespaces.iter().filter_map(|(option, name, holder)| {
             let holder = (*holder)?;
             Some(format!("--{option}=/proc/{holder}/ns/{name}").into())
         });
-        let mut words: Vec<OsString> = entered.collect();
-        if !words.is_empty() {
-            words.insert(0, "nsenter".into());
+        let mut argv: Vec<OsString> = options.collect();
+        if !argv.is_empty() {
+            argv.insert(0, "nsenter".into());
         }
-        words
+        argv
     }
 
-    /// So many addresses on which nobody listens.
+    /// Returns `count` addresses with unused ports.
     pub(crate) fn free_addresses(&self, count: usize) -> anyhow::Result<Vec<SocketAddr>> {
-        match self.holder {
+        match self.network_pid {
             None => free_addresses(count),
             Some(_) => {
                 let ports = (FIRST_PORT..).take(count);
@@ -100,42 +102,46 @@ impl Host {
         }
     }
 
-    /// Runs `ip` there.
+    /// Runs `ip` on this host.
     fn ip(&self, arguments: &str) -> anyhow::Result<()> {
-        let mut words = self.entrance();
-        words.extend(["ip".into()]);
-        words.extend(arguments.split(' ').map(OsString::from));
-        let ran = Command::new(&words[0]).args(&words[1..]).output();
-        let ran = ran.with_context(|| format!("can't run {}", words[0].display()))?;
-        let errors = String::from_utf8_lossy(&ran.stderr);
-        ensure!(ran.status.success(), "ip {arguments}: {}", errors.trim());
+        let mut argv = self.command_prefix();
+        argv.extend(["ip".into()]);
+        argv.extend(arguments.split(' ').map(OsString::from));
+        let output = Command::new(&argv[0]).args(&argv[1..]).output();
+        let output = output.with_context(|| format!("can't run {}", argv[0].display()))?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "ip {arguments}: {}", stderr.trim());
         Ok(())
     }
 }
 
 impl Hosts {
     /// Everything runs on this machine.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn local() -> Self {
         Self {
-            center: Host::here(),
+            hub: Host::local(),
             nodes: Vec::new(),
             holders: Vec::new(),
         }
     }
 
-    /// Makes a center and so many nodes, each with a link to it.
+    /// Creates a hub and `nodes` hosts linked to it.
     ///
     /// # Errors
-    /// If this machine lacks what that needs, or forbids it.
-    pub(crate) async fn make(spawner: &Spawner, folder: &Path, nodes: u8) -> anyhow::Result<Self> {
-        let (center, holder) = hold(spawner, folder, CENTER).await?;
+    /// If the required tools or privileges are missing.
+    pub(crate) async fn create_namespaces(
+        spawner: &Spawner,
+        folder: &Path,
+        nodes: u8,
+    ) -> anyhow::Result<Self> {
+        let (hub, holder) = create_host(spawner, folder, HUB).await?;
         let mut hosts = Self {
-            center,
+            hub,
             nodes: Vec::new(),
             holders: vec![holder],
         };
-        for place in 0..nodes {
-            let (node, holder) = hold(spawner, folder, FIRST_NODE + place).await?;
+        for index in 0..nodes {
+            let (node, holder) = create_host(spawner, folder, FIRST_NODE + index).await?;
             hosts.nodes.push(node);
             hosts.holders.push(holder);
         }
@@ -143,104 +149,105 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// The links: one for each node, and one by which this process calls those in the center.
+    /// Creates the bridge, a link for each node, and an uplink for this process.
     fn connect(&self) -> anyhow::Result<()> {
-        let center = &self.center;
-        center.ip("link set dev lo up")?;
-        center.ip(&format!("link add name {INTERFACE} type bridge"))?;
-        center.ip(&format!(
-            "address add {}/24 dev {INTERFACE}",
-            center.address
-        ))?;
-        center.ip(&format!("link set dev {INTERFACE} up"))?;
-        for (place, node) in self.nodes.iter().enumerate() {
+        let hub = &self.hub;
+        hub.ip("link set dev lo up")?;
+        hub.ip(&format!("link add name {INTERFACE} type bridge"))?;
+        hub.ip(&format!("address add {}/24 dev {INTERFACE}", hub.address))?;
+        hub.ip(&format!("link set dev {INTERFACE} up"))?;
+        for (index, node) in self.nodes.iter().enumerate() {
             node.ip("link set dev lo up")?;
-            self.plug(node, INTERFACE, node.address, &port(place))?;
+            self.add_link(node, INTERFACE, node.address, &port(index))?;
         }
-        let own = format!("convoy{}", std::process::id());
-        self.plug(&Host::here(), &own, address(THIS_MACHINE), "uplink")
+        let interface = format!("convoy{}", std::process::id());
+        self.add_link(&Host::local(), &interface, address(THIS_MACHINE), "uplink")
     }
 
-    /// Lays a link from `host` to the switch, under a name at each end.
-    fn plug(&self, host: &Host, name: &str, address: IpAddr, port: &str) -> anyhow::Result<()> {
-        let switch = self.center.holder.context("there is no switch")?;
+    /// Creates a veth pair, called `name` on `host` and `port` on the bridge.
+    fn add_link(&self, host: &Host, name: &str, address: IpAddr, port: &str) -> anyhow::Result<()> {
+        let bridge_pid = self.hub.network_pid.context("there is no switch")?;
         host.ip(&format!(
-            "link add name {name} type veth peer name {port} netns {switch}"
+            "link add name {name} type veth peer name {port} netns {bridge_pid}"
         ))?;
         host.ip(&format!("address add {address}/24 dev {name}"))?;
         host.ip(&format!("link set dev {name} up"))?;
-        self.center
+        self.hub
             .ip(&format!("link set dev {port} master {INTERFACE} up"))
     }
 
-    /// Where coordinators are, and whatever else is to be reached while a link is cut.
-    pub(crate) fn center(&self) -> &Host {
-        &self.center
+    /// The host for coordinators and anything else that must stay reachable during a partition.
+    pub(crate) fn hub(&self) -> &Host {
+        &self.hub
     }
 
-    /// Where the worker at this place is, from 0.
-    pub(crate) fn node(&self, place: usize) -> &Host {
-        self.nodes.get(place).unwrap_or(&self.center)
+    /// The host of node `index`, or the hub if the node has no namespace.
+    pub(crate) fn node(&self, index: usize) -> &Host {
+        self.nodes.get(index).unwrap_or(&self.hub)
     }
 
-    /// How many nodes have one that can be cut.
-    pub(crate) fn links(&self) -> usize {
+    /// The number of nodes that can be partitioned.
+    pub(crate) fn link_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// From now on no packet reaches the node at `place` or leaves it, and nobody is told.
-    pub(crate) fn cut(&self, place: usize) -> anyhow::Result<()> {
-        self.set(place, "down")
+    /// Silently drops all traffic to and from node `index`.
+    pub(crate) fn cut(&self, index: usize) -> anyhow::Result<()> {
+        self.set_link_state(index, "down")
     }
 
-    /// Puts its link in order again.
-    pub(crate) fn heal(&self, place: usize) -> anyhow::Result<()> {
-        self.set(place, "up")
+    /// Restores the link of node `index`.
+    pub(crate) fn heal(&self, index: usize) -> anyhow::Result<()> {
+        self.set_link_state(index, "up")
     }
 
-    fn set(&self, place: usize, state: &str) -> anyhow::Result<()> {
-        ensure!(place < self.nodes.len(), "there is no link {place}");
-        // At the switch's end, so that the node's own end keeps its address.
-        self.center
-            .ip(&format!("link set dev {} {state}", port(place)))
+    fn set_link_state(&self, index: usize, state: &str) -> anyhow::Result<()> {
+        ensure!(index < self.nodes.len(), "there is no link {index}");
+        // Toggle the bridge's end, so that the node's end keeps its address.
+        self.hub
+            .ip(&format!("link set dev {} {state}", port(index)))
     }
 }
 
-/// A host that has nothing but its network, and who holds that.
-async fn hold(spawner: &Spawner, folder: &Path, number: u8) -> anyhow::Result<(Host, Member)> {
+/// Creates an unconnected network namespace; returns its host and the process that holds it.
+async fn create_host(
+    spawner: &Spawner,
+    folder: &Path,
+    number: u8,
+) -> anyhow::Result<(Host, ChildProcess)> {
     let name = format!("network-{number}");
     let mut command = Command::new("unshare");
     command.args(["--net", "sleep", "infinity"]);
     let log = folder.join(format!("{name}.log"));
-    let holder = Member::start(spawner, &name, &command, &log)?;
+    let holder = ChildProcess::start(spawner, &name, &command, &log)?;
     let pid = holder.pid();
-    eventually("a network of its own", START_LIMIT, async || {
+    eventually("a network of its own", START_TIMEOUT, async || {
         holder.check()?;
-        let is_own = network(&pid.to_string())? != network("self")?;
-        Ok(is_own.then_some(()))
+        let is_unshared = network_namespace(&pid.to_string())? != network_namespace("self")?;
+        Ok(is_unshared.then_some(()))
     })
     .await?;
     let host = Host {
         address: address(number),
-        holder: Some(pid),
-        disk: None,
+        network_pid: Some(pid),
+        mount_pid: None,
     };
     Ok((host, holder))
 }
 
 fn address(number: u8) -> IpAddr {
-    let [first, second] = NET;
-    let [.., own] = std::process::id().to_be_bytes();
-    [first, second, own, number].into()
+    let [first, second] = NETWORK_PREFIX;
+    let [.., pid_byte] = std::process::id().to_be_bytes();
+    [first, second, pid_byte, number].into()
 }
 
-/// The switch's end of a node's link.
-fn port(place: usize) -> String {
-    format!("port{place}")
+/// The name of the bridge's end of a node's link.
+fn port(index: usize) -> String {
+    format!("port{index}")
 }
 
-/// The name of a process's network, which no other has.
-fn network(process: &str) -> anyhow::Result<PathBuf> {
+/// The unique id of a process's network namespace.
+fn network_namespace(process: &str) -> anyhow::Result<PathBuf> {
     let path = format!("/proc/{process}/ns/net");
     std::fs::read_link(&path).with_context(|| format!("can't read {path}"))
 }
@@ -250,22 +257,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_needs_no_entrance_and_has_no_link_to_cut() {
-        let here = Hosts::here();
-        assert_eq!(here.node(2).entrance(), [""; 0]);
-        assert!(here.node(2).address.is_loopback());
-        assert!(here.cut(0).is_err());
+    fn local_host_has_no_command_prefix_and_no_link_to_cut() {
+        let local = Hosts::local();
+        assert_eq!(local.node(2).command_prefix(), [""; 0]);
+        assert!(local.node(2).address.is_loopback());
+        assert!(local.cut(0).is_err());
     }
 
     #[test]
-    fn programs_enter_the_network_of_whoever_holds_it() {
+    fn command_prefix_enters_the_hosts_namespaces() {
         let host = Host {
             address: address(FIRST_NODE),
-            holder: Some(7),
-            disk: Some(8),
+            network_pid: Some(7),
+            mount_pid: Some(8),
         };
         assert_eq!(
-            host.entrance(),
+            host.command_prefix(),
             ["nsenter", "--net=/proc/7/ns/net", "--mount=/proc/8/ns/mnt"]
         );
         let addresses = host.free_addresses(2).unwrap();

@@ -1,24 +1,25 @@
-//! Clusters of their own on this machine, who completed which step there and when, and what is tried on them: benchmarks and chaos.
+//! Implements `convoy bench` and `convoy chaos`, with the temporary local clusters and step
+//! timelines that they use.
 //!
-//! **Invariant:** nothing of them is left, however this process ends: everything that was started ends with it.
+//! **Invariant:** no started process outlives this one, however it exits.
 
 mod agents;
 mod bench;
 mod certificates;
 mod chaos;
+mod child_process;
 mod coordinators;
 mod disk;
 mod hosts;
-mod member;
 mod model_cluster;
 mod processes;
 mod small_job;
 mod statistics;
 mod steps;
 mod submission;
+mod support;
 mod svg;
 mod timeline;
-mod workplace;
 
 pub use bench::{BenchCommand, ClusterArguments, bench, bench_on_cluster};
 pub use chaos::{ChaosArguments, chaos};

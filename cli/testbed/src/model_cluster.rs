@@ -1,8 +1,8 @@
-//! The real state machine and scheduler, with workers that only take time: for `convoy bench
-//! queue` and the simulation of the scheduler.
+//! Runs the real state machine and scheduler with simulated workers, for `convoy bench queue` and
+//! the scheduler simulation.
 //!
-//! A worker joins its job a fixed time after it was placed. A step takes as long as the worker with
-//! the most data shards needs. Workers leave at once, and no step is lost.
+//! A worker joins its job a fixed time after placement. The worker with the most data shards
+//! determines the step time. Workers leave instantly, and no step is lost.
 
 mod workers;
 
@@ -22,55 +22,56 @@ use convoy_state_machine::scheduler::{Plan, SchedulerContext, schedule};
 use convoy_state_machine::spec::StoredSpec;
 use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, Outcome};
 
-/// Any time will do; this one is in 2001.
+/// An arbitrary start time, in 2001.
 const EPOCH_UNIX_MS: u64 = 1_000_000_000_000;
 
 /// A job to submit.
 #[derive(Clone, Debug)]
 pub struct ModelJob {
-    /// Added as an admin at their first job.
+    /// Submits as an admin. See [`ModelCluster::add_user`].
     pub owner: Option<UserName>,
-    /// The most that it may have, and the number of its data shards.
+    /// The maximum worker count, and the number of data shards.
     pub workers: u32,
-    /// Of each.
+    /// Slots per worker.
     pub slots: u32,
-    /// What else it asks for.
+    /// Priority and other scheduling options.
     pub request: JobRequest,
-    /// Of the whole job.
+    /// Total number of steps.
     pub steps: u64,
     /// A worker's time for one data shard.
     pub shard_ms: f64,
 }
 
-/// How far a job is. The scheduler learns of it only through recorded progress.
+/// A job's simulated progress. The scheduler sees it only through progress records.
 #[derive(Debug)]
-struct Run {
+struct JobRun {
     steps: u64,
     shard_ms: f64,
-    done: f64,
+    completed_steps: f64,
     step_seconds: f64,
-    /// Progress records since its generation was formed, and the time of the last.
+    /// (progress records in the current generation, time of the last one in ms).
     records: (u32, u64),
 }
 
 /// A cluster in simulated time.
 #[derive(Debug)]
 pub struct ModelCluster {
-    /// As the leader has it.
+    /// The leader's replicated state.
     pub state: Cluster,
-    /// Since the start.
+    /// Simulated time since the start.
     pub now_ms: u64,
     start_ms: u64,
     resize_ms: u64,
     specs: BTreeMap<(u32, u32), StoredSpec>,
-    runs: BTreeMap<JobId, Run>,
-    /// When each worker that still loads will be ready.
+    runs: BTreeMap<JobId, JobRun>,
+    /// When each starting worker will be ready.
     loading: BTreeMap<Incarnation, u64>,
     sequence: u64,
 }
 
 impl ModelCluster {
-    /// Without nodes. Workers take `start_ms` to start; `resize_ms` is the coordinators' setting.
+    /// Creates an empty cluster. Workers take `start_ms` to start; `resize_ms` is the coordinators'
+    /// setting.
     #[must_use]
     pub fn new(start_ms: u64, resize_ms: u64) -> Self {
         Self {
@@ -88,16 +89,16 @@ impl ModelCluster {
     /// Commits a command now.
     pub fn apply(&mut self, command: impl Into<Envelope>) -> CommandResult {
         let unix_ms = Some(EPOCH_UNIX_MS + self.now_ms);
-        let answer = self.state.apply(Envelope {
+        let result = self.state.apply(Envelope {
             unix_ms,
             ..command.into()
         });
-        if let Ok(Outcome::Placed(workers)) = &answer {
+        if let Ok(Outcome::Placed(workers)) = &result {
             let ready_ms = self.now_ms + self.start_ms;
             self.loading
                 .extend(workers.iter().map(|worker| (worker.incarnation, ready_ms)));
         }
-        answer
+        result
     }
 
     /// Registers a node, or brings a lost one back.
@@ -124,7 +125,7 @@ impl ModelCluster {
         })
     }
 
-    /// The one life of a node's agent.
+    /// The node's agent, which always has incarnation 1.
     #[must_use]
     pub fn agent(node: NodeId) -> AgentRef {
         AgentRef {
@@ -147,7 +148,7 @@ impl ModelCluster {
         }));
     }
 
-    /// Fails if the cluster refuses the job.
+    /// Submits a job; fails if the state machine rejects it.
     pub fn submit(&mut self, job: ModelJob) -> anyhow::Result<JobId> {
         let ModelJob {
             owner,
@@ -158,8 +159,8 @@ impl ModelCluster {
             shard_ms,
         } = job;
         let spec = match self.specs.entry((workers, slots)) {
-            Entry::Occupied(known) => known.get().clone(),
-            Entry::Vacant(new) => new.insert(spec(workers, slots)?).clone(),
+            Entry::Occupied(cached) => cached.get().clone(),
+            Entry::Vacant(entry) => entry.insert(spec(workers, slots)?).clone(),
         };
         self.sequence += 1;
         let origin = Origin {
@@ -181,10 +182,10 @@ impl ModelCluster {
         else {
             bail!("a submission gave no job");
         };
-        let run = Run {
+        let run = JobRun {
             steps,
             shard_ms,
-            done: 0.0,
+            completed_steps: 0.0,
             step_seconds: 0.0,
             records: (0, 0),
         };
@@ -192,18 +193,19 @@ impl ModelCluster {
         Ok(id)
     }
 
-    /// The plan of a leader whose clock is ahead by so much.
+    /// Runs the scheduler as a leader whose clock is `skew_ms` ahead.
     #[must_use]
     pub fn plan(&self, skew_ms: u64) -> Plan {
-        let conditions = SchedulerContext {
+        let scheduler_context = SchedulerContext {
             now_unix_ms: EPOCH_UNIX_MS + self.now_ms + skew_ms,
             resize_ms: self.resize_ms,
             holders: &BTreeMap::new(),
         };
-        schedule(&self.state, conditions)
+        schedule(&self.state, scheduler_context)
     }
 
-    /// What a leader proposes by a current plan: its commands, and new lives for lost workers.
+    /// The commands that a leader would propose: those of `plan`, and replacements for lost
+    /// workers.
     #[must_use]
     pub fn commands(&self, plan: &Plan) -> Vec<Command> {
         let jobs = self
@@ -211,10 +213,10 @@ impl ModelCluster {
             .started_jobs()
             .filter(|job| job.phase == JobPhase::Training);
         let replacements = jobs.filter_map(|job| {
-            let places = plan.replacements(&self.state, job, |_| true, |_| false);
-            (!places.is_empty()).then(|| Command::ReplaceWorkers {
+            let placements = plan.replacements(&self.state, job, |_| true, |_| false);
+            (!placements.is_empty()).then(|| Command::ReplaceWorkers {
                 job: job.id.clone(),
-                placements: places,
+                placements,
             })
         });
         plan.commands.iter().cloned().chain(replacements).collect()

@@ -1,26 +1,24 @@
-//! Processes of this machine as the kernel shows them: whose children they are, and what they took.
+//! Reads the children, CPU time and memory usage of local processes from `/proc`.
 
 use std::fs;
 
 use anyhow::Context;
 
-/// Ticks of a second in `/proc`, which never change for programs (`USER_HZ`).
+/// `USER_HZ`, the fixed unit of times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// What the kernel keeps of a program's name.
+/// The kernel truncates process names to this length.
 const MAX_NAME_BYTES: usize = 15;
 
-/// What a process has used so far.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
-    /// In user and kernel mode, on all cores together.
+    /// User and system time, summed over all cores.
     pub(crate) cpu_seconds: f64,
     pub(crate) resident_bytes: u64,
 }
 
-/// What a process has used.
 pub(crate) fn usage(pid: u32) -> anyhow::Result<Usage> {
-    let read = |what: &str| {
-        let path = format!("/proc/{pid}/{what}");
+    let read = |file: &str| {
+        let path = format!("/proc/{pid}/{file}");
         fs::read_to_string(&path).with_context(|| format!("can't read {path}"))
     };
     let (stat, status) = (read("stat")?, read("status")?);
@@ -33,7 +31,7 @@ pub(crate) fn usage(pid: u32) -> anyhow::Result<Usage> {
     })
 }
 
-/// Running children of a process whose program has this name.
+/// The PIDs of the running children of `parent` that are called `name`.
 pub(crate) fn children(parent: u32, name: &str) -> anyhow::Result<Vec<u32>> {
     let mut children = Vec::new();
     let entries = fs::read_dir("/proc").context("can't look into /proc")?;
@@ -42,7 +40,7 @@ pub(crate) fn children(parent: u32, name: &str) -> anyhow::Result<Vec<u32>> {
         let Some(pid) = file_name.to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
-        // One that has ended meanwhile is no child any more.
+        // The process may have exited since the listing.
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         if is_child(&stat, parent, name) {
             children.push(pid);
@@ -63,7 +61,7 @@ fn resident_bytes(status: &str) -> Option<u64> {
     status_bytes(status, "VmRSS:")
 }
 
-/// The most resident memory that a process has had; none once it has ended.
+/// `None` if the process has exited.
 pub(crate) fn peak_resident_bytes(pid: u32) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     status_bytes(&status, "VmHWM:")
@@ -75,19 +73,20 @@ fn status_bytes(status: &str, key: &str) -> Option<u64> {
     Some(kib * 1_024)
 }
 
-/// Whether it has this parent and name, and has not ended.
+/// Whether `stat` describes a running process with this parent and name.
 fn is_child(stat: &str, parent: u32, name: &str) -> bool {
     let name = &name[..name.len().min(MAX_NAME_BYTES)];
-    let Some((found, fields)) = name_and_rest(stat) else {
+    let Some((actual_name, fields)) = name_and_rest(stat) else {
         return false;
     };
     let mut fields = fields.split_whitespace();
-    let (state, its_parent) = (fields.next(), fields.next());
-    let has_ended = matches!(state, Some("Z" | "X") | None);
-    found == name && !has_ended && its_parent == Some(&parent.to_string())
+    let (state, ppid) = (fields.next(), fields.next());
+    let has_exited = matches!(state, Some("Z" | "X") | None);
+    actual_name == name && !has_exited && ppid == Some(&parent.to_string())
 }
 
-/// The second field of `/proc/PID/stat` may hold anything but ends with the last bracket.
+/// Splits `/proc/PID/stat` into the name and the later fields. The name may contain any character,
+/// so it ends at the last `)`.
 fn name_and_rest(stat: &str) -> Option<(&str, &str)> {
     let (before, fields) = stat.rsplit_once(')')?;
     let (_, name) = before.split_once('(')?;
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usage_is_read_whatever_a_program_is_called() {
+    fn usage_is_parsed_whatever_the_process_name() {
         let stat = "42 (a) b (c) S 1 42 42 0 -1 4194560 9 0 0 0 150 50 0 0 20 0 5 0 100 1 2";
         assert_eq!(cpu_seconds(stat), Some(2.0));
         assert_eq!(cpu_seconds("42 (a) S 1"), None);
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn child_is_known_by_its_parent_and_name_while_it_runs() {
+    fn running_child_is_matched_by_parent_and_name() {
         let long = "a-program-with-a-long-name";
         assert!(is_child("42 (a-program-with-) S 7 42", 7, long));
         assert!(is_child("42 (a) b (c) R 7 42", 7, "a) b (c"));

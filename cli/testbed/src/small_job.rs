@@ -1,4 +1,4 @@
-//! A job that needs no files of anybody's: a small network on made-up images.
+//! A self-contained job for benchmarks and chaos runs: a small CNN on synthetic images.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,18 +8,18 @@ use anyhow::Context;
 use convoy_data::synthetic::write_idx_dataset;
 use serde_json::json;
 
-/// Of a batch or so: evaluations are short.
+/// About one batch, to keep evaluations short.
 const TEST_IMAGES: u32 = 48;
 const CLASSES: u32 = 10;
 const SEED: u64 = 7;
 
-/// What jobs train on, made once.
-pub(crate) struct Dataset {
+/// IDX files on disk, which several jobs can share.
+pub(crate) struct SyntheticDataset {
     folder: PathBuf,
 }
 
-impl Dataset {
-    /// Writes so many training images of this width and height below `folder`.
+impl SyntheticDataset {
+    /// Writes a dataset with `images` square training images under `folder`.
     pub(crate) fn write(folder: &Path, images: u32, side_px: u32) -> anyhow::Result<Self> {
         let folder = folder.join("data");
         write_idx_dataset(&folder, images, TEST_IMAGES, side_px, CLASSES, SEED)
@@ -29,7 +29,7 @@ impl Dataset {
     }
 }
 
-/// The kernel would write them later, and coordinators wait for the disk while times are measured.
+/// Flushes now, so that later writeback does not delay the coordinators during a measurement.
 fn sync_files(folder: &Path) -> io::Result<()> {
     for file in fs::read_dir(folder)? {
         File::open(file?.path())?.sync_all()?;
@@ -37,21 +37,20 @@ fn sync_files(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// How a job differs from another.
+/// The configurable parts of the job's spec.
 pub(crate) struct SmallJob<'a> {
     pub(crate) name: &'a str,
-    /// Samples of a step over all workers.
+    /// The global batch size.
     pub(crate) batch: u32,
     pub(crate) data_shards: u32,
     pub(crate) epochs: u32,
-    /// Epochs between two checkpoints.
     pub(crate) checkpoint_every_epochs: u32,
     pub(crate) workers: u32,
 }
 
 impl SmallJob<'_> {
-    /// Its spec, with checkpoints in a folder.
-    pub(crate) fn spec(&self, checkpoints: &Path, dataset: &Dataset) -> String {
+    /// Returns the job spec as JSON.
+    pub(crate) fn spec(&self, checkpoints: &Path, dataset: &SyntheticDataset) -> String {
         let file = |name: &str| dataset.folder.join(name);
         json!({
             "name": self.name,

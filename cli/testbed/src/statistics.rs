@@ -1,8 +1,8 @@
-//! Medians and ratios.
+//! Statistics for benchmark results: medians, confidence intervals and quantiles.
 
 use serde::Serialize;
 
-/// The middle and the ends of some figures.
+/// The median and range of a sample.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Spread {
     pub(crate) median: f64,
@@ -11,8 +11,8 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// `None` of nothing.
-    pub(crate) fn of(values: &[f64]) -> Option<Self> {
+    /// `None` if `values` is empty.
+    pub(crate) fn from_values(values: &[f64]) -> Option<Self> {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
         let (min, max) = (*sorted.first()?, *sorted.last()?);
@@ -25,86 +25,95 @@ impl Spread {
         Some(Self { median, min, max })
     }
 
-    /// The spread of `over[round] / under[round]`: neighbours in time meet the same disturbances.
-    pub(crate) fn of_ratios(over: &[f64], under: &[f64]) -> Option<Self> {
-        let ratios: Vec<f64> = over.iter().zip(under).map(|(a, b)| a / b).collect();
-        Self::of(&ratios)
+    /// The spread of the per-round ratios. Pairing by round cancels noise that both sides share.
+    pub(crate) fn from_ratios(numerators: &[f64], denominators: &[f64]) -> Option<Self> {
+        let ratios: Vec<f64> = numerators
+            .iter()
+            .zip(denominators)
+            .map(|(a, b)| a / b)
+            .collect();
+        Self::from_values(&ratios)
     }
 }
 
-/// A median and the interval that holds the true one with a confidence of 95 %, whatever the distribution: it goes from one
-/// order statistic to another. Of fewer than six values no interval has that confidence; the smallest to the largest then.
+/// A median with its distribution-free 95 % confidence interval, bounded by two order statistics.
+/// Fewer than six values can't reach that confidence, and give the full range.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub(crate) struct Interval {
+pub(crate) struct ConfidenceInterval {
     pub(crate) median: f64,
     pub(crate) low: f64,
     pub(crate) high: f64,
 }
 
-/// The chance that the true median lies outside of an [`Interval`].
-const MISSED: f64 = 0.05;
+/// The probability that the true median is outside a [`ConfidenceInterval`].
+const ALPHA: f64 = 0.05;
 
-impl Interval {
-    /// `None` of nothing.
-    pub(crate) fn of(values: &[f64]) -> Option<Self> {
-        let median = Spread::of(values)?.median;
+impl ConfidenceInterval {
+    /// `None` if `values` is empty.
+    pub(crate) fn from_values(values: &[f64]) -> Option<Self> {
+        let median = Spread::from_values(values)?.median;
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
-        let cut = outside(sorted.len());
+        let trim = trim_count(sorted.len());
         Some(Self {
             median,
-            low: *sorted.get(cut)?,
-            high: *sorted.get(sorted.len() - 1 - cut)?,
+            low: *sorted.get(trim)?,
+            high: *sorted.get(sorted.len() - 1 - trim)?,
         })
     }
 
-    /// Of `over[round] / under[round]`.
-    pub(crate) fn of_ratios(over: &[f64], under: &[f64]) -> Option<Self> {
-        let ratios: Vec<f64> = over.iter().zip(under).map(|(a, b)| a / b).collect();
-        Self::of(&ratios)
+    /// The interval of the per-round ratios.
+    pub(crate) fn from_ratios(numerators: &[f64], denominators: &[f64]) -> Option<Self> {
+        let ratios: Vec<f64> = numerators
+            .iter()
+            .zip(denominators)
+            .map(|(a, b)| a / b)
+            .collect();
+        Self::from_values(&ratios)
     }
 }
 
-/// How many of `count` sorted values may be left out at each end: the number of values below the median is binomial.
-fn outside(count: usize) -> usize {
+/// How many of `count` sorted values the interval excludes at each end. The number of values below
+/// the true median is binomially distributed.
+fn trim_count(count: usize) -> usize {
     if count > 1_000 {
-        // Close to normal, and the chances below would be too small for a number.
+        // Use the normal approximation; the exact probabilities would underflow.
         return (count as f64 / 2.0 - 0.98 * (count as f64).sqrt()) as usize;
     }
-    let mut chance = 0.5_f64.powi(count as i32);
-    let mut up_to_here = 0.0;
+    let mut probability = 0.5_f64.powi(count as i32);
+    let mut cumulative = 0.0;
     for below in 0..count {
-        up_to_here += chance;
-        if 2.0 * up_to_here > MISSED {
+        cumulative += probability;
+        if 2.0 * cumulative > ALPHA {
             return below.saturating_sub(1);
         }
-        chance *= (count - below) as f64 / (below + 1) as f64;
+        probability *= (count - below) as f64 / (below + 1) as f64;
     }
     0
 }
 
-/// The value that a share of 0 to 1 of all values does not exceed; 0 of nothing.
-pub(crate) fn quantile(sorted: &[f64], share: f64) -> f64 {
-    let place = (share * sorted.len() as f64).ceil() as usize;
-    let value = sorted.get(place.clamp(1, sorted.len().max(1)) - 1);
+/// The nearest-rank quantile for a `fraction` from 0 to 1; 0 if `sorted` is empty.
+pub(crate) fn quantile(sorted: &[f64], fraction: f64) -> f64 {
+    let rank = (fraction * sorted.len() as f64).ceil() as usize;
+    let value = sorted.get(rank.clamp(1, sorted.len().max(1)) - 1);
     value.copied().unwrap_or(0.0)
 }
 
-/// The slowest member's time of each place: whoever is done first waits for the others.
+/// The element-wise maximum of the members' times, since all wait for the slowest.
 pub(crate) fn slowest(members: &[Vec<f64>]) -> Vec<f64> {
-    let places = members.iter().map(Vec::len).min().unwrap_or(0);
-    let slowest_at = |place: usize| {
+    let length = members.iter().map(Vec::len).min().unwrap_or(0);
+    let slowest_at = |index: usize| {
         members
             .iter()
-            .map(|member| member[place])
+            .map(|member| member[index])
             .fold(0.0, f64::max)
     };
-    (0..places).map(slowest_at).collect()
+    (0..length).map(slowest_at).collect()
 }
 
-/// Who comes at which place in `round`: everyone takes each place in turn.
+/// `0..count` rotated by `round`, so that each competitor takes every position in turn.
 pub(crate) fn rotation(count: usize, round: usize) -> impl Iterator<Item = usize> {
-    (0..count).map(move |place| (place + round) % count)
+    (0..count).map(move |index| (index + round) % count)
 }
 
 #[cfg(test)]
@@ -113,22 +122,22 @@ mod tests {
 
     #[test]
     fn median_of_an_even_number_lies_between_the_middle_two() {
-        let spread = Spread::of(&[4.0, 1.0, 3.0, 2.0]).unwrap();
+        let spread = Spread::from_values(&[4.0, 1.0, 3.0, 2.0]).unwrap();
         assert_eq!((spread.min, spread.median, spread.max), (1.0, 2.5, 4.0));
-        assert_eq!(Spread::of(&[5.0]).unwrap().median, 5.0);
-        assert_eq!(Spread::of(&[]), None);
+        assert_eq!(Spread::from_values(&[5.0]).unwrap().median, 5.0);
+        assert_eq!(Spread::from_values(&[]), None);
     }
 
     #[test]
     fn ratios_are_taken_round_by_round() {
-        let spread = Spread::of_ratios(&[2.0, 30.0, 8.0], &[1.0, 10.0, 2.0]).unwrap();
+        let spread = Spread::from_ratios(&[2.0, 30.0, 8.0], &[1.0, 10.0, 2.0]).unwrap();
         assert_eq!((spread.min, spread.median, spread.max), (2.0, 3.0, 4.0));
     }
 
     #[test]
-    fn interval_of_the_median_is_that_of_the_tables() {
+    fn confidence_interval_matches_published_tables() {
         // Conover, Practical Nonparametric Statistics: for 20 values the 6th and the 15th.
-        let places = [
+        let cases = [
             (5, 0),
             (6, 0),
             (8, 0),
@@ -138,18 +147,18 @@ mod tests {
             (100, 39),
             (10_000, 4_902),
         ];
-        for (count, cut) in places {
-            assert_eq!(outside(count), cut, "{count}");
+        for (count, trim) in cases {
+            assert_eq!(trim_count(count), trim, "{count}");
         }
         let values: Vec<f64> = (1..=20).map(f64::from).collect();
-        let interval = Interval::of(&values).unwrap();
+        let interval = ConfidenceInterval::from_values(&values).unwrap();
         assert_eq!(
             (interval.low, interval.median, interval.high),
             (6.0, 10.5, 15.0)
         );
-        assert_eq!(Interval::of(&[]), None);
-        let one = Interval::of_ratios(&[3.0], &[2.0]).unwrap();
-        assert_eq!((one.low, one.median, one.high), (1.5, 1.5, 1.5));
+        assert_eq!(ConfidenceInterval::from_values(&[]), None);
+        let single = ConfidenceInterval::from_ratios(&[3.0], &[2.0]).unwrap();
+        assert_eq!((single.low, single.median, single.high), (1.5, 1.5, 1.5));
     }
 
     #[test]
@@ -163,13 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn slowest_member_counts_at_each_place() {
+    fn slowest_takes_the_elementwise_maximum() {
         assert_eq!(slowest(&[vec![1.0, 5.0], vec![2.0, 4.0]]), [2.0, 5.0]);
         assert_eq!(slowest(&[]), [0.0; 0]);
     }
 
     #[test]
-    fn everyone_takes_each_place() {
+    fn rotation_shifts_the_order_each_round() {
         let order = |round| rotation(3, round).collect::<Vec<_>>();
         assert_eq!(
             [order(0), order(1), order(5)],

@@ -1,7 +1,8 @@
-//! Steps as processes write them down, read while they run.
+//! Tails the files in which training processes record completed steps, for benchmarks and chaos
+//! runs.
 //!
-//! A worker of ours logs each step at the level trace, which costs it nothing where nobody asks for it; the others write
-//! lines of their own.
+//! Convoy workers log each step at trace level, which is free when disabled. The PyTorch baselines
+//! write `.steps` files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,89 +15,87 @@ use anyhow::{Context, bail};
 use convoy_process::Spawner;
 use tokio::time::sleep;
 
-use crate::timeline::{Completion, Timeline, UnixMicros};
+use crate::timeline::{StepCompletion, Timeline, UnixMicros};
 
-/// The filter under which a worker logs its steps.
+/// The log filter that enables step logging in workers.
 pub(crate) const LOG_FILTER: &str = "info,convoy::step=trace";
-/// What it says then, before the fields; see `worker/src/replica/training.rs`.
+/// The message before a step's fields; see `worker/src/replica/training.rs`.
 const LOG_MESSAGE: &str = "step completed ";
-/// A year's days up to each month, from March.
-const DAYS_BEFORE: [u64; 12] = [0, 31, 61, 92, 122, 153, 184, 214, 245, 275, 306, 337];
-/// From March of the year 0 to 1970.
+/// For a year that starts in March.
+const DAYS_BEFORE_MONTH: [u64; 12] = [0, 31, 61, 92, 122, 153, 184, 214, 245, 275, 306, 337];
+/// Counted from 1 March of year 0.
 const DAYS_BEFORE_1970: u64 = 719_468;
 
-/// Between two looks at the steps.
-const LOOK: Duration = Duration::from_millis(50);
-/// A look at the processes and the job costs more.
-const LOOKS_OF_A_CHECK: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Checking the processes and the job costs more than a poll, so it runs less often.
+const POLLS_PER_SUPERVISION: u32 = 20;
 
-/// What trains meanwhile.
-pub(crate) trait Watched {
-    fn steps(&mut self) -> &mut Steps;
+/// Running workers whose steps are observed.
+pub(crate) trait TrainingGroup {
+    fn steps(&mut self) -> &mut StepReader;
 
-    /// # Errors
-    /// If what should run does not.
-    async fn tend(&mut self, spawner: &Spawner) -> anyhow::Result<()>;
+    /// Checks the group's processes; fails if a required one is not running.
+    async fn supervise(&mut self, spawner: &Spawner) -> anyhow::Result<()>;
 }
 
-/// Looks at the steps until there is something.
-pub(crate) async fn until<T>(
-    watched: &mut impl Watched,
+/// Polls the steps until `condition` returns a value. `goal` is named in the timeout error.
+pub(crate) async fn wait_until<T>(
+    group: &mut impl TrainingGroup,
     spawner: &Spawner,
-    (what, limit): (&str, Duration),
-    mut look: impl FnMut(&Timeline) -> Option<T>,
+    (goal, timeout): (&str, Duration),
+    mut condition: impl FnMut(&Timeline) -> Option<T>,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + limit;
-    let mut looks = 0_u32;
+    let deadline = Instant::now() + timeout;
+    let mut polls = 0_u32;
     loop {
-        let timeline = Timeline::of(watched.steps().look()?);
-        if let Some(found) = look(&timeline) {
-            return Ok(found);
+        let timeline = Timeline::from_completions(group.steps().poll()?);
+        if let Some(value) = condition(&timeline) {
+            return Ok(value);
         }
-        looks += 1;
-        if looks.is_multiple_of(LOOKS_OF_A_CHECK) {
-            watched.tend(spawner).await?;
+        polls += 1;
+        if polls.is_multiple_of(POLLS_PER_SUPERVISION) {
+            group.supervise(spawner).await?;
         }
         if Instant::now() >= deadline {
-            bail!("waited {limit:?} in vain for {what}");
+            bail!("waited {timeout:?} in vain for {goal}");
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until so many train together and have completed so many steps.
-pub(crate) async fn until_whole(
-    watched: &mut impl Watched,
+/// Waits until the newest group has `members` members and has completed `steps` steps.
+pub(crate) async fn wait_for_full_group(
+    group: &mut impl TrainingGroup,
     spawner: &Spawner,
     (members, steps): (usize, usize),
-    limit: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<()> {
-    let what = ("all to train together", limit);
-    until(watched, spawner, what, |timeline| {
-        let (last, done) = timeline.newest()?;
-        (last.members == members && done >= steps).then_some(())
+    let goal = ("all to train together", timeout);
+    wait_until(group, spawner, goal, |timeline| {
+        let (last, step_count) = timeline.newest_group()?;
+        (last.members == members && step_count >= steps).then_some(())
     })
     .await
 }
 
 /// How a process writes its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum StepFormat {
     /// `FOLDER/*.steps`: microseconds since 1970, group, step.
     Lines,
     /// `FOLDER/worker-*.log`: log lines.
     Log,
 }
 
-impl Format {
-    fn is_of(self, name: &str) -> bool {
+impl StepFormat {
+    fn matches_file(self, name: &str) -> bool {
         match self {
             Self::Lines => name.ends_with(".steps"),
             Self::Log => name.starts_with("worker-") && name.ends_with(".log"),
         }
     }
 
-    /// Time, group and step of a line that tells of one.
+    /// Returns (time, group, step) if the line records a step.
     fn parse(self, line: &str) -> Option<(UnixMicros, u64, u64)> {
         match self {
             Self::Lines => {
@@ -106,7 +105,7 @@ impl Format {
             }
             Self::Log => {
                 let (before, fields) = line.split_once(LOG_MESSAGE)?;
-                let at = before.split(' ').find_map(timestamp)?;
+                let at = before.split(' ').find_map(parse_timestamp)?;
                 let field = |name: &str| {
                     let mut fields = fields.split_whitespace();
                     fields.find_map(|field| field.strip_prefix(name)?.parse().ok())
@@ -117,25 +116,25 @@ impl Format {
     }
 }
 
-/// All steps that were written so far.
-pub(crate) struct Steps {
+/// Accumulates the steps from all matching files in some folders.
+pub(crate) struct StepReader {
     folders: Vec<PathBuf>,
-    format: Format,
-    files: BTreeMap<PathBuf, Followed>,
-    completions: Vec<Completion>,
+    format: StepFormat,
+    files: BTreeMap<PathBuf, FileCursor>,
+    completions: Vec<StepCompletion>,
 }
 
-/// How far a file was read.
-struct Followed {
+/// The read position in one process's file.
+struct FileCursor {
     process: usize,
-    read: u64,
-    /// The beginning of a line whose end was not there yet.
-    rest: String,
+    offset: u64,
+    /// Text after the last newline.
+    partial_line: String,
 }
 
-impl Steps {
-    /// Of files in these folders, whether they are there yet or not.
-    pub(crate) fn new(folders: Vec<PathBuf>, format: Format) -> Self {
+impl StepReader {
+    /// The folders need not exist yet.
+    pub(crate) fn new(folders: Vec<PathBuf>, format: StepFormat) -> Self {
         Self {
             folders,
             format,
@@ -144,8 +143,8 @@ impl Steps {
         }
     }
 
-    /// Also of files in these folders, those that are known already among them.
-    pub(crate) fn cover(&mut self, folders: impl Iterator<Item = PathBuf>) {
+    /// Ignores folders that are already followed.
+    pub(crate) fn add_folders(&mut self, folders: impl Iterator<Item = PathBuf>) {
         for folder in folders {
             if !self.folders.contains(&folder) {
                 self.folders.push(folder);
@@ -153,8 +152,8 @@ impl Steps {
         }
     }
 
-    /// Reads what is new.
-    pub(crate) fn look(&mut self) -> anyhow::Result<&[Completion]> {
+    /// Reads new lines and returns all completions so far.
+    pub(crate) fn poll(&mut self) -> anyhow::Result<&[StepCompletion]> {
         for folder in &self.folders {
             let entries = match fs::read_dir(folder) {
                 Ok(entries) => entries,
@@ -166,36 +165,39 @@ impl Steps {
             for entry in entries {
                 let entry = entry?;
                 let name = entry.file_name();
-                if name.to_str().is_some_and(|name| self.format.is_of(name)) {
+                if name
+                    .to_str()
+                    .is_some_and(|name| self.format.matches_file(name))
+                {
                     let process = self.files.len();
-                    let followed = self.files.entry(entry.path());
-                    followed.or_insert_with(|| Followed::from_start(process));
+                    let cursor = self.files.entry(entry.path());
+                    cursor.or_insert_with(|| FileCursor::from_start(process));
                 }
             }
         }
-        for (path, followed) in &mut self.files {
-            followed
-                .read_on(path, self.format, &mut self.completions)
+        for (path, cursor) in &mut self.files {
+            cursor
+                .read_new_lines(path, self.format, &mut self.completions)
                 .with_context(|| format!("can't read {}", path.display()))?;
         }
         Ok(&self.completions)
     }
 }
 
-impl Followed {
+impl FileCursor {
     fn from_start(process: usize) -> Self {
         Self {
             process,
-            read: 0,
-            rest: String::new(),
+            offset: 0,
+            partial_line: String::new(),
         }
     }
 
-    fn read_on(
+    fn read_new_lines(
         &mut self,
         path: &Path,
-        format: Format,
-        completions: &mut Vec<Completion>,
+        format: StepFormat,
+        completions: &mut Vec<StepCompletion>,
     ) -> anyhow::Result<()> {
         let mut file = match File::open(path) {
             // The node's disk was replaced.
@@ -205,14 +207,14 @@ impl Followed {
             }
             opened => opened?,
         };
-        file.seek(SeekFrom::Start(self.read))?;
+        file.seek(SeekFrom::Start(self.offset))?;
         let mut bytes = Vec::new();
-        self.read += file.read_to_end(&mut bytes)? as u64;
-        self.rest.push_str(&String::from_utf8_lossy(&bytes));
-        let whole = self.rest.rfind('\n').map_or(0, |end| end + 1);
-        for line in self.rest[..whole].lines() {
+        self.offset += file.read_to_end(&mut bytes)? as u64;
+        self.partial_line.push_str(&String::from_utf8_lossy(&bytes));
+        let complete_length = self.partial_line.rfind('\n').map_or(0, |end| end + 1);
+        for line in self.partial_line[..complete_length].lines() {
             if let Some((at, group, step)) = format.parse(line) {
-                completions.push(Completion {
+                completions.push(StepCompletion {
                     at,
                     process: self.process,
                     group,
@@ -220,13 +222,14 @@ impl Followed {
                 });
             }
         }
-        self.rest.drain(..whole);
+        self.partial_line.drain(..complete_length);
         Ok(())
     }
 }
 
-/// `2026-11-24T05:09:00.123456Z`. Dates to days as in Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms".
-fn timestamp(text: &str) -> Option<UnixMicros> {
+/// Parses `2026-11-24T05:09:00.123456Z`, using Howard Hinnant's "chrono-Compatible Low-Level Date
+/// Algorithms".
+fn parse_timestamp(text: &str) -> Option<UnixMicros> {
     let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
     let (clock, fraction) = time.split_once('.')?;
     let numbers = |text: &str, separator| {
@@ -243,7 +246,7 @@ fn timestamp(text: &str) -> Option<UnixMicros> {
     // Years that begin with March end with the leap day.
     let (year, since_march) = (year - u64::from(month <= 2), (month + 9) % 12);
     let days_of_years = 365 * year + year / 4 - year / 100 + year / 400;
-    let days = days_of_years + DAYS_BEFORE[since_march as usize] + day.checked_sub(1)?;
+    let days = days_of_years + DAYS_BEFORE_MONTH[since_march as usize] + day.checked_sub(1)?;
     let days = days.checked_sub(DAYS_BEFORE_1970)?;
     let seconds = ((days * 24 + hour) * 60 + minute) * 60 + second;
     Some(UnixMicros(
@@ -271,14 +274,14 @@ mod tests {
             951_868_800_000_000,
             1_795_496_940_250_000,
         ];
-        assert_eq!(texts.map(|text| timestamp(text).unwrap().0), expected);
-        for none in [
+        assert_eq!(texts.map(|text| parse_timestamp(text).unwrap().0), expected);
+        for invalid in [
             "",
             "rank",
             "2026-11-24T05:09:00Z",
             "2026-13-24T05:09:00.000000Z",
         ] {
-            assert_eq!(timestamp(none), None, "{none}");
+            assert_eq!(parse_timestamp(invalid), None, "{invalid}");
         }
     }
 
@@ -286,31 +289,31 @@ mod tests {
     fn step_is_found_in_a_line_of_a_worker_log() {
         let line = "[worker 2 rank 1] 2026-11-24T05:09:00.250000Z TRACE train{generation=9}: step completed generation=3 step=41";
         let expected = (UnixMicros(1_795_496_940_250_000), 3, 41);
-        assert_eq!(Format::Log.parse(line), Some(expected));
+        assert_eq!(StepFormat::Log.parse(line), Some(expected));
         let other = "[worker 2 rank 1] 2026-11-24T05:09:00.250000Z  INFO told to train generation=3 step=41";
-        assert_eq!(Format::Log.parse(other), None);
+        assert_eq!(StepFormat::Log.parse(other), None);
     }
 
     #[test]
-    fn what_is_written_meanwhile_is_read_once_and_by_whole_lines() {
+    fn appended_lines_are_read_once_and_only_when_complete() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("0-1.steps");
         let missing = folder.path().join("later");
         let folders = vec![folder.path().to_owned(), missing];
-        let mut steps = Steps::new(folders, Format::Lines);
-        assert_eq!(steps.look().unwrap(), []);
+        let mut step_reader = StepReader::new(folders, StepFormat::Lines);
+        assert_eq!(step_reader.poll().unwrap(), []);
         fs::write(&file, "10 1 0\n20 1 1\n30 1").unwrap();
         fs::write(folder.path().join("other"), "10 1 0\n").unwrap();
-        assert_eq!(steps.look().unwrap().len(), 2);
+        assert_eq!(step_reader.poll().unwrap().len(), 2);
         fs::write(&file, "10 1 0\n20 1 1\n30 1 2\n").unwrap();
-        let found = steps.look().unwrap();
-        assert_eq!(found.len(), 3);
-        let expected = Completion {
+        let completions = step_reader.poll().unwrap();
+        assert_eq!(completions.len(), 3);
+        let expected = StepCompletion {
             at: UnixMicros(30),
             process: 0,
             group: 1,
             step: 2,
         };
-        assert_eq!(found[2], expected);
+        assert_eq!(completions[2], expected);
     }
 }

@@ -1,17 +1,18 @@
-//! The job that a scenario or a benchmark submits. Who is interrupted before the answer came must still learn its name: it may run already.
+//! Cancel-safe job submission for scenarios and benchmarks. A caller that is interrupted before the
+//! response arrives can still get the id of the job, which may already be running.
 
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::JobRequest;
 use futures::future::LocalBoxFuture;
 
-type Submitted = Result<JobId, ClientError>;
+type SubmitResult = Result<JobId, ClientError>;
 
-/// A job that was submitted here, and is not over as far as is known.
+/// Tracks a submitted job until it is known to have ended.
 #[derive(Default)]
 pub(crate) struct Submission {
-    /// Stays when nobody waits for it any more.
-    answer: Option<LocalBoxFuture<'static, Submitted>>,
+    /// Stored here so that the request survives if `submit` is cancelled.
+    in_flight: Option<LocalBoxFuture<'static, SubmitResult>>,
     job: Option<JobId>,
 }
 
@@ -22,30 +23,33 @@ impl Submission {
         spec_json: String,
         workers: u32,
         request: JobRequest,
-    ) -> Submitted {
+    ) -> SubmitResult {
         let jobs = jobs.clone();
         self.wait_for(async move { jobs.submit_with(spec_json, workers, &request).await })
             .await
     }
 
-    async fn wait_for(&mut self, answer: impl Future<Output = Submitted> + 'static) -> Submitted {
-        let submitted = self.answer.insert(Box::pin(answer)).await;
-        self.answer = None;
-        let job = submitted?;
+    async fn wait_for(
+        &mut self,
+        request: impl Future<Output = SubmitResult> + 'static,
+    ) -> SubmitResult {
+        let result = self.in_flight.insert(Box::pin(request)).await;
+        self.in_flight = None;
+        let job = result?;
         self.job = Some(job.clone());
         Ok(job)
     }
 
-    /// The job; waits for the answer where nobody did.
+    /// Returns the job's id, first completing an interrupted submission if there is one.
     pub(crate) async fn job(&mut self) -> Result<Option<JobId>, ClientError> {
-        match self.answer.take() {
-            Some(answer) => answer.await.map(Some),
+        match self.in_flight.take() {
+            Some(request) => request.await.map(Some),
             None => Ok(self.job.clone()),
         }
     }
 
-    /// It is over.
-    pub(crate) fn forget(&mut self) {
+    /// Call when the job has ended.
+    pub(crate) fn clear(&mut self) {
         self.job = None;
     }
 }
@@ -59,13 +63,13 @@ mod tests {
 
     #[test]
     fn job_whose_submission_was_interrupted_is_still_known() {
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut submission = Submission::default();
-        let submit = submission.wait_for(async { Ok(answered.await.unwrap()) });
+        let submit = submission.wait_for(async { Ok(receiver.await.unwrap()) });
         assert!(submit.now_or_never().is_none());
         let job = JobId::try_from("toy-1".to_owned()).unwrap();
-        answer.send(job.clone()).unwrap();
-        let known = submission.job().now_or_never().unwrap();
-        assert_eq!(known.unwrap(), Some(job));
+        sender.send(job.clone()).unwrap();
+        let result = submission.job().now_or_never().unwrap();
+        assert_eq!(result.unwrap(), Some(job));
     }
 }

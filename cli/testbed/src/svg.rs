@@ -1,8 +1,9 @@
-//! The few shapes that pictures are made of.
+//! A minimal SVG writer for the chaos timeline and the scaling plot.
 
 use std::fmt::Write;
 
-/// Colours for light and dark; generations are two blues that differ in lightness, so that nobody needs to tell hues apart.
+/// Light and dark themes. Generations alternate between two blues that differ in lightness, so
+/// readers need not distinguish hues.
 const STYLE: &str = "\
 text{font:12px system-ui,sans-serif;fill:#1f2328}.title{font-size:18px;font-weight:600}.quiet{fill:#59636e}\
 .middle{text-anchor:middle}.end{text-anchor:end}.number{fill:#fff;font-size:11px}.ground{fill:#fff}\
@@ -12,14 +13,14 @@ text{font:12px system-ui,sans-serif;fill:#1f2328}.title{font-size:18px;font-weig
 @media(prefers-color-scheme:dark){text{fill:#f0f6fc}.quiet{fill:#9198a1}.number{fill:#fff}.ground{fill:#0d1117}\
 .grid{stroke:#3d444d}.curve{stroke:#4493f8}.odd{fill:#1a5fb4}.alive{fill:#59636e}.fault{stroke:#ff7b72}.mark{fill:#da3633;stroke:#0d1117}}";
 
-/// Shapes in the order in which they cover each other.
+/// The shapes so far; later ones are painted on top.
 #[derive(Default)]
 pub(crate) struct Svg(String);
 
 impl Svg {
-    /// Text that begins here, unless its class says otherwise.
+    /// Draws text, left-aligned unless `class` overrides that.
     pub(crate) fn text(&mut self, (x, y): (f64, f64), class: &str, text: &str) {
-        let text = escaped(text);
+        let text = escape(text);
         self.add(&format!(
             "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\">{text}</text>"
         ));
@@ -31,21 +32,21 @@ impl Svg {
         ));
     }
 
-    /// A box that says `hint` when it is pointed at.
+    /// Draws a rectangle with a tooltip.
     pub(crate) fn bar(
         &mut self,
         (x, y): (f64, f64),
         (width, height): (f64, f64),
         class: &str,
-        hint: &str,
+        tooltip: &str,
     ) {
-        let hint = escaped(hint);
+        let tooltip = escape(tooltip);
         self.add(&format!(
-            "<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" rx=\"2\" class=\"{class}\"><title>{hint}</title></rect>"
+            "<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" rx=\"2\" class=\"{class}\"><title>{tooltip}</title></rect>"
         ));
     }
 
-    /// `x,y x,y ...`
+    /// Draws a polyline through `points`, given as `x,y x,y ...`.
     pub(crate) fn curve(&mut self, points: &str) {
         self.add(&format!("<polyline points=\"{points}\" class=\"curve\"/>"));
     }
@@ -65,7 +66,7 @@ impl Svg {
         self.text((x, y + 4.0), "number middle", text);
     }
 
-    /// The whole file.
+    /// Returns the complete SVG document.
     pub(crate) fn finish(self, width: f64, height: f64) -> String {
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" width=\"{width:.0}\" height=\"{height:.0}\">\n\
@@ -75,22 +76,22 @@ impl Svg {
     }
 
     fn add(&mut self, shape: &str) {
-        // Writing into a text does not fail.
+        // Writing to a `String` can't fail.
         let _ = writeln!(self.0, "{shape}");
     }
 }
 
-/// Text that can't be taken for markup; characters that XML forbids are replaced.
-pub(crate) fn escaped(text: &str) -> String {
+/// Escapes XML markup and replaces control characters.
+pub(crate) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
-    for symbol in text.chars() {
-        match symbol {
+    for character in text.chars() {
+        match character {
             '&' => escaped.push_str("&amp;"),
             '<' => escaped.push_str("&lt;"),
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
-            _ if symbol.is_control() => escaped.push(char::REPLACEMENT_CHARACTER),
-            _ => escaped.push(symbol),
+            _ if character.is_control() => escaped.push(char::REPLACEMENT_CHARACTER),
+            _ => escaped.push(character),
         }
     }
     escaped

@@ -1,4 +1,5 @@
-//! `convoy bench allreduce`: Convoy's ring and PyTorch's Gloo, turn by turn.
+//! `convoy bench allreduce`: compares Convoy's ring all-reduce with PyTorch's Gloo. In each round,
+//! each competitor gets one turn of timed iterations.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::arguments::{AllreduceArguments, size_text};
-use super::group::{Answer, Group};
+use super::group::{ProcessGroup, TurnResult};
 use super::python::Python;
 use super::report;
 use crate::statistics::{Spread, rotation, slowest};
@@ -20,15 +21,16 @@ pub(super) mod nodes;
 mod table;
 
 const SCRIPT: &str = include_str!("allreduce.py");
-/// Bytes that one turn moves, about; small messages are bound by iterations instead.
+/// Approximate bytes reduced per turn. Small messages are limited by `MAX_ITERATIONS` instead.
 const BYTES_PER_TURN: u64 = 256 << 20;
 const MAX_ITERATIONS: u64 = 300;
-/// Large messages vary little; small ones need many for their pages, sockets and caches to be warm.
+/// Enough for large messages, whose times vary little. Small ones need many iterations to warm up
+/// pages, sockets and caches.
 const MIN_ITERATIONS: u64 = 3;
-/// A second of work at most; the rest is for a machine that swaps.
-const TURN_LIMIT: Duration = Duration::from_secs(300);
+/// A turn takes at most a second; the margin is for a machine that swaps.
+const TURN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What was measured of one size with one number of processes.
+/// The results for one message size and number of processes.
 #[derive(Debug, Serialize)]
 struct Row {
     processes: u32,
@@ -38,90 +40,93 @@ struct Row {
     dtype: &'static str,
     redop: &'static str,
     iterations: u64,
-    contenders: Vec<Measured>,
-    /// Gloo's time over Convoy's, round by round.
+    #[serde(rename = "contenders")]
+    competitors: Vec<Measurement>,
+    /// Gloo's time divided by Convoy's, per round.
     ratio: Option<Spread>,
 }
 
-/// What one contender did there.
+/// One competitor's results in a [`Row`].
 #[derive(Debug, Serialize)]
-struct Measured {
+struct Measurement {
     name: &'static str,
-    /// Mean of one all-reduce at the slowest member, of each round.
+    /// For each round, the mean time of an all-reduce on the slowest member.
     seconds: Vec<f64>,
     time_us: f64,
-    /// Bytes over time.
+    /// Algorithm bandwidth: bytes divided by time.
     algbw_gb_s: f64,
-    /// What each link carries: algbw * 2 (n - 1) / n, as nccl-tests has it.
+    /// Bus bandwidth, the load on each link: algbw * 2 (n - 1) / n, as in nccl-tests.
     busbw_gb_s: f64,
+    /// The number of elements that differ from the reference sum.
     wrong: u64,
 }
 
-/// Measures everything that was asked for, prints it and writes it.
+/// Runs the benchmark, prints the results and writes the JSON report.
 pub(super) async fn run(arguments: &AllreduceArguments, spawner: &Spawner) -> anyhow::Result<()> {
-    let report = report::Report::begin(&arguments.common, spawner).await?;
-    let (mut rows, mut facts) = (Vec::new(), Vec::new());
+    let report = report::BenchReport::start(&arguments.common, spawner).await?;
+    let (mut rows, mut descriptions) = (Vec::new(), Vec::new());
     for processes in &arguments.processes {
-        let from = rows.len();
-        let mut contenders = start(spawner, *processes, report.python()).await?;
+        let first_row = rows.len();
+        let mut competitors = start(spawner, *processes, report.python()).await?;
         eprint_line(format_args!("{processes} processes: ready"));
         for bytes in &arguments.sizes.0 {
             let rounds = arguments.common.rounds.get();
-            rows.push(measure(&mut contenders, *processes, *bytes, rounds).await?);
+            rows.push(measure(&mut competitors, *processes, *bytes, rounds).await?);
             eprint_line(format_args!(
                 "{processes} processes, {}: done",
                 size_text(*bytes)
             ));
         }
-        for (_, group) in contenders {
-            facts.push(group.facts());
-            group.end().await?;
+        for (_, group) in competitors {
+            descriptions.push(group.metadata());
+            group.shutdown().await?;
         }
         print_line(format_args!(
             "\nall-reduce in place between {processes} processes on loopback\n{}",
-            table::table(&rows[from..])
+            table::table(&rows[first_row..])
         ));
     }
-    report.write(json!({ "benchmark": "allreduce", "contenders": facts, "rows": rows }))?;
+    report.write(json!({ "benchmark": "allreduce", "contenders": descriptions, "rows": rows }))?;
     check_sums(&rows)
 }
 
 fn check_sums(rows: &[Row]) -> anyhow::Result<()> {
     let wrong: u64 = rows
         .iter()
-        .flat_map(|row| &row.contenders)
-        .map(|measured| measured.wrong)
+        .flat_map(|row| &row.competitors)
+        .map(|measurement| measurement.wrong)
         .sum();
     ensure!(wrong == 0, "{wrong} numbers differ from the reference sum");
     Ok(())
 }
 
-type Contenders = Vec<(&'static str, Group)>;
+type Competitors = Vec<(&'static str, ProcessGroup)>;
 
 async fn start(
     spawner: &Spawner,
     processes: u32,
     python: Option<&Python>,
-) -> anyhow::Result<Contenders> {
+) -> anyhow::Result<Competitors> {
     let worker = WorkerProgram::find_with_libtorch()?;
-    let own = || {
+    let convoy = || {
         let mut command = worker.command();
         command.arg("bench-allreduce");
         command
     };
-    let mut contenders = vec![(
+    let mut competitors = vec![(
         "convoy",
-        Group::start(spawner, "convoy", processes, own).await?,
+        ProcessGroup::start(spawner, "convoy", processes, convoy).await?,
     )];
     if let Some(python) = python {
-        let gloo = Group::start(spawner, "gloo", processes, || python.command(SCRIPT)).await?;
-        contenders.push(("gloo", gloo));
+        let gloo =
+            ProcessGroup::start(spawner, "gloo", processes, || python.command(SCRIPT)).await?;
+        competitors.push(("gloo", gloo));
     }
-    Ok(contenders)
+    Ok(competitors)
 }
 
 async fn measure(
-    contenders: &mut Contenders,
+    competitors: &mut Competitors,
     processes: u32,
     bytes: u64,
     rounds: u32,
@@ -130,36 +135,36 @@ async fn measure(
     let count = bytes / size_of::<f32>() as u64;
     let turn =
         json!({ "elements": count, "iterations": iterations, "warm_up": iterations.div_ceil(10) });
-    let mut seconds = vec![Vec::new(); contenders.len()];
-    let mut wrong = vec![0; contenders.len()];
+    let mut seconds = vec![Vec::new(); competitors.len()];
+    let mut wrong = vec![0; competitors.len()];
     for round in 0..rounds as usize {
-        for place in rotation(contenders.len(), round) {
-            let answers = contenders[place].1.turn(&turn, TURN_LIMIT).await?;
-            wrong[place] += answers.iter().map(|answer| answer.wrong).sum::<u64>();
-            let times: Vec<_> = answers
+        for index in rotation(competitors.len(), round) {
+            let responses = competitors[index].1.run_turn(&turn, TURN_TIMEOUT).await?;
+            wrong[index] += responses.iter().map(|response| response.wrong).sum::<u64>();
+            let times: Vec<_> = responses
                 .into_iter()
-                .map(|Answer { seconds, .. }| seconds)
+                .map(|TurnResult { seconds, .. }| seconds)
                 .collect();
-            seconds[place].push(slowest(&times).iter().sum::<f64>() / iterations as f64);
+            seconds[index].push(slowest(&times).iter().sum::<f64>() / iterations as f64);
         }
     }
     let ratio = match seconds.as_slice() {
-        [own, gloo] => Spread::of_ratios(gloo, own),
+        [convoy, gloo] => Spread::from_ratios(gloo, convoy),
         _ => None,
     };
-    let names = contenders.iter().map(|(name, _)| *name);
-    let measured = names
+    let names = competitors.iter().map(|(name, _)| *name);
+    let measurement = names
         .zip(seconds)
         .zip(wrong)
-        .map(|((name, seconds), wrong)| Measured::new(name, seconds, wrong, processes, bytes));
+        .map(|((name, seconds), wrong)| Measurement::new(name, seconds, wrong, processes, bytes));
     Ok(Row {
         ratio,
-        ..Row::new(processes, bytes, iterations, measured.collect())
+        ..Row::new(processes, bytes, iterations, measurement.collect())
     })
 }
 
 impl Row {
-    fn new(processes: u32, bytes: u64, iterations: u64, contenders: Vec<Measured>) -> Self {
+    fn new(processes: u32, bytes: u64, iterations: u64, competitors: Vec<Measurement>) -> Self {
         Self {
             processes,
             bytes,
@@ -167,15 +172,15 @@ impl Row {
             dtype: "float",
             redop: "sum",
             iterations,
-            contenders,
+            competitors,
             ratio: None,
         }
     }
 }
 
-impl Measured {
+impl Measurement {
     fn new(name: &'static str, seconds: Vec<f64>, wrong: u64, processes: u32, bytes: u64) -> Self {
-        let time = Spread::of(&seconds).map_or(f64::NAN, |spread| spread.median);
+        let time = Spread::from_values(&seconds).map_or(f64::NAN, |spread| spread.median);
         let algbw_gb_s = bytes as f64 / time / 1e9;
         let others = f64::from(processes - 1);
         Self {
@@ -195,9 +200,9 @@ mod tests {
 
     #[test]
     fn bandwidths_are_those_of_nccl_tests() {
-        let measured = Measured::new("convoy", vec![0.002, 0.001, 0.004], 0, 4, 2_000_000);
-        assert!((measured.time_us - 2_000.0).abs() < 1e-9);
-        assert!((measured.algbw_gb_s - 1.0).abs() < 1e-9);
-        assert!((measured.busbw_gb_s - 1.5).abs() < 1e-9);
+        let measurement = Measurement::new("convoy", vec![0.002, 0.001, 0.004], 0, 4, 2_000_000);
+        assert!((measurement.time_us - 2_000.0).abs() < 1e-9);
+        assert!((measurement.algbw_gb_s - 1.0).abs() < 1e-9);
+        assert!((measurement.busbw_gb_s - 1.5).abs() < 1e-9);
     }
 }

@@ -1,4 +1,4 @@
-//! What `convoy bench` can be told.
+//! The command-line arguments of `convoy bench`.
 
 use std::ffi::OsString;
 use std::num::NonZeroU32;
@@ -9,55 +9,56 @@ use clap::{Args, Subcommand, ValueEnum};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::spec::{MAX_ALLREDUCE_BYTES, Reproducibility};
 
-/// Processes of one contender; more than cores says nothing.
+/// Processes per competitor. Using more than there are cores is meaningless.
 pub(super) const MAX_PROCESSES: u32 = 64;
-/// As job specs have it.
+/// The same limit as in job specs.
 const MAX_BATCH: i64 = 1_048_576;
-/// Their times fit into a line of the protocol.
+/// The times of all steps must fit into one line of the benchmark's protocol.
 const MAX_STEPS: i64 = 5_000;
-/// Each has a connection's stream of its own; beyond, the generator is all that is measured.
+/// Each writer has its own stream. With more, the benchmark would only measure the load generator.
 const MAX_WRITERS: i64 = 8_192;
-/// Each holds a connection, and all ports of one address are 65,535.
+/// Each agent holds a connection, and an address has only 65,535 ports.
 const MAX_AGENTS: i64 = 20_000;
-/// As many as a coordinator serves.
+/// The maximum that a coordinator serves.
 const MAX_STREAMS: i64 = 2_000;
-/// More than one process can ask for.
+/// More requests per second than one process can send.
 const MAX_REQUESTS: i64 = 100_000;
 /// A day.
 const MAX_MINUTES: f64 = 1_440.0;
-/// Between the sizes of a range: as many as say something.
+/// The ratio between consecutive message sizes in a range.
 const RANGE_FACTOR: u64 = 4;
 
-/// A benchmark.
+/// The benchmark to run.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// All-reduce beside PyTorch's Gloo, or across nodes.
+    /// All-reduce, compared with PyTorch's Gloo or measured across nodes.
     Allreduce(AllreduceArguments),
-    /// Writes, reads, elections and sessions of three coordinators beside etcd.
+    /// Writes, reads, elections and sessions of three coordinators, compared with etcd.
     Coordinator(CoordinatorArguments),
-    /// Loading of photographs beside torchvision.
+    /// Image loading, compared with torchvision.
     Data(DataArguments),
     /// Goodput of four workers while one after another is killed.
     Goodput(GoodputArguments),
     /// The scheduler on a trace of jobs, in simulated time.
     Queue(super::queue::QueueArguments),
-    /// Recovery from lost workers, beside torchrun and torchft.
+    /// Recovery from lost workers, compared with torchrun and torchft.
     Recovery(RecoveryArguments),
-    /// Images a second of a job spec for several numbers of workers, on a cluster or an allocation.
+    /// Images per second of a job spec for several numbers of workers, on a cluster or an
+    /// allocation.
     Scaling(super::scaling::ScalingArguments),
-    /// Training steps beside PyTorch, one thread per worker.
+    /// Training steps, compared with PyTorch, with one thread per worker.
     Train(TrainArguments),
     /// Cost of many status requests and streams for a job.
     Watchers(WatchersArguments),
-    /// Becomes another program that ends with this one.
+    /// Executes another program so that it exits together with the benchmark.
     #[command(hide = true)]
     Member(MemberArguments),
 }
 
-/// What all benchmarks share.
+/// Flags shared by the benchmarks.
 #[derive(Debug, Args)]
 pub(super) struct CommonArguments {
-    /// Number of rounds; in each, all contenders take turns, in rotated order.
+    /// Number of rounds; in each, all competitors take turns, in rotated order.
     #[arg(long, default_value = "5")]
     pub(super) rounds: NonZeroU32,
     #[command(flatten)]
@@ -75,7 +76,8 @@ pub(super) struct FileArguments {
 
 #[derive(Debug, Args)]
 pub(super) struct PythonArguments {
-    /// A Python with PyTorch 2.11.0; by default .tools/bench-venv, installed on first use (several GB).
+    /// A Python with PyTorch 2.11.0; by default .tools/bench-venv, installed on first use (several
+    /// GB).
     #[arg(long, value_name = "PATH", conflicts_with = "without_python")]
     pub(super) python: Option<PathBuf>,
     /// Measure only Convoy.
@@ -86,12 +88,13 @@ pub(super) struct PythonArguments {
 #[derive(Debug, Args)]
 pub struct AllreduceArguments {
     /// Message sizes: 1KiB,64KiB or a range 1KiB..256MiB in steps of 4x.
-    #[arg(long, default_value = "1KiB..256MiB", value_parser = sizes)]
+    #[arg(long, default_value = "1KiB..256MiB", value_parser = parse_sizes)]
     pub(super) sizes: Sizes,
     /// Numbers of processes.
     #[arg(long, default_value = "2,3,4", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(2..=i64::from(MAX_PROCESSES)))]
     pub(super) processes: Vec<u32>,
-    /// Measure between all slots of this many nodes of a cluster or an allocation, and name a slow one.
+    /// Measure across all slots of this many nodes of a cluster or an allocation, and report slow
+    /// nodes.
     #[arg(long, conflicts_with = "processes", value_parser = clap::value_parser!(u32).range(2..=i64::from(MAX_DATA_SHARDS)))]
     pub(super) nodes: Option<u32>,
     #[command(flatten)]
@@ -102,17 +105,16 @@ pub struct AllreduceArguments {
 
 #[derive(Debug, Args)]
 pub struct DataArguments {
-    /// JPEG files in a folder for each class, or beside a manifest.
+    /// JPEG files, in one folder per class or next to a manifest.
     pub(super) images: PathBuf,
     /// Threads of Convoy, and processes of PyTorch's DataLoader.
-    #[arg(long, default_value_t = 1, value_parser = threads)]
+    #[arg(long, default_value_t = 1, value_parser = parse_threads)]
     pub(super) threads: usize,
     #[command(flatten)]
     pub(super) common: CommonArguments,
 }
 
-/// More than processors say nothing.
-fn threads(text: &str) -> Result<usize, String> {
+fn parse_threads(text: &str) -> Result<usize, String> {
     let threads = text.parse().ok();
     let threads = threads.filter(|threads| (1..=MAX_PROCESSES as usize).contains(threads));
     threads.ok_or_else(|| format!("must be from 1 to {MAX_PROCESSES}"))
@@ -123,20 +125,22 @@ pub struct TrainArguments {
     /// Networks; by default small_cnn and resnet18, with --end-to-end small_cnn, with --gpu all.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(super) model: Vec<ModelArgument>,
-    /// A network of `convoy model export` instead, beside the same module in PyTorch; needs a Python that can load it.
+    /// Use a network file from `convoy model export` instead, compared with the same module in
+    /// PyTorch; needs a Python that can load it.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["model", "end_to_end"])]
     pub(super) file: Option<PathBuf>,
-    /// Compute on a GPU, in bfloat16 and with one worker, also beside what torch.compile makes of PyTorch's step.
+    /// Compute on a GPU, in bfloat16 and with one worker, and also compare with torch.compile.
     #[arg(long, conflicts_with = "end_to_end")]
     pub(super) gpu: bool,
     /// Also measure torch.compile on CPUs; it needs a C++ compiler, and minutes for each network.
     #[arg(long, conflicts_with = "end_to_end")]
     pub(super) compile: bool,
-    /// Also measure peak memory; for that each contender gets processes of its own, which all stay in memory.
+    /// Also measure peak memory; each competitor then gets its own processes, which all stay in
+    /// memory.
     #[arg(long)]
     pub(super) memory: bool,
-    /// Global batch size; by default 256 for small_cnn and 128 for the others, on a GPU 4096 for small_cnn, 1024 for resnet18
-    /// and 256 for resnet50.
+    /// Global batch size; by default 256 for small_cnn and 128 for the others, on a GPU 4096 for
+    /// small_cnn, 1024 for resnet18 and 256 for resnet50.
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..=MAX_BATCH))]
     pub(super) batch: Option<u32>,
     /// Data shards of a job: micro-batches of a step over all workers.
@@ -145,7 +149,7 @@ pub struct TrainArguments {
     /// Worker processes.
     #[arg(long, default_value = "1,2", default_value_if("gpu", "true", "1"), value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_PROCESSES)))]
     pub(super) workers: Vec<u32>,
-    /// How ours sum gradients (`training.reproducibility` of a job spec).
+    /// How Convoy sums gradients (`training.reproducibility` of a job spec).
     #[arg(
         long,
         value_enum,
@@ -153,10 +157,11 @@ pub struct TrainArguments {
         value_delimiter = ','
     )]
     pub(super) reproducibility: Vec<ReproducibilityArgument>,
-    /// Timed steps of each turn; by default a second or a few of work.
+    /// Timed steps per turn; by default one to a few seconds of work.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=MAX_STEPS))]
     pub(super) steps: Option<u32>,
-    /// Measure everything from the files of Fashion-MNIST to the update, with augmentation, beside PyTorch's DataLoader.
+    /// Measure everything from reading Fashion-MNIST to the weight update, with augmentation,
+    /// compared with PyTorch's DataLoader.
     #[arg(long)]
     pub(super) end_to_end: bool,
     /// Folder of Fashion-MNIST's files.
@@ -168,7 +173,7 @@ pub struct TrainArguments {
 
 #[derive(Debug, Args)]
 pub struct CoordinatorArguments {
-    /// Number of rounds; in each, all contenders take turns, in rotated order.
+    /// Number of rounds; in each, all competitors take turns, in rotated order.
     #[arg(long, default_value = "20")]
     pub(super) rounds: NonZeroU32,
     /// Numbers of concurrent writers.
@@ -189,7 +194,7 @@ pub struct CoordinatorArguments {
     /// Number of connected agents; 0 skips this part.
     #[arg(long, default_value = "10000", value_parser = clap::value_parser!(u32).range(0..=MAX_AGENTS))]
     pub(super) agents: u32,
-    /// Seconds for which the coordinators are watched while the agents send their heartbeats.
+    /// Seconds to measure the coordinators' load while the agents send heartbeats.
     #[arg(long, default_value = "10", value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub(super) watch_s: u32,
     /// Compare coordinators with TLS and in plaintext, instead of Convoy and etcd.
@@ -199,7 +204,8 @@ pub struct CoordinatorArguments {
     /// etcd. Both have a node of 8 slots for every ten of these jobs.
     #[arg(long, value_name = "JOBS", conflicts_with = "tls", value_parser = clap::value_parser!(u32).range(10..=15_000))]
     pub(super) queue: Option<u32>,
-    /// Folder for the data of all members; on a disk, or its fsync means nothing. What is written there is removed again.
+    /// Folder for the members' temporary data. It must be on a disk, or fsync times are
+    /// meaningless.
     #[arg(long, value_name = "DIR", default_value = ".convoy")]
     pub(super) data_dir: PathBuf,
     #[command(flatten)]
@@ -210,25 +216,26 @@ pub struct CoordinatorArguments {
 
 #[derive(Debug, Args)]
 pub struct RecoveryArguments {
-    /// Workers to kill for each contender, over all rounds; 0 skips this part.
+    /// Workers to kill for each competitor, over all rounds; 0 skips this part.
     #[arg(long, default_value = "20", value_parser = clap::value_parser!(u32).range(0..=10_000))]
     pub(super) kills: u32,
-    /// Workers to stop with SIGSTOP for each contender, over all rounds; 0 skips this part.
+    /// Workers to stop with SIGSTOP for each competitor, over all rounds; 0 skips this part.
     #[arg(long, default_value = "5", value_parser = clap::value_parser!(u32).range(0..=10_000))]
     pub(super) silences: u32,
-    /// Workers to cut off from the network for each contender, over all rounds; 0 skips this part. Needs root and `ip`.
+    /// Workers to cut off from the network for each competitor, over all rounds; 0 skips this part.
+    /// Needs root and `ip`.
     #[arg(long, default_value = "5", value_parser = clap::value_parser!(u32).range(0..=10_000))]
     pub(super) cuts: u32,
     /// Leaders to kill while a job trains; 0 skips this part.
     #[arg(long, default_value = "3", value_parser = clap::value_parser!(u32).range(0..=1_000))]
     pub(super) leader_kills: u32,
-    /// Heartbeat timeouts of torchft in milliseconds, one contender each.
+    /// Heartbeat timeouts of torchft in milliseconds; each is measured as a separate competitor.
     #[arg(long, default_value = "1000,100", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(10..=60_000))]
     pub(super) heartbeats_ms: Vec<u32>,
-    /// Add Convoy with TLS as a contender.
+    /// Add Convoy with TLS as a competitor.
     #[arg(long)]
     pub(super) tls: bool,
-    /// Folder for the data of all contenders. What is written there is removed again.
+    /// Folder for the competitors' temporary data, which is removed afterwards.
     #[arg(long, value_name = "DIR", default_value = ".convoy")]
     pub(super) data_dir: PathBuf,
     #[command(flatten)]
@@ -238,15 +245,15 @@ pub struct RecoveryArguments {
 #[derive(Debug, Args)]
 pub struct GoodputArguments {
     /// Minutes with failures, over all rounds.
-    #[arg(long, default_value = "5", value_parser = minutes)]
+    #[arg(long, default_value = "5", value_parser = parse_minutes)]
     pub(super) minutes: f64,
-    /// Number of rounds, which share the minutes; each begins without failures.
+    /// Number of rounds into which --minutes is divided; each starts without failures.
     #[arg(long, default_value = "5")]
     pub(super) rounds: NonZeroU32,
     /// Seconds between kills.
     #[arg(long, default_value = "15", value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub(super) every_s: u32,
-    /// Folder for the data of all processes. What is written there is removed again.
+    /// Folder for temporary data, which is removed afterwards.
     #[arg(long, value_name = "DIR", default_value = ".convoy")]
     pub(super) data_dir: PathBuf,
     #[command(flatten)]
@@ -255,7 +262,7 @@ pub struct GoodputArguments {
 
 #[derive(Debug, Args)]
 pub struct WatchersArguments {
-    /// Rounds; in each the job is watched for one turn and left alone for another, in changing order.
+    /// Number of rounds; each has one turn with watchers and one without, in alternating order.
     #[arg(long, default_value = "10")]
     pub(super) rounds: NonZeroU32,
     /// Seconds of each turn.
@@ -264,13 +271,13 @@ pub struct WatchersArguments {
     /// Streams that listen for events and for changes of the job.
     #[arg(long, default_value = "200", value_parser = clap::value_parser!(u32).range(0..=MAX_STREAMS))]
     pub(super) streams: u32,
-    /// Requests in a second, of all kinds.
+    /// Total requests per second.
     #[arg(long, default_value = "2000", value_parser = clap::value_parser!(u32).range(0..=MAX_REQUESTS))]
     pub(super) requests_per_second: u32,
-    /// Workers of the job; with as many as there are processors, the coordinator takes time from them.
+    /// Workers of the job; with one per CPU, they compete with the coordinator for CPU time.
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u32).range(1..=4))]
     pub(super) workers: u32,
-    /// Folder for the data of all processes. What is written there is removed again.
+    /// Folder for temporary data, which is removed afterwards.
     #[arg(long, value_name = "DIR", default_value = ".convoy")]
     pub(super) data_dir: PathBuf,
     #[command(flatten)]
@@ -289,12 +296,12 @@ pub(super) struct EtcdArguments {
 
 #[derive(Debug, Args)]
 pub struct MemberArguments {
-    /// Program and arguments; whoever starts this appends its own process id.
+    /// Program and arguments, followed by the process id of the parent.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     pub(super) command: Vec<OsString>,
 }
 
-/// Networks that both sides know.
+/// Networks that are implemented for both Convoy and PyTorch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum ModelArgument {
     #[value(name = "small_cnn")]
@@ -314,35 +321,35 @@ pub(super) enum ReproducibilityArgument {
 }
 
 impl TrainArguments {
-    /// How ours sum gradients: each way once.
+    /// The selected reproducibility modes, without duplicates.
     pub(super) fn modes(&self) -> Vec<Reproducibility> {
         let pairs = [
             (ReproducibilityArgument::Fast, Reproducibility::Fast),
             (ReproducibilityArgument::Bitwise, Reproducibility::Bitwise),
         ];
-        let asked = pairs
+        let selected = pairs
             .into_iter()
             .filter(|(argument, _)| self.reproducibility.contains(argument));
-        asked.map(|(_, mode)| mode).collect()
+        selected.map(|(_, mode)| mode).collect()
     }
 }
 
-/// Bytes of messages, whole numbers of f32.
+/// Message sizes in bytes, each a multiple of the size of an `f32`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Sizes(pub(super) Vec<u64>);
 
-fn sizes(text: &str) -> Result<Sizes, String> {
+fn parse_sizes(text: &str) -> Result<Sizes, String> {
     let mut sizes = Vec::new();
     for part in text.split(',') {
         match part.split_once("..") {
-            None => sizes.push(size(part)?),
-            Some((first, last)) => sizes.extend(range(size(first)?, size(last)?)?),
+            None => sizes.push(parse_size(part)?),
+            Some((first, last)) => sizes.extend(range(parse_size(first)?, parse_size(last)?)?),
         }
     }
     Ok(Sizes(sizes))
 }
 
-fn minutes(text: &str) -> Result<f64, String> {
+fn parse_minutes(text: &str) -> Result<f64, String> {
     let minutes = f64::from_str(text).map_err(|_| format!("{text} is no number"))?;
     if minutes > 0.0 && minutes <= MAX_MINUTES {
         Ok(minutes)
@@ -362,7 +369,7 @@ fn range(first: u64, last: u64) -> Result<Vec<u64>, String> {
     Ok(sizes)
 }
 
-fn size(text: &str) -> Result<u64, String> {
+fn parse_size(text: &str) -> Result<u64, String> {
     let units = [
         ("KiB", 1 << 10),
         ("MiB", 1 << 20),
@@ -399,7 +406,7 @@ mod tests {
 
     #[test]
     fn sizes_are_lists_and_ranges() {
-        let bytes = |text| sizes(text).map(|sizes| sizes.0);
+        let bytes = |text| parse_sizes(text).map(|sizes| sizes.0);
         assert_eq!(bytes("1KiB,64 KiB"), Ok(vec![1_024, 65_536]));
         assert_eq!(bytes("1KiB..20KiB"), Ok(vec![1_024, 4_096, 16_384, 20_480]));
         assert_eq!(bytes("1KiB..256MiB").unwrap().len(), 10);
@@ -407,8 +414,8 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_are_none_are_refused_with_what_they_lack() {
-        for (text, word) in [
+    fn invalid_sizes_are_rejected_with_the_reason() {
+        for (text, expected) in [
             ("64", "unit"),
             ("xKiB", "no size"),
             ("3B", "whole number"),
@@ -417,16 +424,16 @@ mod tests {
             ("2KiB..1KiB", "smaller"),
             ("", "unit"),
         ] {
-            let refused = sizes(text).unwrap_err();
-            assert!(refused.contains(word), "{text}: {refused}");
+            let error = parse_sizes(text).unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn minutes_may_be_parts_of_one_and_no_more_than_a_day() {
-        assert_eq!(minutes("0.5"), Ok(0.5));
-        for refused in ["0", "-1", "1441", "NaN", "x", ""] {
-            assert!(minutes(refused).is_err(), "{refused}");
+    fn minutes_may_be_fractional_and_at_most_a_day() {
+        assert_eq!(parse_minutes("0.5"), Ok(0.5));
+        for invalid in ["0", "-1", "1441", "NaN", "x", ""] {
+            assert!(parse_minutes(invalid).is_err(), "{invalid}");
         }
     }
 

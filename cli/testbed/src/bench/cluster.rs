@@ -1,4 +1,4 @@
-//! Benchmarks that run as jobs of a cluster, and so wait in its queue like any other.
+//! Runs multi-node benchmarks as ordinary jobs on a cluster, where they queue like any other job.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,14 +18,15 @@ use tokio::time::timeout;
 
 use crate::submission::Submission;
 
-/// A job that starts at once does not say what it waits for.
-const QUIET_START: Duration = Duration::from_secs(3);
-/// Nodes that have just started offer their slots only after a test worker.
+/// The reason why a job waits is printed only after this long.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(3);
+/// How long to wait for a job that does not fit: newly started nodes offer their slots only after
+/// running a test worker.
 const FIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// For the workers of a job to end, and its nodes to delete its files.
+/// How long a job's workers may take to exit, and its nodes to delete its files.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a benchmark across nodes runs.
+/// Selects the nodes of a multi-node benchmark.
 #[derive(Debug, Args)]
 pub struct ClusterArguments {
     /// Use only nodes with this label, such as gpu=h100; may be repeated.
@@ -34,7 +35,7 @@ pub struct ClusterArguments {
     /// With --nnodes: use the GPUs of each node.
     #[arg(long)]
     pub gpus: bool,
-    /// A cluster that runs, unless this command is started by srun or with --nnodes.
+    /// An existing cluster, used unless this command is started by srun or with --nnodes.
     #[command(flatten)]
     pub coordinators: ClusterFlags,
     /// Makes the nodes that run this command a cluster of their own.
@@ -42,22 +43,22 @@ pub struct ClusterArguments {
     pub rendezvous: RendezvousFlags,
 }
 
-/// Runs one job at a time, and knows it also when the benchmark is interrupted.
-pub(super) struct Runner {
+/// Runs one job at a time, and tracks it so that it can be cleaned up after an interrupt.
+pub(super) struct JobRunner {
     pub(super) jobs: JobsClient,
     pub(super) request: JobRequest,
     caller: Caller,
     submission: Submission,
 }
 
-/// A job whose first generation trains.
-pub(super) struct Training {
+/// A benchmark job that is training in its first generation.
+pub(super) struct RunningJob {
     pub(super) id: JobId,
     pub(super) view: v1::JobView,
     watch: JobWatch,
 }
 
-impl Runner {
+impl JobRunner {
     pub(super) fn new(caller: &Caller, arguments: &ClusterArguments) -> Self {
         Self {
             jobs: JobsClient::new(caller.clone()),
@@ -86,75 +87,85 @@ impl Runner {
                 labels.join(", ")
             );
         }
-        slots.sort_unstable_by(|one, other| other.cmp(one));
+        slots.sort_unstable_by(|a, b| b.cmp(a));
         Ok(slots)
     }
 
-    /// Uploads what the nodes lack; relative paths of the spec start in `folder`.
-    pub(super) async fn ship(
+    /// Uploads the inputs that the nodes lack. The spec's relative paths are resolved against
+    /// `folder`.
+    pub(super) async fn upload_inputs(
         &self,
         spec: &mut JobSpec,
         folder: &Path,
-        say: &dyn Fn(&str),
+        print_line: &dyn Fn(&str),
     ) -> anyhow::Result<()> {
-        let shipping = InputUploader {
+        let uploader = InputUploader {
             caller: &self.caller,
             folder,
             always_uploads: false,
             plain: true,
-            print_line: say,
+            print_line,
         };
-        shipping.prepare_inputs(spec).await.map(drop)
+        uploader.prepare_inputs(spec).await.map(drop)
     }
 
     /// Submits a job, and waits until it trains or has finished.
-    pub(super) async fn start(&mut self, spec: &JobSpec, workers: u32) -> anyhow::Result<Training> {
+    pub(super) async fn start(
+        &mut self,
+        spec: &JobSpec,
+        workers: u32,
+    ) -> anyhow::Result<RunningJob> {
         let (json, request) = (spec.to_json()?, self.request.clone());
         let id = self
             .submission
             .submit(&self.jobs, json, workers, request)
             .await?;
-        let mut job = Training {
+        let mut job = RunningJob {
             watch: self.jobs.watch(&id).await?,
             view: v1::JobView::default(),
             id,
         };
-        let (began, mut said) = (Instant::now(), String::new());
+        let (started, mut last_reason) = (Instant::now(), String::new());
         while job.view.generation == 0 {
-            timeout(QUIET_START, job.next()).await.unwrap_or(Ok(()))?;
+            timeout(WAIT_NOTICE_DELAY, job.next())
+                .await
+                .unwrap_or(Ok(()))?;
             let view = &job.view;
-            let never_fits = view.scheduling.as_ref().is_some_and(|own| own.never_fits);
-            if never_fits && began.elapsed() >= FIT_TIMEOUT {
+            let never_fits = view
+                .scheduling
+                .as_ref()
+                .is_some_and(|scheduling| scheduling.never_fits);
+            if never_fits && started.elapsed() >= FIT_TIMEOUT {
                 bail!("job {} can't start: {}", job.id, one_line(&view.reason));
             }
             if view.state() == v1::JobState::Waiting
-                && began.elapsed() >= QUIET_START
-                && view.reason != said
+                && started.elapsed() >= WAIT_NOTICE_DELAY
+                && view.reason != last_reason
             {
-                said.clone_from(&view.reason);
-                eprint_line(format_args!("job {}: {}", job.id, one_line(&said)));
+                last_reason.clone_from(&view.reason);
+                eprint_line(format_args!("job {}: {}", job.id, one_line(&last_reason)));
             }
         }
         Ok(job)
     }
 
-    /// Cancels the job, if there is one, and deletes its files. Those of one that failed stay, for
-    /// its logs.
+    /// Cancels the current job, if any, and deletes its files. A failed job's files are kept for
+    /// their logs.
     pub(super) async fn clean_up(&mut self) {
         let Ok(Some(job)) = self.submission.job().await else {
             return;
         };
-        let removed = timeout(CLEAN_UP_TIMEOUT, self.remove(&job)).await;
-        if let Err(error) = removed.context("it took too long").flatten() {
+        let result = timeout(CLEAN_UP_TIMEOUT, self.remove(&job)).await;
+        if let Err(error) = result.context("it took too long").flatten() {
             eprint_line(format_args!(
                 "warning: job {job} was not removed: {error:#}; run `convoy cancel {job}` and `convoy rm {job}`"
             ));
         }
-        self.submission.forget();
+        self.submission.clear();
     }
 
     async fn remove(&self, job: &JobId) -> anyhow::Result<()> {
-        // Refused for one that is over.
+        // Fails if the job has already ended.
         let _ = self.jobs.cancel(job, "the benchmark is over").await;
         let mut watch = self.jobs.watch(job).await?;
         let mut view = self.jobs.describe(job).await?;
@@ -169,7 +180,7 @@ impl Runner {
         }
         let removals = RemovalsClient::new(self.caller.clone());
         removals.remove(job, true).await?;
-        for node in nodes(&view) {
+        for node in job_nodes(&view) {
             let request = v1::CleanNodeRequest {
                 node_id: node.to_owned(),
                 job_ids: vec![job.to_string()],
@@ -181,16 +192,16 @@ impl Runner {
     }
 }
 
-impl Training {
+impl RunningJob {
     pub(super) fn is_finished(&self) -> bool {
         self.view.state() == v1::JobState::Finished
     }
 
-    /// Waits for the next view. Cancelling the wait loses nothing.
+    /// Waits for the next view. Cancel safe.
     ///
     /// # Errors
-    /// If the job ended otherwise than finished, or lost its first generation: its times would not
-    /// be those of the workers that were asked for.
+    /// If the job stopped without finishing, or lost its first generation: the timings would then
+    /// not be for the requested workers.
     pub(super) async fn next(&mut self) -> anyhow::Result<()> {
         self.view = self
             .watch
@@ -204,9 +215,9 @@ impl Training {
         ) {
             bail!("job {id} has stopped: {}", view.reason);
         }
-        let is_disturbed =
+        let is_disrupted =
             view.generation > 1 || (view.generation == 1 && view.state() == v1::JobState::Waiting);
-        if is_disturbed {
+        if is_disrupted {
             bail!(
                 "job {id} lost a worker or had to make room, as `convoy events {id}` shows: run the benchmark again"
             );
@@ -215,8 +226,8 @@ impl Training {
     }
 }
 
-/// Those of its workers, each once.
-pub(super) fn nodes(view: &v1::JobView) -> std::collections::BTreeSet<&str> {
+/// The nodes that the job's workers run on.
+pub(super) fn job_nodes(view: &v1::JobView) -> std::collections::BTreeSet<&str> {
     view.workers
         .iter()
         .map(|worker| worker.node_id.as_str())

@@ -1,12 +1,14 @@
-//! The replicated coordinator beside etcd: three members of each on loopback, with real folders and real syncs.
+//! `convoy bench coordinator`: compares the replicated coordinator with etcd. Each runs three
+//! members on loopback, with real data folders and fsyncs. In every round, each competitor gets one
+//! timed turn.
 //!
-//! This process is the client of both, with one generator ([`load`]), so that what it costs itself is the same for both.
+//! This process drives both with the same [`load`] generator, so that the client overhead is equal.
 
 mod agents;
+mod convoy_cluster;
 mod etcd;
-mod gap;
+mod failover;
 mod load;
-mod ours;
 mod queue;
 mod storm;
 mod table;
@@ -23,71 +25,71 @@ use serde_json::json;
 use tonic::transport::Endpoint;
 
 use super::arguments::CoordinatorArguments;
-use super::report::Report;
+use super::report::BenchReport;
 use crate::certificates::Security;
 use crate::statistics::rotation;
-use crate::workplace::Folder;
-use etcd::{Etcd, Program};
-use load::{Client, Turn, Work};
-use ours::Ours;
+use crate::support::ScratchFolder;
+use convoy_cluster::ConvoyCluster;
+use etcd::{Etcd, EtcdBinary};
+use load::{Client, Operation, TurnResult};
 
-/// Of each contender.
+/// Members per cluster.
 const MEMBERS: usize = 3;
-/// Of everything that is written.
+/// The size of each written value.
 const VALUE_BYTES: usize = 200;
-/// Files besides the connections of agents: logs, pipes, other connections.
+/// File descriptors needed besides the agents' connections: logs, pipes, other connections.
 const OTHER_FILES: u64 = 1_000;
-/// Tries of a turn: a leader that lost its place makes the clients of a turn useless.
-const TRIES: u32 = 3;
+/// Attempts per turn. A leader change invalidates the turn's clients.
+const MAX_TRIES: u32 = 3;
 
-/// One measurement that both take part in.
+/// A workload that is run against both competitors.
 #[derive(Clone, Copy, Debug)]
 struct Case {
-    work: Work,
+    operation: Operation,
     clients: usize,
     connections: usize,
 }
 
-/// What a contender did in every round of a case.
+/// One competitor's results for a case, with one entry per round.
 #[derive(Clone, Debug, Default, Serialize)]
-struct Measured {
+struct Measurements {
     rate: Vec<f64>,
     p50_us: Vec<f64>,
     p99_us: Vec<f64>,
 }
 
-impl Measured {
-    fn add(&mut self, turn: &Turn) {
+impl Measurements {
+    fn add(&mut self, turn: &TurnResult) {
         self.rate.push(turn.rate);
         self.p50_us.push(turn.p50_us());
         self.p99_us.push(turn.p99_us());
     }
 }
 
-/// What all contenders did in a case.
+/// The results of all competitors for one case.
 #[derive(Clone, Debug, Serialize)]
 struct Row {
-    what: &'static str,
+    #[serde(rename = "what")]
+    operation: &'static str,
     clients: usize,
     connections: usize,
-    convoy: Measured,
-    etcd: Option<Measured>,
+    convoy: Measurements,
+    etcd: Option<Measurements>,
 }
 
 /// Seconds without an acknowledged write around each kill of a leader.
 #[derive(Clone, Debug, Default, Serialize)]
-struct Gaps {
+struct FailoverGaps {
     convoy: Vec<f64>,
     etcd: Vec<f64>,
 }
 
-/// Both contenders.
-struct Contenders {
-    ours: Ours,
+struct Competitors {
+    convoy: ConvoyCluster,
     etcd: Option<Etcd>,
 }
 
-/// Measures everything that was asked for, prints it and writes it.
+/// Runs the benchmark, prints the results and writes the JSON report.
 pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> anyhow::Result<()> {
     if arguments.tls {
         return tls::run(arguments, spawner).await;
@@ -95,41 +97,41 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
     if let Some(jobs) = arguments.queue {
         return queue::run(jobs as usize, arguments, spawner).await;
     }
-    let report = Report::without_python(arguments.rounds.get(), &arguments.file)?;
-    let program = match arguments.etcd.without_etcd {
+    let report = BenchReport::without_python(arguments.rounds.get(), &arguments.file)?;
+    let etcd_binary = match arguments.etcd.without_etcd {
         true => None,
-        false => Some(Program::find(&arguments.etcd.etcd)?),
+        false => Some(EtcdBinary::find(&arguments.etcd.etcd)?),
     };
-    allow_files(arguments.agents)?;
-    let folder = Folder::create(&arguments.data_dir, "bench-coordinator")?;
-    let mut contenders = start(arguments, spawner, program.clone(), &folder).await?;
+    ensure_file_limit(arguments.agents)?;
+    let folder = ScratchFolder::create(&arguments.data_dir, "bench-coordinator")?;
+    let mut competitors = start(arguments, spawner, etcd_binary.clone(), &folder).await?;
     let mut rows = Vec::new();
     for case in cases(arguments) {
-        rows.push(measure(&contenders, case, arguments).await?);
+        rows.push(measure(&competitors, case, arguments).await?);
     }
     print_line(table::rows(&rows));
-    let gaps = kill(&mut contenders, arguments.kills, spawner).await?;
+    let gaps = measure_failovers(&mut competitors, arguments.kills, spawner).await?;
     if arguments.kills > 0 {
         print_line(table::gaps(&gaps));
     }
-    // It would only take time from the others.
-    drop(contenders.etcd.take());
+    // Stop etcd, so that it takes no CPU time from the remaining measurements.
+    drop(competitors.etcd.take());
     let mut storm = None;
     let mut agents = None;
     if arguments.agents > 0 {
-        let (count, ours) = (arguments.agents as usize, &mut contenders.ours);
-        let figures = storm::measure(ours, count, spawner).await?;
-        print_line(table::storm(&figures));
-        storm = Some(figures);
-        ours.cancel_all().await?;
-        let watched = Duration::from_secs(u64::from(arguments.watch_s));
-        let figures = agents::measure(ours, count, watched).await?;
-        print_line(table::agents(&figures));
-        agents = Some(figures);
+        let (count, convoy) = (arguments.agents as usize, &mut competitors.convoy);
+        let results = storm::measure(convoy, count, spawner).await?;
+        print_line(table::storm(&results));
+        storm = Some(results);
+        convoy.cancel_all().await?;
+        let watch_duration = Duration::from_secs(u64::from(arguments.watch_s));
+        let results = agents::measure(convoy, count, watch_duration).await?;
+        print_line(table::agents(&results));
+        agents = Some(results);
     }
     report.write(json!({
         "benchmark": "coordinator",
-        "etcd": program.map(|program| program.version),
+        "etcd": etcd_binary.map(|etcd_binary| etcd_binary.version),
         "turn_ms": arguments.turn_ms,
         "rows": rows,
         "leader_kill_gap_seconds": gaps,
@@ -140,132 +142,136 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
 
 fn cases(arguments: &CoordinatorArguments) -> Vec<Case> {
     let connections = arguments.connections as usize;
-    let case = |work, clients: u32| Case {
-        work,
+    let case = |operation, clients: u32| Case {
+        operation,
         clients: clients as usize,
         connections: connections.min(clients as usize),
     };
-    let mut cases = vec![case(Work::Write, 1)];
+    let mut cases = vec![case(Operation::Write, 1)];
     let writers = arguments.writers.iter();
-    cases.extend(writers.map(|writers| case(Work::Write, *writers)));
-    cases.push(case(Work::Read, arguments.readers));
+    cases.extend(writers.map(|writers| case(Operation::Write, *writers)));
+    cases.push(case(Operation::Read, arguments.readers));
     cases
 }
 
 async fn start(
     arguments: &CoordinatorArguments,
     spawner: &Spawner,
-    program: Option<Program>,
-    folder: &Folder,
-) -> anyhow::Result<Contenders> {
-    let mut ours = Ours::start(spawner, folder.path(), Security::Plaintext).await?;
+    etcd_binary: Option<EtcdBinary>,
+    folder: &ScratchFolder,
+) -> anyhow::Result<Competitors> {
+    let mut convoy = ConvoyCluster::start(spawner, folder.path(), Security::Plaintext).await?;
     let writers = arguments.writers.iter().copied();
-    let everyone = writers.chain([arguments.readers]).max().unwrap_or(1) as usize;
-    ours.prepare(everyone).await?;
-    let etcd = match program {
+    let max_clients = writers.chain([arguments.readers]).max().unwrap_or(1) as usize;
+    convoy.prepare(max_clients).await?;
+    let etcd = match etcd_binary {
         None => None,
-        Some(program) => Some(Etcd::start(spawner, program, folder.path()).await?),
+        Some(etcd_binary) => Some(Etcd::start(spawner, etcd_binary, folder.path()).await?),
     };
-    let contenders = Contenders { ours, etcd };
-    // Everybody writes once, so that whoever reads finds something.
-    for place in 0..contenders.count() {
-        let mut clients = contenders.clients(place, everyone, 1).await?;
-        load::turn(&mut clients, Work::Write, Duration::ZERO).await?;
+    let competitors = Competitors { convoy, etcd };
+    // Every client writes once, so that later reads find a value.
+    for index in 0..competitors.count() {
+        let mut clients = competitors.clients(index, max_clients, 1).await?;
+        load::run_turn(&mut clients, Operation::Write, Duration::ZERO).await?;
     }
     eprint_line("all members are up");
-    Ok(contenders)
+    Ok(competitors)
 }
 
-/// Every round of a case.
+/// Runs all rounds of a case.
 async fn measure(
-    contenders: &Contenders,
+    competitors: &Competitors,
     case: Case,
     arguments: &CoordinatorArguments,
 ) -> anyhow::Result<Row> {
-    let length = Duration::from_millis(u64::from(arguments.turn_ms));
-    let count = contenders.count();
+    let duration = Duration::from_millis(u64::from(arguments.turn_ms));
+    let count = competitors.count();
     let mut clients: Vec<Vec<Client>> = (0..count).map(|_| Vec::new()).collect();
-    let mut measured = vec![Measured::default(); count];
-    // The first is none that counts: connections are opened, and memory is found.
+    let mut measurements = vec![Measurements::default(); count];
+    // Round 0 is a warm-up that opens connections and allocates memory.
     for round in 0..=arguments.rounds.get() as usize {
-        for place in rotation(count, round) {
-            let turn = contenders
-                .turn(place, &mut clients[place], case, length)
+        for index in rotation(count, round) {
+            let turn = competitors
+                .turn(index, &mut clients[index], case, duration)
                 .await?;
             if round > 0 {
-                measured[place].add(&turn);
+                measurements[index].add(&turn);
             }
         }
     }
-    let mut measured = measured.into_iter();
+    let mut measurements = measurements.into_iter();
     eprint_line(format_args!("{}: done", table::name(case)));
     Ok(Row {
-        what: match case.work {
-            Work::Write => "write",
-            Work::Read => "read",
+        operation: match case.operation {
+            Operation::Write => "write",
+            Operation::Read => "read",
         },
         clients: case.clients,
         connections: case.connections,
-        convoy: measured.next().unwrap_or_default(),
-        etcd: measured.next(),
+        convoy: measurements.next().unwrap_or_default(),
+        etcd: measurements.next(),
     })
 }
 
-async fn kill(contenders: &mut Contenders, kills: u32, spawner: &Spawner) -> anyhow::Result<Gaps> {
-    let mut gaps = Gaps::default();
+async fn measure_failovers(
+    competitors: &mut Competitors,
+    kills: u32,
+    spawner: &Spawner,
+) -> anyhow::Result<FailoverGaps> {
+    let mut gaps = FailoverGaps::default();
     for number in 1..=kills {
         gaps.convoy
-            .push(gap::of_ours(&mut contenders.ours, spawner).await?);
-        if let Some(etcd) = &mut contenders.etcd {
-            gaps.etcd.push(gap::of_etcd(etcd, spawner).await?);
+            .push(failover::measure_convoy(&mut competitors.convoy, spawner).await?);
+        if let Some(etcd) = &mut competitors.etcd {
+            gaps.etcd.push(failover::measure_etcd(etcd, spawner).await?);
         }
         eprint_line(format_args!("{number} of {kills} leaders killed"));
     }
     Ok(gaps)
 }
 
-impl Contenders {
+impl Competitors {
     fn count(&self) -> usize {
         1 + usize::from(self.etcd.is_some())
     }
 
-    /// Clients of the contender at `place`: ours, then etcd's.
+    /// Creates clients for competitor `index`: 0 is Convoy, 1 is etcd.
     async fn clients(
         &self,
-        place: usize,
+        index: usize,
         count: usize,
         connections: usize,
     ) -> anyhow::Result<Vec<Client>> {
-        match (place, &self.etcd) {
+        match (index, &self.etcd) {
             (1, Some(etcd)) => {
                 let clients = etcd.clients(count, connections).await?;
                 Ok(clients.into_iter().map(Client::Etcd).collect())
             }
             (_, _) => {
-                let clients = self.ours.clients(count, connections).await?;
-                Ok(clients.into_iter().map(Client::Ours).collect())
+                let clients = self.convoy.clients(count, connections).await?;
+                Ok(clients.into_iter().map(Client::Convoy).collect())
             }
         }
     }
 
-    /// One turn; tried again with new clients where the leader has changed.
+    /// Runs one turn. Retries with new clients if it fails, as after a leader change.
     async fn turn(
         &self,
-        place: usize,
+        index: usize,
         clients: &mut Vec<Client>,
         case: Case,
-        length: Duration,
-    ) -> anyhow::Result<Turn> {
+        duration: Duration,
+    ) -> anyhow::Result<TurnResult> {
         let mut tries = 1;
         loop {
-            self.ours.coordinators.check()?;
+            self.convoy.coordinators.check()?;
             self.etcd.as_ref().map_or(Ok(()), Etcd::check)?;
             if clients.len() < case.clients {
-                *clients = self.clients(place, case.clients, case.connections).await?;
+                *clients = self.clients(index, case.clients, case.connections).await?;
             }
-            match load::turn(clients, case.work, length).await {
+            match load::run_turn(clients, case.operation, duration).await {
                 Ok(turn) => return Ok(turn),
-                Err(error) if tries < TRIES => {
+                Err(error) if tries < MAX_TRIES => {
                     eprint_line(format_args!("{}: once more: {error:#}", table::name(case)));
                     clients.clear();
                     tries += 1;
@@ -276,13 +282,13 @@ impl Contenders {
     }
 }
 
-/// Members get the limit of this process.
-fn allow_files(agents: u32) -> anyhow::Result<()> {
-    let wanted = u64::from(agents) + OTHER_FILES;
+/// Raises the open file limit, which the member processes inherit.
+fn ensure_file_limit(agents: u32) -> anyhow::Result<()> {
+    let needed = u64::from(agents) + OTHER_FILES;
     let allowed = raise_open_files().context("the limit of open files is not known")?;
-    if allowed < wanted {
+    if allowed < needed {
         bail!(
-            "{agents} agents need {wanted} open files in a process, {allowed} are allowed: raise the hard limit \
+            "{agents} agents need {needed} open files in a process, {allowed} are allowed: raise the hard limit \
              (`ulimit -Hn`), or take fewer with --agents"
         );
     }

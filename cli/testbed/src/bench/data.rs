@@ -1,4 +1,5 @@
-//! `convoy bench data`: photographs from files to normalised crops, beside torchvision's.
+//! `convoy bench data`: measures image loading, from files to normalised crops, against torchvision
+//! and webdataset.
 
 use std::path::Path;
 use std::time::Instant;
@@ -17,95 +18,99 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::arguments::DataArguments;
-use super::python::{self, Errors};
-use super::report::{Report, headed, ratio_text};
+use super::python::{self, StderrMode};
+use super::report::{BenchReport, format_ratio, table_with_headers};
 use crate::statistics::{Spread, rotation};
-use crate::workplace::Folder;
+use crate::support::ScratchFolder;
 
 const SCRIPT: &str = include_str!("data.py");
-/// The one for the PyTorch that is compared with.
+/// The release that matches the benchmarked PyTorch version.
 const TORCHVISION: (&str, &str) = ("torchvision", "0.26.0");
-/// The loader of tar archives that is compared with.
+/// The baseline loader for tar archives.
 const WEBDATASET: (&str, &str) = ("webdataset", "1.0.2");
 const BATCH: u64 = 32;
-/// Several archives also of a few hundred images: processes of PyTorch's DataLoader share them by the archive.
+/// Small enough that a few hundred images fill several archives, because DataLoader processes split
+/// their work by archive.
 const ARCHIVE_BYTES: u64 = 2 << 20;
-/// Of packed images, in pixels: enough for crops of 224.
+/// Size of packed images; enough for 224-pixel crops.
 const LONGEST_SIDE_PX: u32 = 400;
 
-/// Who loads the images.
+/// An image loader under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Contender {
-    /// From the files as they are.
+enum Competitor {
+    /// Reads the original files.
     Convoy,
-    /// From shards of smaller images.
+    /// Reads tar archives of downscaled images.
     ConvoyPacked,
-    /// As `ImageFolder` loads them.
+    /// Decodes with Pillow, as `ImageFolder` does.
     TorchvisionPillow,
-    /// The fastest that torchvision offers.
+    /// Decodes with `decode_jpeg`, torchvision's fastest option.
     TorchvisionTensor,
-    /// The same from the shards that Convoy reads.
+    /// Decodes with `decode_jpeg`, from the archives that `ConvoyPacked` reads.
     Webdataset,
 }
 
 #[derive(Debug, Serialize)]
 struct Outcome {
-    contender: Contender,
-    /// Of each round.
+    contender: Competitor,
+    /// One value per round.
     images_per_second: Vec<f64>,
 }
 
-/// What the script says.
+/// The result of one epoch; `data.py` prints it as JSON.
 #[derive(Deserialize)]
-struct Pass {
+struct EpochTiming {
     images: u64,
     seconds: f64,
 }
 
-/// Measures, prints and writes.
+/// Runs the benchmark, prints a table and writes the JSON report.
 pub(super) async fn run(arguments: &DataArguments, spawner: &Spawner) -> anyhow::Result<()> {
-    let report = Report::begin(&arguments.common, spawner).await?;
-    let mut contenders = vec![Contender::Convoy, Contender::ConvoyPacked];
+    let report = BenchReport::start(&arguments.common, spawner).await?;
+    let mut competitors = vec![Competitor::Convoy, Competitor::ConvoyPacked];
     if let Some(python) = report.python() {
-        python.ensure(spawner, TORCHVISION, "pillow").await?;
-        python.ensure(spawner, WEBDATASET, "numpy").await?;
-        contenders.extend([
-            Contender::TorchvisionPillow,
-            Contender::TorchvisionTensor,
-            Contender::Webdataset,
+        python
+            .ensure_package(spawner, TORCHVISION, "pillow")
+            .await?;
+        python.ensure_package(spawner, WEBDATASET, "numpy").await?;
+        competitors.extend([
+            Competitor::TorchvisionPillow,
+            Competitor::TorchvisionTensor,
+            Competitor::Webdataset,
         ]);
     }
-    let folder = Folder::create(&std::env::temp_dir(), "data")?;
+    let folder = ScratchFolder::create(&std::env::temp_dir(), "data")?;
     let packed = folder.path().join("packed");
-    let packing = PackOptions {
+    let pack_options = PackOptions {
         shard_bytes: ARCHIVE_BYTES,
         longest_side: Some(LONGEST_SIDE_PX),
     };
-    let found =
+    let recognised =
         convoy_cli::spec_file::recognise(&arguments.images, None, &LayoutChoices::default())?;
-    let splits = pack(&found.images, &packed, packing, &|| {})?;
+    let splits = pack(&recognised.images, &packed, pack_options, &|| {})?;
     let shards = spec_lines(&packed, &splits);
     let (_, shards) = shards.first().context("there are no images")?;
-    let outcome = |contender| Outcome {
-        contender,
+    let outcome = |competitor| Outcome {
+        contender: competitor,
         images_per_second: Vec::new(),
     };
-    let mut outcomes: Vec<Outcome> = contenders.into_iter().map(outcome).collect();
-    let theirs =
-        async |way, images: &Path| theirs(&report, spawner, (way, images), arguments.threads).await;
+    let mut outcomes: Vec<Outcome> = competitors.into_iter().map(outcome).collect();
+    let run_pytorch = async |loader, images: &Path| {
+        run_pytorch_epoch(&report, spawner, (loader, images), arguments.threads).await
+    };
     for round in 0..arguments.common.rounds.get() {
-        for place in rotation(outcomes.len(), round as usize) {
-            let contender = outcomes[place].contender;
-            let pass = match contender {
-                Contender::Convoy => own_pass(&arguments.images, arguments.threads)?,
-                Contender::ConvoyPacked => own_pass(shards, arguments.threads)?,
-                Contender::TorchvisionPillow => theirs("pillow", &arguments.images).await?,
-                Contender::TorchvisionTensor => theirs("tensor", &arguments.images).await?,
-                Contender::Webdataset => theirs("webdataset", &packed).await?,
+        for index in rotation(outcomes.len(), round as usize) {
+            let competitor = outcomes[index].contender;
+            let timing = match competitor {
+                Competitor::Convoy => run_convoy_epoch(&arguments.images, arguments.threads)?,
+                Competitor::ConvoyPacked => run_convoy_epoch(shards, arguments.threads)?,
+                Competitor::TorchvisionPillow => run_pytorch("pillow", &arguments.images).await?,
+                Competitor::TorchvisionTensor => run_pytorch("tensor", &arguments.images).await?,
+                Competitor::Webdataset => run_pytorch("webdataset", &packed).await?,
             };
-            let rate = pass.images as f64 / pass.seconds;
-            outcomes[place].images_per_second.push(rate);
+            let rate = timing.images as f64 / timing.seconds;
+            outcomes[index].images_per_second.push(rate);
         }
         eprint_line(format_args!("round {} done", round + 1));
     }
@@ -113,15 +118,15 @@ pub(super) async fn run(arguments: &DataArguments, spawner: &Spawner) -> anyhow:
     report.write(json!({ "benchmark": "data", "threads": arguments.threads, "outcomes": outcomes }))
 }
 
-/// One epoch of a job that trains on these images.
-fn own_pass(images: &Path, threads: usize) -> anyhow::Result<Pass> {
+/// Times one epoch of Convoy's training data pipeline.
+fn run_convoy_epoch(images: &Path, threads: usize) -> anyhow::Result<EpochTiming> {
     let augment = AugmentSpec {
         random_resized_crop: Some([0.08, 1.0]),
         flip: true,
         ..AugmentSpec::default()
     };
     let images = ImagesSpec {
-        // Named, so that none of the images are set apart for it.
+        // An explicit test split keeps any training images from being held out.
         test: Some(images.to_path_buf()),
         ..ImagesSpec::new(images.to_path_buf(), None)
     };
@@ -145,51 +150,60 @@ fn own_pass(images: &Path, threads: usize) -> anyhow::Result<Pass> {
         count += batch.len() as u64;
         pipeline.recycle(batch);
     }
-    Ok(Pass {
+    Ok(EpochTiming {
         images: count,
         seconds: start.elapsed().as_secs_f64(),
     })
 }
 
-async fn theirs(
-    report: &Report,
+async fn run_pytorch_epoch(
+    report: &BenchReport,
     spawner: &Spawner,
-    (way, images): (&str, &Path),
+    (loader, images): (&str, &Path),
     threads: usize,
-) -> anyhow::Result<Pass> {
+) -> anyhow::Result<EpochTiming> {
     let python = report.python().context("a contender without Python")?;
     let (folder, threads) = (images.display().to_string(), threads.to_string());
-    let options = ["--folder", &folder, "--way", way, "--processes", &threads];
+    let options = [
+        "--folder",
+        &folder,
+        "--way",
+        loader,
+        "--processes",
+        &threads,
+    ];
     let command = python.command(SCRIPT);
-    let text = python::run(spawner, command, &options, Errors::Kept).await?;
+    let text = python::run(spawner, command, &options, StderrMode::Capture).await?;
     let last = text.lines().last().unwrap_or_default();
-    let pass: Pass =
+    let timing: EpochTiming =
         serde_json::from_str(last).with_context(|| format!("the script said {text:?}"))?;
-    ensure!(pass.images > 0, "PyTorch found no JPEG files in {folder}");
-    Ok(pass)
+    ensure!(timing.images > 0, "PyTorch found no JPEG files in {folder}");
+    Ok(timing)
 }
 
 fn table(outcomes: &[Outcome]) -> comfy_table::Table {
-    let of = |wanted| {
-        let found = outcomes.iter().find(|outcome| outcome.contender == wanted);
-        found.map(|outcome| &outcome.images_per_second)
+    let rates_for = |competitor| {
+        let matching = outcomes
+            .iter()
+            .find(|outcome| outcome.contender == competitor);
+        matching.map(|outcome| &outcome.images_per_second)
     };
-    let fastest = of(Contender::TorchvisionTensor);
-    let mut table = headed(&["", "images/s", "beside torchvision's fastest"]);
+    let fastest = rates_for(Competitor::TorchvisionTensor);
+    let mut table = table_with_headers(&["", "images/s", "beside torchvision's fastest"]);
     for outcome in outcomes {
         let name = match outcome.contender {
-            Contender::Convoy => "Convoy",
-            Contender::ConvoyPacked => "Convoy, packed with a longest side of 400",
-            Contender::TorchvisionPillow => "torchvision with Pillow (ImageFolder)",
-            Contender::TorchvisionTensor => "torchvision with decode_jpeg",
-            Contender::Webdataset => {
+            Competitor::Convoy => "Convoy",
+            Competitor::ConvoyPacked => "Convoy, packed with a longest side of 400",
+            Competitor::TorchvisionPillow => "torchvision with Pillow (ImageFolder)",
+            Competitor::TorchvisionTensor => "torchvision with decode_jpeg",
+            Competitor::Webdataset => {
                 "webdataset with decode_jpeg, from the same archives as Convoy"
             }
         };
         let rates = &outcome.images_per_second;
-        let rate = Spread::of(rates).map_or(f64::NAN, |rate| rate.median);
-        let ratio = fastest.and_then(|fastest| Spread::of_ratios(rates, fastest));
-        let ratio = ratio.map_or_else(String::new, ratio_text);
+        let rate = Spread::from_values(rates).map_or(f64::NAN, |rate| rate.median);
+        let ratio = fastest.and_then(|fastest| Spread::from_ratios(rates, fastest));
+        let ratio = ratio.map_or_else(String::new, format_ratio);
         table.add_row([
             Cell::new(name),
             Cell::new(format!("{rate:.0}")),

@@ -1,4 +1,5 @@
-//! A job of ours that loses workers: coordinators, agents with one slot each, and the steps that the workers log.
+//! A local Convoy cluster with one long-running job, shared by several benchmarks. Each agent has
+//! one slot, and step times are read from the workers' logs.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,89 +13,89 @@ use convoy_status::JobState;
 
 use crate::agents::Node;
 use crate::certificates::Security;
-use crate::coordinators::Coordinators;
+use crate::child_process::ChildProcess;
+use crate::coordinators::LocalCoordinators;
 use crate::hosts::{Host, Hosts};
-use crate::member::Member;
 use crate::processes::children;
-use crate::small_job::{Dataset, SmallJob};
-use crate::steps::{Format, Steps, Watched};
-use crate::workplace::eventually;
+use crate::small_job::{SmallJob, SyntheticDataset};
+use crate::steps::{StepFormat, StepReader, TrainingGroup};
+use crate::support::eventually;
 
-/// Samples of a step over all workers.
+/// The global batch size.
 pub(super) const BATCH: u32 = 192;
-/// So many can be shared out evenly between up to four workers.
+/// Divides evenly among one to four workers.
 pub(super) const DATA_SHARDS: u32 = 12;
-/// As many as Fashion-MNIST has: an epoch takes long, and evaluations are rare.
+/// The size of Fashion-MNIST, so epochs are long and evaluations rare.
 const TRAIN_IMAGES: u32 = 60_000;
 const SIDE_PX: u32 = 28;
-/// More than a benchmark lasts.
+/// Enough to outlast any benchmark.
 const EPOCHS: u32 = 100_000;
-/// From a kill to the next worker of the same agent.
-const WORKER_LIMIT: Duration = Duration::from_secs(60);
-/// What the program is called, as far as the kernel remembers names.
+/// How long an agent may take to replace a killed worker.
+const WORKER_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+/// The process name in `/proc`.
 const WORKER_NAME: &str = "convoy-worker";
 
-/// What the jobs of a benchmark train on, made once.
-pub(super) fn write_dataset(folder: &Path) -> anyhow::Result<Dataset> {
-    Dataset::write(folder, TRAIN_IMAGES, SIDE_PX)
+/// Writes the synthetic dataset that all jobs of a benchmark share.
+pub(super) fn write_dataset(folder: &Path) -> anyhow::Result<SyntheticDataset> {
+    SyntheticDataset::write(folder, TRAIN_IMAGES, SIDE_PX)
 }
 
-/// How many of what.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Size {
+pub(super) struct ClusterConfig {
     pub(super) coordinators: usize,
     pub(super) workers: u32,
     pub(super) security: Security,
 }
 
-/// A job that trains until it is dropped, with everything that it needs.
+/// A job and its cluster; trains until dropped.
 pub(super) struct ElasticJob {
-    // Workers end with their agents, and agents first.
-    agents: Vec<Member>,
-    pub(super) coordinators: Coordinators,
+    // Declared first so that agents, and with them their workers, are dropped first.
+    agents: Vec<ChildProcess>,
+    pub(super) coordinators: LocalCoordinators,
     jobs: JobsClient,
     job: JobId,
-    steps: Steps,
+    steps: StepReader,
 }
 
 impl ElasticJob {
-    /// Starts everything on `hosts`, with its files below `folder`, and submits the job; its workers are not there yet.
+    /// Starts a cluster on `hosts`, with its files under `folder`, and submits the job. Does not
+    /// wait for the workers.
     pub(super) async fn start(
         spawner: &Spawner,
         hosts: &Hosts,
         folder: &Path,
-        dataset: &Dataset,
-        size: Size,
+        dataset: &SyntheticDataset,
+        config: ClusterConfig,
     ) -> anyhow::Result<Self> {
-        let coordinators = Coordinators::start(
+        let coordinators = LocalCoordinators::start(
             spawner,
-            hosts.center(),
+            hosts.hub(),
             folder,
-            size.coordinators,
-            size.security,
+            config.coordinators,
+            config.security,
             "",
         );
         let coordinators = coordinators.await?;
         let jobs = JobsClient::new(coordinators.caller());
-        let job = jobs.submit(spec(folder, dataset, size.workers), size.workers);
+        let job = jobs.submit(spec(folder, dataset, config.workers), config.workers);
         let job = job.await.context("the job was not taken")?;
-        let nodes: Vec<_> = (1..=size.workers)
+        let nodes: Vec<_> = (1..=config.workers)
             .map(|node| format!("node-{node}"))
             .collect();
         let logs = nodes.iter().map(|node| {
             let work_dir = folder.join(node);
             work_dir.join(job.as_str()).join("logs")
         });
-        let steps = Steps::new(logs.collect(), Format::Log);
+        let step_reader = StepReader::new(logs.collect(), StepFormat::Log);
         let mut elastic = Self {
             agents: Vec::new(),
             coordinators,
             jobs,
             job,
-            steps,
+            steps: step_reader,
         };
-        for (place, node) in nodes.iter().enumerate() {
-            let agent = elastic.start_agent(spawner, hosts.node(place), folder, node)?;
+        for (index, node) in nodes.iter().enumerate() {
+            let agent = elastic.start_agent(spawner, hosts.node(index), folder, node)?;
             elastic.agents.push(agent);
         }
         Ok(elastic)
@@ -106,7 +107,7 @@ impl ElasticJob {
         host: &Host,
         folder: &Path,
         node: &str,
-    ) -> anyhow::Result<Member> {
+    ) -> anyhow::Result<ChildProcess> {
         let node = Node {
             name: node,
             slots: 1,
@@ -118,36 +119,40 @@ impl ElasticJob {
         node.start(spawner, &self.coordinators, &[])
     }
 
-    /// What the coordinators say of it.
+    /// Fetches the job's status from the coordinators.
     pub(super) async fn view(&self) -> anyhow::Result<v1::JobView> {
         let view = self.jobs.describe(&self.job).await;
         view.context("the job can't be looked at")
     }
 
-    /// The process that runs in the slot of this agent, from 0.
-    pub(super) async fn worker(&self, place: usize) -> anyhow::Result<u32> {
-        let Some(agent) = self.agents.get(place) else {
-            bail!("there are {} agents, none at {place}", self.agents.len());
+    /// Waits until agent `index` has exactly one worker, and returns that worker's PID.
+    pub(super) async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
+        let Some(agent) = self.agents.get(index) else {
+            bail!("there are {} agents, none at {index}", self.agents.len());
         };
-        eventually("a worker in an agent's slot", WORKER_LIMIT, async || {
-            let workers = children(agent.pid(), WORKER_NAME)?;
-            match workers[..] {
-                [worker] => Ok(Some(worker)),
-                // A worker that ends and one that begins may be there together for a moment.
-                _ => Ok(None),
-            }
-        })
+        eventually(
+            "a worker in an agent's slot",
+            WORKER_RESTART_TIMEOUT,
+            async || {
+                let workers = children(agent.pid(), WORKER_NAME)?;
+                match workers[..] {
+                    [worker_pid] => Ok(Some(worker_pid)),
+                    // An exiting worker and its replacement may briefly coexist.
+                    _ => Ok(None),
+                }
+            },
+        )
         .await
     }
 }
 
-impl Watched for ElasticJob {
-    fn steps(&mut self) -> &mut Steps {
+impl TrainingGroup for ElasticJob {
+    fn steps(&mut self) -> &mut StepReader {
         &mut self.steps
     }
 
-    async fn tend(&mut self, _: &Spawner) -> anyhow::Result<()> {
-        self.agents.iter().try_for_each(Member::check)?;
+    async fn supervise(&mut self, _: &Spawner) -> anyhow::Result<()> {
+        self.agents.iter().try_for_each(ChildProcess::check)?;
         // A leader may just have been killed; the client library finds the next.
         let view = self.view().await?;
         ensure!(
@@ -159,7 +164,7 @@ impl Watched for ElasticJob {
     }
 }
 
-fn spec(folder: &Path, dataset: &Dataset, workers: u32) -> String {
+fn spec(folder: &Path, dataset: &SyntheticDataset, workers: u32) -> String {
     let job = SmallJob {
         name: "elastic",
         batch: BATCH,

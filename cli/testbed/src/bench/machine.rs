@@ -1,30 +1,30 @@
-//! Where and when something was measured.
+//! Records the machine and start time of a benchmark for its report.
 
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 
-/// A mean of so many running processes before anything of ours ran; a core that was just used counts for a minute.
-const BUSY: f64 = 0.75;
+/// The load average above which the machine counts as busy. A core that was just in use still
+/// counts for a minute.
+const BUSY_LOAD: f64 = 0.75;
 
-/// What a figure depends on besides the programs.
+/// Properties of the machine that affect results.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Machine {
-    /// As the kernel names it.
+    /// The model name in `/proc/cpuinfo`.
     pub(super) cpu: String,
-    /// Those that this process and all that it starts may use; `taskset` narrows them for all contenders alike.
+    /// Cores available to this process and its children; `taskset` limits all competitors equally.
     pub(super) cores: usize,
-    /// Processes that wanted to run in the last minute, when the benchmark began.
+    /// The one-minute load average at the start.
     pub(super) load_before: Option<f64>,
     pub(super) kernel: String,
-    /// UTC, when the benchmark began.
+    /// Start time in UTC.
     pub(super) date: String,
 }
 
 impl Machine {
-    /// This one, now.
-    pub(super) fn look() -> Self {
+    pub(super) fn detect() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let seconds = SystemTime::now()
             .duration_since(UNIX_EPOCH)
@@ -37,16 +37,16 @@ impl Machine {
                 .next()
                 .and_then(|load| load.parse().ok()),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
-            date: utc(seconds),
+            date: format_utc(seconds),
         }
     }
 
-    /// One line for people.
+    /// A one-line description, with a warning if the machine is busy.
     pub(super) fn summary(&self) -> String {
         let Self { cpu, cores, .. } = self;
         let cores = convoy_cli::formatting::count(*cores as u64, "core");
         match self.load_before {
-            Some(load) if load > BUSY => {
+            Some(load) if load > BUSY_LOAD => {
                 format!("{cpu}, {cores}; the machine is busy (load {load}), so figures are rough")
             }
             Some(_) | None => format!("{cpu}, {cores}"),
@@ -63,8 +63,9 @@ fn cpu_model(cpuinfo: &str) -> String {
     model.unwrap_or_else(|| "unknown CPU".to_owned())
 }
 
-/// `2026-11-24T05:09:00Z`. Days to dates as in Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms".
-fn utc(unix_seconds: u64) -> String {
+/// Formats as `2026-11-24T05:09:00Z`, using Howard Hinnant's "chrono-Compatible Low-Level Date
+/// Algorithms".
+fn format_utc(unix_seconds: u64) -> String {
     let (days, seconds) = (unix_seconds / 86_400, unix_seconds % 86_400);
     let shifted = days + 719_468;
     let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
@@ -89,7 +90,7 @@ mod tests {
 
     #[test]
     fn dates_are_right_around_leap_days() {
-        let dates = [0, 951_782_399, 951_782_400, 951_868_800, 1_795_496_940].map(utc);
+        let dates = [0, 951_782_399, 951_782_400, 951_868_800, 1_795_496_940].map(format_utc);
         assert_eq!(
             dates,
             [
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_is_named_as_the_kernel_does() {
+    fn cpu_model_is_read_from_cpuinfo() {
         let cpuinfo = "processor\t: 0\nmodel\t\t: 17\nmodel name\t: AMD EPYC\n";
         assert_eq!(cpu_model(cpuinfo), "AMD EPYC");
         assert_eq!(cpu_model(""), "unknown CPU");

@@ -1,4 +1,5 @@
-//! The Python that the contenders run in: one that is named, or the benchmark's own virtual environment.
+//! Runs the PyTorch baselines of benchmarks, in the interpreter given by `--python` or in a virtual
+//! environment that is installed on first use.
 
 use std::io::{Read, pipe};
 use std::path::{Path, PathBuf, absolute};
@@ -10,29 +11,28 @@ use convoy_process::{Child, Signal, Spawner};
 
 use super::arguments::PythonArguments;
 
-/// The PyTorch that Convoy links, and therefore the one to compare with.
-const TORCH: &str = "2.11.0";
-/// Made on first use.
-const OWN_ENVIRONMENT: &str = ".tools/bench-venv";
-const PROTOCOL: &str = include_str!("protocol.py");
-const ENVIRONMENT: &str = include_str!("environment.py");
+/// The version that Convoy links, and therefore the baseline.
+const TORCH_VERSION: &str = "2.11.0";
+const VENV_DIR: &str = ".tools/bench-venv";
+const PROTOCOL_SCRIPT: &str = include_str!("protocol.py");
+const ENVIRONMENT_SCRIPT: &str = include_str!("environment.py");
 
-/// A Python with the right PyTorch.
+/// A Python interpreter with the required PyTorch version.
 #[derive(Clone, Debug)]
 pub(super) struct Python {
     program: PathBuf,
 }
 
 impl Python {
-    /// The version of its PyTorch.
-    pub(super) fn torch() -> &'static str {
-        TORCH
+    pub(super) fn torch_version() -> &'static str {
+        TORCH_VERSION
     }
 
-    /// The one that the arguments ask for; `None` if they want none. Makes the benchmark's own on first use.
+    /// Returns the requested interpreter, or `None` with `--without-python`. Creates the default
+    /// virtual environment on first use.
     ///
     /// # Errors
-    /// If it has not the right PyTorch, or none could be installed.
+    /// If the PyTorch version is wrong or the installation fails.
     pub(super) async fn find(
         arguments: &PythonArguments,
         spawner: &Spawner,
@@ -40,91 +40,104 @@ impl Python {
         if arguments.without_python {
             return Ok(None);
         }
-        let own = absolute(OWN_ENVIRONMENT).context("the working directory is gone")?;
+        let venv = absolute(VENV_DIR).context("the working directory is gone")?;
         let program = match &arguments.python {
-            Some(named) if named.components().count() > 1 => absolute(named)?,
-            Some(named) => named.clone(),
-            None => own.join("bin/python"),
+            Some(path) if path.components().count() > 1 => absolute(path)?,
+            Some(path) => path.clone(),
+            None => venv.join("bin/python"),
         };
         let python = Self { program };
-        if arguments.python.is_none() && python.check(spawner).await.is_err() {
-            install(spawner, &own).await?;
+        if arguments.python.is_none() && python.check_torch(spawner).await.is_err() {
+            install(spawner, &venv).await?;
         }
-        python.check(spawner).await?;
+        python.check_torch(spawner).await?;
         Ok(Some(python))
     }
 
-    /// A contender's script, with what all of them share before it.
+    /// A command that runs the source text `script` after the shared protocol code.
     pub(super) fn command(&self, script: &str) -> Command {
         let mut command = Command::new(&self.program);
-        // Isolated: whatever a user has set for Python does not reach a measurement.
-        command.args(["-I", "-c"]).arg(Self::whole(script));
+        // Isolated mode keeps the user's Python settings from affecting the measurement.
+        command.args(["-I", "-c"]).arg(Self::with_protocol(script));
         command
     }
 
-    /// The same for a script in a file, [`Self::whole`].
-    pub(super) fn file(&self, script: &Path) -> Command {
+    /// A command that runs a file with the output of [`Self::with_protocol`].
+    pub(super) fn command_for_file(&self, script: &Path) -> Command {
         let mut command = Command::new(&self.program);
         command.arg("-I").arg(script);
         command
     }
 
-    /// A script with what all of them share before it.
-    pub(super) fn whole(script: &str) -> String {
-        format!("{PROTOCOL}{script}")
+    /// Prepends `protocol.py`, which all scripts share.
+    pub(super) fn with_protocol(script: &str) -> String {
+        format!("{PROTOCOL_SCRIPT}{script}")
     }
 
-    /// What its processes are called.
-    pub(super) fn name(&self) -> String {
+    pub(super) fn process_name(&self) -> String {
         let name = self.program.file_name().unwrap_or_default();
         name.to_string_lossy().into_owned()
     }
 
-    /// Sees to it that it has `package` in this version; the benchmark's own environment gets it on first use, and `companion`,
-    /// a requirement as pip reads it, in the same installation.
+    /// Checks that `package` has this version. In the default virtual environment, installs it if
+    /// needed, together with the pip requirement `extra_requirement`.
     ///
     /// # Errors
-    /// If it has not, or it could not be installed.
-    pub(super) async fn ensure(
+    /// If a user-supplied interpreter lacks the package, or the installation fails.
+    pub(super) async fn ensure_package(
         &self,
         spawner: &Spawner,
         (package, version): (&str, &str),
-        companion: &str,
+        extra_requirement: &str,
     ) -> anyhow::Result<()> {
         let program = self.program.display();
-        let found = async || {
-            let command = self.command(ENVIRONMENT);
-            let found = run(spawner, command, &["--version-of", package], Errors::Kept).await;
-            found.map(|found| found.trim().to_owned())
+        let installed = async || {
+            let command = self.command(ENVIRONMENT_SCRIPT);
+            let installed = run(
+                spawner,
+                command,
+                &["--version-of", package],
+                StderrMode::Capture,
+            )
+            .await;
+            installed.map(|installed| installed.trim().to_owned())
         };
-        if found().await.is_ok_and(|found| found == version) {
+        if installed()
+            .await
+            .is_ok_and(|installed| installed == version)
+        {
             return Ok(());
         }
-        let own = absolute(OWN_ENVIRONMENT).context("the working directory is gone")?;
+        let venv = absolute(VENV_DIR).context("the working directory is gone")?;
         ensure!(
-            self.program == own.join("bin/python"),
+            self.program == venv.join("bin/python"),
             "{program} has no {package} {version}: install it there, or leave PyTorch out with --without-python"
         );
         eprint_line(format_args!("first use: installing {package} {version}"));
         let requirement = format!("{package}=={version}");
-        install_into(spawner, &own, &[&requirement, companion]).await?;
-        let found = found().await?;
+        install_into(spawner, &venv, &[&requirement, extra_requirement]).await?;
+        let installed = installed().await?;
         ensure!(
-            found == version,
-            "{program} has {package} {found} after installing {version}"
+            installed == version,
+            "{program} has {package} {installed} after installing {version}"
         );
         Ok(())
     }
 
-    async fn check(&self, spawner: &Spawner) -> anyhow::Result<()> {
+    async fn check_torch(&self, spawner: &Spawner) -> anyhow::Result<()> {
         let program = self.program.display();
-        let answer = run(spawner, self.command(ENVIRONMENT), &[], Errors::Kept)
-            .await
-            .with_context(|| format!("{program} is no Python with PyTorch {TORCH}"))?;
-        let found = answer.trim();
+        let output = run(
+            spawner,
+            self.command(ENVIRONMENT_SCRIPT),
+            &[],
+            StderrMode::Capture,
+        )
+        .await
+        .with_context(|| format!("{program} is no Python with PyTorch {TORCH_VERSION}"))?;
+        let installed = output.trim();
         ensure!(
-            found.split('+').next() == Some(TORCH),
-            "{program} has PyTorch {found}, the comparison is with {TORCH}: name another with --python"
+            installed.split('+').next() == Some(TORCH_VERSION),
+            "{program} has PyTorch {installed}, the comparison is with {TORCH_VERSION}: name another with --python"
         );
         Ok(())
     }
@@ -132,14 +145,19 @@ impl Python {
 
 async fn install(spawner: &Spawner, folder: &Path) -> anyhow::Result<()> {
     eprint_line(format_args!(
-        "first use: installing PyTorch {TORCH} and NumPy into {} (several GB); --python names one that is there already, \
+        "first use: installing PyTorch {TORCH_VERSION} and NumPy into {} (several GB); --python names one that is there already, \
          --without-python leaves it out",
         folder.display()
     ));
     if let Some(tools) = folder.parent() {
         convoy_files::ensure_folder(tools)?;
     }
-    install_into(spawner, folder, &[&format!("torch=={TORCH}"), "numpy"]).await
+    install_into(
+        spawner,
+        folder,
+        &[&format!("torch=={TORCH_VERSION}"), "numpy"],
+    )
+    .await
 }
 
 async fn install_into(spawner: &Spawner, folder: &Path, packages: &[&str]) -> anyhow::Result<()> {
@@ -148,7 +166,7 @@ async fn install_into(spawner: &Spawner, folder: &Path, packages: &[&str]) -> an
     };
     let folder_name = folder.display().to_string();
     let arguments = [&["--install", folder_name.as_str()], packages].concat();
-    run(spawner, system.command(ENVIRONMENT), &arguments, Errors::Shown)
+    run(spawner, system.command(ENVIRONMENT_SCRIPT), &arguments, StderrMode::Inherit)
         .await
         .with_context(|| {
             format!(
@@ -160,53 +178,52 @@ async fn install_into(spawner: &Spawner, folder: &Path, packages: &[&str]) -> an
     Ok(())
 }
 
-/// What happens to the standard error of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Errors {
-    Shown,
-    Kept,
+pub(super) enum StderrMode {
+    Inherit,
+    Capture,
 }
 
-/// Runs a program to its end; what it printed. Dropped meanwhile, it kills the program.
+/// Runs a program to completion and returns its output. Dropping the future kills the program.
 pub(super) async fn run(
     spawner: &Spawner,
     mut command: Command,
     arguments: &[&str],
-    errors: Errors,
+    stderr: StderrMode,
 ) -> anyhow::Result<String> {
     let program = Path::new(command.get_program()).display().to_string();
-    let (output, for_output) = pipe()?;
-    // Each end that this process kept would keep `output` from ending.
-    match errors {
-        Errors::Shown => command.stderr(Stdio::inherit()),
-        Errors::Kept => command.stderr(Stdio::from(for_output.try_clone()?)),
+    let (output, child_stdout) = pipe()?;
+    // Keep no write end open in this process, or `output` would never reach EOF.
+    match stderr {
+        StderrMode::Inherit => command.stderr(Stdio::inherit()),
+        StderrMode::Capture => command.stderr(Stdio::from(child_stdout.try_clone()?)),
     };
-    command.args(arguments).stdout(Stdio::from(for_output));
-    let script = Script(spawner.spawn(command, |_| {})?);
-    let child = script.0.clone();
+    command.args(arguments).stdout(Stdio::from(child_stdout));
+    let kill_on_drop = KillOnDrop(spawner.spawn(command, |_| {})?);
+    let child = kill_on_drop.0.clone();
     let read = move || {
         let mut text = Vec::new();
-        // What can't be read is missed below, where the exit code tells more.
+        // Ignore read errors: the exit status checked below is more informative.
         let _ = output.take(MAX_OUTPUT_BYTES).read_to_end(&mut text);
         (String::from_utf8_lossy(&text).into_owned(), child.wait())
     };
     let (text, exit) = tokio::task::spawn_blocking(read).await?;
     if !exit.success {
-        let last: Vec<_> = text.trim().lines().rev().take(3).collect();
-        let last: Vec<_> = last.into_iter().rev().collect();
-        bail!("{program} ended ({exit})\n  {}", last.join("\n  "));
+        let tail: Vec<_> = text.trim().lines().rev().take(3).collect();
+        let tail: Vec<_> = tail.into_iter().rev().collect();
+        bail!("{program} ended ({exit})\n  {}", tail.join("\n  "));
     }
     Ok(text)
 }
 
-/// A traceback, or a version.
+/// Enough for a traceback.
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 
-struct Script(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Script {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // It has mostly ended.
+        // Usually the process has exited already.
         let _ = self.0.signal(Signal::KILL);
     }
 }
@@ -216,13 +233,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn script_ends_whatever_becomes_of_its_errors() {
+    async fn script_completes_in_both_stderr_modes() {
         let spawner = Spawner::start().unwrap();
-        for errors in [Errors::Shown, Errors::Kept] {
+        for stderr in [StderrMode::Inherit, StderrMode::Capture] {
             let mut command = Command::new("sh");
             command.args(["-c", "echo done"]);
-            let text = run(&spawner, command, &[], errors).await.unwrap();
-            assert_eq!(text.trim(), "done", "{errors:?}");
+            let text = run(&spawner, command, &[], stderr).await.unwrap();
+            assert_eq!(text.trim(), "done", "{stderr:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Replays a trace of jobs through the scheduler, in simulated time.
+//! `convoy bench queue`: replays a trace of jobs through the scheduler, in simulated time.
 
 mod trace;
 
@@ -19,18 +19,17 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::arguments::FileArguments;
-use super::report::{Report, headed};
+use super::report::{BenchReport, table_with_headers};
 use crate::model_cluster::{ModelCluster, ModelJob};
 use crate::statistics::quantile;
-use trace::Entry;
+use trace::TraceEntry;
 
-/// Jobs are submitted, and slots become free, at the next multiple of this.
+/// Submissions and completions take effect at the next tick.
 const TICK_MS: u64 = 30_000;
-/// For each start of a worker.
-const START_MS: u64 = 30_000;
+const WORKER_START_MS: u64 = 30_000;
 /// The coordinators' default.
 const RESIZE_MS: u64 = 30_000;
-/// Of the slowest job; the fastest takes a hundredth.
+/// Time per data shard of the slowest job; the fastest is 100 times faster.
 const SLOWEST_SHARD_MS: f64 = 5_000.0;
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
 
@@ -56,7 +55,7 @@ pub struct QueueArguments {
     /// Submit all jobs at the start, to time decisions with a long queue.
     #[arg(long)]
     at_once: bool,
-    /// Draws the rate and the user of each job.
+    /// Seed for the speed and the user of each job.
     #[arg(long, default_value_t = 0)]
     seed: u64,
     #[command(flatten)]
@@ -64,23 +63,24 @@ pub struct QueueArguments {
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Figures {
-    /// Of each job, from its submission to its end.
+struct QueueResults {
+    /// Each job's time from submission to completion.
     minutes: Vec<f64>,
-    /// The same, divided by its time in the trace.
+    /// `minutes` divided by the job's duration in the trace.
     slowdowns: Vec<f64>,
     shrinks: u64,
     pauses: u64,
     growths: u64,
     longest_queue: usize,
-    /// Of the plans with a queue of at least nine tenths of the longest so far.
+    /// (queue length, planning time in ms), recorded while the queue was at least 90 % of its
+    /// maximum so far.
     #[serde(skip)]
     plans: Vec<(usize, f64)>,
 }
 
-/// Replays the trace, prints what came of it and writes it.
+/// Replays the trace, prints a table and writes the JSON report.
 pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
-    let report = Report::without_python(1, &arguments.file)?;
+    let report = BenchReport::without_python(1, &arguments.file)?;
     let entries = trace::read(&arguments.trace)?;
     let largest = entries
         .iter()
@@ -96,21 +96,24 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
     if largest > limit.into() {
         return Err(UsageError(format!("the largest job has {largest} workers, and can have {limit}: lower --scale, or raise --slots")).into());
     }
-    let mut figures = replay(&entries, arguments).await?;
-    figures.minutes.sort_by(f64::total_cmp);
-    figures.slowdowns.sort_by(f64::total_cmp);
-    let longest = figures
+    let mut results = replay(&entries, arguments).await?;
+    results.minutes.sort_by(f64::total_cmp);
+    results.slowdowns.sort_by(f64::total_cmp);
+    let longest = results
         .plans
         .iter()
-        .filter(|(queue, _)| 10 * queue >= 9 * figures.longest_queue);
+        .filter(|(queue_length, _)| 10 * queue_length >= 9 * results.longest_queue);
     let mut decisions_ms = Vec::from_iter(longest.map(|(_, ms)| *ms));
     decisions_ms.sort_by(f64::total_cmp);
-    print_line(table(&figures, &entries, &decisions_ms));
-    report.write(json!({"benchmark": "queue", "slots": arguments.slots, "figures": figures, "decisions_ms": decisions_ms}))
+    print_line(table(&results, &entries, &decisions_ms));
+    report.write(json!({"benchmark": "queue", "slots": arguments.slots, "figures": results, "decisions_ms": decisions_ms}))
 }
 
-async fn replay(entries: &[Entry], arguments: &QueueArguments) -> anyhow::Result<Figures> {
-    let mut cluster = ModelCluster::new(START_MS, RESIZE_MS);
+async fn replay(
+    entries: &[TraceEntry],
+    arguments: &QueueArguments,
+) -> anyhow::Result<QueueResults> {
+    let mut cluster = ModelCluster::new(WORKER_START_MS, RESIZE_MS);
     for (number, first) in (0..arguments.slots)
         .step_by(arguments.node_slots as usize)
         .enumerate()
@@ -122,53 +125,53 @@ async fn replay(entries: &[Entry], arguments: &QueueArguments) -> anyhow::Result
             BTreeMap::new(),
         )?;
     }
-    let submit_ms = |entry: &Entry| {
+    let submit_ms = |entry: &TraceEntry| {
         if arguments.at_once {
             0
         } else {
             (entry.submit_minute * 60e3) as u64
         }
     };
-    let (mut coming, mut open) = (
+    let (mut upcoming, mut open_jobs) = (
         entries.iter().enumerate().peekable(),
-        BTreeMap::<JobId, &Entry>::new(),
+        BTreeMap::<JobId, &TraceEntry>::new(),
     );
-    let (mut figures, mut reported) = (Figures::default(), Instant::now());
-    while coming.peek().is_some() || !open.is_empty() {
+    let (mut results, mut last_report) = (QueueResults::default(), Instant::now());
+    while upcoming.peek().is_some() || !open_jobs.is_empty() {
         while let Some((number, entry)) =
-            coming.next_if(|(_, entry)| submit_ms(entry) <= cluster.now_ms)
+            upcoming.next_if(|(_, entry)| submit_ms(entry) <= cluster.now_ms)
         {
-            open.insert(cluster.submit(job(number, entry, arguments)?)?, entry);
+            open_jobs.insert(cluster.submit(job(number, entry, arguments)?)?, entry);
         }
-        settle(&mut cluster, &mut figures)?;
+        settle(&mut cluster, &mut results)?;
         for (id, end_ms) in cluster.advance(TICK_MS)? {
-            if let Some(entry) = open.remove(&id) {
+            if let Some(entry) = open_jobs.remove(&id) {
                 let minutes = (end_ms - submit_ms(entry)) as f64 / 60e3;
-                figures.minutes.push(minutes);
-                figures.slowdowns.push(minutes / entry.minutes);
+                results.minutes.push(minutes);
+                results.slowdowns.push(minutes / entry.minutes);
             }
         }
-        if reported.elapsed() >= REPORT_PERIOD {
-            reported = Instant::now();
+        if last_report.elapsed() >= REPORT_PERIOD {
+            last_report = Instant::now();
             eprint_line(format_args!(
                 "{} of {} jobs have ended",
-                grouped(figures.minutes.len() as u64),
+                grouped(results.minutes.len() as u64),
                 grouped(entries.len() as u64)
             ));
         }
-        // For Ctrl-C.
+        // Let the Ctrl-C handler run.
         tokio::task::yield_now().await;
     }
-    Ok(figures)
+    Ok(results)
 }
 
-fn job(number: usize, entry: &Entry, arguments: &QueueArguments) -> anyhow::Result<ModelJob> {
-    let drawn = blake3::hash(
+fn job(number: usize, entry: &TraceEntry, arguments: &QueueArguments) -> anyhow::Result<ModelJob> {
+    let hash = blake3::hash(
         [arguments.seed, number as u64]
             .map(u64::to_le_bytes)
             .as_flattened(),
     );
-    let [a, b, c, d, ..] = *drawn.as_bytes();
+    let [a, b, c, d, ..] = *hash.as_bytes();
     let share = f64::from(u16::from_le_bytes([a, b])) / f64::from(u16::MAX);
     let user = u32::from(u16::from_le_bytes([c, d])) % arguments.users;
     let (total_ms, shard_ms) = (entry.minutes * 60e3, SLOWEST_SHARD_MS / 100_f64.powf(share));
@@ -186,20 +189,20 @@ fn job(number: usize, entry: &Entry, arguments: &QueueArguments) -> anyhow::Resu
     })
 }
 
-/// Carries out plans until one changes nothing.
-fn settle(cluster: &mut ModelCluster, figures: &mut Figures) -> anyhow::Result<()> {
+/// Applies scheduler plans until one changes nothing.
+fn settle(cluster: &mut ModelCluster, results: &mut QueueResults) -> anyhow::Result<()> {
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let plan = cluster.plan(0);
-        let took_ms = began.elapsed().as_secs_f64() * 1e3;
-        let queue = cluster
+        let elapsed_ms = started.elapsed().as_secs_f64() * 1e3;
+        let queue_length = cluster
             .state
             .open_jobs()
             .filter(|job| job.is_queued())
             .count();
-        figures.longest_queue = figures.longest_queue.max(queue);
-        if 10 * queue >= 9 * figures.longest_queue {
-            figures.plans.push((queue, took_ms));
+        results.longest_queue = results.longest_queue.max(queue_length);
+        if 10 * queue_length >= 9 * results.longest_queue {
+            results.plans.push((queue_length, elapsed_ms));
         }
         let commands = cluster.commands(&plan);
         if commands.is_empty() {
@@ -214,22 +217,22 @@ fn settle(cluster: &mut ModelCluster, figures: &mut Figures) -> anyhow::Result<(
             };
             match cluster.apply(command) {
                 Ok(_) => {}
-                // A job that starts again may have chosen a slot that an earlier command took. As
-                // on a leader, the next plan finds it another.
+                // A restarting job may have chosen a slot that an earlier command took. As on a
+                // real leader, the next plan finds another slot.
                 Err(_) if number > 0 => continue,
-                Err(refusal) => return Err(refusal.into()),
+                Err(rejection) => return Err(rejection.into()),
             }
             match resize {
                 Some((job, Resize::Shrink { .. })) => {
                     has_shrunk = true;
                     let is_paused = cluster.state.job(&job).is_some_and(|job| job.is_queued());
                     *if is_paused {
-                        &mut figures.pauses
+                        &mut results.pauses
                     } else {
-                        &mut figures.shrinks
+                        &mut results.shrinks
                     } += 1;
                 }
-                Some((_, Resize::Grow { .. })) => figures.growths += 1,
+                Some((_, Resize::Grow { .. })) => results.growths += 1,
                 Some((_, Resize::Readmit { .. })) | None => {}
             }
         }
@@ -239,29 +242,29 @@ fn settle(cluster: &mut ModelCluster, figures: &mut Figures) -> anyhow::Result<(
     }
 }
 
-fn table(figures: &Figures, entries: &[Entry], decisions_ms: &[f64]) -> String {
+fn table(results: &QueueResults, entries: &[TraceEntry], decisions_ms: &[f64]) -> String {
     let jobs = entries.len() as f64;
-    let alone = entries.iter().map(|entry| entry.minutes).sum::<f64>() / jobs;
-    let [slowdown, decision] = [figures.slowdowns.as_slice(), decisions_ms].map(|sorted| {
-        let [median, high, most] = [0.5, 0.99, 1.0].map(|share| quantile(sorted, share));
-        format!("{median:.2}, {high:.2}, {most:.2}")
+    let trace_mean = entries.iter().map(|entry| entry.minutes).sum::<f64>() / jobs;
+    let [slowdown, decision] = [results.slowdowns.as_slice(), decisions_ms].map(|sorted| {
+        let [median, p99, max] = [0.5, 0.99, 1.0].map(|share| quantile(sorted, share));
+        format!("{median:.2}, {p99:.2}, {max:.2}")
     });
-    let changes = [figures.shrinks, figures.pauses, figures.growths]
+    let changes = [results.shrinks, results.pauses, results.growths]
         .map(grouped)
         .join(", ");
-    let mut table = headed(&["", &format!("{} jobs", grouped(entries.len() as u64))]);
+    let mut table = table_with_headers(&["", &format!("{} jobs", grouped(entries.len() as u64))]);
     for row in [
         [
             "mean from submission to end, min",
-            &format!("{:.0}", figures.minutes.iter().sum::<f64>() / jobs),
+            &format!("{:.0}", results.minutes.iter().sum::<f64>() / jobs),
         ],
         [
             "mean in the trace, without waiting, min",
-            &format!("{alone:.0}"),
+            &format!("{trace_mean:.0}"),
         ],
         ["slowdown: median, 99 %, most", &slowdown],
         ["times that a job shrank, paused, grew", &changes],
-        ["longest queue", &grouped(figures.longest_queue as u64)],
+        ["longest queue", &grouped(results.longest_queue as u64)],
         [
             "a decision at that length, ms: median, 99 %, most",
             &decision,

@@ -1,5 +1,6 @@
-//! What the loss of a worker costs: Convoy, torchrun, which starts everything again, and torchft, which goes on without whoever
-//! is lost. Each trains a small network with three workers.
+//! `convoy bench recovery`: measures the cost of losing a worker in Convoy, torchrun (which
+//! restarts all workers) and torchft (which continues without the lost one). Each trains a small
+//! network on three workers. A *turn* is one run of one competitor, with several faults.
 
 mod group;
 mod leaders;
@@ -17,41 +18,39 @@ use serde_json::json;
 
 use super::arguments::RecoveryArguments;
 use super::elastic::{BATCH, DATA_SHARDS, write_dataset};
-use super::report::Report;
+use super::report::BenchReport;
 use crate::hosts::Hosts;
-use crate::small_job::Dataset;
+use crate::small_job::SyntheticDataset;
 use crate::statistics::rotation;
-use crate::workplace::Folder;
-use turn::{Disturbance, Disturbed, Joined, Outcome, Stage};
+use crate::support::ScratchFolder;
+use turn::{JoinSample, RecoverySample, TurnContext, TurnOutcome, WorkerFault};
 
-/// Workers of each contender.
-const MEMBERS: usize = 3;
-/// One may be lost.
+const WORKERS: usize = 3;
+/// Enough to survive the loss of one.
 const COORDINATORS: usize = 3;
-/// The version to compare with.
-const TORCHFT: &str = "0.2.0";
-/// It accepts newer ones as well, some of which lack what it imports.
-const TORCHFT_COMPANION: &str = "opentelemetry-sdk==1.39.0";
-/// Who says nothing for so long is lost, in every contender alike. It is what coordinators take by default.
-const SILENCE_MS: u32 = 3_000;
-/// A collective that is not over by then has failed, where nobody tells that a member is lost.
+const TORCHFT_VERSION: &str = "0.2.0";
+/// torchft also accepts newer versions, some of which lack what it imports.
+const TORCHFT_DEPENDENCY_PIN: &str = "opentelemetry-sdk==1.39.0";
+/// All competitors consider a worker lost after this much silence. The coordinators' default.
+const HEARTBEAT_TIMEOUT_MS: u32 = 3_000;
+/// A collective fails after this long if nothing else reports the lost member.
 const COLLECTIVE_TIMEOUT_MS: u32 = 30_000;
 
-/// Who loses workers.
+/// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "program", rename_all = "lowercase")]
-enum Contender {
+enum Competitor {
     Convoy,
     #[serde(rename = "convoy-tls")]
     ConvoyTls,
     Torchrun,
-    /// A replica is lost when its last heartbeat is so old.
+    /// A replica counts as lost after `heartbeat_ms` without a heartbeat.
     Torchft {
         heartbeat_ms: u32,
     },
 }
 
-impl Contender {
+impl Competitor {
     fn name(self) -> String {
         match self {
             Self::Convoy => "Convoy".to_owned(),
@@ -62,43 +61,45 @@ impl Contender {
     }
 }
 
-/// What PyTorch's contenders are told of time; Convoy's coordinators and workers have their defaults.
+/// Timeouts for torchrun and torchft; Convoy uses its defaults.
 #[derive(Clone, Copy, Debug)]
-struct Timers {
+struct Timeouts {
     heartbeat_timeout_ms: u32,
     collective_timeout_ms: u32,
 }
 
-impl Timers {
-    /// With a worker that says nothing every one of them takes the same time to act.
-    fn of(contender: Contender, disturbance: Disturbance) -> Self {
-        let heartbeat_timeout_ms = match contender {
-            Contender::Convoy | Contender::ConvoyTls | Contender::Torchrun => SILENCE_MS,
-            Contender::Torchft { heartbeat_ms } => heartbeat_ms,
+impl Timeouts {
+    /// For a silent worker the timeouts are equal, so all competitors detect it equally fast.
+    fn new(competitor: Competitor, fault: WorkerFault) -> Self {
+        let heartbeat_timeout_ms = match competitor {
+            Competitor::Convoy | Competitor::ConvoyTls | Competitor::Torchrun => {
+                HEARTBEAT_TIMEOUT_MS
+            }
+            Competitor::Torchft { heartbeat_ms } => heartbeat_ms,
         };
         Self {
             heartbeat_timeout_ms,
-            collective_timeout_ms: match disturbance {
-                Disturbance::Killed => COLLECTIVE_TIMEOUT_MS,
-                Disturbance::Silenced | Disturbance::Cut => SILENCE_MS,
+            collective_timeout_ms: match fault {
+                WorkerFault::Killed => COLLECTIVE_TIMEOUT_MS,
+                WorkerFault::Silenced | WorkerFault::Cut => HEARTBEAT_TIMEOUT_MS,
             },
         }
     }
 }
 
-/// What a contender did in all rounds.
+/// One competitor's results for one kind of fault, over all rounds.
 #[derive(Clone, Debug, Serialize)]
-struct Row {
-    contender: Contender,
-    disturbance: Disturbance,
-    turns: Vec<Outcome>,
+struct CompetitorResults {
+    contender: Competitor,
+    disturbance: WorkerFault,
+    turns: Vec<TurnOutcome>,
 }
 
-impl Row {
-    fn new(contender: Contender, disturbance: Disturbance) -> Self {
+impl CompetitorResults {
+    fn new(competitor: Competitor, fault: WorkerFault) -> Self {
         Self {
-            contender,
-            disturbance,
+            contender: competitor,
+            disturbance: fault,
             turns: Vec::new(),
         }
     }
@@ -108,106 +109,128 @@ impl Row {
         name.to_lowercase().replace([',', ' '], "")
     }
 
-    fn disturbed(&self) -> impl Iterator<Item = &Disturbed> {
+    fn recoveries(&self) -> impl Iterator<Item = &RecoverySample> {
         self.turns.iter().flat_map(|turn| &turn.disturbed)
     }
 
-    fn joined(&self) -> impl Iterator<Item = &Joined> {
+    fn joins(&self) -> impl Iterator<Item = &JoinSample> {
         self.turns.iter().flat_map(|turn| &turn.joined)
     }
 }
 
-/// What all turns have in common.
+/// Settings and resources shared by all turns.
 #[derive(Clone, Copy)]
-struct Turns<'a> {
+struct RecoveryBench<'a> {
     spawner: &'a Spawner,
     hosts: &'a Hosts,
-    report: &'a Report,
-    dataset: &'a Dataset,
-    below: &'a Path,
+    report: &'a BenchReport,
+    dataset: &'a SyntheticDataset,
+    root: &'a Path,
     rounds: u32,
     with_tls: bool,
 }
 
-/// Measures everything that was asked for, prints it and writes it.
+/// Runs the requested measurements, prints tables and writes the JSON report.
 pub(super) async fn run(arguments: &RecoveryArguments, spawner: &Spawner) -> anyhow::Result<()> {
-    let report = Report::begin(&arguments.common, spawner).await?;
+    let report = BenchReport::start(&arguments.common, spawner).await?;
     if let Some(python) = report.python() {
-        let torchft = python.ensure(spawner, ("torchft", TORCHFT), TORCHFT_COMPANION);
+        let torchft = python.ensure_package(
+            spawner,
+            ("torchft", TORCHFT_VERSION),
+            TORCHFT_DEPENDENCY_PIN,
+        );
         torchft.await?;
     }
-    let folder = Folder::create(&arguments.data_dir, "bench-recovery")?;
+    let folder = ScratchFolder::create(&arguments.data_dir, "bench-recovery")?;
     let dataset = write_dataset(folder.path())?;
-    let turns = Turns {
+    let bench = RecoveryBench {
         spawner,
-        hosts: &Hosts::here(),
+        hosts: &Hosts::local(),
         report: &report,
         dataset: &dataset,
-        below: folder.path(),
+        root: folder.path(),
         rounds: arguments.common.rounds.get(),
         with_tls: arguments.tls,
     };
-    let killed = turns
-        .all(
-            Disturbance::Killed,
+    let killed = bench
+        .run_rounds(
+            WorkerFault::Killed,
             arguments.kills,
             &arguments.heartbeats_ms,
         )
         .await?;
     if arguments.kills > 0 {
-        print_line(table::disturbed("a worker is killed (SIGKILL)", &killed));
-        table::joined(&killed).into_iter().for_each(print_line);
+        print_line(table::recoveries("a worker is killed (SIGKILL)", &killed));
+        table::joins(&killed).into_iter().for_each(print_line);
     }
-    let silenced = turns
-        .all(Disturbance::Silenced, arguments.silences, &[SILENCE_MS])
+    let silenced = bench
+        .run_rounds(
+            WorkerFault::Silenced,
+            arguments.silences,
+            &[HEARTBEAT_TIMEOUT_MS],
+        )
         .await?;
     if arguments.silences > 0 {
-        let what = format!("a worker falls silent (SIGSTOP), which all bear for {SILENCE_MS} ms");
-        print_line(table::disturbed(&what, &silenced));
+        let title = format!(
+            "a worker falls silent (SIGSTOP), which all bear for {HEARTBEAT_TIMEOUT_MS} ms"
+        );
+        print_line(table::recoveries(&title, &silenced));
     }
-    let cut = turns.cuts(arguments.cuts).await?;
+    let cut = bench.run_partitions(arguments.cuts).await?;
     let mut leaders = None;
     if arguments.leader_kills > 0 {
-        let folder = turns.below.join("leaders");
-        let figures = leaders::measure(turns.stage(&folder), arguments.leader_kills).await?;
-        print_line(table::leaders(&figures));
-        leaders = Some(figures);
+        let folder = bench.root.join("leaders");
+        let results = leaders::measure(bench.context(&folder), arguments.leader_kills).await?;
+        print_line(table::failovers(&results));
+        leaders = Some(results);
     }
     report.write(json!({
         "benchmark": "recovery",
-        "workers": MEMBERS,
+        "workers": WORKERS,
         "coordinators": COORDINATORS,
         "batch": BATCH,
         "data_shards": DATA_SHARDS,
-        "torchft": report.python().map(|_| TORCHFT),
+        "torchft": report.python().map(|_| TORCHFT_VERSION),
         "killed": killed,
         "silenced": silenced,
         "cut": cut,
         "leader_killed": leaders,
     }))?;
-    fail_with_ours(killed.iter().chain(&silenced).chain(&cut))
+    ensure_convoy_recovered(killed.iter().chain(&silenced).chain(&cut))
 }
 
 /// # Errors
-/// If Convoy did not go on after each disturbance: that is no figure but a defect.
-fn fail_with_ours<'a>(mut rows: impl Iterator<Item = &'a Row>) -> anyhow::Result<()> {
+/// If Convoy failed to recover from a fault, which is a bug rather than a result.
+fn ensure_convoy_recovered<'a>(
+    mut rows: impl Iterator<Item = &'a CompetitorResults>,
+) -> anyhow::Result<()> {
     let failure = rows
         .by_ref()
-        .filter(|row| matches!(row.contender, Contender::Convoy | Contender::ConvoyTls))
-        .find_map(|row| row.turns.iter().find_map(|turn| turn.failed.as_ref()));
+        .filter(|competitor_results| {
+            matches!(
+                competitor_results.contender,
+                Competitor::Convoy | Competitor::ConvoyTls
+            )
+        })
+        .find_map(|competitor_results| {
+            competitor_results
+                .turns
+                .iter()
+                .find_map(|turn| turn.failed.as_ref())
+        });
     match failure {
         Some(failure) => bail!("Convoy did not go on: {}", one_line(failure)),
         None => Ok(()),
     }
 }
 
-impl Turns<'_> {
-    /// Links are cut between machines of their own, where this one can make them.
-    async fn cuts(&self, times: u32) -> anyhow::Result<Vec<Row>> {
-        if times == 0 {
+impl RecoveryBench<'_> {
+    /// Measures network partitions. Skipped if network namespaces can't be created.
+    async fn run_partitions(&self, fault_count: u32) -> anyhow::Result<Vec<CompetitorResults>> {
+        if fault_count == 0 {
             return Ok(Vec::new());
         }
-        let hosts = match Hosts::make(self.spawner, self.below, MEMBERS as u8).await {
+        let hosts = match Hosts::create_namespaces(self.spawner, self.root, WORKERS as u8).await {
             Ok(hosts) => hosts,
             Err(error) => {
                 let reason = format!("{error:#}").replace('\n', " ");
@@ -218,70 +241,88 @@ impl Turns<'_> {
                 return Ok(Vec::new());
             }
         };
-        let turns = Turns {
+        let bench = RecoveryBench {
             hosts: &hosts,
             ..*self
         };
-        let cut = turns.all(Disturbance::Cut, times, &[SILENCE_MS]).await?;
-        let what = format!(
-            "a worker's machine is cut off, which all bear for {SILENCE_MS} ms (torchrun is left out: its workers share one)"
+        let cut = bench
+            .run_rounds(WorkerFault::Cut, fault_count, &[HEARTBEAT_TIMEOUT_MS])
+            .await?;
+        let title = format!(
+            "a worker's machine is cut off, which all bear for {HEARTBEAT_TIMEOUT_MS} ms (torchrun is left out: its workers share one)"
         );
-        print_line(table::disturbed(&what, &cut));
+        print_line(table::recoveries(&title, &cut));
         Ok(cut)
     }
 
-    /// Every contender in every round, which together disturb each so many times.
-    async fn all(
+    /// Injects `fault_count` faults into each competitor, spread over the rounds.
+    async fn run_rounds(
         &self,
-        disturbance: Disturbance,
-        times: u32,
+        fault: WorkerFault,
+        fault_count: u32,
         heartbeats_ms: &[u32],
-    ) -> anyhow::Result<Vec<Row>> {
-        let contenders = self.contenders(disturbance, heartbeats_ms);
-        let mut rows: Vec<_> = contenders
-            .map(|contender| Row::new(contender, disturbance))
+    ) -> anyhow::Result<Vec<CompetitorResults>> {
+        let competitors = self.competitors(fault, heartbeats_ms);
+        let mut rows: Vec<_> = competitors
+            .map(|competitor| CompetitorResults::new(competitor, fault))
             .collect();
         for round in 0..self.rounds {
-            let places = places(times, round, self.rounds);
-            if places.is_empty() {
+            let targets = round_targets(fault_count, round, self.rounds);
+            if targets.is_empty() {
                 continue;
             }
-            for place in rotation(rows.len(), round as usize) {
-                self.round(&mut rows[place], &places).await?;
+            for index in rotation(rows.len(), round as usize) {
+                self.run_round(&mut rows[index], &targets).await?;
             }
-            let done = u64::from(done(times, round, self.rounds));
-            eprint_line(format_args!("{} of {times}", count(done, "disturbance")));
+            let done = u64::from(faults_after_round(fault_count, round, self.rounds));
+            eprint_line(format_args!(
+                "{} of {fault_count}",
+                count(done, "disturbance")
+            ));
         }
         Ok(rows)
     }
 
-    /// A contender that does not go on after a disturbance starts anew for the next.
-    async fn round(&self, row: &mut Row, places: &[usize]) -> anyhow::Result<()> {
-        let mut left = places;
-        while !left.is_empty() {
-            let number = row.turns.len();
-            let folder = self.below.join(format!("{}-{number}", row.folder_name()));
-            let stage = self.stage(&folder);
-            let outcome = turn::turn(stage, row.contender, row.disturbance, left).await?;
-            left = &left[outcome.disturbed.len()..];
-            row.turns.push(outcome);
+    /// Injects a fault into each target. A competitor that fails to recover is restarted for the
+    /// next fault.
+    async fn run_round(
+        &self,
+        competitor_results: &mut CompetitorResults,
+        targets: &[usize],
+    ) -> anyhow::Result<()> {
+        let mut remaining = targets;
+        while !remaining.is_empty() {
+            let number = competitor_results.turns.len();
+            let folder = self
+                .root
+                .join(format!("{}-{number}", competitor_results.folder_name()));
+            let context = self.context(&folder);
+            let outcome = turn::run_turn(
+                context,
+                competitor_results.contender,
+                competitor_results.disturbance,
+                remaining,
+            )
+            .await?;
+            remaining = &remaining[outcome.disturbed.len()..];
+            competitor_results.turns.push(outcome);
         }
         Ok(())
     }
 
-    fn contenders(
+    fn competitors(
         &self,
-        disturbance: Disturbance,
+        fault: WorkerFault,
         heartbeats_ms: &[u32],
-    ) -> impl Iterator<Item = Contender> {
-        let torchrun = match disturbance {
-            Disturbance::Killed | Disturbance::Silenced => Some(Contender::Torchrun),
-            // It starts all workers on its own machine.
-            Disturbance::Cut => None,
+    ) -> impl Iterator<Item = Competitor> {
+        let torchrun = match fault {
+            WorkerFault::Killed | WorkerFault::Silenced => Some(Competitor::Torchrun),
+            // torchrun starts all workers on one host, so there is no link to cut.
+            WorkerFault::Cut => None,
         };
-        let others = heartbeats_ms
+        let baselines = heartbeats_ms
             .iter()
-            .map(|heartbeat_ms| Contender::Torchft {
+            .map(|heartbeat_ms| Competitor::Torchft {
                 heartbeat_ms: *heartbeat_ms,
             })
             .chain(torchrun);
@@ -289,14 +330,14 @@ impl Turns<'_> {
             Some(_) => usize::MAX,
             None => 0,
         };
-        [Contender::Convoy]
+        [Competitor::Convoy]
             .into_iter()
-            .chain(self.with_tls.then_some(Contender::ConvoyTls))
-            .chain(others.take(count))
+            .chain(self.with_tls.then_some(Competitor::ConvoyTls))
+            .chain(baselines.take(count))
     }
 
-    fn stage<'a>(&'a self, folder: &'a Path) -> Stage<'a> {
-        Stage {
+    fn context<'a>(&'a self, folder: &'a Path) -> TurnContext<'a> {
+        TurnContext {
             spawner: self.spawner,
             hosts: self.hosts,
             folder,
@@ -306,19 +347,19 @@ impl Turns<'_> {
     }
 }
 
-/// How many of so many disturbances are done after a round.
-fn done(times: u32, round: u32, rounds: u32) -> u32 {
-    let done = u64::from(times) * (u64::from(round) + 1) / u64::from(rounds);
-    u32::try_from(done).unwrap_or(times)
+/// The number of faults injected by the end of `round`.
+fn faults_after_round(fault_count: u32, round: u32, rounds: u32) -> u32 {
+    let done = u64::from(fault_count) * (u64::from(round) + 1) / u64::from(rounds);
+    u32::try_from(done).unwrap_or(fault_count)
 }
 
-/// Whom a round disturbs: all workers in turn, over all rounds.
-fn places(times: u32, round: u32, rounds: u32) -> Vec<usize> {
+/// The indexes of the workers that `round` targets, round-robin across all rounds.
+fn round_targets(fault_count: u32, round: u32, rounds: u32) -> Vec<usize> {
     let before = round
         .checked_sub(1)
-        .map_or(0, |round| done(times, round, rounds));
-    let numbers = before..done(times, round, rounds);
-    numbers.map(|number| number as usize % MEMBERS).collect()
+        .map_or(0, |round| faults_after_round(fault_count, round, rounds));
+    let numbers = before..faults_after_round(fault_count, round, rounds);
+    numbers.map(|number| number as usize % WORKERS).collect()
 }
 
 #[cfg(test)]
@@ -326,27 +367,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounds_share_the_disturbances_and_every_worker_has_its_turn() {
-        let all = |times, rounds| -> Vec<Vec<usize>> {
+    fn faults_are_spread_over_rounds_and_workers() {
+        let targets = |fault_count, rounds| -> Vec<Vec<usize>> {
             (0..rounds)
-                .map(|round| places(times, round, rounds))
+                .map(|round| round_targets(fault_count, round, rounds))
                 .collect()
         };
-        assert_eq!(all(5, 2), [vec![0, 1], vec![2, 0, 1]]);
-        assert_eq!(all(2, 3), [vec![], vec![0], vec![1]]);
-        assert_eq!(all(20, 5).concat().len(), 20);
-        assert_eq!(all(0, 1), [vec![0; 0]]);
+        assert_eq!(targets(5, 2), [vec![0, 1], vec![2, 0, 1]]);
+        assert_eq!(targets(2, 3), [vec![], vec![0], vec![1]]);
+        assert_eq!(targets(20, 5).concat().len(), 20);
+        assert_eq!(targets(0, 1), [vec![0; 0]]);
     }
 
     #[test]
-    fn silence_takes_the_same_time_everywhere() {
-        let torchft = Contender::Torchft {
-            heartbeat_ms: SILENCE_MS,
+    fn silent_worker_has_the_same_timeout_in_all_competitors() {
+        let torchft = Competitor::Torchft {
+            heartbeat_ms: HEARTBEAT_TIMEOUT_MS,
         };
-        for contender in [Contender::Torchrun, torchft] {
-            let timers = Timers::of(contender, Disturbance::Silenced);
-            assert_eq!(timers.heartbeat_timeout_ms, SILENCE_MS);
-            assert_eq!(timers.collective_timeout_ms, SILENCE_MS);
+        for competitor in [Competitor::Torchrun, torchft] {
+            let timeouts = Timeouts::new(competitor, WorkerFault::Silenced);
+            assert_eq!(timeouts.heartbeat_timeout_ms, HEARTBEAT_TIMEOUT_MS);
+            assert_eq!(timeouts.collective_timeout_ms, HEARTBEAT_TIMEOUT_MS);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What every benchmark begins and ends with: where it runs, against what, and the file.
+//! Setup and output shared by all benchmarks: machine details, the Python for baselines, the
+//! `--json` file and table formatting.
 
 use std::path::PathBuf;
 
@@ -14,8 +15,8 @@ use super::machine::Machine;
 use super::python::Python;
 use crate::statistics::Spread;
 
-/// A benchmark in progress.
-pub(super) struct Report {
+/// The environment of a running benchmark, and where its results go.
+pub(super) struct BenchReport {
     /// None for a benchmark on other machines.
     machine: Option<Machine>,
     python: Option<Python>,
@@ -23,9 +24,9 @@ pub(super) struct Report {
     file: Option<PathBuf>,
 }
 
-impl Report {
-    /// Looks at the machine, for a Python, and whether the file can be written.
-    pub(super) async fn begin(
+impl BenchReport {
+    /// Inspects the machine, finds Python, and checks that the `--json` file is writable.
+    pub(super) async fn start(
         arguments: &CommonArguments,
         spawner: &Spawner,
     ) -> anyhow::Result<Self> {
@@ -34,15 +35,15 @@ impl Report {
         Ok(report)
     }
 
-    /// The same for contenders that are no scripts.
+    /// Like [`Self::start`], for benchmarks without Python baselines.
     pub(super) fn without_python(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
-        let mut report = Self::of_cluster(rounds, file)?;
-        eprint_line(report.machine.insert(Machine::look()).summary());
+        let mut report = Self::for_cluster(rounds, file)?;
+        eprint_line(report.machine.insert(Machine::detect()).summary());
         Ok(report)
     }
 
-    /// Looks only at whether the file can be written.
-    pub(super) fn of_cluster(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
+    /// For benchmarks on other machines: only checks that the `--json` file is writable.
+    pub(super) fn for_cluster(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
         let file = file.json.clone();
         if let Some(file) = &file {
             result_file::check("--json", file)?;
@@ -55,38 +56,37 @@ impl Report {
         })
     }
 
-    /// What runs the contenders of Python, if they are wanted.
+    /// `None` if Python baselines are disabled.
     pub(super) fn python(&self) -> Option<&Python> {
         self.python.as_ref()
     }
 
-    /// Writes the file, if one is wanted: `figures` and what they depend on.
-    pub(super) fn write(&self, mut figures: Value) -> anyhow::Result<()> {
+    /// Writes `results`, machine details and versions to the `--json` file, if one was requested.
+    pub(super) fn write(&self, mut results: Value) -> anyhow::Result<()> {
         let Some(file) = &self.file else {
             return Ok(());
         };
-        figures["machine"] = json!(self.machine);
-        figures["rounds"] = json!(self.rounds);
-        figures["versions"] = json!({
+        results["machine"] = json!(self.machine);
+        results["rounds"] = json!(self.rounds);
+        results["versions"] = json!({
             "convoy": env!("CARGO_PKG_VERSION"),
-            "torch": self.python.as_ref().map(|_| Python::torch()),
+            "torch": self.python.as_ref().map(|_| Python::torch_version()),
         });
-        result_file::write(file, &figures)?;
+        result_file::write(file, &results)?;
         print_line(format_args!("every time is in {}", file.display()));
         Ok(())
     }
 }
 
-/// A table of figures under these heads.
-pub(super) fn headed(heads: &[&str]) -> Table {
+pub(super) fn table_with_headers(headers: &[&str]) -> Table {
     let mut table = Table::new();
     table
         .load_style(UTF8_FULL_CONDENSED)
-        .set_header(heads.iter().copied());
+        .set_header(headers.iter().copied());
     table
 }
 
-/// `1.25 [1.10 - 1.31]`.
-pub(super) fn ratio_text(ratio: Spread) -> String {
+/// Formats median, minimum and maximum as `1.25 [1.10 - 1.31]`.
+pub(super) fn format_ratio(ratio: Spread) -> String {
     format!("{:.2} [{:.2} - {:.2}]", ratio.median, ratio.min, ratio.max)
 }

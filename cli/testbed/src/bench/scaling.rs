@@ -1,4 +1,5 @@
-//! `convoy bench scaling`: one job spec with several numbers of workers, each as a job of its own.
+//! `convoy bench scaling`: measures how throughput scales, by running one spec as a separate job
+//! for each worker count.
 
 mod plot;
 
@@ -19,18 +20,18 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::arguments::FileArguments;
-use super::cluster::{ClusterArguments, Runner, Training, nodes};
-use super::report::{Report, headed};
+use super::cluster::{ClusterArguments, JobRunner, RunningJob, job_nodes};
+use super::report::{BenchReport, table_with_headers};
 use crate::statistics::rotation;
 
-/// Steps that are not measured, and that are at least.
+/// The minimum number of steps, for both the warm-up and the measurement.
 const MIN_STEPS: u64 = 3;
-/// So that a small dataset lasts for the measurement.
+/// Keeps a job with a small dataset running throughout the measurement.
 const MIN_EPOCHS: u32 = 100_000;
-/// A job's name has at most 64 bytes.
+/// Job names are limited to 64 bytes, including the `-scaling` suffix.
 const MAX_STEM_BYTES: usize = 56;
 
-/// Where the time of a step goes, in the order of [`Point::parts_ms`].
+/// The phases of a step, in the order of [`ScalingPoint::parts_ms`].
 const PARTS: [&str; 5] = ["data", "forward", "backward", "all-reduce", "update"];
 
 #[derive(Debug, Args)]
@@ -40,7 +41,7 @@ pub struct ScalingArguments {
     /// Numbers of workers, such as 1,2,4,8.
     #[arg(long, required = true, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_DATA_SHARDS)))]
     workers: Vec<u32>,
-    /// Seconds for which each job is measured, after a quarter as long to warm up.
+    /// Seconds to measure each job, after a warm-up of a quarter of that time.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// Jobs for each number of workers, in rotated order; the median one is shown.
@@ -55,27 +56,30 @@ pub struct ScalingArguments {
     pub(super) cluster: ClusterArguments,
 }
 
-/// What one job did.
+/// The measurements of one job.
 #[derive(Clone, Debug, Serialize)]
-struct Point {
+struct ScalingPoint {
     workers: u32,
     nodes: usize,
-    /// In training steps, without evaluations and checkpoints.
+    /// Excludes time spent on evaluations and checkpoints.
     images_per_second: f64,
-    /// Images a second for each worker, relative to the job with the fewest workers.
+    /// Throughput per worker, relative to the job with the fewest workers.
     efficiency: f64,
     step_ms: f64,
-    /// `step_ms`, divided as the workers report.
+    /// `step_ms`, split in the proportions that the workers report.
     parts_ms: [f64; PARTS.len()],
 }
 
-/// Measures each number of workers, prints the result and writes it.
-pub(super) async fn run(arguments: &ScalingArguments, runner: &mut Runner) -> anyhow::Result<()> {
-    let report = Report::of_cluster(arguments.rounds.get(), &arguments.file)?;
+/// Measures each worker count, prints a table and writes the requested files.
+pub(super) async fn run(
+    arguments: &ScalingArguments,
+    runner: &mut JobRunner,
+) -> anyhow::Result<()> {
+    let report = BenchReport::for_cluster(arguments.rounds.get(), &arguments.file)?;
     if let Some(file) = &arguments.plot {
         let is_svg = file
             .extension()
-            .is_some_and(|ending| ending.eq_ignore_ascii_case("svg"));
+            .is_some_and(|extension| extension.eq_ignore_ascii_case("svg"));
         ensure!(
             is_svg,
             UsageError("--plot writes SVG: give it a name that ends with .svg".to_owned())
@@ -105,7 +109,7 @@ pub(super) async fn run(arguments: &ScalingArguments, runner: &mut Runner) -> an
         rounds[index].push(point);
         runner.clean_up().await;
     }
-    let all = Vec::from_iter(
+    let rates_by_round = Vec::from_iter(
         rounds
             .iter()
             .map(|points| Vec::from_iter(points.iter().map(|point| point.images_per_second))),
@@ -122,46 +126,52 @@ pub(super) async fn run(arguments: &ScalingArguments, runner: &mut Runner) -> an
         "global_batch": spec.training.global_batch,
         "parts": PARTS,
         "rows": points,
-        "images_per_second_by_round": all,
+        "images_per_second_by_round": rates_by_round,
     }))
 }
 
 async fn prepare(
     arguments: &ScalingArguments,
     counts: &[u32],
-    runner: &Runner,
+    runner: &JobRunner,
 ) -> anyhow::Result<JobSpec> {
     let mut spec: JobSpec = convoy_documents::read_unresolved(&arguments.spec)?;
     for workers in counts {
         spec.check_workers(*workers)?;
     }
-    let (slots, most) = (
+    let (slots, max_workers) = (
         runner.slots().await?.iter().sum::<u32>(),
         counts.last().copied().unwrap_or(0),
     );
     ensure!(
-        most <= slots,
-        "{most} workers need as many slots, and the nodes have {slots}: leave that number out of --workers"
+        max_workers <= slots,
+        "{max_workers} workers need as many slots, and the nodes have {slots}: leave that number out of --workers"
     );
     spec.name = format!("{:.MAX_STEM_BYTES$}-scaling", spec.name);
     spec.training.epochs = spec.training.epochs.max(MIN_EPOCHS);
     let folder = convoy_documents::base_folder(&arguments.spec)?;
     runner
-        .ship(&mut spec, &folder, &|line| eprint_line(line))
+        .upload_inputs(&mut spec, &folder, &|line| eprint_line(line))
         .await?;
     Ok(spec)
 }
 
-async fn measure(job: &mut Training, workers: u32, length: Duration) -> anyhow::Result<Point> {
-    let progress = |job: &Training| job.view.progress.clone().unwrap_or_default();
+async fn measure(
+    job: &mut RunningJob,
+    workers: u32,
+    duration: Duration,
+) -> anyhow::Result<ScalingPoint> {
+    let progress = |job: &RunningJob| job.view.progress.clone().unwrap_or_default();
     let step = |progress: &v1::Progress| progress.position.map_or(0, |position| position.step);
-    let began = Instant::now();
-    while !job.is_finished() && (step(&progress(job)) < MIN_STEPS || began.elapsed() < length / 4) {
+    let started = Instant::now();
+    while !job.is_finished()
+        && (step(&progress(job)) < MIN_STEPS || started.elapsed() < duration / 4)
+    {
         job.next().await?;
     }
-    let (first, began, mut times) = (progress(job), Instant::now(), Vec::new());
+    let (first, started, mut times) = (progress(job), Instant::now(), Vec::new());
     while !job.is_finished()
-        && (step(&progress(job)) < step(&first) + MIN_STEPS || began.elapsed() < length)
+        && (step(&progress(job)) < step(&first) + MIN_STEPS || started.elapsed() < duration)
     {
         job.next().await?;
         times.extend(
@@ -196,9 +206,9 @@ async fn measure(job: &mut Training, workers: u32, length: Duration) -> anyhow::
         std::array::from_fn::<_, { PARTS.len() }, _>(sum_us),
         1e3 * seconds / steps as f64,
     );
-    Ok(Point {
+    Ok(ScalingPoint {
         workers,
-        nodes: nodes(&job.view).len(),
+        nodes: job_nodes(&job.view).len(),
         images_per_second: last.samples.saturating_sub(first.samples) as f64 / seconds,
         efficiency: 1.0,
         step_ms,
@@ -206,41 +216,41 @@ async fn measure(job: &mut Training, workers: u32, length: Duration) -> anyhow::
     })
 }
 
-/// The median job of each number of workers, with its efficiency.
-fn medians(rounds: Vec<Vec<Point>>) -> Vec<Point> {
-    let median = |mut points: Vec<Point>| {
-        points.sort_by(|one, other| one.images_per_second.total_cmp(&other.images_per_second));
+/// Picks the median job for each worker count, and computes its efficiency.
+fn medians(rounds: Vec<Vec<ScalingPoint>>) -> Vec<ScalingPoint> {
+    let median = |mut points: Vec<ScalingPoint>| {
+        points.sort_by(|a, b| a.images_per_second.total_cmp(&b.images_per_second));
         points.get(points.len() / 2).cloned()
     };
     let mut points = Vec::from_iter(rounds.into_iter().filter_map(median));
-    let each = |point: &Point| point.images_per_second / f64::from(point.workers);
-    let base = points.first().map_or(1.0, each);
+    let per_worker = |point: &ScalingPoint| point.images_per_second / f64::from(point.workers);
+    let base = points.first().map_or(1.0, per_worker);
     for point in &mut points {
-        point.efficiency = each(point) / base;
+        point.efficiency = per_worker(point) / base;
     }
     points
 }
 
-fn table(points: &[Point]) -> String {
+fn table(points: &[ScalingPoint]) -> String {
     // An epoch is cut into equal steps, which can be smaller than the global batch.
     let images = points
         .first()
         .map_or(0.0, |point| point.images_per_second * point.step_ms / 1e3);
-    let heads = ["workers", "nodes", "images/s", "efficiency", "step, ms"];
-    let mut table = headed(&[heads, PARTS].concat());
+    let headers = ["workers", "nodes", "images/s", "efficiency", "step, ms"];
+    let mut table = table_with_headers(&[headers, PARTS].concat());
     for point in points {
-        let figures = [
+        let cells = [
             point.workers.to_string(),
             point.nodes.to_string(),
             grouped(point.images_per_second.round() as u64),
             percent_roughly(point.efficiency),
             format!("{:.1}", point.step_ms),
         ];
-        let all_ms = point.parts_ms.iter().sum::<f64>().max(f64::MIN_POSITIVE);
+        let total_ms = point.parts_ms.iter().sum::<f64>().max(f64::MIN_POSITIVE);
         table.add_row(
-            figures
+            cells
                 .into_iter()
-                .chain(point.parts_ms.map(|ms| percent_roughly(ms / all_ms))),
+                .chain(point.parts_ms.map(|ms| percent_roughly(ms / total_ms))),
         );
     }
     format!(

@@ -1,6 +1,7 @@
-//! `convoy bench train`: training steps, or everything from file to update, beside PyTorch's.
+//! `convoy bench train`: compares training speed with PyTorch, either on batches in memory or end
+//! to end from files. In each round, every competitor gets one *turn* of timed steps.
 
-mod contender;
+mod competitor;
 mod groups;
 mod table;
 mod workload;
@@ -15,61 +16,63 @@ use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use self::contender::{Contender, end_to_end_contenders, pytorch_steps, step_contenders};
-use self::groups::Groups;
+use self::competitor::{Competitor, end_to_end_competitors, pytorch_variants, step_competitors};
+use self::groups::CompetitorGroups;
 use self::workload::Workload;
 use super::arguments::{ModelArgument, TrainArguments};
-use super::group::{Answer, Parts};
-use super::python::{self, Errors, Python};
-use super::report::Report;
+use super::group::{StepBreakdown, TurnResult};
+use super::python::{self, Python, StderrMode};
+use super::report::BenchReport;
 use crate::statistics::{Spread, rotation, slowest};
 
-/// Untimed steps of each turn: caches and pages are the other contenders' when it begins.
+/// Untimed steps at the start of a turn, when caches still hold the previous competitor's data.
 const WARM_UP_STEPS: u32 = 1;
-/// The same where batches are prepared ahead, until the first ones are used up, which cost nobody's time; and where kernels are chosen first.
+/// The warm-up when prefetched batches, which would be free, must be used up, or GPU kernels
+/// chosen.
 const LONG_WARM_UP_STEPS: u32 = 10;
 const END_TO_END_STEPS: u32 = 60;
 
-/// What was measured of one workload with one number of workers.
+/// The results for one workload and worker count.
 #[derive(Debug, Serialize)]
-pub(super) struct Case {
+pub(super) struct BenchCase {
     workload: Workload,
     workers: u32,
     steps: u32,
     end_to_end: bool,
     groups: Vec<Value>,
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<CompetitorResults>,
 }
 
-/// What one contender did there.
+/// One competitor's results within a case.
 #[derive(Clone, Debug, Serialize)]
-struct Outcome {
-    contender: Contender,
-    /// Every timed step of every round, at the slowest member.
+struct CompetitorResults {
+    contender: Competitor,
+    /// The slowest member's time for each timed step, by round.
     step_seconds: Vec<Vec<f64>>,
-    /// The mean step of each round, so that a wait for data or a repeated step counts whenever it comes.
+    /// Mean step time per round. Unlike a median, it includes occasional data waits and repeated
+    /// steps.
     round_seconds: Vec<f64>,
     /// Timed steps that were computed again because a gradient outgrew its scale.
     repeated_steps: u64,
-    /// After the last step; random data of the same kind for all.
+    /// The loss after the last step. All competitors get the same kind of random data.
     loss: f64,
-    /// Where the time of a step went, of each member in each round.
-    parts: Vec<Parts>,
-    /// With `--memory`: the most resident memory that any of its processes had, libraries included.
+    /// One entry per member and round.
+    parts: Vec<StepBreakdown>,
+    /// With `--memory`: the highest peak resident memory of its processes, including libraries.
     #[serde(skip_serializing_if = "Option::is_none")]
     peak_bytes: Option<u64>,
 }
 
-/// Measures everything that was asked for, prints it and writes it.
+/// Runs the requested cases, prints their tables and writes the JSON report.
 pub(super) async fn run(arguments: &TrainArguments, spawner: &Spawner) -> anyhow::Result<()> {
     let workloads = workloads(arguments)?;
     if arguments.gpu {
-        // Before a PyTorch is installed for it.
+        // Check for a usable GPU before installing PyTorch.
         let mut check = WorkerProgram::find_with_libtorch()?.command();
         check.args(["--check", "--gpu"]);
-        python::run(spawner, check, &[], Errors::Kept).await?;
+        python::run(spawner, check, &[], StderrMode::Capture).await?;
     }
-    let report = Report::begin(&arguments.common, spawner).await?;
+    let report = BenchReport::start(&arguments.common, spawner).await?;
     let mut cases = Vec::new();
     for workload in workloads {
         for workers in &arguments.workers {
@@ -102,7 +105,7 @@ fn workloads(arguments: &TrainArguments) -> anyhow::Result<Vec<Workload>> {
     let (batch, gpu) = (arguments.batch, arguments.gpu);
     let built_in = |model: &ModelArgument| Workload::new(*model, batch, data.as_deref(), gpu);
     let workloads: Vec<_> = match &arguments.file {
-        Some(file) => vec![Workload::of_file(file, batch, gpu)?],
+        Some(file) => vec![Workload::from_file(file, batch, gpu)?],
         None => models.iter().map(built_in).collect(),
     };
     for workload in &workloads {
@@ -138,14 +141,14 @@ async fn measure(
     python: Option<&Python>,
     workload: &Workload,
     workers: u32,
-) -> anyhow::Result<Case> {
+) -> anyhow::Result<BenchCase> {
     let modes = arguments.modes();
-    let contenders = if arguments.end_to_end {
-        end_to_end_contenders(&modes, &arguments.shards, workers, python.is_some())
+    let competitors = if arguments.end_to_end {
+        end_to_end_competitors(&modes, &arguments.shards, workers, python.is_some())
     } else {
-        let formats = pytorch_steps(arguments.gpu, arguments.compile);
+        let formats = pytorch_variants(arguments.gpu, arguments.compile);
         let formats = if python.is_some() { formats } else { &[] };
-        step_contenders(&modes, &arguments.shards, workers, formats)
+        step_competitors(&modes, &arguments.shards, workers, formats)
     };
     let default_steps = if arguments.end_to_end {
         END_TO_END_STEPS
@@ -154,37 +157,44 @@ async fn measure(
     };
     let steps = arguments.steps.unwrap_or(default_steps);
     let mut groups =
-        Groups::start(spawner, python, workload, arguments, workers, &contenders).await?;
+        CompetitorGroups::start(spawner, python, workload, arguments, workers, &competitors)
+            .await?;
     eprint_line(format_args!(
         "{} with {workers} workers: ready",
         workload.name()
     ));
-    let mut outcomes: Vec<_> = contenders.into_iter().map(Outcome::new).collect();
+    let mut outcomes: Vec<_> = competitors
+        .into_iter()
+        .map(CompetitorResults::new)
+        .collect();
     for round in 0..arguments.common.rounds.get() {
-        for place in rotation(outcomes.len(), round as usize) {
-            let outcome = &mut outcomes[place];
-            let turn = outcome.contender.turn(steps, warm_up(arguments));
-            let answers = groups.turn(place, &turn).await?;
-            outcome.add(answers);
+        for competitor_index in rotation(outcomes.len(), round as usize) {
+            let competitor_results = &mut outcomes[competitor_index];
+            let turn = competitor_results
+                .contender
+                .turn_request(steps, warm_up_steps(arguments));
+            let results = groups.run_turn(competitor_index, &turn).await?;
+            competitor_results.record_turn(results);
         }
         eprint_line(format_args!("round {} done", round + 1));
     }
-    for (index, outcome) in outcomes.iter_mut().enumerate().filter(|_| arguments.memory) {
-        outcome.peak_bytes = groups.peak_bytes(index);
+    for (index, competitor_results) in outcomes.iter_mut().enumerate().filter(|_| arguments.memory)
+    {
+        competitor_results.peak_bytes = groups.peak_bytes(index);
     }
-    let facts = groups.facts();
-    groups.end().await?;
-    Ok(Case {
+    let metadata = groups.metadata();
+    groups.shutdown().await?;
+    Ok(BenchCase {
         workload: workload.clone(),
         workers,
         steps,
         end_to_end: arguments.end_to_end,
-        groups: facts,
+        groups: metadata,
         outcomes,
     })
 }
 
-fn warm_up(arguments: &TrainArguments) -> u32 {
+fn warm_up_steps(arguments: &TrainArguments) -> u32 {
     if arguments.end_to_end || arguments.gpu {
         LONG_WARM_UP_STEPS
     } else {
@@ -192,10 +202,10 @@ fn warm_up(arguments: &TrainArguments) -> u32 {
     }
 }
 
-impl Outcome {
-    fn new(contender: Contender) -> Self {
+impl CompetitorResults {
+    fn new(competitor: Competitor) -> Self {
         Self {
-            contender,
+            contender: competitor,
             step_seconds: Vec::new(),
             round_seconds: Vec::new(),
             repeated_steps: 0,
@@ -205,14 +215,14 @@ impl Outcome {
         }
     }
 
-    fn add(&mut self, answers: Vec<Answer>) {
+    fn record_turn(&mut self, results: Vec<TurnResult>) {
         // All members repeat the same steps.
-        self.repeated_steps += answers.first().map_or(0, |answer| answer.repeated);
-        let losses: Vec<f64> = answers.iter().filter_map(|answer| answer.loss).collect();
+        self.repeated_steps += results.first().map_or(0, |result| result.repeated);
+        let losses: Vec<f64> = results.iter().filter_map(|result| result.loss).collect();
         self.loss = losses.iter().sum::<f64>() / losses.len() as f64;
         self.parts
-            .extend(answers.iter().filter_map(|answer| answer.parts));
-        let times: Vec<_> = answers.into_iter().map(|answer| answer.seconds).collect();
+            .extend(results.iter().filter_map(|result| result.parts));
+        let times: Vec<_> = results.into_iter().map(|result| result.seconds).collect();
         let steps = slowest(&times);
         self.round_seconds
             .push(steps.iter().sum::<f64>() / steps.len() as f64);
@@ -220,15 +230,18 @@ impl Outcome {
     }
 
     fn median(&self) -> f64 {
-        Spread::of(&self.round_seconds).map_or(f64::NAN, |spread| spread.median)
+        Spread::from_values(&self.round_seconds).map_or(f64::NAN, |spread| spread.median)
     }
 }
 
-/// The one with the smallest median of those that `admitted` admits.
-fn fastest(outcomes: &[Outcome], admitted: impl Fn(&Contender) -> bool) -> Option<&Outcome> {
+/// The results with the lowest median step time, among competitors that match `predicate`.
+fn fastest(
+    outcomes: &[CompetitorResults],
+    predicate: impl Fn(&Competitor) -> bool,
+) -> Option<&CompetitorResults> {
     outcomes
         .iter()
-        .filter(|outcome| admitted(&outcome.contender))
+        .filter(|competitor_results| predicate(&competitor_results.contender))
         .min_by(|a, b| a.median().total_cmp(&b.median()))
 }
 

@@ -1,4 +1,4 @@
-//! What can be typed about chaos.
+//! Command-line arguments of `convoy chaos`.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::Args;
 use convoy_cli::arguments::{ClusterFlags, job_id};
 use convoy_common::ids::JobId;
 
-/// What `convoy chaos` can be told.
+/// Options of `convoy chaos`.
 #[derive(Debug, Args)]
 pub struct ChaosArguments {
     /// A TOML file, or the name of a built-in scenario such as `node-cut-off`.

@@ -1,4 +1,4 @@
-//! What must hold in the end. Pure.
+//! The pass/fail checks at the end of a chaos scenario. Does no I/O.
 
 use convoy_cli::formatting::{count, percent_roughly};
 use convoy_common::scenario::ScenarioChecks;
@@ -6,72 +6,72 @@ use convoy_proto::v1;
 use convoy_status::JobState;
 use serde::Serialize;
 
-use super::record::{Percentiles, Record, Recovery};
+use super::record::{ChaosRecord, Percentiles, Recovery};
 
-/// Digits of a digest that tell two apart for people.
-const SHOWN_DIGITS: usize = 12;
+/// Enough for a reader to distinguish two digests.
+const SHORT_DIGEST_DIGITS: usize = 12;
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Check {
     pub(super) name: &'static str,
-    /// None where there was nothing to compare with, or nobody asked.
+    /// `None` if the check was not requested or had nothing to compare with.
     pub(super) passed: Option<bool>,
     pub(super) found: String,
 }
 
-/// What the weights are compared with.
+/// The expected final weights.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reference {
+pub(super) enum ReferenceWeights {
     /// SHA-256 of the weights of a run without faults.
     Weights(String),
-    /// Why there is none.
-    LeftOut(&'static str),
-    /// The run without faults did not end well.
+    /// The comparison is skipped, for this reason.
+    Skipped(&'static str),
+    /// The run without faults failed, for this reason.
     Failed(String),
 }
 
-/// What the scenario came to.
-pub(super) struct Outcome<'a> {
+/// The input to the checks.
+pub(super) struct ScenarioOutcome<'a> {
     pub(super) view: &'a v1::JobView,
-    pub(super) record: &'a Record,
+    pub(super) record: &'a ChaosRecord,
     pub(super) recoveries: &'a [Recovery],
-    /// Whether every epoch is proven, and the verdict.
+    /// Whether every epoch passed the audit, and the verdict text.
     pub(super) audit: (bool, String),
     /// SHA-256 of the final weights.
     pub(super) weights: Option<String>,
-    pub(super) reference: Reference,
-    /// How processes ended that nobody killed; none where others look after them.
+    pub(super) reference: ReferenceWeights,
+    /// Unexpected process exits; `None` for an external cluster.
     pub(super) crashes: Option<&'a [String]>,
 }
 
-/// Everything that is looked at, in the order of its weight.
-pub(super) fn check(outcome: &Outcome<'_>, wanted: &ScenarioChecks) -> Vec<Check> {
+/// Returns the results, most important first.
+pub(super) fn run_checks(outcome: &ScenarioOutcome<'_>, limits: &ScenarioChecks) -> Vec<Check> {
     let (is_proven, verdict) = outcome.audit.clone();
     let mut checks = vec![
-        job(outcome.view),
-        faults(outcome.record),
+        check_job(outcome.view),
+        check_faults(outcome.record),
         Check {
             name: "audit",
             passed: Some(is_proven),
             found: verdict,
         },
-        weights(outcome),
-        crashes(outcome.crashes),
-        goodput(outcome.view, wanted.least_goodput),
-        recovery(outcome.recoveries, wanted.longest_recovery_s),
+        check_weights(outcome),
+        check_crashes(outcome.crashes),
+        check_goodput(outcome.view, limits.least_goodput),
+        check_recovery(outcome.recoveries, limits.longest_recovery_s),
     ];
     checks.extend(
-        wanted
+        limits
             .least_input_copies
-            .map(|least| inputs(outcome.view, least)),
+            .map(|min| check_inputs(outcome.view, min)),
     );
     let starts_s = &outcome.record.urgent_starts_s;
-    checks.extend((!starts_s.is_empty()).then(|| urgent_jobs(starts_s)));
+    checks.extend((!starts_s.is_empty()).then(|| check_urgent_jobs(starts_s)));
     checks
 }
 
-fn urgent_jobs(starts_s: &[Option<f64>]) -> Check {
+fn check_urgent_jobs(starts_s: &[Option<f64>]) -> Check {
     let starts = starts_s
         .iter()
         .map(|start| start.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.2} s")));
@@ -85,20 +85,20 @@ fn urgent_jobs(starts_s: &[Option<f64>]) -> Check {
     }
 }
 
-fn inputs(view: &v1::JobView, least: usize) -> Check {
+fn check_inputs(view: &v1::JobView, min: usize) -> Check {
     let copies = view.inputs.iter().map(|input| input.node_ids.len()).min();
-    let found = match copies {
+    let details = match copies {
         Some(copies) => format!("each on {} or more", count(copies as u64, "node")),
         None => "the job pinned none".to_owned(),
     };
     Check {
         name: "inputs",
-        passed: Some(copies >= Some(least)),
-        found: format!("{found} (at least {least})"),
+        passed: Some(copies >= Some(min)),
+        found: format!("{details} (at least {min})"),
     }
 }
 
-fn job(view: &v1::JobView) -> Check {
+fn check_job(view: &v1::JobView) -> Check {
     let is_finished = view.state() == v1::JobState::Finished;
     let state = JobState::from(view.state());
     Check {
@@ -111,45 +111,46 @@ fn job(view: &v1::JobView) -> Check {
     }
 }
 
-/// A scenario whose faults did not happen proves nothing. Where chance wanted more than the job lasted, that is nobody's mistake.
-fn faults(record: &Record) -> Check {
-    let caused = count(record.caused.len() as u64, "fault");
-    let (by_chance, missed): (Vec<_>, Vec<_>) =
+/// Fails if a scripted fault was missed or none was injected, since such a run proves nothing.
+/// Random faults may be missed.
+fn check_faults(record: &ChaosRecord) -> Check {
+    let injected = count(record.injected.len() as u64, "fault");
+    let (missed_random, missed): (Vec<_>, Vec<_>) =
         record.missed.iter().partition(|missed| missed.is_random);
-    let mut found = format!("{caused} caused");
+    let mut details = format!("{injected} caused");
     if let Some(missed) = missed.first() {
-        found += &format!(", but {} failed: {}", missed.action, missed.reason);
+        details += &format!(", but {} failed: {}", missed.action, missed.reason);
     }
-    if let Some(first) = by_chance.first() {
-        let (number, reason) = (by_chance.len(), &first.reason);
-        found += &format!("; {number} by chance did not happen: {reason}");
+    if let Some(first) = missed_random.first() {
+        let (number, reason) = (missed_random.len(), &first.reason);
+        details += &format!("; {number} by chance did not happen: {reason}");
     }
     Check {
         name: "faults",
-        passed: Some(missed.is_empty() && !record.caused.is_empty()),
-        found,
+        passed: Some(missed.is_empty() && !record.injected.is_empty()),
+        found: details,
     }
 }
 
-fn weights(outcome: &Outcome<'_>) -> Check {
-    let short = |digest: &str| digest.chars().take(SHOWN_DIGITS).collect::<String>();
-    let (passed, found) = match (&outcome.reference, &outcome.weights) {
-        (Reference::LeftOut(reason), _) => (None, (*reason).to_owned()),
-        (Reference::Failed(reason), _) => (
+fn check_weights(outcome: &ScenarioOutcome<'_>) -> Check {
+    let short = |digest: &str| digest.chars().take(SHORT_DIGEST_DIGITS).collect::<String>();
+    let (passed, details) = match (&outcome.reference, &outcome.weights) {
+        (ReferenceWeights::Skipped(reason), _) => (None, (*reason).to_owned()),
+        (ReferenceWeights::Failed(reason), _) => (
             Some(false),
             format!("the run without faults failed: {reason}"),
         ),
-        (Reference::Weights(_), None) => (Some(false), "the job left no weights".to_owned()),
-        (Reference::Weights(reference), Some(weights)) => {
-            let (own, other) = (short(weights), short(reference));
+        (ReferenceWeights::Weights(_), None) => (Some(false), "the job left no weights".to_owned()),
+        (ReferenceWeights::Weights(reference), Some(weights)) => {
+            let (actual, expected) = (short(weights), short(reference));
             match weights.eq_ignore_ascii_case(reference) {
                 true => (
                     Some(true),
-                    format!("the same bits as without faults: SHA-256 {own}..."),
+                    format!("the same bits as without faults: SHA-256 {actual}..."),
                 ),
                 false => (
                     Some(false),
-                    format!("SHA-256 {own}..., without faults {other}..."),
+                    format!("SHA-256 {actual}..., without faults {expected}..."),
                 ),
             }
         }
@@ -157,46 +158,46 @@ fn weights(outcome: &Outcome<'_>) -> Check {
     Check {
         name: "weights",
         passed,
-        found,
+        found: details,
     }
 }
 
-/// A process that is started again after a crash would hide it.
-fn crashes(crashes: Option<&[String]>) -> Check {
-    let found = match crashes {
+/// Checked explicitly, because automatic restarts would hide crashes.
+fn check_crashes(crashes: Option<&[String]>) -> Check {
+    let details = match crashes {
         None => "not looked for: the cluster is not the scenario's own".to_owned(),
         Some([]) => "none".to_owned(),
         Some(crashes) => {
-            // The last words of each were told when it ended.
-            let ends = crashes.iter().filter_map(|crash| crash.split(';').next());
-            ends.collect::<Vec<_>>().join("; ")
+            // Omit the log tails, which were printed when the processes exited.
+            let summaries = crashes.iter().filter_map(|crash| crash.split(';').next());
+            summaries.collect::<Vec<_>>().join("; ")
         }
     };
     Check {
         name: "crashes",
         passed: crashes.map(<[String]>::is_empty),
-        found,
+        found: details,
     }
 }
 
-fn goodput(view: &v1::JobView, least: Option<f64>) -> Check {
+fn check_goodput(view: &v1::JobView, min: Option<f64>) -> Check {
     let goodput = convoy_cli::goodput::goodput(view);
     let share = goodput.as_ref().and_then(|goodput| goodput.share);
     let line = goodput.as_ref().and_then(convoy_cli::goodput::line);
-    let found = line.unwrap_or_else(|| "unknown: the job made no step".to_owned());
+    let details = line.unwrap_or_else(|| "unknown: the job made no step".to_owned());
     Check {
         name: "goodput",
-        passed: least.map(|least| share.is_some_and(|share| share >= least)),
-        found: match least {
-            Some(least) => format!("{found} (at least {})", percent_roughly(least)),
-            None => found,
+        passed: min.map(|min| share.is_some_and(|share| share >= min)),
+        found: match min {
+            Some(min) => format!("{details} (at least {})", percent_roughly(min)),
+            None => details,
         },
     }
 }
 
-fn recovery(recoveries: &[Recovery], longest_s: Option<f64>) -> Check {
-    let percentiles = Percentiles::of(recoveries);
-    let found = match percentiles {
+fn check_recovery(recoveries: &[Recovery], longest_s: Option<f64>) -> Check {
+    let percentiles = Percentiles::from_recoveries(recoveries);
+    let details = match percentiles {
         Some(Percentiles { p50, p90, max }) => {
             format!("p50 {p50:.2} s, p90 {p90:.2} s, max {max:.2} s without a step after a fault")
         }
@@ -207,8 +208,8 @@ fn recovery(recoveries: &[Recovery], longest_s: Option<f64>) -> Check {
         name: "recovery",
         passed: longest_s.map(|longest| max.is_some_and(|max| max <= longest)),
         found: match longest_s {
-            Some(longest) => format!("{found} (at most {longest} s)"),
-            None => found,
+            Some(longest) => format!("{details} (at most {longest} s)"),
+            None => details,
         },
     }
 }
@@ -217,10 +218,14 @@ fn recovery(recoveries: &[Recovery], longest_s: Option<f64>) -> Check {
 mod tests {
     use convoy_common::scenario::Action;
 
-    use super::super::record::Missed;
+    use super::super::record::MissedFault;
     use super::*;
 
-    fn passed(reference: Reference, weights: &str, missed: Option<Missed>) -> Vec<Option<bool>> {
+    fn passed(
+        reference: ReferenceWeights,
+        weights: &str,
+        missed: Option<MissedFault>,
+    ) -> Vec<Option<bool>> {
         let view = v1::JobView {
             state: v1::JobState::Finished.into(),
             goodput: Some(v1::Goodput {
@@ -230,15 +235,15 @@ mod tests {
             }),
             ..Default::default()
         };
-        let record = Record {
+        let record = ChaosRecord {
             missed: missed.into_iter().collect(),
-            ..Record::default()
+            ..ChaosRecord::default()
         };
         let recoveries = [Recovery {
             fault: 0,
             seconds: Some(2.0),
         }];
-        let outcome = Outcome {
+        let outcome = ScenarioOutcome {
             view: &view,
             record: &record,
             recoveries: &recoveries,
@@ -247,46 +252,49 @@ mod tests {
             reference,
             crashes: Some(&[]),
         };
-        let wanted = ScenarioChecks {
+        let limits = ScenarioChecks {
             least_goodput: Some(0.9),
             longest_recovery_s: Some(2.5),
             ..ScenarioChecks::default()
         };
-        let checks = check(&outcome, &wanted);
+        let checks = run_checks(&outcome, &limits);
         checks.into_iter().map(|check| check.passed).collect()
     }
 
     #[test]
-    fn each_check_fails_by_itself() {
-        let same = Reference::Weights("AB".to_owned());
+    fn checks_fail_independently() {
+        let same = ReferenceWeights::Weights("AB".to_owned());
         let (yes, no) = (Some(true), Some(false));
-        // No fault was caused, and goodput is too low.
+        // No fault was injected, and goodput is too low.
         assert_eq!(
             passed(same.clone(), "ab", None),
             [yes, no, yes, yes, yes, no, yes]
         );
         assert_eq!(passed(same, "ac", None)[3], no);
-        assert_eq!(passed(Reference::LeftOut("fast"), "ac", None)[3], None);
+        assert_eq!(
+            passed(ReferenceWeights::Skipped("fast"), "ac", None)[3],
+            None
+        );
     }
 
     #[test]
-    fn fault_that_never_came_is_named_with_its_reason() {
-        let missed = |is_random| Record {
-            missed: vec![Missed {
+    fn missed_fault_is_reported_with_its_reason() {
+        let missed = |is_random| ChaosRecord {
+            missed: vec![MissedFault {
                 action: Action::FillDisk,
                 reason: "there is no checkpoint".to_owned(),
                 at_step: None,
                 is_random,
             }],
-            ..Record::default()
+            ..ChaosRecord::default()
         };
-        let found = faults(&missed(false)).found;
+        let details = check_faults(&missed(false)).found;
         assert!(
-            found.contains("fill_disk failed: there is no checkpoint"),
-            "{found}"
+            details.contains("fill_disk failed: there is no checkpoint"),
+            "{details}"
         );
         assert_eq!(
-            faults(&missed(true)).found,
+            check_faults(&missed(true)).found,
             "0 faults caused; 1 by chance did not happen: there is no checkpoint"
         );
     }
@@ -302,7 +310,7 @@ mod tests {
                 inputs: copies.iter().map(input).collect(),
                 ..Default::default()
             };
-            inputs(&view, 2).passed
+            check_inputs(&view, 2).passed
         };
         assert_eq!(passed(&[2, 3]), Some(true));
         assert_eq!(passed(&[3, 1]), Some(false));
@@ -312,11 +320,11 @@ mod tests {
     #[test]
     fn crash_and_missing_measurement_fail() {
         let crash = ["coordinator 1 ended (signal 6); its last words:\n  oh".to_owned()];
-        let check = crashes(Some(&crash));
+        let check = check_crashes(Some(&crash));
         assert_eq!(check.found, "coordinator 1 ended (signal 6)");
         assert_eq!(check.passed, Some(false));
-        assert_eq!(crashes(None).passed, None);
-        assert_eq!(recovery(&[], Some(1.0)).passed, Some(false));
-        assert_eq!(recovery(&[], None).passed, None);
+        assert_eq!(check_crashes(None).passed, None);
+        assert_eq!(check_recovery(&[], Some(1.0)).passed, Some(false));
+        assert_eq!(check_recovery(&[], None).passed, None);
     }
 }

@@ -1,4 +1,5 @@
-//! Replaces the disk of a node as an administrator would, while the job is being followed.
+//! The `replace_disk` chaos fault. Like an administrator, it drains a node, wipes its files, waits
+//! for the agent to return, and ends the drain.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -8,9 +9,9 @@ use convoy_client::{JobsClient, NodesClient};
 use convoy_common::ids::NodeId;
 use convoy_status::Node;
 
-use super::own_cluster::{OwnCluster, tending};
+use super::local_cluster::{LocalCluster, while_supervising};
 
-/// For workers to leave, checkpoints to be copied within this machine, and the agent to return.
+/// Covers moving the workers, copying checkpoints locally and restarting the agent.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A replacement in progress.
@@ -37,14 +38,14 @@ impl DiskReplacement {
     pub(super) async fn advance(
         mut self,
         jobs: &JobsClient,
-        own: &mut Option<OwnCluster>,
+        local: &mut Option<LocalCluster>,
     ) -> anyhow::Result<Option<Self>> {
         ensure!(
             self.started.elapsed() < TIMEOUT,
             "after {TIMEOUT:?}, {self}"
         );
         let nodes = NodesClient::new(jobs.caller().clone());
-        let view = match tending(own, nodes.describe(&self.node)).await? {
+        let view = match while_supervising(local, nodes.describe(&self.node)).await? {
             Ok(view) => view,
             Err(error) => {
                 self.status = error.to_string();
@@ -52,16 +53,16 @@ impl DiskReplacement {
             }
         };
         self.status = Node::from(view.clone()).reason;
-        let cluster = own
+        let cluster = local
             .as_mut()
             .context("the scenario has no cluster of its own")?;
-        cluster.tend()?;
+        cluster.supervise()?;
         let is_connected =
             cluster.is_running(&self.node) && view.lost.is_none() && view.silent_ms.is_some();
         let drain_reason = match (self.is_emptied, view.drains.is_some()) {
             (false, false) => Some("a chaos scenario replaces its disk"),
             (false, true) if view.is_drained => {
-                cluster.empty_disk(&self.node)?;
+                cluster.wipe_disk(&self.node)?;
                 self.is_emptied = true;
                 return Ok(Some(self));
             }
@@ -69,7 +70,9 @@ impl DiskReplacement {
             (true, false) => return Ok(None),
             (_, true) => return Ok(Some(self)),
         };
-        if let Err(error) = tending(own, jobs.drain_node(&self.node, drain_reason)).await? {
+        if let Err(error) =
+            while_supervising(local, jobs.drain_node(&self.node, drain_reason)).await?
+        {
             self.status = error.to_string();
         }
         Ok(Some(self))

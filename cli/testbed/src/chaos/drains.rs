@@ -1,4 +1,5 @@
-//! Nodes that a scenario drains, and when they take workers again. Those that others drain are theirs.
+//! Tracks the nodes that a chaos scenario has drained, and ends those drains on time. Drains by
+//! anyone else are left alone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,21 +10,21 @@ use convoy_output::eprint_line;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-/// Before a drain that could not be ended is tried again.
-const TRY_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// The delay before another attempt to end a drain.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// When each drain ends.
 #[derive(Debug, Default)]
 pub(super) struct Drains(BTreeMap<NodeId, Instant>);
 
 impl Drains {
-    pub(super) fn begin(&mut self, node: &NodeId, lasts_ms: u64) {
-        let end = Instant::now() + Duration::from_millis(lasts_ms);
+    pub(super) fn insert(&mut self, node: &NodeId, duration_ms: u64) {
+        let end = Instant::now() + Duration::from_millis(duration_ms);
         self.0.insert(node.clone(), end);
     }
 
-    /// It takes workers again, or was never drained.
-    pub(super) fn forget(&mut self, node: &NodeId) {
+    /// Stops tracking a drain that has ended or was rejected.
+    pub(super) fn remove(&mut self, node: &NodeId) {
         self.0.remove(node);
     }
 
@@ -31,17 +32,17 @@ impl Drains {
         self.0.keys().cloned().collect()
     }
 
-    /// Lets those take workers again whose time is over. Where that fails it is tried again later.
+    /// Ends the drains that have expired. Failures are retried later.
     pub(super) async fn end_due(&mut self, jobs: &JobsClient) {
         let now = Instant::now();
         let due = self.0.iter().filter(|(_, end)| **end <= now);
         let due = due.map(|(node, _)| node.clone()).collect();
         for (node, _) in self.end(jobs, due).await {
-            self.0.insert(node, Instant::now() + TRY_AGAIN_AFTER);
+            self.0.insert(node, Instant::now() + RETRY_DELAY);
         }
     }
 
-    /// Lets all take workers again, and tells of those that don't.
+    /// Ends all drains, and warns about nodes that stay drained.
     pub(super) async fn end_all(&mut self, jobs: &JobsClient) {
         for (node, reason) in self.end(jobs, self.nodes()).await {
             eprint_line(format_args!(
@@ -50,16 +51,16 @@ impl Drains {
         }
     }
 
-    /// Those for which it failed, with the reasons.
+    /// Ends the drains of `nodes`; returns the failed nodes and their errors.
     async fn end(&mut self, jobs: &JobsClient, nodes: Vec<NodeId>) -> Vec<(NodeId, String)> {
-        let ended = nodes.into_iter().map(async |node| {
-            let ended = jobs.drain_node(&node, None).await;
-            (node, ended)
+        let undrain = nodes.into_iter().map(async |node| {
+            let undrain = jobs.drain_node(&node, None).await;
+            (node, undrain)
         });
         let mut failed = Vec::new();
-        for (node, ended) in join_all(ended).await {
-            match ended {
-                Ok(()) => self.forget(&node),
+        for (node, undrain) in join_all(undrain).await {
+            match undrain {
+                Ok(()) => self.remove(&node),
                 Err(error) => failed.push((node, error.to_string())),
             }
         }

@@ -1,4 +1,5 @@
-//! A finished and a paused job, whose only state is on the disks that a scenario replaces.
+//! Checks that a finished job and a paused job survive a chaos scenario that replaces the disks
+//! with their checkpoints.
 //!
 //! Both have the spec of the scenario's job, so all three must end with the same weights.
 
@@ -17,8 +18,8 @@ use convoy_status::JobState;
 use tokio::process::Command;
 
 use super::checks::Check;
-use super::conductor::Conductor;
-use super::course::Course;
+use super::driver::ChaosDriver;
+use super::fault_queue::FaultQueue;
 use super::job;
 
 pub(super) struct IdleJobs {
@@ -37,13 +38,13 @@ pub(super) struct SavedJob {
 impl IdleJobs {
     /// Trains one job to its end, and pauses another at its first reported step.
     pub(super) async fn prepare(
-        conductor: &mut Conductor,
+        driver: &mut ChaosDriver,
         spec_json: &str,
         workers: u32,
     ) -> anyhow::Result<Self> {
-        let jobs = conductor.jobs.clone();
+        let jobs = driver.jobs.clone();
         let first = jobs.submit(spec_json.to_owned(), workers).await?;
-        let finished = finish(conductor, &first).await?;
+        let finished = run_to_completion(driver, &first).await?;
         let second = jobs.submit(spec_json.to_owned(), workers).await?;
         Ok(Self {
             finished,
@@ -53,27 +54,31 @@ impl IdleJobs {
     }
 
     /// Fetches the models of both jobs, and trains the paused one to its end.
-    pub(super) async fn check(&self, conductor: &mut Conductor) -> Vec<Check> {
+    pub(super) async fn check(&self, driver: &mut ChaosDriver) -> Vec<Check> {
         let check = |name, result: anyhow::Result<String>| Check {
             name,
             passed: Some(result.is_ok()),
             found: result.unwrap_or_else(|error| failure::error_line(&error)),
         };
         vec![
-            check("finished job", self.finished.fetch(conductor).await),
-            check("paused job", self.resume(conductor).await),
+            check("finished job", self.finished.fetch(driver).await),
+            check("paused job", self.resume(driver).await),
         ]
     }
 
-    async fn resume(&self, conductor: &mut Conductor) -> anyhow::Result<String> {
+    async fn resume(&self, driver: &mut ChaosDriver) -> anyhow::Result<String> {
         let SavedJob { id, step, .. } = &self.paused;
-        // First, because a job whose state is lost would wait for ever.
-        self.paused.fetch(conductor).await?;
-        let before = conductor.jobs.ledger(id).await?.generations.len();
-        conductor.jobs.resume(id, false).await?;
-        let found = finish(conductor, id).await?.weights_sha256;
-        let generations = conductor.jobs.ledger(id).await?.generations;
-        for start in generations.iter().skip(before).map(|one| one.start_step) {
+        // Fetch first: if the checkpoint were lost, the resumed job would wait forever.
+        self.paused.fetch(driver).await?;
+        let earlier_generations = driver.jobs.ledger(id).await?.generations.len();
+        driver.jobs.resume(id, false).await?;
+        let actual = run_to_completion(driver, id).await?.weights_sha256;
+        let generations = driver.jobs.ledger(id).await?.generations;
+        for start in generations
+            .iter()
+            .skip(earlier_generations)
+            .map(|generation| generation.start_step)
+        {
             ensure!(
                 start >= *step,
                 "{id} was paused at step {step}, and went back to step {start}"
@@ -85,8 +90,8 @@ impl IdleJobs {
         }
         let expected = &self.finished.weights_sha256;
         ensure!(
-            found == *expected,
-            "{resumed} and ended with SHA-256 {found}, without faults {expected}"
+            actual == *expected,
+            "{resumed} and ended with SHA-256 {actual}, without faults {expected}"
         );
         Ok(format!(
             "{resumed} and ended with the same bits as without faults"
@@ -97,7 +102,7 @@ impl IdleJobs {
 impl SavedJob {
     fn from_view(view: &v1::JobView) -> anyhow::Result<Self> {
         let id = JobId::try_from(view.job_id.clone())?;
-        let saved = view.checkpoints.last().zip(job::weights(view));
+        let saved = view.checkpoints.last().zip(job::weights_sha256(view));
         let (checkpoint, weights_sha256) =
             saved.with_context(|| format!("job {id} has no checkpoint: {}", view.reason))?;
         Ok(Self {
@@ -108,15 +113,15 @@ impl SavedJob {
     }
 
     /// Runs `convoy fetch`, which hashes the weights that it downloads, and compares that digest.
-    async fn fetch(&self, conductor: &Conductor) -> anyhow::Result<String> {
+    async fn fetch(&self, driver: &ChaosDriver) -> anyhow::Result<String> {
         let Self {
             id, weights_sha256, ..
         } = self;
-        let own = conductor.own.as_ref().context("there is no cluster")?;
-        let file = own.folder().join(format!("{id}.safetensors"));
+        let local = driver.local.as_ref().context("there is no cluster")?;
+        let file = local.folder().join(format!("{id}.safetensors"));
         let output = Command::new(std::env::current_exe()?)
             .args(["fetch", id.as_str(), "--coordinator"])
-            .arg(own.coordinators.endpoints().to_string())
+            .arg(local.coordinators.endpoints().to_string())
             .arg("--out")
             .arg(&file)
             // These would be the credentials of another cluster.
@@ -133,10 +138,10 @@ impl SavedJob {
             Vec::from_iter(error.split_whitespace()).join(" ")
         );
         let model = WeightsFile::open(&file)?;
-        let found = model.metadata("weights_sha256").unwrap_or("none");
+        let actual = model.metadata("weights_sha256").unwrap_or("none");
         ensure!(
-            found == weights_sha256,
-            "{id} has SHA-256 {found}, before the faults {weights_sha256}"
+            actual == weights_sha256,
+            "{id} has SHA-256 {actual}, before the faults {weights_sha256}"
         );
         Ok(format!(
             "{id} was fetched with the same bits as before the faults"
@@ -144,12 +149,12 @@ impl SavedJob {
     }
 }
 
-async fn finish(conductor: &mut Conductor, id: &JobId) -> anyhow::Result<SavedJob> {
-    // A screen follows one job, and the visible one is for the job that suffers the faults.
+async fn run_to_completion(driver: &mut ChaosDriver, id: &JobId) -> anyhow::Result<SavedJob> {
+    // A screen follows one job, and the visible screen belongs to the scenario's main job.
     let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
     screen.set_silent(true);
-    let no_faults = Course::new(Vec::new(), false);
-    let (view, _) = conductor.follow(id, no_faults, &mut screen).await?;
+    let no_faults = FaultQueue::new(Vec::new(), false);
+    let (view, _) = driver.follow(id, no_faults, &mut screen).await?;
     ensure!(
         view.state() == v1::JobState::Finished,
         "job {id} did not finish: {}",

@@ -1,4 +1,4 @@
-//! The scenario as it is written, and the job that trains in it.
+//! Loads and validates a chaos scenario, and builds the spec of its training job.
 
 use std::env::current_dir;
 use std::path::Path;
@@ -14,16 +14,16 @@ use convoy_common::spec::{JobSpec, Reproducibility};
 use convoy_proto::v1;
 
 use super::arguments::ChaosArguments;
-use super::conductor::Conductor;
-use super::own_cluster::OwnCluster;
-use crate::small_job::{Dataset, SmallJob};
+use super::driver::ChaosDriver;
+use super::local_cluster::LocalCluster;
+use crate::small_job::{SmallJob, SyntheticDataset};
 
-/// Of the job on made-up images: an epoch has 50 steps of a few milliseconds.
+/// Size of the synthetic dataset: an epoch has 50 steps of a few milliseconds.
 const IMAGES: u32 = 2_400;
 const SIDE_PX: u32 = 12;
 const BATCH: u32 = 48;
-/// Samples of a step for each worker.
-const LEAST_SHARD: u32 = 4;
+/// Per worker and step.
+const MIN_SHARD_SAMPLES: u32 = 4;
 /// Half a minute or so on two cores.
 const EPOCHS: u32 = 60;
 
@@ -46,7 +46,7 @@ const BUILT_IN: &[(&str, &str)] = &built_in!(
     "workers-killed"
 );
 
-/// Reads and checks the scenario, with what the command line changes about it.
+/// Reads the scenario, applies command-line overrides and validates it.
 pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenario> {
     let mut scenario = find_scenario(&arguments.scenario)?;
     if arguments.short {
@@ -54,7 +54,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
     }
     scenario.seed = arguments.seed.unwrap_or(scenario.seed);
     if arguments.job.is_none() {
-        // Before there is a cluster for it.
+        // Validate before starting a cluster.
         let epochs = match &scenario.job.spec {
             Some(spec) if !spec.exists() => {
                 let reason = format!("job.spec: there is no file {}", spec.display());
@@ -73,7 +73,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
     }
     let has_job = arguments.job.is_some() || scenario.job.spec.is_some();
     if !has_job && !starts_cluster(&scenario, arguments) {
-        return Err(no_job());
+        return Err(no_job_error());
     }
     if scenario.replaces_disks() && !starts_cluster(&scenario, arguments) {
         let reason = "replace_disk deletes the files of nodes, so it needs the scenario's own cluster: write a [cluster], and leave out --attach and --job";
@@ -98,7 +98,7 @@ fn find_scenario(path: &Path) -> anyhow::Result<Scenario> {
     .into())
 }
 
-/// Refuses a fault that would come after the end of a job with these epochs and, if known, steps.
+/// Rejects a fault scheduled after the job's last epoch or, if known, its last step.
 pub(super) fn check_reachable(
     fault: &FaultSpec,
     epochs: u32,
@@ -115,51 +115,52 @@ pub(super) fn check_reachable(
     )))
 }
 
-/// Whether the scenario has a cluster to itself.
+/// Whether the scenario runs on a local cluster that this process starts.
 pub(super) fn starts_cluster(scenario: &Scenario, arguments: &ChaosArguments) -> bool {
     scenario.cluster.is_some() && !arguments.attach && arguments.job.is_none()
 }
 
-fn no_job() -> anyhow::Error {
+fn no_job_error() -> anyhow::Error {
     let reason = "the scenario names no job for this cluster: set job.spec to a job spec, or name one that runs already by --job";
     UsageError(reason.to_owned()).into()
 }
 
-/// Brings the job's inputs to the cluster as `convoy submit` does, and returns its spec as JSON.
-pub(super) async fn ship(
+/// Uploads the job's inputs as `convoy submit` does, and returns its spec as JSON.
+pub(super) async fn upload_inputs(
     scenario: &Scenario,
-    conductor: &Conductor,
+    driver: &ChaosDriver,
     plain: bool,
     screen: &Screen,
 ) -> anyhow::Result<String> {
-    let mut spec = spec(scenario, conductor.own.as_ref())?;
+    let mut spec = build_spec(scenario, driver.local.as_ref())?;
     let folder = match &scenario.job.spec {
         Some(path) => convoy_documents::base_folder(path)?,
         None => current_dir().context("the working directory is gone")?,
     };
-    let shipping = InputUploader {
-        caller: &conductor.caller,
+    let input_uploader = InputUploader {
+        caller: &driver.caller,
         folder: &folder,
         always_uploads: scenario.job.upload,
         plain,
         print_line: &|line| screen.print_line(line),
     };
-    shipping.prepare_inputs(&mut spec).await?;
+    input_uploader.prepare_inputs(&mut spec).await?;
     Ok(spec.to_json()?)
 }
 
-fn spec(scenario: &Scenario, own: Option<&OwnCluster>) -> anyhow::Result<JobSpec> {
+fn build_spec(scenario: &Scenario, local: Option<&LocalCluster>) -> anyhow::Result<JobSpec> {
     let job = &scenario.job;
-    let mut spec = match (&job.spec, own) {
-        (Some(path), Some(own)) => {
+    let mut spec = match (&job.spec, local) {
+        (Some(path), Some(local)) => {
             let mut spec: JobSpec = convoy_documents::read(path)?;
-            // Job ids begin anew in a new cluster, and checkpoints are never replaced.
-            spec.checkpoints.folder = own.checkpoints(scenario);
+            // Use a fresh folder: job ids restart in a new cluster, and checkpoints are never
+            // overwritten.
+            spec.checkpoints.folder = local.checkpoints(scenario);
             spec
         }
         (Some(path), None) => convoy_documents::read_unresolved(path)?,
-        (None, Some(own)) => made_up(scenario, own)?,
-        (None, None) => return Err(no_job()),
+        (None, Some(local)) => synthetic_spec(scenario, local)?,
+        (None, None) => return Err(no_job_error()),
     };
     if let Some(epochs) = job.epochs {
         spec.training.epochs = epochs;
@@ -168,21 +169,21 @@ fn spec(scenario: &Scenario, own: Option<&OwnCluster>) -> anyhow::Result<JobSpec
     Ok(spec)
 }
 
-fn made_up(scenario: &Scenario, own: &OwnCluster) -> anyhow::Result<JobSpec> {
-    let dataset = Dataset::write(own.folder(), IMAGES, SIDE_PX)?;
+fn synthetic_spec(scenario: &Scenario, local: &LocalCluster) -> anyhow::Result<JobSpec> {
+    let dataset = SyntheticDataset::write(local.folder(), IMAGES, SIDE_PX)?;
     let job = SmallJob {
         name: "chaos",
-        batch: BATCH.max(LEAST_SHARD * scenario.job.workers),
+        batch: BATCH.max(MIN_SHARD_SAMPLES * scenario.job.workers),
         data_shards: scenario.job.workers,
         epochs: EPOCHS,
         checkpoint_every_epochs: 1,
         workers: scenario.job.workers,
     };
-    let spec = JobSpec::from_json(&job.spec(&own.checkpoints(scenario), &dataset));
+    let spec = JobSpec::from_json(&job.spec(&local.checkpoints(scenario), &dataset));
     spec.context("the job on made-up images is wrong")
 }
 
-/// Whether the same spec gives the same bits again.
+/// Whether the spec trains with bitwise reproducibility.
 pub(super) fn is_bitwise(spec_json: &str) -> anyhow::Result<bool> {
     let spec = JobSpec::from_masked_json(spec_json).context("the job's spec can't be read")?;
     Ok(match spec.training.reproducibility {
@@ -191,8 +192,8 @@ pub(super) fn is_bitwise(spec_json: &str) -> anyhow::Result<bool> {
     })
 }
 
-/// SHA-256 of the newest checkpoint's weights, which are the final ones of a job that is finished.
-pub(super) fn weights(view: &v1::JobView) -> Option<String> {
+/// The digest of the newest checkpoint's weights; for a finished job, the final weights.
+pub(super) fn weights_sha256(view: &v1::JobView) -> Option<String> {
     let checkpoint = view.checkpoints.last()?;
     let digest = Digest::try_from(checkpoint.weights_sha256.as_slice()).ok()?;
     Some(digest.to_string())

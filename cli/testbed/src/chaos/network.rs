@@ -1,5 +1,5 @@
-//! The links of a scenario's own nodes, where this machine lets them have networks of their own: one that is cut carries nothing at all.
-//! Elsewhere the agents hold back what passes them.
+//! Timed network partitions in a local chaos cluster. Where possible, each node gets a network
+//! namespace whose link can be taken down; otherwise the agents simulate partitions.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,22 +13,23 @@ use crate::hosts::{Host, Hosts};
 
 pub(super) struct Network {
     hosts: Hosts,
-    /// By the place of a node: until when its link is cut.
+    /// When each partition ends, by node index.
     cuts: BTreeMap<usize, Instant>,
 }
 
 impl Network {
-    /// With a link for each of so many nodes if the scenario cuts any off, and root and `ip` are there to make them.
-    pub(super) async fn of(
+    /// Creates a namespace per node if the scenario needs full partitions, and root and `ip` are
+    /// available.
+    pub(super) async fn new(
         scenario: &Scenario,
         spawner: &Spawner,
         folder: &Path,
         nodes: u32,
     ) -> Self {
-        let mut hosts = Hosts::here();
-        if let (true, Ok(nodes)) = (cuts_nodes_off(scenario), u8::try_from(nodes)) {
-            match Hosts::make(spawner, folder, nodes).await {
-                Ok(made) => hosts = made,
+        let mut hosts = Hosts::local();
+        if let (true, Ok(nodes)) = (partitions_nodes(scenario), u8::try_from(nodes)) {
+            match Hosts::create_namespaces(spawner, folder, nodes).await {
+                Ok(isolated) => hosts = isolated,
                 Err(error) => tracing::debug!("nodes have no networks of their own: {error:#}"),
             }
         }
@@ -38,46 +39,48 @@ impl Network {
         }
     }
 
-    /// Where the coordinators are.
-    pub(super) fn center(&self) -> &Host {
-        self.hosts.center()
+    /// The host of the coordinators.
+    pub(super) fn hub(&self) -> &Host {
+        self.hosts.hub()
     }
 
-    /// Where the node at this place is, from 0.
-    pub(super) fn node(&self, place: usize) -> &Host {
-        self.hosts.node(place)
+    pub(super) fn node(&self, index: usize) -> &Host {
+        self.hosts.node(index)
     }
 
-    pub(super) fn has_link(&self, place: usize) -> bool {
-        place < self.hosts.links()
+    pub(super) fn has_link(&self, index: usize) -> bool {
+        index < self.hosts.link_count()
     }
 
-    /// Cuts the node at `place` off for so long, or for longer where that was asked for before.
-    pub(super) fn cut(&mut self, place: usize, time: Duration) -> anyhow::Result<()> {
-        self.hosts.cut(place)?;
-        let until = Instant::now() + time;
-        let known = self.cuts.entry(place).or_insert(until);
-        *known = until.max(*known);
+    /// Partitions node `index` for `duration`. Never shortens an existing partition.
+    pub(super) fn cut(&mut self, index: usize, duration: Duration) -> anyhow::Result<()> {
+        self.hosts.cut(index)?;
+        let until = Instant::now() + duration;
+        let deadline = self.cuts.entry(index).or_insert(until);
+        *deadline = until.max(*deadline);
         Ok(())
     }
 
-    /// Puts the links in order again whose time is over.
+    /// Restores the links whose partition has expired.
     pub(super) fn heal_due(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
         self.heal(|_, until| until <= now)
     }
 
-    /// Puts these links in order again.
-    pub(super) fn heal(&mut self, which: impl Fn(usize, Instant) -> bool) -> anyhow::Result<()> {
+    /// Restores the links whose node index and deadline match `predicate`.
+    pub(super) fn heal(
+        &mut self,
+        predicate: impl Fn(usize, Instant) -> bool,
+    ) -> anyhow::Result<()> {
         let due = self
             .cuts
-            .extract_if(.., |place, until| which(*place, *until));
-        due.map(|(place, _)| place)
-            .try_for_each(|place| self.hosts.heal(place))
+            .extract_if(.., |index, until| predicate(*index, *until));
+        due.map(|(index, _)| index)
+            .try_for_each(|index| self.hosts.heal(index))
     }
 }
 
-fn cuts_nodes_off(scenario: &Scenario) -> bool {
+fn partitions_nodes(scenario: &Scenario) -> bool {
     scenario.faults().any(|fault| {
         fault.action == Action::Partition
             && fault.links == Links::All

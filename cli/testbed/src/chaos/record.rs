@@ -1,65 +1,66 @@
-//! What happened in a scenario: faults, steps, who did what, and what it cost. Pure.
+//! The record of a chaos run (faults, steps and process activity), and the recovery times derived
+//! from it. Does no I/O.
 
 use serde::Serialize;
 
 use convoy_common::scenario::Action;
 
-use super::orders::Subject;
 use super::spans::Spans;
+use super::targeting::Subject;
 use crate::statistics::quantile;
-use crate::timeline::{Completion, GroupStep, Timeline, UnixMicros};
+use crate::timeline::{GroupStep, StepCompletion, Timeline, UnixMicros};
 
-/// Agents and coordinators answer before they do what would keep them from it, and do it within this time.
-pub(super) const BEGINS_WITHIN_S: f64 = 0.3;
+/// Agents and coordinators respond before applying a fault that would silence them, and apply it
+/// within this time.
+pub(super) const MAX_FAULT_DELAY_S: f64 = 0.3;
 
-/// A fault that was caused.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Caused {
-    /// When it was asked for.
+pub(super) struct InjectedFault {
+    /// When the fault was requested.
     pub(super) at: UnixMicros,
-    /// When everyone had answered that it was there.
-    pub(super) there: UnixMicros,
+    /// When all targets had confirmed the fault.
+    #[serde(rename = "there")]
+    pub(super) confirmed_at: UnixMicros,
     pub(super) action: Action,
     pub(super) subjects: Vec<Subject>,
-    /// What was done, as those who did it say, one sentence each.
+    /// Each target's description of the effect.
     pub(super) done: Vec<String>,
 }
 
-/// A fault that never came.
+/// A scheduled fault that was not injected.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Missed {
+pub(super) struct MissedFault {
     pub(super) action: Action,
-    /// What it waited for.
+    /// What prevented the injection.
     pub(super) reason: String,
-    /// Completed steps at which it was to come, where it is they that count.
+    /// The scheduled step, for a step-triggered fault.
     pub(super) at_step: Option<u64>,
-    /// Whether chance would have had it.
+    /// Whether it came from the scenario's `[random]` section.
     pub(super) is_random: bool,
 }
 
-/// Everything that was noted while the job ran.
+/// Everything recorded while the job ran.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Record {
-    pub(super) caused: Vec<Caused>,
-    pub(super) missed: Vec<Missed>,
+pub(super) struct ChaosRecord {
+    pub(super) injected: Vec<InjectedFault>,
+    pub(super) missed: Vec<MissedFault>,
     pub(super) spans: Spans,
-    pub(super) completions: Vec<Completion>,
-    /// Seconds by which the times of steps may be late.
-    pub(super) late_s: f64,
+    pub(super) completions: Vec<StepCompletion>,
+    /// How far recorded step times may lag behind the real ones.
+    pub(super) max_lag_s: f64,
     /// See [`super::urgent::UrgentJobs::starts_s`].
     pub(super) urgent_starts_s: Vec<Option<f64>>,
 }
 
-/// What a fault cost.
+/// The recovery from one fault.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Recovery {
-    /// Which, in the order of their times.
+    /// Index into [`ChaosRecord::injected`].
     pub(super) fault: usize,
-    /// For which training stood still, a step included; none where no step followed.
+    /// How long training stalled, including one step; `None` if no step followed.
     pub(super) seconds: Option<f64>,
 }
 
-/// The middle, a bad one and the worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Percentiles {
     pub(super) p50: f64,
@@ -68,9 +69,12 @@ pub(super) struct Percentiles {
 }
 
 impl Percentiles {
-    /// Of all faults that a step followed; none without any.
-    pub(super) fn of(recoveries: &[Recovery]) -> Option<Self> {
-        let mut seconds: Vec<f64> = recoveries.iter().filter_map(|one| one.seconds).collect();
+    /// Ignores faults that no step followed; `None` if that leaves none.
+    pub(super) fn from_recoveries(recoveries: &[Recovery]) -> Option<Self> {
+        let mut seconds: Vec<f64> = recoveries
+            .iter()
+            .filter_map(|entry| entry.seconds)
+            .collect();
         seconds.sort_by(f64::total_cmp);
         (!seconds.is_empty()).then(|| Self {
             p50: quantile(&seconds, 0.5),
@@ -80,39 +84,41 @@ impl Percentiles {
     }
 }
 
-impl Record {
-    /// Leaves out what was to come after so many steps.
-    pub(super) fn end_at(&mut self, steps: u64) {
-        let comes = |missed: &Missed| missed.at_step.is_none_or(|at| at < steps);
-        self.missed.retain(comes);
+impl ChaosRecord {
+    /// Drops missed faults that were scheduled at or after step `steps`.
+    pub(super) fn drop_missed_from_step(&mut self, steps: u64) {
+        let is_reachable = |missed: &MissedFault| missed.at_step.is_none_or(|at| at < steps);
+        self.missed.retain(is_reachable);
     }
 
-    /// What each fault cost.
+    /// One entry per injected fault.
     pub(super) fn recoveries(&self) -> Vec<Recovery> {
-        let timeline = Timeline::of(&self.completions);
-        let caused = self.caused.iter().enumerate();
-        let recovery = |(fault, caused): (usize, &Caused)| Recovery {
+        let timeline = Timeline::from_completions(&self.completions);
+        let injected = self.injected.iter().enumerate();
+        let recovery = |(fault, injected): (usize, &InjectedFault)| Recovery {
             fault,
-            seconds: recovery(timeline.steps(), caused, self.late_s),
+            seconds: recovery_seconds(timeline.steps(), injected, self.max_lag_s),
         };
-        caused.map(recovery).collect()
+        injected.map(recovery).collect()
     }
 }
 
-/// How long training stood still because of a fault: the longest pause between completed steps that began right after it. The step in
-/// flight may still complete, and some faults begin a moment after they were announced.
-fn recovery(steps: &[GroupStep], caused: &Caused, late_s: f64) -> Option<f64> {
-    let next = steps.partition_point(|step| step.at <= caused.at);
-    let mut before = caused.at;
-    let begins_by = caused.there.plus(BEGINS_WITHIN_S + late_s);
+/// The longest gap between steps that starts shortly after the fault. This need not be the first
+/// gap: the step in flight may still complete, and some faults take effect with a delay.
+fn recovery_seconds(steps: &[GroupStep], injected: &InjectedFault, max_lag_s: f64) -> Option<f64> {
+    let next = steps.partition_point(|step| step.at <= injected.at);
+    let mut previous = injected.at;
+    let effective_by = injected
+        .confirmed_at
+        .add_seconds(MAX_FAULT_DELAY_S + max_lag_s);
     let mut longest = None;
     for step in &steps[next..] {
-        if before > begins_by {
+        if previous > effective_by {
             break;
         }
-        let pause = step.at.seconds_after(before);
+        let pause = step.at.seconds_after(previous);
         longest = Some(longest.map_or(pause, |longest| pause.max(longest)));
-        before = step.at;
+        previous = step.at;
     }
     longest
 }
@@ -121,30 +127,30 @@ fn recovery(steps: &[GroupStep], caused: &Caused, late_s: f64) -> Option<f64> {
 mod tests {
     use super::*;
 
-    fn caused(at_ms: u64) -> Caused {
-        Caused {
+    fn injected(at_ms: u64) -> InjectedFault {
+        InjectedFault {
             at: UnixMicros(at_ms * 1_000),
-            there: UnixMicros((at_ms + 1) * 1_000),
+            confirmed_at: UnixMicros((at_ms + 1) * 1_000),
             action: Action::Kill,
             subjects: vec![Subject::Worker(1)],
             done: Vec::new(),
         }
     }
 
-    /// One process, a step at each of these times.
-    fn record(steps_ms: &[u64], faults_ms: &[u64]) -> Record {
+    /// A record in which one process completes a step at each of `steps_ms`.
+    fn record(steps_ms: &[u64], faults_ms: &[u64]) -> ChaosRecord {
         let steps = steps_ms.iter().enumerate();
-        Record {
-            caused: faults_ms.iter().copied().map(caused).collect(),
+        ChaosRecord {
+            injected: faults_ms.iter().copied().map(injected).collect(),
             completions: steps
-                .map(|(step, ms)| Completion {
+                .map(|(step, ms)| StepCompletion {
                     at: UnixMicros(ms * 1_000),
                     process: 0,
                     group: 1,
                     step: step as u64,
                 })
                 .collect(),
-            ..Record::default()
+            ..ChaosRecord::default()
         }
     }
 
@@ -152,35 +158,39 @@ mod tests {
     fn recovery_is_the_longest_pause_that_begins_right_after_the_fault() {
         let steps = [1_000, 1_010, 1_110, 2_110, 2_120, 2_130, 5_000];
         let record = record(&steps, &[1_005, 2_125, 6_000]);
-        let seconds: Vec<_> = record.recoveries().iter().map(|one| one.seconds).collect();
+        let seconds: Vec<_> = record
+            .recoveries()
+            .iter()
+            .map(|entry| entry.seconds)
+            .collect();
         // Two steps still completed after the first fault was announced.
         assert_eq!(seconds, [Some(1.0), Some(2.87), None]);
-        let percentiles = Percentiles::of(&record.recoveries()).unwrap();
+        let percentiles = Percentiles::from_recoveries(&record.recoveries()).unwrap();
         assert_eq!((percentiles.p50, percentiles.max), (1.0, 2.87));
-        assert_eq!(Percentiles::of(&[]), None);
+        assert_eq!(Percentiles::from_recoveries(&[]), None);
     }
 
     #[test]
-    fn fault_that_was_to_come_after_the_last_step_is_left_out() {
-        let missed = |at_step| Missed {
+    fn missed_fault_scheduled_after_the_last_step_is_dropped() {
+        let missed = |at_step| MissedFault {
             action: Action::Kill,
             reason: String::new(),
             at_step,
             is_random: false,
         };
-        let mut record = Record {
+        let mut record = ChaosRecord {
             missed: vec![missed(Some(399)), missed(Some(400)), missed(None)],
-            ..Record::default()
+            ..ChaosRecord::default()
         };
-        record.end_at(400);
-        let left: Vec<_> = record.missed.iter().map(|missed| missed.at_step).collect();
-        assert_eq!(left, [Some(399), None]);
+        record.drop_missed_from_step(400);
+        let remaining: Vec<_> = record.missed.iter().map(|missed| missed.at_step).collect();
+        assert_eq!(remaining, [Some(399), None]);
     }
 
     #[test]
-    fn report_of_a_step_from_before_the_fault_does_not_hide_the_pause() {
+    fn delayed_step_report_does_not_hide_the_pause() {
         let mut record = record(&[1_000, 1_500, 9_000], &[1_010]);
-        record.late_s = 1.0;
+        record.max_lag_s = 1.0;
         assert_eq!(record.recoveries()[0].seconds, Some(7.5));
     }
 }

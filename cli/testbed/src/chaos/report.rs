@@ -1,4 +1,4 @@
-//! What a scenario came to, for people and for programs.
+//! Formats the results of a chaos run as tables and as JSON.
 
 use comfy_table::Table;
 use convoy_cli::display::{plain_table, table};
@@ -11,27 +11,26 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::checks::Check;
-use super::orders::Subject;
-use super::record::{Percentiles, Record, Recovery};
+use super::record::{ChaosRecord, Percentiles, Recovery};
+use super::targeting::Subject;
 use crate::timeline::{Timeline, UnixMicros};
 
-/// Version of the JSON: raised when a field changes its meaning or goes, not when one is added.
-const FORMAT: u32 = 1;
+/// Raise when a JSON field is removed or changes its meaning, not when one is added.
+const FORMAT_VERSION: u32 = 1;
 
-/// All that there is to tell.
-pub(super) struct Report<'a> {
+pub(super) struct ChaosReport<'a> {
     pub(super) scenario: &'a str,
     pub(super) seed: u64,
     pub(super) job: &'a JobId,
     pub(super) view: &'a v1::JobView,
-    pub(super) record: &'a Record,
+    pub(super) record: &'a ChaosRecord,
     pub(super) recoveries: &'a [Recovery],
     pub(super) weights: Option<&'a str>,
     pub(super) checks: &'a [Check],
 }
 
 #[derive(Serialize)]
-struct Fault<'a> {
+struct FaultRow<'a> {
     /// Since the first step.
     at_seconds: f64,
     action: Action,
@@ -40,39 +39,39 @@ struct Fault<'a> {
     recovery_seconds: Option<f64>,
 }
 
-impl Report<'_> {
-    /// Whether everything that was looked at is as it must be.
+impl ChaosReport<'_> {
+    /// Whether no check failed.
     pub(super) fn is_passed(&self) -> bool {
         self.checks.iter().all(|check| check.passed != Some(false))
     }
 
-    /// When the first step was complete; the first thing that was seen where none was.
-    pub(super) fn began(&self) -> UnixMicros {
+    /// The time of the first completed step, or else of the first observation.
+    pub(super) fn start_time(&self) -> UnixMicros {
         let steps = self.record.completions.iter().map(|step| step.at);
-        let spans = self.record.spans.all().values().flatten();
-        let first = |times: &mut dyn Iterator<Item = UnixMicros>| {
+        let spans = self.record.spans.by_subject().values().flatten();
+        let earliest = |times: &mut dyn Iterator<Item = UnixMicros>| {
             times.min_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal))
         };
-        let seen = first(&mut steps.into_iter());
-        let seen = seen.or_else(|| first(&mut spans.map(|span| span.from)));
-        seen.unwrap_or(UnixMicros(0))
+        let start = earliest(&mut steps.into_iter());
+        let start = start.or_else(|| earliest(&mut spans.map(|span| span.from)));
+        start.unwrap_or(UnixMicros(0))
     }
 
-    fn faults(&self) -> Vec<Fault<'_>> {
-        let began = self.began();
-        let caused = self.record.caused.iter().zip(self.recoveries);
-        caused
-            .map(|(caused, recovery)| Fault {
-                at_seconds: caused.at.seconds_after(began),
-                action: caused.action,
-                subjects: &caused.subjects,
-                done: &caused.done,
+    fn faults(&self) -> Vec<FaultRow<'_>> {
+        let start = self.start_time();
+        let injected = self.record.injected.iter().zip(self.recoveries);
+        injected
+            .map(|(injected, recovery)| FaultRow {
+                at_seconds: injected.at.seconds_after(start),
+                action: injected.action,
+                subjects: &injected.subjects,
+                done: &injected.done,
                 recovery_seconds: recovery.seconds,
             })
             .collect()
     }
 
-    /// Each fault, and what it cost.
+    /// Lists each fault with its recovery time.
     pub(super) fn faults_table(&self) -> Table {
         let mut table = plain_table(["AT", "FAULT", "RECOVERY", "WHAT WAS DONE"]);
         for fault in self.faults() {
@@ -87,7 +86,7 @@ impl Report<'_> {
         table
     }
 
-    /// Each check, and whether it holds.
+    /// Lists each check with its result.
     pub(super) fn checks_table(&self) -> Table {
         let rows = self.checks.iter().map(|check| {
             let verdict = match check.passed {
@@ -101,24 +100,24 @@ impl Report<'_> {
         table(&std::iter::once(job).chain(rows).collect::<Vec<_>>())
     }
 
-    /// All raw figures; times are microseconds since 1970, where no other unit is said.
+    /// All raw measurements. Times are Unix microseconds unless the key names another unit.
     pub(super) fn json(&self) -> Value {
-        let timeline = Timeline::of(&self.record.completions);
+        let timeline = Timeline::from_completions(&self.record.completions);
         let steps = timeline.steps().iter();
         let steps = steps.map(|step| json!([step.at, step.group, step.step, step.members]));
-        let spans = self.record.spans.all().iter();
+        let spans = self.record.spans.by_subject().iter();
         let goodput: Option<Goodput> = convoy_cli::goodput::goodput(self.view);
         json!({
-            "format": FORMAT,
+            "format": FORMAT_VERSION,
             "scenario": self.scenario,
             "seed": self.seed,
             "job": self.job,
             "passed": self.is_passed(),
             "checks": self.checks,
-            "began": self.began(),
+            "began": self.start_time(),
             "faults": self.faults(),
             "missed_faults": self.record.missed,
-            "recovery_seconds": Percentiles::of(self.recoveries),
+            "recovery_seconds": Percentiles::from_recoveries(self.recoveries),
             "goodput": goodput,
             "weights_sha256": self.weights,
             "generation": self.view.generation,

@@ -1,62 +1,62 @@
-//! What happens when: a scenario's faults in the order of their times, those by chance drawn from the seed. Pure.
+//! Builds the time-ordered fault schedule of a chaos scenario from its scripted faults and random
+//! ones drawn from its seed. Does no I/O.
 
 use convoy_common::order::SplitMix64;
 use convoy_common::scenario::{FaultSpec, RandomFaults, Scenario};
 
-/// The largest number of random faults: a scenario with more has a wrong mean.
+/// A scenario that needs more has a wrong `mean_between_s`.
 const MAX_RANDOM_FAULTS: usize = 10_000;
 
-/// How far the job is.
+/// The job's progress, which determines when faults are due.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Progress {
-    /// Seconds since its first step; none before.
+    /// Time since the first step; `None` before it.
     pub(super) seconds: Option<f64>,
-    /// Completed steps.
+    /// Number of completed steps.
     pub(super) steps: u64,
-    /// Completed epochs.
+    /// Number of completed epochs.
     pub(super) epochs: u32,
 }
 
-/// One fault to come.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Planned {
+pub(super) struct ScheduledFault {
     pub(super) fault: FaultSpec,
-    /// Decides who is hit where several could be.
+    /// A random number that chooses among candidate targets.
     pub(super) draw: u64,
-    /// Whether chance has it so.
+    /// Whether it came from the scenario's `[random]` section.
     pub(super) is_random: bool,
 }
 
-/// All faults of a scenario: the same for the same seed, whatever happens to the cluster.
-pub(super) fn schedule(scenario: &Scenario) -> Vec<Planned> {
-    let mut draws = SplitMix64::new(scenario.seed);
+/// Depends only on the scenario and its seed, not on the cluster.
+pub(super) fn schedule(scenario: &Scenario) -> Vec<ScheduledFault> {
+    let mut rng = SplitMix64::new(scenario.seed);
     let random = scenario.random.iter();
     let random: Vec<_> = random
-        .flat_map(|random| drawn(random, &mut draws))
+        .flat_map(|random| draw_random_faults(random, &mut rng))
         .collect();
-    let fixed = scenario.fault.iter().cloned().map(|fault| (fault, false));
-    let all = fixed.chain(random.into_iter().map(|fault| (fault, true)));
-    let mut all: Vec<_> = all
-        .map(|(fault, is_random)| Planned {
+    let scripted = scenario.fault.iter().cloned().map(|fault| (fault, false));
+    let faults = scripted.chain(random.into_iter().map(|fault| (fault, true)));
+    let mut faults: Vec<_> = faults
+        .map(|(fault, is_random)| ScheduledFault {
             fault,
-            draw: draws.draw(),
+            draw: rng.draw(),
             is_random,
         })
         .collect();
-    // Those without a time in seconds are due by the job's progress, in whatever order.
-    let seconds = |planned: &Planned| planned.fault.at_s.unwrap_or(0.0);
-    all.sort_by(|a, b| seconds(a).total_cmp(&seconds(b)));
-    all
+    // Faults without `at_s` are triggered by the job's progress, so their position is irrelevant.
+    let seconds = |scheduled_fault: &ScheduledFault| scheduled_fault.fault.at_s.unwrap_or(0.0);
+    faults.sort_by(|a, b| seconds(a).total_cmp(&seconds(b)));
+    faults
 }
 
 /// A Poisson process: the times between its events are distributed exponentially.
-fn drawn(random: &RandomFaults, draws: &mut SplitMix64) -> Vec<FaultSpec> {
+fn draw_random_faults(random: &RandomFaults, rng: &mut SplitMix64) -> Vec<FaultSpec> {
     let mut faults = Vec::new();
     let mut at_s = 0.0;
     while faults.len() < MAX_RANDOM_FAULTS {
-        at_s -= random.mean_between_s * share(draws.draw()).ln();
-        let which = draws.draw() % random.faults.len().max(1) as u64;
-        let Some(fault) = random.faults.get(which as usize) else {
+        at_s -= random.mean_between_s * unit_interval(rng.draw()).ln();
+        let index = rng.draw() % random.faults.len().max(1) as u64;
+        let Some(fault) = random.faults.get(index as usize) else {
             break;
         };
         if at_s > random.for_s {
@@ -70,13 +70,12 @@ fn drawn(random: &RandomFaults, draws: &mut SplitMix64) -> Vec<FaultSpec> {
     faults
 }
 
-/// Above 0 and up to 1, in steps that a float holds exactly.
-fn share(draw: u64) -> f64 {
+/// Maps a random number to (0, 1], using the 53 bits that an `f64` holds exactly.
+fn unit_interval(draw: u64) -> f64 {
     ((draw >> 11) + 1) as f64 / (1_u64 << 53) as f64
 }
 
-impl Planned {
-    /// Whether its time has come.
+impl ScheduledFault {
     pub(super) fn is_due(&self, progress: Progress) -> bool {
         let Some(seconds) = progress.seconds else {
             return self.fault.at_start;
@@ -103,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_keeps_the_mean_and_draws_from_all_faults() {
+    fn random_faults_match_the_mean_interval_and_use_all_actions() {
         let drawn = schedule(&random(1));
         assert!((900..1_100).contains(&drawn.len()), "{}", drawn.len());
         let times: Vec<f64> = drawn
@@ -112,19 +111,21 @@ mod tests {
             .collect();
         assert!(times.is_sorted() && times[0] > 0.0 && *times.last().unwrap() <= 2_000.0);
         let kind = drawn[0].fault.action;
-        let alike = drawn.iter().filter(|planned| planned.fault.action == kind);
-        assert!((350..650).contains(&alike.count()));
+        let same_action = drawn
+            .iter()
+            .filter(|scheduled_fault| scheduled_fault.fault.action == kind);
+        assert!((350..650).contains(&same_action.count()));
     }
 
     #[test]
-    fn same_seed_draws_the_same() {
+    fn same_seed_gives_the_same_schedule() {
         assert_eq!(schedule(&random(5)), schedule(&random(5)));
         assert_ne!(schedule(&random(5)), schedule(&random(6)));
     }
 
     #[test]
     fn fault_is_due_by_seconds_steps_or_epochs_and_never_before_the_first_step() {
-        let all = schedule(&scenario(
+        let faults = schedule(&scenario(
             "[[fault]]\nat_s = 3\naction = \"kill\"\n[[fault]]\nat_step = 40\naction = \"kill\"\n[[fault]]\nat_epoch = 1\naction = \"kill\"",
         ));
         let due = |seconds, steps, epochs| {
@@ -133,8 +134,9 @@ mod tests {
                 steps,
                 epochs,
             };
-            all.iter()
-                .filter(|planned| planned.is_due(progress))
+            faults
+                .iter()
+                .filter(|scheduled_fault| scheduled_fault.is_due(progress))
                 .count()
         };
         assert_eq!(due(None, 100, 9), 0);

@@ -1,127 +1,129 @@
-//! Who did what from when to when, put together from looks at the cluster. Pure.
+//! Turns periodic status samples of a chaos run into time spans of what each worker, node and
+//! coordinator was doing. Does no I/O.
 
 use std::collections::BTreeMap;
 
 use convoy_proto::v1;
 use serde::Serialize;
 
-use super::orders::Subject;
+use super::targeting::Subject;
 use crate::timeline::UnixMicros;
 
-/// What somebody is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Doing {
+pub(super) enum Activity {
     /// A worker trains in this generation.
     Trains(u64),
-    /// A worker gets ready to join.
+    /// A worker is preparing to join.
     Joins,
-    /// A node has its agent.
+    /// A node's agent is alive.
     Alive,
-    /// A node lets its workers leave.
+    /// A node is draining.
     Drains,
     /// A coordinator leads.
     Leads,
-    /// A coordinator is heard by the leader.
+    /// A coordinator is an active follower.
     Follows,
 }
 
-/// Somebody did one thing for a while.
+/// A period with one activity.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Span {
     pub(super) from: UnixMicros,
-    /// None while it goes on.
+    /// `None` while the span is open.
     pub(super) to: Option<UnixMicros>,
-    pub(super) doing: Doing,
+    #[serde(rename = "doing")]
+    pub(super) activity: Activity,
 }
 
-/// All that was seen. A span begins when it is first seen, and ends when something else is.
+/// A span opens when an activity is first observed, and closes when it changes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Spans(BTreeMap<Subject, Vec<Span>>);
 
 impl Spans {
-    /// By subject, each one's in the order of time.
-    pub(super) fn all(&self) -> &BTreeMap<Subject, Vec<Span>> {
+    /// Each subject's spans are in time order.
+    pub(super) fn by_subject(&self) -> &BTreeMap<Subject, Vec<Span>> {
         &self.0
     }
 
-    /// What the job's workers did at this time.
-    pub(super) fn saw_job(&mut self, at: UnixMicros, view: &v1::JobView) {
-        let doing = |worker: &v1::WorkerView| match worker.state.as_str() {
+    /// Records the activity of the job's workers.
+    pub(super) fn observe_job(&mut self, at: UnixMicros, view: &v1::JobView) {
+        let activity = |worker: &v1::WorkerView| match worker.state.as_str() {
             _ if worker.gone.is_some() => None,
-            "training" => Some(Doing::Trains(view.generation)),
-            "started" | "attached" | "ready" => Some(Doing::Joins),
+            "training" => Some(Activity::Trains(view.generation)),
+            "started" | "attached" | "ready" => Some(Activity::Joins),
             _ => None,
         };
         let workers = view.workers.iter();
-        let seen = workers.map(|worker| (Subject::Worker(worker.worker_id), doing(worker)));
-        self.saw(at, seen, |subject| matches!(subject, Subject::Worker(_)));
+        let observed = workers.map(|worker| (Subject::Worker(worker.worker_id), activity(worker)));
+        self.observe(at, observed, |subject| {
+            matches!(subject, Subject::Worker(_))
+        });
     }
 
-    /// What nodes and coordinators did at this time.
-    pub(super) fn saw_cluster(
+    /// Records the activity of nodes and coordinators.
+    pub(super) fn observe_cluster(
         &mut self,
         at: UnixMicros,
         nodes: &[v1::NodeView],
         coordinators: &v1::StatusReply,
     ) {
-        let seen = nodes.iter().map(|node| {
-            let doing = match (&node.lost, &node.drains) {
+        let observed = nodes.iter().map(|node| {
+            let activity = match (&node.lost, &node.drains) {
                 (Some(_), _) => None,
-                (None, Some(_)) => Some(Doing::Drains),
-                (None, None) => Some(Doing::Alive),
+                (None, Some(_)) => Some(Activity::Drains),
+                (None, None) => Some(Activity::Alive),
             };
-            (Subject::Node(node.node_id.clone()), doing)
+            (Subject::Node(node.node_id.clone()), activity)
         });
-        self.saw(at, seen, |subject| matches!(subject, Subject::Node(_)));
-        let seen = coordinators.members.iter().map(|member| {
+        self.observe(at, observed, |subject| matches!(subject, Subject::Node(_)));
+        let observed = coordinators.members.iter().map(|member| {
             let progress = member.progress.as_ref();
-            let is_heard = progress.is_some_and(|progress| progress.is_active);
-            let doing = match coordinators.leader == Some(member.id) {
-                true => Some(Doing::Leads),
-                false => is_heard.then_some(Doing::Follows),
+            let is_active = progress.is_some_and(|progress| progress.is_active);
+            let activity = match coordinators.leader == Some(member.id) {
+                true => Some(Activity::Leads),
+                false => is_active.then_some(Activity::Follows),
             };
-            (Subject::Coordinator(member.id), doing)
+            (Subject::Coordinator(member.id), activity)
         });
-        self.saw(at, seen, |subject| {
+        self.observe(at, observed, |subject| {
             matches!(subject, Subject::Coordinator(_))
         });
     }
 
-    /// Nothing is looked at any more.
-    pub(super) fn end(&mut self, at: UnixMicros) {
-        self.saw(at, std::iter::empty(), |_| true);
+    pub(super) fn close_all(&mut self, at: UnixMicros) {
+        self.observe(at, std::iter::empty(), |_| true);
     }
 
-    /// Those of a kind that are not among `seen` do nothing.
-    fn saw(
+    /// Subjects that match `is_of_kind` but are missing from `observed` count as inactive.
+    fn observe(
         &mut self,
         at: UnixMicros,
-        seen: impl Iterator<Item = (Subject, Option<Doing>)>,
+        observed: impl Iterator<Item = (Subject, Option<Activity>)>,
         is_of_kind: impl Fn(&Subject) -> bool,
     ) {
-        // Of a worker's lives the one that does something counts.
-        let mut doing: BTreeMap<Subject, Option<Doing>> = BTreeMap::new();
-        for (subject, now) in seen {
-            let known = doing.entry(subject).or_default();
-            *known = now.or(*known);
+        // If a worker has several incarnations, the active one wins.
+        let mut activity: BTreeMap<Subject, Option<Activity>> = BTreeMap::new();
+        for (subject, current) in observed {
+            let entry = activity.entry(subject).or_default();
+            *entry = current.or(*entry);
         }
         for subject in self.0.keys().filter(|subject| is_of_kind(subject)) {
-            doing.entry(subject.clone()).or_default();
+            activity.entry(subject.clone()).or_default();
         }
-        for (subject, now) in doing {
+        for (subject, current) in activity {
             let spans = self.0.entry(subject).or_default();
             let open = spans.last_mut().filter(|last| last.to.is_none());
-            if open.as_ref().map(|open| open.doing) == now {
+            if open.as_ref().map(|open| open.activity) == current {
                 continue;
             }
             if let Some(open) = open {
                 open.to = Some(at);
             }
-            spans.extend(now.map(|doing| Span {
+            spans.extend(current.map(|activity| Span {
                 from: at,
                 to: None,
-                doing,
+                activity,
             }));
         }
     }
@@ -145,25 +147,31 @@ mod tests {
     }
 
     #[test]
-    fn spans_begin_and_end_with_what_is_seen() {
+    fn spans_open_and_close_when_the_activity_changes() {
         let mut spans = Spans::default();
         let at = UnixMicros;
-        spans.saw_job(at(1), &view(1, &[(0, "training"), (1, "training")]));
-        spans.saw_job(at(2), &view(1, &[(0, "training"), (1, "training")]));
-        spans.saw_job(at(3), &view(2, &[(0, "training"), (1, "started")]));
-        spans.saw_job(at(4), &view(2, &[(0, "training")]));
-        spans.end(at(9));
-        let of = |worker| {
-            let spans = spans.all()[&Subject::Worker(worker)].iter();
-            let spans = spans.map(|span| (span.from.0, span.to.unwrap().0, span.doing));
+        spans.observe_job(at(1), &view(1, &[(0, "training"), (1, "training")]));
+        spans.observe_job(at(2), &view(1, &[(0, "training"), (1, "training")]));
+        spans.observe_job(at(3), &view(2, &[(0, "training"), (1, "started")]));
+        spans.observe_job(at(4), &view(2, &[(0, "training")]));
+        spans.close_all(at(9));
+        let worker_spans = |worker| {
+            let spans = spans.by_subject()[&Subject::Worker(worker)].iter();
+            let spans = spans.map(|span| (span.from.0, span.to.unwrap().0, span.activity));
             spans.collect::<Vec<_>>()
         };
-        assert_eq!(of(0), [(1, 3, Doing::Trains(1)), (3, 9, Doing::Trains(2))]);
-        assert_eq!(of(1), [(1, 3, Doing::Trains(1)), (3, 4, Doing::Joins)]);
+        assert_eq!(
+            worker_spans(0),
+            [(1, 3, Activity::Trains(1)), (3, 9, Activity::Trains(2))]
+        );
+        assert_eq!(
+            worker_spans(1),
+            [(1, 3, Activity::Trains(1)), (3, 4, Activity::Joins)]
+        );
     }
 
     #[test]
-    fn leader_that_is_no_longer_heard_leaves_a_gap() {
+    fn inactive_former_leader_leaves_a_gap() {
         let member = |id, is_active| v1::CoordinatorMember {
             id,
             progress: Some(v1::MemberProgress {
@@ -172,20 +180,23 @@ mod tests {
             }),
             ..Default::default()
         };
-        let status = |leader, others: [bool; 2]| v1::StatusReply {
+        let status = |leader, active: [bool; 2]| v1::StatusReply {
             leader: Some(leader),
-            members: vec![member(1, others[0]), member(2, others[1])],
+            members: vec![member(1, active[0]), member(2, active[1])],
             ..Default::default()
         };
         let mut spans = Spans::default();
-        spans.saw_cluster(UnixMicros(1), &[], &status(1, [true, true]));
-        spans.saw_cluster(UnixMicros(2), &[], &status(2, [false, true]));
-        spans.saw_cluster(UnixMicros(3), &[], &status(2, [true, true]));
-        let first = &spans.all()[&Subject::Coordinator(1)];
-        let doing: Vec<_> = first
+        spans.observe_cluster(UnixMicros(1), &[], &status(1, [true, true]));
+        spans.observe_cluster(UnixMicros(2), &[], &status(2, [false, true]));
+        spans.observe_cluster(UnixMicros(3), &[], &status(2, [true, true]));
+        let first = &spans.by_subject()[&Subject::Coordinator(1)];
+        let activity: Vec<_> = first
             .iter()
-            .map(|span| (span.doing, span.to.is_some()))
+            .map(|span| (span.activity, span.to.is_some()))
             .collect();
-        assert_eq!(doing, [(Doing::Leads, true), (Doing::Follows, false)]);
+        assert_eq!(
+            activity,
+            [(Activity::Leads, true), (Activity::Follows, false)]
+        );
     }
 }

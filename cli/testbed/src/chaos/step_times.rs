@@ -1,50 +1,54 @@
-//! When steps were completed: as workers of an own cluster log each of them, or else as the coordinators tell now and then.
+//! Collects step completion times in a chaos run: from worker logs in a local cluster, or else from
+//! the coordinators' periodic job status.
 
 use convoy_common::ids::JobId;
 use convoy_proto::v1;
 
-use super::own_cluster::OwnCluster;
-use crate::steps::{Format, Steps};
-use crate::timeline::Completion;
-use crate::workplace::now;
+use super::local_cluster::LocalCluster;
+use crate::steps::{StepFormat, StepReader};
+use crate::support::now;
+use crate::timeline::StepCompletion;
 
-/// Workers report every half a second, and reports take their time on the way.
-const REPORTS_LATE_S: f64 = 1.0;
+/// Workers report every half second, and delivery takes time too.
+const REPORT_LAG_S: f64 = 1.0;
 
 /// Where the times come from.
 pub(super) enum StepTimes {
-    /// Exact.
-    Logs(Steps),
-    /// One in half a second: as often as workers report.
-    Reports(Vec<Completion>),
+    /// The exact time of every step.
+    Logs(StepReader),
+    /// One sample per worker report, every half second.
+    Reports(Vec<StepCompletion>),
 }
 
 impl StepTimes {
-    pub(super) fn of(own: Option<&OwnCluster>, job: &JobId) -> Self {
-        match own {
-            Some(own) => Self::Logs(Steps::new(own.logs(job).collect(), Format::Log)),
+    pub(super) fn new(local: Option<&LocalCluster>, job: &JobId) -> Self {
+        match local {
+            Some(local) => Self::Logs(StepReader::new(
+                local.log_folders(job).collect(),
+                StepFormat::Log,
+            )),
             None => Self::Reports(Vec::new()),
         }
     }
 
-    /// Seconds by which a time may be late.
-    pub(super) fn late_s(&self) -> f64 {
+    /// How far a recorded time may lag behind the real one.
+    pub(super) fn max_lag_s(&self) -> f64 {
         match self {
             Self::Logs(_) => 0.0,
-            Self::Reports(_) => REPORTS_LATE_S,
+            Self::Reports(_) => REPORT_LAG_S,
         }
     }
 
-    /// Another node's workers may have logs from now on.
-    pub(super) fn cover(&mut self, own: &OwnCluster, job: &JobId) {
+    /// Also follows the logs of nodes that were added since the last call.
+    pub(super) fn add_new_nodes(&mut self, local: &LocalCluster, job: &JobId) {
         match self {
-            Self::Logs(steps) => steps.cover(own.logs(job)),
+            Self::Logs(step_reader) => step_reader.add_folders(local.log_folders(job)),
             Self::Reports(_) => {}
         }
     }
 
-    /// What the coordinators tell of the newest step.
-    pub(super) fn saw(&mut self, view: &v1::JobView) {
+    /// Records the newest step in `view`, unless times come from logs.
+    pub(super) fn observe(&mut self, view: &v1::JobView) {
         let Self::Reports(reports) = self else {
             return;
         };
@@ -57,7 +61,7 @@ impl StepTimes {
         };
         let is_new = reports.last().is_none_or(|last| last.step != step);
         if is_new {
-            reports.push(Completion {
+            reports.push(StepCompletion {
                 at: now(),
                 process: 0,
                 group: view.generation,
@@ -66,10 +70,10 @@ impl StepTimes {
         }
     }
 
-    /// All that are known.
-    pub(super) fn look(&mut self) -> anyhow::Result<&[Completion]> {
+    /// Returns all completions so far.
+    pub(super) fn poll(&mut self) -> anyhow::Result<&[StepCompletion]> {
         match self {
-            Self::Logs(steps) => steps.look(),
+            Self::Logs(step_reader) => step_reader.poll(),
             Self::Reports(reports) => Ok(reports),
         }
     }

@@ -1,4 +1,5 @@
-//! Jobs of high priority that a scenario submits to displace its own, and how soon they train.
+//! The `urgent_job` chaos fault: submits high-priority jobs that preempt the scenario's job, and
+//! measures how soon they train.
 
 use std::time::Duration;
 
@@ -9,23 +10,23 @@ use convoy_output::eprint_line;
 use convoy_status::JobState;
 use tokio::time::Instant;
 
-const REASON: &str = "its chaos scenario is done with it";
+const CANCEL_REASON: &str = "its chaos scenario is done with it";
 
-/// At most one is open at a time.
+/// At most one urgent job is open at a time.
 #[derive(Debug, Default)]
 pub(super) struct UrgentJobs {
-    open: Option<Open>,
-    /// Seconds from each submission to the first report of a step; none while there was none.
+    open: Option<OpenJob>,
+    /// Seconds from each submission to its first reported step; `None` until then.
     pub(super) starts_s: Vec<Option<f64>>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenJob {
     job: JobId,
-    submitted: Instant,
-    lasts: Duration,
-    /// Once it trains.
-    end: Option<Instant>,
+    submitted_at: Instant,
+    duration: Duration,
+    /// Set once the job trains or has ended.
+    cancel_at: Option<Instant>,
 }
 
 impl UrgentJobs {
@@ -33,38 +34,39 @@ impl UrgentJobs {
         self.open.is_some()
     }
 
-    /// Submits the spec of `like` again. The new job is cancelled once it has trained for `lasts`.
+    /// Resubmits the spec of `template`. The new job is cancelled after training for `duration`.
     pub(super) async fn submit(
         &mut self,
         jobs: &JobsClient,
-        like: &JobId,
+        template: &JobId,
         workers: u32,
-        lasts: Duration,
+        duration: Duration,
     ) -> Result<JobId, ClientError> {
-        let spec = jobs.spec(like).await?;
+        let spec = jobs.spec(template).await?;
         let request = JobRequest {
             priority: Priority::High,
             required_labels: spec.request.unwrap_or_default().required_labels,
             min_workers: None,
         };
-        let submitted = Instant::now();
+        let submitted_at = Instant::now();
         let job = jobs.submit_with(spec.spec_json, workers, &request).await?;
-        self.open = Some(Open {
+        self.open = Some(OpenJob {
             job: job.clone(),
-            submitted,
-            lasts,
-            end: None,
+            submitted_at,
+            duration,
+            cancel_at: None,
         });
         self.starts_s.push(None);
         Ok(job)
     }
 
-    /// Notes when the open one trains, and cancels it when that is due. What fails is tried again.
-    pub(super) async fn tend(&mut self, jobs: &JobsClient) {
+    /// Records when the open job starts training, and cancels it when due. The next call retries
+    /// failed requests.
+    pub(super) async fn poll(&mut self, jobs: &JobsClient) {
         let Some(open) = &mut self.open else {
             return;
         };
-        if open.end.is_none()
+        if open.cancel_at.is_none()
             && let Ok(view) = jobs.describe(&open.job).await
         {
             if view
@@ -72,25 +74,28 @@ impl UrgentJobs {
                 .as_ref()
                 .is_some_and(|progress| progress.samples > 0)
             {
-                open.end = Some(Instant::now() + open.lasts);
+                open.cancel_at = Some(Instant::now() + open.duration);
                 self.starts_s.pop();
                 self.starts_s
-                    .push(Some(open.submitted.elapsed().as_secs_f64()));
+                    .push(Some(open.submitted_at.elapsed().as_secs_f64()));
             } else if JobState::from(view.state()).has_ended() {
-                open.end = Some(Instant::now());
+                open.cancel_at = Some(Instant::now());
             }
         }
-        if open.end.is_some_and(|end| end <= Instant::now()) {
-            self.end(jobs).await;
+        if open
+            .cancel_at
+            .is_some_and(|cancel_at| cancel_at <= Instant::now())
+        {
+            self.cancel(jobs).await;
         }
     }
 
-    /// Cancels the open one, unless it has ended by itself.
-    pub(super) async fn end(&mut self, jobs: &JobsClient) {
-        let Some(Open { job, .. }) = &self.open else {
+    /// Cancels the open job. It stays open only if the connection was lost.
+    pub(super) async fn cancel(&mut self, jobs: &JobsClient) {
+        let Some(OpenJob { job, .. }) = &self.open else {
             return;
         };
-        match jobs.cancel(job, REASON).await {
+        match jobs.cancel(job, CANCEL_REASON).await {
             Err(error) if error.is_connection_loss() => {
                 eprint_line(format_args!("job {job} goes on: {error}"))
             }

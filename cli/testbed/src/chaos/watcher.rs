@@ -1,4 +1,4 @@
-//! Looks at nodes and coordinators now and then, beside whatever else is going on.
+//! A background task that polls the status of nodes and coordinators during a chaos run.
 
 use std::time::Duration;
 
@@ -7,52 +7,50 @@ use convoy_proto::v1;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use crate::support::now;
 use crate::timeline::UnixMicros;
-use crate::workplace::now;
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// One look.
-pub(super) struct Seen {
+pub(super) struct ClusterSample {
     pub(super) at: UnixMicros,
     pub(super) nodes: Vec<v1::NodeView>,
     pub(super) coordinators: v1::StatusReply,
 }
 
-/// Looks until it is dropped.
-pub(super) struct Watcher(mpsc::Receiver<Seen>);
+/// Polls until dropped.
+pub(super) struct ClusterWatcher(mpsc::Receiver<ClusterSample>);
 
-impl Watcher {
+impl ClusterWatcher {
     pub(super) fn start(caller: &Caller) -> Self {
         let (jobs, coordinators) = (
             JobsClient::new(caller.with_new_client_id()),
             CoordinatorsClient::new(caller.with_new_client_id()),
         );
-        let (sender, looks) = mpsc::channel(1);
+        let (sender, samples) = mpsc::channel(1);
         tokio::spawn(async move {
             while !sender.is_closed() {
-                // Without a leader there is nothing to see until there is one again.
+                // Skip the sample on errors, as when there is no leader.
                 if let (Ok(nodes), Ok(coordinators)) =
                     (jobs.list_nodes().await, coordinators.status().await)
                 {
-                    let seen = Seen {
+                    let sample = ClusterSample {
                         at: now(),
                         nodes,
                         coordinators,
                     };
-                    if sender.send(seen).await.is_err() {
+                    if sender.send(sample).await.is_err() {
                         return;
                     }
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         });
-        Self(looks)
+        Self(samples)
     }
 
-    /// The next look. Cancelling the wait loses nothing.
-    pub(super) async fn next(&mut self) -> Option<Seen> {
+    /// Waits for the next sample. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<ClusterSample> {
         self.0.recv().await
     }
 }

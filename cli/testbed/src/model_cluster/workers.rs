@@ -1,4 +1,5 @@
-//! What the workers of a model cluster do as time passes, and report.
+//! Simulates the workers of a `ModelCluster`: training, progress reports, exits and new
+//! generations.
 
 use anyhow::Context;
 use convoy_common::ids::{Attempt, EpochIndex, JobId, Phase, Position, Rank, StepIndex, WorkerRef};
@@ -9,14 +10,14 @@ use convoy_state_machine::job::{ExitReport, Job};
 use convoy_state_machine::node::Node;
 use convoy_state_machine::records::{DatasetFingerprint, Digest, Member, Progress};
 
-use super::{ModelCluster, Run};
+use super::{JobRun, ModelCluster};
 
-/// Between progress records, once a generation's rate is measured. Real ones come every 5 s.
-const RECORD_MS: u64 = 300_000;
+/// The interval of progress records once a generation's rate is known. Real ones come every 5 s.
+const RECORD_INTERVAL_MS: u64 = 300_000;
 
 impl ModelCluster {
-    /// Lets jobs train for so long. Returns those that ended, each with the time of its last step;
-    /// their slots are free only now.
+    /// Advances time by `elapsed_ms`. Returns the jobs that finished, with the time of their last
+    /// step; their slots are freed only at the end of the interval.
     pub fn advance(&mut self, elapsed_ms: u64) -> anyhow::Result<Vec<(JobId, u64)>> {
         let (mut ended, mut commands) = (Vec::new(), Vec::new());
         let (from_ms, now_ms) = (self.now_ms, self.now_ms + elapsed_ms);
@@ -29,16 +30,16 @@ impl ModelCluster {
             }
             let shards = job.members().map(|member| member.shards.len()).max();
             let step_ms = run.shard_ms * shards.unwrap_or(1) as f64;
-            let left_ms = (run.steps as f64 - run.done) * step_ms;
-            if left_ms <= elapsed_ms as f64 {
-                ended.push((job.id.clone(), from_ms + left_ms as u64));
+            let remaining_ms = (run.steps as f64 - run.completed_steps) * step_ms;
+            if remaining_ms <= elapsed_ms as f64 {
+                ended.push((job.id.clone(), from_ms + remaining_ms as u64));
                 let (job, reason) = (job.id.clone(), "it is done".to_owned());
                 commands.push(Command::CancelJob { job, reason });
                 continue;
             }
-            run.done += elapsed_ms as f64 / step_ms;
+            run.completed_steps += elapsed_ms as f64 / step_ms;
             run.step_seconds += elapsed_ms as f64 / 1e3;
-            if run.records.0 < 2 || now_ms - run.records.1 >= RECORD_MS {
+            if run.records.0 < 2 || now_ms - run.records.1 >= RECORD_INTERVAL_MS {
                 run.records = (run.records.0 + 1, now_ms);
                 commands.extend(progress(job, run));
             }
@@ -57,27 +58,28 @@ impl ModelCluster {
             workers
                 .into_iter()
                 .flatten()
-                .try_for_each(|worker| self.end_worker(worker))?;
+                .try_for_each(|worker| self.report_worker_exit(worker))?;
         }
         self.regroup()?;
         Ok(ended)
     }
 
-    /// Workers that are to leave do so, and the others that are ready train together.
+    /// Removes the workers that must exit, and forms new generations from the ready ones.
     pub fn regroup(&mut self) -> anyhow::Result<()> {
-        // On a lost node nobody reports an end.
+        // A lost node has no agent to report an exit.
         let is_alive = |node| self.state.node(node).is_some_and(Node::is_alive);
-        let gone = self
+        let exiting = self
             .state
             .slot_holders()
-            .filter(|(node, _, worker)| self.must_end(worker) && is_alive(node));
-        let gone = Vec::from_iter(gone.map(|(_, _, worker)| worker.clone()));
-        gone.into_iter()
-            .try_for_each(|worker| self.end_worker(worker))?;
+            .filter(|(node, _, worker)| self.must_exit(worker) && is_alive(node));
+        let exiting = Vec::from_iter(exiting.map(|(_, _, worker)| worker.clone()));
+        exiting
+            .into_iter()
+            .try_for_each(|worker| self.report_worker_exit(worker))?;
         let formations = self
             .state
             .started_jobs()
-            .filter_map(|job| self.formation(job));
+            .filter_map(|job| self.next_formation(job));
         for formation in Vec::from_iter(formations) {
             if let Some(run) = self.runs.get_mut(&formation.job) {
                 run.records.0 = 0;
@@ -94,16 +96,20 @@ impl ModelCluster {
         Ok(())
     }
 
-    /// Its agent reports the end of its process.
-    pub fn end_worker(&mut self, worker: WorkerRef) -> anyhow::Result<()> {
+    /// Reports a clean exit of `worker`, as its agent would.
+    pub fn report_worker_exit(&mut self, worker: WorkerRef) -> anyhow::Result<()> {
         let job = self.state.job(&worker.job).context("a worker has no job")?;
-        let departing = job.departing.iter().find(|life| life.worker == worker);
-        let current = || job.workers.get(&worker.worker).map(|known| &known.node);
+        let departing = job.departing.iter().find(|entry| entry.worker == worker);
+        let current = || {
+            job.workers
+                .get(&worker.worker)
+                .map(|assigned| &assigned.node)
+        };
         let node = departing
-            .map(|life| &life.node)
+            .map(|entry| &entry.node)
             .or_else(current)
             .context("a worker has no node")?;
-        let obituary = ExitReport {
+        let exit_report = ExitReport {
             pid: 0,
             description: "exit code 0".to_owned(),
             clean: true,
@@ -114,12 +120,12 @@ impl ModelCluster {
         self.apply(Command::WorkerEnded {
             agent: Self::agent(node.clone()),
             worker,
-            exit_report: obituary,
+            exit_report,
         })?;
         Ok(())
     }
 
-    fn must_end(&self, worker: &WorkerRef) -> bool {
+    fn must_exit(&self, worker: &WorkerRef) -> bool {
         let current = self.state.current_worker(worker).ok();
         current.is_none_or(|(job, assigned)| {
             !assigned.is_live()
@@ -129,21 +135,21 @@ impl ModelCluster {
         })
     }
 
-    fn formation(&self, job: &Job) -> Option<Formation> {
+    fn next_formation(&self, job: &Job) -> Option<Formation> {
         let is_ready = |worker: &WorkerRef| !self.loading.contains_key(&worker.incarnation);
         let ready = job
             .workers
             .values()
             .filter(|worker| worker.is_live() && !self.loading.contains_key(&worker.incarnation));
         let world = u32::try_from(ready.count()).ok()?;
-        let is_same = job.members().count() == world as usize
+        let is_unchanged = job.members().count() == world as usize
             && job.members().all(|member| job.is_live(&member.worker));
-        let least = if job.generations.is_empty() {
+        let min_workers = if job.generations.is_empty() {
             job.size()
         } else {
             1
         };
-        if is_same || world < least.max(1) {
+        if is_unchanged || world < min_workers.max(1) {
             return None;
         }
         let shards = job.spec.bounds().data_shards;
@@ -164,7 +170,7 @@ impl ModelCluster {
                 counter: job.newest_attempt().counter + 1,
             },
             members: members.collect(),
-            start: StepIndex(self.runs.get(&job.id)?.done as u64),
+            start: StepIndex(self.runs.get(&job.id)?.completed_steps as u64),
             dataset: DatasetFingerprint {
                 train_samples: 1,
                 test_samples: 1,
@@ -185,12 +191,12 @@ fn fence(job: &Job) -> Option<Fence> {
     })
 }
 
-fn progress(job: &Job, run: &Run) -> Option<Command> {
+fn progress(job: &Job, run: &JobRun) -> Option<Command> {
     let by = fence(job)?;
     let progress = Progress {
         position: Position {
             generation: by.generation,
-            step: StepIndex(run.done as u64),
+            step: StepIndex(run.completed_steps as u64),
             phase: Phase::Train,
         },
         epoch: EpochIndex(0),

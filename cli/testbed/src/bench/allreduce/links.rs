@@ -1,4 +1,4 @@
-//! Which node is slow, from all-reduces between pairs of them.
+//! Identifies nodes with a slow network link from the bandwidth of pairwise all-reduces.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,11 +6,11 @@ use std::fmt;
 use convoy_cli::formatting::one_line;
 use serde::Serialize;
 
-use super::super::report::headed;
+use super::super::report::table_with_headers;
 
-/// A node is slow if its best link has less than this share of the typical node's best.
+/// A node is slow if its best link is below this share of the median node's best link.
 const SLOW_SHARE: f64 = 0.5;
-/// With more nodes, the table has only the slowest.
+/// The table shows at most this many nodes, slowest first.
 const MAX_ROWS: usize = 16;
 
 #[derive(Debug, Serialize)]
@@ -22,7 +22,8 @@ pub(super) struct Link {
 /// A node's links as bandwidth and partner, the slowest first.
 type Partners<'a> = Vec<(f64, &'a str)>;
 
-/// The nodes by their best link, the slowest first. A healthy node's worst link leads to a slow one.
+/// Nodes ordered by their best link, slowest first. The worst link would mislead: a healthy node is
+/// also slow when paired with a slow one.
 pub(super) struct Summary<'a>(Vec<(&'a str, Partners<'a>)>);
 
 fn best(partners: &Partners<'_>) -> f64 {
@@ -33,22 +34,22 @@ impl<'a> Summary<'a> {
     pub(super) fn new(links: &'a [Link]) -> Self {
         let mut nodes: BTreeMap<&str, Partners<'a>> = BTreeMap::new();
         for Link {
-            nodes: [one, other],
+            nodes: [left, right],
             busbw_gb_s,
         } in links
         {
-            nodes.entry(one).or_default().push((*busbw_gb_s, other));
-            nodes.entry(other).or_default().push((*busbw_gb_s, one));
+            nodes.entry(left).or_default().push((*busbw_gb_s, right));
+            nodes.entry(right).or_default().push((*busbw_gb_s, left));
         }
         let mut nodes = Vec::from_iter(nodes);
         for (_, partners) in &mut nodes {
-            partners.sort_by(|one, other| one.0.total_cmp(&other.0));
+            partners.sort_by(|left, right| left.0.total_cmp(&right.0));
         }
-        nodes.sort_by(|one, other| best(&one.1).total_cmp(&best(&other.1)));
+        nodes.sort_by(|left, right| best(&left.1).total_cmp(&best(&right.1)));
         Self(nodes)
     }
 
-    fn typical(&self) -> f64 {
+    fn median(&self) -> f64 {
         self.0
             .get(self.0.len() / 2)
             .map_or(0.0, |(_, partners)| best(partners))
@@ -57,7 +58,7 @@ impl<'a> Summary<'a> {
     fn slow(&self) -> impl Iterator<Item = &(&'a str, Partners<'a>)> {
         self.0
             .iter()
-            .filter(|(_, partners)| best(partners) < SLOW_SHARE * self.typical())
+            .filter(|(_, partners)| best(partners) < SLOW_SHARE * self.median())
     }
 
     pub(super) fn slow_nodes(&self) -> Vec<&'a str> {
@@ -73,19 +74,21 @@ impl fmt::Display for Summary<'_> {
                 "a slow node can be told from the others only among three hosts or more"
             );
         }
-        let mut table = headed(&["node", "best busbw in a pair", "with", "worst", "with"]);
+        let mut table =
+            table_with_headers(&["node", "best busbw in a pair", "with", "worst", "with"]);
         for (node, partners) in self.0.iter().take(MAX_ROWS) {
-            let ends = partners.last().into_iter().chain(partners.first());
-            let cells = ends.flat_map(|(rate, other)| [format!("{rate:.3}"), one_line(other)]);
+            let best_and_worst = partners.last().into_iter().chain(partners.first());
+            let cells = best_and_worst
+                .flat_map(|(rate, partner)| [format!("{rate:.3}"), one_line(partner)]);
             table.add_row([one_line(node)].into_iter().chain(cells));
         }
         write!(f, "{table}")?;
-        let typical = self.typical();
+        let median = self.median();
         for (node, partners) in self.slow() {
             let (node, best) = (one_line(node), best(partners));
             write!(
                 f,
-                "\nslow node: {node} reaches {best:.3} GB/s at best, a typical node {typical:.3}; check its network link"
+                "\nslow node: {node} reaches {best:.3} GB/s at best, a typical node {median:.3}; check its network link"
             )?;
         }
         match self.slow().next() {
@@ -107,8 +110,8 @@ mod tests {
                 ("a", "c", slow_gb_s),
                 ("b", "c", slow_gb_s),
             ]
-            .map(|(one, other, busbw_gb_s)| Link {
-                nodes: [one, other].map(str::to_owned),
+            .map(|(left, right, busbw_gb_s)| Link {
+                nodes: [left, right].map(str::to_owned),
                 busbw_gb_s,
             })
         };

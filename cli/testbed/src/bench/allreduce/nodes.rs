@@ -16,36 +16,39 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::super::arguments::{AllreduceArguments, size_text};
-use super::super::cluster::{Runner, Training, nodes};
-use super::super::report::Report;
+use super::super::cluster::{JobRunner, RunningJob, job_nodes};
+use super::super::report::BenchReport;
 use super::links::{self, Link};
-use super::{Measured, Row, table};
-use crate::small_job::{Dataset, SmallJob};
+use super::{Measurement, Row, table};
+use crate::small_job::{SmallJob, SyntheticDataset};
 
-/// Between two reads of the log.
+/// How often the log is polled.
 const READ_PERIOD: Duration = Duration::from_millis(250);
 /// BatchNorm needs two samples in each data shard.
 const SHARD_SAMPLES: u32 = 2;
 const IMAGE_SIDE_PX: u32 = 8;
 
-/// Measures on this many nodes, prints the result and writes it.
+/// Runs the benchmark job, prints the results and writes the JSON report.
 pub(in crate::bench) async fn run(
     arguments: &AllreduceArguments,
-    runner: &mut Runner,
+    runner: &mut JobRunner,
 ) -> anyhow::Result<()> {
     let rounds = arguments.common.rounds.get();
-    let report = Report::of_cluster(rounds, &arguments.common.file)?;
-    let workers = workers(runner, arguments.nodes).await?;
+    let report = BenchReport::for_cluster(rounds, &arguments.common.file)?;
+    let workers = worker_count(runner, arguments.nodes).await?;
     let folder = tempfile::tempdir().context("no temporary folder")?;
     let benchmark = AllreduceBenchmark {
         sizes_bytes: arguments.sizes.0.clone(),
         rounds,
     };
     let mut spec = spec(folder.path(), workers, benchmark)?;
-    runner.ship(&mut spec, folder.path(), &|_| {}).await?;
+    runner
+        .upload_inputs(&mut spec, folder.path(), &|_| {})
+        .await?;
     let mut job = runner.start(&spec, workers).await?;
-    let names = job.view.workers.iter();
-    let names = BTreeMap::from_iter(names.map(|worker| (worker.rank, worker.node_id.clone())));
+    let node_by_rank = job.view.workers.iter();
+    let node_by_rank =
+        BTreeMap::from_iter(node_by_rank.map(|worker| (worker.rank, worker.node_id.clone())));
     let (mut rows, mut links, mut transport) = (Vec::new(), Vec::new(), "TCP");
     for result in read_results(runner, &mut job).await? {
         match result {
@@ -55,15 +58,15 @@ pub(in crate::bench) async fn run(
                 seconds,
                 wrong,
             } => {
-                let measured = Measured::new("convoy", seconds, wrong, workers, bytes);
-                rows.push(Row::new(workers, bytes, iterations, vec![measured]));
+                let measurement = Measurement::new("convoy", seconds, wrong, workers, bytes);
+                rows.push(Row::new(workers, bytes, iterations, vec![measurement]));
             }
             AllreduceReport::Link {
                 ranks,
                 bytes,
                 seconds,
             } => links.push(Link {
-                nodes: ranks.map(|rank| names.get(&rank).cloned().unwrap_or_default()),
+                nodes: ranks.map(|rank| node_by_rank.get(&rank).cloned().unwrap_or_default()),
                 busbw_gb_s: bytes as f64 / seconds / 1e9,
             }),
             AllreduceReport::Done { over_nccl } => {
@@ -71,17 +74,17 @@ pub(in crate::bench) async fn run(
             }
         }
     }
-    let (used, summary) = (nodes(&job.view), links::Summary::new(&links));
+    let (used_nodes, summary) = (job_nodes(&job.view), links::Summary::new(&links));
     print_line(format_args!(
         "\nall-reduce in place between {} on {}, over {transport}; bandwidths in GB/s\n{}\n{summary}",
         count(workers.into(), "worker"),
-        count(used.len() as u64, "node"),
+        count(used_nodes.len() as u64, "node"),
         table::table(&rows)
     ));
     report.write(json!({
         "benchmark": "allreduce",
         "transport": transport,
-        "nodes": used,
+        "nodes": used_nodes,
         "rows": rows,
         "links": links,
         "slow_nodes": summary.slow_nodes(),
@@ -89,16 +92,16 @@ pub(in crate::bench) async fn run(
     super::check_sums(&rows)
 }
 
-/// One for each slot of the largest nodes; without a number, of all.
-async fn workers(runner: &Runner, nodes: Option<u32>) -> anyhow::Result<u32> {
+/// One worker per slot of the `nodes` largest nodes, or of all nodes if `None`.
+async fn worker_count(runner: &JobRunner, nodes: Option<u32>) -> anyhow::Result<u32> {
     let slots = runner.slots().await?;
-    let wanted = nodes.map_or(slots.len().max(2), |nodes| nodes as usize);
+    let node_count = nodes.map_or(slots.len().max(2), |nodes| nodes as usize);
     ensure!(
-        wanted <= slots.len(),
-        "{wanted} nodes are needed, and the cluster has {} that can be used: see `convoy nodes`",
+        node_count <= slots.len(),
+        "{node_count} nodes are needed, and the cluster has {} that can be used: see `convoy nodes`",
         slots.len()
     );
-    Ok(slots[..wanted].iter().sum::<u32>().min(MAX_DATA_SHARDS))
+    Ok(slots[..node_count].iter().sum::<u32>().min(MAX_DATA_SHARDS))
 }
 
 fn spec(folder: &Path, workers: u32, benchmark: AllreduceBenchmark) -> anyhow::Result<JobSpec> {
@@ -111,15 +114,18 @@ fn spec(folder: &Path, workers: u32, benchmark: AllreduceBenchmark) -> anyhow::R
         checkpoint_every_epochs: 1,
         workers,
     };
-    let dataset = Dataset::write(folder, batch, IMAGE_SIDE_PX)?;
+    let dataset = SyntheticDataset::write(folder, batch, IMAGE_SIDE_PX)?;
     let mut spec = JobSpec::from_json(&job.spec(Path::new("checkpoints"), &dataset))?;
     spec.benchmark = Some(benchmark);
-    // Checks the limits of the benchmark too.
+    // The round trip through JSON also validates the benchmark's limits.
     Ok(JobSpec::from_json(&spec.to_json()?)?)
 }
 
-/// Up to the last, while the job is undisturbed.
-async fn read_results(runner: &Runner, job: &mut Training) -> anyhow::Result<Vec<AllreduceReport>> {
+/// Reads results from rank 0's log until `Done`. Fails if the job is disrupted.
+async fn read_results(
+    runner: &JobRunner,
+    job: &mut RunningJob,
+) -> anyhow::Result<Vec<AllreduceReport>> {
     let first = job.view.workers.iter().find(|worker| worker.rank == 0);
     let first = first.context("the job has no worker")?;
     let worker = WorkerRef {
@@ -127,19 +133,19 @@ async fn read_results(runner: &Runner, job: &mut Training) -> anyhow::Result<Vec
         worker: WorkerId(first.worker_id),
         incarnation: Incarnation(first.incarnation),
     };
-    let (mut results, mut unread, mut offset) = (Vec::new(), Vec::new(), 0);
+    let (mut results, mut buffer, mut offset) = (Vec::new(), Vec::new(), 0);
     loop {
         let part = runner
             .jobs
             .read_log(&worker, LogFrom::Offset(offset))
             .await?;
         offset = part.offset + part.bytes.len() as u64;
-        unread.extend(part.bytes);
-        let end = unread
+        buffer.extend(part.bytes);
+        let end = buffer
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |last| last + 1);
-        let lines = Vec::from_iter(unread.drain(..end));
+        let lines = Vec::from_iter(buffer.drain(..end));
         for result in lines
             .split(|byte| *byte == b'\n')
             .flat_map(serde_json::from_slice)

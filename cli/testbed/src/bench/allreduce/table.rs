@@ -1,38 +1,40 @@
-//! The figures as nccl-tests prints them, with both contenders side by side.
+//! Formats the all-reduce benchmark's results like nccl-tests, with the competitors side by side.
 
 use std::fmt::Write;
 
-use super::super::report::ratio_text;
-use super::{Measured, Row};
+use super::super::report::format_ratio;
+use super::{Measurement, Row};
 
 /// One line for each size.
 pub(super) fn table(rows: &[Row]) -> String {
     let mut text = String::new();
     // Writing to a String never fails.
-    let _ = writeln!(text, "{}", heads(rows.first()));
-    let _ = writeln!(text, "{}", names(rows.first()));
+    let _ = writeln!(text, "{}", competitor_header(rows.first()));
+    let _ = writeln!(text, "{}", column_header(rows.first()));
     for row in rows {
         let _ = write!(
             text,
             "{:>11} {:>11} {:>6} {:>6}",
             row.bytes, row.count, row.dtype, row.redop
         );
-        for measured in &row.contenders {
-            let _ = write!(text, " {}", figures(measured));
+        for measurement in &row.competitors {
+            let _ = write!(text, " {}", result_columns(measurement));
         }
-        let ratio = row.ratio.map(|ratio| format!("  {}", ratio_text(ratio)));
+        let ratio = row.ratio.map(|ratio| format!("  {}", format_ratio(ratio)));
         let _ = writeln!(text, "{}", ratio.unwrap_or_default());
     }
     text
 }
 
-fn heads(row: Option<&Row>) -> String {
-    let contenders = row.map(|row| row.contenders.as_slice()).unwrap_or_default();
-    let names: Vec<_> = contenders
+fn competitor_header(row: Option<&Row>) -> String {
+    let competitors = row
+        .map(|row| row.competitors.as_slice())
+        .unwrap_or_default();
+    let names: Vec<_> = competitors
         .iter()
-        .map(|measured| format!("{:^38}", measured.name))
+        .map(|measurement| format!("{:^38}", measurement.name))
         .collect();
-    let ratio = if contenders.len() > 1 {
+    let ratio = if competitors.len() > 1 {
         "  gloo time / convoy time"
     } else {
         ""
@@ -42,13 +44,13 @@ fn heads(row: Option<&Row>) -> String {
         .to_owned()
 }
 
-fn names(row: Option<&Row>) -> String {
-    let contenders = row.map_or(0, |row| row.contenders.len());
-    let figures = format!(
+fn column_header(row: Option<&Row>) -> String {
+    let competitors = row.map_or(0, |row| row.competitors.len());
+    let columns = format!(
         " {:>11} {:>8} {:>8} {:>8}",
         "time (us)", "algbw", "busbw", "#wrong"
     );
-    let ratio = if contenders > 1 {
+    let ratio = if competitors > 1 {
         "  median [min - max]"
     } else {
         ""
@@ -59,14 +61,14 @@ fn names(row: Option<&Row>) -> String {
         "count",
         "type",
         "redop",
-        figures.repeat(contenders)
+        columns.repeat(competitors)
     )
 }
 
-fn figures(measured: &Measured) -> String {
+fn result_columns(measurement: &Measurement) -> String {
     format!(
         "{:>11.1} {:>8.3} {:>8.3} {:>8}",
-        measured.time_us, measured.algbw_gb_s, measured.busbw_gb_s, measured.wrong
+        measurement.time_us, measurement.algbw_gb_s, measurement.busbw_gb_s, measurement.wrong
     )
 }
 
@@ -75,11 +77,11 @@ mod tests {
     use super::*;
     use crate::statistics::Spread;
 
-    fn measured(name: &'static str, seconds: f64) -> Measured {
-        Measured::new(name, vec![seconds], 0, 2, 1 << 20)
+    fn measurement(name: &'static str, seconds: f64) -> Measurement {
+        Measurement::new(name, vec![seconds], 0, 2, 1 << 20)
     }
 
-    fn row(contenders: Vec<Measured>, ratio: Option<Spread>) -> Row {
+    fn row(competitors: Vec<Measurement>, ratio: Option<Spread>) -> Row {
         Row {
             processes: 2,
             bytes: 1 << 20,
@@ -87,19 +89,19 @@ mod tests {
             dtype: "float",
             redop: "sum",
             iterations: 3,
-            contenders,
+            competitors,
             ratio,
         }
     }
 
     #[test]
-    fn contenders_stand_side_by_side() {
+    fn competitors_are_shown_side_by_side() {
         let ratio = Spread {
             median: 2.0,
             min: 1.5,
             max: 2.25,
         };
-        let both = vec![measured("convoy", 0.001), measured("gloo", 0.002)];
+        let both = vec![measurement("convoy", 0.001), measurement("gloo", 0.002)];
         let expected = [
             "                                                      convoy                                  gloo                   gloo time / convoy time\n",
             "   size (B)       count   type  redop   time (us)    algbw    busbw   #wrong   time (us)    algbw    busbw   #wrong  median [min - max]\n",
@@ -111,7 +113,7 @@ mod tests {
 
     #[test]
     fn convoy_alone_has_no_ratio() {
-        let text = table(&[row(vec![measured("convoy", 0.001)], None)]);
+        let text = table(&[row(vec![measurement("convoy", 0.001)], None)]);
         assert!(!text.contains("gloo"), "{text}");
         assert!(
             text.trim_end()

@@ -1,4 +1,6 @@
-//! Thousands of agents: sessions on connections of their own, a heartbeat every second, and a directive to all of them.
+//! Benchmarks the leader with thousands of fake agents, each with its own connection and one
+//! heartbeat per second. Measures its CPU and memory use, and how long a directive takes to reach
+//! all agents.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,74 +20,75 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tonic::Streaming;
 
-use super::ours::{Ours, spec_json};
+use super::convoy_cluster::{ConvoyCluster, spec_json};
 use crate::statistics::quantile;
 
-/// Each agent's.
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
-/// Heartbeats are sent in so many portions, spread over their period.
-const PORTIONS: usize = 100;
-/// Agents that say hello at the same time.
-const AT_ONCE: usize = 64;
-/// Reports that may wait for the network; heartbeats are small and few.
-const WAITING_REPORTS: usize = 4;
-/// Workers of one job, as its shards allow.
-const WORKERS_OF_A_JOB: usize = 4_000;
-/// Nothing takes so long that works.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Heartbeats are spread over their period in this many batches.
+const HEARTBEAT_BATCHES: usize = 100;
+const MAX_CONCURRENT_ATTACHES: usize = 64;
+/// Capacity of an agent's send queue. Heartbeats are small and infrequent.
+const MAX_QUEUED_REPORTS: usize = 4;
+/// Bounded by the number of data shards that a job may have.
+const MAX_WORKERS_PER_JOB: usize = 4_000;
+/// Only a hang takes this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the leader takes for its agents, and how fast it reaches them.
+/// The leader's resource use and directive latency.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Figures {
+pub(super) struct AgentLoadResults {
     agents: usize,
     /// From the first connection to the last welcome.
     pub(super) attach_seconds: f64,
-    /// Of processor time in a second, over `watched_seconds` of nothing but heartbeats.
+    /// CPU seconds per second, over `watched_seconds` with no traffic but heartbeats.
     pub(super) cores: f64,
     watched_seconds: f64,
     pub(super) resident_bytes: u64,
-    /// From the submission of jobs that need every agent to the arrival of each agent's directive, ascending.
+    /// From the submission of jobs that need every agent to the arrival of each agent's directive,
+    /// ascending.
     pub(super) directive_seconds: Vec<f64>,
 }
 
-impl Figures {
+impl AgentLoadResults {
     pub(super) fn directive_p99_seconds(&self) -> f64 {
         quantile(&self.directive_seconds, 0.99)
     }
 }
 
-type Reports = mpsc::Sender<v1::AgentReport>;
+type ReportSender = mpsc::Sender<v1::AgentReport>;
 
-/// Connects so many agents to the leader, watches it for a while and then gives each agent a worker to start.
+/// Connects `agents` agents, measures the leader for `watch_duration`, then assigns a worker to
+/// each agent.
 pub(super) async fn measure(
-    ours: &Ours,
+    convoy: &ConvoyCluster,
     agents: usize,
-    watched: Duration,
-) -> anyhow::Result<Figures> {
-    let (address, leader) = ours.coordinators.leading_member().await?;
-    let (told, mut directives) = mpsc::unbounded_channel();
-    let begin = Instant::now();
-    let _sessions = attach_all(address, agents, 1, |stream| listen(stream, told.clone())).await?;
-    let attach_seconds = begin.elapsed().as_secs_f64();
+    watch_duration: Duration,
+) -> anyhow::Result<AgentLoadResults> {
+    let (address, leader) = convoy.coordinators.leader_process().await?;
+    let (arrival, mut directives) = mpsc::unbounded_channel();
+    let started = Instant::now();
+    let _sessions =
+        attach_all(address, agents, 1, |stream| listen(stream, arrival.clone())).await?;
+    let attach_seconds = started.elapsed().as_secs_f64();
     eprint_line(format_args!("{agents} agents are attached"));
-    // What their arrival left to do is done by then.
+    // Let the leader finish processing the registrations.
     sleep(HEARTBEAT_PERIOD).await;
-    let (from, before) = (Instant::now(), leader.usage()?);
-    sleep(watched).await;
-    let (watched_seconds, after) = (from.elapsed().as_secs_f64(), leader.usage()?);
+    let (watch_start, before) = (Instant::now(), leader.usage()?);
+    sleep(watch_duration).await;
+    let (watched_seconds, after) = (watch_start.elapsed().as_secs_f64(), leader.usage()?);
     let submitted = Instant::now();
-    submit(ours, agents).await?;
+    submit(convoy, agents).await?;
     let mut directive_seconds = Vec::with_capacity(agents);
     while directive_seconds.len() < agents {
-        let Ok(Some(told)) = timeout(LIMIT, directives.recv()).await else {
+        let Ok(Some(arrival)) = timeout(TIMEOUT, directives.recv()).await else {
             let reached = directive_seconds.len();
-            bail!("{reached} of {agents} agents were told to start a worker within {LIMIT:?}");
+            bail!("{reached} of {agents} agents were told to start a worker within {TIMEOUT:?}");
         };
-        let at: Instant = told?;
-        directive_seconds.push((at - submitted).as_secs_f64());
+        let arrived_at: Instant = arrival?;
+        directive_seconds.push((arrived_at - submitted).as_secs_f64());
     }
     directive_seconds.sort_by(f64::total_cmp);
-    Ok(Figures {
+    Ok(AgentLoadResults {
         agents,
         attach_seconds,
         cores: (after.cpu_seconds - before.cpu_seconds) / watched_seconds,
@@ -95,7 +98,7 @@ pub(super) async fn measure(
     })
 }
 
-/// Agents that send heartbeats until the returned tasks are dropped.
+/// Attaches agents that send heartbeats until the returned tasks are dropped.
 pub(super) async fn attach_all<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
     address: SocketAddr,
     agents: usize,
@@ -107,7 +110,7 @@ pub(super) async fn attach_all<F: Future<Output = anyhow::Result<()>> + Send + '
     tasks.spawn(send_heartbeats(Arc::clone(&reports), agents));
     let mut attached = stream::iter(0..agents)
         .map(|number| attach(address, number, slots))
-        .buffer_unordered(AT_ONCE);
+        .buffer_unordered(MAX_CONCURRENT_ATTACHES);
     while let Some(agent) = attached.next().await {
         let (sender, stream) = agent?;
         reports
@@ -119,14 +122,14 @@ pub(super) async fn attach_all<F: Future<Output = anyhow::Result<()>> + Send + '
     Ok(tasks)
 }
 
-/// One agent, welcomed.
+/// Attaches one agent and waits for its `Welcome`.
 async fn attach(
     address: SocketAddr,
     number: usize,
     slots: u32,
-) -> anyhow::Result<(Reports, Streaming<v1::AgentDirective>)> {
+) -> anyhow::Result<(ReportSender, Streaming<v1::AgentDirective>)> {
     let channel = super::endpoint(address)?.connect().await?;
-    let (reports, outgoing) = mpsc::channel(WAITING_REPORTS);
+    let (reports, outgoing) = mpsc::channel(MAX_QUEUED_REPORTS);
     let hello = v1::AgentHello {
         slots,
         ..hello(number, address.ip().to_string())
@@ -146,7 +149,7 @@ async fn attach(
     Ok((reports, directives))
 }
 
-/// A node with one slot.
+/// The hello of an agent with one slot.
 pub(super) fn hello(number: usize, advertised_host: String) -> v1::AgentHello {
     v1::AgentHello {
         protocol_version: PROTOCOL_VERSION,
@@ -165,56 +168,61 @@ fn report(report: Report) -> v1::AgentReport {
     }
 }
 
-/// For all that are attached, and those that come; of so many agents at last.
-async fn send_heartbeats(reports: Arc<Mutex<Vec<Reports>>>, agents: usize) -> anyhow::Result<()> {
-    let mut portions = interval(HEARTBEAT_PERIOD / PORTIONS as u32);
-    portions.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let portion = agents.div_ceil(PORTIONS);
+/// Sends heartbeats for all agents in `reports`, which grows to `agents` entries as they attach.
+async fn send_heartbeats(
+    reports: Arc<Mutex<Vec<ReportSender>>>,
+    agents: usize,
+) -> anyhow::Result<()> {
+    let mut ticks = interval(HEARTBEAT_PERIOD / HEARTBEAT_BATCHES as u32);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
+    let batch_size = agents.div_ceil(HEARTBEAT_BATCHES);
     let mut next = 0;
     loop {
-        portions.tick().await;
+        ticks.tick().await;
         let reports = reports.lock().unwrap_or_else(PoisonError::into_inner);
-        let end = (next + portion).min(agents);
+        let end = (next + batch_size).min(agents);
         for agent in reports.iter().take(end).skip(next) {
-            // One that is gone is told of by whoever listens for it; where the queue is full, others wait already.
+            // Ignore errors: the listener reports a closed session, and a full queue already holds
+            // heartbeats.
             let _ = agent.try_send(report(Report::Heartbeat(v1::Heartbeat::default())));
         }
         next = if end == agents { 0 } else { end };
     }
 }
 
-/// Tells when the agent is told to start a worker, and if its session ends.
+/// Reports the time at which the agent is instructed to start a worker, or an error if its session
+/// ends.
 async fn listen(
     mut directives: Streaming<v1::AgentDirective>,
-    told: mpsc::UnboundedSender<anyhow::Result<Instant>>,
+    arrivals: mpsc::UnboundedSender<anyhow::Result<Instant>>,
 ) -> anyhow::Result<()> {
     loop {
         let message = directives.message().await;
         let message = message.context("an agent's session broke");
-        let heard = match message.map(|message| message.map(|message| message.directive)) {
+        let result = match message.map(|message| message.map(|message| message.directive)) {
             Ok(Some(Some(Directive::Desired(desired)))) if desired.workers.is_empty() => continue,
             Ok(Some(Some(Directive::Desired(_)))) => Ok(Instant::now()),
             Ok(Some(directive)) => Err(anyhow::anyhow!("an agent was told {directive:?}")),
             Ok(None) => Err(anyhow::anyhow!("the coordinator ended an agent's session")),
             Err(error) => Err(error),
         };
-        let is_over = heard.is_err();
-        // Nobody counts any more once all are told.
-        if told.send(heard).is_err() || is_over {
+        let has_failed = result.is_err();
+        // The receiver is dropped once all agents have their directive.
+        if arrivals.send(result).is_err() || has_failed {
             return Ok(());
         }
     }
 }
 
-/// Jobs that need every agent's slot.
-async fn submit(ours: &Ours, agents: usize) -> anyhow::Result<()> {
-    let jobs = JobsClient::new(ours.caller());
-    let mut left = agents;
-    while left > 0 {
-        let workers = left.min(WORKERS_OF_A_JOB);
-        let wanted = u32::try_from(workers)?;
-        jobs.submit(spec_json(wanted), wanted).await?;
-        left -= workers;
+/// Submits jobs that together need every agent's slot.
+async fn submit(convoy: &ConvoyCluster, agents: usize) -> anyhow::Result<()> {
+    let jobs = JobsClient::new(convoy.caller());
+    let mut remaining = agents;
+    while remaining > 0 {
+        let workers = remaining.min(MAX_WORKERS_PER_JOB);
+        let count = u32::try_from(workers)?;
+        jobs.submit(spec_json(count), count).await?;
+        remaining -= workers;
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Three members of etcd on loopback, with its defaults: every write is synced before it is acknowledged.
+//! The baseline of the coordinator benchmark: three etcd members on loopback, with default
+//! settings, so that every write is fsynced before it is acknowledged.
 
 mod wire;
 
@@ -13,42 +14,41 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::{MEMBERS, VALUE_BYTES};
-use crate::member::{Member, free_addresses};
-use crate::workplace::eventually;
-use wire::Kv;
+use crate::child_process::{ChildProcess, free_addresses};
+use crate::support::eventually;
+use wire::KvClient;
 
-const START_LIMIT: Duration = Duration::from_secs(30);
-/// A write that a member does not answer within this is tried at the next: the one it was passed on to may be gone.
-const PATIENCE: Duration = Duration::from_millis(250);
-/// Between two tries where nobody can be reached.
-const PAUSE: Duration = Duration::from_millis(10);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this, a write is retried on the next member, since the leader that it was forwarded to may
+/// be gone.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Where etcd is, and which.
 #[derive(Clone, Debug)]
-pub(super) struct Program {
+pub(super) struct EtcdBinary {
     path: PathBuf,
-    /// As it says itself: `etcd Version: 3.4.23`.
+    /// From the output of `--version`, such as `3.4.23`.
     pub(super) version: String,
 }
 
-/// Three members on loopback, with folders of their own.
+/// A running etcd cluster. A killed member is `None`.
 pub(super) struct Etcd {
-    program: Program,
+    program: EtcdBinary,
     folder: PathBuf,
-    clients: Vec<SocketAddr>,
-    peers: Vec<SocketAddr>,
-    members: Vec<Option<Member>>,
+    client_addresses: Vec<SocketAddr>,
+    peer_addresses: Vec<SocketAddr>,
+    members: Vec<Option<ChildProcess>>,
 }
 
 /// One writer or reader.
 pub(super) struct Client {
-    kv: Kv,
+    kv: KvClient,
     key: Vec<u8>,
-    written: u64,
+    write_count: u64,
 }
 
-impl Program {
-    /// Looks whether it is there.
+impl EtcdBinary {
+    /// Checks that `path` runs and is etcd.
     pub(super) fn find(path: &Path) -> anyhow::Result<Self> {
         let output = Command::new(path).arg("--version").output();
         let output = output.with_context(|| {
@@ -74,45 +74,45 @@ impl Program {
 }
 
 impl Etcd {
-    /// Starts them with their data below `folder` and waits until one leads.
+    /// Starts the members with their data in `folder`, and waits for a leader.
     pub(super) async fn start(
         spawner: &Spawner,
-        program: Program,
+        etcd_binary: EtcdBinary,
         folder: &Path,
     ) -> anyhow::Result<Self> {
         let mut addresses = free_addresses(2 * MEMBERS)?;
         let mut etcd = Self {
-            program,
+            program: etcd_binary,
             folder: folder.to_owned(),
-            peers: addresses.split_off(MEMBERS),
-            clients: addresses,
+            peer_addresses: addresses.split_off(MEMBERS),
+            client_addresses: addresses,
             members: Vec::new(),
         };
-        for place in 0..MEMBERS {
-            let member = etcd.start_member(spawner, place)?;
-            etcd.members.push(Some(member));
+        for index in 0..MEMBERS {
+            let child_process = etcd.start_member(spawner, index)?;
+            etcd.members.push(Some(child_process));
         }
         etcd.leader().await?;
         Ok(etcd)
     }
 
-    fn start_member(&self, spawner: &Spawner, place: usize) -> anyhow::Result<Member> {
-        let name = |place| format!("etcd-{}", place + 1);
+    fn start_member(&self, spawner: &Spawner, index: usize) -> anyhow::Result<ChildProcess> {
+        let name = |index| format!("etcd-{}", index + 1);
         let (client, peer) = (
-            format!("http://{}", self.clients[place]),
-            format!("http://{}", self.peers[place]),
+            format!("http://{}", self.client_addresses[index]),
+            format!("http://{}", self.peer_addresses[index]),
         );
-        let everyone: Vec<_> = (0..MEMBERS)
-            .map(|place| format!("{}=http://{}", name(place), self.peers[place]))
+        let initial_cluster: Vec<_> = (0..MEMBERS)
+            .map(|index| format!("{}=http://{}", name(index), self.peer_addresses[index]))
             .collect();
-        let data = self.folder.join(name(place));
+        let data = self.folder.join(name(index));
         let arguments = [
-            ("--name", name(place)),
+            ("--name", name(index)),
             ("--listen-client-urls", client.clone()),
             ("--advertise-client-urls", client),
             ("--listen-peer-urls", peer.clone()),
             ("--initial-advertise-peer-urls", peer),
-            ("--initial-cluster", everyone.join(",")),
+            ("--initial-cluster", initial_cluster.join(",")),
             ("--initial-cluster-state", "new".to_owned()),
             ("--log-level", "error".to_owned()),
             ("--logger", "zap".to_owned()),
@@ -122,26 +122,29 @@ impl Etcd {
             command.args([flag, value.as_str()]);
         }
         command.arg("--data-dir").arg(data);
-        let log = self.folder.join(format!("{}.log", name(place)));
-        Member::start(spawner, &name(place), &command, &log)
+        let log = self.folder.join(format!("{}.log", name(index)));
+        ChildProcess::start(spawner, &name(index), &command, &log)
     }
 
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        self.members.iter().flatten().try_for_each(Member::check)
+        self.members
+            .iter()
+            .flatten()
+            .try_for_each(ChildProcess::check)
     }
 
-    /// The place of whoever leads, as it says itself.
+    /// Waits until a member reports that it is the leader, and returns its index.
     pub(super) async fn leader(&self) -> anyhow::Result<usize> {
-        eventually("an etcd to lead", START_LIMIT, async || {
+        eventually("an etcd to lead", START_TIMEOUT, async || {
             self.check()?;
-            for (place, address) in self.clients.iter().enumerate() {
-                if self.members.get(place).is_none_or(Option::is_none) {
+            for (index, address) in self.client_addresses.iter().enumerate() {
+                if self.members.get(index).is_none_or(Option::is_none) {
                     continue;
                 }
                 if let Ok(status) = status(*address).await
-                    && status.leads()
+                    && status.is_leader()
                 {
-                    return Ok(Some(place));
+                    return Ok(Some(index));
                 }
             }
             Ok(None)
@@ -149,20 +152,23 @@ impl Etcd {
         .await
     }
 
-    pub(super) fn kill(&mut self, place: usize) -> anyhow::Result<()> {
-        match self.members[place].take() {
-            Some(member) => member.kill(),
+    pub(super) fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        match self.members[index].take() {
+            Some(child_process) => child_process.kill(),
             None => Ok(()),
         }
     }
 
-    /// Starts one that was killed and waits until it has what the leader has.
-    pub(super) async fn restart(&mut self, spawner: &Spawner, place: usize) -> anyhow::Result<()> {
-        self.members[place] = Some(self.start_member(spawner, place)?);
-        let leader = self.clients[self.leader().await?];
-        eventually("an etcd to catch up", START_LIMIT, async || {
+    /// Restarts a killed member and waits until it has caught up with the leader.
+    pub(super) async fn restart(&mut self, spawner: &Spawner, index: usize) -> anyhow::Result<()> {
+        self.members[index] = Some(self.start_member(spawner, index)?);
+        let leader = self.client_addresses[self.leader().await?];
+        eventually("an etcd to catch up", START_TIMEOUT, async || {
             self.check()?;
-            let statuses = (status(leader).await, status(self.clients[place]).await);
+            let statuses = (
+                status(leader).await,
+                status(self.client_addresses[index]).await,
+            );
             let (Ok(leader), Ok(other)) = statuses else {
                 return Ok(None);
             };
@@ -171,13 +177,13 @@ impl Etcd {
         .await
     }
 
-    /// So many clients, spread over so many connections to the leader.
+    /// Creates `count` clients that share `connections` connections to the leader.
     pub(super) async fn clients(
         &self,
         count: usize,
         connections: usize,
     ) -> anyhow::Result<Vec<Client>> {
-        let channels = connect(self.clients[self.leader().await?], connections).await?;
+        let channels = connect(self.client_addresses[self.leader().await?], connections).await?;
         let client = |number: usize| {
             Client::new(
                 channels[number % channels.len()].clone(),
@@ -187,61 +193,62 @@ impl Etcd {
         Ok((0..count).map(client).collect())
     }
 
-    /// Clients of all members, for one writer that goes on at the next when one is gone.
-    pub(super) fn client_of_each(&self) -> anyhow::Result<Vec<Client>> {
-        let lazily = |address: &SocketAddr| -> anyhow::Result<Client> {
+    /// One client for each member, for [`write_with_failover`].
+    pub(super) fn client_per_member(&self) -> anyhow::Result<Vec<Client>> {
+        let lazy_client = |address: &SocketAddr| -> anyhow::Result<Client> {
             let channel = super::endpoint(*address)?.connect_lazy();
             Ok(Client::new(channel, "note-0"))
         };
-        self.clients.iter().map(lazily).collect()
+        self.client_addresses.iter().map(lazy_client).collect()
     }
 }
 
 impl Client {
     fn new(channel: Channel, key: &str) -> Self {
         Self {
-            kv: Kv::new(channel),
+            kv: KvClient::new(channel),
             key: key.as_bytes().to_vec(),
-            written: 0,
+            write_count: 0,
         }
     }
 
-    /// A named value of 200 bytes that differs from the one before.
+    /// Writes a new 200-byte value to this client's key.
     pub(super) async fn write(&mut self) -> anyhow::Result<()> {
-        self.written += 1;
-        let value = format!("{:0VALUE_BYTES$}", self.written).into_bytes();
+        self.write_count += 1;
+        let value = format!("{:0VALUE_BYTES$}", self.write_count).into_bytes();
         self.kv.put(self.key.clone(), value).await?;
         Ok(())
     }
 
-    /// Its value, linearizable. One that was never written is missing.
+    /// Does a linearizable read of this client's key. Fails if the key was never written.
     pub(super) async fn read(&mut self) -> anyhow::Result<()> {
-        let found = self.kv.get(self.key.clone()).await?;
-        if found == VALUE_BYTES {
+        let value_bytes = self.kv.get(self.key.clone()).await?;
+        if value_bytes == VALUE_BYTES {
             return Ok(());
         }
         Err(anyhow!(
-            "etcd's value has {found} bytes, {VALUE_BYTES} were written"
+            "etcd's value has {value_bytes} bytes, {VALUE_BYTES} were written"
         ))
     }
 }
 
-/// Writes once, at whichever member takes it; `place` is the one to begin with, and the one that took it afterwards.
-pub(super) async fn write_anywhere(clients: &mut [Client], place: &mut usize) {
+/// Tries the members in turn, starting at `index`, until one accepts a write. Leaves `index` at
+/// that member.
+pub(super) async fn write_with_failover(clients: &mut [Client], index: &mut usize) {
     loop {
         let count = clients.len();
-        let client = &mut clients[*place % count];
-        if let Ok(Ok(())) = timeout(PATIENCE, client.write()).await {
+        let client = &mut clients[*index % count];
+        if let Ok(Ok(())) = timeout(WRITE_TIMEOUT, client.write()).await {
             return;
         }
-        *place = (*place + 1) % count;
-        tokio::time::sleep(PAUSE).await;
+        *index = (*index + 1) % count;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 async fn status(address: SocketAddr) -> anyhow::Result<wire::StatusResponse> {
     let channel = super::endpoint(address)?.connect().await?;
-    Ok(Kv::new(channel).status().await?)
+    Ok(KvClient::new(channel).status().await?)
 }
 
 async fn connect(address: SocketAddr, connections: usize) -> anyhow::Result<Vec<Channel>> {

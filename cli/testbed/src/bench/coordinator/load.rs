@@ -1,35 +1,33 @@
-//! The generator: so many clients, each with one request under way, for the length of a turn. The same for both contenders.
+//! The coordinator benchmark's closed-loop load generator, used for both Convoy and etcd. Each
+//! client keeps one request in flight for the duration of a turn.
 
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::{etcd, ours};
+use super::{convoy_cluster, etcd};
 use crate::statistics::quantile;
 
-/// A client of either.
 pub(super) enum Client {
-    Ours(ours::Client),
+    Convoy(convoy_cluster::Client),
     Etcd(etcd::Client),
 }
 
-/// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
+pub(super) enum Operation {
     Write,
     Read,
 }
 
-/// What came of a turn.
 #[derive(Clone, Debug)]
-pub(super) struct Turn {
-    /// Answers in a second.
+pub(super) struct TurnResult {
+    /// Responses per second.
     pub(super) rate: f64,
-    /// Microseconds from request to answer, ascending.
+    /// Request latencies in ascending order.
     pub(super) latencies_us: Vec<f64>,
 }
 
-impl Turn {
+impl TurnResult {
     pub(super) fn p50_us(&self) -> f64 {
         quantile(&self.latencies_us, 0.5)
     }
@@ -40,50 +38,51 @@ impl Turn {
 }
 
 impl Client {
-    pub(super) async fn perform(&mut self, work: Work) -> anyhow::Result<()> {
-        match (self, work) {
-            (Self::Ours(client), Work::Write) => client.write().await,
-            (Self::Ours(client), Work::Read) => client.read().await,
-            (Self::Etcd(client), Work::Write) => client.write().await,
-            (Self::Etcd(client), Work::Read) => client.read().await,
+    pub(super) async fn perform(&mut self, operation: Operation) -> anyhow::Result<()> {
+        match (self, operation) {
+            (Self::Convoy(client), Operation::Write) => client.write().await,
+            (Self::Convoy(client), Operation::Read) => client.read().await,
+            (Self::Etcd(client), Operation::Write) => client.write().await,
+            (Self::Etcd(client), Operation::Read) => client.read().await,
         }
     }
 }
 
-/// Lets all `clients` work for `length`; what was begun in time is waited for.
-pub(super) async fn turn(
+/// Runs all `clients` for `duration`, then waits for the requests in flight.
+pub(super) async fn run_turn(
     clients: &mut Vec<Client>,
-    work: Work,
-    length: Duration,
-) -> anyhow::Result<Turn> {
-    let begin = Instant::now();
-    let until = begin + length;
-    let mut running = JoinSet::new();
+    operation: Operation,
+    duration: Duration,
+) -> anyhow::Result<TurnResult> {
+    let started = Instant::now();
+    let deadline = started + duration;
+    let mut tasks = JoinSet::new();
     for mut client in clients.drain(..) {
-        running.spawn(async move {
+        tasks.spawn(async move {
             let mut latencies_us = Vec::new();
             let mut sent = Instant::now();
-            // Once at least, however late a client among thousands has its first turn.
+            // Every client sends at least one request, even if it is first scheduled after the
+            // deadline.
             loop {
-                client.perform(work).await?;
-                let answered = Instant::now();
-                latencies_us.push((answered - sent).as_secs_f64() * 1e6);
-                if answered >= until {
+                client.perform(operation).await?;
+                let completed = Instant::now();
+                latencies_us.push((completed - sent).as_secs_f64() * 1e6);
+                if completed >= deadline {
                     return anyhow::Ok((client, latencies_us));
                 }
-                sent = answered;
+                sent = completed;
             }
         });
     }
     let mut latencies_us = Vec::new();
-    while let Some(ended) = running.join_next().await {
-        let (client, own) = ended??;
+    while let Some(result) = tasks.join_next().await {
+        let (client, client_latencies) = result??;
         clients.push(client);
-        latencies_us.extend(own);
+        latencies_us.extend(client_latencies);
     }
-    let seconds = begin.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     latencies_us.sort_by(f64::total_cmp);
-    Ok(Turn {
+    Ok(TurnResult {
         rate: latencies_us.len() as f64 / seconds,
         latencies_us,
     })

@@ -1,5 +1,5 @@
-//! What a long queue costs other requests: two clusters with equally many agents take turns, one of
-//! them full and with waiting jobs. The agents start no workers.
+//! Measures how a long job queue affects write latency. Two clusters with equally many fake agents
+//! take turns: one is idle, the other is full and has waiting jobs. The agents start no workers.
 
 use std::time::Duration;
 
@@ -12,51 +12,51 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::super::arguments::CoordinatorArguments;
-use super::super::report::{Report, headed};
-use super::load::{self, Client, Work};
-use super::ours::{Ours, spec_json};
-use super::{agents, allow_files};
+use super::super::report::{BenchReport, table_with_headers};
+use super::convoy_cluster::{ConvoyCluster, spec_json};
+use super::load::{self, Client, Operation};
+use super::{agents, ensure_file_limit};
 use crate::certificates::Security;
 use crate::statistics::{quantile, rotation};
-use crate::workplace::Folder;
+use crate::support::ScratchFolder;
 
-const CONTENDERS: [&str; 2] = ["idle", "full"];
+const CLUSTER_NAMES: [&str; 2] = ["idle", "full"];
 const JOBS_PER_NODE: usize = 10;
-/// Of each node, and the workers of each job.
+/// Slots per node, and also workers per job.
 const SLOTS: u32 = 8;
 const SUBMITTERS: usize = 16;
 const FILL_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_POLL_PERIOD: Duration = Duration::from_millis(100);
 
-/// Times the writes of one client, prints the result and writes it.
+/// Times one client's writes, prints the results and writes the JSON report.
 pub(super) async fn run(
-    waiting: usize,
+    waiting_jobs: usize,
     arguments: &CoordinatorArguments,
     spawner: &Spawner,
 ) -> anyhow::Result<()> {
-    let report = Report::without_python(arguments.rounds.get(), &arguments.file)?;
-    let nodes = waiting / JOBS_PER_NODE;
-    allow_files(u32::try_from(CONTENDERS.len() * nodes)?)?;
-    let folder = Folder::create(&arguments.data_dir, "bench-queue")?;
+    let report = BenchReport::without_python(arguments.rounds.get(), &arguments.file)?;
+    let nodes = waiting_jobs / JOBS_PER_NODE;
+    ensure_file_limit(u32::try_from(CLUSTER_NAMES.len() * nodes)?)?;
+    let folder = ScratchFolder::create(&arguments.data_dir, "bench-queue")?;
     let (mut clusters, mut sessions) = (Vec::new(), Vec::new());
-    for name in CONTENDERS {
-        let own = folder.path().join(name);
-        convoy_files::ensure_folder(&own)?;
-        let mut ours = Ours::start(spawner, &own, Security::Plaintext).await?;
-        ours.prepare(1).await?;
-        let (address, _) = ours.coordinators.leading_member().await?;
+    for name in CLUSTER_NAMES {
+        let data_dir = folder.path().join(name);
+        convoy_files::ensure_folder(&data_dir)?;
+        let mut convoy = ConvoyCluster::start(spawner, &data_dir, Security::Plaintext).await?;
+        convoy.prepare(1).await?;
+        let (address, _) = convoy.coordinators.leader_process().await?;
         let ignore = |stream: tonic::Streaming<_>| async {
             Ok(stream.try_for_each(|_| async { Ok(()) }).await?)
         };
         sessions.push(agents::attach_all(address, nodes, SLOTS, ignore).await?);
-        clusters.push(ours);
+        clusters.push(convoy);
     }
-    eprint_line(format_args!("submitting {} jobs", nodes + waiting));
+    eprint_line(format_args!("submitting {} jobs", nodes + waiting_jobs));
     let submit = |_| async {
         let jobs = JobsClient::new(clusters[1].caller());
         jobs.submit(spec_json(SLOTS), SLOTS).await.map(drop)
     };
-    let submitted = stream::iter(0..nodes + waiting).map(submit);
+    let submitted = stream::iter(0..nodes + waiting_jobs).map(submit);
     submitted
         .buffer_unordered(SUBMITTERS)
         .try_collect::<()>()
@@ -70,17 +70,17 @@ pub(super) async fn run(
             "an agent lost its session, as when the leader changes"
         );
     }
-    print_line(table(&latencies_us, nodes, waiting));
+    print_line(table(&latencies_us, nodes, waiting_jobs));
     report.write(json!({
         "benchmark": "coordinator with a queue",
         "nodes": nodes,
-        "waiting_jobs": waiting,
+        "waiting_jobs": waiting_jobs,
         "idle_and_full_us": latencies_us,
     }))
 }
 
-async fn wait_until_full(ours: &Ours) -> anyhow::Result<()> {
-    let jobs = JobsClient::new(ours.caller());
+async fn wait_until_full(convoy: &ConvoyCluster) -> anyhow::Result<()> {
+    let jobs = JobsClient::new(convoy.caller());
     while jobs
         .list_nodes()
         .await?
@@ -92,34 +92,37 @@ async fn wait_until_full(ours: &Ours) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Of each cluster, ascending.
+/// Returns each cluster's write latencies in microseconds, in ascending order.
 async fn measure(
-    clusters: &[Ours],
+    clusters: &[ConvoyCluster],
     arguments: &CoordinatorArguments,
 ) -> anyhow::Result<[Vec<f64>; 2]> {
-    let length = Duration::from_millis(arguments.turn_ms.into());
+    let duration = Duration::from_millis(arguments.turn_ms.into());
     let mut latencies_us = [Vec::new(), Vec::new()];
-    // The first round does not count: memory is found.
+    // Round 0 is a warm-up that allocates memory.
     for round in 0..=arguments.rounds.get() as usize {
-        for index in rotation(CONTENDERS.len(), round) {
+        for index in rotation(CLUSTER_NAMES.len(), round) {
             let clients = clusters[index].clients(1, 1).await?;
-            let mut clients = clients.into_iter().map(Client::Ours).collect();
-            let turn = load::turn(&mut clients, Work::Write, length).await?;
+            let mut clients = clients.into_iter().map(Client::Convoy).collect();
+            let turn = load::run_turn(&mut clients, Operation::Write, duration).await?;
             if round > 0 {
                 latencies_us[index].extend(turn.latencies_us);
             }
         }
     }
-    for own in &mut latencies_us {
-        own.sort_by(f64::total_cmp);
+    for latencies in &mut latencies_us {
+        latencies.sort_by(f64::total_cmp);
     }
     Ok(latencies_us)
 }
 
-fn table(latencies_us: &[Vec<f64>; 2], nodes: usize, waiting: usize) -> String {
+fn table(latencies_us: &[Vec<f64>; 2], nodes: usize, waiting_jobs: usize) -> String {
     let title = format!("one writer, {nodes} nodes; ms");
-    let mut table = headed(&[&title, "writes", "median", "99 %", "99.9 %", "longest"]);
-    let names = ["idle".to_owned(), format!("full, {waiting} jobs waiting")];
+    let mut table = table_with_headers(&[&title, "writes", "median", "99 %", "99.9 %", "longest"]);
+    let names = [
+        "idle".to_owned(),
+        format!("full, {waiting_jobs} jobs waiting"),
+    ];
     for (name, sorted) in names.into_iter().zip(latencies_us) {
         let times =
             [0.5, 0.99, 0.999, 1.0].map(|share| format!("{:.2}", quantile(sorted, share) / 1e3));

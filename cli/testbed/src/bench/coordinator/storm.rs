@@ -1,4 +1,5 @@
-//! Thousands of agents whose leader is killed: all of them look for the next one while it is elected.
+//! Measures a reconnect storm: the leader of thousands of agents is killed, and all of them search
+//! for the next one during the election.
 
 use std::time::{Duration, Instant};
 
@@ -10,46 +11,45 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::ours::Ours;
-use super::{agents, gap};
-use crate::coordinators::Coordinators;
+use super::convoy_cluster::ConvoyCluster;
+use super::{agents, failover};
+use crate::coordinators::LocalCoordinators;
 
-/// Leaders that are killed.
+/// How many times the leader is killed.
 const KILLS: usize = 3;
-/// Agents that begin at the same time.
-const AT_ONCE: usize = 64;
-/// An agent gives up after so long without a coordinator, and nothing takes so long that works.
-const LIMIT: Duration = Duration::from_secs(60);
+const MAX_CONCURRENT_ATTACHES: usize = 64;
+/// How long an agent tries to reach a coordinator. Only a hang takes this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What came of each kill.
+/// The results, with one entry per kill.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Figures {
+pub(super) struct StormResults {
     pub(super) agents: usize,
     /// Seconds without an acknowledged write.
     pub(super) gap_seconds: Vec<f64>,
-    /// From the first agent that lost its session to the last that had one again.
+    /// From the first agent's disconnect to the last agent's reconnect.
     pub(super) back_seconds: Vec<f64>,
-    /// Terms that went by: one is the least.
+    /// How far the Raft term advanced; at least 1.
     pub(super) terms: Vec<u64>,
 }
 
-/// What an agent saw.
 #[derive(Debug)]
-enum Seen {
+enum AgentEvent {
     Welcomed(Instant),
     Lost(Instant),
-    Gone(String),
+    GaveUp(String),
 }
 
-/// Agents as they are, with the client library's own ways to find a leader, and nothing behind them.
-struct Crowd {
+/// Agents that use the real client library to find the leader, but run no workers.
+struct FakeAgents {
     count: usize,
-    seen: mpsc::UnboundedReceiver<Seen>,
-    /// Theirs alone: they can take a whole core, and would hold up the writer that measures the gap.
+    events: mpsc::UnboundedReceiver<AgentEvent>,
+    /// A separate runtime, because the agents can saturate a core and would delay the writer that
+    /// measures the gap.
     runtime: Option<Runtime>,
 }
 
-impl Drop for Crowd {
+impl Drop for FakeAgents {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -58,42 +58,46 @@ impl Drop for Crowd {
 }
 
 pub(super) async fn measure(
-    ours: &mut Ours,
+    convoy: &mut ConvoyCluster,
     count: usize,
     spawner: &Spawner,
-) -> anyhow::Result<Figures> {
-    let mut figures = Figures {
+) -> anyhow::Result<StormResults> {
+    let mut results = StormResults {
         agents: count,
-        ..Figures::default()
+        ..StormResults::default()
     };
-    let mut crowd = Crowd::gather(&ours.coordinators, count).await?;
+    let mut fake_agents = FakeAgents::connect(&convoy.coordinators, count).await?;
     for _ in 0..KILLS {
-        // An agent that starts no worker fails its job in the end.
-        ours.renew().await?;
-        let before = term(ours).await?;
-        figures.gap_seconds.push(gap::of_ours(ours, spawner).await?);
-        figures.back_seconds.push(crowd.all_back().await?);
-        figures.terms.push(term(ours).await? - before);
+        // Use a new job each time: a job whose workers never start eventually fails.
+        convoy.reset_jobs().await?;
+        let term_before = term(convoy).await?;
+        results
+            .gap_seconds
+            .push(failover::measure_convoy(convoy, spawner).await?);
+        results
+            .back_seconds
+            .push(fake_agents.wait_for_reconnects().await?);
+        results.terms.push(term(convoy).await? - term_before);
     }
-    Ok(figures)
+    Ok(results)
 }
 
-async fn term(ours: &Ours) -> anyhow::Result<u64> {
-    let status = CoordinatorsClient::new(ours.caller()).status().await;
+async fn term(convoy: &ConvoyCluster) -> anyhow::Result<u64> {
+    let status = CoordinatorsClient::new(convoy.caller()).status().await;
     Ok(status.context("no coordinator leads")?.term)
 }
 
-impl Crowd {
-    async fn gather(coordinators: &Coordinators, count: usize) -> anyhow::Result<Self> {
-        let (tell, seen) = mpsc::unbounded_channel();
+impl FakeAgents {
+    async fn connect(coordinators: &LocalCoordinators, count: usize) -> anyhow::Result<Self> {
+        let (sender, events) = mpsc::unbounded_channel();
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()?;
         let handle = runtime.handle().clone();
-        let mut crowd = Self {
+        let mut fake_agents = Self {
             count,
-            seen,
+            events,
             runtime: Some(runtime),
         };
         for number in 0..count {
@@ -102,34 +106,35 @@ impl Crowd {
             if let Some(signer) = &coordinators.signer {
                 endpoints = endpoints.with_credentials(signer.node(&hello.node_id, None)?);
             }
-            let tell = tell.clone();
-            handle.spawn(async { attend(Link::start(endpoints, hello, LIMIT), tell).await });
-            if number >= AT_ONCE {
-                crowd.next_welcome().await?;
+            let sender = sender.clone();
+            handle.spawn(async { run_agent(Link::start(endpoints, hello, TIMEOUT), sender).await });
+            if number >= MAX_CONCURRENT_ATTACHES {
+                fake_agents.next_welcome().await?;
             }
         }
-        for _ in 0..count.min(AT_ONCE) {
-            crowd.next_welcome().await?;
+        for _ in 0..count.min(MAX_CONCURRENT_ATTACHES) {
+            fake_agents.next_welcome().await?;
         }
-        Ok(crowd)
+        Ok(fake_agents)
     }
 
     async fn next_welcome(&mut self) -> anyhow::Result<Instant> {
         match self.next().await? {
-            Seen::Welcomed(at) => Ok(at),
-            Seen::Lost(_) => bail!("an agent's session broke although nobody was killed"),
-            Seen::Gone(reason) => bail!("an agent gave up: {reason}"),
+            AgentEvent::Welcomed(time) => Ok(time),
+            AgentEvent::Lost(_) => bail!("an agent's session broke although nobody was killed"),
+            AgentEvent::GaveUp(reason) => bail!("an agent gave up: {reason}"),
         }
     }
 
-    /// Seconds until each of them has a session with the next leader.
-    async fn all_back(&mut self) -> anyhow::Result<f64> {
+    /// Waits until all agents have a session with the new leader, and returns the seconds since the
+    /// first disconnect.
+    async fn wait_for_reconnects(&mut self) -> anyhow::Result<f64> {
         let (mut lost, mut welcomed) = (Vec::new(), Vec::new());
         while lost.len() < self.count || welcomed.len() < lost.len() {
             match self.next().await? {
-                Seen::Welcomed(at) => welcomed.push(at),
-                Seen::Lost(at) => lost.push(at),
-                Seen::Gone(reason) => bail!("an agent gave up: {reason}"),
+                AgentEvent::Welcomed(time) => welcomed.push(time),
+                AgentEvent::Lost(time) => lost.push(time),
+                AgentEvent::GaveUp(reason) => bail!("an agent gave up: {reason}"),
             }
         }
         let (first, last) = (lost.iter().min(), welcomed.iter().max());
@@ -137,38 +142,39 @@ impl Crowd {
         Ok((*last - *first).as_secs_f64())
     }
 
-    async fn next(&mut self) -> anyhow::Result<Seen> {
-        let seen = timeout(LIMIT, self.seen.recv()).await;
-        let seen = seen.with_context(|| format!("nothing came of an agent within {LIMIT:?}"))?;
-        seen.context("all agents are gone")
+    async fn next(&mut self) -> anyhow::Result<AgentEvent> {
+        let event = timeout(TIMEOUT, self.events.recv()).await;
+        let event =
+            event.with_context(|| format!("nothing came of an agent within {TIMEOUT:?}"))?;
+        event.context("all agents are gone")
     }
 }
 
-/// Tells of every session of one agent.
-async fn attend(mut link: Link<AgentSide>, tell: mpsc::UnboundedSender<Seen>) {
-    let mut is_new = false;
+/// Reports each time that one agent gains or loses a session.
+async fn run_agent(mut link: Link<AgentSide>, sender: mpsc::UnboundedSender<AgentEvent>) {
+    let mut awaits_welcome = false;
     loop {
-        let seen = match link.next().await {
+        let event = match link.next().await {
             LinkEvent::Opened { .. } => {
-                is_new = true;
+                awaits_welcome = true;
                 continue;
             }
-            // The first is the welcome.
-            LinkEvent::Directive(_) if is_new => {
-                is_new = false;
-                Seen::Welcomed(Instant::now())
+            // The first directive of a session is `Welcome`.
+            LinkEvent::Directive(_) if awaits_welcome => {
+                awaits_welcome = false;
+                AgentEvent::Welcomed(Instant::now())
             }
             LinkEvent::Directive(_) => continue,
             LinkEvent::Lost { .. } => {
-                // A session that ended before its welcome counts as none.
-                if std::mem::take(&mut is_new) {
+                // Ignore a session that ended before its `Welcome`.
+                if std::mem::take(&mut awaits_welcome) {
                     continue;
                 }
-                Seen::Lost(Instant::now())
+                AgentEvent::Lost(Instant::now())
             }
-            LinkEvent::Failed { reason } => Seen::Gone(reason),
+            LinkEvent::Failed { reason } => AgentEvent::GaveUp(reason),
         };
-        if tell.send(seen).is_err() {
+        if sender.send(event).is_err() {
             return;
         }
     }

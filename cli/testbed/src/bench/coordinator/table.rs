@@ -1,56 +1,55 @@
-//! The figures.
+//! Formats the coordinator benchmark's results as tables.
 
 use comfy_table::Table;
 use convoy_cli::formatting::{count, grouped};
 
-use super::super::report::headed;
-use super::agents::Figures;
-use super::load::Work;
-use super::{Case, Gaps, Measured, Row, VALUE_BYTES};
-use crate::statistics::{Interval, Spread};
+use super::super::report::table_with_headers;
+use super::agents::AgentLoadResults;
+use super::load::Operation;
+use super::{Case, FailoverGaps, Measurements, Row, VALUE_BYTES};
+use crate::statistics::{ConfidenceInterval, Spread};
 
-/// One figure of every round.
-type Values = fn(&Measured) -> &[f64];
+/// Selects the per-round values of one metric.
+type MetricAccessor = fn(&Measurements) -> &[f64];
 
-/// `64 writers`.
+/// The label of a case, such as `64 writers`.
 pub(super) fn name(case: Case) -> String {
-    case_name(case.work == Work::Write, case.clients)
+    case_name(case.operation == Operation::Write, case.clients)
 }
 
-fn case_name(writes: bool, clients: usize) -> String {
-    count(clients as u64, if writes { "writer" } else { "reader" })
+fn case_name(is_write: bool, clients: usize) -> String {
+    count(clients as u64, if is_write { "writer" } else { "reader" })
 }
 
-/// Writes and reads: medians of the rounds, and by what factor ours are better.
+/// Writes and reads: the medians over all rounds, and the factor by which Convoy is better.
 pub(super) fn rows(rows: &[Row]) -> String {
-    let mut table = headed(&["", "", "Convoy", "etcd", "better by [95 %]"]);
+    let mut table = table_with_headers(&["", "", "Convoy", "etcd", "better by [95 %]"]);
     for row in rows {
-        let who = case_name(row.what == "write", row.clients);
-        // One client's answers in a second say the same as its median.
+        let label = case_name(row.operation == "write", row.clients);
+        // With one client, the throughput adds nothing to the median latency.
         if row.clients > 1 {
             let ratio = row
                 .etcd
                 .as_ref()
-                .and_then(|etcd| Interval::of_ratios(&row.convoy.rate, &etcd.rate));
-            add(
+                .and_then(|etcd| ConfidenceInterval::from_ratios(&row.convoy.rate, &etcd.rate));
+            add_row(
                 &mut table,
                 row,
-                &who,
+                &label,
                 "answers/s",
-                |measured| &measured.rate,
+                |measurements| &measurements.rate,
                 ratio,
             );
         }
-        let times: [(&str, Values); 2] = [
-            ("p50, us", |measured| &measured.p50_us),
-            ("p99, us", |measured| &measured.p99_us),
+        let times: [(&str, MetricAccessor); 2] = [
+            ("p50, us", |measurements| &measurements.p50_us),
+            ("p99, us", |measurements| &measurements.p99_us),
         ];
         for (unit, values) in times {
-            let ratio = row
-                .etcd
-                .as_ref()
-                .and_then(|etcd| Interval::of_ratios(values(etcd), values(&row.convoy)));
-            add(&mut table, row, &who, unit, values, ratio);
+            let ratio = row.etcd.as_ref().and_then(|etcd| {
+                ConfidenceInterval::from_ratios(values(etcd), values(&row.convoy))
+            });
+            add_row(&mut table, row, &label, unit, values, ratio);
         }
     }
     format!(
@@ -58,82 +57,82 @@ pub(super) fn rows(rows: &[Row]) -> String {
     )
 }
 
-fn add(
+fn add_row(
     table: &mut Table,
     row: &Row,
-    who: &str,
+    label: &str,
     unit: &str,
-    values: Values,
-    ratio: Option<Interval>,
+    values: MetricAccessor,
+    ratio: Option<ConfidenceInterval>,
 ) {
-    let middle = |measured: &Measured| {
-        let spread = Spread::of(values(measured));
+    let median = |measurements: &Measurements| {
+        let spread = Spread::from_values(values(measurements));
         spread.map_or_else(String::new, |spread| grouped(spread.median.round() as u64))
     };
-    let etcd = row.etcd.as_ref().map_or_else(String::new, middle);
+    let etcd = row.etcd.as_ref().map_or_else(String::new, median);
     let ratio = ratio.map_or_else(String::new, |ratio| {
         format!("{:.2} [{:.2} - {:.2}]", ratio.median, ratio.low, ratio.high)
     });
-    table.add_row([who, unit, &middle(&row.convoy), &etcd, &ratio]);
+    table.add_row([label, unit, &median(&row.convoy), &etcd, &ratio]);
 }
 
-/// How long nothing was acknowledged.
-pub(super) fn gaps(gaps: &Gaps) -> String {
-    let mut table = headed(&["", "median, s", "worst, s"]);
-    for (who, gaps) in [("Convoy", &gaps.convoy), ("etcd", &gaps.etcd)] {
-        if let Some(spread) = Spread::of(gaps) {
+/// The time without acknowledged writes after a leader is killed.
+pub(super) fn gaps(gaps: &FailoverGaps) -> String {
+    let mut table = table_with_headers(&["", "median, s", "worst, s"]);
+    for (label, gaps) in [("Convoy", &gaps.convoy), ("etcd", &gaps.etcd)] {
+        if let Some(spread) = Spread::from_values(gaps) {
             let (median, worst) = (
                 format!("{:.3}", spread.median),
                 format!("{:.3}", spread.max),
             );
-            table.add_row([who, &median, &worst]);
+            table.add_row([label, &median, &worst]);
         }
     }
     let kills = count(gaps.convoy.len() as u64, "kill");
     format!("\nthe longest time without an acknowledged write, {kills} of the leader\n{table}")
 }
 
-/// What a leader's end comes to with thousands of agents.
-pub(super) fn storm(figures: &super::storm::Figures) -> String {
-    let mut table = headed(&[
+/// The results of killing the leader of thousands of agents.
+pub(super) fn storm(results: &super::storm::StormResults) -> String {
+    let mut table = table_with_headers(&[
         "kill",
         "no write acknowledged, s",
         "all agents back, s",
         "terms",
     ]);
-    let seconds = figures.gap_seconds.iter().zip(&figures.back_seconds);
-    for (kill, ((gap, back), terms)) in seconds.zip(&figures.terms).enumerate() {
+    let seconds = results.gap_seconds.iter().zip(&results.back_seconds);
+    for (kill, ((gap, reconnect), terms)) in seconds.zip(&results.terms).enumerate() {
         let cells = [
             format!("{}", kill + 1),
             format!("{gap:.3}"),
-            format!("{back:.1}"),
+            format!("{reconnect:.1}"),
             terms.to_string(),
         ];
         table.add_row(cells);
     }
-    let agents = grouped(figures.agents as u64);
+    let agents = grouped(results.agents as u64);
     format!("\nthe leader of {agents} agents is killed, and all look for the next at once\n{table}")
 }
 
-/// What thousands of agents cost.
-pub(super) fn agents(figures: &Figures) -> String {
-    let mut table = headed(&["", ""]);
-    let spread = Spread::of(&figures.directive_seconds);
+/// The leader's load and directive latency with thousands of agents.
+pub(super) fn agents(results: &AgentLoadResults) -> String {
+    let mut table = table_with_headers(&["", ""]);
+    let spread = Spread::from_values(&results.directive_seconds);
     let ms = |seconds: f64| format!("{:.0} ms", seconds * 1e3);
-    table.add_row(["cores", &format!("{:.3}", figures.cores)]);
-    let mib = figures.resident_bytes >> 20;
+    table.add_row(["cores", &format!("{:.3}", results.cores)]);
+    let mib = results.resident_bytes >> 20;
     table.add_row(["memory", &format!("{mib} MiB")]);
-    table.add_row(["all attached", &format!("{:.1} s", figures.attach_seconds)]);
+    table.add_row(["all attached", &format!("{:.1} s", results.attach_seconds)]);
     table.add_row([
         "a directive has reached half",
         &spread.map_or_else(String::new, |spread| ms(spread.median)),
     ]);
-    table.add_row(["99 %", &ms(figures.directive_p99_seconds())]);
+    table.add_row(["99 %", &ms(results.directive_p99_seconds())]);
     table.add_row([
         "all",
         &spread.map_or_else(String::new, |spread| ms(spread.max)),
     ]);
-    let agents = grouped(figures.directive_seconds.len() as u64);
+    let agents = grouped(results.directive_seconds.len() as u64);
     format!("\nthe leader with {agents} agents, each with a heartbeat every second\n{table}")
 }
 
@@ -141,27 +140,27 @@ pub(super) fn agents(figures: &Figures) -> String {
 mod tests {
     use super::*;
 
-    fn measured(rate: f64) -> Measured {
-        Measured {
+    fn measurements(rate: f64) -> Measurements {
+        Measurements {
             rate: vec![rate],
             p50_us: vec![1e6 / rate],
             p99_us: vec![2e6 / rate],
         }
     }
 
-    fn row(clients: usize, etcd: Option<Measured>) -> Row {
+    fn row(clients: usize, etcd: Option<Measurements>) -> Row {
         Row {
-            what: "write",
+            operation: "write",
             clients,
             connections: 1,
-            convoy: measured(4_000.0),
+            convoy: measurements(4_000.0),
             etcd,
         }
     }
 
     #[test]
-    fn factors_above_one_are_in_our_favour_for_rates_and_for_times() {
-        let text = rows(&[row(64, Some(measured(1_000.0)))]);
+    fn factor_above_one_favours_convoy_for_both_throughput_and_latency() {
+        let text = rows(&[row(64, Some(measurements(1_000.0)))]);
         assert_eq!(text.matches("4.00 [4.00 - 4.00]").count(), 3, "{text}");
         assert!(text.contains("64 writers"), "{text}");
         assert!(text.contains("4,000"), "{text}");
@@ -172,7 +171,7 @@ mod tests {
         let text = rows(&[row(1, None)]);
         assert!(!text.contains(" - "), "{text}");
         assert!(text.contains("250"), "{text}");
-        let gaps = Gaps {
+        let gaps = FailoverGaps {
             convoy: vec![0.25, 0.5, 0.3],
             etcd: Vec::new(),
         };

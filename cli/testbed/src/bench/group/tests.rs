@@ -1,8 +1,8 @@
-//! Groups of shell scripts.
+//! Tests of `ProcessGroup`, with shell scripts as members.
 
 use super::*;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn shell(script: &str) -> impl Fn() -> Command {
     let script = script.to_owned();
@@ -13,59 +13,62 @@ fn shell(script: &str) -> impl Fn() -> Command {
     }
 }
 
-const INTRODUCTION: &str =
+const HANDSHAKE: &str =
     r#"echo '{"listening":"a:'$2'"}'; read peers; echo '{"ready":{"version":"7"}}'"#;
 
-async fn group(world: u32, after: &str) -> anyhow::Result<Group> {
+async fn start_group(world: u32, script: &str) -> anyhow::Result<ProcessGroup> {
     let spawner = Spawner::start()?;
-    Group::start(
+    ProcessGroup::start(
         &spawner,
         "test",
         world,
-        shell(&format!("{INTRODUCTION}; {after}")),
+        shell(&format!("{HANDSHAKE}; {script}")),
     )
     .await
 }
 
-fn error(result: anyhow::Result<impl Sized>) -> String {
+fn error_message(result: anyhow::Result<impl Sized>) -> String {
     result.err().map(|error| format!("{error:#}")).unwrap()
 }
 
 #[tokio::test]
-async fn members_answer_each_turn_and_end_with_their_input() {
-    let answer = r#"while read line; do echo '{"seconds":[1.5,2],"wrong":'$2'}'; done"#;
-    let mut group = group(2, answer).await.unwrap();
-    assert_eq!(group.facts()["facts"]["version"], "7");
+async fn members_respond_to_each_turn_and_exit_when_stdin_closes() {
+    let script = r#"while read line; do echo '{"seconds":[1.5,2],"wrong":'$2'}'; done"#;
+    let mut group = start_group(2, script).await.unwrap();
+    assert_eq!(group.metadata()["facts"]["version"], "7");
     for _ in 0..3 {
-        let answers = group.turn(&json!({ "steps": 1 }), LIMIT).await.unwrap();
-        assert_eq!(answers[1].seconds, [1.5, 2.0]);
-        assert_eq!([answers[0].wrong, answers[1].wrong], [0, 1]);
+        let results = group
+            .run_turn(&json!({ "steps": 1 }), TIMEOUT)
+            .await
+            .unwrap();
+        assert_eq!(results[1].seconds, [1.5, 2.0]);
+        assert_eq!([results[0].wrong, results[1].wrong], [0, 1]);
     }
-    group.end().await.unwrap();
+    group.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn member_that_dies_is_named_with_its_last_words() {
-    let mut group = group(
+async fn crashed_member_is_reported_with_its_stderr() {
+    let mut group = start_group(
         2,
         r#"read line; [ $2 = 0 ] && read line; echo oh no >&2; exit 3"#,
     )
     .await
     .unwrap();
-    let died = error(group.turn(&json!({}), LIMIT).await);
+    let message = error_message(group.run_turn(&json!({}), TIMEOUT).await);
     assert!(
-        died.contains("test, process 1 ended (exit code 3)"),
-        "{died}"
+        message.contains("test, process 1 ended (exit code 3)"),
+        "{message}"
     );
-    assert!(died.contains("oh no"), "{died}");
+    assert!(message.contains("oh no"), "{message}");
 }
 
 #[tokio::test]
-async fn silence_is_told_and_leaves_no_process() {
-    let mut group = group(1, "read line; sleep 1000").await.unwrap();
+async fn unresponsive_member_times_out_and_is_killed_on_drop() {
+    let mut group = start_group(1, "read line; sleep 1000").await.unwrap();
     let child = group.members[0].child.clone();
-    let silent = error(group.turn(&json!({}), Duration::ZERO).await);
-    assert!(silent.contains("gave no answer within 0 s"), "{silent}");
+    let message = error_message(group.run_turn(&json!({}), Duration::ZERO).await);
+    assert!(message.contains("gave no answer within 0 s"), "{message}");
     drop(group);
     assert_eq!(
         child.exit().unwrap().message,
@@ -74,10 +77,10 @@ async fn silence_is_told_and_leaves_no_process() {
 }
 
 #[tokio::test]
-async fn nonsense_is_shown() {
-    let mut group = group(1, "read line; echo nonsense; read line")
+async fn malformed_response_is_quoted_in_the_error() {
+    let mut group = start_group(1, "read line; echo nonsense; read line")
         .await
         .unwrap();
-    let nonsense = error(group.turn(&json!({}), LIMIT).await);
-    assert!(nonsense.contains("answered \"nonsense\""), "{nonsense}");
+    let message = error_message(group.run_turn(&json!({}), TIMEOUT).await);
+    assert!(message.contains("answered \"nonsense\""), "{message}");
 }

@@ -1,4 +1,5 @@
-//! Traces of jobs: CSV files with the columns `submit_minute`, `gpus` and `minutes`.
+//! Parses job traces for `convoy bench queue`: CSV files with the columns `submit_minute`, `gpus`
+//! and `minutes`.
 
 use std::fs::File;
 use std::io::Read;
@@ -11,32 +12,32 @@ use csv::{Position, StringRecord};
 const COLUMNS: [&str; 3] = ["submit_minute", "gpus", "minutes"];
 
 /// How spreadsheets label a row of sums.
-const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
+const TOTAL_LABELS: [&str; 4] = ["total", "totals", "grand total", "sum"];
 
-/// Some years of a large cluster.
+/// Enough for several years of a large cluster.
 const MAX_BYTES: u64 = 64 << 20;
 
-/// Ten years, for each of which a replay may take minutes.
+/// Ten years. Replaying one year can take minutes.
 const MAX_MINUTES: f64 = 5_256_000.0;
 
-/// One job.
+/// One job of the trace.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Entry {
+pub(super) struct TraceEntry {
     pub(super) submit_minute: f64,
     pub(super) gpus: u32,
-    /// With all its GPUs.
+    /// Duration when running on all its GPUs.
     pub(super) minutes: f64,
 }
 
-/// In the order of submission, from minute 0.
-pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Entry>> {
+/// Returns the jobs in submission order, shifted so that the first is at minute 0.
+pub(super) fn read(path: &Path) -> anyhow::Result<Vec<TraceEntry>> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     read.with_context(|| format!("cannot read the trace {}", path.display()))?;
     parse(&bytes).map_err(|error| UsageError(format!("{}: {error:#}", path.display())).into())
 }
 
-fn parse(bytes: &[u8]) -> anyhow::Result<Vec<Entry>> {
+fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {
     ensure!(
         bytes.len() as u64 <= MAX_BYTES,
         "a trace has at most {} MiB",
@@ -53,15 +54,17 @@ fn parse(bytes: &[u8]) -> anyhow::Result<Vec<Entry>> {
         .flexible(true)
         .from_reader(bytes);
     let mut rows = reader.records();
-    let (places, width) = rows
-        .find_map(|row| places_in(&row.ok()?))
+    let (column_indexes, width) = rows
+        .find_map(|row| parse_header(&row.ok()?))
         .with_context(|| format!("no header names the columns {}", COLUMNS.join(", ")))?;
     let mut entries = Vec::new();
     for row in rows {
         let row = row?;
         if row.iter().any(|cell| !cell.is_empty()) {
             let line = row.position().map_or(0, Position::line);
-            entries.push(entry(&row, places, width).with_context(|| format!("line {line}"))?);
+            entries.push(
+                parse_entry(&row, column_indexes, width).with_context(|| format!("line {line}"))?,
+            );
         }
     }
     entries.sort_by(|a, b| a.submit_minute.total_cmp(&b.submit_minute));
@@ -76,16 +79,20 @@ fn parse(bytes: &[u8]) -> anyhow::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Where a header has the [`COLUMNS`], and how many it has in all.
-fn places_in(row: &StringRecord) -> Option<([usize; 3], usize)> {
+/// If `row` is the header, returns the indexes of [`COLUMNS`] and the total column count.
+fn parse_header(row: &StringRecord) -> Option<([usize; 3], usize)> {
     let [submit_minute, gpus, minutes] =
         COLUMNS.map(|name| row.iter().position(|cell| cell.eq_ignore_ascii_case(name)));
     Some(([submit_minute?, gpus?, minutes?], row.len()))
 }
 
-fn entry(row: &StringRecord, places: [usize; 3], width: usize) -> anyhow::Result<Entry> {
+fn parse_entry(
+    row: &StringRecord,
+    column_indexes: [usize; 3],
+    width: usize,
+) -> anyhow::Result<TraceEntry> {
     let is_total =
-        |cell: &str| TOTALS.contains(&cell.trim_end_matches(':').to_lowercase().as_str());
+        |cell: &str| TOTAL_LABELS.contains(&cell.trim_end_matches(':').to_lowercase().as_str());
     ensure!(
         !row.iter().any(is_total),
         "this is a total, and no job: remove the line"
@@ -96,7 +103,7 @@ fn entry(row: &StringRecord, places: [usize; 3], width: usize) -> anyhow::Result
         row.len()
     );
     let [submit_minute, gpus, minutes] = [0, 1, 2].map(|column| {
-        let cell = row.get(places[column]).unwrap_or_default();
+        let cell = row.get(column_indexes[column]).unwrap_or_default();
         let number = cell.parse::<f64>().ok().filter(|value| value.is_finite());
         number.with_context(|| {
             let (name, cell) = (COLUMNS[column], String::from_iter(cell.chars().take(40)));
@@ -112,7 +119,7 @@ fn entry(row: &StringRecord, places: [usize; 3], width: usize) -> anyhow::Result
         minutes > 0.0 && minutes <= MAX_MINUTES,
         "minutes is {minutes}, and must be above 0 and at most {MAX_MINUTES}"
     );
-    Ok(Entry {
+    Ok(TraceEntry {
         submit_minute,
         gpus: gpus as u32,
         minutes,
@@ -132,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn row_that_is_no_job_is_refused_with_its_line_and_the_cause() {
+    fn invalid_row_is_rejected_with_its_line_and_cause() {
         for (row, cause) in [
             ("Total,1,2,3", "line 3: this is a total"),
             ("b,1,2,1,500", "line 3: it has 5 cells"),
@@ -145,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn trace_that_cannot_be_replayed_is_refused() {
+    fn trace_that_cannot_be_replayed_is_rejected() {
         for rows in ["", "1,0,5", "1,1,NaN", "inf,1,5", "1,1", "0,1,5\n1e12,1,5"] {
             let text = format!("submit_minute,gpus,minutes\n{rows}");
             assert!(parse(text.as_bytes()).is_err(), "{rows}");

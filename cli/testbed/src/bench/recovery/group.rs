@@ -1,4 +1,5 @@
-//! A group of workers of any contender: what runs, whom to disturb, and who puts a new one in the place of one that is lost.
+//! A common interface to Convoy, torchrun and torchft for the recovery benchmark: start the
+//! workers, find their PIDs, and replace lost ones.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,125 +10,123 @@ use convoy_output::eprint_line;
 use convoy_process::Spawner;
 use serde_json::json;
 
-use super::super::elastic::{BATCH, ElasticJob, Size};
+use super::super::elastic::{BATCH, ClusterConfig, ElasticJob};
 use super::super::python::Python;
-use super::turn::Stage;
-use super::{COORDINATORS, Contender, MEMBERS, Timers};
+use super::turn::TurnContext;
+use super::{COORDINATORS, Competitor, Timeouts, WORKERS};
 use crate::certificates::Security;
+use crate::child_process::ChildProcess;
 use crate::hosts::{Host, Hosts};
-use crate::member::Member;
 use crate::processes::children;
-use crate::steps::{Format, Steps, Watched};
-use crate::workplace::eventually;
+use crate::steps::{StepFormat, StepReader, TrainingGroup};
+use crate::support::eventually;
 
 const SCRIPT: &str = concat!(
     include_str!("../small_cnn.py"),
     include_str!("../recovery.py")
 );
 /// Importing PyTorch takes ten seconds on a cold disk; more than this is a hang.
-const START_LIMIT: Duration = Duration::from_secs(120);
-/// The lighthouse of torchft looks for changes as often as it does by default, or more often with shorter heartbeats.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// The default poll interval of torchft's lighthouse; lowered for short heartbeat timeouts.
 const TICK_MS: u32 = 100;
-/// Heartbeats within the time after which one is missed; torchft's default sends one every 100 ms.
-const HEARTBEATS_WITHIN: u32 = 10;
+/// The minimum; otherwise torchft's default of one heartbeat per 100 ms applies.
+const HEARTBEATS_PER_TIMEOUT: u32 = 10;
 const HEARTBEAT_MS: u32 = 100;
 
 /// Workers that train together until this is dropped.
-pub(super) enum Group {
+pub(super) enum WorkerGroup {
     Convoy(Box<ElasticJob>),
     Torchrun(Torchrun),
     Torchft(Torchft),
 }
 
-/// `torchrun`, and the workers that it starts and starts again.
+/// The `torchrun` launcher, which starts and restarts its own workers.
 pub(super) struct Torchrun {
-    launcher: Member,
+    launcher: ChildProcess,
     program: String,
-    steps: Steps,
+    steps: StepReader,
 }
 
-/// A lighthouse and replicas; in the place of one that is lost this process starts another.
+/// torchft's lighthouse (its coordinator) and replicas. The benchmark restarts lost replicas.
 pub(super) struct Torchft {
-    lighthouse: Member,
-    replicas: Vec<Member>,
-    scripts: Scripts,
-    steps: Steps,
+    lighthouse: ChildProcess,
+    replicas: Vec<ChildProcess>,
+    runner: ScriptRunner,
+    steps: StepReader,
 }
 
-/// How the script is started.
-struct Scripts {
+/// Starts `recovery.py` in one of its roles.
+struct ScriptRunner {
     python: Python,
     config: String,
     folder: PathBuf,
-    center: Host,
+    hub: Host,
     nodes: Vec<Host>,
 }
 
-impl Group {
-    /// Starts `contender` below `folder`.
+impl WorkerGroup {
     pub(super) async fn start(
-        stage: Stage<'_>,
-        contender: Contender,
-        timers: Timers,
+        context: TurnContext<'_>,
+        competitor: Competitor,
+        timeouts: Timeouts,
     ) -> anyhow::Result<Self> {
-        let Stage {
+        let TurnContext {
             spawner,
             hosts,
             folder,
             dataset,
             python,
-        } = stage;
-        let scripts = || {
+        } = context;
+        let runner = || {
             let python = python.context("contenders of Python need one")?;
-            Scripts::write(python, hosts, folder, timers)
+            ScriptRunner::create(python, hosts, folder, timeouts)
         };
-        match contender {
-            Contender::Convoy | Contender::ConvoyTls => {
-                let size = Size {
-                    security: if contender == Contender::ConvoyTls {
+        match competitor {
+            Competitor::Convoy | Competitor::ConvoyTls => {
+                let config = ClusterConfig {
+                    security: if competitor == Competitor::ConvoyTls {
                         Security::Tls
                     } else {
                         Security::Plaintext
                     },
                     coordinators: COORDINATORS,
-                    workers: MEMBERS as u32,
+                    workers: WORKERS as u32,
                 };
-                let job = ElasticJob::start(spawner, hosts, folder, dataset, size).await?;
+                let job = ElasticJob::start(spawner, hosts, folder, dataset, config).await?;
                 Ok(Self::Convoy(Box::new(job)))
             }
-            Contender::Torchrun => Ok(Self::Torchrun(Torchrun::start(spawner, &scripts()?)?)),
-            Contender::Torchft { .. } => {
-                Ok(Self::Torchft(Torchft::start(spawner, scripts()?).await?))
+            Competitor::Torchrun => Ok(Self::Torchrun(Torchrun::start(spawner, &runner()?)?)),
+            Competitor::Torchft { .. } => {
+                Ok(Self::Torchft(Torchft::start(spawner, runner()?).await?))
             }
         }
     }
 
-    /// The process at `place`, from 0.
-    pub(super) async fn process(&self, place: usize) -> anyhow::Result<u32> {
+    pub(super) async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
         match self {
-            Self::Convoy(job) => job.worker(place).await,
-            Self::Torchrun(torchrun) => torchrun.worker(place).await,
+            Self::Convoy(job) => job.worker_pid(index).await,
+            Self::Torchrun(torchrun) => torchrun.worker_pid(index).await,
             Self::Torchft(torchft) => {
-                let replica = torchft.replicas.get(place);
+                let replica = torchft.replicas.get(index);
                 Ok(replica.context("there is no such replica")?.pid())
             }
         }
     }
 
-    /// After the one at `place` was killed: starts another, where this is not what the contender does itself.
-    pub(super) fn replace(&mut self, spawner: &Spawner, place: usize) -> anyhow::Result<()> {
+    /// Starts a replacement for the killed worker `index`, unless the competitor does that itself.
+    pub(super) fn replace(&mut self, spawner: &Spawner, index: usize) -> anyhow::Result<()> {
         match self {
             Self::Convoy(_) | Self::Torchrun(_) => Ok(()),
             Self::Torchft(torchft) => {
-                torchft.replicas[place] = torchft.scripts.replica(spawner, place)?;
+                torchft.replicas[index] = torchft.runner.start_replica(spawner, index)?;
                 Ok(())
             }
         }
     }
 }
 
-impl Watched for Group {
-    fn steps(&mut self) -> &mut Steps {
+impl TrainingGroup for WorkerGroup {
+    fn steps(&mut self) -> &mut StepReader {
         match self {
             Self::Convoy(job) => job.steps(),
             Self::Torchrun(torchrun) => &mut torchrun.steps,
@@ -135,130 +134,131 @@ impl Watched for Group {
         }
     }
 
-    async fn tend(&mut self, spawner: &Spawner) -> anyhow::Result<()> {
+    async fn supervise(&mut self, spawner: &Spawner) -> anyhow::Result<()> {
         match self {
-            Self::Convoy(job) => job.tend(spawner).await,
+            Self::Convoy(job) => job.supervise(spawner).await,
             Self::Torchrun(torchrun) => torchrun.launcher.check(),
-            Self::Torchft(torchft) => torchft.tend(spawner),
+            Self::Torchft(torchft) => torchft.supervise(spawner),
         }
     }
 }
 
 impl Torchrun {
-    fn start(spawner: &Spawner, scripts: &Scripts) -> anyhow::Result<Self> {
-        let launcher = scripts.member(spawner, &scripts.center, "torchrun", 0)?;
-        let program = scripts.python.name();
+    fn start(spawner: &Spawner, runner: &ScriptRunner) -> anyhow::Result<Self> {
+        let launcher = runner.start_process(spawner, &runner.hub, "torchrun", 0)?;
+        let program = runner.python.process_name();
         Ok(Self {
             launcher,
             program,
-            steps: scripts.steps(),
+            steps: runner.steps(),
         })
     }
 
-    async fn worker(&self, place: usize) -> anyhow::Result<u32> {
-        eventually("the workers of torchrun", START_LIMIT, async || {
+    async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
+        eventually("the workers of torchrun", START_TIMEOUT, async || {
             self.launcher.check()?;
             let mut workers = children(self.launcher.pid(), &self.program)?;
             workers.sort_unstable();
-            // Between two starts there are fewer.
-            Ok((workers.len() == MEMBERS).then(|| workers[place]))
+            // Some workers are missing during a restart.
+            Ok((workers.len() == WORKERS).then(|| workers[index]))
         })
         .await
     }
 }
 
 impl Torchft {
-    async fn start(spawner: &Spawner, scripts: Scripts) -> anyhow::Result<Self> {
-        let lighthouse = scripts.member(spawner, &scripts.center, "lighthouse", 0)?;
-        let address = scripts.folder.join("lighthouse");
-        eventually("torchft's lighthouse", START_LIMIT, async || {
+    async fn start(spawner: &Spawner, runner: ScriptRunner) -> anyhow::Result<Self> {
+        let lighthouse = runner.start_process(spawner, &runner.hub, "lighthouse", 0)?;
+        let address = runner.folder.join("lighthouse");
+        eventually("torchft's lighthouse", START_TIMEOUT, async || {
             lighthouse.check()?;
             Ok(address.exists().then_some(()))
         })
         .await?;
-        let replicas = (0..MEMBERS).map(|place| scripts.replica(spawner, place));
+        let replicas = (0..WORKERS).map(|index| runner.start_replica(spawner, index));
         Ok(Self {
             lighthouse,
             replicas: replicas.collect::<anyhow::Result<_>>()?,
-            steps: scripts.steps(),
-            scripts,
+            steps: runner.steps(),
+            runner,
         })
     }
 
-    /// Starts replicas again that ended, as a launcher would.
-    fn tend(&mut self, spawner: &Spawner) -> anyhow::Result<()> {
+    /// Restarts replicas that have exited, as a launcher would.
+    fn supervise(&mut self, spawner: &Spawner) -> anyhow::Result<()> {
         self.lighthouse.check()?;
-        for (place, replica) in self.replicas.iter_mut().enumerate() {
-            if let Err(ended) = replica.check() {
-                eprint_line(format_args!("started again: {ended:#}"));
-                *replica = self.scripts.replica(spawner, place)?;
+        for (index, replica) in self.replicas.iter_mut().enumerate() {
+            if let Err(error) = replica.check() {
+                eprint_line(format_args!("started again: {error:#}"));
+                *replica = self.runner.start_replica(spawner, index)?;
             }
         }
         Ok(())
     }
 }
 
-impl Scripts {
-    fn write(
+impl ScriptRunner {
+    fn create(
         python: &Python,
         hosts: &Hosts,
         folder: &Path,
-        timers: Timers,
+        timeouts: Timeouts,
     ) -> anyhow::Result<Self> {
         let script = folder.join("recovery.py");
-        std::fs::write(&script, Python::whole(SCRIPT))
+        std::fs::write(&script, Python::with_protocol(SCRIPT))
             .with_context(|| format!("can't write {}", script.display()))?;
-        let lost_after_ms = timers.heartbeat_timeout_ms;
+        let lost_after_ms = timeouts.heartbeat_timeout_ms;
         let config = json!({
             "folder": folder,
-            "members": MEMBERS,
+            "members": WORKERS,
             "batch": BATCH,
-            "timeout_ms": timers.collective_timeout_ms,
-            "join_timeout_ms": START_LIMIT.as_millis() as u64,
-            "tick_ms": TICK_MS.min(lost_after_ms / HEARTBEATS_WITHIN).max(1),
+            "timeout_ms": timeouts.collective_timeout_ms,
+            "join_timeout_ms": START_TIMEOUT.as_millis() as u64,
+            "tick_ms": TICK_MS.min(lost_after_ms / HEARTBEATS_PER_TIMEOUT).max(1),
             "heartbeat_timeout_ms": lost_after_ms,
-            "heartbeat_ms": HEARTBEAT_MS.min(lost_after_ms / HEARTBEATS_WITHIN).max(1),
+            "heartbeat_ms": HEARTBEAT_MS.min(lost_after_ms / HEARTBEATS_PER_TIMEOUT).max(1),
         });
         Ok(Self {
             python: python.clone(),
             config: config.to_string(),
             folder: folder.to_owned(),
-            center: hosts.center().clone(),
-            nodes: (0..MEMBERS)
-                .map(|place| hosts.node(place).clone())
+            hub: hosts.hub().clone(),
+            nodes: (0..WORKERS)
+                .map(|index| hosts.node(index).clone())
                 .collect(),
         })
     }
 
-    fn replica(&self, spawner: &Spawner, place: usize) -> anyhow::Result<Member> {
-        self.member(spawner, &self.nodes[place], "replica", place)
+    fn start_replica(&self, spawner: &Spawner, index: usize) -> anyhow::Result<ChildProcess> {
+        self.start_process(spawner, &self.nodes[index], "replica", index)
     }
 
-    fn member(
+    fn start_process(
         &self,
         spawner: &Spawner,
         host: &Host,
         role: &str,
-        place: usize,
-    ) -> anyhow::Result<Member> {
+        index: usize,
+    ) -> anyhow::Result<ChildProcess> {
         let script = self.folder.join("recovery.py");
-        let mut command: Command = self.python.file(&script);
+        let mut command: Command = self.python.command_for_file(&script);
         command
             .args([role, "--config", &self.config])
-            .args(["--member", &place.to_string()])
+            .args(["--member", &index.to_string()])
             .args(["--address", &host.address.to_string()])
             .env("OMP_NUM_THREADS", "1")
             .env("MKL_NUM_THREADS", "1")
             // As Convoy sets it for its workers.
             .env("OMP_WAIT_POLICY", "passive")
             .env("GLOO_SOCKET_IFNAME", host.interface())
-            // Otherwise workers that torchrun starts again find addresses of the last ones in its store, and may try them for ever.
+            // Otherwise restarted workers find stale addresses in torchrun's store, and may retry
+            // them forever.
             .env("TORCH_DISABLE_SHARE_RDZV_TCP_STORE", "1");
-        let log = self.folder.join(format!("{role}-{place}.log"));
-        Member::start_on(host, spawner, &format!("{role} {place}"), &command, &log)
+        let log = self.folder.join(format!("{role}-{index}.log"));
+        ChildProcess::start_on(host, spawner, &format!("{role} {index}"), &command, &log)
     }
 
-    fn steps(&self) -> Steps {
-        Steps::new(vec![self.folder.clone()], Format::Lines)
+    fn steps(&self) -> StepReader {
+        StepReader::new(vec![self.folder.clone()], StepFormat::Lines)
     }
 }

@@ -1,4 +1,5 @@
-//! One turn of a contender: a group starts, is disturbed again and again, and ends.
+//! One turn of the recovery benchmark: starts a competitor's workers, injects a series of faults,
+//! and measures each recovery.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,193 +13,201 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::super::python::Python;
-use super::group::Group;
-use super::{Contender, MEMBERS, Timers};
+use super::group::WorkerGroup;
+use super::{Competitor, Timeouts, WORKERS};
 use crate::hosts::Hosts;
-use crate::small_job::Dataset;
+use crate::small_job::SyntheticDataset;
 use crate::statistics::Spread;
-use crate::steps::{Watched, until, until_whole};
+use crate::steps::{TrainingGroup, wait_for_full_group, wait_until};
+use crate::support::now;
 use crate::timeline::{Timeline, UnixMicros};
-use crate::workplace::now;
 
-/// Steps of a whole group before it is disturbed: it is beyond what comes with the start of a process.
-pub(super) const STEADY_STEPS: usize = 15;
-/// Disturbances fall anywhere in a step.
-const SPREAD_MS: u64 = 300;
-/// Steps of the new group that are waited for, for their median.
+/// Steps that the full group completes before a fault, to get past startup effects.
+pub(super) const WARM_UP_STEPS: usize = 15;
+/// A random delay lets faults land anywhere within a step.
+const MAX_JITTER_MS: u64 = 300;
+/// Steps to wait for after a recovery, to get the new group's median step time.
 const STEPS_AFTER: usize = 5;
-/// Nothing takes so long that recovers at all: `torchrun` ends stopped workers after half a minute.
-const LIMIT: Duration = Duration::from_secs(60);
+/// Longer than any successful recovery: `torchrun` kills stopped workers after 30 s.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What happens to a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Disturbance {
-    /// `SIGKILL`: the kernel closes its connections.
+pub(super) enum WorkerFault {
+    /// `SIGKILL`: the kernel closes the worker's connections.
     Killed,
-    /// `SIGSTOP`: it is silent, and its connections stay open. Goes on once the others have.
+    /// `SIGSTOP`: connections stay open. The worker is resumed once the others have recovered.
     Silenced,
-    /// No packet reaches its machine or leaves it, while all runs there. Put in order again once the others have gone on.
+    /// The worker's host is partitioned but keeps running. Healed once the others have recovered.
     Cut,
 }
 
-/// What a disturbance cost.
+/// The recovery from one fault.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Disturbed {
-    /// Which worker, from 0.
-    pub(super) place: usize,
-    /// To the first step that the new group completed; absent if it never did.
+pub(super) struct RecoverySample {
+    #[serde(rename = "place")]
+    pub(super) worker_index: usize,
+    /// Time from the fault to the new group's first completed step; `None` if there was none.
     pub(super) seconds: Option<f64>,
-    /// Of the new group.
+    /// Size of the new group.
     pub(super) members: usize,
-    /// A step in the middle with so many members, in this turn.
+    /// The median at that group size, in this turn.
     pub(super) median_step_seconds: f64,
 }
 
-impl Disturbed {
-    /// What it cost beyond the step that is done anyway.
+impl RecoverySample {
+    /// Recovery time net of the step that has to run anyway.
     pub(super) fn net_seconds(&self) -> Option<f64> {
         self.seconds
             .map(|seconds| seconds - self.median_step_seconds)
     }
 }
 
-/// What a larger group cost.
+/// Step times around the join of a replacement worker.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Joined {
+pub(super) struct JoinSample {
     pub(super) longest_step_seconds: f64,
     pub(super) median_step_seconds: f64,
 }
 
-/// Everything of a turn.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Outcome {
-    pub(super) disturbed: Vec<Disturbed>,
-    pub(super) joined: Vec<Joined>,
-    /// Smaller groups that nobody's loss explains: whoever evicts in haste is fast.
-    pub(super) unasked_losses: usize,
-    /// Why it ended early.
+pub(super) struct TurnOutcome {
+    pub(super) disturbed: Vec<RecoverySample>,
+    pub(super) joined: Vec<JoinSample>,
+    /// Worker losses that no fault explains. Reported because hasty eviction makes recovery appear
+    /// fast.
+    #[serde(rename = "unasked_losses")]
+    pub(super) spurious_losses: usize,
+    /// The error that ended the turn early.
     pub(super) failed: Option<String>,
 }
 
-/// A turn's surroundings.
 #[derive(Clone, Copy)]
-pub(super) struct Stage<'a> {
+pub(super) struct TurnContext<'a> {
     pub(super) spawner: &'a Spawner,
     pub(super) hosts: &'a Hosts,
     pub(super) folder: &'a Path,
-    pub(super) dataset: &'a Dataset,
+    pub(super) dataset: &'a SyntheticDataset,
     pub(super) python: Option<&'a Python>,
 }
 
-/// Disturbs a group, its workers at `places` in this order. What fails is part of the outcome, which ends there: with whom it
-/// did not go on from, or the first if it did not get that far.
-pub(super) async fn turn(
-    stage: Stage<'_>,
-    contender: Contender,
-    disturbance: Disturbance,
-    places: &[usize],
-) -> anyhow::Result<Outcome> {
-    let timers = Timers::of(contender, disturbance);
-    let folder = stage.folder;
+/// Starts a group and injects `fault` into each of `targets` in order. A failure ends the turn and
+/// is recorded in the outcome, which has one sample per injected fault, and at least one.
+pub(super) async fn run_turn(
+    context: TurnContext<'_>,
+    competitor: Competitor,
+    fault: WorkerFault,
+    targets: &[usize],
+) -> anyhow::Result<TurnOutcome> {
+    let timeouts = Timeouts::new(competitor, fault);
+    let folder = context.folder;
     std::fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
-    let mut times = Vec::new();
-    let (timeline, failed) = match Group::start(stage, contender, timers).await {
+    let mut fault_times = Vec::new();
+    let (timeline, failed) = match WorkerGroup::start(context, competitor, timeouts).await {
         Err(error) => (Timeline::default(), Some(error)),
         Ok(mut group) => {
-            let asked = (disturbance, places);
-            let failed = disturb_all(&mut group, stage, asked, &mut times).await;
-            (Timeline::of(group.steps().look()?), failed.err())
+            let faults = (fault, targets);
+            let failed = inject_faults(&mut group, context, faults, &mut fault_times).await;
+            (
+                Timeline::from_completions(group.steps().poll()?),
+                failed.err(),
+            )
         }
     };
     if let Some(error) = &failed {
         let reason = format!("{error:#}");
-        eprint_line(format_args!("{}: {}", contender.name(), one_line(&reason)));
+        eprint_line(format_args!("{}: {}", competitor.name(), one_line(&reason)));
     }
-    let judged = places.iter().enumerate().take(times.len().max(1));
-    Ok(Outcome {
-        disturbed: judged
-            .map(|(number, place)| judge(&timeline, *place, times.get(number)))
+    let attempted = targets.iter().enumerate().take(fault_times.len().max(1));
+    Ok(TurnOutcome {
+        disturbed: attempted
+            .map(|(number, worker_index)| {
+                measure_recovery(&timeline, *worker_index, fault_times.get(number))
+            })
             .collect(),
-        joined: joined(&timeline),
-        unasked_losses: timeline.shrinks().saturating_sub(times.len()),
+        joined: measure_joins(&timeline),
+        spurious_losses: timeline.shrink_count().saturating_sub(fault_times.len()),
         failed: failed.map(|error| format!("{error:#}")),
     })
 }
 
-async fn disturb_all(
-    group: &mut Group,
-    stage: Stage<'_>,
-    (disturbance, places): (Disturbance, &[usize]),
-    times: &mut Vec<UnixMicros>,
+async fn inject_faults(
+    group: &mut WorkerGroup,
+    context: TurnContext<'_>,
+    (fault, targets): (WorkerFault, &[usize]),
+    fault_times: &mut Vec<UnixMicros>,
 ) -> anyhow::Result<()> {
-    for place in places {
-        disturb(group, stage, disturbance, *place, times).await?;
+    for worker_index in targets {
+        inject_fault(group, context, fault, *worker_index, fault_times).await?;
     }
-    // The last one's join belongs to the turn.
-    whole(group, stage.spawner).await
+    // Include the join of the last replacement in this turn.
+    wait_for_all_workers(group, context.spawner).await
 }
 
-fn judge(timeline: &Timeline, place: usize, at: Option<&UnixMicros>) -> Disturbed {
+fn measure_recovery(
+    timeline: &Timeline,
+    worker_index: usize,
+    at: Option<&UnixMicros>,
+) -> RecoverySample {
     let recovery = at.and_then(|at| timeline.recovery(*at));
     let members = recovery.map_or(0, |recovery| recovery.members);
-    let median = Spread::of(&timeline.step_seconds(members));
-    Disturbed {
-        place,
+    let median = Spread::from_values(&timeline.step_seconds(members));
+    RecoverySample {
+        worker_index,
         seconds: recovery.map(|recovery| recovery.seconds),
         members,
         median_step_seconds: median.map_or(0.0, |median| median.median),
     }
 }
 
-fn joined(timeline: &Timeline) -> Vec<Joined> {
+fn measure_joins(timeline: &Timeline) -> Vec<JoinSample> {
     let joins = timeline.joins().into_iter();
     joins
-        .map(|join| Joined {
+        .map(|join| JoinSample {
             longest_step_seconds: join.longest_seconds,
             median_step_seconds: join.median_seconds,
         })
         .collect()
 }
 
-async fn disturb(
-    group: &mut Group,
-    stage: Stage<'_>,
-    disturbance: Disturbance,
-    place: usize,
-    times: &mut Vec<UnixMicros>,
+async fn inject_fault(
+    group: &mut WorkerGroup,
+    context: TurnContext<'_>,
+    fault: WorkerFault,
+    worker_index: usize,
+    fault_times: &mut Vec<UnixMicros>,
 ) -> anyhow::Result<()> {
-    let Stage { spawner, hosts, .. } = stage;
-    whole(group, spawner).await?;
-    let process = group.process(place).await?;
-    sleep(Duration::from_millis(random_u64() % (SPREAD_MS + 1))).await;
+    let TurnContext { spawner, hosts, .. } = context;
+    wait_for_all_workers(group, spawner).await?;
+    let pid = group.worker_pid(worker_index).await?;
+    sleep(Duration::from_millis(random_u64() % (MAX_JITTER_MS + 1))).await;
     let at = now();
-    match disturbance {
-        Disturbance::Killed => {
-            signal_process(process, Signal::KILL)?;
-            group.replace(spawner, place)?;
+    match fault {
+        WorkerFault::Killed => {
+            signal_process(pid, Signal::KILL)?;
+            group.replace(spawner, worker_index)?;
         }
-        Disturbance::Silenced => signal_process(process, Signal::STOP)?,
-        // The few milliseconds that this takes count as well.
-        Disturbance::Cut => hosts.cut(place)?,
+        WorkerFault::Silenced => signal_process(pid, Signal::STOP)?,
+        // The few milliseconds that cutting takes count toward the recovery time.
+        WorkerFault::Cut => hosts.cut(worker_index)?,
     }
-    times.push(at);
-    let what = ("a step of a new group", LIMIT);
-    let recovered = until(group, spawner, what, |timeline| {
-        let (last, done) = timeline.newest()?;
+    fault_times.push(at);
+    let goal = ("a step of a new group", RECOVERY_TIMEOUT);
+    let recovered = wait_until(group, spawner, goal, |timeline| {
+        let (last, step_count) = timeline.newest_group()?;
         let recovered = timeline.recovery(at).is_some() && last.at > at;
-        (recovered && done >= STEPS_AFTER).then_some(())
+        (recovered && step_count >= STEPS_AFTER).then_some(())
     })
     .await;
-    match disturbance {
-        Disturbance::Killed => {}
-        // It may have been killed meanwhile, by whoever gave it up.
-        Disturbance::Silenced => drop(signal_process(process, Signal::CONT)),
-        Disturbance::Cut => hosts.heal(place)?,
+    match fault {
+        WorkerFault::Killed => {}
+        // Its supervisor may have killed the stopped process by now.
+        WorkerFault::Silenced => drop(signal_process(pid, Signal::CONT)),
+        WorkerFault::Cut => hosts.heal(worker_index)?,
     }
     recovered
 }
 
-async fn whole(group: &mut Group, spawner: &Spawner) -> anyhow::Result<()> {
-    until_whole(group, spawner, (MEMBERS, STEADY_STEPS), LIMIT).await
+async fn wait_for_all_workers(group: &mut WorkerGroup, spawner: &Spawner) -> anyhow::Result<()> {
+    wait_for_full_group(group, spawner, (WORKERS, WARM_UP_STEPS), RECOVERY_TIMEOUT).await
 }

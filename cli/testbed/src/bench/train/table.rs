@@ -1,59 +1,59 @@
-//! The figures of a case.
+//! Formats the results of `convoy bench train` for one workload and worker count.
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{ContentArrangement, Table};
 use convoy_cli::formatting::{count, grouped};
 use convoy_common::spec::Reproducibility;
 
-use super::super::group::Parts;
-use super::super::report::ratio_text;
-use super::contender::Side;
-use super::{Case, Outcome, fastest};
+use super::super::group::StepBreakdown;
+use super::super::report::format_ratio;
+use super::competitor::Framework;
+use super::{BenchCase, CompetitorResults, fastest};
 use crate::statistics::Spread;
 
-/// Title, lines and ratios.
-pub(super) fn table(case: &Case) -> String {
+/// Formats the timings, followed by the step breakdown and peak memory if available.
+pub(super) fn table(case: &BenchCase) -> String {
     let workers = count(u64::from(case.workers), "worker");
-    let what = if case.end_to_end {
+    let mode = if case.end_to_end {
         "from file to update, with crop and flip"
     } else {
         "steps on batches in memory"
     };
     let title = format!(
-        "{}, batch {}, {workers} with one thread each: {what}",
+        "{}, batch {}, {workers} with one thread each: {mode}",
         case.workload.name(),
         case.workload.batch()
     );
-    let mut table = headed(if case.end_to_end {
-        END_TO_END_HEADS
+    let mut table = table_with_headers(if case.end_to_end {
+        END_TO_END_HEADERS
     } else {
-        STEP_HEADS
+        STEP_HEADERS
     });
-    for outcome in &case.outcomes {
-        table.add_row(row(case, outcome));
+    for competitor_results in &case.outcomes {
+        table.add_row(row(case, competitor_results));
     }
     let mut text = format!("{title}\n{table}");
-    text.extend(case.outcomes.iter().filter_map(repeats));
-    if let Some(parts) = parts(case) {
+    text.extend(case.outcomes.iter().filter_map(repeated_steps_note));
+    if let Some(parts) = breakdown_table(case) {
         text += &format!(
             "\nwhere the time of a step goes: ms, median of all rounds and workers\n{parts}"
         );
     }
-    let mut memory = headed([
+    let mut memory = table_with_headers([
         "contender",
         "micro-batches\nper worker",
         "peak memory of\na worker, MB",
     ]);
-    for Outcome {
-        contender,
+    for CompetitorResults {
+        contender: competitor,
         peak_bytes,
         ..
     } in &case.outcomes
     {
         let row = |bytes: u64| {
             [
-                contender.label(),
-                contender.micro_batches().to_string(),
+                competitor.label(),
+                competitor.micro_batches().to_string(),
                 grouped(bytes / 1_000_000),
             ]
         };
@@ -65,59 +65,63 @@ pub(super) fn table(case: &Case) -> String {
     text
 }
 
-fn repeats(outcome: &Outcome) -> Option<String> {
-    let (contender, repeated) = (&outcome.contender, outcome.repeated_steps);
+fn repeated_steps_note(competitor_results: &CompetitorResults) -> Option<String> {
+    let (competitor, repeated) = (
+        &competitor_results.contender,
+        competitor_results.repeated_steps,
+    );
     (repeated > 0).then(|| {
         format!(
             "\n{}, micro-batches per worker {}: {repeated} of {} steps were computed twice",
-            contender.label(),
-            contender.micro_batches(),
-            outcome.step_seconds.iter().flatten().count(),
+            competitor.label(),
+            competitor.micro_batches(),
+            competitor_results.step_seconds.iter().flatten().count(),
         )
     })
 }
 
-fn headed<const N: usize>(heads: [&str; N]) -> Table {
+fn table_with_headers<const N: usize>(headers: [&str; N]) -> Table {
     let mut table = Table::new();
     table
         .load_style(UTF8_FULL_CONDENSED)
         .set_content_arrangement(ContentArrangement::Dynamic)
-        .set_header(heads);
+        .set_header(headers);
     table
 }
 
-/// One line for each contender that tells where its time goes.
-fn parts(case: &Case) -> Option<Table> {
-    let mut told = case
+/// One row for each competitor that reports the phases of its steps.
+fn breakdown_table(case: &BenchCase) -> Option<Table> {
+    let mut with_breakdown = case
         .outcomes
         .iter()
-        .filter(|outcome| !outcome.parts.is_empty())
+        .filter(|competitor_results| !competitor_results.parts.is_empty())
         .peekable();
-    told.peek()?;
-    let mut table = headed(PART_HEADS);
-    for outcome in told {
-        let median = |part: fn(&Parts) -> f64| {
-            let values: Vec<f64> = outcome
+    with_breakdown.peek()?;
+    let mut table = table_with_headers(BREAKDOWN_HEADERS);
+    for competitor_results in with_breakdown {
+        let median = |part: fn(&StepBreakdown) -> f64| {
+            let values: Vec<f64> = competitor_results
                 .parts
                 .iter()
-                .map(|parts| part(parts) * 1e3)
+                .map(|step_breakdown| part(step_breakdown) * 1e3)
                 .collect();
-            Spread::of(&values).map_or_else(String::new, |spread| format!("{:.2}", spread.median))
+            Spread::from_values(&values)
+                .map_or_else(String::new, |spread| format!("{:.2}", spread.median))
         };
         table.add_row([
-            outcome.contender.label(),
-            outcome.contender.micro_batches().to_string(),
-            median(|parts| parts.data),
-            median(|parts| parts.forward),
-            median(|parts| parts.backward),
-            median(|parts| parts.reduction),
-            median(|parts| parts.update),
+            competitor_results.contender.label(),
+            competitor_results.contender.micro_batches().to_string(),
+            median(|step_breakdown| step_breakdown.data),
+            median(|step_breakdown| step_breakdown.forward),
+            median(|step_breakdown| step_breakdown.backward),
+            median(|step_breakdown| step_breakdown.reduction),
+            median(|step_breakdown| step_breakdown.update),
         ]);
     }
     Some(table)
 }
 
-const PART_HEADS: [&str; 7] = [
+const BREAKDOWN_HEADERS: [&str; 7] = [
     "contender",
     "micro-batches\nper worker",
     "waiting\nfor data",
@@ -127,7 +131,7 @@ const PART_HEADS: [&str; 7] = [
     "update",
 ];
 
-const STEP_HEADS: [&str; 8] = [
+const STEP_HEADERS: [&str; 8] = [
     "contender",
     "micro-batches\nper worker",
     "step ms\nmedian",
@@ -138,7 +142,7 @@ const STEP_HEADS: [&str; 8] = [
     "time over\nfast",
 ];
 
-const END_TO_END_HEADS: [&str; 8] = [
+const END_TO_END_HEADERS: [&str; 8] = [
     "contender",
     "micro-batches\nper worker",
     "images/s\nmedian",
@@ -149,76 +153,85 @@ const END_TO_END_HEADS: [&str; 8] = [
     "images/s over\nfast",
 ];
 
-fn row(case: &Case, outcome: &Outcome) -> [String; 8] {
-    let figures = if case.end_to_end {
+fn row(case: &BenchCase, competitor_results: &CompetitorResults) -> [String; 8] {
+    let cells = if case.end_to_end {
         let batch = f64::from(case.workload.batch());
-        let rates: Vec<f64> = outcome
+        let rates: Vec<f64> = competitor_results
             .round_seconds
             .iter()
             .map(|step| batch / step)
             .collect();
-        shown(&rates, |rate| grouped(rate.round() as u64))
+        format_spread(&rates, |rate| grouped(rate.round() as u64))
     } else {
-        let steps: Vec<f64> = outcome
+        let steps: Vec<f64> = competitor_results
             .step_seconds
             .iter()
             .flatten()
             .map(|step| step * 1e3)
             .collect();
-        shown(&steps, |step| format!("{step:.2}"))
+        format_spread(&steps, |step| format!("{step:.2}"))
     };
-    let micro_batches = outcome.contender.micro_batches();
-    let equal = ratio(case, outcome, Some(micro_batches));
-    let overall = ratio(case, outcome, None);
-    let text = |ratio: Option<Spread>| ratio.map(ratio_text).unwrap_or_default();
-    let [median, min, max] = figures;
+    let micro_batches = competitor_results.contender.micro_batches();
+    let equal = ratio_to_pytorch(case, competitor_results, Some(micro_batches));
+    let overall = ratio_to_pytorch(case, competitor_results, None);
+    let text = |ratio: Option<Spread>| ratio.map(format_ratio).unwrap_or_default();
+    let [median, min, max] = cells;
     [
-        outcome.contender.label(),
+        competitor_results.contender.label(),
         micro_batches.to_string(),
         median,
         min,
         max,
         text(equal),
         text(overall),
-        text(over_fast(case, outcome)),
+        text(ratio_to_fast_mode(case, competitor_results)),
     ]
 }
 
-fn shown(values: &[f64], text: impl Fn(f64) -> String) -> [String; 3] {
-    Spread::of(values).map_or_else(Default::default, |spread| {
+fn format_spread(values: &[f64], text: impl Fn(f64) -> String) -> [String; 3] {
+    Spread::from_values(values).map_or_else(Default::default, |spread| {
         [spread.median, spread.min, spread.max].map(text)
     })
 }
 
-/// Ours against the fastest of PyTorch's, of those with so many micro-batches or of all: times, or end to end their inverse.
-pub(super) fn ratio(case: &Case, ours: &Outcome, micro_batches: Option<u32>) -> Option<Spread> {
-    if ours.contender.side() == Side::Pytorch {
+/// Compares Convoy with the fastest PyTorch variant, optionally only among those with
+/// `micro_batches`. The ratio is of step times, or of throughput for end-to-end cases.
+pub(super) fn ratio_to_pytorch(
+    case: &BenchCase,
+    convoy: &CompetitorResults,
+    micro_batches: Option<u32>,
+) -> Option<Spread> {
+    if convoy.contender.framework() == Framework::Pytorch {
         return None;
     }
-    let theirs = fastest(&case.outcomes, |contender| {
-        contender.side() == Side::Pytorch
-            && micro_batches.is_none_or(|wanted| contender.micro_batches() == wanted)
+    let baseline = fastest(&case.outcomes, |competitor| {
+        competitor.framework() == Framework::Pytorch
+            && micro_batches.is_none_or(|required| competitor.micro_batches() == required)
     })?;
-    ratio_of(case, ours, theirs)
+    ratio_between(case, convoy, baseline)
 }
 
-/// The same bits for any members, against the same steps without that promise.
-pub(super) fn over_fast(case: &Case, ours: &Outcome) -> Option<Spread> {
-    if ours.contender.side() != Side::Convoy(Reproducibility::Bitwise) {
+/// Compares bitwise mode with fast mode at the same number of micro-batches.
+pub(super) fn ratio_to_fast_mode(case: &BenchCase, convoy: &CompetitorResults) -> Option<Spread> {
+    if convoy.contender.framework() != Framework::Convoy(Reproducibility::Bitwise) {
         return None;
     }
     let fast = case.outcomes.iter().find(|other| {
-        other.contender.side() == Side::Convoy(Reproducibility::Fast)
-            && other.contender.micro_batches() == ours.contender.micro_batches()
+        other.contender.framework() == Framework::Convoy(Reproducibility::Fast)
+            && other.contender.micro_batches() == convoy.contender.micro_batches()
     })?;
-    ratio_of(case, ours, fast)
+    ratio_between(case, convoy, fast)
 }
 
-fn ratio_of(case: &Case, ours: &Outcome, theirs: &Outcome) -> Option<Spread> {
-    let (ours, theirs) = (&ours.round_seconds, &theirs.round_seconds);
+fn ratio_between(
+    case: &BenchCase,
+    convoy: &CompetitorResults,
+    baseline: &CompetitorResults,
+) -> Option<Spread> {
+    let (convoy, baseline) = (&convoy.round_seconds, &baseline.round_seconds);
     if case.end_to_end {
-        Spread::of_ratios(theirs, ours)
+        Spread::from_ratios(baseline, convoy)
     } else {
-        Spread::of_ratios(ours, theirs)
+        Spread::from_ratios(convoy, baseline)
     }
 }

@@ -1,35 +1,35 @@
-//! Who runs, and how ratios are taken.
+//! Tests of competitor selection, ratios and tables in `convoy bench train`.
 
 use convoy_common::spec::Reproducibility::{self, Bitwise, Fast};
 
-use super::table::{over_fast, ratio, table};
+use super::table::{ratio_to_fast_mode, ratio_to_pytorch, table};
 use super::*;
 
-fn outcome(contender: Contender, rounds: &[f64]) -> Outcome {
-    let mut outcome = Outcome::new(contender);
+fn outcome(competitor: Competitor, rounds: &[f64]) -> CompetitorResults {
+    let mut competitor_results = CompetitorResults::new(competitor);
     for seconds in rounds {
-        let answer = Answer {
+        let result = TurnResult {
             seconds: vec![*seconds; 3],
             wrong: 0,
             loss: Some(2.0),
             parts: None,
             repeated: 0,
         };
-        outcome.add(vec![answer]);
+        competitor_results.record_turn(vec![result]);
     }
-    outcome
+    competitor_results
 }
 
-fn convoy(micro_batches: u32, reproducibility: Reproducibility) -> Contender {
-    Contender::Convoy {
+fn convoy(micro_batches: u32, reproducibility: Reproducibility) -> Competitor {
+    Competitor::Convoy {
         micro_batches,
         reproducibility,
         dataset: false,
     }
 }
 
-fn pytorch(micro_batches: u32, channels_last: bool) -> Contender {
-    Contender::Pytorch {
+fn pytorch(micro_batches: u32, channels_last: bool) -> Competitor {
+    Competitor::Pytorch {
         micro_batches,
         channels_last,
         compiled: false,
@@ -37,8 +37,8 @@ fn pytorch(micro_batches: u32, channels_last: bool) -> Contender {
     }
 }
 
-fn case(end_to_end: bool) -> Case {
-    Case {
+fn case(end_to_end: bool) -> BenchCase {
+    BenchCase {
         workload: Workload::new(ModelArgument::SmallCnn, None, None, false),
         workers: 1,
         steps: 3,
@@ -56,8 +56,8 @@ fn case(end_to_end: bool) -> Case {
 
 #[test]
 fn plain_pytorch_and_equal_micro_batches_run_in_both_formats() {
-    let both = [Fast, Bitwise];
-    let contenders = step_contenders(&both, &[2, 8], 2, pytorch_steps(false, false));
+    let modes = [Fast, Bitwise];
+    let competitors = step_competitors(&modes, &[2, 8], 2, pytorch_variants(false, false));
     let expected = [
         convoy(1, Fast),
         convoy(1, Bitwise),
@@ -68,52 +68,55 @@ fn plain_pytorch_and_equal_micro_batches_run_in_both_formats() {
         pytorch(4, false),
         pytorch(4, true),
     ];
-    assert_eq!(contenders, expected);
-    let alone = step_contenders(&[Bitwise], &[2], 1, &[]);
-    assert_eq!(alone, [convoy(2, Bitwise)]);
-    assert_eq!(end_to_end_contenders(&both, &[2], 1, true).len(), 2 + 3 * 2);
+    assert_eq!(competitors, expected);
+    let convoy_only = step_competitors(&[Bitwise], &[2], 1, &[]);
+    assert_eq!(convoy_only, [convoy(2, Bitwise)]);
+    assert_eq!(
+        end_to_end_competitors(&modes, &[2], 1, true).len(),
+        2 + 3 * 2
+    );
 }
 
 #[test]
 fn ratio_is_to_the_fastest_variant_round_by_round() {
     let case = case(false);
-    let equal = ratio(&case, &case.outcomes[0], Some(2)).unwrap();
+    let equal = ratio_to_pytorch(&case, &case.outcomes[0], Some(2)).unwrap();
     assert!((equal.min - 0.625).abs() < 1e-9 && (equal.max - 0.75).abs() < 1e-9);
-    let overall = ratio(&case, &case.outcomes[0], None).unwrap();
+    let overall = ratio_to_pytorch(&case, &case.outcomes[0], None).unwrap();
     assert!((overall.median - 2.0).abs() < 1e-9);
-    assert_eq!(ratio(&case, &case.outcomes[2], None), None);
+    assert_eq!(ratio_to_pytorch(&case, &case.outcomes[2], None), None);
 }
 
 #[test]
 fn bitwise_is_compared_with_fast_at_equal_micro_batches() {
     let case = case(false);
-    let cost = over_fast(&case, &case.outcomes[1]).unwrap();
+    let cost = ratio_to_fast_mode(&case, &case.outcomes[1]).unwrap();
     assert!((cost.min - 1.1).abs() < 1e-9 && (cost.max - 1.2).abs() < 1e-9);
-    assert_eq!(over_fast(&case, &case.outcomes[0]), None);
+    assert_eq!(ratio_to_fast_mode(&case, &case.outcomes[0]), None);
 }
 
 #[test]
 fn end_to_end_ratio_is_of_images_per_second() {
     let case = case(true);
-    let overall = ratio(&case, &case.outcomes[0], None).unwrap();
+    let overall = ratio_to_pytorch(&case, &case.outcomes[0], None).unwrap();
     assert!((overall.median - 0.5).abs() < 1e-9);
     assert!(table(&case).contains("images/s"), "{}", table(&case));
 }
 
 #[test]
 fn step_of_the_slowest_member_counts() {
-    let answer = |seconds: [f64; 3]| Answer {
+    let result = |seconds: [f64; 3]| TurnResult {
         seconds: seconds.to_vec(),
         wrong: 0,
         loss: Some(seconds[0]),
         parts: None,
         repeated: 0,
     };
-    let mut outcome = Outcome::new(convoy(1, Fast));
-    outcome.add(vec![answer([1.0, 3.0, 9.0]), answer([3.0, 1.0, 1.0])]);
-    assert_eq!(outcome.step_seconds, [[3.0, 3.0, 9.0]]);
-    assert_eq!(outcome.round_seconds, [5.0]);
-    assert_eq!(outcome.loss, 2.0);
+    let mut competitor_results = CompetitorResults::new(convoy(1, Fast));
+    competitor_results.record_turn(vec![result([1.0, 3.0, 9.0]), result([3.0, 1.0, 1.0])]);
+    assert_eq!(competitor_results.step_seconds, [[3.0, 3.0, 9.0]]);
+    assert_eq!(competitor_results.round_seconds, [5.0]);
+    assert_eq!(competitor_results.loss, 2.0);
 }
 
 #[test]
@@ -130,7 +133,7 @@ fn table_shows_each_contender() {
 }
 
 #[test]
-fn table_says_how_many_steps_were_computed_twice() {
+fn table_reports_repeated_steps() {
     let mut case = case(false);
     assert!(!table(&case).contains("computed twice"));
     case.outcomes[1].repeated_steps = 2;

@@ -1,4 +1,5 @@
-//! What is trained. To add a network: a variant of [`ModelArgument`], a line in [`Workload::new`], and its Python in `train.py`.
+//! The networks and data that `convoy bench train` uses. To add a network, extend
+//! [`ModelArgument`], [`Workload::new`] and `train.py`.
 
 use std::path::{Path, absolute};
 
@@ -9,11 +10,11 @@ use serde_json::{Value, json};
 
 use super::super::arguments::ModelArgument;
 
-/// Mean and deviation of Fashion-MNIST's training pixels.
+/// Mean and standard deviation of Fashion-MNIST's training pixels.
 const MEAN: f64 = 0.2860;
 const STD: f64 = 0.3530;
 
-/// A network, its images and its optimizer, as both sides read them.
+/// A network, its input and its optimizer, as a JSON config that both Convoy and PyTorch read.
 #[derive(Clone, Debug, Serialize)]
 #[serde(transparent)]
 pub(super) struct Workload {
@@ -27,7 +28,8 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    /// The network on images of its own size, or on the dataset in `data`; on a GPU, which takes larger batches.
+    /// A built-in network on its default image size, or on Fashion-MNIST in `data`. The default
+    /// batch is larger on a GPU.
     pub(super) fn new(
         model: ModelArgument,
         batch: Option<u32>,
@@ -60,7 +62,7 @@ impl Workload {
         };
         let batch = batch.unwrap_or(default_batch);
         let shape = if data.is_some() { [1, 28, 28] } else { shape };
-        let mut config = config(&spec, shape, batch, gpu);
+        let mut config = common_config(&spec, shape, batch, gpu);
         config["data"] = json!(data.map(fashion_mnist));
         Self {
             config,
@@ -70,11 +72,11 @@ impl Workload {
         }
     }
 
-    /// The network in a file of `convoy model export`.
+    /// Loads a network written by `convoy model export`.
     ///
     /// # Errors
-    /// If it can't be read.
-    pub(super) fn of_file(file: &Path, batch: Option<u32>, gpu: bool) -> anyhow::Result<Self> {
+    /// If the file can't be read.
+    pub(super) fn from_file(file: &Path, batch: Option<u32>, gpu: bool) -> anyhow::Result<Self> {
         let network = NetworkFile::open(file)?.network;
         anyhow::ensure!(
             network.task.is_none(),
@@ -86,8 +88,8 @@ impl Workload {
             false => (batch.unwrap_or(32), 1),
         };
         let spec = json!({ "file": absolute(file)?, "classes": network.classes });
-        let mut config = config(&spec, network.images, batch, gpu);
-        // What PyTorch makes the same module of.
+        let mut config = common_config(&spec, network.images, batch, gpu);
+        // PyTorch rebuilds the module from this source.
         config["source"] = json!(network.source);
         Ok(Self {
             config,
@@ -97,7 +99,6 @@ impl Workload {
         })
     }
 
-    /// What PyTorch's members are given.
     pub(super) fn torch_config(&self) -> Value {
         let mut config = self.config.clone();
         if config.get("source").is_some() {
@@ -106,8 +107,8 @@ impl Workload {
         config
     }
 
-    /// What ours are given: the same, how gradients are summed, and of how many shards at most.
-    pub(super) fn own_config(&self, mode: Reproducibility, data_shards: u32) -> Value {
+    /// The common config, plus the reproducibility mode and the maximum number of data shards.
+    pub(super) fn convoy_config(&self, mode: Reproducibility, data_shards: u32) -> Value {
         let mut config = self.config.clone();
         config["reproducibility"] = json!(mode);
         config["data_shards"] = json!(data_shards);
@@ -118,19 +119,18 @@ impl Workload {
         &self.name
     }
 
-    /// Samples of a step, over all workers.
+    /// The global batch size.
     pub(super) fn batch(&self) -> u32 {
         self.batch
     }
 
-    /// Timed steps of a turn: a second or a few of work.
+    /// Timed steps per measurement, chosen to take one to a few seconds.
     pub(super) fn steps_per_turn(&self) -> u32 {
         self.steps_per_turn
     }
 }
 
-/// What both sides read of any network.
-fn config(spec: &Value, shape: [usize; 3], batch: u32, gpu: bool) -> Value {
+fn common_config(spec: &Value, shape: [usize; 3], batch: u32, gpu: bool) -> Value {
     json!({
         "model": spec,
         "shape": shape,
@@ -147,7 +147,7 @@ fn config(spec: &Value, shape: [usize; 3], batch: u32, gpu: bool) -> Value {
     })
 }
 
-/// `[data]` of a job spec.
+/// The `[data]` section of a job spec for Fashion-MNIST in `folder`.
 fn fashion_mnist(folder: &Path) -> Value {
     let file = |name: &str| {
         let plain = folder.join(format!("{name}-ubyte"));

@@ -1,5 +1,5 @@
-//! The little of etcd's protocol that a comparison needs, from its `rpc.proto` and `kv.proto` (version 3.4): a client
-//! library would bring a second tonic into the build.
+//! The subset of etcd's gRPC protocol that the benchmark needs, from its `rpc.proto` and `kv.proto`
+//! (version 3.4). A client library would add a second version of tonic to the build.
 
 use prost::Message;
 use tonic::client::Grpc;
@@ -19,7 +19,7 @@ struct PutRequest {
 #[derive(Clone, PartialEq, Message)]
 struct PutResponse {}
 
-/// Linearizable, as long as field 7 does not say otherwise.
+/// Linearizable, because field 7 (`serializable`) is left unset.
 #[derive(Clone, PartialEq, Message)]
 struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -58,23 +58,22 @@ struct ResponseHeader {
 }
 
 impl StatusResponse {
-    /// Whether whoever answered leads.
-    pub(super) fn leads(&self) -> bool {
-        let own = self.header.as_ref().map(|header| header.member_id);
-        self.leader != 0 && own == Some(self.leader)
+    /// Whether the responding member is the leader.
+    pub(super) fn is_leader(&self) -> bool {
+        let member_id = self.header.as_ref().map(|header| header.member_id);
+        self.leader != 0 && member_id == Some(self.leader)
     }
 
-    /// The last entry of the log that its state contains.
+    /// The index of the last log entry that the member applied.
     pub(super) fn applied(&self) -> u64 {
         self.raft_applied_index
     }
 }
 
-/// A stub.
 #[derive(Clone)]
-pub(super) struct Kv(Grpc<Channel>);
+pub(super) struct KvClient(Grpc<Channel>);
 
-impl Kv {
+impl KvClient {
     pub(super) fn new(channel: Channel) -> Self {
         Self(Grpc::new(channel))
     }
@@ -85,7 +84,7 @@ impl Kv {
         Ok(())
     }
 
-    /// Bytes of the value; 0 where there is none.
+    /// Returns the length of the value, or 0 if the key is missing.
     pub(super) async fn get(&mut self, key: Vec<u8>) -> Result<usize, Status> {
         let path = "/etcdserverpb.KV/Range";
         let RangeResponse { found } = self.call(path, RangeRequest { key }).await?;
@@ -97,20 +96,16 @@ impl Kv {
         self.call(path, StatusRequest {}).await
     }
 
-    async fn call<Asked, Answer>(
-        &mut self,
-        path: &'static str,
-        request: Asked,
-    ) -> Result<Answer, Status>
+    async fn call<Req, Res>(&mut self, path: &'static str, request: Req) -> Result<Res, Status>
     where
-        Asked: Message + 'static,
-        Answer: Message + Default + 'static,
+        Req: Message + 'static,
+        Res: Message + Default + 'static,
     {
-        let gone = |error: tonic::transport::Error| Status::unavailable(error.to_string());
-        self.0.ready().await.map_err(gone)?;
-        let codec = ProstCodec::<Asked, Answer>::default();
+        let unavailable = |error: tonic::transport::Error| Status::unavailable(error.to_string());
+        self.0.ready().await.map_err(unavailable)?;
+        let codec = ProstCodec::<Req, Res>::default();
         let path = PathAndQuery::from_static(path);
-        let answer = self.0.unary(Request::new(request), path, codec).await?;
-        Ok(answer.into_inner())
+        let response = self.0.unary(Request::new(request), path, codec).await?;
+        Ok(response.into_inner())
     }
 }

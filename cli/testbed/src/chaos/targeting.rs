@@ -1,4 +1,5 @@
-//! Whom a fault hits, and what is asked of whom, from what is known of the cluster. Pure.
+//! Resolves a chaos fault, such as "kill a worker", into commands for specific workers, nodes or
+//! coordinators, given a snapshot of the cluster. Does no I/O.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,23 +13,23 @@ use convoy_proto::v1::links::Condition;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 use serde::Serialize;
 
-/// The cluster when a fault is due.
+/// The cluster's state when a fault is due.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct ClusterSnapshot {
     pub(super) job: v1::JobView,
     pub(super) nodes: Vec<v1::NodeView>,
     pub(super) coordinators: v1::StatusReply,
-    /// Nodes that this scenario drains, and not somebody else.
+    /// Nodes drained by this scenario.
     pub(super) drained: Vec<NodeId>,
-    /// Whether nodes can be started.
-    pub(super) is_own: bool,
+    /// Whether this process runs the cluster, and so can start nodes.
+    pub(super) is_local: bool,
     /// Nodes whose links this process can cut.
-    pub(super) linked: Vec<NodeId>,
+    pub(super) partitionable: Vec<NodeId>,
     /// Whether an urgent job of this scenario is still open.
     pub(super) has_urgent_job: bool,
 }
 
-/// Who was hit.
+/// The worker, node or coordinator that a fault affects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Subject {
@@ -37,9 +38,9 @@ pub(super) enum Subject {
     Coordinator(u64),
 }
 
-/// What is to be done about one of them.
+/// A concrete action that implements a fault.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Order {
+pub(super) enum FaultCommand {
     Node(NodeId, NodeFault),
     Coordinator(CoordinatorAddress, CoordinatorFault),
     Drain(NodeId),
@@ -50,46 +51,52 @@ pub(super) enum Order {
     UrgentJob { workers: u32 },
 }
 
-/// An order with whom it hits.
+/// A command and the subject that it affects.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Hit {
+pub(super) struct FaultTarget {
     pub(super) subject: Option<Subject>,
-    pub(super) order: Order,
+    pub(super) command: FaultCommand,
 }
 
-impl Hit {
-    /// The agent's node or the coordinator whose process is to end.
-    pub(super) fn killed(&self) -> Option<&Subject> {
-        let is_kill = match &self.order {
-            Order::Node(_, fault) => matches!(fault, NodeFault::KillAgent(_)),
-            Order::Coordinator(_, fault) => matches!(fault, CoordinatorFault::Kill(_)),
-            Order::Drain(_)
-            | Order::EndDrain(_)
-            | Order::ReplaceDisk(_)
-            | Order::StartNode
-            | Order::CutLink(_)
-            | Order::UrgentJob { .. } => false,
+impl FaultTarget {
+    /// The subject, if the command kills an agent or a coordinator.
+    pub(super) fn killed_subject(&self) -> Option<&Subject> {
+        let is_kill = match &self.command {
+            FaultCommand::Node(_, fault) => matches!(fault, NodeFault::KillAgent(_)),
+            FaultCommand::Coordinator(_, fault) => matches!(fault, CoordinatorFault::Kill(_)),
+            FaultCommand::Drain(_)
+            | FaultCommand::EndDrain(_)
+            | FaultCommand::ReplaceDisk(_)
+            | FaultCommand::StartNode
+            | FaultCommand::CutLink(_)
+            | FaultCommand::UrgentJob { .. } => false,
         };
         self.subject.as_ref().filter(|_| is_kill)
     }
 }
 
-/// What a fault comes to now. `draw` decides where several could be hit.
+/// Resolves `fault` into commands. The random number `draw` chooses among candidates.
 ///
 /// # Errors
-/// What it has to wait for.
-pub(super) fn orders(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Vec<Hit>, String> {
+/// The reason why the fault can't be injected yet.
+pub(super) fn resolve_targets(
+    fault: &FaultSpec,
+    draw: u64,
+    snapshot: &ClusterSnapshot,
+) -> Result<Vec<FaultTarget>, String> {
     if fault.target.is_coordinator() {
-        return coordinator(fault, draw, known).map(|hit| vec![hit]);
+        return target_coordinator(fault, draw, snapshot).map(|target| vec![target]);
     }
     match fault.action {
-        Action::Add => add(known).map(|hit| vec![hit]),
-        Action::UrgentJob => urgent_job(fault, known).map(|hit| vec![hit]),
-        Action::Resume => Ok(mended(fault, known)),
+        Action::Add => add_node(snapshot).map(|target| vec![target]),
+        Action::UrgentJob => urgent_job(fault, snapshot).map(|target| vec![target]),
+        Action::Resume => Ok(clear_node_faults(fault, snapshot)),
         Action::Kill | Action::Pause if !fault.target.is_node() => {
-            let workers = workers(fault, draw, known)?;
-            let hits = workers.into_iter();
-            hits.map(|worker| to_worker(fault, worker, known)).collect()
+            let workers = select_workers(fault, draw, snapshot)?;
+            let selected = workers.into_iter();
+            selected
+                .map(|worker| target_worker(fault, worker, snapshot))
+                .collect()
         }
         Action::Kill
         | Action::Pause
@@ -99,43 +106,47 @@ pub(super) fn orders(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Vec<
         | Action::FillDisk
         | Action::ReplaceDisk
         | Action::Drain => {
-            let nodes = nodes(fault, draw, known)?;
+            let nodes = select_nodes(fault, draw, snapshot)?;
             nodes
                 .into_iter()
-                .map(|node| to_node(fault, node, known))
+                .map(|node| target_node(fault, node, snapshot))
                 .collect()
         }
     }
 }
 
-/// One of them, or what is missing.
-fn pick<T>(mut choices: Vec<T>, draw: u64, what: &str) -> Result<T, String> {
+/// Picks one of `choices` by `draw`; fails if there are none.
+fn pick<T>(mut choices: Vec<T>, draw: u64, description: &str) -> Result<T, String> {
     match choices.len() {
-        0 => Err(format!("there is no {what}")),
+        0 => Err(format!("there is no {description}")),
         count => Ok(choices.swap_remove((draw % count as u64) as usize)),
     }
 }
 
-fn coordinator(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Hit, String> {
-    let status = &known.coordinators;
+fn target_coordinator(
+    fault: &FaultSpec,
+    draw: u64,
+    snapshot: &ClusterSnapshot,
+) -> Result<FaultTarget, String> {
+    let status = &snapshot.coordinators;
     let wants_leader = fault.target == Target::Leader;
-    let is_meant = |member: &&v1::CoordinatorMember| {
+    let is_candidate = |member: &&v1::CoordinatorMember| {
         let progress = member.progress.as_ref();
-        let is_heard = progress.is_none_or(|progress| progress.is_active);
-        let leads = status.leader == Some(member.id);
-        leads == wants_leader && (leads || is_heard)
+        let is_active = progress.is_none_or(|progress| progress.is_active);
+        let is_leader = status.leader == Some(member.id);
+        is_leader == wants_leader && (is_leader || is_active)
     };
-    let what = match wants_leader {
+    let kind = match wants_leader {
         true => "leader that is known",
         false => "follower that is heard",
     };
-    let members = status.members.iter().filter(is_meant);
-    let member = pick(members.collect(), draw, what)?;
+    let members = status.members.iter().filter(is_candidate);
+    let member = pick(members.collect(), draw, kind)?;
     let address = member.address.parse();
     let address =
         address.map_err(|_| format!("the address of coordinator {} is unknown", member.id))?;
     let for_ms = fault.duration_ms();
-    let what = match fault.action {
+    let kind = match fault.action {
         Action::Kill => CoordinatorFault::Kill(v1::KillCoordinator {}),
         Action::Pause => CoordinatorFault::Pause(v1::PauseCoordinator { for_ms }),
         Action::Partition => CoordinatorFault::Cut(v1::CutCoordinator { for_ms }),
@@ -148,19 +159,18 @@ fn coordinator(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Hit, Strin
         | Action::ReplaceDisk
         | Action::Add => return Err("this does not happen to coordinators".to_owned()),
     };
-    Ok(Hit {
+    Ok(FaultTarget {
         subject: Some(Subject::Coordinator(member.id)),
-        order: Order::Coordinator(address, what),
+        command: FaultCommand::Coordinator(address, kind),
     })
 }
 
-/// The job's workers that are meant.
-fn workers<'a>(
+fn select_workers<'a>(
     fault: &FaultSpec,
     draw: u64,
-    known: &'a Known,
+    snapshot: &'a ClusterSnapshot,
 ) -> Result<Vec<&'a v1::WorkerView>, String> {
-    let live = known
+    let live = snapshot
         .job
         .workers
         .iter()
@@ -170,11 +180,11 @@ fn workers<'a>(
         (Target::AllWorkers, _) if training.is_empty() => Err("no worker trains".to_owned()),
         (Target::AllWorkers, _) => Ok([training, joining].concat()),
         (Target::Newcomer, _) => {
-            let joining = match known.job.generation {
+            let joining = match snapshot.job.generation {
                 0 => Vec::new(),
                 _ => joining,
             };
-            pick(joining, draw, "worker that gets ready to join").map(|one| vec![one])
+            pick(joining, draw, "worker that gets ready to join").map(|chosen| vec![chosen])
         }
         (
             Target::Worker
@@ -185,8 +195,9 @@ fn workers<'a>(
             | Target::Follower,
             Some(rank),
         ) => {
-            let of_rank = training.into_iter().filter(|worker| worker.rank == rank);
-            pick(of_rank.collect(), 0, &format!("worker of rank {rank}")).map(|one| vec![one])
+            let with_rank = training.into_iter().filter(|worker| worker.rank == rank);
+            pick(with_rank.collect(), 0, &format!("worker of rank {rank}"))
+                .map(|chosen| vec![chosen])
         }
         (
             Target::Worker
@@ -196,56 +207,64 @@ fn workers<'a>(
             | Target::Leader
             | Target::Follower,
             None,
-        ) => pick(training, draw, "worker that trains").map(|one| vec![one]),
+        ) => pick(training, draw, "worker that trains").map(|chosen| vec![chosen]),
     }
 }
 
-fn to_worker(fault: &FaultSpec, worker: &v1::WorkerView, known: &Known) -> Result<Hit, String> {
+fn target_worker(
+    fault: &FaultSpec,
+    worker: &v1::WorkerView,
+    snapshot: &ClusterSnapshot,
+) -> Result<FaultTarget, String> {
     let reference = v1::WorkerRef {
-        job_id: known.job.job_id.clone(),
+        job_id: snapshot.job.job_id.clone(),
         worker_id: worker.worker_id,
         incarnation: worker.incarnation,
     };
-    let what = match fault.action == Action::Pause {
+    let node_fault = match fault.action == Action::Pause {
         true => NodeFault::PauseWorker(v1::PauseWorker {
             worker: Some(reference),
             for_ms: fault.duration_ms(),
         }),
         false => NodeFault::KillWorker(reference),
     };
-    Ok(Hit {
+    Ok(FaultTarget {
         subject: Some(Subject::Worker(worker.worker_id)),
-        order: Order::Node(node_id(&worker.node_id)?, what),
+        command: FaultCommand::Node(node_id(&worker.node_id)?, node_fault),
     })
 }
 
-/// The nodes that are meant, or those on which the workers run that are.
-fn nodes(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Vec<NodeId>, String> {
+/// The targeted nodes; for a worker target, the nodes of those workers.
+fn select_nodes(
+    fault: &FaultSpec,
+    draw: u64,
+    snapshot: &ClusterSnapshot,
+) -> Result<Vec<NodeId>, String> {
     let names = match fault.target {
         Target::Node => {
             let is_free =
                 |node: &v1::NodeView| fault.action != Action::Drain || node.drains.is_none();
-            let is_meant = |node: &&v1::NodeView| {
-                let named = fault.node.as_ref();
+            let is_candidate = |node: &&v1::NodeView| {
+                let requested = fault.node.as_ref();
                 node.lost.is_none()
                     && is_free(node)
-                    && named.is_none_or(|name| name.as_str() == node.node_id)
+                    && requested.is_none_or(|name| name.as_str() == node.node_id)
             };
-            let alive = known.nodes.iter().filter(is_meant);
+            let alive = snapshot.nodes.iter().filter(is_candidate);
             vec![
                 pick(alive.collect(), draw, "such node that is alive")?
                     .node_id
                     .clone(),
             ]
         }
-        Target::Source => vec![transfer(&known.job)?.0],
-        Target::Receiver => vec![transfer(&known.job)?.1],
+        Target::Source => vec![transfer_nodes(&snapshot.job)?.0],
+        Target::Receiver => vec![transfer_nodes(&snapshot.job)?.1],
         Target::Worker
         | Target::Newcomer
         | Target::AllWorkers
         | Target::Leader
         | Target::Follower => {
-            let workers = workers(fault, draw, known)?;
+            let workers = select_workers(fault, draw, snapshot)?;
             let names = workers.iter().map(|worker| worker.node_id.clone());
             names.collect::<BTreeSet<_>>().into_iter().collect()
         }
@@ -257,11 +276,15 @@ fn node_id(name: &str) -> Result<NodeId, String> {
     NodeId::try_from(name.to_owned()).map_err(|error| error.to_string())
 }
 
-fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String> {
+fn target_node(
+    fault: &FaultSpec,
+    node: NodeId,
+    snapshot: &ClusterSnapshot,
+) -> Result<FaultTarget, String> {
     let for_ms = fault.duration_ms();
-    let job_id = known.job.job_id.clone();
+    let job_id = snapshot.job.job_id.clone();
     let subject = Some(Subject::Node(node.to_string()));
-    let hit = |order| Ok(Hit { subject, order });
+    let target = |command| Ok(FaultTarget { subject, command });
     let links = |condition| {
         NodeFault::Links(v1::Links {
             peers: match fault.links {
@@ -274,17 +297,19 @@ fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String
             condition: Some(condition),
         })
     };
-    let what = match fault.action {
+    let node_fault = match fault.action {
         Action::Kill => NodeFault::KillAgent(v1::KillAgent {}),
-        Action::Partition if fault.links == Links::All && known.linked.contains(&node) => {
-            return hit(Order::CutLink(node));
+        Action::Partition
+            if fault.links == Links::All && snapshot.partitionable.contains(&node) =>
+        {
+            return target(FaultCommand::CutLink(node));
         }
         Action::Partition => links(Condition::Cut(v1::Cut {})),
         Action::Slow => links(Condition::Slow(v1::Slow {
             delay_ms: fault.delay_ms.unwrap_or(0),
             bytes_per_s: fault.bytes_per_s.unwrap_or(0),
         })),
-        Action::DamageCheckpoint if known.job.checkpoints.is_empty() => {
+        Action::DamageCheckpoint if snapshot.job.checkpoints.is_empty() => {
             return Err("there is no checkpoint".to_owned());
         }
         Action::DamageCheckpoint => {
@@ -295,69 +320,69 @@ fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String
             for_ms,
             leave_bytes: fault.leave_mib.unwrap_or(0) << 20,
         }),
-        Action::Drain | Action::ReplaceDisk if drains(&node, known) => {
+        Action::Drain | Action::ReplaceDisk if is_draining(&node, snapshot) => {
             return Err(format!("{node} drains already"));
         }
-        Action::Drain => return hit(Order::Drain(node)),
-        Action::ReplaceDisk => return hit(Order::ReplaceDisk(node)),
+        Action::Drain => return target(FaultCommand::Drain(node)),
+        Action::ReplaceDisk => return target(FaultCommand::ReplaceDisk(node)),
         Action::Pause | Action::Resume | Action::Add | Action::UrgentJob => {
             return Err("this does not happen to nodes".to_owned());
         }
     };
-    hit(Order::Node(node, what))
+    target(FaultCommand::Node(node, node_fault))
 }
 
-/// Everything that lasts on the nodes that could be meant is ended.
-fn mended(fault: &FaultSpec, known: &Known) -> Vec<Hit> {
-    let is_meant = |node: &&v1::NodeView| {
-        let named = fault.node.as_ref();
-        // The fault before may have killed it, and its faults with it.
+/// Commands that clear the faults on the named node, or on all live nodes.
+fn clear_node_faults(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Vec<FaultTarget> {
+    let is_candidate = |node: &&v1::NodeView| {
+        let requested = fault.node.as_ref();
+        // The previous fault may have killed the agent, which also ends its faults.
         let is_gone = node.lost.is_some() || (fault.at_start && node.silent_ms.is_none());
-        !is_gone && named.is_none_or(|name| name.as_str() == node.node_id)
+        !is_gone && requested.is_none_or(|name| name.as_str() == node.node_id)
     };
-    let nodes = known.nodes.iter().filter(is_meant);
+    let nodes = snapshot.nodes.iter().filter(is_candidate);
     let ids = nodes.filter_map(|node| node_id(&node.node_id).ok());
-    ids.map(|node| Hit {
+    ids.map(|node| FaultTarget {
         subject: Some(Subject::Node(node.to_string())),
-        order: Order::Node(node, NodeFault::Mend(v1::Mend {})),
+        command: FaultCommand::Node(node, NodeFault::Mend(v1::Mend {})),
     })
     .collect()
 }
 
-fn add(known: &Known) -> Result<Hit, String> {
-    if known.is_own {
-        return Ok(Hit {
+fn add_node(snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
+    if snapshot.is_local {
+        return Ok(FaultTarget {
             subject: None,
-            order: Order::StartNode,
+            command: FaultCommand::StartNode,
         });
     }
-    let drained = known.drained.first().ok_or(
+    let drained = snapshot.drained.first().ok_or(
         "the scenario drains no node that could be added again; nodes are started only in a cluster of its own",
     )?;
-    Ok(Hit {
+    Ok(FaultTarget {
         subject: Some(Subject::Node(drained.to_string())),
-        order: Order::EndDrain(drained.clone()),
+        command: FaultCommand::EndDrain(drained.clone()),
     })
 }
 
-fn urgent_job(fault: &FaultSpec, known: &Known) -> Result<Hit, String> {
-    let workers = known.job.workers.iter();
+fn urgent_job(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
+    let workers = snapshot.job.workers.iter();
     let training = workers.filter(|worker| worker.state == "training").count();
-    if known.has_urgent_job || training < known.job.workers_wanted.max(1) as usize {
+    if snapshot.has_urgent_job || training < snapshot.job.workers_wanted.max(1) as usize {
         return Err("the job did not train with all its workers again".to_owned());
     }
-    Ok(Hit {
+    Ok(FaultTarget {
         subject: None,
-        order: Order::UrgentJob {
+        command: FaultCommand::UrgentJob {
             workers: fault.workers.unwrap_or(1),
         },
     })
 }
 
-/// Whoever drains it also ends that.
-fn drains(node: &NodeId, known: &Known) -> bool {
-    let mut nodes = known.nodes.iter();
-    nodes.any(|known| known.node_id == node.as_str() && known.drains.is_some())
+/// Existing drains are left to their owners to end.
+fn is_draining(node: &NodeId, cluster: &ClusterSnapshot) -> bool {
+    let mut nodes = cluster.nodes.iter();
+    nodes.any(|cluster| cluster.node_id == node.as_str() && cluster.drains.is_some())
 }
 
 impl fmt::Display for Subject {
@@ -371,11 +396,12 @@ impl fmt::Display for Subject {
 }
 
 /// The source and the receiver of an input that one node fetches from another.
-fn transfer(job: &v1::JobView) -> Result<(String, String), String> {
+fn transfer_nodes(job: &v1::JobView) -> Result<(String, String), String> {
     let staging = job.staging.clone();
-    let nodes = staging.and_then(|one| Some((one.status?.source_node_id?, one.node_id)));
-    let none = "no node was seen fetching an input; job.upload and slow links make a transfer last";
-    nodes.ok_or_else(|| none.to_owned())
+    let nodes = staging.and_then(|view| Some((view.status?.source_node_id?, view.node_id)));
+    let reason =
+        "no node was seen fetching an input; job.upload and slow links make a transfer last";
+    nodes.ok_or_else(|| reason.to_owned())
 }
 
 #[cfg(test)]

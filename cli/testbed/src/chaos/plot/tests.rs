@@ -2,14 +2,14 @@ use convoy_common::ids::JobId;
 use convoy_common::scenario::Action;
 use convoy_proto::v1;
 
-use super::super::record::{Caused, Record};
+use super::super::record::{ChaosRecord, InjectedFault};
 use super::*;
-use crate::timeline::Completion;
+use crate::timeline::StepCompletion;
 
 #[test]
-fn picture_has_lanes_bars_and_numbered_faults_and_escapes_what_others_say() {
+fn plot_has_lanes_bars_and_numbered_faults_and_escapes_text() {
     let at = |ms: u64| UnixMicros(ms * 1_000);
-    let mut record = Record::default();
+    let mut record = ChaosRecord::default();
     let worker = |state: &str| v1::JobView {
         generation: 1,
         workers: vec![v1::WorkerView {
@@ -19,25 +19,25 @@ fn picture_has_lanes_bars_and_numbered_faults_and_escapes_what_others_say() {
         }],
         ..Default::default()
     };
-    record.spans.saw_job(at(1_000), &worker("training"));
-    record.spans.end(at(9_000));
+    record.spans.observe_job(at(1_000), &worker("training"));
+    record.spans.close_all(at(9_000));
     record.completions = (0..5_000)
-        .map(|step| Completion {
+        .map(|step| StepCompletion {
             at: at(1_000 + step),
             process: 0,
             group: 1,
             step,
         })
         .collect();
-    record.caused.push(Caused {
+    record.injected.push(InjectedFault {
         at: at(3_000),
-        there: at(3_001),
+        confirmed_at: at(3_001),
         action: Action::Kill,
         subjects: vec![Subject::Worker(3)],
         done: vec!["<killed> & gone".to_owned()],
     });
     let recoveries = record.recoveries();
-    let report = Report {
+    let report = ChaosReport {
         scenario: "a \"name\"",
         seed: 0,
         job: &JobId::try_from("chaos-1".to_owned()).unwrap(),
@@ -47,7 +47,7 @@ fn picture_has_lanes_bars_and_numbered_faults_and_escapes_what_others_say() {
         weights: None,
         checks: &[],
     };
-    let picture = draw(&report);
+    let svg = draw(&report);
     for part in [
         "a &quot;name&quot;",
         "worker 3: trains in generation 1",
@@ -55,8 +55,8 @@ fn picture_has_lanes_bars_and_numbered_faults_and_escapes_what_others_say() {
         "5,000",
         "prefers-color-scheme:dark",
     ] {
-        assert!(picture.contains(part), "{part}:\n{picture}");
+        assert!(svg.contains(part), "{part}:\n{svg}");
     }
-    assert!(!picture.contains("<script"));
-    assert!(picture.len() < 40_000, "{} bytes", picture.len());
+    assert!(!svg.contains("<script"));
+    assert!(svg.len() < 40_000, "{} bytes", svg.len());
 }

@@ -1,4 +1,4 @@
-//! Who takes turns.
+//! The Convoy and PyTorch configurations that `convoy bench train` compares.
 
 use std::collections::BTreeSet;
 
@@ -6,52 +6,52 @@ use convoy_common::spec::Reproducibility;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Processes of a PyTorch data loader that are tried, for each worker; 0 loads in the training process.
+/// The DataLoader `num_workers` values to try; 0 loads in the training process.
 const LOADER_WORKERS: [u32; 3] = [0, 1, 2];
 
-/// Whose program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
-    /// Jobs differ in how they sum gradients.
+pub(super) enum Framework {
+    /// The mode determines how gradients are summed.
     Convoy(Reproducibility),
     Pytorch,
 }
 
-/// A program and how it is used.
+/// A framework and its settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "program", rename_all = "lowercase")]
-pub(super) enum Contender {
+pub(super) enum Competitor {
     /// The trainer as jobs use it.
     Convoy {
-        /// Of each worker in a step.
+        /// Per worker and step.
         micro_batches: u32,
         reproducibility: Reproducibility,
-        /// Batches come from the job's pipeline; else from memory.
+        /// Whether batches come from the data pipeline rather than from memory.
         dataset: bool,
     },
-    /// PyTorch; with several workers DistributedDataParallel over Gloo, gradients of all but the last micro-batch under `no_sync`.
+    /// With several workers, uses DistributedDataParallel over Gloo, with `no_sync` for all but the
+    /// last micro-batch.
     Pytorch {
-        /// Of each worker in a step; 1 is plain training.
+        /// Per worker and step; 1 means no gradient accumulation.
         micro_batches: u32,
         channels_last: bool,
-        /// By `torch.compile`; else eager.
+        /// Whether to use `torch.compile` rather than eager mode.
         compiled: bool,
-        /// Processes of its data loader; without, batches come from memory.
+        /// DataLoader processes; with `None`, batches come from memory.
         loader_workers: Option<u32>,
     },
 }
 
-impl Contender {
-    pub(super) fn side(&self) -> Side {
+impl Competitor {
+    pub(super) fn framework(&self) -> Framework {
         match self {
             Self::Convoy {
                 reproducibility, ..
-            } => Side::Convoy(*reproducibility),
-            Self::Pytorch { .. } => Side::Pytorch,
+            } => Framework::Convoy(*reproducibility),
+            Self::Pytorch { .. } => Framework::Pytorch,
         }
     }
 
-    /// Of each worker in a step.
+    /// Per worker and step.
     pub(super) fn micro_batches(&self) -> u32 {
         match self {
             Self::Convoy { micro_batches, .. } | Self::Pytorch { micro_batches, .. } => {
@@ -60,8 +60,8 @@ impl Contender {
         }
     }
 
-    /// What its members are told.
-    pub(super) fn turn(&self, steps: u32, warm_up: u32) -> Value {
+    /// The JSON request that makes the competitor's processes run one timed turn.
+    pub(super) fn turn_request(&self, steps: u32, warm_up: u32) -> Value {
         let mut turn = json!({
             "micro_batches": self.micro_batches(),
             "steps": steps,
@@ -83,7 +83,7 @@ impl Contender {
         turn
     }
 
-    /// Its line in a table.
+    /// The row label in result tables.
     pub(super) fn label(&self) -> String {
         match self {
             Self::Convoy {
@@ -113,11 +113,11 @@ impl Contender {
     }
 }
 
-/// One way of PyTorch to compute a step: whether in channels_last, and whether compiled.
-type PytorchStep = (bool, bool);
+/// The flags `(channels_last, compiled)`.
+type PytorchVariant = (bool, bool);
 
-/// What is worth a try: GPUs and compiled steps compute in channels_last anyway.
-pub(super) fn pytorch_steps(gpu: bool, compile: bool) -> &'static [PytorchStep] {
+/// The variants worth measuring. GPUs and compiled steps use channels_last anyway.
+pub(super) fn pytorch_variants(gpu: bool, compile: bool) -> &'static [PytorchVariant] {
     match (gpu, compile) {
         (true, _) => &[(true, false), (true, true)],
         (false, true) => &[(false, false), (true, false), (true, true)],
@@ -125,64 +125,69 @@ pub(super) fn pytorch_steps(gpu: bool, compile: bool) -> &'static [PytorchStep] 
     }
 }
 
-/// For the step alone: ours in each mode with each number of shards; PyTorch's plain, and with the same micro-batches as ours.
-pub(super) fn step_contenders(
+/// Competitors for batches in memory: Convoy for each mode and shard count, and PyTorch with one
+/// micro-batch and with as many as Convoy.
+pub(super) fn step_competitors(
     modes: &[Reproducibility],
     shards: &[u32],
     workers: u32,
-    pytorch: &[PytorchStep],
-) -> Vec<Contender> {
-    let theirs: BTreeSet<u32> = shards.iter().map(|s| s / workers).chain([1]).collect();
-    let pytorch = theirs.into_iter().flat_map(|micro_batches| {
-        // Each size of a batch would be compiled anew.
-        let steps = pytorch
+    pytorch: &[PytorchVariant],
+) -> Vec<Competitor> {
+    let micro_batch_counts: BTreeSet<u32> = shards.iter().map(|s| s / workers).chain([1]).collect();
+    let pytorch = micro_batch_counts.into_iter().flat_map(|micro_batches| {
+        // Compile only the full batch, because each batch size needs its own compilation.
+        let variants = pytorch
             .iter()
             .filter(move |(_, compiled)| !compiled || micro_batches == 1);
-        steps.map(move |(channels_last, compiled)| Contender::Pytorch {
+        variants.map(move |(channels_last, compiled)| Competitor::Pytorch {
             micro_batches,
             channels_last: *channels_last,
             compiled: *compiled,
             loader_workers: None,
         })
     });
-    let convoy = own_contenders(modes, shards, workers, false);
+    let convoy = convoy_competitors(modes, shards, workers, false);
     convoy.into_iter().chain(pytorch).collect()
 }
 
-/// From file to update: ours in each mode with each number of shards; PyTorch's plain, with loaders of several sizes.
-pub(super) fn end_to_end_contenders(
+/// End-to-end competitors: Convoy for each mode and shard count, and PyTorch with one micro-batch
+/// for each DataLoader size.
+pub(super) fn end_to_end_competitors(
     modes: &[Reproducibility],
     shards: &[u32],
     workers: u32,
     python: bool,
-) -> Vec<Contender> {
+) -> Vec<Competitor> {
     let loaders = LOADER_WORKERS.into_iter().filter(|_| python);
     let pytorch = loaders.flat_map(|loader_workers| {
-        [false, true].map(|channels_last| Contender::Pytorch {
+        [false, true].map(|channels_last| Competitor::Pytorch {
             micro_batches: 1,
             channels_last,
             compiled: false,
             loader_workers: Some(loader_workers),
         })
     });
-    let convoy = own_contenders(modes, shards, workers, true);
+    let convoy = convoy_competitors(modes, shards, workers, true);
     convoy.into_iter().chain(pytorch).collect()
 }
 
-/// Those that differ in how gradients are summed stand side by side, so that their turns do too.
-fn own_contenders(
+/// Competitors that differ only in mode are adjacent, so that they are measured back to back.
+fn convoy_competitors(
     modes: &[Reproducibility],
     shards: &[u32],
     workers: u32,
     dataset: bool,
-) -> Vec<Contender> {
-    let each: BTreeSet<u32> = shards.iter().map(|shards| shards / workers).collect();
-    let contender = |micro_batches| {
-        modes.iter().map(move |mode| Contender::Convoy {
+) -> Vec<Competitor> {
+    let micro_batch_counts: BTreeSet<u32> = shards.iter().map(|shards| shards / workers).collect();
+    let competitor = |micro_batches| {
+        modes.iter().map(move |mode| Competitor::Convoy {
             micro_batches,
             reproducibility: *mode,
             dataset,
         })
     };
-    each.into_iter().flat_map(contender).collect()
+    micro_batch_counts
+        .into_iter()
+        .flat_map(competitor)
+        .collect()
 }

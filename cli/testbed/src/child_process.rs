@@ -1,4 +1,5 @@
-//! One process of a contender: a coordinator, or an etcd.
+//! Runs a testbed process, such as a coordinator, an agent or etcd, that logs to a file and dies
+//! with its parent.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -14,30 +15,30 @@ use convoy_process::{Child, PARENT_PID_FLAG, Signal, Spawner, die_with_parent};
 use crate::hosts::Host;
 use crate::processes::{Usage, usage};
 
-/// From a kill to the end of a process.
-const END_LIMIT: Duration = Duration::from_secs(10);
-/// What is told of a log when its process ends unasked.
-const LAST_LINES: usize = 8;
+/// How long a killed process may take to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Log lines to report after an unexpected exit.
+const LOG_TAIL_LINES: usize = 8;
 
-/// A process of a contender; dropped, it is killed.
-pub(crate) struct Member {
+/// A child process that is killed on drop.
+pub(crate) struct ChildProcess {
     name: String,
     child: Child,
     log: PathBuf,
 }
 
-impl Member {
-    /// Starts the program of `command` with its arguments and variables; what it prints goes to the end of `log`.
+impl ChildProcess {
+    /// Starts `command` with its arguments and environment, appending its output to `log`.
     pub(crate) fn start(
         spawner: &Spawner,
         name: &str,
         command: &Command,
         log: &Path,
     ) -> anyhow::Result<Self> {
-        Self::start_on(&Host::here(), spawner, name, command, log)
+        Self::start_on(&Host::local(), spawner, name, command, log)
     }
 
-    /// The same on one of several machines.
+    /// Like [`Self::start`], in the namespaces of `host`.
     pub(crate) fn start_on(
         host: &Host,
         spawner: &Spawner,
@@ -45,96 +46,97 @@ impl Member {
         command: &Command,
         log: &Path,
     ) -> anyhow::Result<Self> {
-        let own = std::env::current_exe().context("the path of this program is not known")?;
+        let current_exe =
+            std::env::current_exe().context("the path of this program is not known")?;
         let output = File::options()
             .create(true)
             .append(true)
             .open(log)
             .with_context(|| format!("can't write {}", log.display()))?;
-        let mut becoming = Command::new(own);
-        becoming
+        let mut wrapper = Command::new(current_exe);
+        wrapper
             .args(["bench", "member"])
-            .args(host.entrance())
+            .args(host.command_prefix())
             .arg(command.get_program())
             .args(command.get_args())
             .stdout(Stdio::from(output.try_clone()?))
             .stderr(Stdio::from(output));
         for (name, value) in command.get_envs() {
             match value {
-                Some(value) => becoming.env(name, value),
-                None => becoming.env_remove(name),
+                Some(value) => wrapper.env(name, value),
+                None => wrapper.env_remove(name),
             };
         }
         Ok(Self {
             name: name.to_owned(),
-            child: spawner.spawn(becoming, |_| {})?,
+            child: spawner.spawn(wrapper, |_| {})?,
             log: log.to_owned(),
         })
     }
 
-    /// The process.
     pub(crate) fn pid(&self) -> u32 {
         self.child.pid()
     }
 
-    /// What it has used.
+    /// CPU time and resident memory.
     pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
         usage(self.pid()).with_context(|| format!("of {}", self.name))
     }
 
-    /// Ends it without a word, as `kill -9` does, and waits until it is gone.
+    /// Sends `SIGKILL` and waits for the exit.
     pub(crate) fn kill(&self) -> anyhow::Result<()> {
         self.child.signal(Signal::KILL)?;
-        if self.child.wait_timeout(END_LIMIT).is_none() {
+        if self.child.wait_timeout(EXIT_TIMEOUT).is_none() {
             bail!("{} is still there after SIGKILL", self.name);
         }
         Ok(())
     }
 
     /// # Errors
-    /// If it has ended, with its last words.
+    /// If the process has exited. The error includes the end of its log.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         match self.child.exit() {
             None => Ok(()),
-            Some(exit) => Err(anyhow!("{} ended ({exit}){}", self.name, self.last_words())),
+            Some(exit) => Err(anyhow!("{} ended ({exit}){}", self.name, self.log_tail())),
         }
     }
 
-    /// The end of its log.
-    pub(crate) fn last_words(&self) -> String {
+    /// The end of the log, formatted as a suffix for an error message.
+    pub(crate) fn log_tail(&self) -> String {
         let log = fs::read(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
-        let lines: Vec<_> = log.lines().rev().take(LAST_LINES).collect();
+        let lines: Vec<_> = log.lines().rev().take(LOG_TAIL_LINES).collect();
         let lines: Vec<_> = lines.into_iter().rev().collect();
         format!("; its last words:\n  {}", lines.join("\n  "))
     }
 }
 
-impl Drop for Member {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
-        // One that ended by itself was told of before.
+        // An earlier exit has been reported already.
         let _ = self.kill();
     }
 }
 
-/// Ports of loopback that are free now. Nobody else takes one of them before a member does, unless it searches for one in
-/// the same moment; the member says so then.
+/// Finds unused loopback ports. Another process may still take one first; the child then reports
+/// the error.
 pub(crate) fn free_addresses(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
     let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-    // All are held until the last is found, or some would be the same.
-    let held = (0..count).map(|_| bind()).collect::<Result<Vec<_>, _>>();
-    let held = held.context("no free port on loopback")?;
-    let addresses = held.iter().map(TcpListener::local_addr);
+    // Keep all listeners open until the end, so that the ports are distinct.
+    let listeners = (0..count).map(|_| bind()).collect::<Result<Vec<_>, _>>();
+    let listeners = listeners.context("no free port on loopback")?;
+    let addresses = listeners.iter().map(TcpListener::local_addr);
     Ok(addresses.collect::<Result<_, _>>()?)
 }
 
-/// What `convoy bench member PROGRAM ...` does: becomes the program, and ends with whoever started it.
-pub(crate) fn become_member(command: &[OsString]) -> anyhow::Error {
-    match split(command) {
+/// Implements `convoy bench member PROGRAM ...`: sets the parent-death signal, then execs the
+/// program.
+pub(crate) fn exec_child(command: &[OsString]) -> anyhow::Error {
+    match parse_command(command) {
         Err(error) => error,
         Ok((parent, program, arguments)) => match die_with_parent(parent, Signal::KILL) {
-            Err(orphaned) => orphaned.into(),
-            // Returns only if it fails; the kernel keeps the promise to the new program.
+            Err(parent_death_error) => parent_death_error.into(),
+            // `exec` returns only on failure, and preserves the parent-death signal.
             Ok(()) => {
                 let error = Command::new(program).args(arguments).exec();
                 anyhow!(error).context(format!("can't start {}", program.display()))
@@ -143,8 +145,8 @@ pub(crate) fn become_member(command: &[OsString]) -> anyhow::Error {
     }
 }
 
-/// Parent, program and its arguments.
-fn split(command: &[OsString]) -> anyhow::Result<(u32, &Path, &[OsString])> {
+/// Returns (parent PID, program, arguments).
+fn parse_command(command: &[OsString]) -> anyhow::Result<(u32, &Path, &[OsString])> {
     let [program, arguments @ .., flag, parent] = command else {
         bail!("this is for convoy's own use: a program, its arguments, {PARENT_PID_FLAG} PID");
     };
@@ -160,14 +162,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_know_who_started_them() {
-        let words = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
-        let command = words("etcd --name a --parent-pid 7");
-        let (parent, program, arguments) = split(&command).unwrap();
+    fn parent_pid_is_parsed_from_the_end_of_the_command() {
+        let argv = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
+        let command = argv("etcd --name a --parent-pid 7");
+        let (parent, program, arguments) = parse_command(&command).unwrap();
         assert_eq!((parent, program), (7, Path::new("etcd")));
-        assert_eq!(arguments, words("--name a"));
-        for wrong in ["etcd", "etcd --name a", "etcd --parent-pid x"] {
-            assert!(split(&words(wrong)).is_err(), "{wrong}");
+        assert_eq!(arguments, argv("--name a"));
+        for invalid in ["etcd", "etcd --name a", "etcd --parent-pid x"] {
+            assert!(parse_command(&argv(invalid)).is_err(), "{invalid}");
         }
     }
 

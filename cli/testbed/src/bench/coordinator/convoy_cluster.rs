@@ -1,4 +1,5 @@
-//! Three coordinators on loopback.
+//! Convoy's side of the coordinator benchmark: three coordinators on loopback. A write sets an
+//! annotation on a job, and a read describes a job.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,18 +15,18 @@ use futures::future::try_join_all;
 
 use super::{MEMBERS, VALUE_BYTES};
 use crate::certificates::Security;
-use crate::coordinators::Coordinators;
+use crate::coordinators::LocalCoordinators;
 use crate::hosts::Host;
 
-/// A write that finds no leader for so long has found a defect.
-const CALL_LIMIT: Duration = Duration::from_secs(30);
-/// Notes that writers keep on one job, a quarter of what it may have.
-const NOTES_OF_A_JOB: usize = 16;
+/// Finding no leader for this long indicates a bug.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// One per writer; a quarter of the limit per job.
+const ANNOTATIONS_PER_JOB: usize = 16;
 
 /// Three coordinators on loopback, and the jobs that are written to.
-pub(super) struct Ours {
-    pub(super) coordinators: Coordinators,
-    /// Those that are written to; the last one has one note and is read.
+pub(super) struct ConvoyCluster {
+    pub(super) coordinators: LocalCoordinators,
+    /// The jobs that writers annotate. The last has a single annotation and is used for reads.
     jobs: Vec<JobId>,
 }
 
@@ -39,17 +40,17 @@ pub(super) struct Client {
     sequence: u64,
 }
 
-impl Ours {
-    /// Starts them with their data below `folder` and waits until one leads.
+impl ConvoyCluster {
+    /// Starts the coordinators with their data in `folder`, and waits for a leader.
     pub(super) async fn start(
         spawner: &Spawner,
         folder: &Path,
         security: Security,
     ) -> anyhow::Result<Self> {
         Ok(Self {
-            coordinators: Coordinators::start(
+            coordinators: LocalCoordinators::start(
                 spawner,
-                &Host::here(),
+                &Host::local(),
                 folder,
                 MEMBERS,
                 security,
@@ -60,15 +61,16 @@ impl Ours {
         })
     }
 
-    /// Clients of their own, found as any client is.
+    /// A client that discovers the leader in the normal way.
     pub(super) fn caller(&self) -> Caller {
         self.coordinators.caller()
     }
 
-    /// Submits jobs for so many clients, and one with a single note that is read; no worker ever comes for them.
+    /// Submits enough jobs for `clients` writers, plus one for readers. None of them ever gets a
+    /// worker.
     pub(super) async fn prepare(&mut self, clients: usize) -> anyhow::Result<()> {
         let jobs = JobsClient::new(self.caller());
-        for _ in 0..=clients.div_ceil(NOTES_OF_A_JOB) {
+        for _ in 0..=clients.div_ceil(ANNOTATIONS_PER_JOB) {
             self.jobs.push(jobs.submit(spec_json(1), 1).await?);
         }
         let mut writer = self.clients(1, 1).await?.remove(0);
@@ -76,13 +78,14 @@ impl Ours {
         writer.write().await
     }
 
-    /// So many clients, as many as were prepared for at most, spread over so many connections to the leader.
+    /// Creates `count` clients that share `connections` connections to the leader. `count` must not
+    /// exceed the number passed to `prepare`.
     pub(super) async fn clients(
         &self,
         count: usize,
         connections: usize,
     ) -> anyhow::Result<Vec<Client>> {
-        let (address, _) = self.coordinators.leading_member().await?;
+        let (address, _) = self.coordinators.leader_process().await?;
         let (endpoint, leader) = (super::endpoint(address)?, address.into());
         let credentials = self.coordinators.endpoints().credentials();
         let connect =
@@ -92,29 +95,29 @@ impl Ours {
         let read_job = self.jobs.last().context("nothing is prepared")?;
         let client = |number: usize| Client {
             stub: Stub::new(channels[number % channels.len()].clone()),
-            job: self.jobs[number / NOTES_OF_A_JOB].to_string(),
+            job: self.jobs[number / ANNOTATIONS_PER_JOB].to_string(),
             read_job: read_job.to_string(),
-            key: format!("note-{}", number % NOTES_OF_A_JOB),
+            key: format!("note-{}", number % ANNOTATIONS_PER_JOB),
             id: format!("{:016x}", random_u64()),
             sequence: 0,
         };
         Ok((0..count).map(client).collect())
     }
 
-    /// In the place of all others a new one that can be written to.
-    pub(super) async fn renew(&mut self) -> anyhow::Result<()> {
+    /// Cancels all jobs and submits a new one to write to.
+    pub(super) async fn reset_jobs(&mut self) -> anyhow::Result<()> {
         self.cancel_all().await?;
         let jobs = JobsClient::new(self.caller());
         self.jobs.push(jobs.submit(spec_json(1), 1).await?);
         Ok(())
     }
 
-    /// Ends all jobs, so that no agent that comes gets a worker of them.
+    /// Cancels all jobs, so that agents that attach later get no workers.
     pub(super) async fn cancel_all(&mut self) -> anyhow::Result<()> {
         let jobs = JobsClient::new(self.caller());
         for job in std::mem::take(&mut self.jobs) {
             match jobs.cancel(&job, "the benchmark goes on without it").await {
-                // One whose workers never came may be over.
+                // A job whose workers never started may have failed already.
                 Ok(()) | Err(ClientError::Rejected { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -122,15 +125,19 @@ impl Ours {
         Ok(())
     }
 
-    /// One that can be written to.
+    /// A job to write to.
     pub(super) fn first_job(&self) -> anyhow::Result<JobId> {
         let first = self.jobs.first().cloned();
         first.context("nothing is prepared")
     }
 }
 
-/// Writes a note by the client library: finds the leader, whichever it is.
-pub(super) async fn note(caller: &Caller, job: &JobId, number: u64) -> anyhow::Result<()> {
+/// Writes an annotation through the client library, which follows leader changes.
+pub(super) async fn write_annotation(
+    caller: &Caller,
+    job: &JobId,
+    number: u64,
+) -> anyhow::Result<()> {
     let annotate = |connection, origin: Origin| {
         let request = v1::AnnotateRequest {
             job_id: job.to_string(),
@@ -142,13 +149,13 @@ pub(super) async fn note(caller: &Caller, job: &JobId, number: u64) -> anyhow::R
         async move { Stub::new(connection).annotate(request).await }
     };
     caller
-        .command("note something", CALL_LIMIT, annotate)
+        .command("note something", CALL_TIMEOUT, annotate)
         .await?;
     Ok(())
 }
 
 impl Client {
-    /// A named value of 200 bytes that differs from the one before.
+    /// Writes a new 200-byte value to this client's annotation.
     pub(super) async fn write(&mut self) -> anyhow::Result<()> {
         self.sequence += 1;
         let request = v1::AnnotateRequest {
@@ -162,7 +169,7 @@ impl Client {
         Ok(())
     }
 
-    /// All of a job, with its one note.
+    /// Reads a whole job, including its single annotation.
     pub(super) async fn read(&mut self) -> anyhow::Result<()> {
         let job_id = self.read_job.clone();
         self.stub.describe(v1::DescribeRequest { job_id }).await?;
@@ -174,7 +181,7 @@ fn value(number: u64) -> String {
     format!("{number:0VALUE_BYTES$}")
 }
 
-/// A job for up to so many workers.
+/// The spec of a job with up to `workers` workers.
 pub(super) fn spec_json(workers: u32) -> String {
     let (shards, batch) = (workers, 2 * workers);
     format!(

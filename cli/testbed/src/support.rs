@@ -1,0 +1,108 @@
+//! Basics for local test clusters: the wall clock, a scratch folder, and polling with a timeout.
+
+use std::fs::{create_dir, create_dir_all};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, bail};
+use convoy_output::eprint_line;
+use tokio::time::sleep;
+
+use crate::timeline::UnixMicros;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The current wall-clock time, comparable with the timestamps in local logs.
+pub(crate) fn now() -> UnixMicros {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    UnixMicros(since.map_or(0, |since| since.as_micros() as u64))
+}
+
+/// A folder that is removed on drop, unless [`Self::keep`] was called.
+pub(crate) struct ScratchFolder {
+    path: PathBuf,
+    is_kept: bool,
+}
+
+impl ScratchFolder {
+    /// Creates `parent/PREFIX-PID`, and `parent` if needed. Adds a suffix if the name is taken,
+    /// since PIDs repeat in containers.
+    pub(crate) fn create(parent: &Path, prefix: &str) -> anyhow::Result<Self> {
+        let parent = std::path::absolute(parent).context("the working directory is gone")?;
+        let create = create_dir_all(&parent);
+        create.with_context(|| format!("can't create {}", parent.display()))?;
+        let name = format!("{prefix}-{}", std::process::id());
+        let (mut path, mut suffix) = (parent.join(&name), 1);
+        while let Err(error) = create_dir(&path) {
+            if error.kind() != ErrorKind::AlreadyExists {
+                return Err(error).with_context(|| format!("can't create {}", path.display()));
+            }
+            suffix += 1;
+            path = parent.join(format!("{name}-{suffix}"));
+        }
+        Ok(Self {
+            path,
+            is_kept: false,
+        })
+    }
+
+    /// Keeps the folder for debugging.
+    pub(crate) fn keep(&mut self) {
+        self.is_kept = true;
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for ScratchFolder {
+    fn drop(&mut self) {
+        if self.is_kept {
+            return;
+        }
+        if let Err(error) = std::fs::remove_dir_all(&self.path) {
+            eprint_line(format_args!(
+                "{} could not be removed: {error}",
+                self.path.display()
+            ));
+        }
+    }
+}
+
+/// Polls `condition` until it returns a value. `goal` is named in the timeout error.
+pub(crate) async fn eventually<T>(
+    goal: &str,
+    timeout: Duration,
+    mut condition: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
+) -> anyhow::Result<T> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        if let Some(value) = condition().await? {
+            return Ok(value);
+        }
+        if Instant::now() >= deadline {
+            bail!("waited {timeout:?} in vain for {goal}");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kept_folder_is_never_reused() {
+        let parent = tempfile::tempdir().unwrap();
+        let mut first = ScratchFolder::create(parent.path(), "chaos").unwrap();
+        first.keep();
+        let kept_path = first.path().to_owned();
+        drop(first);
+        let second = ScratchFolder::create(parent.path(), "chaos").unwrap();
+        assert_ne!(second.path(), kept_path);
+        drop(second);
+        assert!(kept_path.exists());
+    }
+}
