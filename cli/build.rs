@@ -1,23 +1,24 @@
-//! Tells `convoy --version` the commit.
+//! Embeds the Git commit for `convoy --version`.
 
 use std::path::Path;
 use std::process::Command;
 
 fn git(arguments: &[&str]) -> Option<String> {
-    let ran = Command::new("git")
+    let output = Command::new("git")
         .args(arguments)
         .output()
         .ok()
-        .filter(|ran| ran.status.success())?;
-    Some(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
+        .filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn main() {
-    // Git appends to it whenever HEAD moves.
-    let log = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists());
+    // Git appends to the reflog whenever HEAD moves.
+    let reflog =
+        git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|reflog| Path::new(reflog).exists());
     println!(
         "cargo::rerun-if-changed={}",
-        log.as_deref().unwrap_or("build.rs")
+        reflog.as_deref().unwrap_or("build.rs")
     );
     println!(
         "cargo::rustc-env=CONVOY_COMMIT={}",

@@ -1,26 +1,29 @@
-//! A cluster that lives as long as one command, on all nodes that run this command: the tasks of a
-//! Slurm step, the pods of an indexed Job, hosts reached by ssh.
+//! An *allocation*: a temporary cluster of all nodes that run the same command, such as the tasks
+//! of a Slurm step, the pods of an indexed Job, or hosts reached by ssh.
 //!
-//! [`Launch`] says how the nodes find each other. At the [`rendezvous`] each says what it has, and
-//! one of them makes the [`roster`]. Then each becomes a [`Member`]: it starts an agent, and up to
-//! three start a coordinator. The first of these, the founder, begins alone and adds the others.
+//! [`LaunchConfig`] defines how the nodes find each other. At the [`rendezvous`] each reports its
+//! resources, and one builds the [`roster`]. Each [`AllocationNode`] then starts an agent, and up
+//! to three start a coordinator. The first of these, the *founder*, creates the cluster and adds
+//! the others.
 //!
-//! **Invariant:** after the roster no member is special, so a majority of the coordinators is all
-//! that the cluster needs.
+//! **Invariant:** once the roster exists no node is special, so the cluster needs only a majority
+//! of its coordinators.
 
 mod channel;
 mod gpus;
 mod launch;
-mod member;
+mod node;
 mod placement;
 mod rendezvous;
 mod replicas;
 mod roster;
 mod slurm;
 
-pub(crate) use launch::{Launch, LaunchFlags};
-pub(crate) use member::{Member, Workplace};
-pub(crate) use rendezvous::{Met, Outcome, Proposal, meet, survey};
-pub(crate) use replicas::Replicas;
-pub(crate) use roster::Past;
-pub(crate) use slurm::Step;
+pub(crate) use launch::{LaunchConfig, LaunchFlags};
+pub(crate) use node::{AllocationNode, NodePaths};
+pub(crate) use rendezvous::{
+    Admission, JoinProposal, RendezvousOutcome, collect_findings, join_rendezvous,
+};
+pub(crate) use replicas::ReplicaFolders;
+pub(crate) use roster::RunHistory;
+pub(crate) use slurm::SlurmStep;

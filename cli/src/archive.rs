@@ -1,5 +1,5 @@
-//! Runs of `convoy run` that have ended. Each leaves a backup of its coordinator's state; a
-//! coordinator inside this process answers for them as a cluster does for its jobs.
+//! The archive of ended `convoy run` runs. Each run leaves a backup of its coordinator's state; an
+//! in-process coordinator serves the backups, so commands can query them like a cluster's jobs.
 
 use std::ffi::OsString;
 use std::fs;
@@ -22,21 +22,22 @@ use tempfile::TempDir;
 
 use crate::commands::download_backup;
 
-/// For a coordinator in this process to answer.
+/// For requests to an in-process coordinator.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A coordinator with a copy of runs. Nothing that it is asked changes their files.
+/// A coordinator that serves a temporary copy of archived runs, so requests never modify their
+/// files.
 pub(crate) struct Archive {
     pub(crate) jobs: JobsClient,
     address: CoordinatorAddress,
-    /// Of its own, since specs may have secrets and other users reach loopback too.
+    /// A fresh key, because specs may contain secrets and other users can reach loopback.
     key: ClusterKey,
     coordinator: Coordinator,
     _data: TempDir,
 }
 
 impl Archive {
-    /// With all runs in `work_dir`. One that can't be read is left out with a warning.
+    /// Opens all runs in `work_dir`, skipping unreadable ones with a warning.
     pub(crate) async fn open(work_dir: &Path) -> anyhow::Result<Self> {
         let readable = list(work_dir)?.into_iter().filter_map(|job| {
             let warn = |error: &anyhow::Error| eprint_line(format_args!("warning: {error:#}"));
@@ -45,10 +46,10 @@ impl Archive {
         Self::start(readable.collect()).await
     }
 
-    /// With one run.
+    /// Opens a single run.
     pub(crate) async fn open_run(work_dir: &Path, job: &JobId) -> anyhow::Result<Self> {
         anyhow::ensure!(
-            has(work_dir, job),
+            contains(work_dir, job),
             "{} has no run {job} that has ended; `convoy runs` lists them",
             work_dir.display()
         );
@@ -76,8 +77,8 @@ impl Archive {
         })
     }
 
-    /// To its dashboard, for reading until this Unix time.
-    pub(crate) fn link(&self, expires_s: u64) -> String {
+    /// The URL grants read access until the Unix time `expires_s`.
+    pub(crate) fn dashboard_url(&self, expires_s: u64) -> String {
         let token = KeyTokens::new(&self.key).issue(Scope::Read, expires_s);
         format!("{}/jobs?token={token}", self.address)
     }
@@ -87,8 +88,8 @@ impl Archive {
     }
 }
 
-/// Keeps what the coordinators know of a run that has just ended. `spec_folder` is absolute.
-pub(crate) async fn keep(
+/// Archives the coordinator state of a run that has just ended. `spec_folder` is absolute.
+pub(crate) async fn save(
     jobs: &JobsClient,
     job: &JobId,
     work_dir: &Path,
@@ -97,7 +98,7 @@ pub(crate) async fn keep(
     let download = tokio::time::timeout(TIMEOUT, download_backup(jobs.caller(), true));
     let bytes = download.await.context("no coordinator answers")??;
     let folder = work_dir.join(job.as_str());
-    let path = relative(&work_dir.canonicalize()?, spec_folder);
+    let path = relative_path(&work_dir.canonicalize()?, spec_folder);
     convoy_files::replace(&folder.join(SPEC_FOLDER_FILE), |file| {
         file.write_all(path.as_os_str().as_bytes())
     })?;
@@ -106,18 +107,18 @@ pub(crate) async fn keep(
     Ok(())
 }
 
-/// For a run that continues, and so outdates what it left.
-pub(crate) fn forget(work_dir: &Path, job: &JobId) {
-    // There is none after a kill, and the run's end replaces one that stays.
+/// Removes a run's archived state, which becomes stale when the run resumes.
+pub(crate) fn remove(work_dir: &Path, job: &JobId) {
+    // Ignore errors: a killed run has no file, and a leftover is replaced when the run ends.
     let _ = fs::remove_file(work_dir.join(job.as_str()).join(STATE_FILE));
 }
 
-/// Whether `work_dir` has this run.
-pub(crate) fn has(work_dir: &Path, job: &JobId) -> bool {
+/// Whether `job` is archived in `work_dir`.
+pub(crate) fn contains(work_dir: &Path, job: &JobId) -> bool {
     work_dir.join(job.as_str()).join(STATE_FILE).is_file()
 }
 
-/// The runs that it has.
+/// Lists the runs archived in `work_dir`.
 pub(crate) fn list(work_dir: &Path) -> Result<Vec<JobId>, FileError> {
     if !work_dir.exists() {
         return Ok(Vec::new());
@@ -126,16 +127,17 @@ pub(crate) fn list(work_dir: &Path) -> Result<Vec<JobId>, FileError> {
         fs::read_dir(work_dir).map_err(|error| FileError::new("read folder", work_dir, error))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let jobs = names.filter_map(|name| JobId::try_from(name).ok());
-    Ok(jobs.filter(|job| has(work_dir, job)).collect())
+    Ok(jobs.filter(|job| contains(work_dir, job)).collect())
 }
 
-/// Where the relative paths of a run's spec start now, also if that was moved with `work_dir`.
+/// The base folder for relative paths in a run's spec, even if it was moved together with
+/// `work_dir`.
 pub(crate) fn spec_folder(work_dir: &Path, job: &JobId) -> Result<PathBuf, FileError> {
     let file = work_dir.join(job.as_str()).join(SPEC_FOLDER_FILE);
     let path = fs::read(&file).map_err(|error| FileError::new("read", &file, error))?;
     let folder = work_dir.join(OsString::from_vec(path));
-    let found = folder.canonicalize();
-    found.map_err(|error| FileError::new("find the spec's folder", &folder, error))
+    let resolved = folder.canonicalize();
+    resolved.map_err(|error| FileError::new("find the spec's folder", &folder, error))
 }
 
 fn read(work_dir: &Path, job: &JobId) -> anyhow::Result<Backup> {
@@ -143,10 +145,10 @@ fn read(work_dir: &Path, job: &JobId) -> anyhow::Result<Backup> {
     Backup::read(&file).with_context(|| format!("run {job} can't be shown from {}", file.display()))
 }
 
-/// The relative path between two absolute folders without links.
-fn relative(from: &Path, to: &Path) -> PathBuf {
+/// Both paths must be absolute and free of symlinks.
+fn relative_path(from: &Path, to: &Path) -> PathBuf {
     let pairs = from.components().zip(to.components());
-    let shared = pairs.take_while(|(one, other)| one == other).count();
+    let shared = pairs.take_while(|(a, b)| a == b).count();
     let up = from.components().skip(shared).map(|_| Component::ParentDir);
     up.chain(to.components().skip(shared)).collect()
 }

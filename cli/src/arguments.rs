@@ -1,4 +1,4 @@
-//! What can be typed.
+//! The command line of `convoy`. Doc comments on the clap types are the `--help` text.
 
 mod access;
 mod checkpoint;
@@ -42,15 +42,14 @@ pub(crate) use kubernetes::{AgentPod, CoordinatorPod, KubernetesCommand};
 pub(crate) use machine::{DemoArguments, DoctorArguments, SetupArguments};
 pub(crate) use models::{
     EvaluateArguments, ExportModelArguments, ModelArgument, ModelCommand, NetworkArguments,
-    NewArguments, PredictArguments, PredictionForm, ResultForm,
+    NewArguments, PredictArguments, PredictionFormat, ResultFormat,
 };
 pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
 pub(crate) use runs::{ForkArguments, RunArguments, RunsArguments};
 pub(crate) use sweep::SweepArguments;
 
-/// Of runs, unless they are told another.
-pub(crate) const WORK_DIR: &str = ".convoy";
+pub(crate) const DEFAULT_WORK_DIR: &str = ".convoy";
 
 const AFTER_HELP: &str = "\
 First steps:
@@ -80,9 +79,10 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Train a small CNN on Fashion-MNIST on this machine, and open its dashboard.
     Demo(DemoArguments),
-    /// Download libtorch for processors (544 MB).
+    /// Download libtorch for CPUs (544 MB).
     Setup(SetupArguments),
-    /// Report what this machine, a cluster or (under srun) an allocation lacks, each problem with its fix.
+    /// Check this machine, a cluster or (under srun) an allocation, and suggest a fix for each
+    /// problem.
     Doctor(DoctorArguments),
     /// Write a job spec for a folder of images.
     New(NewArguments),
@@ -114,7 +114,7 @@ pub(crate) enum Command {
     Scale(ScaleArguments),
     /// Change the priority of a job.
     Priority(PriorityArguments),
-    /// Set quotas, and list what each user holds.
+    /// Set quotas, and list each user's usage.
     Quota(QuotaArguments),
     /// Cancel jobs.
     Cancel(CancelArguments),
@@ -126,13 +126,13 @@ pub(crate) enum Command {
     Resubmit(ResubmitArguments),
     /// Delete the logs, checkpoints and inputs of jobs that have ended; final models stay.
     Rm(RmArguments),
-    /// Do the same for all jobs that ended long ago.
+    /// Run `rm` on all jobs that ended long ago.
     Prune(PruneArguments),
     /// Download the model of a job from whichever node has its newest checkpoint.
     Fetch(FetchArguments),
     /// Classify images with a trained model, or find their masks, boxes or text.
     Predict(PredictArguments),
-    /// Measure a trained model, class by class.
+    /// Evaluate a trained model, class by class.
     Evaluate(EvaluateArguments),
     /// Write a trained model as ONNX, .pt2 or safetensors.
     Export(ExportModelArguments),
@@ -147,15 +147,15 @@ pub(crate) enum Command {
     Checkpoint(CheckpointCommand),
     /// Prove that each sample was counted exactly once in each epoch.
     Audit(AuditArguments),
-    /// Move all workers away from a node without losing a step, and place no others there.
+    /// Move all workers off a node without losing a step, and schedule no new ones there.
     Drain(DrainArguments),
     /// Remove a node that is gone for good.
     Forget(ForgetArguments),
-    /// Create a cluster, make join tokens, and manage coordinators.
+    /// Create a cluster, issue join tokens, and manage coordinators.
     Cluster(ClusterArguments),
     /// Make this host a node or a coordinator of a cluster.
     Join(JoinArguments),
-    /// What the pods of the Helm chart run.
+    /// Entry points for the pods of the Helm chart.
     #[command(subcommand)]
     Kubernetes(KubernetesCommand),
     /// Store your token for a cluster.
@@ -186,52 +186,50 @@ pub(crate) enum Command {
 pub(crate) struct ValidateArguments {
     #[command(flatten)]
     pub(crate) spec: SpecSource,
-    /// Also check that it can run with this number of workers.
+    /// Also check that the job can run with this number of workers.
     #[arg(long)]
     pub(crate) workers: Option<u32>,
-    /// Estimate its memory on GPUs, and check that its data shards are large enough for them.
+    /// Estimate GPU memory, and check that the data shards are large enough for GPUs.
     #[arg(long)]
     pub(crate) gpus: bool,
-    /// The memory of one device, in GB; with --gpus that of this machine's first GPU by default.
+    /// Memory of one device, in GB; with --gpus, defaults to that of this machine's first GPU.
     #[arg(long, value_name = "GB", value_parser = crate::commands::parse_gigabytes, conflicts_with = "no_data")]
     pub(crate) device_memory: Option<u64>,
-    /// Don't check the data files and the file of model.init, and estimate no memory.
+    /// Skip the checks of the data files and model.init, and the memory estimate.
     #[arg(long)]
     pub(crate) no_data: bool,
-    /// The --work-dir of `convoy run`, which finds the hashes of the data there.
-    #[arg(long, default_value = WORK_DIR)]
+    /// The --work-dir of `convoy run`, where the data's hashes are cached.
+    #[arg(long, default_value = DEFAULT_WORK_DIR)]
     pub(crate) work_dir: PathBuf,
 }
 
-/// How something is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum OutputForm {
-    /// For people.
+pub(crate) enum OutputFormat {
+    /// A human-readable table.
     Table,
-    /// For programs.
+    /// Machine-readable JSON output.
     Json,
 }
 
-/// How something is printed that has more to tell than a terminal has room for.
+/// The output format of lists with more columns than fit a normal terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ListForm {
-    /// For people.
+pub(crate) enum ListFormat {
+    /// A human-readable table.
     Table,
-    /// For people with a wide terminal: more columns.
+    /// A table with more columns, for wide terminals.
     Wide,
-    /// For programs.
+    /// Machine-readable JSON output.
     Json,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArguments {
-    /// The shell.
-    pub(crate) shell: CompletedShell,
+    /// The shell to print completions for.
+    pub(crate) shell: CompletionShell,
 }
 
-/// A shell that completions are made for.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum CompletedShell {
+pub(crate) enum CompletionShell {
     Bash,
     Zsh,
     Fish,

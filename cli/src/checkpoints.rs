@@ -1,9 +1,10 @@
-//! Finds the checkpoint that a command is given: by its job, or by a folder.
+//! Resolves a command's checkpoint argument (a job id, a folder or a manifest) to a verified
+//! checkpoint.
 
 mod download;
+pub(crate) mod from_job;
 mod model_file;
-pub(crate) mod of_job;
-mod place;
+mod sources;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -19,37 +20,38 @@ use convoy_common::ids::{JobId, StepIndex};
 
 use crate::arguments::CheckpointChoice;
 use crate::commands::block_on;
-use crate::job_place::{FoundJob, JobPlace};
+use crate::job_locator::{JobLocator, LocatedJob};
 
 pub(crate) use model_file::{ModelFile, resolve_init};
 
-/// One whose slices are read and verified.
+/// A checkpoint whose slices (one file per rank) have been read and verified.
 pub(crate) struct Checkpoint {
     pub(crate) manifest: Manifest,
     pub(crate) stored: StoredCheckpoint,
 }
 
 impl Checkpoint {
-    /// `named` is a manifest, a folder, or else a job.
+    /// `source` is the path of a manifest or folder, or else a job id.
     pub(crate) fn find(
-        named: &Path,
+        source: &Path,
         choice: CheckpointChoice,
-        place: &JobPlace,
+        location: &JobLocator,
     ) -> anyhow::Result<Self> {
-        let Some(job) = job_named(named) else {
-            let path = manifest_in(named, choice, place)?;
+        let Some(job) = as_job_id(source) else {
+            let path = select_manifest(source, choice, location)?;
             let manifest = read_manifest(&path)?;
             let stored =
                 StoredCheckpoint::open(path.parent().unwrap_or(Path::new(".")), &manifest)?;
             return Ok(Self { manifest, stored });
         };
-        let read = async |found: &FoundJob| of_job::read(found, choice, |_| Ok(())).await;
-        block_on(place.with_job(&job, read)).with_context(|| {
+        let read =
+            async |found_job: &LocatedJob| from_job::read(found_job, choice, |_| Ok(())).await;
+        block_on(location.with_job(&job, read)).with_context(|| {
             format!("there is no file or folder {job}, and no model of a job of that name came from a cluster or a run")
         })
     }
 
-    /// Writes its model as a safetensors file.
+    /// Writes the model as a safetensors file.
     pub(crate) fn export(&self, out: &Path, may_replace: bool) -> anyhow::Result<ExportReport> {
         let overwrite = match may_replace {
             true => Overwrite::Replace,
@@ -74,37 +76,37 @@ impl fmt::Display for Checkpoint {
     }
 }
 
-/// The job that `named` stands for, unless it is a file or folder.
-pub(crate) fn job_named(named: &Path) -> Option<JobId> {
-    let text = named.to_str().filter(|_| !named.exists())?;
+/// Parses `source` as a job id, unless a file or folder of that name exists.
+pub(crate) fn as_job_id(source: &Path) -> Option<JobId> {
+    let text = source.to_str().filter(|_| !source.exists())?;
     let (_, number) = text.rsplit_once('-')?;
     number.parse::<u64>().ok()?;
     JobId::try_from(text.to_owned()).ok()
 }
 
-/// The path of the chosen manifest in a folder of this machine.
-pub(crate) fn manifest_in(
+/// The path of the manifest that `choice` selects in a local folder.
+pub(crate) fn select_manifest(
     folder: &Path,
     choice: CheckpointChoice,
-    place: &JobPlace,
+    location: &JobLocator,
 ) -> anyhow::Result<PathBuf> {
-    let shown = folder.display();
+    let display_path = folder.display();
     ensure!(
         folder.exists(),
-        "there is no file or folder {shown}: name a job, the folder of its checkpoints, or one of them"
+        "there is no file or folder {display_path}: name a job, the folder of its checkpoints, or one of them"
     );
     let newest = find_manifest(folder)?;
     if choice.step.is_none() && !choice.best {
         return Ok(newest);
     }
     if !folder.is_dir() || folder.join(MANIFEST_FILE).exists() {
-        return Err(no_choice(folder).into());
+        return Err(single_model_error(folder).into());
     }
     let job = read_manifest(&newest)?.job;
-    let best = async |found: &FoundJob| of_job::best(&found.view);
+    let best = async |found_job: &LocatedJob| from_job::best_manifest(&found_job.view);
     let best = choice
         .best
-        .then(|| block_on(place.with_job(&job, best)))
+        .then(|| block_on(location.with_job(&job, best)))
         .transpose();
     let best = best.with_context(|| {
         format!("only job {job} knows its best checkpoint: name one with --step instead")
@@ -112,27 +114,27 @@ pub(crate) fn manifest_in(
     let step = best
         .as_ref()
         .map_or(StepIndex(choice.step.unwrap_or(0)), |best| best.step);
-    let usual = checkpoint_folder(Path::new(""), &job, step);
+    let standard_folder = checkpoint_folder(Path::new(""), &job, step);
     let path = folder
-        .join(usual.file_name().unwrap_or_default())
+        .join(standard_folder.file_name().unwrap_or_default())
         .join(MANIFEST_FILE);
     ensure!(
         path.is_file(),
-        "{shown} has no checkpoint after step {}",
+        "{display_path} has no checkpoint after step {}",
         grouped(step.0)
     );
     if let Some(best) = best {
         ensure!(
             read_manifest(&path)?.weights_sha256 == best.weights_sha256,
-            "{shown} is of another job {job} than the one that was found: name its --work-dir or --cluster"
+            "{display_path} is of another job {job} than the one that was found: name its --work-dir or --cluster"
         );
     }
     Ok(path)
 }
 
-fn no_choice(named: &Path) -> UsageError {
+fn single_model_error(source: &Path) -> UsageError {
     UsageError(format!(
         "{} holds one model, so --best and --step have nothing to choose from: name its job instead",
-        named.display()
+        source.display()
     ))
 }

@@ -18,10 +18,10 @@ pub(crate) use finding::{Finding, Severity, merge};
 const LOW_SPACE_BYTES: u64 = 1_000_000_000;
 /// One each for launching kernels, for NCCL and for loading data.
 const MIN_CPUS_PER_GPU: u32 = 3;
-/// An estimate for CUDA's libraries, prefetched batches and the copy that a checkpoint takes.
+/// An estimate for CUDA's libraries, prefetched batches and the state copy made for a checkpoint.
 const MIN_BYTES_PER_GPU: u64 = 6_000_000_000;
 
-/// The checks that don't depend on other tasks.
+/// Runs the checks that need no information from other tasks of the allocation.
 pub(crate) fn node(work_dir: &Path, on_gpus: bool) -> Vec<Finding> {
     let mut findings = Vec::from_iter(free_space(work_dir));
     findings.extend(locks(work_dir));
@@ -30,32 +30,36 @@ pub(crate) fn node(work_dir: &Path, on_gpus: bool) -> Vec<Finding> {
         let driver = spawn(|| driver::compare_with_torch(&Nvml::init().ok()?).ok());
         findings.extend(driver.recv_timeout(driver::TIMEOUT).ok().flatten());
         findings.push(match nccl::raise_locked_memory() {
-            Ok(found) => Finding::new("memlock", found),
-            Err(found) => Finding::new("memlock", found).note(nccl::LOCKED_MEMORY_HINT),
+            Ok(message) => Finding::new("memlock", message),
+            Err(message) => Finding::new("memlock", message).note(nccl::LOCKED_MEMORY_HINT),
         });
     }
     findings
 }
 
-/// None if no file can be created there, which callers check by themselves.
+/// Checks that `work_dir` supports file locks. `None` if it is not writable, which callers check
+/// separately.
 pub(crate) fn locks(work_dir: &Path) -> Option<Finding> {
     let work_dir = std::path::absolute(work_dir).ok()?;
     let existing = work_dir.ancestors().find(|folder| folder.is_dir())?;
-    let shown = work_dir.display();
+    let display_path = work_dir.display();
     Some(match tempfile::tempfile_in(existing).ok()?.try_lock() {
-        Ok(()) => Finding::new("locks", format!("files in {shown} can be locked")),
+        Ok(()) => Finding::new("locks", format!("files in {display_path} can be locked")),
         Err(error) => {
             let error = io::Error::from(error);
-            Finding::new("locks", format!("cannot lock files in {shown}: {error}"))
-                .problem("name a folder on a file system that supports flock with --work-dir")
+            Finding::new(
+                "locks",
+                format!("cannot lock files in {display_path}: {error}"),
+            )
+            .problem("name a folder on a file system that supports flock with --work-dir")
         }
     })
 }
 
 pub(crate) fn free_space(folder: &Path) -> Option<Finding> {
     let bytes = convoy_files::free_bytes(folder)?;
-    let found = format!("{} free in {}", size(bytes), folder.display());
-    let finding = Finding::new("space", found);
+    let message = format!("{} free in {}", size(bytes), folder.display());
+    let finding = Finding::new("space", message);
     let hint = "make room, for example with `convoy prune --older-than 7d`, or give runs another --work-dir";
     Some(match bytes {
         0 => finding.problem(hint),
@@ -67,11 +71,11 @@ pub(crate) fn free_space(folder: &Path) -> Option<Finding> {
 /// Checks the CPUs and the memory of one slot.
 pub(crate) fn slot(cpus: u32, bytes: u64, on_gpus: bool) -> [Finding; 2] {
     let slot = if on_gpus { "GPU" } else { "worker" };
-    let shown = match cpus {
+    let cpu_text = match cpus {
         0 => "less than 1 CPU".to_owned(),
         _ => count(cpus.into(), "CPU"),
     };
-    let mut cpu = Finding::new("CPUs", format!("{shown} for each {slot}"));
+    let mut cpu = Finding::new("CPUs", format!("{cpu_text} for each {slot}"));
     if on_gpus && cpus < MIN_CPUS_PER_GPU {
         cpu = cpu.note("GPUs may wait for data: ask Slurm for --cpus-per-gpu=8, raise the container's CPU limit, or use fewer GPUs");
     }
@@ -82,7 +86,7 @@ pub(crate) fn slot(cpus: u32, bytes: u64, on_gpus: bool) -> [Finding; 2] {
     [cpu, memory]
 }
 
-/// Runs a check that may hang on a thread of its own, which the caller can leave behind.
+/// Runs a check on a detached thread, so that the caller can time out if it hangs.
 pub(crate) fn spawn<T: Send + 'static>(
     check: impl FnOnce() -> T + Send + 'static,
 ) -> mpsc::Receiver<T> {
@@ -96,8 +100,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gpu_with_one_core_and_its_memory_gets_the_flags_to_ask_for_more() {
-        let hints = |cpus, gib: u64, on_gpus| slot(cpus, gib << 30, on_gpus).map(|one| one.hint);
+    fn underprovisioned_gpu_gets_cpu_and_memory_hints() {
+        let hints =
+            |cpus, gib: u64, on_gpus| slot(cpus, gib << 30, on_gpus).map(|finding| finding.hint);
         let [cpus, memory] = hints(1, 4, true);
         assert!(cpus.contains("--cpus-per-gpu") && memory.contains("--mem-per-gpu"));
         assert_eq!(hints(3, 8, true), ["", ""]);

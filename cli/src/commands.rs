@@ -1,4 +1,4 @@
-//! The commands besides `run`.
+//! The subcommands of `convoy` other than `run`.
 
 mod access;
 mod audit;
@@ -28,6 +28,7 @@ mod logs;
 mod model;
 mod new;
 mod nodes;
+mod not_found;
 mod pause;
 mod predict;
 mod ps;
@@ -40,7 +41,6 @@ mod show_data;
 mod spec;
 mod submit;
 mod sweep;
-mod unknown;
 mod users;
 
 use std::future::Future;
@@ -48,7 +48,7 @@ use std::future::Future;
 use anyhow::Context;
 
 pub(crate) use access::{dashboard, open_in_browser, token};
-pub(crate) use audit::{audit, closing_verdict};
+pub(crate) use audit::{audit, final_verdict};
 pub(crate) use backup::download_backup;
 pub(crate) use bench::bench;
 pub(crate) use cancel::cancel;
@@ -73,6 +73,7 @@ pub(crate) use logs::logs;
 pub(crate) use model::export_network;
 pub(crate) use new::new;
 pub(crate) use nodes::nodes;
+pub(crate) use not_found::explain_job_error;
 pub(crate) use pause::{pause, resume};
 pub(crate) use predict::predict;
 pub(crate) use ps::ps;
@@ -85,20 +86,19 @@ pub(crate) use show_data::show_data;
 pub(crate) use spec::{parse_gigabytes, schema, validate};
 pub(crate) use submit::submit;
 pub(crate) use sweep::{Axis, MAX_TRIALS, sweep};
-pub(crate) use unknown::explained;
 pub(crate) use users::user;
 
-/// Runs what a command asks of a cluster.
-pub(crate) fn block_on<T>(asking: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+/// Runs `future` on a new single-threaded runtime.
+pub(crate) fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    runtime.block_on(asking)
+    runtime.block_on(future)
 }
 
 /// Prints the warnings of a job or a node.
-fn warn(warnings: &[String]) {
+fn print_warnings(warnings: &[String]) {
     for warning in warnings {
         convoy_output::eprint_line(format_args!(
             "warning: {}",

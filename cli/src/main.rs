@@ -1,7 +1,7 @@
-//! The command line: what runs a job on this machine, what speaks with a cluster, and what needs neither.
+//! The `convoy` command: parses the arguments and dispatches to a subcommand.
 //!
-//! **Boundary:** what a person types and sees. `convoy run` brings up a coordinator and an agent of its own and is from
-//! then on a client like any other: nothing here trains, places or decides.
+//! **Boundary:** user interface only. `convoy run` starts its own coordinator and agent, and then
+//! acts as an ordinary client. This crate does no training or scheduling.
 
 mod allocation;
 mod archive;
@@ -10,7 +10,7 @@ mod checkpoints;
 mod checks;
 mod commands;
 mod differences;
-mod job_place;
+mod job_locator;
 mod run;
 mod shards;
 mod spec_source;
@@ -29,15 +29,15 @@ fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {
-            // Help and version come here too, with code 0. A closed terminal is no reason to complain.
+            // Also reached for --help and --version, with code 0. A closed terminal is ignored.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::EXIT_USAGE));
         }
     };
-    perform(&arguments.command).unwrap_or_else(|error| failure::report(&error))
+    dispatch(&arguments.command).unwrap_or_else(|error| failure::report(&error))
 }
 
-fn perform(command: &Command) -> anyhow::Result<ExitCode> {
+fn dispatch(command: &Command) -> anyhow::Result<ExitCode> {
     convoy_process::check_timeouts()?;
     match command {
         Command::Run(arguments) => run::run(arguments),

@@ -1,4 +1,4 @@
-//! The job spec that a command is given: a file, and changes to it.
+//! The command-line arguments that specify a job spec: a file and `--set` overrides.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -8,14 +8,15 @@ use convoy_cli::settings::{Setting, parse_spec};
 use convoy_common::spec::JobSpec;
 
 use crate::checkpoints::resolve_init;
-use crate::job_place::JobPlace;
+use crate::job_locator::JobLocator;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SpecSource {
-    /// The job spec, a TOML file; its relative paths start from its folder.
+    /// The job spec, a TOML file; relative paths in it are resolved against its folder.
     #[arg(value_name = "SPEC")]
     pub(crate) path: PathBuf,
-    /// Change a key of the spec, as optimizer.learning_rate=0.01; an empty value removes it. May be repeated.
+    /// Override a key of the spec, as in optimizer.learning_rate=0.01; an empty value removes it.
+    /// May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) settings: Vec<Setting>,
     #[arg(skip)]
@@ -31,26 +32,26 @@ impl SpecSource {
         }
     }
 
-    /// With relative paths as they are written. A job in `model.init` is looked for in `place`. The
-    /// file is read once, so all calls must name the same place.
-    pub(crate) fn read(&self, place: &JobPlace) -> anyhow::Result<JobSpec> {
+    /// Reads the spec, leaving its paths relative. A job named in `model.init` is found through
+    /// `locator`. The result is cached, so all calls must pass the same locator.
+    pub(crate) fn read(&self, locator: &JobLocator) -> anyhow::Result<JobSpec> {
         if let Some(spec) = self.spec.get() {
             return Ok(spec.clone());
         }
         let bytes = convoy_documents::read_bytes::<JobSpec>(&self.path)?;
         let mut spec = parse_spec(&bytes, &self.path.display().to_string(), &self.settings)?;
-        resolve_init(&mut spec, &self.folder()?, place)?;
+        resolve_init(&mut spec, &self.folder()?, locator)?;
         Ok(self.spec.get_or_init(|| spec).clone())
     }
 
-    /// The same with absolute paths.
-    pub(crate) fn resolved(&self, place: &JobPlace) -> anyhow::Result<JobSpec> {
-        let mut spec = self.read(place)?;
+    /// Like [`Self::read`], with absolute paths.
+    pub(crate) fn resolved(&self, locator: &JobLocator) -> anyhow::Result<JobSpec> {
+        let mut spec = self.read(locator)?;
         spec.resolve_paths(&self.folder()?);
         Ok(spec)
     }
 
-    /// Where its relative paths start; absolute.
+    /// The absolute folder of the spec file.
     pub(crate) fn folder(&self) -> anyhow::Result<PathBuf> {
         Ok(convoy_documents::base_folder(&self.path)?)
     }

@@ -1,4 +1,5 @@
-//! The files of `model.file` and `model.init`, compared with data and network without building it.
+//! Validates a spec's network file (`model.file`) and starting weights (`model.init`) against each
+//! other and the data, without building the network.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -22,7 +23,7 @@ use convoy_network::{
     standard_metric_names,
 };
 
-/// Opens the files, if the spec names any, and says in one line what will be taken from them.
+/// Validates the files, if the spec names any, and returns a one-line summary with any warnings.
 pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
     let Workload { model, images, .. } = data;
     let shape = [images.channels, images.height, images.width];
@@ -32,47 +33,47 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     let path = match model.network() {
         NetworkSource::BuiltIn(_) => {
             check_built_in_metric(spec, model)?;
-            return start(spec, data, shape);
+            return check_init(spec, data, shape);
         }
         NetworkSource::File(path) => path,
     };
-    let file = own_network(path, spec, (shape, model.outputs()));
+    let file = open_custom_network(path, spec, (shape, model.outputs()));
     let file = file.context("model.file can't be used")?;
-    let RankingMetric {
-        metric,
-        direction: is,
-    } = best(spec, &file.network)?;
-    let mut told = format!("network: {}", file.summary());
-    let keeps = spec.model.freeze == Freeze::Backbone && model.init.is_none();
-    if keeps && !file.network.is_trained {
-        told += "; model.freeze keeps its weights: see that they are trained ones";
+    let RankingMetric { metric, direction } = ranking_metric(spec, &file.network)?;
+    let mut summary = format!("network: {}", file.summary());
+    let freezes_initial_weights = spec.model.freeze == Freeze::Backbone && model.init.is_none();
+    if freezes_initial_weights && !file.network.is_trained {
+        summary += "; model.freeze keeps its weights: see that they are trained ones";
     }
     if spec.model.freeze_batch_norm && model.init.is_none() && !file.network.is_trained {
-        told += "; model.freeze_batch_norm keeps its statistics: see that they are trained ones";
+        summary += "; model.freeze_batch_norm keeps its statistics: see that they are trained ones";
     }
     let trained = WeightsFile::open(path).and_then(|file| file.trained_model());
     let has_other_classes = trained.is_ok_and(|trained| trained.classes != data.class_names);
     if has_other_classes && model.init.is_none() && !data.class_names.is_empty() {
-        told += "; warning: it was trained for other classes, and its outputs start with their old meanings: name it in model.init, and the untrained network in model.file";
+        summary += "; warning: it was trained for other classes, and its outputs start with their old meanings: name it in model.init, and the untrained network in model.file";
     }
-    let varying = Vec::from_iter(file.network.nondeterministic_gpu_operators());
-    if spec.training.reproducibility == Reproducibility::Bitwise && !varying.is_empty() {
-        let names = varying.join(", ");
-        told += &format!(
+    let nondeterministic = Vec::from_iter(file.network.nondeterministic_gpu_operators());
+    if spec.training.reproducibility == Reproducibility::Bitwise && !nondeterministic.is_empty() {
+        let names = nondeterministic.join(", ");
+        summary += &format!(
             "; GPUs have no deterministic kernel for {names}: set training.reproducibility = \"fast\" for them"
         );
     }
     let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
     if is_channels_last && file.network.writes_through_reshape() {
-        told += "; warning: it writes to a tensor through a reshape, which may be lost in channels_last: export it again, or set training.memory_format = \"contiguous\"";
+        summary += "; warning: it writes to a tensor through a reshape, which may be lost in channels_last: export it again, or set training.memory_format = \"contiguous\"";
     }
     if !is_reserved(&metric) {
-        told += &format!("; the epoch with the {} {metric} is the best", is.name());
+        summary += &format!(
+            "; the epoch with the {} {metric} is the best",
+            direction.name()
+        );
     }
-    if let Some(weights) = start(spec, data, shape)? {
-        told += &format!("; {weights}");
+    if let Some(weights) = check_init(spec, data, shape)? {
+        summary += &format!("; {weights}");
     }
-    Ok(Some(told))
+    Ok(Some(summary))
 }
 
 /// Fills the Hub's cache with `model.init`, for compute nodes that have no internet.
@@ -85,8 +86,8 @@ pub(crate) fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
     Ok(())
 }
 
-/// Refuses a `training.best_by` that a built-in network lacks. Needs no data: where `model` does
-/// not say how many classes there are, there may be many.
+/// Rejects a `training.best_by` metric that a built-in network lacks. Needs no data: an unspecified
+/// class count is taken to be the maximum.
 pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), UsageError> {
     let NetworkSource::BuiltIn(_) = model.network() else {
         return Ok(());
@@ -95,12 +96,12 @@ pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result
     let classifier = || Task::classifier([0; 3], model.classes.unwrap_or(MAX_CLASSES));
     let task = BuiltInNetwork::task(model).unwrap_or_else(classifier);
     let names = metrics::names(&task, standard_metric_names(&task));
-    let best = RankingMetric::from_spec(&spec.training, &names)
+    let ranking_metric = RankingMetric::from_spec(&spec.training, &names)
         .map_err(|error| UsageError(error.to_string()))?;
-    check_direction(&best)
+    check_direction(&ranking_metric)
 }
 
-fn best(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Result<RankingMetric> {
+fn ranking_metric(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Result<RankingMetric> {
     let task = network.task();
     let best = RankingMetric::from_spec(
         &spec.training,
@@ -116,14 +117,9 @@ fn best(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Result<RankingM
     Ok(best)
 }
 
-/// Of the standard metrics of classifiers and built-in networks, only the loss is better when it is lower.
-fn check_direction(
-    RankingMetric {
-        metric,
-        direction: is,
-    }: &RankingMetric,
-) -> Result<(), UsageError> {
-    match *is == BestIs::Lowest && metric != metrics::LOSS {
+/// Rejects `best_is = "lowest"` for any standard metric other than the loss.
+fn check_direction(RankingMetric { metric, direction }: &RankingMetric) -> Result<(), UsageError> {
+    match *direction == BestIs::Lowest && metric != metrics::LOSS {
         true => Err(UsageError(format!(
             "training.best_is: the highest {metric} is the best; leave the key out"
         ))),
@@ -131,8 +127,8 @@ fn check_direction(
     }
 }
 
-/// The network, if it fits the data and the rest of the spec.
-fn own_network(
+/// Opens the network file and checks it against the data and the spec.
+fn open_custom_network(
     path: &Path,
     spec: &JobSpec,
     (images, classes): ([usize; 3], u32),
@@ -143,8 +139,12 @@ fn own_network(
     Ok(file)
 }
 
-/// What is taken from the weights of `model.init`, if it is said.
-fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<Option<String>> {
+/// Validates and describes the fork point or the weights of `model.init`, if there are any.
+fn check_init(
+    spec: &JobSpec,
+    data: &Workload,
+    images: [usize; 3],
+) -> anyhow::Result<Option<String>> {
     let Workload { model, plan, .. } = data;
     if let Some(fork) = &spec.fork {
         spec.check_fork(plan.samples(), plan.steps())
@@ -166,9 +166,9 @@ fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<
             .context(unusable)?,
     };
     let mut file = WeightsFile::open(&path).context(unusable)?;
-    let mut fit = WeightMapping::new(model, images, &file).context(unusable)?;
-    fit.match_classes(&file, &data.class_names);
-    for name in fit.sources.values().map(|tensor| &tensor.name) {
+    let mut weight_mapping = WeightMapping::new(model, images, &file).context(unusable)?;
+    weight_mapping.match_classes(&file, &data.class_names);
+    for name in weight_mapping.sources.values().map(|tensor| &tensor.name) {
         let tensor = file.read(name).context(unusable)?;
         ensure!(
             are_finite(tensor.dtype, &tensor.bytes),
@@ -176,10 +176,12 @@ fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<
             printable(name)
         );
     }
-    Ok(Some(format!("weights: start from {source}, {fit}")))
+    Ok(Some(format!(
+        "weights: start from {source}, {weight_mapping}"
+    )))
 }
 
-/// Infinity and NaN have all bits of the exponent set, which lies in the last two bytes.
+/// Infinity and NaN have all exponent bits set, and the exponent is in a value's last two bytes.
 fn are_finite(dtype: Dtype, bytes: &[u8]) -> bool {
     let exponent = match dtype {
         Dtype::F16 => 0x7c00,
@@ -187,8 +189,8 @@ fn are_finite(dtype: Dtype, bytes: &[u8]) -> bool {
         Dtype::F64 => 0x7ff0,
         Dtype::Bool | Dtype::U8 | Dtype::I32 | Dtype::I64 => return true,
     };
-    let mut ends = bytes.chunks(dtype.bytes()).filter_map(<[u8]>::last_chunk);
-    ends.all(|end| u16::from_le_bytes(*end) & exponent != exponent)
+    let mut high_bytes = bytes.chunks(dtype.bytes()).filter_map(<[u8]>::last_chunk);
+    high_bytes.all(|pair| u16::from_le_bytes(*pair) & exponent != exponent)
 }
 
 #[cfg(test)]
@@ -196,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn infinite_and_nan_weights_are_found() {
+    fn infinite_and_nan_weights_are_detected() {
         for value in [0.0, f32::MAX, f32::NEG_INFINITY, f32::NAN] {
             let double = f64::from(value).to_le_bytes();
             assert_eq!(

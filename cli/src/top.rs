@@ -1,13 +1,13 @@
-//! `convoy top`: a cluster live on a whole screen.
+//! `convoy top`: a live full-screen view of a cluster.
 //!
-//! [`state`] is all that is shown and what keys do to it, [`draw`] puts it into a frame; both are pure. [`news`] asks the cluster, and
-//! what happens here brings the three together.
+//! [`state`] holds the UI state and handles keys, and [`draw`] renders it; both are pure.
+//! [`updates`] queries the cluster. This file has the event loop that connects them.
 //!
-//! **Invariant:** the terminal is as it was before, however this ends.
+//! **Invariant:** the terminal is restored on every exit path.
 
 mod draw;
-mod news;
 mod state;
+mod updates;
 
 use std::io::{IsTerminal, stdout};
 use std::panic::resume_unwind;
@@ -27,90 +27,90 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::arguments::TopArguments;
 use crate::commands::block_on;
-use news::Newsroom;
-use state::{Top, Wish};
+use state::{Action, TopState};
+use updates::Updater;
 
-/// The clock and all ages move on with it.
+/// How often the clock and the ages are redrawn.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Shows the cluster until somebody has seen enough.
+/// Runs until the user quits or a signal arrives.
 pub(crate) fn top(arguments: &TopArguments) -> anyhow::Result<ExitCode> {
     if !stdout().is_terminal() {
-        let instead = "`convoy top` needs a terminal; `convoy ps` and `convoy nodes` print once what it shows, `convoy events -f` goes on";
-        return Err(UsageError(instead.to_owned()).into());
+        let message = "`convoy top` needs a terminal; `convoy ps` and `convoy nodes` print once what it shows, `convoy events -f` goes on";
+        return Err(UsageError(message.to_owned()).into());
     }
     let caller = arguments.coordinators.caller()?;
     let job = arguments.job.as_ref().map(ToString::to_string);
     let interrupt = block_on(async {
-        // First, so that none of them ends this before the terminal is as it was.
+        // Handle signals first, so that none ends the process before the terminal is restored.
         let interrupts = Interrupts::listen()?;
-        let mut screen = Screen::open().context("cannot use the terminal")?;
-        show(&mut screen.0, caller, job, interrupts).await
+        let mut terminal_guard = TerminalGuard::open().context("cannot use the terminal")?;
+        event_loop(&mut terminal_guard.0, caller, job, interrupts).await
     })?;
     Ok(interrupt.map_or(ExitCode::SUCCESS, |interrupt| {
         ExitCode::from(interrupt.exit_code())
     }))
 }
 
-/// The terminal while it is ours.
-struct Screen(DefaultTerminal);
+/// Restores the terminal on drop.
+struct TerminalGuard(DefaultTerminal);
 
-impl Screen {
+impl TerminalGuard {
     fn open() -> std::io::Result<Self> {
-        // It also has a panic give the terminal back before its message is printed.
-        let opened = ratatui::try_init();
-        opened.map(Self).inspect_err(|_| give_back())
+        // Also installs a panic hook that restores the terminal before the message is printed.
+        let terminal = ratatui::try_init();
+        terminal.map(Self).inspect_err(|_| restore_terminal())
     }
 }
 
-impl Drop for Screen {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
-        // After a panic that was done before its message, over which the next line would be written if it were done again.
+        // The panic hook has restored it already. Repeating that would overwrite the panic message.
         if !std::thread::panicking() {
-            give_back();
+            restore_terminal();
         }
     }
 }
 
-fn give_back() {
-    // Fails where the terminal is gone, which needs nothing back.
+fn restore_terminal() {
+    // Fails if the terminal is gone, and then there is nothing to restore.
     let _ = ratatui::try_restore();
 }
 
-async fn show(
+async fn event_loop(
     terminal: &mut DefaultTerminal,
     caller: Caller,
     job: Option<String>,
     mut interrupts: Interrupts,
 ) -> anyhow::Result<Option<Interrupt>> {
-    let mut top = Top::new(colour::is_enabled());
-    let mut newsroom = Newsroom::open(caller);
+    let mut top = TopState::new(colour::is_enabled());
+    let mut updater = Updater::start(caller);
     let mut keys = EventStream::new();
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut wish = job.map(|job| top.look_at(job));
+    let mut action = job.map(|job| top.watch_job(job));
     loop {
-        match wish.take() {
-            Some(Wish::Leave) => return Ok(None),
-            Some(Wish::Watch(job)) => newsroom.watch(&job),
-            Some(Wish::Cancel(job)) => newsroom.cancel(&job),
+        match action.take() {
+            Some(Action::Quit) => return Ok(None),
+            Some(Action::Watch(job)) => updater.watch(&job),
+            Some(Action::Cancel(job)) => updater.cancel(&job),
             None => {}
         }
         top.now_unix_ms = now_unix_ms();
         terminal.draw(|frame| draw::draw(&mut top, frame))?;
-        wish = tokio::select! {
+        action = tokio::select! {
             biased;
             interrupt = interrupts.next() => return Ok(Some(interrupt)),
             input = keys.next() => match input {
-                Some(Ok(Input::Key(key))) if key.kind != KeyEventKind::Release => top.press(key),
-                // Another size, or words of the terminal that mean nothing here: drawn again.
+                Some(Ok(Input::Key(key))) if key.kind != KeyEventKind::Release => top.on_key(key),
+                // A resize or another event: just redraw.
                 Some(Ok(_)) => None,
                 Some(Err(error)) => return Err(error).context("cannot read the keyboard"),
                 None => return Ok(None),
             },
-            news = newsroom.next() => match news {
-                Ok(news) => top.hear(news),
-                // As if it had happened here: the message was printed already.
+            update = updater.next() => match update {
+                Ok(update) => top.on_update(update),
+                // Propagate a background task's panic. Its message was printed already.
                 Err(panic) => resume_unwind(panic),
             },
             _ = ticks.tick() => None,

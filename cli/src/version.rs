@@ -1,4 +1,5 @@
-//! What `convoy --version` prints: all that decides whether two builds work together.
+//! The output of `convoy --version`: every version number that affects compatibility between
+//! builds.
 
 use std::sync::LazyLock;
 
@@ -6,7 +7,7 @@ use convoy_common::digest::NUMERICS_VERSION;
 use convoy_coordinator::{ClusterVersion, JOURNAL_VERSION, SNAPSHOT_VERSION};
 use convoy_proto::PROTOCOL_VERSION;
 
-/// Its first line is that of `-V`.
+/// The first line equals the output of `-V`.
 pub(crate) static LONG: LazyLock<String> = LazyLock::new(|| {
     format!(
         "{}\ncommit {}\nprotocol {PROTOCOL_VERSION}, cluster version {}\nnumerics {NUMERICS_VERSION}, libtorch {}\n\

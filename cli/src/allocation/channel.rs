@@ -1,5 +1,6 @@
-//! A connection of the rendezvous: one message of JSON each way, authenticated by the cluster key.
-//! Nothing is parsed before its proof is checked, and no message holds a secret.
+//! A rendezvous connection between the nodes of an allocation: one JSON message each way,
+//! authenticated by the cluster key. A message is verified before it is parsed, and never contains
+//! a secret.
 
 use std::io;
 use std::net::IpAddr;
@@ -10,10 +11,10 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Its digit changes with the messages.
+/// Increment the digit when the message format changes.
 const MAGIC: &[u8; 8] = b"convoyR2";
 
-/// Room for the identifiers of all GPUs of a node, or for a long error.
+/// Enough for all GPU identifiers of a node, or for a long error.
 const MAX_MESSAGE_BYTES: u32 = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +24,7 @@ pub(super) enum ChannelError {
     #[error(
         "another program or version of Convoy answers there: choose another port in --rdzv-endpoint"
     )]
-    Foreign,
+    ProtocolMismatch,
     #[error("it has another secret: give all nodes the same file as --cluster-key")]
     WrongKey,
     #[error("its message is malformed, so install the same version on all nodes: {0}")]
@@ -45,17 +46,17 @@ impl Channel {
         role: Role,
     ) -> Result<Self, ChannelError> {
         stream.set_nodelay(true)?;
-        let (Nonce(own), mut other) = (Nonce::fresh()?, [0; NONCE_BYTES]);
-        stream.write_all(&[&MAGIC[..], &own].concat()).await?;
+        let (Nonce(own_nonce), mut peer_nonce) = (Nonce::fresh()?, [0; NONCE_BYTES]);
+        stream.write_all(&[&MAGIC[..], &own_nonce].concat()).await?;
         let mut magic = [0; MAGIC.len()];
         stream.read_exact(&mut magic).await?;
         if magic != *MAGIC {
-            return Err(ChannelError::Foreign);
+            return Err(ChannelError::ProtocolMismatch);
         }
-        stream.read_exact(&mut other).await?;
+        stream.read_exact(&mut peer_nonce).await?;
         let nonces = match role {
-            Role::Dialer => [own, other],
-            Role::Listener => [other, own],
+            Role::Dialer => [own_nonce, peer_nonce],
+            Role::Listener => [peer_nonce, own_nonce],
         };
         Ok(Self {
             stream,
@@ -70,7 +71,7 @@ impl Channel {
         Ok(self.stream.local_addr()?.ip().to_canonical())
     }
 
-    /// Of a peer that has sent its message: whether it no longer waits for the answer.
+    /// Whether the peer has stopped waiting for a response. Call only after receiving its message.
     pub(super) fn is_closed(&self) -> bool {
         let read = self.stream.try_read(&mut [0]);
         !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
@@ -87,7 +88,7 @@ impl Channel {
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T, ChannelError> {
         let length = self.stream.read_u32().await?;
         if length > MAX_MESSAGE_BYTES {
-            return Err(ChannelError::Foreign);
+            return Err(ChannelError::ProtocolMismatch);
         }
         let (mut body, mut proof) = (vec![0; length as usize], [0; PROOF_BYTES]);
         self.stream.read_exact(&mut body).await?;

@@ -1,4 +1,5 @@
-//! How the nodes find each other, from the flags and from Slurm.
+//! Determines, from command-line flags and Slurm's environment, how the nodes of a multi-node run
+//! find each other.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf, absolute};
@@ -8,39 +9,38 @@ use convoy_cli::arguments::{NodeRange, RendezvousFlags};
 use convoy_cli::failure::UsageError;
 
 use super::gpus;
-use super::slurm::{Step, StepFiles};
+use super::slurm::{SlurmStep, StepFiles};
 
-/// What a command was told.
+/// The command-line flags that affect a launch.
 pub(crate) struct LaunchFlags<'a> {
     pub(crate) rendezvous: &'a RendezvousFlags,
     pub(crate) gpus: bool,
     pub(crate) cluster_key: Option<&'a Path>,
     pub(crate) insecure: bool,
-    /// Of the coordinators; 0 takes a free one.
+    /// The coordinators' port; 0 picks a free one.
     pub(crate) port: u16,
     pub(crate) work_dir: &'a Path,
 }
 
 /// Where the nodes meet.
 #[derive(Debug)]
-pub(super) enum Venue {
-    /// There is no other.
-    Alone,
-    /// `HOST:PORT`; whoever can listen there hosts the rendezvous.
+pub(super) enum RendezvousPoint {
+    SingleNode,
+    /// `HOST:PORT`; the node that can bind it hosts the rendezvous.
     Endpoint(String),
-    /// Task 0 hosts it on a free port.
+    /// Task 0 hosts the rendezvous on a free port.
     Slurm(StepFiles),
 }
 
-/// This node's way into an allocation.
+/// This node's settings for joining an allocation.
 #[derive(Debug)]
-pub(crate) struct Launch {
+pub(crate) struct LaunchConfig {
     pub(crate) nodes: NodeRange,
-    pub(crate) slurm: Option<Step>,
+    pub(crate) slurm: Option<SlurmStep>,
     pub(crate) gpus: bool,
-    /// Absolute.
+    /// An absolute path.
     pub(crate) key_file: Option<PathBuf>,
-    pub(super) venue: Venue,
+    pub(super) rendezvous_point: RendezvousPoint,
     /// Workers of this node; by default one for each GPU, or else one.
     pub(super) slots: Option<u32>,
     pub(super) address: Option<IpAddr>,
@@ -48,10 +48,10 @@ pub(crate) struct Launch {
     pub(super) is_insecure: bool,
 }
 
-impl Launch {
-    /// None unless the flags name several nodes, or this is a task of `srun`.
+impl LaunchConfig {
+    /// `None` unless `--nnodes` is given or this process is a task of `srun`.
     pub(crate) fn detect(flags: &LaunchFlags<'_>) -> anyhow::Result<Option<Self>> {
-        let slurm = Step::from_env();
+        let slurm = SlurmStep::from_env();
         let tasks = slurm.as_ref().map(|step| NodeRange::exactly(step.tasks));
         let Some(nodes) = flags.rendezvous.nnodes.or(tasks) else {
             return match flags.rendezvous.is_given() {
@@ -62,14 +62,14 @@ impl Launch {
                 false => Ok(None),
             };
         };
-        let venue = match (&flags.rendezvous.rdzv_endpoint, &slurm) {
-            (Some(endpoint), _) => Venue::Endpoint(endpoint.clone()),
-            (None, _) if nodes.max == 1 => Venue::Alone,
-            (None, Some(step)) => Venue::Slurm(step.files(&absolute(flags.work_dir)?)),
+        let rendezvous_point = match (&flags.rendezvous.rdzv_endpoint, &slurm) {
+            (Some(endpoint), _) => RendezvousPoint::Endpoint(endpoint.clone()),
+            (None, _) if nodes.max == 1 => RendezvousPoint::SingleNode,
+            (None, Some(step)) => RendezvousPoint::Slurm(step.files(&absolute(flags.work_dir)?)),
             (None, None) => {
-                let cure = "add --rdzv-endpoint HOST, with the same one of them on all";
+                let hint = "add --rdzv-endpoint HOST, with the same one of them on all";
                 return Err(
-                    UsageError(format!("{nodes} nodes need a place to meet: {cure}")).into(),
+                    UsageError(format!("{nodes} nodes need a place to meet: {hint}")).into(),
                 );
             }
         };
@@ -78,17 +78,17 @@ impl Launch {
                 "warning: a shell of `srun --pty` is one task, so only this node is used; for all nodes, run `srun convoy ...` under salloc",
             );
         }
-        let key_file = match (&venue, flags.cluster_key) {
+        let key_file = match (&rendezvous_point, flags.cluster_key) {
             (_, Some(file)) => Some(absolute(file)?),
-            (Venue::Slurm(files), None) => Some(files.key.clone()),
-            (Venue::Alone | Venue::Endpoint(_), None) => None,
+            (RendezvousPoint::Slurm(files), None) => Some(files.key.clone()),
+            (RendezvousPoint::SingleNode | RendezvousPoint::Endpoint(_), None) => None,
         };
         Ok(Some(Self {
             nodes,
             gpus: flags.gpus || (slurm.is_some() && gpus::are_granted()),
             slurm,
             key_file,
-            venue,
+            rendezvous_point,
             slots: flags.rendezvous.nproc_per_node,
             address: flags
                 .rendezvous
@@ -101,14 +101,14 @@ impl Launch {
         }))
     }
 
-    /// This machine alone, with so many workers.
-    pub(crate) fn alone(flags: &LaunchFlags<'_>, workers: u32) -> anyhow::Result<Self> {
+    /// An allocation of only this machine.
+    pub(crate) fn single_node(flags: &LaunchFlags<'_>, workers: u32) -> anyhow::Result<Self> {
         Ok(Self {
             nodes: NodeRange::exactly(1),
             slurm: None,
             gpus: flags.gpus,
             key_file: flags.cluster_key.map(absolute).transpose()?,
-            venue: Venue::Alone,
+            rendezvous_point: RendezvousPoint::SingleNode,
             slots: Some(workers),
             address: None,
             port: flags.port,
@@ -116,14 +116,14 @@ impl Launch {
         })
     }
 
-    /// Whether its output is mixed with that of a task that says the same.
+    /// Whether this is a Slurm task other than 0, whose output would duplicate that of task 0.
     pub(crate) fn is_secondary_task(&self) -> bool {
         self.slurm.as_ref().is_some_and(|step| step.task > 0)
     }
 
     /// Whether the nodes meet at `--rdzv-endpoint`, and so may share no disk.
     pub(crate) fn has_endpoint(&self) -> bool {
-        matches!(self.venue, Venue::Endpoint(_))
+        matches!(self.rendezvous_point, RendezvousPoint::Endpoint(_))
     }
 
     pub(super) fn access(&self) -> anyhow::Result<Access> {
@@ -139,32 +139,36 @@ impl Launch {
             .unwrap_or_else(|| ClusterKey::derive(&[])))
     }
 
-    /// Task 0 removes what it wrote for the others; they might remove that of its next command.
+    /// Removes the Slurm rendezvous files. Only task 0 does so: another task might delete the files
+    /// of the next command.
     pub(super) fn clean_up(&self) {
-        if let (Venue::Slurm(files), false) = (&self.venue, self.is_secondary_task()) {
+        if let (RendezvousPoint::Slurm(files), false) =
+            (&self.rendezvous_point, self.is_secondary_task())
+        {
             files.remove();
         }
     }
 }
 
-/// An IP address, or the name of an interface, which can be the same on all nodes.
+/// Resolves `--local-addr`: an IP address, or an interface name, which can be the same on all
+/// nodes.
 fn local_address(text: &str) -> anyhow::Result<IpAddr> {
     if let Ok(address) = text.parse() {
         return Ok(address);
     }
     let interfaces = if_addrs::get_if_addrs()?;
-    let named = interfaces
+    let matching = interfaces
         .iter()
-        .filter(|found| found.name == text && !found.is_link_local());
-    named.map(if_addrs::Interface::ip).min().ok_or_else(|| {
-        let known = Vec::from_iter(
+        .filter(|interface| interface.name == text && !interface.is_link_local());
+    matching.map(if_addrs::Interface::ip).min().ok_or_else(|| {
+        let available = Vec::from_iter(
             interfaces
                 .iter()
-                .map(|found| format!("{} ({})", found.name, found.ip())),
+                .map(|interface| format!("{} ({})", interface.name, interface.ip())),
         );
         UsageError(format!(
             "--local-addr {text} is no IP address, and no interface with one; there are {}",
-            known.join(", ")
+            available.join(", ")
         ))
         .into()
     })

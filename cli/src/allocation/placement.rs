@@ -1,4 +1,5 @@
-//! Checks how the launcher has placed the tasks: their CPUs, memory, GPUs and network interfaces.
+//! Checks the CPUs, memory, GPUs and network interfaces that a launcher such as `srun` gave the
+//! tasks of a multi-node run.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,94 +8,106 @@ use convoy_process::nccl;
 use serde::{Deserialize, Serialize};
 
 use super::gpus;
-use super::launch::Launch;
-use super::roster::{Hello, Seat};
+use super::launch::LaunchConfig;
+use super::roster::{Hello, NodeAssignment};
 use crate::checks::{self, Finding};
 
 /// The subject of the finding that every run prints.
 pub(super) const NETWORK: &str = "network";
-/// A Kubernetes host can have an address for every service, and a hello has a size limit.
+/// A Kubernetes host can have an address for every service, and a `Hello` message has a size limit.
 const MAX_ADDRESSES: usize = 256;
 
-/// What one task has. Other tasks of its host may share it.
+/// The resources of one task, possibly shared with other tasks on its host.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Placement {
+pub(super) struct TaskResources {
     cpus: u32,
     /// Equal for the tasks of a host that share their CPUs.
     affinity: Option<String>,
     memory_bytes: u64,
-    /// All GPUs that its device cgroup allows; none if peer-to-peer access is not needed.
+    /// All GPUs that the task's device cgroup allows; `None` if peer-to-peer access is not needed.
     accessible_gpus: Option<Vec<String>>,
     interfaces: BTreeMap<IpAddr, String>,
     nccl_interface: Option<String>,
 }
 
-impl Placement {
+impl TaskResources {
     /// `env` is what the job's spec adds to the environment of workers.
-    pub(super) fn measure(launch: &Launch, env: &BTreeMap<String, String>) -> Self {
+    pub(super) fn measure(launch: &LaunchConfig, env: &BTreeMap<String, String>) -> Self {
         let setting = |name: &str| env.get(name).cloned().or_else(|| nccl::setting(name));
         let uses_p2p = launch.gpus && setting("NCCL_P2P_DISABLE").as_deref() != Some("1");
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let affinity = status.lines().find(|line| line.starts_with("Cpus_allowed"));
         let mut interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-        interfaces.retain(|one| one.is_oper_up() && !one.is_link_local());
+        interfaces.retain(|interface| interface.is_oper_up() && !interface.is_link_local());
         interfaces.truncate(MAX_ADDRESSES);
         Self {
             cpus: convoy_process::available_cpus(),
             affinity: affinity.map(str::to_owned),
             memory_bytes: convoy_process::memory_limit_bytes(),
             accessible_gpus: uses_p2p.then(gpus::accessible).flatten(),
-            interfaces: BTreeMap::from_iter(interfaces.into_iter().map(|one| (one.ip(), one.name))),
+            interfaces: BTreeMap::from_iter(
+                interfaces
+                    .into_iter()
+                    .map(|interface| (interface.ip(), interface.name)),
+            ),
             nccl_interface: setting(nccl::INTERFACE).filter(|_| launch.gpus),
         }
     }
 }
 
-/// Divides each host's CPUs among its `seats`, and returns the merged findings of all tasks.
-pub(super) fn assess(launch: &Launch, hellos: &[Hello], seats: &mut [Seat]) -> Vec<Finding> {
+/// Divides each host's CPUs among its `assignments`, and returns the merged findings of all tasks.
+pub(super) fn assess(
+    launch: &LaunchConfig,
+    hellos: &[Hello],
+    assignments: &mut [NodeAssignment],
+) -> Vec<Finding> {
     let mut hosts: BTreeMap<IpAddr, Vec<(&Hello, u32)>> = BTreeMap::new();
-    for (hello, seat) in hellos.iter().zip(&*seats) {
+    for (hello, assignment) in hellos.iter().zip(&*assignments) {
         let tasks = hosts.entry(hello.address).or_default();
-        tasks.push((hello, seat.slots));
+        tasks.push((hello, assignment.slots));
     }
-    let mut all = Vec::new();
-    for (hello, seat) in hellos.iter().zip(seats) {
-        let (own, tasks) = (&hello.placement, &hosts[&hello.address]);
-        let slots = |shares: &dyn Fn(&Placement) -> bool| {
+    let mut all_findings = Vec::new();
+    for (hello, assignment) in hellos.iter().zip(assignments) {
+        let (resources, tasks) = (&hello.placement, &hosts[&hello.address]);
+        let slots = |shares: &dyn Fn(&TaskResources) -> bool| {
             let sharing = tasks.iter().filter(|(task, _)| shares(&task.placement));
             let slots = sharing.map(|(_, slots)| *slots);
             slots.fold(0, u32::saturating_add).max(1)
         };
-        let cpus = own.cpus / slots(&|other| other.affinity == own.affinity);
-        let bytes = own.memory_bytes / u64::from(slots(&|_| true));
-        seat.cpus_per_slot = Some(cpus);
+        let cpus = resources.cpus / slots(&|other| other.affinity == resources.affinity);
+        let bytes = resources.memory_bytes / u64::from(slots(&|_| true));
+        assignment.cpus_per_slot = Some(cpus);
         let mut findings = hello.findings.clone();
         findings.extend(checks::slot(cpus, bytes, !hello.gpus.is_empty()));
-        findings.extend(binding(own, tasks));
-        findings.extend((hosts.len() > 1).then(|| network(launch, hello)));
-        all.extend(findings.into_iter().map(|one| (hello.host.as_str(), one)));
+        findings.extend(check_gpu_binding(resources, tasks));
+        findings.extend((hosts.len() > 1).then(|| check_network(launch, hello)));
+        all_findings.extend(
+            findings
+                .into_iter()
+                .map(|finding| (hello.host.as_str(), finding)),
+        );
     }
-    checks::merge(all)
+    checks::merge(all_findings)
 }
 
 /// NCCL chooses peer-to-peer access even to a GPU that a cgroup hides, and then fails
 /// (NVIDIA/nccl#1066). It never does between MIG slices.
-fn binding(own: &Placement, tasks: &[(&Hello, u32)]) -> Option<Finding> {
-    let accessible = own.accessible_gpus.as_ref()?;
+fn check_gpu_binding(resources: &TaskResources, tasks: &[(&Hello, u32)]) -> Option<Finding> {
+    let accessible = resources.accessible_gpus.as_ref()?;
     let is_accessible = |gpu: &str| accessible.iter().any(|uuid| uuid.starts_with(gpu));
     let mut used = tasks.iter().flat_map(|(task, _)| &task.gpus);
     if used.all(|gpu| gpu.starts_with(convoy_process::gpus::MIG_PREFIX) || is_accessible(gpu)) {
         return Some(Finding::new("binding", "no GPU is hidden from a task"));
     }
-    let found = "tasks of one node can't access each other's GPUs, so NCCL is likely to fail with CUDA error 101";
+    let message = "tasks of one node can't access each other's GPUs, so NCCL is likely to fail with CUDA error 101";
     let hint = "replace --gpus-per-task with --ntasks-per-node=1 --gpus-per-node=N, or add --gpu-bind=none or (since Slurm 23.11) --gres-flags=allow-task-sharing";
-    Some(Finding::new("binding", found).problem(hint))
+    Some(Finding::new("binding", message).problem(hint))
 }
 
-fn network(launch: &Launch, hello: &Hello) -> Finding {
-    let (own, address) = (&hello.placement, hello.address.to_string());
-    let name = own.interfaces.get(&hello.address).unwrap_or(&address);
-    let found = match (&own.nccl_interface, hello.gpus.is_empty()) {
+fn check_network(launch: &LaunchConfig, hello: &Hello) -> Finding {
+    let (resources, address) = (&hello.placement, hello.address.to_string());
+    let name = resources.interfaces.get(&hello.address).unwrap_or(&address);
+    let message = match (&resources.nccl_interface, hello.gpus.is_empty()) {
         (Some(chosen), _) => format!(
             "RDMA if NCCL finds it, or else {}={chosen}",
             nccl::INTERFACE
@@ -102,11 +115,15 @@ fn network(launch: &Launch, hello: &Hello) -> Finding {
         (None, false) => format!("RDMA if NCCL finds it, or else {name}"),
         (None, true) => name.clone(),
     };
-    let finding = Finding::new(NETWORK, format!("gradients use {found}"));
-    let is_chosen = launch.address.is_some() || own.nccl_interface.is_some();
-    match own.interfaces.values().find(|name| name.starts_with("ib")) {
-        Some(fast) if !is_chosen && !name.starts_with("ib") => {
-            finding.note(&format!("InfiniBand is up: add --local-addr {fast}"))
+    let finding = Finding::new(NETWORK, format!("gradients use {message}"));
+    let is_chosen = launch.address.is_some() || resources.nccl_interface.is_some();
+    match resources
+        .interfaces
+        .values()
+        .find(|name| name.starts_with("ib"))
+    {
+        Some(infiniband) if !is_chosen && !name.starts_with("ib") => {
+            finding.note(&format!("InfiniBand is up: add --local-addr {infiniband}"))
         }
         _ => finding,
     }

@@ -1,8 +1,9 @@
-//! How nodes come together. One [`host`]s the rendezvous, and the others are its [`guest`]s.
+//! The rendezvous at which the nodes of a multi-node run agree on a cluster. One node is the
+//! [`host`]; each other node connects to it as a [`guest`].
 //!
-//! The host goes on answering, so that nodes can join a cluster that runs. The members with a
-//! coordinator go on calling it, so that a host which restarts joins too, instead of beginning the
-//! same job a second time.
+//! The host keeps listening, so that nodes can join a running cluster. Nodes with a coordinator
+//! keep announcing the cluster to it, so that a restarted host rejoins instead of starting the job
+//! a second time.
 
 mod guest;
 mod host;
@@ -20,49 +21,49 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::gpus::{self, Gpu};
-use super::launch::{Launch, Venue};
-use super::placement::Placement;
-use super::roster::{Hello, Past, Roster, Seat};
+use super::launch::{LaunchConfig, RendezvousPoint};
+use super::placement::TaskResources;
+use super::roster::{Hello, NodeAssignment, Roster, RunHistory};
 use crate::checks::Finding;
 use crate::commands::host_name;
 
-/// For enough nodes to arrive; as torchrun's. They check their data first.
+/// How long to wait for enough nodes, which check their data first. Same as torchrun.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
-/// Between two attempts to reach the host; it grows with the time waited.
+/// Bounds of the backoff between attempts to reach the host.
 const MIN_RETRY_PERIOD: Duration = Duration::from_millis(10);
 const MAX_RETRY_PERIOD: Duration = Duration::from_secs(1);
-/// When a node first says that it waits, and how often after that.
-const FIRST_NOTICE: Duration = Duration::from_secs(5);
+/// When a waiting node first prints a notice, and how often after that.
+const FIRST_NOTICE_DELAY: Duration = Duration::from_secs(5);
 const NOTICE_PERIOD: Duration = Duration::from_secs(60);
-/// For a connection and its first message.
+/// Covers connecting and the first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Of [`Hello::problem`].
+/// [`Hello::problem`] is truncated to this length.
 const MAX_PROBLEM_CHARS: usize = 4_000;
 
-/// What a node comes for.
+/// The work that a node proposes to run.
 #[derive(Default)]
-pub(crate) struct Proposal {
-    /// A hash of the work to do; nodes with another are turned away.
-    pub(crate) purpose: String,
-    /// The same of the data.
-    pub(crate) data: String,
-    pub(crate) past: Past,
-    /// Why this node can't take part. It comes all the same, so that the others don't wait.
+pub(crate) struct JoinProposal {
+    /// A hash of the spec or command; nodes with a different one are rejected.
+    pub(crate) work_hash: String,
+    /// A hash of the data, which must also match.
+    pub(crate) data_hash: String,
+    pub(crate) history: RunHistory,
+    /// Why this node can't participate. It still connects, so that the others don't wait for it.
     pub(crate) problem: Option<String>,
     /// `elastic.min_workers` of the job.
     pub(crate) min_slots: u32,
-    /// `training.gpus_per_worker`.
+    /// `training.gpus_per_worker` of the job.
     pub(crate) slots_per_worker: u32,
     /// `[env]` of the job.
     pub(crate) env: BTreeMap<String, String>,
-    /// The host prints them, merged with those of the other nodes.
+    /// Results of this node's checks. The host merges and prints those of all nodes.
     pub(crate) findings: Vec<Finding>,
 }
 
-impl Proposal {
-    /// The tasks of a Slurm step share their output, where the host then prints `error` once. Other
-    /// nodes get it back, and stay away.
-    pub(crate) fn for_error(launch: &Launch, error: anyhow::Error) -> anyhow::Result<Self> {
+impl JoinProposal {
+    /// In a multi-task Slurm step, whose tasks share their output, wraps `error` so that the host
+    /// prints it once. Otherwise returns `error`.
+    pub(crate) fn for_error(launch: &LaunchConfig, error: anyhow::Error) -> anyhow::Result<Self> {
         if launch.slurm.is_none() || launch.nodes.max == 1 {
             return Err(error);
         }
@@ -73,130 +74,144 @@ impl Proposal {
     }
 }
 
-/// How a rendezvous ended.
-pub(crate) enum Outcome {
-    Met(Box<Met>),
-    /// It was interrupted, other tasks of its host have all its GPUs, or the host has printed why
-    /// the start is called off.
-    Left(ExitCode),
+pub(crate) enum RendezvousOutcome {
+    Admitted(Box<Admission>),
+    /// This node must exit: it was interrupted, other tasks got all its GPUs, or the host aborted
+    /// the start and printed the reason.
+    Exit(ExitCode),
 }
 
-/// This node's part in a cluster that is about to start, or runs.
-pub(crate) struct Met {
+/// This node's part in a starting or running cluster.
+pub(crate) struct Admission {
     pub(crate) roster: Roster,
-    pub(super) seat: Seat,
-    /// It has no coordinator, and its name may be taken.
+    pub(super) assignment: NodeAssignment,
+    /// Whether it joins a running cluster. If so, it gets no coordinator and its name may be taken.
     pub(super) is_late: bool,
-    /// Those of its seat, for `CUDA_VISIBLE_DEVICES`.
+    /// The assigned GPUs, as a value for `CUDA_VISIBLE_DEVICES`.
     pub(super) gpus: Option<String>,
-    /// Bound and not listening, which lets the coordinator have the port and nobody else.
+    /// Bound but not listening, to reserve the port for the coordinator.
     pub(super) port: TcpSocket,
-    /// Go on answering or calling until they are dropped.
+    /// Background tasks that admit late nodes or announce the cluster, until dropped.
     pub(super) tasks: JoinSet<()>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
-    Start(Roster, Seat),
+enum HostResponse {
+    Start(Roster, NodeAssignment),
     Running(Roster),
-    /// This node is not taken, for this reason.
+    /// This node is rejected, for the given reason.
     Refused(String),
-    /// None is.
+    /// The start is aborted for all nodes.
     CalledOff(String),
 }
 
-enum Arrival {
+enum RendezvousRole {
     Host(host::Listener),
-    Guest(Answer),
+    Guest(HostResponse),
 }
 
-/// Waits for the others. The host calls `claim` as [`Roster::new`] says.
-pub(crate) async fn meet(
-    launch: &Launch,
-    proposal: Proposal,
+/// Waits for the other nodes, or for an interrupt. See [`Roster::new`] for `claim_job_number`,
+/// which only the host calls.
+pub(crate) async fn join_rendezvous(
+    launch: &LaunchConfig,
+    proposal: JoinProposal,
     interrupts: &mut Interrupts,
-    claim: impl FnOnce(u64) -> anyhow::Result<u64>,
-) -> anyhow::Result<Outcome> {
+    claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+) -> anyhow::Result<RendezvousOutcome> {
     tokio::select! {
-        outcome = take_part(launch, proposal, claim) => outcome,
+        outcome = participate(launch, proposal, claim_job_number) => outcome,
         interrupt = interrupts.next() => {
             launch.clean_up();
-            Ok(Outcome::Left(interrupt.exit_code().into()))
+            Ok(RendezvousOutcome::Exit(interrupt.exit_code().into()))
         }
     }
 }
 
-/// A rendezvous that starts nothing. The host returns the findings of all that come in time.
-pub(crate) async fn survey(
-    launch: &Launch,
+/// Runs a rendezvous without starting a cluster. The host returns the findings of all nodes that
+/// arrive by `deadline`; guests return `None`.
+pub(crate) async fn collect_findings(
+    launch: &LaunchConfig,
     findings: Vec<Finding>,
     deadline: Instant,
 ) -> anyhow::Result<Option<Vec<Finding>>> {
-    let (mut hello, _) = hello(launch, Proposal::default(), 0)?;
+    let (mut hello, _) = build_hello(launch, JoinProposal::default(), 0)?;
     hello.findings = findings;
     if let Some(problem) = hello.problem.take() {
         let finding = Finding::new("GPUs", problem).problem("check `nvidia-smi` in this task");
         hello.findings.push(finding);
     }
-    match timeout_at(deadline + HELLO_TIMEOUT, arrive(launch, &mut hello)).await {
+    match timeout_at(
+        deadline + HELLO_TIMEOUT,
+        host_or_connect(launch, &mut hello),
+    )
+    .await
+    {
         Err(_) if !launch.has_endpoint() => {
             anyhow::bail!("this task did not reach task 0, so its node is missing from the report")
         }
-        arrival => match arrival.context("no node answers at --rdzv-endpoint")?? {
-            Arrival::Host(listener) => host::survey(launch, listener, hello, deadline)
-                .await
-                .map(Some),
-            Arrival::Guest(Answer::Refused(reason)) => anyhow::bail!(reason),
-            Arrival::Guest(_) => Ok(None),
+        role => match role.context("no node answers at --rdzv-endpoint")?? {
+            RendezvousRole::Host(listener) => {
+                host::collect_findings(launch, listener, hello, deadline)
+                    .await
+                    .map(Some)
+            }
+            RendezvousRole::Guest(HostResponse::Refused(reason)) => anyhow::bail!(reason),
+            RendezvousRole::Guest(_) => Ok(None),
         },
     }
 }
 
-/// Tries until this node hosts the rendezvous, or has the host's answer.
-async fn arrive(launch: &Launch, hello: &mut Hello) -> anyhow::Result<Arrival> {
-    let began = Instant::now();
-    let mut waiting = guest::Waiting::new(began);
+/// Retries until this node becomes the host or gets the host's response.
+async fn host_or_connect(
+    launch: &LaunchConfig,
+    hello: &mut Hello,
+) -> anyhow::Result<RendezvousRole> {
+    let started = Instant::now();
+    let mut timer = guest::WaitTimer::new(started);
     loop {
         if let Some(listener) = host::listen(launch).await? {
-            return Ok(Arrival::Host(listener));
+            return Ok(RendezvousRole::Host(listener));
         }
-        match guest::attend(launch, hello).await? {
-            Ok(answer) => return Ok(Arrival::Guest(answer)),
-            Err(obstacle) => waiting.report(launch, hello, &obstacle)?,
+        match guest::try_join(launch, hello).await? {
+            Ok(response) => return Ok(RendezvousRole::Guest(response)),
+            Err(reason) => timer.report(launch, hello, &reason)?,
         }
-        sleep((began.elapsed() / 20).clamp(MIN_RETRY_PERIOD, MAX_RETRY_PERIOD)).await;
+        sleep((started.elapsed() / 20).clamp(MIN_RETRY_PERIOD, MAX_RETRY_PERIOD)).await;
     }
 }
 
-async fn take_part(
-    launch: &Launch,
-    proposal: Proposal,
-    claim: impl FnOnce(u64) -> anyhow::Result<u64>,
-) -> anyhow::Result<Outcome> {
-    let port = reserve(launch.port)?;
-    let (mut hello, gpus) = hello(launch, proposal, port.local_addr()?.port())?;
+async fn participate(
+    launch: &LaunchConfig,
+    proposal: JoinProposal,
+    claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+) -> anyhow::Result<RendezvousOutcome> {
+    let port = reserve_port(launch.port)?;
+    let (mut hello, gpus) = build_hello(launch, proposal, port.local_addr()?.port())?;
     let mut tasks = JoinSet::new();
-    let (answer, is_host) = match arrive(launch, &mut hello).await? {
-        Arrival::Host(listener) => {
-            let gathered = host::gather(launch, listener, &mut hello, claim, &mut tasks).await;
-            (gathered.inspect_err(|_| launch.clean_up())?, true)
+    let (response, is_host) = match host_or_connect(launch, &mut hello).await? {
+        RendezvousRole::Host(listener) => {
+            let result =
+                host::gather(launch, listener, &mut hello, claim_job_number, &mut tasks).await;
+            (result.inspect_err(|_| launch.clean_up())?, true)
         }
-        Arrival::Guest(answer) => (answer, false),
+        RendezvousRole::Guest(response) => (response, false),
     };
-    let (roster, seat, is_late) = match answer {
-        Answer::Start(_, seat) if seat.slots == 0 => return Ok(Outcome::Left(ExitCode::SUCCESS)),
-        Answer::Start(roster, seat) => (roster, seat, false),
-        Answer::Running(roster) => (roster, late_seat(&hello)?, true),
-        Answer::CalledOff(_) if launch.slurm.is_some() => {
-            return Ok(Outcome::Left(failure::EXIT_FAILURE.into()));
+    let (roster, assignment, is_late) = match response {
+        HostResponse::Start(_, assignment) if assignment.slots == 0 => {
+            return Ok(RendezvousOutcome::Exit(ExitCode::SUCCESS));
         }
-        Answer::Refused(reason) | Answer::CalledOff(reason) => anyhow::bail!(reason),
+        HostResponse::Start(roster, assignment) => (roster, assignment, false),
+        HostResponse::Running(roster) => (roster, late_assignment(&hello)?, true),
+        HostResponse::CalledOff(_) if launch.slurm.is_some() => {
+            return Ok(RendezvousOutcome::Exit(failure::EXIT_FAILURE.into()));
+        }
+        HostResponse::Refused(reason) | HostResponse::CalledOff(reason) => anyhow::bail!(reason),
     };
     let has_coordinator = roster
         .coordinators
         .iter()
-        .any(|(node, _)| *node == seat.node);
-    if let Venue::Endpoint(endpoint) = &launch.venue
+        .any(|(node, _)| *node == assignment.node);
+    if let RendezvousPoint::Endpoint(endpoint) = &launch.rendezvous_point
         && has_coordinator
         && !is_host
         && !is_late
@@ -208,19 +223,19 @@ async fn take_part(
             hello,
         ));
     }
-    let own = seat.gpus.iter().filter_map(|index| gpus.get(*index));
-    let own = Vec::from_iter(own.map(|gpu| gpu.name.as_str()));
-    Ok(Outcome::Met(Box::new(Met {
+    let assigned_gpus = assignment.gpus.iter().filter_map(|index| gpus.get(*index));
+    let assigned_gpus = Vec::from_iter(assigned_gpus.map(|gpu| gpu.name.as_str()));
+    Ok(RendezvousOutcome::Admitted(Box::new(Admission {
         roster,
-        gpus: launch.gpus.then(|| own.join(",")),
-        seat,
+        gpus: launch.gpus.then(|| assigned_gpus.join(",")),
+        assignment,
         is_late,
         port,
         tasks,
     })))
 }
 
-fn reserve(port: u16) -> anyhow::Result<TcpSocket> {
+fn reserve_port(port: u16) -> anyhow::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     let bound = socket.bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
@@ -228,7 +243,11 @@ fn reserve(port: u16) -> anyhow::Result<TcpSocket> {
     Ok(socket)
 }
 
-fn hello(launch: &Launch, proposal: Proposal, port: u16) -> anyhow::Result<(Hello, Vec<Gpu>)> {
+fn build_hello(
+    launch: &LaunchConfig,
+    proposal: JoinProposal,
+    port: u16,
+) -> anyhow::Result<(Hello, Vec<Gpu>)> {
     let (mut problem, mut gpus) = (proposal.problem, Vec::new());
     match launch.gpus.then(|| gpus::visible(launch.slots)) {
         None => {}
@@ -237,9 +256,9 @@ fn hello(launch: &Launch, proposal: Proposal, port: u16) -> anyhow::Result<(Hell
         Some(Err(error)) => problem = problem.or(Some(format!("{error:#}"))),
     }
     let hello = Hello {
-        purpose: proposal.purpose,
-        data: proposal.data,
-        past: proposal.past,
+        purpose: proposal.work_hash,
+        data: proposal.data_hash,
+        past: proposal.history,
         problem: problem.map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect()),
         min_slots: proposal.min_slots,
         slots_per_worker: proposal.slots_per_worker,
@@ -249,17 +268,19 @@ fn hello(launch: &Launch, proposal: Proposal, port: u16) -> anyhow::Result<(Hell
         port,
         slots: launch.slots.unwrap_or(1),
         gpus: gpus.iter().map(|gpu| gpu.uuid.clone()).collect(),
-        placement: Placement::measure(launch, &proposal.env),
+        placement: TaskResources::measure(launch, &proposal.env),
         findings: proposal.findings,
         running: None,
     };
     Ok((hello, gpus))
 }
 
-/// The end of a long name, where a pod has its index, with room for a number after it.
+/// Derives a valid node name, leaving space for a numeric suffix. Keeps the end of a long name,
+/// where a pod has its index.
 fn node_name(host: &str) -> String {
     const MAX_BYTES: usize = 56;
-    let valid = |symbol: &char| symbol.is_ascii_alphanumeric() || matches!(symbol, '-' | '_');
+    let valid =
+        |character: &char| character.is_ascii_alphanumeric() || matches!(character, '-' | '_');
     let name = String::from_iter(host.chars().filter(valid));
     match name[name.len().saturating_sub(MAX_BYTES)..].trim_start_matches(['-', '_']) {
         "" => "node".to_owned(),
@@ -267,8 +288,8 @@ fn node_name(host: &str) -> String {
     }
 }
 
-fn late_seat(hello: &Hello) -> anyhow::Result<Seat> {
-    Ok(Seat {
+fn late_assignment(hello: &Hello) -> anyhow::Result<NodeAssignment> {
+    Ok(NodeAssignment {
         node: hello.host.clone().try_into()?,
         address: hello.address,
         slots: match hello.gpus.len() {

@@ -1,8 +1,9 @@
-//! The folder in which the coordinators of a run keep their logs, on a shared disk or on each node.
+//! Manages the folder with the Raft logs of a run's coordinators, on a shared disk or on each node.
 //!
-//! Each launch of a run is a new cluster, whose coordinators have the subfolders
-//! `launch-LAUNCH-ID`. The log of a run on one machine lies in the folder itself, as launch 0. A
-//! member with a coordinator shares the lock that such a run, or `convoy rm`, takes for itself.
+//! Each *launch* (start or resume) of a run is a new cluster, whose coordinators use the subfolders
+//! `launch-LAUNCH-ID`. A single-machine run keeps its log in the folder itself, as launch 0. Nodes
+//! with a coordinator hold a shared lock on the folder; single-machine runs and `convoy rm` lock it
+//! exclusively.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,25 +12,25 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use convoy_coordinator::LOCK_FILE;
 
-use super::roster::Unfinished;
+use super::roster::ResumeCandidate;
 
 const PREFIX: &str = "launch-";
-/// In a data folder.
+/// Holds the last recorded step, in each coordinator's data folder.
 const STEP_FILE: &str = ".step";
 
 #[derive(Debug)]
-pub(crate) struct Replicas {
+pub(crate) struct ReplicaFolders {
     folder: PathBuf,
     lock: Option<File>,
 }
 
-impl Replicas {
+impl ReplicaFolders {
     pub(crate) fn new(folder: PathBuf) -> Self {
         Self { folder, lock: None }
     }
 
-    /// What this node offers for the job with this number.
-    pub(crate) fn unfinished(&self, job_number: u64) -> Unfinished {
+    /// Describes the state from which this node could resume the job.
+    pub(crate) fn resume_candidate(&self, job_number: u64) -> ResumeCandidate {
         let launches = self.launches();
         let folders = launches
             .iter()
@@ -44,16 +45,16 @@ impl Replicas {
                     .unwrap_or(0),
             )),
         });
-        Unfinished {
+        ResumeCandidate {
             job_number,
             progress: progress.max(),
             newest_launch: launches.keys().copied().max().unwrap_or(0),
         }
     }
 
-    /// Notes that this coordinator holds the job's state. Logs can't be compared before the
-    /// rendezvous, as nodes that share them would lock each other out.
-    pub(super) fn note_step(&self, launch: u64, id: u64, step: u64) -> std::io::Result<()> {
+    /// Records that coordinator `id` has the job's state at `step`. The logs themselves can't be
+    /// compared before the rendezvous, because nodes that share them would lock each other out.
+    pub(super) fn record_step(&self, launch: u64, id: u64, step: u64) -> std::io::Result<()> {
         fs::write(self.data_dir(launch, id).join(STEP_FILE), step.to_string())
     }
 
@@ -67,15 +68,16 @@ impl Replicas {
     }
 
     /// The data folders of each launch before this one, the newest first.
-    pub(super) fn before(&self, launch: u64) -> Vec<Vec<PathBuf>> {
+    pub(super) fn folders_before(&self, launch: u64) -> Vec<Vec<PathBuf>> {
         let mut launches = self.launches();
         launches.retain(|earlier, _| *earlier < launch);
         launches.into_values().rev().collect()
     }
 
-    /// Frees the disk once `launch` holds the state. What stays is never preferred to that.
+    /// Deletes earlier logs once `launch` has the state. Leftovers are harmless, since the newer
+    /// launch is always preferred.
     pub(super) fn remove_before(&self, launch: u64) {
-        for folder in self.before(launch).concat() {
+        for folder in self.folders_before(launch).concat() {
             if folder != self.folder {
                 let _ = fs::remove_dir_all(folder);
                 continue;
@@ -104,12 +106,11 @@ impl Replicas {
         Ok(())
     }
 
-    /// Removes the folder of a run that is over, if no other member still uses it; else the last
-    /// of them does.
+    /// Removes the folder of a finished run, if this is the last node that uses it.
     pub(super) fn remove(self) {
         let is_last = |lock: File| lock.unlock().is_ok() && lock.try_lock().is_ok();
         if self.lock.is_some_and(is_last) {
-            // What hinders is no reason to fail a run that is over.
+            // A cleanup error should not fail a finished run.
             let _ = fs::remove_dir_all(&self.folder);
         }
     }
@@ -137,7 +138,7 @@ fn launch_number(path: &Path) -> Option<u64> {
     name.split_once('-')?.0.parse().ok()
 }
 
-/// As the journal counts them: hidden files are none.
+/// Like the journal, ignores hidden files.
 fn is_log_file(path: &Path) -> bool {
     let is_hidden = |name: &std::ffi::OsStr| name.as_encoded_bytes().starts_with(b".");
     path.is_file() && !path.file_name().is_some_and(is_hidden)

@@ -1,4 +1,5 @@
-//! What nodes say at the rendezvous, and who does what.
+//! The rendezvous messages of a multi-node run, and the assignment of names, GPUs and coordinators
+//! to its nodes. The *founder* is the coordinator that creates the cluster.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,133 +8,133 @@ use std::net::{IpAddr, SocketAddr};
 use convoy_common::ids::{InvalidId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::placement::Placement;
+use super::placement::TaskResources;
 use crate::checks::Finding;
 
-/// Fewer than three tolerate no loss, so with fewer hosts there is one.
+/// Two coordinators tolerate no failure, so fewer than three hosts get just one.
 const COORDINATORS: usize = 3;
 
-/// What a node says of itself.
+/// A node's introduction to the rendezvous host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
-    /// See [`super::Proposal`].
+    /// A hash of the work to run; see [`super::JoinProposal`] for this and the next fields.
     pub(super) purpose: String,
     pub(super) data: String,
-    pub(super) past: Past,
+    pub(super) past: RunHistory,
     pub(super) problem: Option<String>,
     pub(super) min_slots: u32,
     #[serde(default)]
     pub(super) slots_per_worker: u32,
-    /// Its Slurm task.
+    /// The Slurm task number.
     pub(super) task: Option<u32>,
-    /// Valid as a node's name.
+    /// The host name, converted to a valid node name.
     pub(super) host: String,
     pub(super) address: IpAddr,
     /// Reserved for a coordinator.
     pub(super) port: u16,
-    /// If it computes on CPUs.
+    /// Used only if `gpus` is empty.
     pub(super) slots: u32,
-    /// Otherwise the identifiers of the GPUs that it sees; other nodes of its host may see them too.
+    /// UUIDs of the visible GPUs; other nodes on the same host may see them too.
     pub(super) gpus: Vec<String>,
-    pub(super) placement: Placement,
+    pub(super) placement: TaskResources,
     pub(super) findings: Vec<Finding>,
-    /// From a member of a cluster that runs, to a host of the rendezvous that has restarted.
+    /// Set to announce a running cluster to a rendezvous host that has restarted.
     pub(super) running: Option<Roster>,
 }
 
 impl Hello {
     /// Why `other` can't work with this node, if it can't.
     pub(super) fn mismatch(&self, other: &Self) -> Option<String> {
-        let (own, their) = (&self.host, &other.host);
+        let (own_host, other_host) = (&self.host, &other.host);
         if other.purpose != self.purpose {
             return Some(format!(
-                "{their} has another spec or command than {own}: give all nodes the same, or choose another port in --rdzv-endpoint"
+                "{other_host} has another spec or command than {own_host}: give all nodes the same, or choose another port in --rdzv-endpoint"
             ));
         }
-        (other.data != self.data).then(|| format!("{their} has other data or starting weights than {own}: copy them again, as with `rsync -a --checksum --delete`"))
+        (other.data != self.data).then(|| format!("{other_host} has other data or starting weights than {own_host}: copy them again, as with `rsync -a --checksum --delete`"))
     }
 }
 
-/// What a node's folders hold of earlier runs.
+/// The earlier runs found in a node's folders.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Past {
+pub(crate) struct RunHistory {
     /// The largest job number in use.
     pub(crate) newest_job: u64,
-    /// The run that it would resume.
-    pub(crate) unfinished: Option<Unfinished>,
+    /// The run that the node would resume.
+    pub(crate) unfinished: Option<ResumeCandidate>,
 }
 
-/// Of two, the greater is the better to resume from.
+/// A node's state of an unfinished run. The greatest candidate is the best to resume from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Unfinished {
+pub(crate) struct ResumeCandidate {
     pub(crate) job_number: u64,
-    /// The newest launch whose log the node has, and the step that it last saw there; see
-    /// [`super::Replicas`].
+    /// (newest launch whose log the node has, last step recorded there); see
+    /// [`super::ReplicaFolders`].
     pub(crate) progress: Option<(u64, u64)>,
-    /// Of those that have a folder on the node.
+    /// The newest launch that has a folder on the node, even an empty one.
     pub(crate) newest_launch: u64,
 }
 
-/// What all members are told.
+/// The cluster layout, sent to all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Roster {
     pub(crate) job_number: u64,
-    /// Counts the clusters of this job, from 1.
+    /// 1 for a new run; increases with each resume.
     pub(super) launch: u64,
-    /// Keeps the coordinators of other clusters out.
+    /// A random cluster id, which keeps the coordinators of other clusters out.
     pub(super) cluster: u64,
-    /// The founder first. Their ids count from 1.
+    /// The founder comes first. Coordinator ids count from 1.
     pub(super) coordinators: Vec<(NodeId, SocketAddr)>,
-    /// Of the members at the start.
+    /// The initial number of nodes.
     pub(crate) nodes: u32,
-    /// Counted in workers, of which each may take several of one node.
+    /// Capacity in workers; a worker may take several slots of one node.
     pub(crate) slots: u32,
 }
 
-/// What one member is told.
+/// The name and resources assigned to one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Seat {
+pub(super) struct NodeAssignment {
     pub(super) node: NodeId,
     pub(super) address: IpAddr,
-    /// 0 if other nodes of its host have all its GPUs.
+    /// 0 if all its GPUs went to other nodes on the same host.
     pub(super) slots: u32,
     /// Indices into [`Hello::gpus`].
     pub(super) gpus: Vec<usize>,
-    /// None leaves it to the agent.
+    /// With `None`, the agent decides.
     pub(super) cpus_per_slot: Option<u32>,
 }
 
 impl Roster {
-    /// Also returns a seat for each hello. `claim` takes a job number above the one that it is
-    /// given, and is called unless a run is resumed.
+    /// Builds the roster and one assignment per hello. For a new run, calls `claim_job_number` to
+    /// reserve a number greater than its argument.
     pub(super) fn new(
         hellos: &[Hello],
         cluster: u64,
-        claim: impl FnOnce(u64) -> anyhow::Result<u64>,
-    ) -> anyhow::Result<(Self, Vec<Seat>)> {
-        let seats = seats(hellos)?;
-        let mut members = Vec::from_iter(hellos.iter().zip(&seats));
-        members.retain(|(_, seat)| seat.slots > 0);
+        claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+    ) -> anyhow::Result<(Self, Vec<NodeAssignment>)> {
+        let assignments = assign_nodes(hellos)?;
+        let mut members = Vec::from_iter(hellos.iter().zip(&assignments));
+        members.retain(|(_, assignment)| assignment.slots > 0);
         let (nodes, slots) = (
             members.len(),
             members
                 .iter()
-                .map(|(hello, seat)| seat.slots / hello.slots_per_worker.max(1))
+                .map(|(hello, assignment)| assignment.slots / hello.slots_per_worker.max(1))
                 .fold(0, u32::saturating_add),
         );
         members.sort_by_key(|(hello, _)| Reverse(hello.past.unfinished));
         let resumed = members.first().and_then(|(hello, _)| hello.past.unfinished);
         let (job_number, launch) = match resumed {
             Some(run) => {
-                let known = hellos.iter().filter_map(|hello| hello.past.unfinished);
-                let same = known.filter(|other| other.job_number == run.job_number);
-                // Launch 1 is always that of a new run.
-                let newest = same.fold(1, |newest, other| other.newest_launch.max(newest));
+                let candidates = hellos.iter().filter_map(|hello| hello.past.unfinished);
+                let same_job = candidates.filter(|other| other.job_number == run.job_number);
+                // Launch 1 is reserved for new runs.
+                let newest = same_job.fold(1, |newest, other| other.newest_launch.max(newest));
                 (run.job_number, newest.saturating_add(1))
             }
             None => {
                 let newest = hellos.iter().map(|hello| hello.past.newest_job).max();
-                (claim(newest.unwrap_or(0))?, 1)
+                (claim_job_number(newest.unwrap_or(0))?, 1)
             }
         };
         let mut addresses = BTreeSet::new();
@@ -143,9 +144,9 @@ impl Roster {
         } else {
             COORDINATORS
         });
-        let coordinators = members.into_iter().map(|(hello, seat)| {
+        let coordinators = members.into_iter().map(|(hello, assignment)| {
             (
-                seat.node.clone(),
+                assignment.node.clone(),
                 SocketAddr::new(hello.address, hello.port),
             )
         });
@@ -157,29 +158,31 @@ impl Roster {
             nodes: u32::try_from(nodes)?,
             slots,
         };
-        Ok((roster, seats))
+        Ok((roster, assignments))
     }
 
-    pub(crate) fn resumes(&self) -> bool {
+    pub(crate) fn is_resume(&self) -> bool {
         self.launch > 1
     }
 }
 
-/// `host`, or else `host-2` and so on.
+/// The first unused name among `host`, `host-2`, and so on.
 fn free_name(host: &str, is_taken: impl Fn(&str) -> bool) -> Result<NodeId, InvalidId> {
     let numbered = (2_u32..).map(|number| format!("{host}-{number}"));
     let mut names = [host.to_owned()].into_iter().chain(numbered);
     NodeId::try_from(names.find(|name| !is_taken(name)).unwrap_or_default())
 }
 
-/// A GPU that several nodes see goes to the one that has the fewest so far.
-pub(super) fn seats(hellos: &[Hello]) -> Result<Vec<Seat>, InvalidId> {
-    let (mut seats, mut names) = (Vec::new(), BTreeSet::new());
-    let mut seen_by: BTreeMap<(IpAddr, &str), Vec<(usize, usize)>> = BTreeMap::new();
+/// Gives each node a unique name and its slots. A GPU that several nodes see goes to the one with
+/// the fewest so far.
+pub(super) fn assign_nodes(hellos: &[Hello]) -> Result<Vec<NodeAssignment>, InvalidId> {
+    let (mut assignments, mut names) = (Vec::new(), BTreeSet::new());
+    // (host address, GPU UUID) -> [(node index, index in that node's GPU list)].
+    let mut visible_to: BTreeMap<(IpAddr, &str), Vec<(usize, usize)>> = BTreeMap::new();
     for (member, hello) in hellos.iter().enumerate() {
         let node = free_name(&hello.host, |name| names.contains(name))?;
         names.insert(node.to_string());
-        seats.push(Seat {
+        assignments.push(NodeAssignment {
             node,
             address: hello.address,
             slots: if hello.gpus.is_empty() {
@@ -191,22 +194,22 @@ pub(super) fn seats(hellos: &[Hello]) -> Result<Vec<Seat>, InvalidId> {
             cpus_per_slot: None,
         });
         for (index, uuid) in hello.gpus.iter().enumerate() {
-            seen_by
+            visible_to
                 .entry((hello.address, uuid))
                 .or_default()
                 .push((member, index));
         }
     }
-    for viewers in seen_by.into_values() {
-        let fewest = viewers
+    for candidates in visible_to.into_values() {
+        let least_loaded = candidates
             .into_iter()
-            .min_by_key(|(member, _)| seats[*member].slots);
-        if let Some((member, index)) = fewest {
-            seats[member].slots += 1;
-            seats[member].gpus.push(index);
+            .min_by_key(|(member, _)| assignments[*member].slots);
+        if let Some((member, index)) = least_loaded {
+            assignments[member].slots += 1;
+            assignments[member].gpus.push(index);
         }
     }
-    Ok(seats)
+    Ok(assignments)
 }
 
 #[cfg(test)]
@@ -217,7 +220,7 @@ mod tests {
         Hello {
             purpose: String::new(),
             data: String::new(),
-            past: Past::default(),
+            past: RunHistory::default(),
             problem: None,
             min_slots: 1,
             slots_per_worker: 1,
@@ -227,13 +230,13 @@ mod tests {
             port: 7_000,
             slots: 1,
             gpus: gpus.iter().map(|gpu| (*gpu).to_owned()).collect(),
-            placement: Placement::default(),
+            placement: TaskResources::default(),
             findings: Vec::new(),
             running: None,
         }
     }
 
-    fn roster(hellos: &[Hello]) -> (Roster, Vec<Seat>) {
+    fn roster(hellos: &[Hello]) -> (Roster, Vec<NodeAssignment>) {
         Roster::new(hellos, 9, |newest| Ok(newest + 1)).unwrap()
     }
 
@@ -247,9 +250,9 @@ mod tests {
 
     #[test]
     fn three_coordinators_need_three_hosts() {
-        let (two, seats) = roster(&[1, 1, 2].map(|host| hello(host, &[])));
+        let (two, assignments) = roster(&[1, 1, 2].map(|host| hello(host, &[])));
         assert_eq!((coordinators(&two), two.slots), (vec!["n1"], 3));
-        assert_eq!(seats[1].node.as_str(), "n1-2");
+        assert_eq!(assignments[1].node.as_str(), "n1-2");
         let (four, _) = roster(&[1, 1, 2, 3, 4].map(|host| hello(host, &[])));
         assert_eq!(coordinators(&four), ["n1", "n2", "n3"]);
     }
@@ -258,8 +261,12 @@ mod tests {
     fn gpu_that_several_tasks_see_gets_one_worker() {
         let shared = hello(1, &["GPU-a", "GPU-b"]);
         let tasks = [shared.clone(), shared.clone(), shared, hello(2, &["GPU-c"])];
-        let (roster, seats) = roster(&tasks);
-        let gpus = Vec::from_iter(seats.iter().map(|seat| seat.gpus.as_slice()));
+        let (roster, assignments) = roster(&tasks);
+        let gpus = Vec::from_iter(
+            assignments
+                .iter()
+                .map(|assignment| assignment.gpus.as_slice()),
+        );
         assert_eq!(gpus, [&[0][..], &[1], &[], &[0]]);
         assert_eq!((roster.nodes, roster.slots), (3, 3));
     }
@@ -267,7 +274,7 @@ mod tests {
     #[test]
     fn worker_of_two_gpus_needs_them_on_one_node() {
         let mut hellos = [hello(1, &["a", "b", "c"]), hello(2, &["d"])];
-        hellos.iter_mut().for_each(|one| one.slots_per_worker = 2);
+        hellos.iter_mut().for_each(|node| node.slots_per_worker = 2);
         assert_eq!(roster(&hellos).0.slots, 1);
     }
 
@@ -276,16 +283,16 @@ mod tests {
         let mut hellos = [1, 2].map(|host| hello(host, &[]));
         hellos[1].past.newest_job = 6;
         let (roster, _) = roster(&hellos);
-        assert_eq!((roster.job_number, roster.resumes()), (7, false));
+        assert_eq!((roster.job_number, roster.is_resume()), (7, false));
     }
 
     #[test]
-    fn node_with_the_newest_log_founds_the_next_cluster() {
+    fn node_with_the_newest_log_becomes_the_founder() {
         let mut hellos = [1, 2, 3].map(|host| hello(host, &[]));
         // The first was lost early, and the second has only the empty folder of a failed launch.
-        let offers = [(Some((2, 10)), 2), (None, 3), (Some((2, 900)), 2)];
-        for (hello, (progress, newest_launch)) in hellos.iter_mut().zip(offers) {
-            hello.past.unfinished = Some(Unfinished {
+        let candidates = [(Some((2, 10)), 2), (None, 3), (Some((2, 900)), 2)];
+        for (hello, (progress, newest_launch)) in hellos.iter_mut().zip(candidates) {
+            hello.past.unfinished = Some(ResumeCandidate {
                 job_number: 4,
                 progress,
                 newest_launch,

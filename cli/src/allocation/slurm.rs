@@ -1,4 +1,5 @@
-//! What `srun` tells its tasks, and the two files by which they find each other.
+//! Reads the Slurm job step from `srun`'s environment variables, and manages the key and endpoint
+//! files through which its tasks find each other.
 
 use std::env;
 use std::fs::{self, File};
@@ -7,29 +8,29 @@ use std::path::{Path, PathBuf};
 
 use convoy_access::Nonce;
 
-/// Step numbers from here on are those of batch scripts and of the shells of `salloc`.
+/// Step ids from this value up denote batch scripts and `salloc` shells.
 const FIRST_SPECIAL_STEP: u64 = 0xffff_fff0;
 
-/// Two names with a port each.
+/// Ample for two `HOST:PORT` lines.
 const MAX_ENDPOINTS_BYTES: u64 = 4_096;
 
 /// The job step that this process is a task of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Step {
+pub(crate) struct SlurmStep {
     pub(crate) job: u64,
     number: u64,
     /// How often the job was requeued.
     pub(crate) restarts: u64,
-    /// From 0.
+    /// This task's index, from 0.
     pub(crate) task: u32,
     pub(crate) tasks: u32,
     pub(super) hosts: u32,
-    /// Tasks of the step that don't run this command, as it was typed into a shell.
+    /// Tasks that don't run this command, because it was typed into an `srun --pty` shell.
     pub(super) absent_tasks: u32,
 }
 
-impl Step {
-    /// None outside `srun`, also in a batch script.
+impl SlurmStep {
+    /// `None` outside `srun`, including directly in a batch script.
     pub(crate) fn from_env() -> Option<Self> {
         let mut step = Self::from_variables(|name| env::var(name).ok())?;
         if step.task == 0 && env::var_os("SLURM_PTY_PORT").is_some() && is_shell_job() {
@@ -61,8 +62,9 @@ impl Step {
     }
 }
 
-/// Whether an interactive shell has given this command a process group of its own. Scripts that all
-/// tasks run don't, and the tasks of a nested `srun` inherit `SLURM_PTY_PORT` but no terminal.
+/// Whether an interactive shell started this command: it has a terminal and its own process group.
+/// Scripts create no such group, and tasks of a nested `srun` inherit `SLURM_PTY_PORT` but no
+/// terminal.
 fn is_shell_job() -> bool {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The fields after the program's name; see proc_pid_stat(5).
@@ -70,7 +72,7 @@ fn is_shell_job() -> bool {
     matches!(Vec::from_iter(fields)[..], [_, _, group, session, tty, ..] if tty != "0" && group != session)
 }
 
-/// Written by task 0 into the work folder, which all nodes share, and readable by its user only.
+/// Files that task 0 writes to the shared work folder, readable only by their owner.
 #[derive(Clone, Debug)]
 pub(super) struct StepFiles {
     pub(super) key: PathBuf,
@@ -96,8 +98,7 @@ impl StepFiles {
 
     /// Empty until task 0 has written them.
     pub(super) fn read_endpoints(&self) -> Vec<String> {
-        // An NFS client remembers for a minute that a name did not exist, unless it opens the
-        // folder.
+        // NFS clients cache a failed lookup for a minute; opening the folder refreshes the cache.
         drop(self.endpoints.parent().map(fs::read_dir));
         let mut text = String::new();
         let read = |file: File| file.take(MAX_ENDPOINTS_BYTES).read_to_string(&mut text);
@@ -119,8 +120,8 @@ impl StepFiles {
 mod tests {
     use super::*;
 
-    fn step(step_id: Option<&str>) -> Option<Step> {
-        Step::from_variables(|name| match name {
+    fn step(step_id: Option<&str>) -> Option<SlurmStep> {
+        SlurmStep::from_variables(|name| match name {
             "SLURM_STEP_ID" => step_id.map(str::to_owned),
             "SLURM_RESTART_COUNT" => None,
             _ => Some("3".to_owned()),

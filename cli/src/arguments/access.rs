@@ -1,4 +1,4 @@
-//! What can be typed about ways into a cluster.
+//! Arguments of `convoy dashboard`, `token`, `login` and `user`.
 
 use std::error::Error;
 use std::str::FromStr;
@@ -11,30 +11,33 @@ use convoy_common::accounts::Role;
 use convoy_common::ids::{InvalidId, UserName};
 use convoy_common::limits::MAX_LIFETIME_S;
 
-use super::OutputForm;
-use crate::job_place::JobPlace;
+use super::OutputFormat;
+use crate::job_locator::JobLocator;
 
 #[derive(Debug, Args)]
 pub(crate) struct DashboardArguments {
-    /// Only print the address. If the cluster needs a token, the address signs in for twelve hours.
+    /// Only print the URL. If the cluster needs a token, the URL includes one that is valid for
+    /// twelve hours.
     #[arg(long)]
     pub(crate) print: bool,
     /// Allow read access only.
     #[arg(long)]
     pub(crate) read_only: bool,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TokenArguments {
-    /// Hours until it expires. It ends earlier with your own token, or when you are revoked; one made with a cluster key ends only with that key.
+    /// Hours until the token expires. It also ends when your own token does or your user is
+    /// revoked; one issued with a cluster key can be revoked only by replacing that key.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=MAX_HOURS))]
     pub(crate) hours: u32,
     /// Allow read access only.
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// For the metrics of agents. Coordinators refuse it, so a node gains nothing by it; a cluster with a key ignores this.
+    /// Issue a token for the agents' metrics. Coordinators reject it, so a node can't misuse it.
+    /// Ignored by clusters that use a cluster key.
     #[arg(long)]
     pub(crate) for_agents: bool,
     #[command(flatten)]
@@ -49,7 +52,7 @@ pub(crate) struct LoginArguments {
     /// The token from `convoy user add`; by default it is read from standard input.
     #[arg(long)]
     pub(crate) token: Option<String>,
-    /// Name for --cluster, at the first login; by default the cluster's own.
+    /// The name to use with --cluster, set at the first login; defaults to the cluster's name.
     #[arg(long)]
     pub(crate) name: Option<String>,
 }
@@ -64,9 +67,9 @@ pub(crate) struct UserArguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Add a user, and print the line with which they log in.
+    /// Add a user, and print their login command.
     Add {
-        /// Their name; a revoked one can be added again, and keeps its jobs.
+        /// User name. A revoked user can be added again, and keeps their jobs.
         #[arg(value_parser = user_name)]
         name: UserName,
         /// A viewer reads, a member also manages their own jobs, an admin everything.
@@ -79,12 +82,12 @@ pub(crate) enum UserCommand {
     /// List the users.
     Ls {
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-        output: OutputForm,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
-    /// End all tokens, sessions and the quota of a user, and list their open jobs.
+    /// Revoke a user's tokens, sessions and quota, and list their open jobs.
     Revoke {
-        /// Their name.
+        /// The user's name.
         #[arg(value_parser = user_name)]
         name: UserName,
     },
@@ -92,27 +95,27 @@ pub(crate) enum UserCommand {
 
 pub(super) const MAX_HOURS: i64 = MAX_LIFETIME_S.cast_signed() / 3_600;
 
-/// Where coordinators listen unless they are told otherwise.
+/// The coordinators' default port.
 pub(crate) const DEFAULT_PORT: u16 = 7700;
 
-/// The scheme and the port may be left out.
+/// Parses a coordinator address; the scheme and port are optional.
 pub(super) fn address(text: &str) -> Result<CoordinatorAddress, InvalidAddress> {
-    let full = if text.contains("://") {
+    let url = if text.contains("://") {
         text.to_owned()
     } else {
         format!("http://{text}")
     };
-    full.parse()
-        .or_else(|error| format!("{full}:{DEFAULT_PORT}").parse().map_err(|_| error))
+    url.parse()
+        .or_else(|error| format!("{url}:{DEFAULT_PORT}").parse().map_err(|_| error))
 }
 
 pub(super) fn user_name(text: &str) -> Result<UserName, InvalidId> {
     UserName::try_from(text.to_owned())
 }
 
-pub(super) fn one_of<T>(words: &'static [&'static str]) -> impl TypedValueParser<Value = T>
+pub(super) fn one_of<T>(values: &'static [&'static str]) -> impl TypedValueParser<Value = T>
 where
     T: FromStr<Err: Error + Send + Sync + 'static> + Clone + Send + Sync + 'static,
 {
-    PossibleValuesParser::new(words).try_map(|word| word.parse())
+    PossibleValuesParser::new(values).try_map(|value| value.parse())
 }

@@ -1,4 +1,4 @@
-//! What can be typed about checkpoints.
+//! Arguments of `convoy checkpoint` and `convoy fetch`.
 
 use std::path::PathBuf;
 
@@ -6,12 +6,12 @@ use clap::{Args, Subcommand};
 use convoy_cli::arguments::job_id;
 use convoy_common::ids::JobId;
 
-use super::OutputForm;
-use crate::job_place::JobPlace;
+use super::OutputFormat;
+use crate::job_locator::JobLocator;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckpointCommand {
-    /// List the checkpoints of a job and their places.
+    /// List the checkpoints of a job and their locations.
     #[command(visible_alias = "list")]
     Ls(LsArguments),
     /// Verify a checkpoint and write its model as one .safetensors file.
@@ -36,7 +36,7 @@ pub(crate) struct ExportArguments {
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ pub(crate) struct ShowArguments {
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -55,10 +55,10 @@ pub(crate) struct LsArguments {
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-    pub(crate) output: OutputForm,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    pub(crate) output: OutputFormat,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -66,7 +66,8 @@ pub(crate) struct FetchArguments {
     /// Job id, as `convoy ps` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// File to write, or folder for a file that is named after the job and the step; the current folder by default.
+    /// Output file, or a folder in which to name it after the job and step; defaults to the current
+    /// folder.
     #[arg(long, value_name = "FILE|FOLDER")]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
@@ -75,17 +76,17 @@ pub(crate) struct FetchArguments {
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
-/// Which checkpoint of a job.
+/// Selects one of a job's checkpoints.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct CheckpointChoice {
     /// Step of the checkpoint, as `convoy checkpoint ls` prints it; the newest one by default.
     #[arg(long)]
     pub(crate) step: Option<u64>,
-    /// Take the best checkpoint instead: that with the highest accuracy, unless `training.best_by` names something else.
-    /// If that was not kept (`checkpoints.keep_best`), the best of the kept ones, with a warning.
+    /// Use the best checkpoint, by accuracy or by `training.best_by`. If it was not kept
+    /// (`checkpoints.keep_best`), use the best remaining one, with a warning.
     #[arg(long, conflicts_with = "step")]
     pub(crate) best: bool,
 }

@@ -1,4 +1,5 @@
-//! What can be typed about a cluster: which one it is, and who coordinates it.
+//! Arguments of `convoy cluster`: creating a cluster, and managing its join tokens and
+//! coordinators.
 
 use std::path::PathBuf;
 
@@ -10,9 +11,9 @@ use convoy_common::ids::NodeId;
 
 use super::access::{MAX_HOURS, one_of};
 use super::jobs::node_id;
-use super::{InitArguments, OutputForm};
+use super::{InitArguments, OutputFormat};
 
-/// Enough to set a cluster up, as in kubeadm.
+/// Long enough to set up a cluster; the same default as kubeadm.
 pub(crate) const JOIN_TOKEN_HOURS: u32 = 24;
 
 #[derive(Debug, Args)]
@@ -25,73 +26,75 @@ pub(crate) struct ClusterArguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Make this host the first coordinator of a new cluster, and print the lines for the others.
+    /// Make this host the first coordinator of a new cluster, and print the join commands for other
+    /// hosts.
     Init(InitArguments),
     #[command(flatten)]
     Running(ClusterRequest),
 }
 
-/// What is asked of a cluster that runs.
+/// Subcommands that act on a running cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterRequest {
-    /// Print a line with which hosts join.
+    /// Issue a join token, and print the command with which hosts join.
     Token {
-        /// What they become. A coordinator can do everything, so guard its token well.
+        /// Role of the joining hosts. A coordinator has full control, so keep its token safe.
         #[arg(value_parser = one_of::<HostRole>(&["node", "coordinator"]))]
         role: HostRole,
-        /// Hours until it expires.
+        /// Hours until the token expires.
         #[arg(long, default_value_t = JOIN_TOKEN_HOURS, value_parser = clap::value_parser!(u32).range(1..=MAX_HOURS))]
         hours: u32,
     },
-    /// End all join tokens; hosts that have joined stay.
+    /// Revoke all join tokens; hosts that have joined are not affected.
     RevokeTokens,
-    /// End the certificate and the sessions of a node at once, and all join tokens.
+    /// Immediately revoke a node's certificate and sessions, and all join tokens.
     RevokeNode {
-        /// Its name, as `convoy nodes` prints it.
+        /// Name of the node, as `convoy nodes` prints it.
         #[arg(value_parser = node_id)]
         node: NodeId,
     },
-    /// Show the leader and the state of the others.
+    /// Show the leader and the state of each coordinator.
     Status {
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-        output: OutputForm,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
     /// Add a coordinator that was started with `join = true`.
     Add {
-        /// Its id, which must be new.
+        /// The coordinator's id, which must be new.
         id: u64,
-        /// Its address, http://HOST:PORT.
+        /// The coordinator's address, http://HOST:PORT.
         address: CoordinatorAddress,
     },
-    /// Remove a coordinator for good.
+    /// Remove a coordinator permanently.
     Remove {
-        /// Its id.
+        /// The coordinator's id.
         id: u64,
     },
     /// Replace a coordinator by a new one that was started with `join = true`.
     Replace {
-        /// The id of the old one, which may be dead.
+        /// Id of the old coordinator, which may be down.
         old: u64,
-        /// The id of the new one, which no other ever had.
+        /// Id of the new coordinator; it must never have been used.
         new: u64,
-        /// The address of the new one, http://HOST:PORT.
+        /// Address of the new coordinator, http://HOST:PORT.
         address: CoordinatorAddress,
-        /// Timeout in seconds; the same command continues later.
+        /// Timeout in seconds; rerun the command to continue after a timeout.
         #[arg(long, default_value_t = 600)]
         timeout_s: u64,
     },
     /// Save the state of the cluster, for `convoy-coordinator --recover-from`.
     Backup {
-        /// Where to write it; an existing file is replaced once the backup is complete.
+        /// Output file; an existing one is replaced once the backup is complete.
         file: PathBuf,
-        /// Take it from any coordinator, also without a leader. It may lack the newest changes.
+        /// Accept a backup from any coordinator, even without a leader. It may lack the newest
+        /// changes.
         #[arg(long)]
         stale: bool,
     },
     /// Make another coordinator the leader.
     TransferLeader {
-        /// Its id; by default the one with the most complete log.
+        /// Id of the new leader; by default the coordinator with the most complete log.
         #[arg(long)]
         to: Option<u64>,
     },

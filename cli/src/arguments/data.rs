@@ -1,4 +1,4 @@
-//! What can be typed about images alone.
+//! Arguments of `convoy data check`, `pack` and `show`.
 
 use std::path::PathBuf;
 
@@ -8,11 +8,11 @@ use convoy_data::LayoutChoices;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {
-    /// Decode every image, and name those that can't be.
+    /// Decode every image, and list those that fail.
     Check(CheckArguments),
     /// Pack images into tar shards (WebDataset), which file servers and other loaders read faster.
     Pack(PackArguments),
-    /// Draw samples of a spec as the network gets them, with their classes, masks and boxes.
+    /// Render a spec's samples as the network receives them, with their classes, masks and boxes.
     Show(ShowDataArguments),
 }
 
@@ -43,7 +43,7 @@ impl ReadingArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArguments {
-    /// The dataset, as `convoy new` takes it.
+    /// The dataset, in any form that `convoy new` accepts.
     pub(crate) folder: PathBuf,
     #[command(flatten)]
     pub(crate) reading: ReadingArguments,
@@ -51,7 +51,7 @@ pub(crate) struct CheckArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct PackArguments {
-    /// The dataset, as `convoy new` takes it.
+    /// The dataset, in any form that `convoy new` accepts.
     pub(crate) folder: PathBuf,
     #[command(flatten)]
     pub(crate) reading: ReadingArguments,
@@ -61,7 +61,8 @@ pub(crate) struct PackArguments {
     /// Size of a shard, in megabytes.
     #[arg(long, value_name = "MB", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(crate) shard_mb: u64,
-    /// Scale larger images down to this longest side, in pixels: about 400 is enough for training with 224, and loads faster.
+    /// Scale larger images down to this longest side, in pixels: about 400 is enough for training
+    /// with 224, and loads faster.
     #[arg(long, value_name = "PX", value_parser = clap::value_parser!(u32).range(16..=50_000))]
     pub(crate) longest_side: Option<u32>,
 }
@@ -76,7 +77,7 @@ pub(crate) struct ShowDataArguments {
     /// How many samples to draw.
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) count: u32,
-    /// Draw other samples, augmented otherwise [default: training.seed].
+    /// Seed for choosing and augmenting the samples [default: training.seed].
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
     /// The PNG file to write [default: NAME-SPLIT.png, with the name of the job].
@@ -91,7 +92,7 @@ pub(crate) enum SplitName {
     Validation,
 }
 
-/// Any other name is a slip, and might replace the spec.
+/// Rejects other extensions, which are probably mistakes and could overwrite the spec.
 fn png_file(text: &str) -> Result<PathBuf, &'static str> {
     match text.to_lowercase().ends_with(".png") {
         true => Ok(text.into()),

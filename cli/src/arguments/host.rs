@@ -1,4 +1,4 @@
-//! What can be typed to make this host part of a cluster.
+//! Arguments of `convoy cluster init` and `convoy join`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -14,10 +14,12 @@ use super::jobs::node_id;
 /// How the coordinator or agent of this host is run.
 #[derive(Debug, Args)]
 pub(crate) struct HostOptions {
-    /// IP address at which other hosts reach this one; by default that of the route to them.
+    /// IP address at which other hosts reach this one; by default the source address of the route
+    /// to them.
     #[arg(long, value_name = "IP")]
     pub(crate) advertise: Option<IpAddr>,
-    /// Address and port that a coordinator listens on; by default port 7700 of --advertise, or of all interfaces.
+    /// Address and port that a coordinator listens on; by default port 7700 of --advertise, or of
+    /// all interfaces.
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) listen: Option<SocketAddr>,
     /// Folder for configuration, credentials and data; by default ~/.local/state/convoy.
@@ -26,7 +28,8 @@ pub(crate) struct HostOptions {
     /// Set up and start the systemd unit of the .deb, instead of running in the foreground.
     #[arg(long, conflicts_with = "dir")]
     pub(crate) systemd: bool,
-    /// Give credentials to the coordinator or agent that runs with this file and a cluster key; nothing is started.
+    /// Add credentials to the existing coordinator or agent that uses this configuration file and a
+    /// cluster key; starts nothing.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["dir", "systemd"])]
     pub(crate) config: Option<PathBuf>,
 }
@@ -36,7 +39,7 @@ pub(crate) struct InitArguments {
     /// Name of a new cluster; by default convoy.
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// Name of the first admin, as whom you are logged in; by default admin.
+    /// Name of the first admin, whom you will be logged in as; by default admin.
     #[arg(long, value_name = "NAME", value_parser = user_name)]
     pub(crate) admin: Option<UserName>,
     #[command(flatten)]
@@ -48,19 +51,21 @@ pub(crate) struct JoinArguments {
     /// Any coordinator, HOST or HOST:PORT.
     #[arg(value_parser = address)]
     pub(crate) address: CoordinatorAddress,
-    /// A token from `convoy cluster init` or `convoy cluster token`; by default it is read from standard input.
+    /// A token from `convoy cluster init` or `convoy cluster token`; by default it is read from
+    /// standard input.
     #[arg(long)]
     pub(crate) token: Option<String>,
-    /// Name of a node; by default that of this host.
+    /// Name of the node; by default the host name.
     #[arg(long, value_parser = node_id)]
     pub(crate) name: Option<NodeId>,
     /// Workers that a node runs at once; by default one for each GPU, or else for each CPU.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
     pub(crate) slots: Option<u32>,
-    /// Train on CPUs although this host has GPUs.
+    /// Train on CPUs even if this host has GPUs.
     #[arg(long)]
     pub(crate) no_gpus: bool,
-    /// A folder or address prefix that the jobs of members may use on a node; can be repeated.
+    /// A folder or URL prefix that jobs of users with the member role may use on this node; can be
+    /// repeated.
     #[arg(long = "member-folder", value_name = "FOLDER")]
     pub(crate) member_folders: Vec<String>,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! What can be typed about the jobs and nodes of a cluster.
+//! Arguments of the commands that manage a cluster's jobs and nodes, such as `submit`, `ps` and
+//! `drain`.
 
 use clap::Args;
 use convoy_cli::arguments::{ClusterFlags, job_id, label};
@@ -7,29 +8,29 @@ use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
 
 use super::access::user_name;
-use super::{ListForm, OutputForm};
-use crate::job_place::JobPlace;
+use super::{ListFormat, OutputFormat};
+use crate::job_locator::JobLocator;
 use crate::spec_source::SpecSource;
 
-const SUBMITTED_SPEC: &str = "The job spec, a TOML file. Its relative paths start from the work folder of each node; data and \
+const SPEC_HELP: &str = "The job spec, a TOML file. Its relative paths start from the work folder of each node; data and \
                               weights that no node has are uploaded from beside the spec";
 
 #[derive(Debug, Args)]
-#[command(mut_arg("path", |spec| spec.help(SUBMITTED_SPEC)))]
+#[command(mut_arg("path", |spec| spec.help(SPEC_HELP)))]
 pub(crate) struct SubmitArguments {
     #[command(flatten)]
     pub(crate) spec: SpecSource,
     /// Number of workers, or a range: the job starts with at least MIN, grows into idle slots and
-    /// shrinks to make room.
+    /// shrinks when other jobs need them.
     #[arg(long, value_name = "N|MIN:MAX")]
     pub(crate) workers: WorkerRange,
-    /// Jobs of a lower priority shrink or pause to make room.
+    /// Lower-priority jobs shrink or pause to free slots for this one.
     #[arg(long, value_name = "high|normal|low", default_value_t)]
     pub(crate) priority: Priority,
     /// Use only nodes with this label, such as gpu=h100; may be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     pub(crate) require: Vec<(String, String)>,
-    /// Upload the data and weights of this machine also if the nodes have files under the same paths.
+    /// Upload this machine's data and weights even if the nodes have files at the same paths.
     #[arg(long)]
     pub(crate) upload: bool,
     /// Follow the job to its end, with the exit codes of `convoy run`; Ctrl-C cancels it.
@@ -51,8 +52,8 @@ pub(crate) struct PsArguments {
     #[arg(long, value_name = "USER", value_parser = user_name)]
     pub(crate) owner: Option<UserName>,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
-    pub(crate) output: ListForm,
+    #[arg(short, long, value_enum, default_value_t = ListFormat::Table)]
+    pub(crate) output: ListFormat,
     #[command(flatten)]
     pub(crate) coordinators: ClusterFlags,
 }
@@ -60,8 +61,8 @@ pub(crate) struct PsArguments {
 #[derive(Debug, Args)]
 pub(crate) struct NodesArguments {
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
-    pub(crate) output: ListForm,
+    #[arg(short, long, value_enum, default_value_t = ListFormat::Table)]
+    pub(crate) output: ListFormat,
     #[command(flatten)]
     pub(crate) coordinators: ClusterFlags,
 }
@@ -71,13 +72,13 @@ pub(crate) struct DrainArguments {
     /// Name of the node, as `convoy nodes` prints it.
     #[arg(value_parser = node_id)]
     pub(crate) node: NodeId,
-    /// Reason, shown to everyone who looks at it later.
+    /// Reason to show in the node's status.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy drain` asked")]
     pub(crate) reason: String,
     /// Let the node accept workers again.
     #[arg(long, conflicts_with = "reason")]
     pub(crate) undo: bool,
-    /// Wait until the node's disk is no longer needed, or fail with what would be lost.
+    /// Wait until the node's disk is no longer needed, or fail and report what would be lost.
     #[arg(long, conflicts_with = "undo")]
     pub(crate) wait: bool,
     #[command(flatten)]
@@ -89,7 +90,7 @@ pub(crate) struct ForgetArguments {
     /// Name of the node, as `convoy nodes` prints it.
     #[arg(value_parser = node_id)]
     pub(crate) node: NodeId,
-    /// Forget it even if it has the only copy of a checkpoint.
+    /// Remove the node even if it has the only copy of a checkpoint.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -102,10 +103,10 @@ pub(crate) struct DescribeArguments {
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
-    pub(crate) output: ListForm,
+    #[arg(short, long, value_enum, default_value_t = ListFormat::Table)]
+    pub(crate) output: ListFormat,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -116,7 +117,7 @@ pub(crate) struct CancelArguments {
     /// Cancel all open jobs of this user.
     #[arg(long, value_name = "USER", conflicts_with = "jobs", value_parser = user_name)]
     pub(crate) owner: Option<UserName>,
-    /// Reason, shown to everyone who looks at it later.
+    /// Reason to show in the job's status.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy cancel` asked")]
     pub(crate) reason: String,
     #[command(flatten)]
@@ -128,7 +129,7 @@ pub(crate) struct PauseArguments {
     /// Job ids, as `convoy ps` prints them.
     #[arg(value_name = "JOB", required = true, value_parser = job_id)]
     pub(crate) jobs: Vec<JobId>,
-    /// Reason, shown to everyone who looks at it later.
+    /// Reason to show in the job's status.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy pause` asked")]
     pub(crate) reason: String,
     #[command(flatten)]
@@ -140,7 +141,7 @@ pub(crate) struct ResumeArguments {
     /// Job id, as `convoy ps --all` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// Discard its state and checkpoints, and start from the first step.
+    /// Discard the job's state and checkpoints, and start from the first step.
     #[arg(long)]
     pub(crate) from_start: bool,
     #[command(flatten)]
@@ -176,15 +177,15 @@ pub(crate) struct EventsArguments {
     /// Only events of this job.
     #[arg(long, value_name = "ID", value_parser = job_id)]
     pub(crate) job: Option<JobId>,
-    /// Start after the event with this number, the first column; 0 for the oldest one that is kept.
+    /// Start after this event number (the first column); 0 starts at the oldest retained event.
     #[arg(long, value_name = "NUMBER", conflicts_with = "tail")]
     pub(crate) since_event: Option<u64>,
-    /// Start with the newest events.
-    #[arg(long, value_name = "EVENTS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=MAX_NEWEST_EVENTS))]
+    /// Start with this many recent events.
+    #[arg(long, value_name = "EVENTS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=MAX_TAIL_EVENTS))]
     pub(crate) tail: u32,
     /// Output format; JSON has one object per line.
-    #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-    pub(crate) output: OutputForm,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    pub(crate) output: OutputFormat,
     #[command(flatten)]
     pub(crate) coordinators: ClusterFlags,
 }
@@ -198,8 +199,8 @@ pub(crate) struct TopArguments {
     pub(crate) coordinators: ClusterFlags,
 }
 
-/// One answer of a coordinator has no room for more.
-const MAX_NEWEST_EVENTS: i64 = 1_000;
+/// The limit of a single coordinator response.
+const MAX_TAIL_EVENTS: i64 = 1_000;
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditArguments {
@@ -207,10 +208,10 @@ pub(crate) struct AuditArguments {
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-    pub(crate) output: OutputForm,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    pub(crate) output: OutputFormat,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -218,10 +219,10 @@ pub(crate) struct ResubmitArguments {
     /// Job id, as `convoy ps` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// Number of workers, or a range; the same as before by default.
+    /// Number of workers, or a range; defaults to the original job's.
     #[arg(long, value_name = "N|MIN:MAX")]
     pub(crate) workers: Option<WorkerRange>,
-    /// The same as before by default.
+    /// Defaults to the original job's priority.
     #[arg(long, value_name = "high|normal|low")]
     pub(crate) priority: Option<Priority>,
     /// Run another user's spec with your rights as an admin, without the limits on members' jobs.

@@ -1,4 +1,4 @@
-//! What the pods of the Helm chart run.
+//! Arguments of `convoy kubernetes`, the entry points for the pods of the Helm chart.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -11,7 +11,8 @@ use super::jobs::node_id;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KubernetesCommand {
-    /// Start a coordinator: with its data, or else in the place of the one that had its address.
+    /// Start a coordinator from its existing data, or else as a replacement for the one that had
+    /// its address.
     Coordinator(Box<CoordinatorPod>),
     /// Get a certificate, and start an agent.
     Agent(AgentPod),
@@ -31,10 +32,10 @@ pub(crate) struct CoordinatorPod {
     /// Folder on the pod's volume.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) dir: PathBuf,
-    /// Where the others reach this pod, http://HOST:PORT.
+    /// Address at which other pods reach this one, http://HOST:PORT.
     #[arg(long)]
     pub(crate) address: CoordinatorAddress,
-    /// The same of all coordinators, separated by commas. Only the first may create the cluster.
+    /// Comma-separated addresses of all coordinators. Only the first may create the cluster.
     #[arg(long, value_name = "ADDRESSES")]
     pub(crate) coordinators: Endpoints,
     /// The Secret, in the pod's namespace, that is filled when the cluster is created.

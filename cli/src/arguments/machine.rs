@@ -1,4 +1,4 @@
-//! What can be typed to set a machine up and try it.
+//! Arguments of `convoy demo`, `setup` and `doctor`.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,8 @@ use convoy_cli::arguments::{ClusterFlags, RendezvousFlags};
 
 #[derive(Debug, Args)]
 pub(crate) struct DemoArguments {
-    /// A folder that has the four .gz files of Fashion-MNIST; by default they are downloaded (31 MB).
+    /// A folder that has the four .gz files of Fashion-MNIST; by default they are downloaded (31
+    /// MB).
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data: Option<PathBuf>,
     /// Continue a demo that was interrupted.
@@ -17,20 +18,22 @@ pub(crate) struct DemoArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct SetupArguments {
-    /// For all users and services of this machine, as root.
+    /// Install for all users and services of this machine; needs root.
     #[arg(long)]
     pub(crate) system: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArguments {
-    /// Folder with this host's agent.toml and coordinator.toml, which name its ports and its disk; /etc/convoy by default.
+    /// Folder with this host's agent.toml and coordinator.toml, which name its ports and its disk;
+    /// /etc/convoy by default.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) config_dir: Option<PathBuf>,
-    /// Measure the disk of this folder; by default the coordinator's data_dir, or the current folder.
+    /// Measure the disk of this folder; by default the coordinator's data_dir, or the current
+    /// folder.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Try this machine's GPUs instead: train, all-reduce, kill a worker, and compare the weights.
+    /// Test this machine's GPUs instead: train, all-reduce, kill a worker, and compare the weights.
     #[arg(long, conflicts_with_all = ["config_dir", "data_dir", "work_dir", "RendezvousFlags"])]
     pub(crate) gpus: bool,
     /// Where --gpus writes its report, to be attached to a bug.
@@ -42,7 +45,7 @@ pub(crate) struct DoctorArguments {
     )]
     pub(crate) report: PathBuf,
     /// Under srun or with --nnodes: the --work-dir that `convoy run` will get.
-    #[arg(long, value_name = "FOLDER", default_value = super::WORK_DIR)]
+    #[arg(long, value_name = "FOLDER", default_value = super::DEFAULT_WORK_DIR)]
     pub(crate) work_dir: PathBuf,
     #[command(flatten)]
     pub(crate) rendezvous: RendezvousFlags,

@@ -1,8 +1,8 @@
-//! What can be typed about images, and models that know them.
+//! Arguments of `convoy new`, `model`, `predict`, `evaluate` and `export`.
 
 use std::path::PathBuf;
 
-use crate::job_place::JobPlace;
+use crate::job_locator::JobLocator;
 use clap::{Args, Subcommand, ValueEnum};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::WorkerRange;
@@ -10,21 +10,24 @@ use convoy_common::spec::TaskName;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArguments {
-    /// The dataset: a folder, a zip or tar archive, a table or annotation file, or an address. Its layout is recognised.
+    /// The dataset: a folder, a zip or tar archive, a table or annotation file, or a URL. Its
+    /// layout is detected automatically.
     pub(crate) folder: PathBuf,
-    /// File to write; by default one of the folder's name, in the current folder.
+    /// File to write; by default it is named after the dataset, in the current folder.
     #[arg(long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
-    /// Train this network of `convoy model export` instead of a pretrained ResNet-18.
+    /// Train this network from `convoy model export` instead of a pretrained ResNet-18.
     #[arg(long, value_name = "FILE")]
     pub(crate) network: Option<PathBuf>,
-    /// What to learn: classification, multi_label, detection or segmentation; by default what the labels are for.
+    /// The task: classification, multi_label, detection or segmentation; by default inferred from
+    /// the labels.
     #[arg(long, value_name = "NAME", conflicts_with = "network")]
     pub(crate) task: Option<TaskName>,
     /// The value of unlabelled pixels in mask files, if it is not 255.
     #[arg(long, value_name = "VALUE", conflicts_with = "network")]
     pub(crate) ignore_index: Option<u16>,
-    /// Train all layers of the pretrained network. It is slower, and gains most where the images are unlike ImageNet's.
+    /// Train all layers of the pretrained network. Slower, but helps especially with images unlike
+    /// ImageNet's.
     #[arg(long)]
     pub(crate) all_layers: bool,
     #[command(flatten)]
@@ -34,9 +37,9 @@ pub(crate) struct NewArguments {
     pub(crate) skip_broken: bool,
     /// Choose data shards, batch and learning rate for this many workers, or for a range; the job
     /// can't have more.
-    #[arg(long, value_name = "N|MIN:MAX", value_parser = shardable)]
+    #[arg(long, value_name = "N|MIN:MAX", value_parser = parse_worker_range)]
     pub(crate) workers: Option<WorkerRange>,
-    /// Choose batch and precision for one GPU on each of --workers.
+    /// Choose the batch size and precision for one GPU per worker.
     #[arg(long, requires = "workers")]
     pub(crate) gpus: bool,
 }
@@ -45,8 +48,10 @@ pub(crate) struct NewArguments {
 pub(crate) enum ModelCommand {
     /// Write a PyTorch network as a file that Convoy trains.
     ///
-    /// SOURCE is a Python file with a function `model` that returns a torch.nn.Module, or a network of a library:
-    /// timm:resnet50.a1_in1k, torchvision:efficientnet_b0, hf:facebook/dinov2-small. The name of a built-in network writes its Python, to be changed.
+    /// SOURCE is a Python file with a function `model` that returns a torch.nn.Module, or a network
+    /// from a library: timm:resnet50.a1_in1k, torchvision:efficientnet_b0,
+    /// hf:facebook/dinov2-small. For the name of a built-in network, its Python source is written
+    /// for you to edit.
     Export(NetworkArguments),
 }
 
@@ -63,16 +68,17 @@ pub(crate) struct NetworkArguments {
     /// Number of classes; by default as many as the network has.
     #[arg(long, value_name = "N")]
     pub(crate) classes: Option<u32>,
-    /// Height and width of the images in pixels, as 224 or 224x320; by default what the network was made for.
+    /// Height and width of the images in pixels, as 224 or 224x320; by default the network's native
+    /// size.
     #[arg(long)]
     pub(crate) size: Option<String>,
     /// 1 for grey images, 3 for colour, up to 16 for multispectral ones.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=convoy_common::spec::MAX_CHANNELS as i64))]
     pub(crate) channels: Option<u32>,
-    /// Take random weights instead of pretrained ones.
+    /// Use random weights instead of pretrained ones.
     #[arg(long)]
     pub(crate) untrained: bool,
-    /// Determines the random weights.
+    /// Seed for the random weights.
     #[arg(long, default_value_t = 0)]
     pub(crate) seed: u32,
     /// A Python with PyTorch 2.11.0; by default that of the active environment.
@@ -80,7 +86,7 @@ pub(crate) struct NetworkArguments {
     pub(crate) python: Option<PathBuf>,
 }
 
-/// A model, wherever it is.
+/// Selects a trained model.
 #[derive(Debug, Args)]
 pub(crate) struct ModelArgument {
     /// A job, the folder of its checkpoints, or a .safetensors file of `convoy export`.
@@ -88,7 +94,7 @@ pub(crate) struct ModelArgument {
     #[command(flatten)]
     pub(crate) choice: super::CheckpointChoice,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -101,10 +107,12 @@ pub(crate) struct PredictArguments {
     /// Draw masks and boxes over the images, as PNG files in this folder.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) draw: Option<PathBuf>,
-    /// Write masks into this folder, as PNG files of the images' size whose pixels are the indexes of classes.
+    /// Write masks into this folder, as PNG files of the images' size whose pixels are the indexes
+    /// of classes.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) masks: Option<PathBuf>,
-    /// Draw where a classifier found its answer (Grad-CAM), into the folder of --draw, or `explained`.
+    /// Draw the regions that determined a classifier's prediction (Grad-CAM), into the --draw
+    /// folder or `explained`.
     #[arg(long)]
     pub(crate) explain: bool,
     /// Leave out boxes with a lower score.
@@ -114,26 +122,28 @@ pub(crate) struct PredictArguments {
     #[arg(long)]
     pub(crate) gpu: bool,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = PredictionForm::Table)]
-    pub(crate) output: PredictionForm,
+    #[arg(short, long, value_enum, default_value_t = PredictionFormat::Table)]
+    pub(crate) output: PredictionFormat,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct EvaluateArguments {
     #[command(flatten)]
     pub(crate) model: ModelArgument,
-    /// A dataset as `convoy new` takes it, or a job spec. Of one with splits, the test split is measured.
+    /// A dataset that `convoy new` accepts, or a job spec. If it has splits, the test split is
+    /// used.
     #[arg(long, value_name = "FOLDER|FILE")]
     pub(crate) data: PathBuf,
-    /// Also write a page with the confusion matrix, precision and recall by class, and the worst mistakes.
+    /// Also write a page with the confusion matrix, precision and recall by class, and the worst
+    /// mistakes.
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
     /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
     #[arg(long)]
     pub(crate) gpu: bool,
-    /// Output format; csv has a line for each image of a classifier, and else for each metric.
-    #[arg(short, long, value_enum, default_value_t = ResultForm::Table)]
-    pub(crate) output: ResultForm,
+    /// Output format; csv has one row per image for a classifier, otherwise one per metric.
+    #[arg(short, long, value_enum, default_value_t = ResultFormat::Table)]
+    pub(crate) output: ResultFormat,
 }
 
 #[derive(Debug, Args)]
@@ -160,31 +170,31 @@ pub(crate) struct ExportModelArguments {
     pub(crate) python: Option<PathBuf>,
 }
 
-/// How results are printed.
+/// The output format of `convoy evaluate`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ResultForm {
-    /// For people.
+pub(crate) enum ResultFormat {
+    /// A human-readable table.
     Table,
-    /// For programs.
+    /// Machine-readable JSON output.
     Json,
-    /// For spreadsheets.
+    /// CSV, for spreadsheets.
     Csv,
 }
 
-/// How predictions are printed.
+/// The output format of `convoy predict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum PredictionForm {
-    /// For people.
+pub(crate) enum PredictionFormat {
+    /// A human-readable table.
     Table,
-    /// For programs.
+    /// Machine-readable JSON output.
     Json,
-    /// For spreadsheets.
+    /// CSV, for spreadsheets.
     Csv,
     /// Boxes as COCO JSON, for labelling tools and pycocotools.
     Coco,
 }
 
-fn shardable(text: &str) -> anyhow::Result<WorkerRange> {
+fn parse_worker_range(text: &str) -> anyhow::Result<WorkerRange> {
     let workers: WorkerRange = text.parse()?;
     anyhow::ensure!(
         workers.max <= MAX_DATA_SHARDS,

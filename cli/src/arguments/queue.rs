@@ -1,11 +1,11 @@
-//! What can be typed about sizes, priorities and quotas.
+//! Arguments of `convoy scale`, `priority` and `quota`.
 
 use clap::{Args, Subcommand};
 use convoy_cli::arguments::{ClusterFlags, job_id};
 use convoy_common::ids::{InvalidId, JobId, UserName};
 use convoy_common::scheduling::{Priority, WorkerRange};
 
-use super::OutputForm;
+use super::OutputFormat;
 
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArguments {
@@ -24,7 +24,7 @@ pub(crate) struct PriorityArguments {
     /// Job id, as `convoy ps` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// Jobs of a lower priority shrink or pause to make room.
+    /// Lower-priority jobs shrink or pause to free slots for this one.
     #[arg(value_name = "high|normal|low")]
     pub(crate) priority: Priority,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(crate) struct QuotaArguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Guarantee a user slots. They are lent to others while unused, and the user may borrow more.
+    /// Guarantee slots to a user. Unused slots are lent to others, and the user may borrow more.
     Set {
         /// The user, as `convoy user ls` prints them.
         #[arg(value_parser = user_name)]
@@ -50,11 +50,11 @@ pub(crate) enum QuotaCommand {
         #[arg(long, visible_alias = "gpus")]
         slots: u32,
     },
-    /// List quotas, and what each user holds and waits for.
+    /// List quotas, and the slots that each user holds and waits for.
     Ls {
         /// Output format.
-        #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-        output: OutputForm,
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
     },
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct RmArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct PruneArguments {
-    /// Only jobs that ended at least so long ago, such as 30d or 12h.
+    /// Only jobs that ended at least this long ago, such as 30d or 12h.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub(crate) older_than: Duration,
     #[command(flatten)]
@@ -33,15 +33,17 @@ pub(crate) struct RemovalOptions {
     /// Delete final models too.
     #[arg(long)]
     pub(crate) models: bool,
-    /// Also take jobs that the coordinators have forgotten, by their folders in each agent's work_dir.
+    /// Include jobs that the coordinators no longer know, found by their folders in each agent's
+    /// work_dir.
     ///
-    /// Don't use it if agents of another cluster have the same work_dir: their jobs look forgotten too.
+    /// Don't use this if agents of another cluster share the work_dir: their jobs would be included
+    /// too.
     #[arg(long, conflicts_with = "work_dir")]
     pub(crate) forgotten: bool,
-    /// Take jobs of `convoy run` from this folder, usually .convoy, instead of those of a cluster.
+    /// Act on the `convoy run` jobs in this folder, usually .convoy, instead of a cluster's jobs.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["lists", "cluster-name"])]
     pub(crate) work_dir: Option<PathBuf>,
-    /// With --work-dir, also take runs that were interrupted or failed and could be resumed.
+    /// With --work-dir, include interrupted or failed runs that could still be resumed.
     #[arg(long, requires = "work_dir")]
     pub(crate) unfinished: bool,
     #[command(flatten)]

@@ -6,7 +6,7 @@ use clap::Args;
 use convoy_cli::arguments::ClusterFlags;
 use convoy_common::scheduling::WorkerRange;
 
-use super::{OutputForm, WORK_DIR};
+use super::{DEFAULT_WORK_DIR, OutputFormat};
 use crate::commands::{Axis, MAX_TRIALS};
 use crate::spec_source::SpecSource;
 
@@ -14,19 +14,21 @@ use crate::spec_source::SpecSource;
 pub(crate) struct SweepArguments {
     #[command(flatten)]
     pub(crate) spec: SpecSource,
-    /// A key and its values, or a range to draw from: KEY=0.1,0.03,0.01, KEY=0..0.5 or KEY=log:1e-4..0.1. May be repeated.
+    /// A key and its values, or a range to draw from: KEY=0.1,0.03,0.01, KEY=0..0.5 or
+    /// KEY=log:1e-4..0.1. May be repeated.
     #[arg(long, value_name = "KEY=VALUES", required = true)]
     pub(crate) over: Vec<Axis>,
     /// Draw this many trials at random, instead of trying every combination.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_TRIALS)))]
     pub(crate) trials: Option<u32>,
-    /// Determines the draws.
+    /// Seed for the random trials.
     #[arg(long, default_value_t = 0, requires = "trials")]
     pub(crate) seed: u64,
-    /// Train in rounds, after each of which the best third continues, or the best of every N.
+    /// Successive halving: after each round only the best 1/N of the trials continue; N defaults
+    /// to 3.
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "3", value_parser = clap::value_parser!(u32).range(2..=10))]
     pub(crate) halving: Option<u32>,
-    /// Workers of each trial; with --submit also a range.
+    /// Workers per trial; may be a range with --submit.
     #[arg(long, value_name = "N|MIN:MAX", default_value = "1")]
     pub(crate) workers: WorkerRange,
     /// Submit the trials to a cluster, instead of running them on this machine.
@@ -38,12 +40,12 @@ pub(crate) struct SweepArguments {
     /// Use one GPU for each worker.
     #[arg(long, conflicts_with = "parallel")]
     pub(crate) gpus: bool,
-    /// Folder for the logs of the trials, and for what they need to continue.
-    #[arg(long, default_value = WORK_DIR)]
+    /// Folder for the trials' logs and resume state.
+    #[arg(long, default_value = DEFAULT_WORK_DIR)]
     pub(crate) work_dir: PathBuf,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-    pub(crate) output: OutputForm,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    pub(crate) output: OutputFormat,
     #[command(flatten)]
     pub(crate) coordinators: ClusterFlags,
 }

@@ -1,4 +1,4 @@
-//! Reads slices part by part, from whoever has them.
+//! Downloads a checkpoint's slices (one file per rank) in parts, from the nodes that have them.
 
 use std::path::Path;
 
@@ -10,52 +10,54 @@ use convoy_common::limits::MAX_LOG_PART_BYTES;
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Parts that are asked for at the same time, so that the way there and back costs less. An agent has few under way, and others want
-/// some too.
-const AT_ONCE: usize = 2;
+/// More than one to hide round trips, but small because an agent serves few requests at once and
+/// has other clients.
+const MAX_PARTS_IN_FLIGHT: usize = 2;
 
-const TEMPLATE: &str = "{bytes} of {total_bytes}  {wide_bar}  {bytes_per_sec}";
+const PROGRESS_TEMPLATE: &str = "{bytes} of {total_bytes}  {wide_bar}  {bytes_per_sec}";
 
-/// The slices of a checkpoint in the order of ranks, each as the manifest says. One that a node can't show, or shows otherwise, is asked
-/// of the next.
+/// Returns the slices in rank order, verified against the manifest. If a node's copy is missing or
+/// corrupt, tries the next node.
 ///
 /// # Errors
-/// If the coordinators can't be reached, or none of `places` has a slice: why each of them has not.
+/// If the coordinators are unreachable, or all `sources` fail for a slice; the error lists each
+/// node's reason.
 pub(super) async fn download(
     jobs: &JobsClient,
     manifest: &Manifest,
-    places: &[NodeId],
+    sources: &[NodeId],
 ) -> anyhow::Result<Vec<Spool>> {
     let bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
-    // It draws nothing where there is no terminal.
+    // Hidden if stderr is not a terminal.
     let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr());
     // The template is a constant; a test parses it.
     bar.set_style(
-        ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar()),
+        ProgressStyle::with_template(PROGRESS_TEMPLATE)
+            .unwrap_or_else(|_| ProgressStyle::default_bar()),
     );
-    let mut places = places.to_vec();
+    let mut sources = sources.to_vec();
     let mut slices = Vec::new();
     for slice in &manifest.slices {
-        let begin = bar.position();
-        let mut refused = Vec::new();
-        for at in 0..places.len() {
-            bar.set_position(begin);
-            match from(jobs, manifest, slice, &places[at], &bar).await? {
+        let start_position = bar.position();
+        let mut errors = Vec::new();
+        for index in 0..sources.len() {
+            bar.set_position(start_position);
+            match download_slice(jobs, manifest, slice, &sources[index], &bar).await? {
                 Ok(bytes) => {
                     slices.push(bytes);
-                    // It is likely to have the others too.
-                    places.swap(0, at);
+                    // Try this node first from now on: it probably has the other slices too.
+                    sources.swap(0, index);
                     break;
                 }
-                Err(why) => refused.push(why),
+                Err(reason) => errors.push(reason),
             }
         }
-        if refused.len() == places.len() {
+        if errors.len() == sources.len() {
             bar.finish_and_clear();
             let (job, step) = (&manifest.job, manifest.step);
             bail!(
                 "no node shows the checkpoint of job {job} after step {step}:\n  {}",
-                refused.join("\n  ")
+                errors.join("\n  ")
             );
         }
     }
@@ -63,24 +65,24 @@ pub(super) async fn download(
     Ok(slices)
 }
 
-/// A slice from this node, or why it does not have it.
-async fn from(
+/// The inner error means that this node has no valid copy; the outer one is fatal.
+async fn download_slice(
     jobs: &JobsClient,
     manifest: &Manifest,
     slice: &SliceRecord,
     node: &NodeId,
     bar: &ProgressBar,
 ) -> Result<Result<Spool, String>, ClientError> {
-    let at = SliceLocation {
+    let location = SliceLocation {
         job: manifest.job.clone(),
         step: manifest.step,
         rank: slice.rank,
         node: node.clone(),
     };
     let offsets = (0..slice.bytes).step_by(MAX_LOG_PART_BYTES);
-    let parts = stream::iter(offsets).map(|offset| jobs.read_slice(&at, offset));
-    let mut parts = parts.buffered(AT_ONCE);
-    // The last part of a file that is too long may be whole.
+    let parts = stream::iter(offsets).map(|offset| jobs.read_slice(&location, offset));
+    let mut parts = parts.buffered(MAX_PARTS_IN_FLIGHT);
+    // If the file is longer than recorded, its last part may be full-sized.
     let capacity = usize::try_from(slice.bytes).unwrap_or(0) + MAX_LOG_PART_BYTES;
     let total_bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
     let (mut spool, mut filled) = (Spool::part_of(total_bytes, capacity), 0);
@@ -103,8 +105,8 @@ async fn from(
         }
     }
     spool.truncate(filled);
-    let checked = check_slice(Path::new(&format!("of node {node}")), slice, spool.bytes());
-    Ok(checked.map(|()| spool).map_err(|error| error.to_string()))
+    let result = check_slice(Path::new(&format!("of node {node}")), slice, spool.bytes());
+    Ok(result.map(|()| spool).map_err(|error| error.to_string()))
 }
 
 #[cfg(test)]
@@ -113,6 +115,6 @@ mod tests {
 
     #[test]
     fn template_can_be_parsed() {
-        ProgressStyle::with_template(TEMPLATE).unwrap();
+        ProgressStyle::with_template(PROGRESS_TEMPLATE).unwrap();
     }
 }

@@ -1,4 +1,5 @@
-//! A trained model as one file, wherever it is.
+//! Resolves a model argument or `model.init` to a safetensors file, exporting it from a checkpoint
+//! if necessary.
 
 use std::path::{Path, PathBuf};
 
@@ -10,31 +11,31 @@ use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_output::eprint_line;
 use tempfile::TempDir;
 
-use super::{Checkpoint, job_named, no_choice};
+use super::{Checkpoint, as_job_id, single_model_error};
 use crate::arguments::{CheckpointChoice, ModelArgument};
-use crate::job_place::JobPlace;
+use crate::job_locator::JobLocator;
 
-/// The file, and the folder with which it is gone again if it was written for this.
+/// A model file. One that was exported from a checkpoint is temporary, and deleted on drop.
 pub(crate) struct ModelFile {
     path: PathBuf,
     name: String,
-    _folder: Option<TempDir>,
+    _temp_folder: Option<TempDir>,
 }
 
 impl ModelFile {
-    /// Says which checkpoint it is.
+    /// Locates or exports the model, and prints its job and step.
     pub(crate) fn find(
         ModelArgument {
             model,
             choice,
-            place,
+            place: location,
         }: &ModelArgument,
     ) -> anyhow::Result<Self> {
         if is_model_file(model) {
             if choice.best || choice.step.is_some() {
-                return Err(no_choice(model).into());
+                return Err(single_model_error(model).into());
             }
-            // Whoever uses the file reports what is wrong with it.
+            // Errors are reported later, when the file is used.
             if let Ok(file) = WeightsFile::open(model)
                 && let Some((job, step)) = file.metadata("job").zip(file.metadata("step"))
             {
@@ -44,10 +45,10 @@ impl ModelFile {
             return Ok(Self {
                 path,
                 name: model.display().to_string(),
-                _folder: None,
+                _temp_folder: None,
             });
         }
-        let checkpoint = Checkpoint::find(model, *choice, place)?;
+        let checkpoint = Checkpoint::find(model, *choice, location)?;
         eprint_line(format_args!("model: {checkpoint}"));
         let folder = tempfile::tempdir().context("there is no room for the model")?;
         let path = folder.path().join("model.safetensors");
@@ -55,7 +56,7 @@ impl ModelFile {
         Ok(Self {
             path,
             name: checkpoint.to_string(),
-            _folder: Some(folder),
+            _temp_folder: Some(folder),
         })
     }
 
@@ -72,37 +73,37 @@ fn is_model_file(path: &Path) -> bool {
     path.is_file() && !path.ends_with(MANIFEST_FILE)
 }
 
-/// If `model.init` names a job or a checkpoint, puts a file with its model in that place, since
-/// workers start from files. Relative paths start from `folder`.
+/// If `model.init` names a job or a checkpoint, exports its model and substitutes that file,
+/// because workers load only files. Relative paths start from `folder`.
 pub(crate) fn resolve_init(
     spec: &mut JobSpec,
     folder: &Path,
-    place: &JobPlace,
+    location: &JobLocator,
 ) -> anyhow::Result<()> {
-    let Some(WeightsSource::File(named)) = &mut spec.model.init else {
+    let Some(WeightsSource::File(init)) = &mut spec.model.init else {
         return Ok(());
     };
-    let path = folder.join(&*named);
+    let path = folder.join(&*init);
     let source = match path.exists() {
         true if !is_model_file(&path) => &path,
-        false if job_named(named).is_some() => &*named,
-        // A file, which may be on the nodes alone.
+        false if as_job_id(init).is_some() => &*init,
+        // A file, which may exist only on the nodes.
         true | false => return Ok(()),
     };
-    // The caller may be inside a runtime, and this starts one.
-    let find = || Checkpoint::find(source, CheckpointChoice::default(), place);
-    let found = std::thread::scope(|scope| scope.spawn(find).join());
-    let found = found.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    let checkpoint = match found {
+    // `Checkpoint::find` starts a runtime and the caller may be inside one, so use another thread.
+    let find = || Checkpoint::find(source, CheckpointChoice::default(), location);
+    let result = std::thread::scope(|scope| scope.spawn(find).join());
+    let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    let checkpoint = match result {
         Err(error) if !path.exists() => {
-            // It may be a file on the nodes, and whoever needs that says if it is missing.
+            // It may be a file on the nodes; if not, that is reported when it is needed.
             eprint_line(format_args!(
                 "note: model.init is taken for a file: {}",
                 error_line(&error)
             ));
             return Ok(());
         }
-        found => found.context("model.init can't be used")?,
+        result => result.context("model.init can't be used")?,
     };
     let models = convoy_setup::data_folder()?.join("models");
     convoy_files::ensure_folder(&models)?;
@@ -110,13 +111,13 @@ pub(crate) fn resolve_init(
         &checkpoint.manifest.job,
         &checkpoint.manifest.weights_sha256,
     );
-    *named = models.join(format!("{job}-{:.12}.safetensors", digest.to_string()));
-    if !named.exists() {
-        checkpoint.export(named, true)?;
+    *init = models.join(format!("{job}-{:.12}.safetensors", digest.to_string()));
+    if !init.exists() {
+        checkpoint.export(init, true)?;
     }
     eprint_line(format_args!(
         "model.init: {checkpoint}, kept as {}",
-        named.display()
+        init.display()
     ));
     if !checkpoint.manifest.is_final {
         eprint_line(

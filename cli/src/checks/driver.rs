@@ -1,4 +1,4 @@
-//! Whether NVIDIA's driver can run the installed build of torch.
+//! Checks whether the NVIDIA driver can run the installed build of torch.
 
 use std::time::Duration;
 
@@ -13,26 +13,26 @@ pub(crate) const INSTALL_HINT: &str =
 /// NVML has no timeout of its own.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A driver runs all builds up to its major version of CUDA ("minor version compatibility").
+/// A driver runs all builds up to its own CUDA major version ("minor version compatibility").
 pub(crate) fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
     let (driver, cuda) = (nvml.sys_driver_version()?, nvml.sys_cuda_driver_version()?);
     let (major, minor) = (cuda / 1_000, cuda % 1_000 / 10);
     let torch = libtorch::find().ok().flatten();
     let torch = torch.as_ref().map_or(VERSION, |torch| &torch.version);
-    let found = format!("{driver}, a driver for CUDA up to {major}.{minor}, with torch {torch}");
-    let finding = Finding::new("driver", found);
+    let message = format!("{driver}, a driver for CUDA up to {major}.{minor}, with torch {torch}");
+    let finding = Finding::new("driver", message);
     let build = match (major, minor) {
         (..12, _) => return Ok(finding.problem(INSTALL_HINT)),
         (12, ..8) => "cu126",
         (12, _) => "cu128",
         _ => "cu130",
     };
-    // Without a tag, only a worker can find out.
-    let fits = match torch.split_once("+cu") {
+    // Without a `+cu` or `+cpu` tag the build is unknown until a worker loads it.
+    let is_compatible = match torch.split_once("+cu") {
         Some((_, tag)) => !tag.parse().is_ok_and(|tag: i32| tag / 10 > major),
         None => !torch.ends_with("+cpu"),
     };
-    Ok(match fits {
+    Ok(match is_compatible {
         true => finding,
         false => finding.problem(&format!(
             "install the build that fits this driver: `pip install torch=={VERSION}+{build} --index-url https://download.pytorch.org/whl/{build}`"

@@ -1,4 +1,4 @@
-//! The result of a check, and how those of many nodes are condensed.
+//! The result of a node check, and the merging of many nodes' results into a few lines.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ const MAX_NAMED_HOSTS: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Severity {
     Ok,
-    /// Training works, but not all of it or not at its best.
+    /// Training works, but with missing features or reduced performance.
     Note,
     Problem,
 }
@@ -21,17 +21,18 @@ pub(crate) enum Severity {
 pub(crate) struct Finding {
     pub(crate) severity: Severity,
     pub(crate) subject: String,
-    pub(crate) found: String,
+    #[serde(rename = "found")]
+    pub(crate) message: String,
     /// The fix; empty if all is well.
     pub(crate) hint: String,
 }
 
 impl Finding {
-    pub(crate) fn new(subject: &str, found: impl AsRef<str>) -> Self {
+    pub(crate) fn new(subject: &str, message: impl AsRef<str>) -> Self {
         Self {
             severity: Severity::Ok,
             subject: subject.to_owned(),
-            found: one_line(found.as_ref()).chars().take(MAX_CHARS).collect(),
+            message: one_line(message.as_ref()).chars().take(MAX_CHARS).collect(),
             hint: String::new(),
         }
     }
@@ -49,31 +50,44 @@ impl Finding {
     /// Prints a warning unless all is well.
     pub(crate) fn warn(&self) {
         if self.severity != Severity::Ok {
-            convoy_output::eprint_line(format_args!("warning: {}; {}", self.found, self.hint));
+            convoy_output::eprint_line(format_args!("warning: {}; {}", self.message, self.hint));
         }
     }
 }
 
-/// Keeps the first finding of each subject and hint, and adds the hosts. Problems come last.
+/// Merges (host, finding) pairs with the same severity, subject and hint, keeping the first message
+/// and appending the hosts. Problems sort last.
 pub(crate) fn merge(mut findings: Vec<(&str, Finding)>) -> Vec<Finding> {
-    let key = |one: &Finding| (one.severity, one.subject.to_lowercase(), one.hint.clone());
+    let key = |entry: &Finding| {
+        (
+            entry.severity,
+            entry.subject.to_lowercase(),
+            entry.hint.clone(),
+        )
+    };
     findings.sort_by_cached_key(|(_, finding)| key(finding));
     let merge_group = |group: &[(&str, Finding)]| {
         let mut first = group[0].1.clone();
-        let equal = group.iter().filter(|(_, one)| one.found == first.found);
-        let equal = BTreeSet::from_iter(equal.map(|(host, _)| *host));
-        let others = &BTreeSet::from_iter(group.iter().map(|(host, _)| *host)) - &equal;
-        first.found += &match others.is_empty() {
-            true => format!(" [{}]", list(&equal)),
-            false => format!(" [{}; details differ on {}]", list(&equal), list(&others)),
+        let identical = group
+            .iter()
+            .filter(|(_, entry)| entry.message == first.message);
+        let identical = BTreeSet::from_iter(identical.map(|(host, _)| *host));
+        let others = &BTreeSet::from_iter(group.iter().map(|(host, _)| *host)) - &identical;
+        first.message += &match others.is_empty() {
+            true => format!(" [{}]", format_hosts(&identical)),
+            false => format!(
+                " [{}; details differ on {}]",
+                format_hosts(&identical),
+                format_hosts(&others)
+            ),
         };
         first
     };
-    let groups = findings.chunk_by(|(_, one), (_, other)| key(one) == key(other));
+    let groups = findings.chunk_by(|(_, entry), (_, other)| key(entry) == key(other));
     groups.map(merge_group).collect()
 }
 
-fn list(hosts: &BTreeSet<&str>) -> String {
+fn format_hosts(hosts: &BTreeSet<&str>) -> String {
     let named = Vec::from_iter(hosts.iter().copied().take(MAX_NAMED_HOSTS)).join(", ");
     match hosts.len().saturating_sub(MAX_NAMED_HOSTS) {
         0 => named,
@@ -86,12 +100,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_hosts_share_a_line_and_the_one_with_a_problem_gets_its_own() {
-        let space = |found| Finding::new("space", found);
+    fn equal_findings_are_merged_and_a_problem_gets_its_own_line() {
+        let space = |message| Finding::new("space", message);
         let mut findings = vec![("h", space("0 GB").problem("make room"))];
         findings.extend(["a", "a", "b", "c", "d", "e", "f"].map(|host| (host, space("9 GB"))));
         findings.push(("g", space("8 GB")));
-        let lines = Vec::from_iter(merge(findings).into_iter().map(|finding| finding.found));
+        let lines = Vec::from_iter(merge(findings).into_iter().map(|finding| finding.message));
         assert_eq!(
             lines,
             [

@@ -14,16 +14,16 @@ use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
 use super::block_on;
-use super::users::answering;
+use super::users::current_coordinator;
 use crate::archive::Archive;
 use crate::arguments::{DashboardArguments, TokenArguments};
-use crate::job_place::is_unreachable;
+use crate::job_locator::is_unreachable;
 
 /// A working day.
-const DASHBOARD_HOURS: u32 = 12;
+const DASHBOARD_TOKEN_HOURS: u32 = 12;
 
-/// What opens a link in the user's browser.
-const OPENER: &str = if cfg!(target_os = "macos") {
+/// The program that opens a URL in the user's browser.
+const OPEN_COMMAND: &str = if cfg!(target_os = "macos") {
     "open"
 } else {
     "xdg-open"
@@ -33,34 +33,39 @@ const OPENER: &str = if cfg!(target_os = "macos") {
 pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
     let request = v1::IssueTokenRequest {
         for_nodes: arguments.for_agents,
-        ..request(arguments.read_only, arguments.hours)
+        ..token_request(arguments.read_only, arguments.hours)
     };
-    let token = issue(&arguments.coordinators.caller()?, request)?;
+    let token = issue_token(&arguments.coordinators.caller()?, request)?;
     print_line(token.ok_or_else(|| {
-        let why = "a token needs `convoy login` first, or the cluster's key with --cluster-key; a cluster without a key needs no token";
-        UsageError(why.to_owned())
+        let reason = "a token needs `convoy login` first, or the cluster's key with --cluster-key; a cluster without a key needs no token";
+        UsageError(reason.to_owned())
     })?);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints the address of the dashboard, and opens it where somebody sits in front of a browser and no token is needed.
+/// Prints the dashboard's URL. In an interactive session also opens it, unless it contains a token.
 pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCode> {
-    let place = &arguments.place;
-    if let Some(work_dir) = &place.work_dir {
+    let location = &arguments.place;
+    if let Some(work_dir) = &location.work_dir {
         return block_on(serve_runs(work_dir));
     }
-    // Scripts that ask for a cluster's address must not wait for ever.
-    let runs = place.runs().filter(|_| place.has_runs());
-    let is_watched = !arguments.print && stdout().is_terminal();
-    let mut endpoints = place.coordinators.endpoints()?;
-    if runs.is_some() {
+    // Fall back to serving local runs only interactively: a script that wants the URL must not
+    // block.
+    let runs_dir = location.runs_dir().filter(|_| location.has_runs());
+    let is_interactive = !arguments.print && stdout().is_terminal();
+    let mut endpoints = location.coordinators.endpoints()?;
+    if runs_dir.is_some() {
         endpoints = endpoints.with_fail_fast();
     }
-    // Every coordinator serves it. The one that leads is there, which is known only by asking.
+    // Any coordinator serves the dashboard; a status request finds the leader, which is known to be
+    // up.
     let coordinators = CoordinatorsClient::new(Caller::new(endpoints.clone()));
-    match (block_on(async { Ok(coordinators.status().await) })?, runs) {
+    match (
+        block_on(async { Ok(coordinators.status().await) })?,
+        runs_dir,
+    ) {
         (Err(error), Some(work_dir)) if is_unreachable(&error) => {
-            if is_watched {
+            if is_interactive {
                 return block_on(serve_runs(work_dir));
             }
             let hint = format!(
@@ -73,17 +78,21 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     };
     let caller = Caller::new(endpoints);
     let address = match caller.endpoints().credentials().fingerprint() {
-        Some(_) => answering(&caller).with_https(),
-        None => answering(&caller),
+        Some(_) => current_coordinator(&caller).with_https(),
+        None => current_coordinator(&caller),
     };
-    if let Some(token) = issue(&caller, request(arguments.read_only, DASHBOARD_HOURS))? {
-        // Not opened from here: on a machine of many, everybody can read the command lines of browsers.
+    if let Some(token) = issue_token(
+        &caller,
+        token_request(arguments.read_only, DASHBOARD_TOKEN_HOURS),
+    )? {
+        // Don't open it: on a shared machine, other users could read the token from the browser's
+        // command line.
         print_line(format_args!("{address}/?token={token}"));
         return Ok(ExitCode::SUCCESS);
     }
-    let link = format!("{address}/");
-    print_line(&link);
-    if is_watched && open_in_browser(&link) {
+    let url = format!("{address}/");
+    print_line(&url);
+    if is_interactive && open_in_browser(&url) {
         eprint_line("opened in your browser");
     }
     Ok(ExitCode::SUCCESS)
@@ -97,13 +106,13 @@ async fn serve_runs(work_dir: &Path) -> anyhow::Result<ExitCode> {
         "showing the ended runs in {} until Ctrl-C",
         work_dir.display()
     ));
-    print_line(archive.link(unix_seconds() + u64::from(DASHBOARD_HOURS) * 3_600));
+    print_line(archive.dashboard_url(unix_seconds() + u64::from(DASHBOARD_TOKEN_HOURS) * 3_600));
     interrupts.next().await;
     archive.close().await;
     Ok(ExitCode::SUCCESS)
 }
 
-fn request(read_only: bool, hours: u32) -> v1::IssueTokenRequest {
+fn token_request(read_only: bool, hours: u32) -> v1::IssueTokenRequest {
     v1::IssueTokenRequest {
         lifetime_s: u64::from(hours) * 3_600,
         read_only,
@@ -111,8 +120,9 @@ fn request(read_only: bool, hours: u32) -> v1::IssueTokenRequest {
     }
 }
 
-/// From a coordinator for a user, or else made with the cluster key; none without credentials.
-fn issue(caller: &Caller, request: v1::IssueTokenRequest) -> anyhow::Result<Option<String>> {
+/// Requests a token from a coordinator if the user is logged in, or else signs one with the cluster
+/// key. `None` without credentials.
+fn issue_token(caller: &Caller, request: v1::IssueTokenRequest) -> anyhow::Result<Option<String>> {
     let credentials = caller.endpoints().credentials();
     if credentials.fingerprint().is_some() {
         let token = block_on(async {
@@ -132,17 +142,17 @@ fn issue(caller: &Caller, request: v1::IssueTokenRequest) -> anyhow::Result<Opti
         .map(|key| KeyTokens::new(key).issue(scope, unix_seconds() + request.lifetime_s)))
 }
 
-/// Whether something was there to open the link with.
-pub(crate) fn open_in_browser(link: &str) -> bool {
-    // Without a screen, browsers of text would take the terminal.
-    let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"]
+/// Returns whether the opener program was started.
+pub(crate) fn open_in_browser(url: &str) -> bool {
+    // Without a display, a text-mode browser would take over the terminal.
+    let has_display = ["DISPLAY", "WAYLAND_DISPLAY"]
         .iter()
         .any(|name| var_os(name).is_some());
-    let mut command = Command::new(OPENER);
+    let mut command = Command::new(OPEN_COMMAND);
     command
-        .arg(link)
+        .arg(url)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    (has_screen || cfg!(target_os = "macos")) && command.spawn().is_ok()
+    (has_display || cfg!(target_os = "macos")) && command.spawn().is_ok()
 }

@@ -1,4 +1,5 @@
-//! `convoy audit`.
+//! `convoy audit`: checks a job's *ledger*, the record of which steps each generation of workers
+//! contributed to the weights.
 
 use std::process::ExitCode;
 
@@ -14,19 +15,20 @@ use convoy_output::print_line;
 use serde::Serialize;
 
 use super::block_on;
-use crate::arguments::{AuditArguments, OutputForm};
-use crate::job_place::FoundJob;
+use crate::arguments::{AuditArguments, OutputFormat};
+use crate::job_locator::LocatedJob;
 
-/// Contributions that are named one by one; of a long history, the newest.
-const SHOWN_CONTRIBUTIONS: usize = 12;
+/// The table lists only the newest contributions of a long history.
+const MAX_LISTED_CONTRIBUTIONS: usize = 12;
 
-/// Proves that each sample entered the job's history exactly once in each epoch, or says what speaks against it.
+/// Verifies that each sample was trained on exactly once per epoch, and reports any violations.
 pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
-    let ledger = async |found: &FoundJob| audit_ledger(found.jobs.ledger(&found.id).await?);
+    let ledger =
+        async |found_job: &LocatedJob| audit_ledger(found_job.jobs.ledger(&found_job.id).await?);
     let (ledger, audit) = block_on(arguments.place.with_job(&arguments.job, ledger))?;
     match arguments.output {
-        OutputForm::Table => print_line(table(&rows(&arguments.job, &ledger, &audit))),
-        OutputForm::Json => print_line(serde_json::to_string_pretty(&Shown {
+        OutputFormat::Table => print_line(table(&rows(&arguments.job, &ledger, &audit))),
+        OutputFormat::Json => print_line(serde_json::to_string_pretty(&AuditJson {
             job: &arguments.job,
             clean: audit.is_clean(),
             verdict: verdict(&ledger, &audit),
@@ -41,13 +43,13 @@ pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The verdict about a job that is over, in one sentence; none where the ledger can't be read any more.
-pub(crate) async fn closing_verdict(jobs: &JobsClient, job: &JobId) -> Option<String> {
+/// The one-sentence audit result of an ended job; `None` if its ledger can't be read.
+pub(crate) async fn final_verdict(jobs: &JobsClient, job: &JobId) -> Option<String> {
     audit_job(jobs, job).await.ok().map(|(_, verdict)| verdict)
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct AuditJson<'a> {
     job: &'a JobId,
     clean: bool,
     verdict: String,
@@ -70,9 +72,9 @@ fn rows(job: &JobId, ledger: &Ledger, audit: &Audit) -> Vec<(&'static str, Strin
             "steps",
             format!("{} of {}", grouped(ledger.reached.0), grouped(total)),
         ),
-        ("history", history(ledger, &audit.history)),
-        ("rework", rework(audit)),
-        ("skipped", skipped(ledger)),
+        ("history", format_history(ledger, &audit.history)),
+        ("rework", format_rework(audit)),
+        ("skipped", format_skipped(ledger)),
     ];
     let samples = ledger.skipped_samples.map(skipped_samples);
     rows.extend(samples.map(|line| ("skipped samples", line)));
@@ -82,8 +84,8 @@ fn rows(job: &JobId, ledger: &Ledger, audit: &Audit) -> Vec<(&'static str, Strin
     rows
 }
 
-fn history(ledger: &Ledger, parts: &[Contribution]) -> String {
-    let left_out = parts.len().saturating_sub(SHOWN_CONTRIBUTIONS);
+fn format_history(ledger: &Ledger, contributions: &[Contribution]) -> String {
+    let omitted = contributions.len().saturating_sub(MAX_LISTED_CONTRIBUTIONS);
     let parent = |fork: &ForkSpec| {
         format!(
             "job {}: steps 0 to {}, audited when it was forked",
@@ -92,21 +94,21 @@ fn history(ledger: &Ledger, parts: &[Contribution]) -> String {
         )
     };
     let mut lines = Vec::from_iter(ledger.fork.iter().map(parent));
-    if left_out > 0 {
-        lines.push(format!("{left_out} older ones, which `-o json` lists"));
+    if omitted > 0 {
+        lines.push(format!("{omitted} older ones, which `-o json` lists"));
     }
-    lines.extend(parts[left_out..].iter().map(|part| {
+    lines.extend(contributions[omitted..].iter().map(|contribution| {
         let Contribution {
             generation,
             start,
             end,
-        } = part;
+        } = contribution;
         format!("generation {generation}: steps {start} to {end}")
     }));
     lines.join("\n")
 }
 
-fn rework(audit: &Audit) -> String {
+fn format_rework(audit: &Audit) -> String {
     if audit.restores == 0 {
         return "none but steps in flight when members changed".to_owned();
     }
@@ -117,7 +119,7 @@ fn rework(audit: &Audit) -> String {
     )
 }
 
-fn skipped(ledger: &Ledger) -> String {
+fn format_skipped(ledger: &Ledger) -> String {
     if ledger.skipped == 0 {
         return "none".to_owned();
     }

@@ -1,4 +1,5 @@
-//! `convoy cluster backup`: the replicated state as a file, from which a cluster can be recovered.
+//! `convoy cluster backup`: saves the replicated state to a file from which the cluster can be
+//! recovered.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use convoy_client::{BackupDownload, Caller};
 use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, summarize_state};
 use convoy_output::{eprint_line, print_line};
 
-/// Writes `file` once all of the backup is here and verified; until then an older one stays whole.
+/// Downloads and verifies a backup, and only then replaces `file`.
 pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow::Result<()> {
     result_file::check("FILE", file)?;
     ensure!(
@@ -35,7 +36,7 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
     Ok(())
 }
 
-/// The bytes of a backup file, not verified yet.
+/// Returns the unverified bytes of a backup.
 pub(crate) async fn download_backup(caller: &Caller, stale: bool) -> anyhow::Result<Vec<u8>> {
     let mut download = BackupDownload::start(caller, stale).await?;
     let mut bytes = Vec::new();

@@ -1,4 +1,5 @@
-//! `convoy bench`: finds the cluster of a benchmark across nodes, or makes one of an allocation.
+//! Entry point of `convoy bench`. A multi-node benchmark runs on an existing cluster, or on an
+//! *allocation*: a temporary cluster of all nodes that run this command.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,11 +13,12 @@ use tokio::time::sleep;
 
 use super::block_on;
 use crate::allocation::{
-    self, Launch, LaunchFlags, Member, Outcome, Proposal, Replicas, Workplace,
+    self, AllocationNode, JoinProposal, LaunchConfig, LaunchFlags, NodePaths, RendezvousOutcome,
+    ReplicaFolders,
 };
-use crate::arguments::WORK_DIR;
+use crate::arguments::DEFAULT_WORK_DIR;
 
-/// Between two looks at whether the founder is done.
+/// How often the other nodes check whether the founder has finished.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
@@ -29,13 +31,13 @@ pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
         cluster_key: cluster.coordinators.key_file(),
         insecure: false,
         port: 0,
-        work_dir: Path::new(WORK_DIR),
+        work_dir: Path::new(DEFAULT_WORK_DIR),
     };
-    let launch = Launch::detect(&flags)?.filter(|_| !cluster.coordinators.is_named());
+    let launch = LaunchConfig::detect(&flags)?.filter(|_| !cluster.coordinators.is_named());
     block_on(async {
         let mut interrupts = Interrupts::listen()?;
         match launch {
-            Some(launch) => in_allocation(command, launch, &mut interrupts).await,
+            Some(launch) => run_in_allocation(command, launch, &mut interrupts).await,
             None => {
                 bench_on_cluster(command, &cluster.coordinators.caller()?, &mut interrupts).await
             }
@@ -43,64 +45,65 @@ pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The founder runs the benchmark, and the others stay until it has left.
-async fn in_allocation(
+/// The founder (the first coordinator's node) runs the benchmark; the others stay until it leaves.
+async fn run_in_allocation(
     command: &BenchCommand,
-    launch: Launch,
+    launch: LaunchConfig,
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<ExitCode> {
-    let checked = WorkerProgram::find_with_libtorch().and_then(|_| {
+    let spec_folder = WorkerProgram::find_with_libtorch().and_then(|_| {
         Ok(command
             .spec()
             .map(convoy_documents::base_folder)
             .transpose()?)
     });
-    let (specs_from, mut proposal) = match checked {
-        Ok(folder) => (folder, Proposal::default()),
-        Err(error) => (None, Proposal::for_error(&launch, error)?),
+    let (specs_from, mut proposal) = match spec_folder {
+        Ok(folder) => (folder, JoinProposal::default()),
+        Err(error) => (None, JoinProposal::for_error(&launch, error)?),
     };
-    proposal.purpose = "bench".to_owned();
-    let met = match allocation::meet(&launch, proposal, interrupts, |_| Ok(1)).await? {
-        Outcome::Met(met) => met,
-        Outcome::Left(code) => return Ok(code),
-    };
+    proposal.work_hash = "bench".to_owned();
+    let admission =
+        match allocation::join_rendezvous(&launch, proposal, interrupts, |_| Ok(1)).await? {
+            RendezvousOutcome::Admitted(admission) => admission,
+            RendezvousOutcome::Exit(code) => return Ok(code),
+        };
     let mut folder = tempfile::tempdir().context("no temporary folder")?;
-    let place = Workplace {
+    let paths = NodePaths {
         work_dir: folder.path(),
         specs_from: specs_from.as_deref().unwrap_or(folder.path()),
         input_dir: None,
         logs: folder.path().to_owned(),
-        replicas: Replicas::new(folder.path().join("coordinator")),
+        replicas: ReplicaFolders::new(folder.path().join("coordinator")),
     };
-    let mut member = tokio::select! {
-        member = Member::start(launch, met, place) => member?,
+    let mut node = tokio::select! {
+        node = AllocationNode::start(launch, admission, paths) => node?,
         interrupt = interrupts.next() => return Ok(interrupt.exit_code().into()),
     };
-    let ended = take_part(command, &mut member, interrupts).await;
-    // Errors name its logs.
-    folder.disable_cleanup(ended.is_err());
-    member.agent.stop().await;
-    member.stop(true, true).await;
-    ended
+    let result = run_or_wait(command, &mut node, interrupts).await;
+    // Keep the folder after an error, whose message refers to the logs in it.
+    folder.disable_cleanup(result.is_err());
+    node.agent.stop().await;
+    node.stop(true, true).await;
+    result
 }
 
-async fn take_part(
+async fn run_or_wait(
     command: &BenchCommand,
-    member: &mut Member,
+    node: &mut AllocationNode,
     interrupts: &mut Interrupts,
 ) -> anyhow::Result<ExitCode> {
-    if member.is_founder() {
-        member.assemble().await?;
-        return bench_on_cluster(command, &member.caller, interrupts).await;
+    if node.is_founder() {
+        node.assemble().await?;
+        return bench_on_cluster(command, &node.caller, interrupts).await;
     }
     let founder_left = async {
-        while !member.has_founder_left().await? {
+        while !node.has_founder_left().await? {
             sleep(POLL_PERIOD).await;
         }
         Ok(ExitCode::SUCCESS)
     };
     tokio::select! {
-        left = founder_left => left,
+        result = founder_left => result,
         interrupt = interrupts.next() => Ok(ExitCode::from(interrupt.exit_code())),
     }
 }

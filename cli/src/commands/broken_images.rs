@@ -1,5 +1,5 @@
-//! The pass over all samples before anybody trains on them: those that can't be used are reported
-//! by cause, and the content of the others is checked.
+//! Reads every sample of a dataset before training, for commands such as `convoy validate`. Groups
+//! unusable samples by cause, and checks the content of the rest.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,14 +18,15 @@ use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::content_warnings::warnings;
 
-/// `convoy validate` lists so many reasons, and so many files for each.
+/// The limit on listed defects, and on files per defect.
 const MAX_LISTED: usize = 10;
 
-/// Reads every sample, and warns of suspicious ones. Fails if training would, or would have nothing left.
+/// Reads every sample and warns about suspicious ones. Fails if training would fail, or if skipping
+/// broken samples would empty a split.
 pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
     let (mut data, mut on_broken) = (spec.data.clone(), OnBroken::Fail);
     if let DataFiles::Images(images) = &mut data.files {
-        // Whatever is done about them, here they are named.
+        // Open with `Fail` whatever the spec's policy, so that broken samples are reported.
         std::mem::swap(&mut images.on_broken, &mut on_broken);
     }
     let task = convoy_network::model_task(&spec.model).context("model.file can't be used")?;
@@ -34,7 +35,7 @@ pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
         MetricAccumulator::new(task).check_samples(splits.largest_evaluation())?;
     }
     let broken = BrokenSamples::find(&Vec::from_iter(splits.named()), task, &data.files);
-    broken.list(MAX_LISTED);
+    broken.print(MAX_LISTED);
     let causes = broken.causes(on_broken);
     if causes.is_empty() || on_broken == OnBroken::Skip && broken.can_be_skipped() {
         causes
@@ -48,25 +49,25 @@ pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
     anyhow::bail!(Vec::from_iter(causes.into_iter().chain(empty)).join("\n"))
 }
 
-/// The samples of some splits that can't be used.
+/// The unusable samples of a dataset.
 pub(super) struct BrokenSamples {
     files: BTreeMap<Defect, Vec<PathBuf>>,
-    /// Errors of the operating system, which `data.on_broken` does not skip.
+    /// I/O errors, which `data.on_broken` does not skip.
     unreadable: Vec<DataError>,
-    /// The first split without a sound sample.
+    /// The first split without any usable sample.
     empty_split: Option<&'static str>,
 }
 
 impl BrokenSamples {
-    /// Reads all samples, on all CPUs, and prints the warnings about their content. The training
-    /// split comes first, and all must be opened with [`OnBroken::Fail`].
+    /// Reads all samples in parallel, and prints warnings about their content. The training split
+    /// must come first, and all splits must be opened with [`OnBroken::Fail`].
     pub(super) fn find(
         splits: &[(&'static str, &dyn Dataset)],
         task: Option<Task>,
         data: &DataFiles,
     ) -> Self {
         let samples = splits.iter().map(|(_, split)| split.len() as u64).sum();
-        // It draws nothing where there is no terminal.
+        // Hidden if stderr is not a terminal.
         let bar = ProgressBar::with_draw_target(Some(samples), ProgressDrawTarget::stderr());
         let (shape, classes) = (splits[0].1.shape(), splits[0].1.classes());
         let classifier = || Task::classifier([shape.channels, shape.height, shape.width], classes);
@@ -80,7 +81,7 @@ impl BrokenSamples {
                     content.add_truncated(SampleId { split, index });
                 }
             };
-            let errors = errors_in(dataset, &add, &bar);
+            let errors = scan_split(dataset, &add, &bar);
             empty_split = empty_split.or((errors.len() == dataset.len()).then_some(name));
             for error in errors.into_values() {
                 if let DataError::Images(ImagesError::Broken { path, defect }) = error {
@@ -109,8 +110,8 @@ impl BrokenSamples {
         self.files.values().map(Vec::len).sum::<usize>() + self.unreadable.len()
     }
 
-    /// Prints each reason once, below its files; at most `limit` of either.
-    pub(super) fn list(&self, limit: usize) {
+    /// Prints up to `limit` defects, each below a list of up to `limit` affected files.
+    pub(super) fn print(&self, limit: usize) {
         for (defect, paths) in self.files.iter().take(limit) {
             paths
                 .iter()
@@ -126,7 +127,7 @@ impl BrokenSamples {
         }
     }
 
-    /// A sentence for each kind of defect: how many files have it, and the cure.
+    /// One message per kind of defect, with the number of files and a hint.
     pub(super) fn causes(&self, on_broken: OnBroken) -> Vec<String> {
         let mut kinds = BTreeMap::new();
         for (defect, paths) in &self.files {
@@ -136,31 +137,32 @@ impl BrokenSamples {
                 Defect::Size(_) => ("image", "can't be used with annotations of another size"),
                 Defect::UnknownClass { .. } => ("mask", "can't be used with the network's classes"),
             };
-            let (files, cure) = kinds.entry(kind).or_insert((0, String::new()));
+            let (files, hint) = kinds.entry(kind).or_insert((0, String::new()));
             *files += paths.len() as u64;
-            // The last one stays: that for the largest unknown class. Skipping is advised where it helps.
+            // The last hint wins, which is that of the largest unknown class. Suggest skipping only
+            // if it would help.
             if matches!(defect, Defect::UnknownClass { .. })
                 || on_broken == OnBroken::Fail && self.empty_split.is_none()
             {
-                *cure = format!("; {}", defect.hint());
+                *hint = format!("; {}", defect.hint());
             } else if self.empty_split.is_some() {
-                "; repair or replace each such file".clone_into(cure);
+                "; repair or replace each such file".clone_into(hint);
             }
         }
         if !self.unreadable.is_empty() {
             let files = self.unreadable.len() as u64;
             kinds.insert(("file", "can't be read"), (files, String::new()));
         }
-        let sentence =
-            |((noun, cause), (files, cure))| format!("{} {cause}{cure}", count(files, noun));
-        kinds.into_iter().map(sentence).collect()
+        let message =
+            |((noun, cause), (files, hint))| format!("{} {cause}{hint}", count(files, noun));
+        kinds.into_iter().map(message).collect()
     }
 }
 
-/// By the index of their sample. All other samples are given to `sound`.
-fn errors_in(
+/// Passes each readable sample to `on_sample`, and returns the errors by sample index.
+fn scan_split(
     split: &dyn Dataset,
-    sound: &(dyn Fn(u32, &Sample<'_>) + Sync),
+    on_sample: &(dyn Fn(u32, &Sample<'_>) + Sync),
     bar: &ProgressBar,
 ) -> BTreeMap<usize, DataError> {
     let (next, errors) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
@@ -171,7 +173,7 @@ fn errors_in(
                 return;
             }
             match split.get(index, None) {
-                Ok(sample) => sound(index as u32, &sample),
+                Ok(sample) => on_sample(index as u32, &sample),
                 Err(error) => {
                     let mut errors = errors.lock().unwrap_or_else(|lock| lock.into_inner());
                     errors.insert(index, error);

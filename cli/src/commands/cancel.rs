@@ -1,4 +1,4 @@
-//! `convoy cancel`.
+//! `convoy cancel`: cancels the named jobs, or all open jobs of a user.
 
 use std::cmp::Reverse;
 use std::process::ExitCode;
@@ -11,18 +11,19 @@ use convoy_proto::v1;
 use convoy_status::JobState;
 
 use super::block_on;
+use super::not_found::explain_job_error;
 use super::queue::for_each_job;
-use super::unknown::explained;
 use crate::arguments::CancelArguments;
 
-/// Cancels jobs; one that is over stays as it is, which is said.
+/// A job that has already ended is reported and left unchanged.
 pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
-        let cancel = async |job: &JobId| match cancelled(&jobs, job, &arguments.reason).await {
-            Ok(view) => Ok(outcome(&view)),
-            Err(error) => Err(explained(&jobs, job, error).await),
-        };
+        let cancel =
+            async |job: &JobId| match cancel_and_describe(&jobs, job, &arguments.reason).await {
+                Ok(view) => Ok(format_outcome(&view)),
+                Err(error) => Err(explain_job_error(&jobs, job, error).await),
+            };
         let Some(owner) = &arguments.owner else {
             return Ok(for_each_job(&arguments.jobs, cancel).await);
         };
@@ -46,7 +47,8 @@ pub(super) async fn open_jobs(
     Ok(open)
 }
 
-/// The queue from its end, then the other jobs: no cancellation lets one of them start.
+/// Queued jobs from last to first, then running ones, so that no cancellation lets another of these
+/// jobs start.
 fn cancellation_order(mut jobs: Vec<v1::JobSummary>) -> Result<Vec<JobId>, InvalidId> {
     jobs.sort_by_key(|job| {
         let position = job.scheduling.as_ref().and_then(|queue| queue.position);
@@ -55,7 +57,7 @@ fn cancellation_order(mut jobs: Vec<v1::JobSummary>) -> Result<Vec<JobId>, Inval
     jobs.into_iter().map(|job| job.job_id.try_into()).collect()
 }
 
-async fn cancelled(
+async fn cancel_and_describe(
     jobs: &JobsClient,
     job: &JobId,
     reason: &str,
@@ -64,19 +66,19 @@ async fn cancelled(
     jobs.describe(job).await
 }
 
-fn outcome(view: &v1::JobView) -> String {
+fn format_outcome(view: &v1::JobView) -> String {
     let (job, reason) = (&view.job_id, one_line(&view.reason));
     match JobState::from(view.state()) {
-        // The reason goes on: "cancelled: ...".
+        // The reason already starts with "cancelled: ".
         JobState::Cancelled => format!("job {job} is {reason}"),
-        before @ (JobState::Unknown
+        state @ (JobState::Unknown
         | JobState::Waiting
         | JobState::Forming
         | JobState::Training
         | JobState::Paused
         | JobState::Finished
         | JobState::Failed) => {
-            format!("job {job} was {before} before, and stays so: {reason}")
+            format!("job {job} was {state} before, and stays so: {reason}")
         }
     }
 }

@@ -14,74 +14,75 @@ use convoy_status::{Checkpoint, Job};
 use serde::Serialize;
 
 use super::block_on;
-use super::describe::places;
-use crate::arguments::{ExportArguments, LsArguments, OutputForm, ShowArguments};
+use super::describe::format_locations;
+use crate::arguments::{ExportArguments, LsArguments, OutputFormat, ShowArguments};
 use crate::checkpoints;
-use crate::job_place::FoundJob;
+use crate::job_locator::LocatedJob;
 
-const VERIFIED: &str = "every slice is there and has the length and BLAKE3 that the manifest says";
+const VERIFIED_MESSAGE: &str =
+    "every slice is there and has the length and BLAKE3 that the manifest says";
 
-/// A checkpoint, with what its job says about it.
-struct Line {
+/// A checkpoint with its evaluation results.
+struct CheckpointRow {
     checkpoint: Checkpoint,
     metrics: Option<String>,
     best: Option<&'static str>,
 }
 
-const COLUMNS: [Column<Line>; 7] = [
-    Column::always("STEP", |one| Cell::new(grouped(one.checkpoint.step))),
-    Column::always("EPOCH", |one| Cell::new(one.checkpoint.epoch)),
-    Column::always("SIZE", |one| Cell::new(size(one.checkpoint.bytes))),
-    Column::always("TEST METRICS", |one| or_dash(one.metrics.as_ref())),
-    Column::always("BEST", |one| or_dash(one.best)),
-    Column::always("FINAL", |one| {
-        or_dash(one.checkpoint.is_final.then_some("yes"))
+const COLUMNS: [Column<CheckpointRow>; 7] = [
+    Column::always("STEP", |row| Cell::new(grouped(row.checkpoint.step))),
+    Column::always("EPOCH", |row| Cell::new(row.checkpoint.epoch)),
+    Column::always("SIZE", |row| Cell::new(size(row.checkpoint.bytes))),
+    Column::always("TEST METRICS", |row| or_dash(row.metrics.as_ref())),
+    Column::always("BEST", |row| or_dash(row.best)),
+    Column::always("FINAL", |row| {
+        or_dash(row.checkpoint.is_final.then_some("yes"))
     }),
-    Column::always("WHERE", |one| Cell::new(places(&one.checkpoint))),
+    Column::always("WHERE", |row| Cell::new(format_locations(&row.checkpoint))),
 ];
 
-/// As the status API has it.
+/// Uses the same fields as the status API.
 #[derive(Serialize)]
-struct Checkpoints {
+struct CheckpointsJson {
     checkpoints: Vec<Checkpoint>,
     best_not_kept: Option<String>,
 }
 
 /// Lists the checkpoints of a job, the newest last.
 pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
-    let view = async |found: &FoundJob| Ok(Job::from(found.view.clone()));
+    let view = async |found_job: &LocatedJob| Ok(Job::from(found_job.view.clone()));
     let job = block_on(arguments.place.with_job(&arguments.job, view))?;
     let best = job.best_not_kept.as_ref().map_or("yes", |_| "of-kept");
-    let line = |checkpoint: Checkpoint| {
+    let to_row = |checkpoint: Checkpoint| {
         let evaluation = job
             .evaluations
             .iter()
-            .find(|one| one.step == checkpoint.step);
-        Line {
-            metrics: evaluation.map(|one| one.test_text(2)),
+            .find(|evaluated| evaluated.step == checkpoint.step);
+        CheckpointRow {
+            metrics: evaluation.map(|evaluated| evaluated.test_text(2)),
             best: checkpoint.is_best.then_some(best),
             checkpoint,
         }
     };
     let checkpoints = job.checkpoints;
     match arguments.output {
-        OutputForm::Table => {
-            let lines = Vec::from_iter(checkpoints.into_iter().map(line));
-            print_line(list(&COLUMNS, false, &lines));
+        OutputFormat::Table => {
+            let table_rows = Vec::from_iter(checkpoints.into_iter().map(to_row));
+            print_line(list(&COLUMNS, false, &table_rows));
         }
-        OutputForm::Json => print_line(serde_json::to_string_pretty(&Checkpoints {
+        OutputFormat::Json => print_line(serde_json::to_string_pretty(&CheckpointsJson {
             checkpoints,
             best_not_kept: job.best_not_kept.clone(),
         })?),
     }
-    super::warn(&job.warnings);
+    super::print_warnings(&job.warnings);
     if let Some(note) = job.best_not_kept {
         eprint_line(format_args!("note: {note}"));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Takes the model out of a checkpoint.
+/// Exports a checkpoint's model as a safetensors file.
 pub(crate) fn export(arguments: &ExportArguments) -> anyhow::Result<ExitCode> {
     if let Some(file) = &arguments.json {
         result_file::check("--json", file)?;
@@ -92,14 +93,14 @@ pub(crate) fn export(arguments: &ExportArguments) -> anyhow::Result<ExitCode> {
     if let Some(file) = &arguments.json {
         result_file::write(file, &report)?;
     }
-    print_line(exported(&report));
-    warn_about_ending(&arguments.out);
+    print_line(export_summary(&report));
+    warn_about_extension(&arguments.out);
     Ok(ExitCode::SUCCESS)
 }
 
-/// For a safetensors file that is named as another format's.
-pub(super) fn warn_about_ending(file: &Path) {
-    const OTHERS: [&str; 9] = [
+/// Warns if a safetensors file has the extension of another format.
+pub(super) fn warn_about_extension(file: &Path) {
+    const OTHER_FORMATS: [&str; 9] = [
         "onnx",
         "pt2",
         "pt",
@@ -110,10 +111,10 @@ pub(super) fn warn_about_ending(file: &Path) {
         "engine",
         "h5",
     ];
-    let ending = file.extension().unwrap_or_default();
-    if OTHERS
+    let extension = file.extension().unwrap_or_default();
+    if OTHER_FORMATS
         .iter()
-        .any(|other| ending.eq_ignore_ascii_case(other))
+        .any(|other| extension.eq_ignore_ascii_case(other))
     {
         eprint_line(format_args!(
             "warning: {} is a safetensors file, whatever its name says; `convoy export` writes .onnx and .pt2 files",
@@ -122,8 +123,7 @@ pub(super) fn warn_about_ending(file: &Path) {
     }
 }
 
-/// What was written, in a sentence.
-pub(super) fn exported(report: &ExportReport) -> String {
+pub(super) fn export_summary(report: &ExportReport) -> String {
     format!(
         "{}: {} with {}, {} bytes; job {} after {} ({}), SHA-256 of the weights {}",
         report.file.display(),
@@ -137,25 +137,25 @@ pub(super) fn exported(report: &ExportReport) -> String {
     )
 }
 
-/// Shows a checkpoint; what is shown is true only if every hash was.
+/// Prints a checkpoint's manifest, and fails unless all its slices match their hashes.
 pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
     let ShowArguments {
         checkpoint,
         choice,
-        place,
+        place: location,
     } = arguments;
-    if checkpoints::job_named(checkpoint).is_some() {
-        let found = checkpoints::Checkpoint::find(checkpoint, *choice, place)?;
-        let path = found.stored.folder().join(MANIFEST_FILE);
-        print_line(table(&rows(&path, &found.manifest)));
-        print_line(VERIFIED);
+    if checkpoints::as_job_id(checkpoint).is_some() {
+        let loaded = checkpoints::Checkpoint::find(checkpoint, *choice, location)?;
+        let path = loaded.stored.folder().join(MANIFEST_FILE);
+        print_line(table(&rows(&path, &loaded.manifest)));
+        print_line(VERIFIED_MESSAGE);
         return Ok(ExitCode::SUCCESS);
     }
-    let path = checkpoints::manifest_in(checkpoint, *choice, place)?;
+    let path = checkpoints::select_manifest(checkpoint, *choice, location)?;
     let manifest = read_manifest(&path)?;
     print_line(table(&rows(&path, &manifest)));
     verify(path.parent().unwrap_or(Path::new(".")), &manifest)?;
-    print_line(VERIFIED);
+    print_line(VERIFIED_MESSAGE);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,4 +1,5 @@
-//! `convoy cluster`: the coordinators, and changes of who they are.
+//! `convoy cluster`: shows and changes the set of coordinators, and manages join tokens and
+//! backups.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -18,23 +19,22 @@ use super::backup::backup;
 use super::block_on;
 use super::host::init;
 use super::users::print_join_token;
-use crate::arguments::{ClusterArguments, ClusterCommand, ClusterRequest, OutputForm};
+use crate::arguments::{ClusterArguments, ClusterCommand, ClusterRequest, OutputFormat};
 
-/// Between two looks at a replacement.
-const LOOK_PERIOD: Duration = Duration::from_millis(500);
+/// How often to check on a coordinator replacement.
+const POLL_PERIOD: Duration = Duration::from_millis(500);
 
-/// Runs one of the commands.
 pub(crate) fn cluster(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
-        ClusterCommand::Init(own) => init(own, &arguments.coordinators),
+        ClusterCommand::Init(init_arguments) => init(init_arguments, &arguments.coordinators),
         ClusterCommand::Running(command) => {
-            block_on(perform(&arguments.coordinators.caller()?, command))?;
+            block_on(run_request(&arguments.coordinators.caller()?, command))?;
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
-async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()> {
+async fn run_request(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()> {
     let client = &CoordinatorsClient::new(caller.clone());
     let accounts = AccountsClient::new(caller.clone());
     match command {
@@ -47,7 +47,7 @@ async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()
         }
         ClusterRequest::RevokeNode { node } => revoke_node(caller, node).await?,
         ClusterRequest::Backup { file, stale } => backup(caller, file, *stale).await?,
-        ClusterRequest::Status { output } => show(client.status().await?, *output)?,
+        ClusterRequest::Status { output } => print_status(client.status().await?, *output)?,
         ClusterRequest::Add { id, address } => {
             client.add(*id, address).await?;
             print_line(format_args!(
@@ -66,8 +66,8 @@ async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()
             address,
             timeout_s,
         } => {
-            let limit = Duration::from_secs(*timeout_s);
-            replace(client, *old, *new, address, limit).await?;
+            let timeout = Duration::from_secs(*timeout_s);
+            replace(client, *old, *new, address, timeout).await?;
             print_line(format_args!("coordinator {new} has taken {old}'s place"));
         }
         ClusterRequest::TransferLeader { to } => {
@@ -78,71 +78,79 @@ async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()
     Ok(())
 }
 
-/// Asks for one step after the other, across leaders, until none is left.
+/// Repeats the request, across leader changes, until all steps of the replacement are done.
 async fn replace(
     client: &CoordinatorsClient,
     old: u64,
     new: u64,
     address: &CoordinatorAddress,
-    limit: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<()> {
-    let began = Instant::now();
-    let mut waits_for = String::new();
+    let started = Instant::now();
+    let mut waiting_for = String::new();
     while let Some(next) = client.replace(old, new, address).await? {
-        if next != waits_for {
+        if next != waiting_for {
             eprint_line(format_args!("waits for {next}"));
-            waits_for = next;
+            waiting_for = next;
         }
-        if began.elapsed() > limit {
+        if started.elapsed() > timeout {
             bail!(
-                "after {} s the replacement still waits for {waits_for}; it goes on when this command is given again",
-                limit.as_secs()
+                "after {} s the replacement still waits for {waiting_for}; it goes on when this command is given again",
+                timeout.as_secs()
             );
         }
-        tokio::time::sleep(LOOK_PERIOD).await;
+        tokio::time::sleep(POLL_PERIOD).await;
     }
     Ok(())
 }
 
-fn show(status: v1::StatusReply, output: OutputForm) -> anyhow::Result<()> {
+fn print_status(status: v1::StatusReply, output: OutputFormat) -> anyhow::Result<()> {
     let cluster = Cluster::from(status);
     match output {
-        OutputForm::Table => {
+        OutputFormat::Table => {
             print_line(headline(&cluster));
             print_line(list(&COLUMNS, false, &cluster.coordinators));
         }
-        OutputForm::Json => print_line(serde_json::to_string_pretty(&cluster)?),
+        OutputFormat::Json => print_line(serde_json::to_string_pretty(&cluster)?),
     }
     Ok(())
 }
 
 fn headline(cluster: &Cluster) -> String {
     let (term, commit) = (cluster.term, grouped(cluster.commit));
-    let leads = match cluster.leader {
+    let leader_text = match cluster.leader {
         Some(leader) => format!("coordinator {leader} leads"),
         None => format!("no leader is known to coordinator {}", cluster.answered_by),
     };
     let (version, health) = (cluster.cluster_version, &cluster.health);
-    format!("{leads}; term {term}, {commit} entries committed, cluster version {version}\n{health}")
+    format!(
+        "{leader_text}; term {term}, {commit} entries committed, cluster version {version}\n{health}"
+    )
 }
 
 const COLUMNS: [Column<Coordinator>; 6] = [
-    Column::always("ID", |one| Cell::new(one.id)),
-    Column::always("STANDING", |one| {
-        Cell::new(match one.standing {
+    Column::always("ID", |coordinator| Cell::new(coordinator.id)),
+    Column::always("STANDING", |coordinator| {
+        Cell::new(match coordinator.standing {
             Standing::Unknown => "unknown",
             Standing::Voter => "voter",
             Standing::Learner => "learner",
             Standing::Leaving => "leaving",
         })
     }),
-    Column::always("STATE", |one| or_dash(one.state.as_ref())),
-    Column::always("MATCHED", |one| or_dash(one.matched.map(grouped))),
-    Column::always("BUILD", |one| Cell::new(one_line(&one.build))),
-    Column::always("ADDRESS", |one| Cell::new(one_line(&one.address))),
+    Column::always("STATE", |coordinator| or_dash(coordinator.state.as_ref())),
+    Column::always("MATCHED", |coordinator| {
+        or_dash(coordinator.matched.map(grouped))
+    }),
+    Column::always("BUILD", |coordinator| {
+        Cell::new(one_line(&coordinator.build))
+    }),
+    Column::always("ADDRESS", |coordinator| {
+        Cell::new(one_line(&coordinator.address))
+    }),
 ];
 
-/// Also one that was removed or never registered: it has a certificate all the same.
+/// Also works for a removed or never-registered node, which may still have a certificate.
 async fn revoke_node(caller: &Caller, node: &NodeId) -> anyhow::Result<()> {
     AccountsClient::new(caller.clone())
         .change("revoke the node", Change::RevokeNode(node.to_string()))
@@ -151,7 +159,7 @@ async fn revoke_node(caller: &Caller, node: &NodeId) -> anyhow::Result<()> {
         "node {node} is revoked, and so are all join tokens"
     ));
     let nodes = JobsClient::new(caller.clone()).list_nodes().await?;
-    if !nodes.iter().any(|known| known.node_id == node.as_str()) {
+    if !nodes.iter().any(|listed| listed.node_id == node.as_str()) {
         eprint_line(format_args!(
             "warning: `convoy nodes` lists no node {node}; check the spelling"
         ));
@@ -164,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_says_who_leads_and_who_is_silent() {
+    fn status_shows_the_leader_and_silent_coordinators() {
         let member = |id, progress| v1::CoordinatorMember {
             id,
             standing: v1::CoordinatorStanding::Voter.into(),

@@ -1,4 +1,4 @@
-//! `convoy completions`.
+//! `convoy completions`: prints a shell completion script.
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;
@@ -6,19 +6,18 @@ use std::process::ExitCode;
 use clap::CommandFactory;
 use clap_complete::{Shell, generate};
 
-use crate::arguments::{Arguments, CompletedShell, CompletionsArguments};
+use crate::arguments::{Arguments, CompletionShell, CompletionsArguments};
 
-/// Prints a script for the shell.
 pub(crate) fn completions(arguments: &CompletionsArguments) -> anyhow::Result<ExitCode> {
     let shell = match arguments.shell {
-        CompletedShell::Bash => Shell::Bash,
-        CompletedShell::Zsh => Shell::Zsh,
-        CompletedShell::Fish => Shell::Fish,
+        CompletionShell::Bash => Shell::Bash,
+        CompletionShell::Zsh => Shell::Zsh,
+        CompletionShell::Fish => Shell::Fish,
     };
-    // Into memory: `generate` panics where its output can't be written.
+    // Buffer the script, because `generate` panics on write errors.
     let mut script = Vec::new();
     generate(shell, &mut Arguments::command(), "convoy", &mut script);
-    // Whoever reads it may have had enough.
+    // The reader may have closed the pipe.
     drop(stdout().write_all(&script));
     Ok(ExitCode::SUCCESS)
 }

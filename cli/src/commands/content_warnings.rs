@@ -1,4 +1,5 @@
-//! The warnings of `convoy validate` about samples that can be read, and may be wrong.
+//! Formats the warnings of `convoy validate` about readable but suspicious samples, such as
+//! duplicates, blank images and clipped boxes.
 
 use std::fmt::Write;
 
@@ -6,24 +7,25 @@ use convoy_cli::formatting::{count, grouped};
 use convoy_common::spec::{BoxFormat, DataFiles, DataLayout};
 use convoy_data::{ContentFindings, Dataset, Occurrences, SampleId, similar_classes};
 
-/// Pairs of class names that are shown.
+/// The limit on listed pairs of similar class names.
 const MAX_PAIRS: usize = 10;
 
-/// A paragraph for each finding: what and how many, the cure, and examples.
+/// One paragraph per finding, with a count, a hint and examples.
 pub(super) fn warnings(
-    found: &ContentFindings,
+    findings: &ContentFindings,
     splits: &[(&str, &dyn Dataset)],
     files: &DataFiles,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    let mut warn = |samples: &Occurrences, sentence: String| {
+    let mut warn = |samples: &Occurrences, message: String| {
         if samples.count > 0 {
-            warnings.push(sentence + &examples(samples, splits));
+            warnings.push(message + &format_examples(samples, splits));
         }
     };
-    let share =
-        |samples: &Occurrences, all: u64| format!("{} of {}", grouped(samples.count), grouped(all));
-    for (copies, (name, split)) in found.duplicates.iter().zip(splits) {
+    let share = |samples: &Occurrences, total: u64| {
+        format!("{} of {}", grouped(samples.count), grouped(total))
+    };
+    for (copies, (name, split)) in findings.duplicates.iter().zip(splits) {
         let share = share(copies, split.len() as u64);
         warn(
             copies,
@@ -32,44 +34,47 @@ pub(super) fn warnings(
             ),
         );
     }
-    let conflicts = count(found.conflicts.count, "sample");
-    let cure = "keep one label for each; for several classes in an image, use a network with a \"classes\" target";
+    let conflicts = count(findings.conflicts.count, "sample");
+    let hint = "keep one label for each; for several classes in an image, use a network with a \"classes\" target";
     warn(
-        &found.conflicts,
-        format!("warning: conflicting labels for {conflicts} with the same content; {cure}"),
+        &findings.conflicts,
+        format!("warning: conflicting labels for {conflicts} with the same content; {hint}"),
     );
-    let blank = share(&found.blank, found.samples);
-    let cure = "remove them, or look at what the network gets with `convoy data show`";
+    let blank = share(&findings.blank, findings.samples);
+    let hint = "remove them, or look at what the network gets with `convoy data show`";
     warn(
-        &found.blank,
-        format!("warning: {blank} images are blank, of one colour; {cure}"),
+        &findings.blank,
+        format!("warning: {blank} images are blank, of one colour; {hint}"),
     );
-    let cut = share(&found.truncated, found.samples);
-    let sentence =
-        format!("warning: {cut} images are cut off, and their end is made up; replace them");
-    warn(&found.truncated, sentence);
-    let masks = share(&found.uniform_masks, found.with_mask);
-    warn(&found.uniform_masks, uniform_masks(found, &masks));
+    let truncated = share(&findings.truncated, findings.samples);
+    let message =
+        format!("warning: {truncated} images are cut off, and their end is made up; replace them");
+    warn(&findings.truncated, message);
+    let masks = share(&findings.uniform_masks, findings.with_mask);
+    warn(
+        &findings.uniform_masks,
+        uniform_masks_warning(findings, &masks),
+    );
     let (boxes, images) = (
-        grouped(found.clipped_boxes),
-        count(found.clipped.count, "image"),
+        grouped(findings.clipped_boxes),
+        count(findings.clipped.count, "image"),
     );
-    let cure = clipping_cure(files);
+    let hint = clipping_hint(files);
     warn(
-        &found.clipped,
+        &findings.clipped,
         format!(
-            "warning: boxes reach beyond the image and are clipped, {boxes} in {images}; {cure}"
+            "warning: boxes reach beyond the image and are clipped, {boxes} in {images}; {hint}"
         ),
     );
     let names = splits
         .first()
         .map_or(&[][..], |(_, train)| train.class_names());
-    warnings.extend(similar_names(names, &found.class_counts));
+    warnings.extend(similar_names_warning(names, &findings.class_counts));
     warnings
 }
 
-fn uniform_masks(found: &ContentFindings, masks: &str) -> String {
-    match found.uniform_masks.count == found.with_mask {
+fn uniform_masks_warning(findings: &ContentFindings, masks: &str) -> String {
+    match findings.uniform_masks.count == findings.with_mask {
         true => format!(
             "warning: {masks} masks hold one value, so there is no outline to learn; a mask needs the class of each pixel as its grey value or palette index"
         ),
@@ -79,7 +84,7 @@ fn uniform_masks(found: &ContentFindings, masks: &str) -> String {
     }
 }
 
-fn clipping_cure(files: &DataFiles) -> &'static str {
+fn clipping_hint(files: &DataFiles) -> &'static str {
     let may_be_corners = matches!(files, DataFiles::Images(images)
         if images.labels.box_format.unwrap_or_default() == BoxFormat::Xywh
             && matches!(images.layout, None | Some(DataLayout::Coco | DataLayout::Table | DataLayout::Parquet)));
@@ -93,7 +98,7 @@ fn clipping_cure(files: &DataFiles) -> &'static str {
     }
 }
 
-fn examples(samples: &Occurrences, splits: &[(&str, &dyn Dataset)]) -> String {
+fn format_examples(samples: &Occurrences, splits: &[(&str, &dyn Dataset)]) -> String {
     let name = |SampleId { split, index }| {
         let (name, split) = splits[usize::from(split)];
         let path = split.path(index as usize);
@@ -113,7 +118,7 @@ fn examples(samples: &Occurrences, splits: &[(&str, &dyn Dataset)]) -> String {
     samples.examples.iter().map(line).collect()
 }
 
-fn similar_names(names: &[String], counts: &[u64]) -> Option<String> {
+fn similar_names_warning(names: &[String], counts: &[u64]) -> Option<String> {
     let pairs = similar_classes(names, counts);
     let mut text = format!(
         "warning: nearly equal names for {} of classes; if they mean one class, spell them alike",

@@ -1,4 +1,4 @@
-//! `convoy data`: images without a job.
+//! `convoy data check` and `convoy data pack`, which work on a dataset without a job spec.
 
 use std::process::ExitCode;
 
@@ -16,12 +16,13 @@ use super::new::print_guesses;
 use super::spec::class_list;
 use crate::arguments::{CheckArguments, PackArguments};
 
-/// Decodes every image, and names those that can't be.
+/// Decodes every image, and lists those that fail.
 pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
-    let (mut images, task) = labelled_or_all(arguments)?;
+    let (mut images, task) = resolve_images(arguments)?;
     let has_test = images.test.is_some();
     if !has_test {
-        // Nothing is set apart: the images are looked at once.
+        // Set a dummy test split so that no images are held out. It is filtered out below, so each
+        // image is read once.
         images.test = Some(images.train.clone());
         images.folders[1] = images.folders[0].clone();
         images.labels.test_subset = images.labels.train_subset.clone();
@@ -40,7 +41,7 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     );
     let images: u64 = splits.iter().map(|(_, split)| split.len() as u64).sum();
     let broken = BrokenSamples::find(&splits, task.clone(), &data.files);
-    broken.list(usize::MAX);
+    broken.print(usize::MAX);
     broken.causes(OnBroken::Fail).iter().for_each(eprint_line);
     if task.is_none() {
         print_line(class_list(&names));
@@ -56,13 +57,14 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     })
 }
 
-/// The images with their classes, or else all images of the folder for a task without targets.
-fn labelled_or_all(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Option<Task>)> {
+/// Recognises a labelled dataset. Failing that, returns all images in the folder and a task without
+/// targets.
+fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Option<Task>)> {
     let folder = &arguments.folder;
     let error = match spec_file::recognise(folder, None, &arguments.reading.choices()) {
-        Ok(found) => {
-            print_guesses(&found);
-            return Ok((found.images, None));
+        Ok(recognised) => {
+            print_guesses(&recognised);
+            return Ok((recognised.images, None));
         }
         Err(error) => error,
     };
@@ -83,21 +85,23 @@ fn labelled_or_all(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Op
     Ok((images, Some(task)))
 }
 
-/// Writes shards, and says how to train on them.
+/// Writes tar shards, and prints the spec lines for training on them.
 pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
-    let packing = PackOptions {
+    let pack_options = PackOptions {
         shard_bytes: arguments.shard_mb * 1_000_000,
         longest_side: arguments.longest_side,
     };
-    let found = spec_file::recognise(&arguments.folder, None, &arguments.reading.choices())?;
-    print_guesses(&found);
+    let recognised = spec_file::recognise(&arguments.folder, None, &arguments.reading.choices())?;
+    print_guesses(&recognised);
     let classifier = Task::classifier([0; 3], 0);
-    for warning in Files::default().warnings(&found.images, &classifier, Split::Train) {
+    for warning in Files::default().warnings(&recognised.images, &classifier, Split::Train) {
         eprint_line(printable(&warning));
     }
-    // It draws nothing where there is no terminal.
+    // Hidden if stderr is not a terminal.
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-    let splits = pack(&found.images, &arguments.out, packing, &|| bar.inc(1));
+    let splits = pack(&recognised.images, &arguments.out, pack_options, &|| {
+        bar.inc(1)
+    });
     bar.finish_and_clear();
     let splits = splits?;
     for split in &splits {
@@ -120,7 +124,7 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
     for (key, files) in spec_lines(&out, &splits) {
         print_line(format_args!("{key} = {:?}", files.display().to_string()));
     }
-    if *found.images.pixels != PixelsSpec::default() {
+    if *recognised.images.pixels != PixelsSpec::default() {
         eprint_line(
             "note: these images need [data.pixels] too, as `convoy new` writes it for their folder",
         );

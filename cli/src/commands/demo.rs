@@ -1,4 +1,4 @@
-//! `convoy demo`: from an installed package to a trained network.
+//! `convoy demo`: trains the Fashion-MNIST example on this machine.
 
 use std::path::{Path, absolute};
 use std::process::ExitCode;
@@ -10,11 +10,11 @@ use convoy_setup::{data_folder, dataset};
 
 use crate::arguments::{DemoArguments, RunArguments};
 
-const EXAMPLE: &str = include_str!("../../../deploy/examples/fashion-mnist.toml");
-/// Written anew each time, beside the logs and checkpoints of its runs.
-const SPEC: &str = ".convoy/fashion-mnist.toml";
+const EXAMPLE_SPEC: &str = include_str!("../../../deploy/examples/fashion-mnist.toml");
+/// Rewritten on each run, next to the logs and checkpoints.
+const SPEC_PATH: &str = ".convoy/fashion-mnist.toml";
 
-/// Fetches what is missing, and runs the example spec.
+/// Downloads the dataset if necessary, and runs the example spec.
 pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
     WorkerProgram::find_with_libtorch()?;
     let data = match &arguments.data {
@@ -28,19 +28,20 @@ pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
             folder
         }
     };
-    let (text, file) = (spec(&data)?, Path::new(SPEC));
+    let (text, file) = (demo_spec(&data)?, Path::new(SPEC_PATH));
     convoy_files::ensure_folder(file.parent().unwrap_or(file))?;
     convoy_files::replace(file, |writer| writer.write_all(text.as_bytes()))?;
-    let mut words = vec!["run", SPEC, "--workers", "2", "--open"];
-    words.extend(arguments.resume.then_some("--resume"));
-    eprint_line(format_args!("convoy {}", words.join(" ")));
-    crate::run::run(&RunArguments::try_parse_from(words)?)
+    let mut argv = vec!["run", SPEC_PATH, "--workers", "2", "--open"];
+    argv.extend(arguments.resume.then_some("--resume"));
+    eprint_line(format_args!("convoy {}", argv.join(" ")));
+    crate::run::run(&RunArguments::try_parse_from(argv)?)
 }
 
-fn spec(data: &Path) -> anyhow::Result<String> {
-    let quoted = super::new::quoted(data)?;
-    Ok(EXAMPLE
-        .replace("deploy/examples/fashion-mnist.toml", SPEC)
+/// The example spec, with its repository paths replaced by `SPEC_PATH` and `data`.
+fn demo_spec(data: &Path) -> anyhow::Result<String> {
+    let quoted = super::new::quote_path(data)?;
+    Ok(EXAMPLE_SPEC
+        .replace("deploy/examples/fashion-mnist.toml", SPEC_PATH)
         .replace("../../.convoy/", "")
         .replace("../../.data/fashion-mnist", &quoted[1..quoted.len() - 1]))
 }
@@ -52,9 +53,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spec_names_the_data_wherever_they_lie() {
+    fn spec_points_to_a_data_folder_with_quotes_in_its_name() {
         let folder = Path::new("/my \"data\"");
-        let spec = JobSpec::parse(&spec(folder).unwrap(), SPEC).unwrap();
+        let spec = JobSpec::parse(&demo_spec(folder).unwrap(), SPEC_PATH).unwrap();
         assert!(
             matches!(spec.data.files, DataFiles::Idx(files) if files.test_labels.starts_with(folder))
         );

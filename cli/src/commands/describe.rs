@@ -1,4 +1,4 @@
-//! `convoy describe`.
+//! `convoy describe`: prints a job's status, progress, checkpoints and workers.
 
 use std::fmt::Write;
 use std::process::ExitCode;
@@ -16,13 +16,13 @@ use convoy_output::print_line;
 use convoy_status::{Checkpoint, Job, Progress, StepTimes, Straggler, Worker};
 
 use super::block_on;
-use crate::arguments::{DescribeArguments, ListForm};
-use crate::job_place::FoundJob;
+use crate::arguments::{DescribeArguments, ListFormat};
+use crate::job_locator::LocatedJob;
 
-/// Evaluations and checkpoints that the table has room for: the newest. JSON has all.
-const SHOWN: usize = 5;
+/// The table lists only the newest evaluations and checkpoints; JSON has all.
+const MAX_LISTED: usize = 5;
 
-const WORKERS: [Column<Worker>; 15] = [
+const WORKER_COLUMNS: [Column<Worker>; 15] = [
     Column::always("WORKER", |worker| Cell::new(worker.worker)),
     Column::always("RANK", |worker| or_dash(worker.rank)),
     Column::always("STATE", |worker| {
@@ -33,91 +33,118 @@ const WORKERS: [Column<Worker>; 15] = [
     }),
     Column::always("NODE", |worker| Cell::new(&worker.node)),
     Column::always("SLOT", |worker| Cell::new(worker.slot)),
-    Column::wide("SHARDS", |worker| Cell::new(shards(&worker.shards))),
-    Column::always("MS/SHARD", |worker| or_dash(worker.shard_ms.map(tenths))),
-    Column::wide("DATA", |worker| part(worker, |times| times.data_ms)),
-    Column::wide("FORWARD", |worker| part(worker, |times| times.forward_ms)),
-    Column::wide("BACKWARD", |worker| part(worker, |times| times.backward_ms)),
-    Column::wide("COMMUNICATION", |worker| {
-        part(worker, |times| times.communication_ms)
+    Column::wide("SHARDS", |worker| Cell::new(format_shards(&worker.shards))),
+    Column::always("MS/SHARD", |worker| or_dash(worker.shard_ms.map(format_ms))),
+    Column::wide("DATA", |worker| {
+        step_time_cell(worker, |times| times.data_ms)
     }),
-    Column::wide("WAITING", |worker| part(worker, |times| times.waiting_ms)),
-    Column::wide("UPDATE", |worker| part(worker, |times| times.update_ms)),
+    Column::wide("FORWARD", |worker| {
+        step_time_cell(worker, |times| times.forward_ms)
+    }),
+    Column::wide("BACKWARD", |worker| {
+        step_time_cell(worker, |times| times.backward_ms)
+    }),
+    Column::wide("COMMUNICATION", |worker| {
+        step_time_cell(worker, |times| times.communication_ms)
+    }),
+    Column::wide("WAITING", |worker| {
+        step_time_cell(worker, |times| times.waiting_ms)
+    }),
+    Column::wide("UPDATE", |worker| {
+        step_time_cell(worker, |times| times.update_ms)
+    }),
     Column::always("PID", |worker| or_dash(worker.pid)),
     Column::always("LOG", |worker| or_dash(worker.log.as_deref().map(one_line))),
 ];
 
 /// Shows one job.
 pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode> {
-    let view = async |found: &FoundJob| Ok(Job::from(found.view.clone()));
+    let view = async |found_job: &LocatedJob| Ok(Job::from(found_job.view.clone()));
     let job = block_on(arguments.place.with_job(&arguments.job, view))?;
     match arguments.output {
-        ListForm::Table => show(&job, false),
-        ListForm::Wide => show(&job, true),
-        ListForm::Json => print_line(serde_json::to_string_pretty(&job)?),
+        ListFormat::Table => print_job(&job, false),
+        ListFormat::Wide => print_job(&job, true),
+        ListFormat::Json => print_line(serde_json::to_string_pretty(&job)?),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(job: &Job, is_wide: bool) {
+fn print_job(job: &Job, is_wide: bool) {
     print_line(table(&rows(job, now_unix_ms())));
     if !job.workers.is_empty() {
-        print_line(list(&WORKERS, is_wide, &job.workers));
+        print_line(list(&WORKER_COLUMNS, is_wide, &job.workers));
     }
     if is_wide && job.workers.iter().any(|worker| worker.step_times.is_some()) {
         print_line("DATA to UPDATE: milliseconds of a step");
     }
 }
 
-/// What there is to say, each with its name.
+/// The (label, value) rows of the job's summary table.
 fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
     let mut rows = vec![
         ("job", job.job.clone()),
         ("state", job.state.to_string()),
-        ("reason", lines(&job.reason)),
+        ("reason", printable_lines(&job.reason)),
         ("generation", job.generation.to_string()),
     ];
     rows.extend(job.owner.as_deref().map(|owner| ("owner", one_line(owner))));
-    rows.extend(scheduling(job, now_unix_ms).map(|line| ("scheduling", line)));
+    rows.extend(format_scheduling(job, now_unix_ms).map(|line| ("scheduling", line)));
     let warnings = job.warnings.iter();
-    rows.extend(warnings.map(|warning| ("warning", lines(warning))));
-    rows.extend(times(job, now_unix_ms).map(|line| ("submitted", line)));
-    rows.extend(job.progress.iter().map(|one| ("progress", progress(one))));
+    rows.extend(warnings.map(|warning| ("warning", printable_lines(warning))));
+    rows.extend(format_times(job, now_unix_ms).map(|line| ("submitted", line)));
+    rows.extend(
+        job.progress
+            .iter()
+            .map(|entry| ("progress", format_progress(entry))),
+    );
     let goodput = job.goodput.map(goodput::from_status);
     let goodput = goodput.as_ref().and_then(goodput::line);
     rows.extend(goodput.map(|line| ("goodput", line)));
-    let newest = |count: usize| count.saturating_sub(SHOWN);
+    let first_listed = |count: usize| count.saturating_sub(MAX_LISTED);
     let evaluations = &job.evaluations;
-    for one in &evaluations[newest(evaluations.len())..] {
+    for entry in &evaluations[first_listed(evaluations.len())..] {
         rows.push((
             "evaluation",
-            format!("after step {}: {one}", grouped(one.step)),
+            format!("after step {}: {entry}", grouped(entry.step)),
         ));
     }
-    let skipped = job.skipped_samples.map(|one| skipped_samples(one.into()));
+    let skipped = job
+        .skipped_samples
+        .map(|entry| skipped_samples(entry.into()));
     rows.extend(skipped.map(|line| ("skipped samples", line)));
     let checkpoints = &job.checkpoints;
-    for checkpoint in &checkpoints[newest(checkpoints.len())..] {
-        let (step, places) = (grouped(checkpoint.step), places(checkpoint));
-        rows.push(("checkpoint", format!("after step {step}: {places}")));
+    for checkpoint in &checkpoints[first_listed(checkpoints.len())..] {
+        let (step, locations) = (grouped(checkpoint.step), format_locations(checkpoint));
+        rows.push(("checkpoint", format!("after step {step}: {locations}")));
     }
     rows.extend(job.best_not_kept.iter().map(|note| ("note", note.clone())));
-    rows.extend(job.inputs.iter().map(|one| ("input", input(one))));
-    rows.extend(job.straggler.iter().map(|slow| ("slow", straggler(slow))));
-    for barred in &job.barred_nodes {
-        let (node, reason) = (printable(&barred.node), lines(&barred.reason));
+    rows.extend(
+        job.inputs
+            .iter()
+            .map(|entry| ("input", format_input(entry))),
+    );
+    rows.extend(
+        job.straggler
+            .iter()
+            .map(|slow| ("slow", format_straggler(slow))),
+    );
+    for excluded in &job.barred_nodes {
+        let (node, reason) = (printable(&excluded.node), printable_lines(&excluded.reason));
         rows.push(("without", format!("node {node}: {reason}")));
     }
-    let moved = job.comparable_until_step.map(StepIndex);
-    rows.extend(moved.map(|step| ("hardware", comparability_note(step))));
+    let hardware_change = job.comparable_until_step.map(StepIndex);
+    rows.extend(hardware_change.map(|step| ("hardware", comparability_note(step))));
     for (key, value) in &job.notes {
-        rows.push(("note", format!("{}: {}", printable(key), lines(value))));
+        rows.push((
+            "note",
+            format!("{}: {}", printable(key), printable_lines(value)),
+        ));
     }
     rows
 }
 
-/// What it asks for, and its place in the queue.
-fn scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
+/// The job's resource request and queue position.
+fn format_scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
     let scheduling = job.scheduling.as_ref()?;
     let workers = WorkerRange {
         min: scheduling.min_workers,
@@ -139,7 +166,7 @@ fn scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
     Some(one_line(&parts.join(", ")))
 }
 
-fn input(convoy_status::Input { kind, id, nodes }: &convoy_status::Input) -> String {
+fn format_input(convoy_status::Input { kind, id, nodes }: &convoy_status::Input) -> String {
     let holders = match nodes.is_empty() {
         true => "on no live node".to_owned(),
         false => format!("on {}", nodes.join(", ")),
@@ -147,8 +174,8 @@ fn input(convoy_status::Input { kind, id, nodes }: &convoy_status::Input) -> Str
     printable(&format!("{kind} {id:.12}, {holders}"))
 }
 
-/// When it was submitted, how long it waited, and for how long it trained.
-fn times(job: &Job, now_unix_ms: u64) -> Option<String> {
+/// When the job was submitted, and how long it waited and trained.
+fn format_times(job: &Job, now_unix_ms: u64) -> Option<String> {
     let submitted = job.submitted_unix_ms?;
     let mut line = format!("{}, {} ago", utc(submitted), age(submitted, now_unix_ms));
     if let Some(started) = job.started_unix_ms {
@@ -164,28 +191,28 @@ fn times(job: &Job, now_unix_ms: u64) -> Option<String> {
     Some(line)
 }
 
-/// Where a checkpoint lies: in one folder for all, or on each node that keeps a copy.
-pub(super) fn places(checkpoint: &Checkpoint) -> String {
-    let place = |copy: &convoy_status::Copy| {
+/// The node and folder of each copy, or else the shared folder.
+pub(super) fn format_locations(checkpoint: &Checkpoint) -> String {
+    let location = |copy: &convoy_status::Copy| {
         let (folder, node) = (printable(&copy.folder), printable(&copy.node));
         format!("{folder} on node {node}")
     };
-    let places: Vec<String> = checkpoint.copies.iter().map(place).collect();
-    if places.is_empty() {
+    let locations: Vec<String> = checkpoint.copies.iter().map(location).collect();
+    if locations.is_empty() {
         printable(&checkpoint.folder)
     } else {
-        places.join(" and ")
+        locations.join(" and ")
     }
 }
 
-/// What came from elsewhere may have several lines, as reasons with the last lines of a log have.
-fn lines(text: &str) -> String {
+/// Replaces control characters but keeps line breaks, as in a reason that quotes a log.
+fn printable_lines(text: &str) -> String {
     let lines: Vec<String> = text.lines().map(printable).collect();
     lines.join("\n")
 }
 
 /// `step 120 of 5,000, epoch 2 of 5, loss 0.412, accuracy 85.3 %, 2,104 images/s`
-pub(crate) fn progress(progress: &Progress) -> String {
+pub(crate) fn format_progress(progress: &Progress) -> String {
     let mut line = format!(
         "step {} of {}, epoch {} of {}",
         grouped(progress.step),
@@ -194,7 +221,7 @@ pub(crate) fn progress(progress: &Progress) -> String {
         progress.epochs
     );
     if progress.step > 0 {
-        line.extend(step_results(progress).map(|one| format!(", {one}")));
+        line.extend(step_results(progress).map(|entry| format!(", {entry}")));
     }
     if progress.skipped > 0 {
         let _ = write!(line, ", {} steps skipped", grouped(progress.skipped));
@@ -202,16 +229,16 @@ pub(crate) fn progress(progress: &Progress) -> String {
     line
 }
 
-fn straggler(slow: &Straggler) -> String {
+fn format_straggler(slow: &Straggler) -> String {
     let (worker, node, times) = (slow.worker, printable(&slow.node), slow.times_slower);
     format!(
         "worker {worker} on node {node} takes {times:.1} times as long for a data shard as the others"
     )
 }
 
-/// `0-3,8`
-fn shards(shards: &[u32]) -> String {
-    let runs = shards.chunk_by(|one, next| *next == one + 1);
+/// Formats shard indexes as ranges, such as `0-3,8`.
+fn format_shards(shards: &[u32]) -> String {
+    let runs = shards.chunk_by(|previous, next| *next == previous + 1);
     let runs: Vec<String> = runs
         .map(|run| match run {
             [first, .., last] => format!("{first}-{last}"),
@@ -225,11 +252,11 @@ fn shards(shards: &[u32]) -> String {
     }
 }
 
-fn part(worker: &Worker, part: fn(&StepTimes) -> f64) -> Cell {
-    or_dash(worker.step_times.as_ref().map(part).map(tenths))
+fn step_time_cell(worker: &Worker, part: fn(&StepTimes) -> f64) -> Cell {
+    or_dash(worker.step_times.as_ref().map(part).map(format_ms))
 }
 
-fn tenths(ms: f64) -> String {
+fn format_ms(ms: f64) -> String {
     format!("{ms:.1}")
 }
 
@@ -245,7 +272,7 @@ mod tests {
             workers: vec![worker],
             ..Default::default()
         });
-        let table = list(&WORKERS, is_wide, &job.workers).to_string();
+        let table = list(&WORKER_COLUMNS, is_wide, &job.workers).to_string();
         let last = table.lines().last().unwrap_or_default();
         last.split_whitespace().map(str::to_owned).collect()
     }
@@ -271,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn job_tells_how_long_it_waited_and_trained_without_its_pauses() {
+    fn times_show_the_wait_and_the_training_time_without_pauses() {
         let job = Job::from(v1::JobView {
             times: Some(v1::JobTimes {
                 submitted_unix_ms: Some(1_000),
@@ -283,13 +310,13 @@ mod tests {
             ..Default::default()
         });
         assert_eq!(
-            times(&job, 601_000).unwrap(),
+            format_times(&job, 601_000).unwrap(),
             "1970-01-01T00:00:01Z, 10 min ago; began after 8.0 s, trained for 1 min 05 s"
         );
     }
 
     #[test]
-    fn worker_is_a_line_and_with_wide_output_tells_where_its_time_went() {
+    fn wide_worker_row_includes_step_times() {
         let exited = v1::WorkerView {
             node_id: "n1".to_owned(),
             state: "exited".to_owned(),

@@ -1,4 +1,4 @@
-//! `convoy doctor`: what a machine and its cluster have and lack.
+//! `convoy doctor`: checks this machine and its cluster, and suggests a fix for each problem.
 
 mod allocation;
 mod cluster;
@@ -12,21 +12,21 @@ use std::process::ExitCode;
 use convoy_cli::formatting::{count, one_line};
 use convoy_output::print_line;
 
-use crate::allocation::{Launch, LaunchFlags};
+use crate::allocation::{LaunchConfig, LaunchFlags};
 use crate::arguments::DoctorArguments;
 use crate::checks::{Finding, Severity};
 
-/// Prints findings as they come. Nothing can be reported as wrong without its cure.
+/// Prints findings as they arrive. Every note and problem requires a hint.
 #[derive(Default)]
-struct Report {
+struct DoctorReport {
     problems: u64,
-    /// All that was printed.
-    lines: RefCell<String>,
+    /// Everything printed so far.
+    transcript: RefCell<String>,
     /// If set, findings go here instead of being printed.
     collected: Option<RefCell<Vec<Finding>>>,
 }
 
-impl Report {
+impl DoctorReport {
     fn collecting() -> Self {
         Self {
             collected: Some(RefCell::default()),
@@ -34,39 +34,39 @@ impl Report {
         }
     }
 
-    fn fine(&self, subject: &str, found: &str) {
-        self.show(Finding::new(subject, found));
+    fn ok(&self, subject: &str, message: &str) {
+        self.emit(Finding::new(subject, message));
     }
 
-    fn note(&self, subject: &str, found: &str, hint: &str) {
-        self.show(Finding::new(subject, found).note(hint));
+    fn note(&self, subject: &str, message: &str, hint: &str) {
+        self.emit(Finding::new(subject, message).note(hint));
     }
 
-    fn problem(&mut self, subject: &str, found: &str, hint: &str) {
-        self.extend([Finding::new(subject, found).problem(hint)]);
+    fn problem(&mut self, subject: &str, message: &str, hint: &str) {
+        self.extend([Finding::new(subject, message).problem(hint)]);
     }
 
     fn extend(&mut self, findings: impl IntoIterator<Item = Finding>) {
         for finding in findings {
             self.problems += u64::from(finding.severity == Severity::Problem);
-            self.show(finding);
+            self.emit(finding);
         }
     }
 
-    fn show(&self, finding: Finding) {
+    fn emit(&self, finding: Finding) {
         if let Some(collected) = &self.collected {
             return collected.borrow_mut().push(finding);
         }
         let verdict = match finding.severity {
-            Severity::Ok => return self.print("ok", &finding.subject, &finding.found),
+            Severity::Ok => return self.print("ok", &finding.subject, &finding.message),
             Severity::Note => "note",
             Severity::Problem => "PROBLEM",
         };
-        self.print(verdict, &finding.subject, &finding.found);
+        self.print(verdict, &finding.subject, &finding.message);
         self.print("", "", &format!("-> {}", finding.hint));
     }
 
-    /// Counts the problems; the exit code is 1 if there is one.
+    /// Prints the number of problems; the exit code is 1 if there are any.
     fn finish(&self) -> ExitCode {
         print_line(count(self.problems, "problem"));
         ExitCode::from(u8::from(self.problems > 0))
@@ -75,11 +75,11 @@ impl Report {
     fn print(&self, verdict: &str, subject: &str, text: &str) {
         let line = format!("{verdict:<8}{subject:<10}{}", one_line(text));
         print_line(&line);
-        self.lines.borrow_mut().extend([&line, "\n"]);
+        self.transcript.borrow_mut().extend([&line, "\n"]);
     }
 }
 
-/// Ends with 1 if there is a problem.
+/// Exits with 1 if a problem is found.
 pub(crate) fn doctor(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     if arguments.gpus {
         return gpus::check(&arguments.report);
@@ -88,8 +88,8 @@ pub(crate) fn doctor(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     for folder in arguments.config_dir.iter().chain(&arguments.data_dir) {
         anyhow::ensure!(folder.is_dir(), "there is no folder {}", folder.display());
     }
-    let mut report = Report::default();
-    let launch = Launch::detect(&LaunchFlags {
+    let mut report = DoctorReport::default();
+    let launch = LaunchConfig::detect(&LaunchFlags {
         rendezvous: &arguments.rendezvous,
         gpus: false,
         cluster_key: arguments.coordinators.key_file(),
@@ -97,8 +97,8 @@ pub(crate) fn doctor(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
         port: 0,
         work_dir: &arguments.work_dir,
     })?;
-    let names_host = arguments.config_dir.is_some() || arguments.data_dir.is_some();
-    if let Some(launch) = launch.filter(|_| !names_host && !arguments.coordinators.is_named()) {
+    let has_host_flags = arguments.config_dir.is_some() || arguments.data_dir.is_some();
+    if let Some(launch) = launch.filter(|_| !has_host_flags && !arguments.coordinators.is_named()) {
         let Some(findings) = allocation::check(launch, &arguments.work_dir)? else {
             return Ok(ExitCode::SUCCESS);
         };

@@ -1,4 +1,4 @@
-//! `convoy drain`.
+//! `convoy drain`: moves the workers off a node so that it can be shut down.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,13 +11,12 @@ use convoy_output::{eprint_line, print_line};
 use convoy_status::Node;
 
 use super::block_on;
-use super::unknown::explained_node;
+use super::not_found::explain_node_error;
 use crate::arguments::DrainArguments;
 
-/// Between two looks at a node that is waited for.
-const LOOK_PERIOD: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Drains a node, or ends that. Returns at once, unless it is to wait until the node's disk can go.
+/// Starts or undoes a drain. With `--wait`, blocks until the node's disk is no longer needed.
 pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     let DrainArguments {
         node,
@@ -31,10 +30,10 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     let reason = (!undo).then_some(reason.as_str());
     block_on(async {
         if let Err(error) = jobs.drain_node(node, reason).await {
-            return Err(explained_node(&jobs, node, error).await);
+            return Err(explain_node_error(&jobs, node, error).await);
         }
         if *wait {
-            until_drained(caller, node).await?;
+            wait_until_drained(caller, node).await?;
         }
         Ok(())
     })?;
@@ -48,31 +47,31 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says what is waited for whenever that is something else.
-async fn until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
+/// Polls the node and prints the reason for waiting whenever it changes.
+async fn wait_until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
     let nodes = NodesClient::new(caller);
-    let mut waits_for = String::new();
+    let mut last_reason = String::new();
     loop {
         let mut view = nodes.describe(id).await?;
-        if let Some(lost) = &view.would_lose {
+        if let Some(at_risk) = &view.would_lose {
             bail!(
                 "the disk of node {id} is still needed: {}\nIts workers have left, and it may be switched off if it returns with that disk. Otherwise add or repair another node and repeat this command, or save the models with `convoy fetch`, cancel their jobs, and remove them with `convoy rm --models`.",
-                one_line(lost)
+                one_line(at_risk)
             );
         }
         if view.is_drained {
-            super::warn(&view.warnings);
+            super::print_warnings(&view.warnings);
             return Ok(());
         }
         if view.drains.is_none() {
             bail!("node {id} accepts workers again: somebody ended the drain");
         }
         view.warnings.clear();
-        let next = one_line(&Node::from(view).reason);
-        if next != waits_for {
-            eprint_line(format_args!("waits for node {id}: {next}"));
-            waits_for = next;
+        let reason = one_line(&Node::from(view).reason);
+        if reason != last_reason {
+            eprint_line(format_args!("waits for node {id}: {reason}"));
+            last_reason = reason;
         }
-        tokio::time::sleep(LOOK_PERIOD).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,5 +1,5 @@
-//! `convoy evaluate`: the standard and custom metrics of a model. A classifier's are shown with
-//! what became of each class.
+//! `convoy evaluate`: prints the standard and custom metrics of a model, with per-class results for
+//! a classifier.
 
 mod overlap;
 mod report;
@@ -17,49 +17,54 @@ use convoy_common::trained::MetricResult;
 use convoy_output::{eprint_line, print_line};
 use serde::Serialize;
 
-use super::predict::predictor::{Results, classes, option};
-use super::predict::sheet::Sheet;
-use crate::arguments::{EvaluateArguments, ResultForm};
+use super::predict::csv_table::CsvTable;
+use super::predict::predictor::{PredictionResults, path_flag, top_classes};
+use crate::arguments::{EvaluateArguments, ResultFormat};
 use crate::checkpoints::ModelFile;
 
-const BY_CLASS: [Column<ClassResult>; 5] = [
-    Column::always("CLASS", |one| Cell::new(printable(&one.name))),
-    Column::always("IMAGES", |one| Cell::new(grouped(one.images))),
-    Column::always("CORRECT", |one| Cell::new(grouped(one.correct))),
-    Column::always("ACCURACY", |one| or_dash(one.accuracy().map(percent))),
-    Column::always("CONFUSED WITH", |one| {
-        let others = one.predicted.iter().filter(|(name, _)| **name != one.name);
-        let most = others.max_by_key(|(_, count)| **count);
-        or_dash(most.map(|(name, count)| format!("{} {}", printable(name), grouped(*count))))
+const CLASS_COLUMNS: [Column<ClassResult>; 5] = [
+    Column::always("CLASS", |class| Cell::new(printable(&class.name))),
+    Column::always("IMAGES", |class| Cell::new(grouped(class.images))),
+    Column::always("CORRECT", |class| Cell::new(grouped(class.correct))),
+    Column::always("ACCURACY", |class| or_dash(class.accuracy().map(percent))),
+    Column::always("CONFUSED WITH", |class| {
+        let others = class
+            .predicted
+            .iter()
+            .filter(|(name, _)| **name != class.name);
+        let most_frequent = others.max_by_key(|(_, count)| **count);
+        or_dash(
+            most_frequent.map(|(name, count)| format!("{} {}", printable(name), grouped(*count))),
+        )
     }),
 ];
 
-const BY_METRIC: [Column<(String, String, Option<f64>)>; 3] = [
+const METRIC_COLUMNS: [Column<(String, String, Option<f64>)>; 3] = [
     Column::always("METRIC", |line| Cell::new(printable(&line.0))),
     Column::always("CLASS", |line| Cell::new(printable(&line.1))),
-    Column::always("VALUE", |line| or_dash(line.2.map(decimal))),
+    Column::always("VALUE", |line| or_dash(line.2.map(format_decimal))),
 ];
 
-/// The metrics of a classifier that have fields of their own in [`ByClass`].
-const STANDARD: [&str; 3] = ["top1", "top5", "f1"];
+/// The classifier metrics that have dedicated fields in [`ClassifierOutput`].
+const STANDARD_METRICS: [&str; 3] = ["top1", "top5", "f1"];
 
 #[derive(Serialize)]
-struct ByMetric<'a> {
-    /// Those that could be read.
+struct MetricsOutput<'a> {
+    /// The number of readable samples.
     samples: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     training_samples: Option<u64>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     warnings: &'a [String],
-    /// Why each of the others could not.
+    /// The error of each unreadable sample.
     unreadable: Vec<&'a String>,
     class_names: &'a [String],
     metrics: &'a [MetricResult],
 }
 
 #[derive(Serialize)]
-struct ByClass<'a> {
-    /// Those that could be read.
+struct ClassifierOutput<'a> {
+    /// The number of readable images.
     images: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     training_samples: Option<u64>,
@@ -76,13 +81,13 @@ struct ByClass<'a> {
     metrics: &'a [MetricResult],
 }
 
-/// What became of the images of a class.
+/// Results for the images of one true class.
 #[derive(Debug, Default, Serialize)]
 struct ClassResult {
     name: String,
     images: u64,
     correct: u64,
-    /// How many images were predicted to be of which class.
+    /// Image counts by predicted class.
     predicted: BTreeMap<String, u64>,
 }
 
@@ -99,18 +104,20 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
     let scratch = tempfile::tempdir().context("cannot make a temporary folder")?;
     if let Some(file) = &arguments.report {
         result_file::check("--report", file)?;
-        options.push(option("--review=", scratch.path()));
+        options.push(path_flag("--review=", scratch.path()));
     }
     let warnings = scratch.path().join("warnings.json");
-    options.push(option("--warnings=", &warnings));
+    options.push(path_flag("--warnings=", &warnings));
     let model = ModelFile::find(&arguments.model)?;
-    let mut results = Results::compute(&model, &options, data)?;
+    let mut results = PredictionResults::compute(&model, &options, data)?;
     let warnings = std::fs::read(&warnings).context("cannot read the worker's warnings")?;
     results.warnings = serde_json::from_slice(&warnings)?;
-    match overlap::training_samples(arguments, model.path(), &results) {
-        Ok(found) => results.training_samples = (found > 0).then_some(found),
-        Err(why) => results.warnings.push(format!(
-            "note: not checked for training images, which would make the result too good: {why}"
+    match overlap::count_training_samples(arguments, model.path(), &results) {
+        Ok(overlap_count) => {
+            results.training_samples = (overlap_count > 0).then_some(overlap_count)
+        }
+        Err(error) => results.warnings.push(format!(
+            "note: not checked for training images, which would make the result too good: {error}"
         )),
     }
     if let Some(file) = &arguments.report {
@@ -119,7 +126,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
             results.model,
             redacted_path(&arguments.data).display()
         );
-        result_file::write_text(file, &report::page(&title, &results)?)?;
+        result_file::write_text(file, &report::render_page(&title, &results)?)?;
         eprint_line(format_args!("the report is {}", file.display()));
     }
     let code = results.exit_code();
@@ -134,7 +141,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
     Ok(code)
 }
 
-fn overlap_warning(results: &Results) -> Option<String> {
+fn overlap_warning(results: &PredictionResults) -> Option<String> {
     Some(format!(
         "warning: the job's training split has {} of these {}, so the result is too good: name new images in --data, or the job's spec for its test split",
         grouped(results.training_samples?),
@@ -142,13 +149,13 @@ fn overlap_warning(results: &Results) -> Option<String> {
     ))
 }
 
-fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
-    let Results {
+fn print_by_metric(results: &PredictionResults, form: ResultFormat) -> anyhow::Result<()> {
+    let PredictionResults {
         class_names,
         metrics,
         ..
     } = results;
-    let unreadable = Vec::from_iter(results.samples.iter().flat_map(|one| &one.error));
+    let unreadable = Vec::from_iter(results.samples.iter().flat_map(|sample| &sample.error));
     let samples = (results.samples.len() - unreadable.len()) as u64;
     let lines = metrics.iter().flat_map(|metric| {
         let classes = class_names.iter().cloned().zip(metric.classes.clone());
@@ -156,8 +163,8 @@ fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
         values.map(|(class, value)| (metric.name.clone(), class, value))
     });
     match form {
-        ResultForm::Json => {
-            let all = ByMetric {
+        ResultFormat::Json => {
+            let output = MetricsOutput {
                 samples,
                 training_samples: results.training_samples,
                 warnings: &results.warnings,
@@ -165,44 +172,46 @@ fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
                 class_names,
                 metrics,
             };
-            print_line(serde_json::to_string_pretty(&all)?);
+            print_line(serde_json::to_string_pretty(&output)?);
         }
-        ResultForm::Table => {
-            print_line(list(&BY_METRIC, false, &Vec::from_iter(lines)));
+        ResultFormat::Table => {
+            print_line(list(&METRIC_COLUMNS, false, &Vec::from_iter(lines)));
             print_line(format_args!("over {}", count(samples, "sample")));
         }
-        ResultForm::Csv => {
-            let mut sheet = Sheet::new(["metric", "class", "value"])?;
+        ResultFormat::Csv => {
+            let mut table = CsvTable::new(["metric", "class", "value"])?;
             for (metric, class, value) in lines {
-                sheet.line([metric, class], &[value])?;
+                table.add_row([metric, class], &[value])?;
             }
-            sheet.print()?;
+            table.print()?;
         }
     }
     Ok(())
 }
 
-fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
-    let by_class = by_class(results);
+fn print_by_class(results: &PredictionResults, form: ResultFormat) -> anyhow::Result<()> {
+    let by_class = class_results(results);
     let images: u64 = by_class.iter().map(|class| class.images).sum();
     let metrics = || results.metrics.iter();
-    let [top1, top5, f1] = STANDARD.map(|name| metrics().find(|one| one.name == name)?.value);
+    let [top1, top5, f1] =
+        STANDARD_METRICS.map(|name| metrics().find(|entry| entry.name == name)?.value);
     match form {
-        ResultForm::Table => {
-            print_line(list(&BY_CLASS, false, &by_class));
+        ResultFormat::Table => {
+            print_line(list(&CLASS_COLUMNS, false, &by_class));
             let unknown = || "unknown".to_owned();
-            let [top1, top5, f1] = [top1, top5, f1].map(|one| one.map_or_else(unknown, percent));
+            let [top1, top5, f1] =
+                [top1, top5, f1].map(|entry| entry.map_or_else(unknown, percent));
             let images = count(images, "image");
             let mut line =
                 format!("accuracy {top1} of {images}; top-5 accuracy {top5}, macro F1 {f1}");
-            for metric in metrics().filter(|one| !STANDARD.contains(&&*one.name)) {
-                let value = metric.value.map_or_else(unknown, decimal);
+            for metric in metrics().filter(|entry| !STANDARD_METRICS.contains(&&*entry.name)) {
+                let value = metric.value.map_or_else(unknown, format_decimal);
                 line += &format!(", {} {value}", printable(&metric.name));
             }
             print_line(line);
         }
-        ResultForm::Json => {
-            print_line(serde_json::to_string_pretty(&ByClass {
+        ResultFormat::Json => {
+            print_line(serde_json::to_string_pretty(&ClassifierOutput {
                 images,
                 training_samples: results.training_samples,
                 warnings: &results.warnings,
@@ -216,42 +225,42 @@ fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
                 metrics: &results.metrics,
             })?);
         }
-        ResultForm::Csv => {
-            let mut sheet = Sheet::new(["file_name", "label", "predicted", "probability"])?;
+        ResultFormat::Csv => {
+            let mut table = CsvTable::new(["file_name", "label", "predicted", "probability"])?;
             for (sample, label) in results.samples.iter().zip(&results.labels) {
                 let (label, best) = (
                     &results.class_names[*label as usize],
-                    classes(sample).first(),
+                    top_classes(sample).first(),
                 );
                 let predicted = best.map(|best| best.name.clone()).unwrap_or_default();
                 let cells = [sample.file_name.clone(), label.clone(), predicted];
-                sheet.line(cells, &[best.map(|best| best.score)])?;
+                table.add_row(cells, &[best.map(|best| best.score)])?;
             }
-            sheet.print()?;
+            table.print()?;
         }
     }
     Ok(())
 }
 
-/// The classes that there are images of, the worst first.
-fn by_class(results: &Results) -> Vec<ClassResult> {
+/// Returns the results of all classes that have images, lowest accuracy first.
+fn class_results(results: &PredictionResults) -> Vec<ClassResult> {
     let mut by_label = BTreeMap::<u32, ClassResult>::new();
     for (sample, label) in results.samples.iter().zip(&results.labels) {
         let class = by_label.entry(*label).or_default();
         class.name.clone_from(&results.class_names[*label as usize]);
         class.images += u64::from(sample.error.is_none());
-        if let Some(best) = classes(sample).first() {
+        if let Some(best) = top_classes(sample).first() {
             class.correct += u64::from(best.name == class.name);
             *class.predicted.entry(best.name.clone()).or_default() += 1;
         }
     }
-    let mut all = Vec::from_iter(by_label.into_values());
+    let mut sorted = Vec::from_iter(by_label.into_values());
     let accuracy = |class: &ClassResult| class.accuracy().unwrap_or(0.0);
-    all.sort_by(|one, other| accuracy(one).total_cmp(&accuracy(other)));
-    all
+    sorted.sort_by(|a, b| accuracy(a).total_cmp(&accuracy(b)));
+    sorted
 }
 
-fn decimal(value: f64) -> String {
+fn format_decimal(value: f64) -> String {
     format!("{value:.4}")
 }
 
@@ -262,21 +271,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn worst_class_comes_first_and_what_cannot_be_read_counts_nowhere() {
-        let guess =
+    fn worst_class_comes_first_and_unreadable_samples_are_not_counted() {
+        let prediction =
             |name| json!({"file_name": "", "targets": {"label": [{"name": name, "score": 0.9}]}});
         let broken = json!({"file_name": "", "targets": {}, "error": "it is empty"});
-        let samples = json!([guess("ants"), guess("ants"), guess("bees"), broken]);
-        let results = Results {
+        let samples = json!([
+            prediction("ants"),
+            prediction("ants"),
+            prediction("bees"),
+            broken
+        ]);
+        let results = PredictionResults {
             class_names: ["ants", "bees", "wasps"].map(str::to_owned).into(),
             samples: serde_json::from_value(samples).unwrap(),
             labels: vec![0, 1, 1, 1],
-            ..Results::default()
+            ..PredictionResults::default()
         };
         let expected = json!([
             {"name": "bees", "images": 2, "correct": 1, "predicted": {"ants": 1, "bees": 1}},
             {"name": "ants", "images": 1, "correct": 1, "predicted": {"ants": 1}},
         ]);
-        assert_eq!(json!(by_class(&results)), expected);
+        assert_eq!(json!(class_results(&results)), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! `convoy events`.
+//! `convoy events`: prints the event log of the cluster or of one job.
 
 use std::io::{self, ErrorKind, Write, stdout};
 use std::process::ExitCode;
@@ -10,20 +10,20 @@ use convoy_output::eprint_line;
 use convoy_status::Event;
 
 use super::block_on;
-use super::unknown::explained;
-use crate::arguments::{EventsArguments, OutputForm};
+use super::not_found::explain_job_error;
+use crate::arguments::{EventsArguments, OutputFormat};
 
-/// Shows what happened, and with `--follow` what happens, until somebody ends it.
+/// Prints past events and, with `--follow`, new ones until interrupted.
 pub(crate) fn events(arguments: &EventsArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     match block_on(show(&jobs, arguments)) {
-        // `convoy events ... | head` is no error.
-        Err(error) if is_reader_gone(&error) => Ok(ExitCode::SUCCESS),
-        shown => shown.map(|()| ExitCode::SUCCESS),
+        // `convoy events ... | head` is not an error.
+        Err(error) if is_broken_pipe(&error) => Ok(ExitCode::SUCCESS),
+        result => result.map(|()| ExitCode::SUCCESS),
     }
 }
 
-fn is_reader_gone(error: &anyhow::Error) -> bool {
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let io = error.downcast_ref::<io::Error>();
     io.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
@@ -35,17 +35,17 @@ async fn show(jobs: &JobsClient, arguments: &EventsArguments) -> anyhow::Result<
     };
     let job = arguments.job.as_ref();
     let mut reader = EventReader::new(jobs.clone(), job, from);
-    let mut read = reader.read().await?;
-    if let Some(job) = job.filter(|_| read.events.is_empty())
+    let mut page = reader.read().await?;
+    if let Some(job) = job.filter(|_| page.events.is_empty())
         // There may be no such job.
         && let Err(error) = jobs.describe(job).await
     {
-        return Err(explained(jobs, job, error).await);
+        return Err(explain_job_error(jobs, job, error).await);
     }
     loop {
-        let more = read.more;
-        print(read, arguments.output)?;
-        read = match (more, arguments.follow) {
+        let has_more = page.more;
+        print(page, arguments.output)?;
+        page = match (has_more, arguments.follow) {
             (true, _) => reader.read().await?,
             (false, true) => reader.next().await?,
             (false, false) => return Ok(()),
@@ -53,12 +53,12 @@ async fn show(jobs: &JobsClient, arguments: &EventsArguments) -> anyhow::Result<
     }
 }
 
-fn print(read: EventBatch, form: OutputForm) -> anyhow::Result<()> {
-    let events: Vec<Event> = read.events.into_iter().map(Event::from).collect();
-    if read.missed > 0 {
+fn print(page: EventBatch, form: OutputFormat) -> anyhow::Result<()> {
+    let events: Vec<Event> = page.events.into_iter().map(Event::from).collect();
+    if page.missed > 0 {
         eprint_line(format_args!(
             "{} before these, no longer kept",
-            count(read.missed, "event")
+            count(page.missed, "event")
         ));
     }
     let names = events.iter().filter_map(|event| event.job.as_deref());
@@ -66,23 +66,24 @@ fn print(read: EventBatch, form: OutputForm) -> anyhow::Result<()> {
     let mut out = stdout().lock();
     for event in &events {
         match form {
-            OutputForm::Table => writeln!(out, "{}", line(event, width))?,
-            OutputForm::Json => writeln!(out, "{}", serde_json::to_string(event)?)?,
+            OutputFormat::Table => writeln!(out, "{}", format_event(event, width))?,
+            OutputFormat::Json => writeln!(out, "{}", serde_json::to_string(event)?)?,
         }
     }
     Ok(())
 }
 
-/// `  1042  2026-11-24T16:49:54Z  worker-lost          tiny-1            worker 2 on node gpu-01 ended: ...`
-fn line(event: &Event, width: usize) -> String {
-    /// What comes one by one stands below each other all the same, as long as names are short.
-    const LEAST_WIDTH: usize = 16;
-    let (number, moment) = (event.number, utc(event.unix_ms));
+/// `  1042  2026-11-24T16:49:54Z  worker-lost          tiny-1            worker 2 on node gpu-01
+/// ended: ...`
+fn format_event(event: &Event, width: usize) -> String {
+    /// Keeps events aligned when they arrive one at a time, provided that job names are short.
+    const MIN_WIDTH: usize = 16;
+    let (number, timestamp) = (event.number, utc(event.unix_ms));
     let kind = one_line(&event.kind);
     let job = event.job.as_deref().unwrap_or("-");
     let text = one_line(&event.text);
-    let width = width.max(LEAST_WIDTH);
-    format!("{number:>6}  {moment}  {kind:<19}  {job:<width$}  {text}")
+    let width = width.max(MIN_WIDTH);
+    format!("{number:>6}  {timestamp}  {kind:<19}  {job:<width$}  {text}")
 }
 
 #[cfg(test)]
@@ -102,7 +103,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            line(&Event::from(event), 0),
+            format_event(&Event::from(event), 0),
             "  1042  2026-11-23T16:49:54Z  worker-lost          tiny-1            worker 2 on node n1 ended:\u{fffd} killed"
         );
     }

@@ -1,5 +1,5 @@
-//! `convoy export`: a trained model as a file for other programs. ONNX and `.pt2` files are written by
-//! PyTorch, in the user's Python (`worker/network/exporter/convoy_deploy`).
+//! `convoy export`: writes a trained model in a format for other programs. ONNX and `.pt2` files
+//! are written by PyTorch, in the user's Python (`worker/network/exporter/convoy_deploy`).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,17 +23,17 @@ use convoy_output::{eprint_line, print_line};
 use serde_json::{Value, json};
 
 use super::block_on;
-use super::model::{exporter_command, missing_python};
-use super::predict::predictor::Results;
+use super::model::{exporter_command, missing_python_message};
+use super::predict::predictor::PredictionResults;
 use crate::arguments::ExportModelArguments;
 use crate::checkpoints::ModelFile;
-use crate::job_place::{JobPlace, with_run};
+use crate::job_locator::{JobLocator, with_run};
 
 const ONNX: &str = "onnx";
 const SAFETENSORS: &str = "safetensors";
 
 pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<ExitCode> {
-    let (out, ending) = (&arguments.out, ending(arguments)?);
+    let (out, extension) = (&arguments.out, output_extension(arguments)?);
     ensure!(
         arguments.force || !out.exists(),
         "{} exists already: name another file, or overwrite it with --force",
@@ -43,13 +43,13 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     let model = ModelFile::find(&arguments.model)?;
     let file = WeightsFile::open(model.path())?;
     let folder = tempfile::tempdir().context("there is no room for the exporter")?;
-    let (mut written, mut report) = (model.path().to_owned(), String::new());
-    if ending == SAFETENSORS {
+    let (mut exported_file, mut report) = (model.path().to_owned(), String::new());
+    if extension == SAFETENSORS {
         check_outputs(&model)?;
     } else {
-        written = folder.path().join(format!("model.{ending}"));
+        exported_file = folder.path().join(format!("model.{extension}"));
         let plan = folder.path().join("plan.json");
-        result_file::write(&plan, &self::plan(arguments, &file, &written)?)?;
+        result_file::write(&plan, &self::export_plan(arguments, &file, &exported_file)?)?;
         eprint_line(format_args!(
             "exporting with PyTorch{}",
             if arguments.int8 {
@@ -59,26 +59,26 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
             }
         ));
         let mut command = exporter_command(arguments.python.as_deref(), folder.path())?;
-        let ran = command
+        let output = command
             .arg("--deploy")
             .arg(plan)
             .stderr(Stdio::inherit())
             .output();
-        let ran = ran.with_context(|| missing_python(&command))?;
-        // It has said why.
-        if !ran.status.success() {
+        let output = output.with_context(|| missing_python_message(&command))?;
+        // The exporter has already printed its error.
+        if !output.status.success() {
             ensure!(
-                ran.status.code().is_some(),
+                output.status.code().is_some(),
                 "Python ended with {}",
-                ran.status
+                output.status
             );
             return Ok(ExitCode::FAILURE);
         }
-        report = String::from_utf8_lossy(&ran.stdout).into_owned();
+        report = String::from_utf8_lossy(&output.stdout).into_owned();
     }
     let mut bytes = 0;
     convoy_files::replace(out, |file| {
-        bytes = std::io::copy(&mut File::open(&written)?, file)?;
+        bytes = std::io::copy(&mut File::open(&exported_file)?, file)?;
         Ok(())
     })?;
     print_line(format_args!("{}: {}", out.display(), size(bytes)));
@@ -86,29 +86,30 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses a model that diverged, as the Python program does for the other formats.
+/// Rejects a model that diverged, as the Python exporter does for the other formats.
 fn check_outputs(model: &ModelFile) -> anyhow::Result<()> {
     if WorkerProgram::find().map_or(true, |worker| worker.lacks_libtorch()) {
         eprint_line("note: the model's outputs were not checked: that needs `convoy setup`");
         return Ok(());
     }
-    Results::compute(model, &["--probe".into()], &[])
+    PredictionResults::compute(model, &["--probe".into()], &[])
         .context("nothing was exported; `convoy checkpoint export` writes the weights unchecked")?;
     Ok(())
 }
 
-/// That of `--out` in lower case, if it is a format that the other flags suit.
-fn ending(arguments: &ExportModelArguments) -> Result<String, UsageError> {
-    let ending = arguments
+/// Returns the lowercase extension of `--out`. Fails if the format is unknown or conflicts with
+/// other flags.
+fn output_extension(arguments: &ExportModelArguments) -> Result<String, UsageError> {
+    let extension = arguments
         .out
         .extension()
         .unwrap_or_default()
         .to_string_lossy()
         .to_lowercase();
-    let problem = match ending.as_str() {
+    let problem = match extension.as_str() {
         "pt2" | SAFETENSORS if arguments.int8 => "--int8 needs a file that ends in .onnx",
         SAFETENSORS if arguments.nms => "--nms needs a file that ends in .onnx or .pt2",
-        ONNX | "pt2" | SAFETENSORS => return Ok(ending),
+        ONNX | "pt2" | SAFETENSORS => return Ok(extension),
         _ => "its ending chooses the format: .onnx, .pt2 or .safetensors",
     };
     Err(UsageError(format!(
@@ -117,22 +118,26 @@ fn ending(arguments: &ExportModelArguments) -> Result<String, UsageError> {
     )))
 }
 
-/// All that the Python program is told. It writes `out`, in a temporary folder.
-fn plan(arguments: &ExportModelArguments, file: &WeightsFile, out: &Path) -> anyhow::Result<Value> {
+/// Builds the JSON input of the Python exporter, which writes the temporary file `out`.
+fn export_plan(
+    arguments: &ExportModelArguments,
+    file: &WeightsFile,
+    out: &Path,
+) -> anyhow::Result<Value> {
     let (model, trained) = (file.path(), file.trained_model()?);
-    let network = network(&trained, model)?;
+    let network = load_network(&trained, model)?;
     let task = network.task();
     let has_boxes = task
         .predictions
         .iter()
-        .any(|one| matches!(task.kind_of(one), Some(FieldKind::Boxes { .. })));
+        .any(|prediction| matches!(task.kind_of(prediction), Some(FieldKind::Boxes { .. })));
     if arguments.nms && !has_boxes {
         return Err(
             UsageError("this network predicts no boxes: leave --nms out".to_owned()).into(),
         );
     }
     let data = match (&arguments.data, arguments.int8) {
-        (None, true) => Some(data_of_run(
+        (None, true) => Some(write_run_spec(
             arguments,
             file,
             &out.with_file_name("job.toml"),
@@ -158,7 +163,7 @@ fn plan(arguments: &ExportModelArguments, file: &WeightsFile, out: &Path) -> any
     }))
 }
 
-fn network(trained: &TrainedModel, model: &Path) -> anyhow::Result<NetworkDescription> {
+fn load_network(trained: &TrainedModel, model: &Path) -> anyhow::Result<NetworkDescription> {
     let Some(name) = trained.network else {
         return Ok(NetworkFile::open(model)?.network);
     };
@@ -173,7 +178,7 @@ fn network(trained: &TrainedModel, model: &Path) -> anyhow::Result<NetworkDescri
     Ok(BuiltInNetwork::new(name, &spec, images).network)
 }
 
-/// What the file says of itself; `docs/export.md` has the keys.
+/// The metadata embedded in the exported file; `docs/export.md` lists the keys.
 fn metadata(trained: &TrainedModel, network: &NetworkDescription, file: &WeightsFile) -> Value {
     let ([channels, height, width], images) = (network.images, &trained.images);
     let mut metadata = json!({
@@ -195,34 +200,35 @@ fn metadata(trained: &TrainedModel, network: &NetworkDescription, file: &Weights
 }
 
 /// Writes the spec of the run that trained the model to `file`.
-fn data_of_run(
+fn write_run_spec(
     arguments: &ExportModelArguments,
     model: &WeightsFile,
     file: &Path,
 ) -> anyhow::Result<PathBuf> {
-    let unknown = || {
+    let missing_data = || {
         UsageError(
             "--int8 needs the images of the job: name them, or its spec, with --data".to_owned(),
         )
     };
-    let spec = spec_of_run(&arguments.model.place, model)?
+    let spec = local_run_spec(&arguments.model.place, model)?
         .filter(|spec| matches!(spec.data.files, DataFiles::Images(_)))
-        .ok_or_else(unknown)?;
+        .ok_or_else(missing_data)?;
     let text = spec_text(&spec)?;
     convoy_files::replace_private(file, |file| file.write_all(text.as_bytes()))?;
     Ok(file.to_owned())
 }
 
-/// With absolute paths; none unless a run of this machine trained the model.
-pub(super) fn spec_of_run(
-    place: &JobPlace,
+/// Returns the spec, with absolute paths, of the local run that trained `model`, if there is one.
+pub(super) fn local_run_spec(
+    locator: &JobLocator,
     model: &WeightsFile,
 ) -> anyhow::Result<Option<JobSpec>> {
     let job = model
         .metadata("job")
         .and_then(|job| JobId::try_from(job.to_owned()).ok());
-    let run = place.runs().zip(job);
-    let Some((work_dir, job)) = run.filter(|(work_dir, job)| crate::archive::has(work_dir, job))
+    let run = locator.runs_dir().zip(job);
+    let Some((work_dir, job)) =
+        run.filter(|(work_dir, job)| crate::archive::contains(work_dir, job))
     else {
         return Ok(None);
     };
@@ -232,7 +238,8 @@ pub(super) fn spec_of_run(
         let mut checkpoints = convoy_status::Job::from(found.view.clone())
             .checkpoints
             .into_iter();
-        let is_its_own = checkpoints.any(|one| Some(one.weights_sha256.as_str()) == digest);
-        Ok(found.local_spec().await?.filter(|_| is_its_own))
+        let produced_model =
+            checkpoints.any(|checkpoint| Some(checkpoint.weights_sha256.as_str()) == digest);
+        Ok(found.local_spec().await?.filter(|_| produced_model))
     }))
 }

@@ -1,4 +1,4 @@
-//! `convoy fetch`: a job's model from wherever its checkpoint lies.
+//! `convoy fetch`: saves a job's model to a local file, wherever its checkpoint is stored.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,24 +8,23 @@ use convoy_cli::result_file;
 use convoy_output::print_line;
 
 use super::block_on;
-use super::checkpoint::{exported, warn_about_ending};
+use super::checkpoint::{export_summary, warn_about_extension};
 use crate::arguments::FetchArguments;
-use crate::checkpoints::of_job;
-use crate::job_place::FoundJob;
+use crate::checkpoints::from_job;
+use crate::job_locator::LocatedJob;
 
-/// Brings a model here.
 pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
-    let check = |step| check(&out(arguments, step), arguments.force);
-    let read = async |job: &FoundJob| of_job::read(job, arguments.choice, check).await;
+    let check = |step| check_output(&output_path(arguments, step), arguments.force);
+    let read = async |job: &LocatedJob| from_job::read(job, arguments.choice, check).await;
     let checkpoint = block_on(arguments.place.with_job(&arguments.job, read))?;
-    let out = out(arguments, checkpoint.manifest.step.0);
-    print_line(exported(&checkpoint.export(&out, arguments.force)?));
-    warn_about_ending(&out);
+    let out = output_path(arguments, checkpoint.manifest.step.0);
+    print_line(export_summary(&checkpoint.export(&out, arguments.force)?));
+    warn_about_extension(&out);
     Ok(ExitCode::SUCCESS)
 }
 
-/// The file that was named, or one of the job's name in the folder that was.
-fn out(arguments: &FetchArguments, step: u64) -> PathBuf {
+/// Returns `--out` if it is a file name, otherwise a file named after the job and step.
+fn output_path(arguments: &FetchArguments, step: u64) -> PathBuf {
     let name = format!("{}-step-{step}.safetensors", arguments.job);
     match &arguments.out {
         None => PathBuf::from(name),
@@ -34,8 +33,8 @@ fn out(arguments: &FetchArguments, step: u64) -> PathBuf {
     }
 }
 
-/// Better known before a gigabyte came than after.
-fn check(out: &Path, may_replace: bool) -> anyhow::Result<()> {
+/// Validates the output path before the possibly large download starts.
+fn check_output(out: &Path, may_replace: bool) -> anyhow::Result<()> {
     if !may_replace && out.exists() {
         let path = out.to_owned();
         return Err(CheckpointError::OutputExists { path }.into());

@@ -1,4 +1,4 @@
-//! `convoy forget`.
+//! `convoy forget`: removes a node whose machine is gone from the cluster.
 
 use std::process::ExitCode;
 
@@ -6,10 +6,9 @@ use convoy_client::{JobsClient, NodesClient};
 use convoy_output::print_line;
 
 use super::block_on;
-use super::unknown::explained_node;
+use super::not_found::explain_node_error;
 use crate::arguments::ForgetArguments;
 
-/// Takes a node off the list whose machine is gone.
 pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let node = &arguments.node;
@@ -18,10 +17,10 @@ pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
         let view = nodes.describe(node).await;
         match nodes.remove(node, arguments.force).await {
             Ok(()) => Ok(view.map(|view| view.warnings).unwrap_or_default()),
-            Err(error) => Err(explained_node(&JobsClient::new(caller), node, error).await),
+            Err(error) => Err(explain_node_error(&JobsClient::new(caller), node, error).await),
         }
     })?;
-    super::warn(&warnings);
+    super::print_warnings(&warnings);
     print_line(format_args!("node {node} is forgotten"));
     Ok(ExitCode::SUCCESS)
 }

@@ -1,7 +1,7 @@
-//! `convoy fork`: a new job that begins with the whole state of a checkpoint.
+//! `convoy fork`: starts a new job from the full training state of a checkpoint.
 //!
-//! That state becomes the file of `model.init`, and so travels and is pinned as any starting weights
-//! are. The parent's checkpoint may be deleted afterwards.
+//! The state is written to a file that becomes `model.init`, so it is uploaded and pinned like any
+//! starting weights. The parent's checkpoint may be deleted afterwards.
 
 mod changes;
 
@@ -28,130 +28,131 @@ use convoy_output::{eprint_line, print_line};
 
 use super::block_on;
 use super::queue::{check_range, warn_if_too_large};
-use super::resubmit::{check_complete, check_rights, check_uploads};
+use super::resubmit::{check_no_escalation, check_nothing_masked, check_uploads};
 use crate::arguments::{ForkArguments, RunArguments};
-use crate::checkpoints::{Checkpoint, of_job};
-use crate::job_place::FoundJob;
+use crate::checkpoints::{Checkpoint, from_job};
+use crate::job_locator::LocatedJob;
 
-enum Next {
+enum NextAction {
     Exit(ExitCode),
     Run(Box<RunArguments>),
 }
 
 pub(crate) fn fork(arguments: &ForkArguments) -> anyhow::Result<ExitCode> {
-    let start = async |parent: &FoundJob| match (parent.local_spec().await?, &parent.work_dir) {
+    let start = async |parent: &LocatedJob| match (parent.local_spec().await?, &parent.work_dir) {
         (Some(spec), Some(work_dir)) => prepare_run(arguments, parent, spec, work_dir).await,
-        (None, _) | (_, None) => submit(arguments, parent).await.map(Next::Exit),
+        (None, _) | (_, None) => submit(arguments, parent).await.map(NextAction::Exit),
     };
     match block_on(arguments.place.with_job(&arguments.job, start))? {
-        Next::Exit(code) => Ok(code),
-        Next::Run(run) => crate::run::run(&run),
+        NextAction::Exit(code) => Ok(code),
+        NextAction::Run(run) => crate::run::run(&run),
     }
 }
 
-/// Writes spec and state beside the parent's checkpoints, where they stay for `--resume`.
+/// Prepares a local run. Writes the spec and state beside the parent's checkpoints, where they stay
+/// for `--resume`.
 async fn prepare_run(
     arguments: &ForkArguments,
-    parent: &FoundJob,
+    parent: &LocatedJob,
     mut spec: JobSpec,
     work_dir: &Path,
-) -> anyhow::Result<Next> {
-    let checkpoint = begin(arguments, parent, &mut spec).await?;
+) -> anyhow::Result<NextAction> {
+    let checkpoint = prepare_fork(arguments, parent, &mut spec).await?;
     let folder = spec
         .checkpoints
         .folder
         .join(format!("{}.fork-{}", parent.id, checkpoint.manifest.step));
     convoy_files::ensure_folder(&folder)?;
-    write_start(&checkpoint, &folder, &mut spec)?;
+    write_initial_state(&checkpoint, &folder, &mut spec)?;
     let (file, text) = (folder.join("job.toml"), spec_text(&spec)?);
-    // It may have secrets in `[env]`.
+    // The spec may have secrets in `[env]`.
     convoy_files::replace_private(&file, |file| file.write_all(text.as_bytes()))?;
-    let usual = parent.jobs.spec(&parent.id).await?.workers;
-    let workers = arguments.workers.map_or(usual, |range| range.max);
-    let mut words: Vec<OsString> = vec![
+    let parent_workers = parent.jobs.spec(&parent.id).await?.workers;
+    let workers = arguments.workers.map_or(parent_workers, |range| range.max);
+    let mut argv: Vec<OsString> = vec![
         "run".into(),
         file.into(),
         "--work-dir".into(),
         work_dir.into(),
     ];
-    words.push(format!("--workers={workers}").into());
-    words.extend(
+    argv.push(format!("--workers={workers}").into());
+    argv.extend(
         arguments
             .settings
             .iter()
-            .map(|one| format!("--set={one}").into()),
+            .map(|setting| format!("--set={setting}").into()),
     );
     let flags = [("--gpus", arguments.gpus), ("--plain", arguments.plain)];
-    words.extend(
+    argv.extend(
         flags
             .iter()
             .filter(|(_, is_set)| *is_set)
             .map(|(flag, _)| flag.into()),
     );
     let resume = arguments.resume.clone();
-    Ok(Next::Run(
+    Ok(NextAction::Run(
         RunArguments {
             resume,
-            ..RunArguments::try_parse_from(words)?
+            ..RunArguments::try_parse_from(argv)?
         }
         .into(),
     ))
 }
 
-async fn submit(arguments: &ForkArguments, parent: &FoundJob) -> anyhow::Result<ExitCode> {
-    let FoundJob { id, jobs, .. } = parent;
+async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Result<ExitCode> {
+    let LocatedJob { id, jobs, .. } = parent;
     if arguments.gpus || arguments.resume.is_some() {
-        let why = format!(
+        let message = format!(
             "job {id} is one of a cluster, and --gpus and --resume are for runs of this machine"
         );
-        return Err(UsageError(why).into());
+        return Err(UsageError(message).into());
     }
     let submitted = jobs.spec(id).await?;
     let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
-    let as_resubmit = || format!("job {id} can be forked by those who can resubmit it");
+    let permission_hint = || format!("job {id} can be forked by those who can resubmit it");
     if submitted.is_masked {
-        check_complete(id, &spec).with_context(as_resubmit)?;
+        check_nothing_masked(id, &spec).with_context(permission_hint)?;
     }
     if !arguments.as_admin {
-        check_rights(jobs, jobs.caller().clone(), id)
+        check_no_escalation(jobs, jobs.caller().clone(), id)
             .await
-            .with_context(as_resubmit)?;
+            .with_context(permission_hint)?;
     }
     spec.inputs.retain(|kind, _| *kind == InputKind::Data);
     check_uploads(jobs, id, &spec)
         .await
         .context("a fork needs its parent's data: upload them again, and then fork")?;
-    let checkpoint = begin(arguments, parent, &mut spec).await?;
+    let checkpoint = prepare_fork(arguments, parent, &mut spec).await?;
     let folder = tempfile::tempdir().context("there is no room for the checkpoint")?;
-    write_start(&checkpoint, folder.path(), &mut spec)?;
+    write_initial_state(&checkpoint, folder.path(), &mut spec)?;
     let mut fork = JobSpec {
         inputs: spec.inputs.clone(),
-        ..changed(&spec, arguments)?
+        ..apply_overrides(&spec, arguments)?
     };
     let mut request = convoy_client::parse_request(submitted.request)?;
-    let usual = WorkerRange {
+    let parent_workers = WorkerRange {
         min: request.min_workers,
         max: submitted.workers,
     };
-    let workers = arguments.workers.unwrap_or(usual);
+    let workers = arguments.workers.unwrap_or(parent_workers);
     request.min_workers = workers.min;
     check_range(&fork, workers)?;
-    let shipping = InputUploader {
+    let uploader = InputUploader {
         caller: jobs.caller(),
         folder: folder.path(),
         always_uploads: false,
         plain: arguments.plain,
         print_line: &|line| eprint_line(line),
     };
-    shipping.prepare_inputs(&mut fork).await?;
+    uploader.prepare_inputs(&mut fork).await?;
     drop(folder);
     let spec_json = fork.to_json()?;
     check_message_size(&spec_json, workers.max.min(MAX_SLOTS))?;
     eprint_line(format_args!("fork: continues {checkpoint}"));
-    hand_over(arguments, jobs, spec_json, workers.max, &request).await
+    submit_and_follow(arguments, jobs, spec_json, workers.max, &request).await
 }
 
-async fn hand_over(
+async fn submit_and_follow(
     arguments: &ForkArguments,
     jobs: &JobsClient,
     spec_json: String,
@@ -169,15 +170,16 @@ async fn hand_over(
     super::submit::follow(jobs.clone(), job, interrupts, arguments.plain, started).await
 }
 
-/// Checks the changes and the parent's past, records that past in `spec`, and reads the checkpoint.
-async fn begin(
+/// Validates the overrides, audits the parent, records the fork point in `spec` and returns the
+/// checkpoint.
+async fn prepare_fork(
     arguments: &ForkArguments,
-    parent: &FoundJob,
+    parent: &LocatedJob,
     spec: &mut JobSpec,
 ) -> anyhow::Result<Checkpoint> {
-    let fork = changed(spec, arguments)?;
+    let fork = apply_overrides(spec, arguments)?;
     changes::check(spec, &fork)?;
-    let checkpoint = of_job::read(parent, arguments.choice, |_| Ok(())).await?;
+    let checkpoint = from_job::read(parent, arguments.choice, |_| Ok(())).await?;
     let (ledger, audit) = audit_ledger(parent.jobs.ledger(&parent.id).await?)?;
     ensure!(
         audit.is_clean(),
@@ -185,12 +187,13 @@ async fn begin(
         parent.id,
         verdict(&ledger, &audit)
     );
-    let begun = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
-    changes::check_thaw(spec, &fork, begun)?;
+    let started_epochs = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
+    changes::check_freeze_epochs(spec, &fork, started_epochs)?;
     let (before, after) = (&spec.training, &fork.training);
-    let ended_early = begun < before.epochs.into();
-    let goes_on = begun < after.epochs.into() && (!ended_early || after.patience > before.patience);
-    if checkpoint.manifest.is_final && before.patience.is_some() && !goes_on {
+    let ended_early = started_epochs < before.epochs.into();
+    let can_continue =
+        started_epochs < after.epochs.into() && (!ended_early || after.patience > before.patience);
+    if checkpoint.manifest.is_final && before.patience.is_some() && !can_continue {
         let key = if ended_early { "patience" } else { "epochs" };
         return Err(UsageError(format!(
             "{checkpoint} has nothing left to train: raise training.{key} with --set"
@@ -213,13 +216,17 @@ async fn begin(
     Ok(checkpoint)
 }
 
-fn changed(spec: &JobSpec, arguments: &ForkArguments) -> anyhow::Result<JobSpec> {
+fn apply_overrides(spec: &JobSpec, arguments: &ForkArguments) -> anyhow::Result<JobSpec> {
     let name = format!("the spec of {}", arguments.job);
     parse_spec(spec_text(spec)?.as_bytes(), &name, &arguments.settings)
 }
 
-/// Writes the files that the fork starts from into `folder`, and names them in `spec`.
-fn write_start(checkpoint: &Checkpoint, folder: &Path, spec: &mut JobSpec) -> anyhow::Result<()> {
+/// Writes the files that the fork starts from into `folder`, and points `spec` at them.
+fn write_initial_state(
+    checkpoint: &Checkpoint,
+    folder: &Path,
+    spec: &mut JobSpec,
+) -> anyhow::Result<()> {
     let manifest = &checkpoint.manifest;
     let metadata = BTreeMap::from([
         ("job".to_owned(), manifest.job.to_string()),
@@ -233,7 +240,7 @@ fn write_start(checkpoint: &Checkpoint, folder: &Path, spec: &mut JobSpec) -> an
     )?;
     spec.model.init = Some(WeightsSource::File(state));
     if let Some(network) = &mut spec.model.file {
-        // A model's file is a network file too.
+        // An exported model also serves as a network file.
         *network = "network.safetensors".into();
         checkpoint.export(&folder.join(network), true)?;
     }

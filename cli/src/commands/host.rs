@@ -1,4 +1,5 @@
-//! `convoy cluster init` and `convoy join`: where a host keeps its files, and how its program starts.
+//! Code shared by `convoy cluster init` and `convoy join`: locates the files of this host's
+//! coordinator or agent, and starts it.
 
 mod init;
 mod join;
@@ -24,27 +25,27 @@ pub(crate) use network::default_address;
 
 use crate::arguments::HostOptions;
 
-/// Where the units of the .deb look.
+/// Paths used by the systemd units of the .deb.
 const SYSTEM_CONFIG: &str = "/etc/convoy";
 const SYSTEM_LOGS: &str = "/var/log/convoy-agent";
 const SYSTEM_KEY: &str = "/etc/convoy/cluster.key";
 
 /// How the program is started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Start {
+enum ServiceStart {
     Foreground,
     Systemd,
-    /// By whoever runs it today.
-    ByItsOwner,
+    /// The user restarts the program (`--config`).
+    External,
 }
 
-/// What was found on the host.
+/// How the host was set up before this command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum ExistingSetup {
     Nothing,
-    /// It is part of a cluster with a key, which moves to certificates.
-    Key,
-    /// It was set up before.
+    /// The host belongs to a shared-key cluster that is migrating to certificates.
+    ClusterKey,
+    /// The host already has certificate credentials.
     Credentials,
 }
 
@@ -52,11 +53,11 @@ enum Found {
 struct Host {
     /// `convoy-coordinator` or `convoy-agent`: also the name of its unit and its user.
     program: String,
-    start: Start,
-    found: Found,
+    start_mode: ServiceStart,
+    existing: ExistingSetup,
     config: ConfigFile,
-    /// For its data or its jobs.
-    state: PathBuf,
+    /// The coordinator's data folder or the agent's work folder.
+    state_dir: PathBuf,
     credentials: PathBuf,
 }
 
@@ -67,10 +68,14 @@ impl Host {
             HostRole::Coordinator => ("coordinator", "data"),
             HostRole::Node => ("agent", "work"),
         };
-        let (start, file, home) = match (&options.config, options.systemd) {
+        let (start_mode, file, home) = match (&options.config, options.systemd) {
             (Some(file), _) => {
                 let file = std::path::absolute(file)?;
-                (Start::ByItsOwner, file.clone(), file.with_extension("d"))
+                (
+                    ServiceStart::External,
+                    file.clone(),
+                    file.with_extension("d"),
+                )
             }
             (None, true) => {
                 let is_root = rustix::process::geteuid().is_root();
@@ -84,7 +89,7 @@ impl Host {
                     "there is no {SYSTEM_CONFIG}: install the .deb, or leave --systemd out"
                 );
                 (
-                    Start::Systemd,
+                    ServiceStart::Systemd,
                     file,
                     format!("/var/lib/convoy-{service}").into(),
                 )
@@ -92,7 +97,7 @@ impl Host {
             (None, false) => {
                 let home = state_folder(options)?.join(role.to_string());
                 (
-                    Start::Foreground,
+                    ServiceStart::Foreground,
                     home.join(format!("{service}.toml")),
                     home,
                 )
@@ -101,64 +106,65 @@ impl Host {
         let mut config = ConfigFile::open(file)?;
         // The examples that the .deb installs name a key that does not exist.
         let has_key = (config.path("cluster_key"))
-            .is_some_and(|key| start != Start::Systemd || system_key(&key).exists());
-        let found = match (config.path("credentials"), has_key) {
-            (Some(_), _) => Found::Credentials,
-            (None, true) => Found::Key,
-            (None, false) => Found::Nothing,
+            .is_some_and(|key| start_mode != ServiceStart::Systemd || system_key(&key).exists());
+        let existing = match (config.path("credentials"), has_key) {
+            (Some(_), _) => ExistingSetup::Credentials,
+            (None, true) => ExistingSetup::ClusterKey,
+            (None, false) => ExistingSetup::Nothing,
         };
-        if found == Found::Nothing {
-            check_unused(&config, start)?;
+        if existing == ExistingSetup::Nothing {
+            check_unused(&config, start_mode)?;
             config.clear();
         }
         Ok(Self {
             program: format!("convoy-{service}"),
-            start,
-            found,
-            // Hidden, since a unit's agent may work in its home.
+            start_mode,
+            existing,
+            // Hidden, because an agent under systemd may use its home as its work folder.
             credentials: config
                 .path("credentials")
                 .unwrap_or_else(|| home.join(".credentials")),
-            state: home.join(state_name),
+            state_dir: home.join(state_name),
             config,
         })
     }
 
-    /// Credentials are never replaced by those of another cluster.
-    fn check_cluster(&self, wanted: Fingerprint) -> anyhow::Result<()> {
+    /// Fails if the host has credentials of another cluster, so that they are never overwritten.
+    fn check_cluster(&self, expected: Fingerprint) -> anyhow::Result<()> {
         ensure!(
-            fingerprint_in(&self.credentials).is_none_or(|own| own == wanted),
+            fingerprint_in(&self.credentials).is_none_or(|actual| actual == expected),
             "this host belongs to another cluster: choose another --dir, or leave that cluster by removing {}, {} and {}",
             self.config.file().display(),
             self.credentials.display(),
-            self.state.display()
+            self.state_dir.display()
         );
         Ok(())
     }
 
-    /// The configuration with the credentials in it, checked.
-    fn checked<D: Document>(&mut self) -> anyhow::Result<D> {
+    /// Adds the credentials path to the configuration, then parses and validates it.
+    fn validated_config<D: Document>(&mut self) -> anyhow::Result<D> {
         self.config
-            .set_default("credentials", text(&self.credentials)?);
+            .set_default("credentials", path_str(&self.credentials)?);
         self.config.validate()
     }
 
-    /// Does not return in the foreground, unless the program can't be started.
+    /// Starts the program. In foreground mode this calls `exec` and returns only on failure.
     fn run(self) -> anyhow::Result<ExitCode> {
         let (program, file) = (&self.program, self.config.file());
-        match self.start {
-            Start::ByItsOwner => {
+        match self.start_mode {
+            ServiceStart::External => {
                 eprint_line(format_args!("restart {program} to use the credentials"))
             }
-            Start::Systemd => {
-                let is_new_state = self.found == Found::Nothing && self.state.exists();
-                let owned = [&self.credentials]
+            ServiceStart::Systemd => {
+                let is_new_state =
+                    self.existing == ExistingSetup::Nothing && self.state_dir.exists();
+                let owned_paths = [&self.credentials]
                     .into_iter()
-                    .chain(is_new_state.then_some(&self.state));
+                    .chain(is_new_state.then_some(&self.state_dir));
                 execute(
                     Command::new("chown")
                         .args(["-hR", &format!("{program}:")])
-                        .args(owned),
+                        .args(owned_paths),
                 )?;
                 execute(Command::new("systemctl").args(["enable", "--quiet", program]))?;
                 execute(Command::new("systemctl").args(["restart", program]))?;
@@ -167,7 +173,7 @@ impl Host {
                     file.display()
                 ));
             }
-            Start::Foreground => {
+            ServiceStart::Foreground => {
                 let binary = convoy_process::sibling_binary(program)?;
                 eprint_line(format_args!(
                     "{program} runs with {} until Ctrl-C; this command starts it again",
@@ -181,42 +187,44 @@ impl Host {
     }
 }
 
-/// Fails for the configuration of a cluster without credentials, which a new one would replace.
-fn check_unused(config: &ConfigFile, start: Start) -> Result<(), UsageError> {
+/// Prevents overwriting the configuration of a cluster that runs without credentials.
+fn check_unused(config: &ConfigFile, start_mode: ServiceStart) -> Result<(), UsageError> {
     let file = config.file().display();
-    match start {
-        Start::ByItsOwner => Err(UsageError(format!(
+    match start_mode {
+        ServiceStart::External => Err(UsageError(format!(
             "{file} names no cluster_key, so there is nothing to move: leave --config out"
         ))),
-        Start::Systemd | Start::Foreground if config.has("insecure") => Err(UsageError(format!(
-            "{file} is that of a cluster with `insecure = true`: give that cluster a cluster_key first, or remove the setting to replace the file"
-        ))),
-        Start::Systemd | Start::Foreground => Ok(()),
+        ServiceStart::Systemd | ServiceStart::Foreground if config.has("insecure") => {
+            Err(UsageError(format!(
+                "{file} is that of a cluster with `insecure = true`: give that cluster a cluster_key first, or remove the setting to replace the file"
+            )))
+        }
+        ServiceStart::Systemd | ServiceStart::Foreground => Ok(()),
     }
 }
 
-/// The key that a unit uses, whose configuration names this one.
-fn system_key(named: &Path) -> &Path {
+/// The key file that the systemd unit uses: [`SYSTEM_KEY`] if it exists, otherwise `configured`.
+fn system_key(configured: &Path) -> &Path {
     Some(Path::new(SYSTEM_KEY))
         .filter(|key| key.exists())
-        .unwrap_or(named)
+        .unwrap_or(configured)
 }
 
-/// As the XDG base directory specification has it.
+/// Returns `--dir`, or the default from the XDG base directory specification.
 fn state_folder(options: &HostOptions) -> anyhow::Result<PathBuf> {
     if let Some(folder) = &options.dir {
         return Ok(std::path::absolute(folder)?);
     }
-    let named = std::env::var_os("XDG_STATE_HOME")
+    let configured = std::env::var_os("XDG_STATE_HOME")
         .map(PathBuf::from)
         .filter(|folder| folder.is_absolute());
-    let folder = named.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
+    let folder = configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
     Ok(folder
         .ok_or_else(|| UsageError("there is no home folder: name a folder with --dir".to_owned()))?
         .join("convoy"))
 }
 
-fn text(path: &Path) -> anyhow::Result<&str> {
+fn path_str(path: &Path) -> anyhow::Result<&str> {
     path.to_str().with_context(|| {
         format!(
             "{} is no UTF-8: name another folder with --dir",

@@ -1,5 +1,5 @@
-//! `convoy kubernetes`: completes the configuration of a pod of the Helm chart, and becomes its
-//! coordinator or agent.
+//! `convoy kubernetes`: the entry point of the Helm chart's pods. Completes the pod's
+//! configuration, then execs the coordinator or agent.
 
 mod agent;
 mod coordinator;
@@ -20,7 +20,7 @@ use super::block_on;
 use crate::arguments::KubernetesCommand;
 
 const RETRY_PERIOD: Duration = Duration::from_millis(500);
-/// For a reason to wait that stays the same.
+/// How often an unchanged reason for waiting is printed again.
 const NOTICE_PERIOD: Duration = Duration::from_secs(60);
 
 pub(crate) fn kubernetes(command: &KubernetesCommand) -> anyhow::Result<ExitCode> {
@@ -55,18 +55,18 @@ fn start(
     Err(error).with_context(|| format!("cannot start {}", binary.display()))
 }
 
-/// Tries until it works, and says why it does not. Pods start in any order, and one that ended
-/// instead would be started again only after up to five minutes.
+/// Retries until `attempt` succeeds, printing its errors. Pods start in any order, and exiting
+/// instead would incur a restart backoff of up to five minutes.
 async fn retry<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> T {
-    let (mut said, mut next_notice) = (String::new(), Instant::now());
+    let (mut last_reason, mut next_notice) = (String::new(), Instant::now());
     loop {
         let reason = match attempt().await {
             Ok(value) => return value,
             Err(error) => format!("{error:#}"),
         };
-        if reason != said || Instant::now() >= next_notice {
+        if reason != last_reason || Instant::now() >= next_notice {
             eprint_line(format_args!("waiting: {reason}"));
-            (said, next_notice) = (reason, Instant::now() + NOTICE_PERIOD);
+            (last_reason, next_notice) = (reason, Instant::now() + NOTICE_PERIOD);
         }
         sleep(RETRY_PERIOD).await;
     }

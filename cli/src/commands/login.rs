@@ -16,7 +16,6 @@ use convoy_output::{eprint_line, print_line};
 use super::block_on;
 use crate::arguments::LoginArguments;
 
-/// Logs in.
 pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let (address, token) = (&arguments.address, read_token(arguments.token.as_deref())?);
     if let TokenKind::Join(_) = token.kind() {
@@ -29,16 +28,16 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let endpoints = Endpoints::from(address.clone())
         .with_credentials(credentials)
         .with_fail_fast();
-    let me = block_on(async {
+    let identity = block_on(async {
         Ok(AccountsClient::new(Caller::new(endpoints))
             .identify()
             .await?)
     })?;
-    let members = me.coordinators.into_iter();
+    let members = identity.coordinators.into_iter();
     let members: Vec<CoordinatorAddress> = members.take(MAX_COORDINATORS).collect();
     let saved = profile::save(&Login {
-        name: arguments.name.as_deref().unwrap_or(&me.cluster),
-        // Any other address may be a proxy or a forwarded port, and the only one in reach.
+        name: arguments.name.as_deref().unwrap_or(&identity.cluster),
+        // A non-member address may be a proxy or a forwarded port, and the only reachable one.
         coordinators: if members.contains(address) {
             members
         } else {
@@ -49,16 +48,19 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     })?;
     print_line(format_args!(
         "logged in as {} with the role {}; {saved}",
-        one_line(&me.user),
-        me.role.map_or_else(String::new, |role| role.to_string())
+        one_line(&identity.user),
+        identity
+            .role
+            .map_or_else(String::new, |role| role.to_string())
     ));
     Ok(ExitCode::SUCCESS)
 }
 
-/// The token that was typed, or else the first line of standard input, which `ps` does not show.
-pub(super) fn read_token(typed: Option<&str>) -> anyhow::Result<Token> {
-    let mut line = typed.unwrap_or_default().to_owned();
-    if typed.is_none() {
+/// Parses the `--token` argument, or else the first non-empty line of standard input, which keeps
+/// the token out of `ps`.
+pub(super) fn read_token(argument: Option<&str>) -> anyhow::Result<Token> {
+    let mut line = argument.unwrap_or_default().to_owned();
+    if argument.is_none() {
         if stdin().is_terminal() {
             eprint_line("paste the token:");
         }

@@ -1,7 +1,8 @@
-//! `convoy logs`: read part by part at the reader's pace, so that nobody has to hold what was not printed yet.
+//! `convoy logs`: prints the logs of a job's workers. They are fetched in chunks as the output is
+//! consumed, so no process has to buffer them.
 
-mod choice;
 mod printer;
+mod selector;
 
 use std::io::{self, ErrorKind, Stdout, stdout};
 use std::process::ExitCode;
@@ -15,82 +16,80 @@ use convoy_proto::v1;
 use convoy_status::JobState;
 use tokio::time::{Instant, sleep};
 
-use self::choice::Choice;
-use self::printer::{Line, Printer};
+use self::printer::{LineBuffer, Printer};
+use self::selector::WorkerSelector;
 use super::block_on;
-use super::unknown::explained;
+use super::not_found::explain_job_error;
 use crate::arguments::LogsArguments;
 
-/// Between two looks at logs that did not grow.
-const LOOK_PERIOD: Duration = Duration::from_millis(500);
+/// How long to wait when no log has grown.
+const LOG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between two looks at the job, which may get other workers or end.
-const VIEW_PERIOD: Duration = Duration::from_secs(2);
+/// How often to check whether the job has new workers or has ended.
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Shows logs, and with `--follow` what comes to them until the job is over.
+/// Prints the logs and, with `--follow`, new output until the job ends.
 pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
-    let ended = block_on(Reading::of(&jobs, arguments).read(arguments.follow));
-    match ended {
+    let result = block_on(JobLogReader::new(&jobs, arguments).read(arguments.follow));
+    match result {
         Ok(true) => Ok(ExitCode::SUCCESS),
         Ok(false) => Ok(ExitCode::from(EXIT_FAILURE)),
-        // `convoy logs ... | head` is no error.
-        Err(error) if is_reader_gone(&error) => Ok(ExitCode::SUCCESS),
+        // `convoy logs ... | head` is not an error.
+        Err(error) if is_broken_pipe(&error) => Ok(ExitCode::SUCCESS),
         Err(error) => Err(error),
     }
 }
 
-fn is_reader_gone(error: &anyhow::Error) -> bool {
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let io = error.downcast_ref::<io::Error>();
     io.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
 
-/// What is read of one job.
-struct Reading<'a> {
+struct JobLogReader<'a> {
     jobs: &'a JobsClient,
     job: &'a JobId,
-    choice: Choice,
-    begin: LogFrom,
-    logs: Vec<OneLog>,
+    selector: WorkerSelector,
+    start: LogFrom,
+    logs: Vec<WorkerLog>,
 }
 
-/// The log of one life of a worker.
-struct OneLog {
+/// The read position in the log of one worker incarnation.
+struct WorkerLog {
     worker: WorkerRef,
     next: LogFrom,
-    line: Line,
-    progress: Progress,
+    line: LineBuffer,
+    state: ReadState,
 }
 
-enum Progress {
-    /// There may be more.
+enum ReadState {
+    /// More output may follow.
     Open,
-    /// It was read to its end.
-    Whole,
-    /// Why it could not be read the last time.
+    Complete,
+    /// The last read failed with this message.
     Failed(String),
 }
 
-impl<'a> Reading<'a> {
-    fn of(jobs: &'a JobsClient, arguments: &'a LogsArguments) -> Self {
+impl<'a> JobLogReader<'a> {
+    fn new(jobs: &'a JobsClient, arguments: &'a LogsArguments) -> Self {
         Self {
             jobs,
             job: &arguments.job,
-            choice: Choice::of(arguments.rank, arguments.worker),
-            begin: arguments
+            selector: WorkerSelector::from_flags(arguments.rank, arguments.worker),
+            start: arguments
                 .tail
                 .map_or(LogFrom::Offset(0), LogFrom::LastLines),
             logs: Vec::new(),
         }
     }
 
-    /// Whether every log could be read.
+    /// Prints the logs. Returns whether all of them could be read.
     async fn read(mut self, follow: bool) -> anyhow::Result<bool> {
-        let view = self.view().await?;
+        let view = self.describe_job().await?;
         if follow {
             return self.follow(view).await;
         }
-        self.add(&view).map_err(anyhow::Error::msg)?;
+        self.add_new_workers(&view).map_err(anyhow::Error::msg)?;
         let mut printer = Printer::new(stdout(), self.logs.len() > 1);
         let mut all_read = true;
         for log in &mut self.logs {
@@ -101,27 +100,27 @@ impl<'a> Reading<'a> {
         Ok(all_read)
     }
 
-    async fn view(&self) -> anyhow::Result<v1::JobView> {
+    async fn describe_job(&self) -> anyhow::Result<v1::JobView> {
         match self.jobs.describe(self.job).await {
             Ok(view) => Ok(view),
-            Err(error) => Err(explained(self.jobs, self.job, error).await),
+            Err(error) => Err(explain_job_error(self.jobs, self.job, error).await),
         }
     }
 
-    /// Takes up the logs of workers that are new in `view`.
-    fn add(&mut self, view: &v1::JobView) -> Result<(), String> {
-        for chosen in self.choice.among(view)? {
+    /// Starts tracking the logs of workers that are new in `view`.
+    fn add_new_workers(&mut self, view: &v1::JobView) -> Result<(), String> {
+        for selected in self.selector.select(view)? {
             let worker = WorkerRef {
                 job: self.job.clone(),
-                worker: WorkerId(chosen.worker_id),
-                incarnation: Incarnation(chosen.incarnation),
+                worker: WorkerId(selected.worker_id),
+                incarnation: Incarnation(selected.incarnation),
             };
             if self.logs.iter().all(|log| log.worker != worker) {
-                self.logs.push(OneLog {
+                self.logs.push(WorkerLog {
                     worker,
-                    next: self.begin,
-                    line: Line::default(),
-                    progress: Progress::Open,
+                    next: self.start,
+                    line: LineBuffer::default(),
+                    state: ReadState::Open,
                 });
             }
         }
@@ -129,47 +128,48 @@ impl<'a> Reading<'a> {
     }
 
     async fn follow(mut self, mut view: v1::JobView) -> anyhow::Result<bool> {
-        let (mut looked, mut waits_for) = (Instant::now(), String::new());
+        let (mut last_refresh, mut last_reason) = (Instant::now(), String::new());
         let mut printer: Option<Printer<Stdout>> = None;
         loop {
             let is_over = JobState::from(view.state()).has_ended();
-            match self.add(&view) {
+            match self.add_new_workers(&view) {
                 Ok(()) => {}
-                Err(nobody) if is_over => anyhow::bail!(nobody),
-                Err(nobody) => {
-                    if nobody != waits_for {
-                        eprint_line(&nobody);
-                        waits_for = nobody;
+                Err(reason) if is_over => anyhow::bail!(reason),
+                Err(reason) => {
+                    if reason != last_reason {
+                        eprint_line(&reason);
+                        last_reason = reason;
                     }
                 }
             }
-            // Whether lines are named is decided once, with the first workers that are seen.
-            let named = self.logs.len() > 1;
+            // The first workers seen decide for good whether lines get a worker prefix.
+            let prefix_lines = self.logs.len() > 1;
             let has_grown = match (&mut printer, self.logs.is_empty()) {
                 (None, true) => false,
                 (printer, _) => {
-                    let printer = printer.get_or_insert_with(|| Printer::new(stdout(), named));
-                    self.read_on(printer).await?
+                    let printer =
+                        printer.get_or_insert_with(|| Printer::new(stdout(), prefix_lines));
+                    self.poll_logs(printer).await?
                 }
             };
             if is_over && self.logs.iter().all(|log| !log.is_open()) {
                 return Ok(self.logs.iter().all(|log| !log.has_failed()));
             }
             if !has_grown {
-                sleep(LOOK_PERIOD).await;
+                sleep(LOG_POLL_INTERVAL).await;
             }
-            if looked.elapsed() >= VIEW_PERIOD {
-                view = self.view().await?;
-                looked = Instant::now();
+            if last_refresh.elapsed() >= JOB_POLL_INTERVAL {
+                view = self.describe_job().await?;
+                last_refresh = Instant::now();
             }
         }
     }
 
-    /// Reads a part of each log; whether one of them has grown.
-    async fn read_on(&mut self, printer: &mut Printer<Stdout>) -> anyhow::Result<bool> {
+    /// Prints one chunk of each log. Returns whether any log has grown.
+    async fn poll_logs(&mut self, printer: &mut Printer<Stdout>) -> anyhow::Result<bool> {
         let mut has_grown = false;
         for log in &mut self.logs {
-            has_grown |= log.read_part(self.jobs, printer).await?;
+            has_grown |= log.print_chunk(self.jobs, printer).await?;
             if !log.is_open() {
                 printer.finish(log.worker.worker.0, &mut log.line)?;
             }
@@ -178,8 +178,8 @@ impl<'a> Reading<'a> {
     }
 }
 
-impl OneLog {
-    /// Reads up to the length that the log has now: one that grows faster would never end.
+impl WorkerLog {
+    /// Reads only up to the log's current length, so that this ends even if the log grows quickly.
     async fn read_to_end(
         &mut self,
         jobs: &JobsClient,
@@ -187,44 +187,44 @@ impl OneLog {
     ) -> anyhow::Result<()> {
         let mut end = None;
         loop {
-            let Some(part) = self.part(jobs).await? else {
+            let Some(chunk) = self.fetch_chunk(jobs).await? else {
                 return Ok(());
             };
-            printer.print(self.worker.worker.0, &mut self.line, &part.bytes)?;
-            let end = *end.get_or_insert(part.length);
-            if part.bytes.is_empty() || part.offset + part.bytes.len() as u64 >= end {
+            printer.print(self.worker.worker.0, &mut self.line, &chunk.bytes)?;
+            let end = *end.get_or_insert(chunk.length);
+            if chunk.bytes.is_empty() || chunk.offset + chunk.bytes.len() as u64 >= end {
                 return Ok(());
             }
         }
     }
 
-    /// Reads one part; whether it holds anything.
-    async fn read_part(
+    /// Prints the next chunk. Returns whether it had any bytes.
+    async fn print_chunk(
         &mut self,
         jobs: &JobsClient,
         printer: &mut Printer<Stdout>,
     ) -> anyhow::Result<bool> {
-        if let Progress::Whole = self.progress {
+        if let ReadState::Complete = self.state {
             return Ok(false);
         }
-        let Some(part) = self.part(jobs).await? else {
+        let Some(chunk) = self.fetch_chunk(jobs).await? else {
             return Ok(false);
         };
-        printer.print(self.worker.worker.0, &mut self.line, &part.bytes)?;
-        if part.is_complete && part.offset + part.bytes.len() as u64 >= part.length {
-            self.progress = Progress::Whole;
+        printer.print(self.worker.worker.0, &mut self.line, &chunk.bytes)?;
+        if chunk.is_complete && chunk.offset + chunk.bytes.len() as u64 >= chunk.length {
+            self.state = ReadState::Complete;
         }
-        Ok(!part.bytes.is_empty())
+        Ok(!chunk.bytes.is_empty())
     }
 
-    /// The next part; none, and the reason is said, if there is nobody who could show it.
-    async fn part(&mut self, jobs: &JobsClient) -> anyhow::Result<Option<v1::LogPart>> {
+    /// Fetches the next chunk. If the request is rejected, prints the reason and returns `None`.
+    async fn fetch_chunk(&mut self, jobs: &JobsClient) -> anyhow::Result<Option<v1::LogPart>> {
         match jobs.read_log(&self.worker, self.next).await {
-            Ok(part) => {
-                let read = part.offset.saturating_add(part.bytes.len() as u64);
-                self.next = LogFrom::Offset(read);
-                self.progress = Progress::Open;
-                Ok(Some(part))
+            Ok(chunk) => {
+                let next_offset = chunk.offset.saturating_add(chunk.bytes.len() as u64);
+                self.next = LogFrom::Offset(next_offset);
+                self.state = ReadState::Open;
+                Ok(Some(chunk))
             }
             Err(ClientError::Rejected { message, .. }) => {
                 self.fail(message);
@@ -239,19 +239,19 @@ impl OneLog {
         }
     }
 
-    fn fail(&mut self, why: String) {
-        let is_said = matches!(&self.progress, Progress::Failed(said) if *said == why);
-        if !is_said {
-            eprint_line(format_args!("error: {why}"));
+    fn fail(&mut self, reason: String) {
+        let is_reported = matches!(&self.state, ReadState::Failed(previous) if *previous == reason);
+        if !is_reported {
+            eprint_line(format_args!("error: {reason}"));
         }
-        self.progress = Progress::Failed(why);
+        self.state = ReadState::Failed(reason);
     }
 
     fn is_open(&self) -> bool {
-        matches!(self.progress, Progress::Open)
+        matches!(self.state, ReadState::Open)
     }
 
     fn has_failed(&self) -> bool {
-        matches!(self.progress, Progress::Failed(_))
+        matches!(self.state, ReadState::Failed(_))
     }
 }

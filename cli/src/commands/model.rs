@@ -1,4 +1,4 @@
-//! `convoy model export`: a PyTorch network becomes a file that workers train without Python.
+//! `convoy model export`: converts a PyTorch network to a file that workers train without Python.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,8 @@ use convoy_output::print_line;
 
 use crate::arguments::NetworkArguments;
 
-/// Has that Python write the file, and keeps it if workers can read it. Built-in networks are written as Python.
+/// Runs the Python exporter and keeps its output if workers can read it. For a built-in network,
+/// writes its Python source instead.
 pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<ExitCode> {
     let out = &arguments.out;
     anyhow::ensure!(
@@ -30,16 +31,16 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
         return write_python(name, out);
     }
     let folder = tempfile::tempdir().context("there is no room for the exporter")?;
-    let written = folder.path().join("net.graph");
-    if !run_exporter(folder.path(), arguments, &written)? {
+    let temp_file = folder.path().join("net.graph");
+    if !run_exporter(folder.path(), arguments, &temp_file)? {
         return Ok(ExitCode::FAILURE);
     }
-    let file = NetworkFile::open(&written).map_err(|error| match error {
+    let file = NetworkFile::open(&temp_file).map_err(|error| match error {
         NetworkError::Unusable { reason, .. } => anyhow::anyhow!("{} {reason}", arguments.source),
         error @ (NetworkError::File(_) | NetworkError::WeightsMismatch(_)) => error.into(),
     })?;
     convoy_files::replace(out, |writer| {
-        io::copy(&mut File::open(&written)?, writer).map(drop)
+        io::copy(&mut File::open(&temp_file)?, writer).map(drop)
     })?;
     let out = out.display();
     print_line(format_args!(
@@ -50,7 +51,7 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether it wrote the file; if not, it has said why.
+/// Returns whether the exporter succeeded. It prints its own errors.
 fn run_exporter(exporter: &Path, arguments: &NetworkArguments, out: &Path) -> anyhow::Result<bool> {
     let mut command = exporter_command(arguments.python.as_deref(), exporter)?;
     command.args([&arguments.source, "--out"]).arg(out);
@@ -66,11 +67,14 @@ fn run_exporter(exporter: &Path, arguments: &NetworkArguments, out: &Path) -> an
     if arguments.untrained {
         command.arg("--untrained");
     }
-    let ended = command.status().with_context(|| missing_python(&command))?;
-    Ok(ended.success())
+    let status = command
+        .status()
+        .with_context(|| missing_python_message(&command))?;
+    Ok(status.success())
 }
 
-/// Writes the exporter into `folder`, and returns what starts it; by default with the Python of the active environment.
+/// Writes the exporter into `folder` and returns the command that runs it. `python` defaults to
+/// that of the active environment.
 pub(super) fn exporter_command(python: Option<&Path>, folder: &Path) -> anyhow::Result<Command> {
     write_exporter(folder).context("there is no room for the exporter")?;
     let mut command = Command::new(python.unwrap_or(Path::new("python3")));
@@ -78,7 +82,7 @@ pub(super) fn exporter_command(python: Option<&Path>, folder: &Path) -> anyhow::
     Ok(command)
 }
 
-pub(super) fn missing_python(command: &Command) -> String {
+pub(super) fn missing_python_message(command: &Command) -> String {
     format!(
         "cannot start {}: name a Python with PyTorch with --python",
         command.get_program().display()
@@ -86,14 +90,14 @@ pub(super) fn missing_python(command: &Command) -> String {
 }
 
 fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
-    let shown = out.display();
+    let path = out.display();
     anyhow::ensure!(
-        out.extension().is_some_and(|ending| ending == "py"),
+        out.extension().is_some_and(|extension| extension == "py"),
         "{name} is built in, so that model.name = \"{name}\" trains it; to change it, write its Python with -o {name}.py"
     );
     let text = python_source(name);
     convoy_files::replace(out, |writer| writer.write_all(text.as_bytes()))?;
-    let images = match name {
+    let image_flags = match name {
         ModelName::SmallCnn => " --size 28 --channels 1",
         ModelName::Resnet18
         | ModelName::Resnet34
@@ -102,7 +106,7 @@ fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
         | ModelName::Resnet152 => "",
     };
     print_line(format_args!(
-        "{shown} is {name}; when it is as you want it: convoy model export {shown} -o net.graph --classes N{images}"
+        "{path} is {name}; when it is as you want it: convoy model export {path} -o net.graph --classes N{image_flags}"
     ));
     Ok(ExitCode::SUCCESS)
 }

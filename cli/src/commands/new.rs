@@ -1,4 +1,4 @@
-//! `convoy new`: a job spec for a dataset.
+//! `convoy new`: detects the layout of a dataset and generates a job spec for it.
 
 mod data_keys;
 mod network;
@@ -17,70 +17,76 @@ use convoy_files::CreateOutcome;
 use convoy_output::{eprint_line, print_line};
 
 use self::data_keys::DataKeys;
-use self::network::Lines;
+use self::network::NetworkTemplate;
 use self::recipe::Sizing;
 use super::spec::class_list;
 use crate::arguments::NewArguments;
-use crate::shards::{Load, Workers, min_shard};
+use crate::shards::{SampleCost, TargetWorkers, min_shard};
 use crate::starting_weights;
 
-/// Fewer leave no test split, or no full batch.
-const LEAST_IMAGES: usize = 40;
-/// A repository may show a picture at its top, and have its shards in `config/train`.
+/// With fewer images there is no test split or no full batch.
+const MIN_IMAGES: usize = 40;
+/// How deep to search for archives. A dataset repository may have a preview image at its root and
+/// its shards in `config/train`.
 const ARCHIVE_DEPTH: u32 = 2;
-/// For recipes that must be sized, where `--workers` is not given.
+/// Used when the recipe needs a worker count and `--workers` is not given.
 const DEFAULT_WORKERS: u32 = 2;
-/// Longer names of folders are cut.
-const MOST_NAME_BYTES: usize = 40;
+/// Job names derived from longer folder names are truncated.
+const MAX_NAME_BYTES: usize = 40;
 
-/// Finds the images, writes the spec if they can be trained on, and says what comes next.
+/// Finds the images, writes the spec if they can be trained on, and prints the next steps.
 pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let folder = &arguments.folder;
-    // Also of a pattern, or an address, which is one already.
+    // `folder` may also be a pattern or a URL; a URL is already absolute.
     let absolute = match is_remote(folder) {
         true => folder.clone(),
         false => std::path::absolute(folder)?,
     };
-    let (name, out) = name_and_file(arguments.out.as_deref(), &absolute);
-    // Relative paths of a spec start from its folder.
-    let is_beside = out
+    let (name, out) = job_name_and_spec_path(arguments.out.as_deref(), &absolute);
+    // Relative paths in a spec are resolved against the spec's folder.
+    let is_spec_in_cwd = out
         .parent()
         .is_some_and(|parent| parent.as_os_str().is_empty());
-    let exported = |file| Lines::exported(file, is_beside, arguments.all_layers);
+    let exported = |file| NetworkTemplate::exported(file, is_spec_in_cwd, arguments.all_layers);
     let exported = arguments.network.as_deref().map(exported).transpose()?;
-    let data = if is_beside { folder } else { &absolute };
+    let data = if is_spec_in_cwd { folder } else { &absolute };
     check_enough_images(folder)?;
-    let (mut found, network) = match exported {
-        Some(lines) => (
-            spec_file::recognise(data, lines.task.as_ref(), &arguments.reading.choices())?,
-            lines,
+    let (mut dataset, network) = match exported {
+        Some(network_template) => (
+            spec_file::recognise(
+                data,
+                network_template.task.as_ref(),
+                &arguments.reading.choices(),
+            )?,
+            network_template,
         ),
-        None => built_in(data, arguments)?,
+        None => detect_built_in_task(data, arguments)?,
     };
     if arguments.skip_broken {
-        found.images.on_broken = OnBroken::Skip;
-        found.images.labels.skip_missing = true;
+        dataset.images.on_broken = OnBroken::Skip;
+        dataset.images.labels.skip_missing = true;
     }
-    let mut text = spec(&name, &found.images, &network, None)?;
-    let (first, workload) = checked(&text, &out).inspect_err(|_| print_guesses(&found))?;
-    report(&found, &workload);
+    let mut text = render_spec(&name, &dataset.images, &network, None)?;
+    let (draft_spec, workload) =
+        parse_and_check(&text, &out).inspect_err(|_| print_guesses(&dataset))?;
+    print_dataset_summary(&dataset, &workload);
     if arguments.network.is_some() {
-        starting_weights::check(&first, &workload)?;
+        starting_weights::check(&draft_spec, &workload)?;
     }
     let on_gpus = arguments.gpus;
-    let wanted = arguments.workers.map(|range| range.max);
-    let wanted = wanted.or(network.recipe.needs_sizing().then_some(DEFAULT_WORKERS));
-    let workers = wanted.map(|count| Workers { count, on_gpus });
+    let worker_count = arguments.workers.map(|range| range.max);
+    let worker_count = worker_count.or(network.recipe.needs_sizing().then_some(DEFAULT_WORKERS));
+    let workers = worker_count.map(|count| TargetWorkers { count, on_gpus });
     let min = arguments.workers.and_then(|range| range.min);
     if let Some(workers) = workers {
         let samples = workload.plan.samples();
-        check_enough_for(workers, samples, network.recipe.load())?;
+        check_enough_samples(workers, samples, network.recipe.sample_cost())?;
         let sizing = Sizing {
             workers,
             min,
             samples,
         };
-        text = spec(&name, &found.images, &network, Some(sizing))?;
+        text = render_spec(&name, &dataset.images, &network, Some(sizing))?;
         JobSpec::parse(&text, &out.display().to_string())?;
     }
     write_new(&out, &text)?;
@@ -90,23 +96,26 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         workload.describe_splits(),
         class_list(&workload.class_names)
     ));
-    if let Err(error) = starting_weights::prefetch(&first) {
+    if let Err(error) = starting_weights::prefetch(&draft_spec) {
         eprint_line(format_args!(
             "warning: model.init is not downloaded yet: {error}"
         ));
     }
-    print_line(next_steps(&out, &first, workers, min));
+    print_line(next_steps(&out, &draft_spec, workers, min));
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn print_guesses(found: &RecognisedDataset) {
-    for note in &found.notes {
+pub(super) fn print_guesses(dataset: &RecognisedDataset) {
+    for note in &dataset.notes {
         eprint_line(format_args!("note: {}", printable(note)));
     }
 }
 
-/// How the data are read, and the built-in network for their labels.
-fn built_in(data: &Path, arguments: &NewArguments) -> anyhow::Result<(RecognisedDataset, Lines)> {
+/// Detects the dataset's layout and task, and picks the built-in network for that task.
+fn detect_built_in_task(
+    data: &Path,
+    arguments: &NewArguments,
+) -> anyhow::Result<(RecognisedDataset, NetworkTemplate)> {
     let NewArguments {
         task,
         ignore_index,
@@ -114,27 +123,30 @@ fn built_in(data: &Path, arguments: &NewArguments) -> anyhow::Result<(Recognised
         ..
     } = *arguments;
     let choices = arguments.reading.choices();
-    let read =
+    let result =
         spec_file::with_files(|files| files.recognise_task(data, task, ignore_index, &choices));
-    let (mut found, task) = match task {
-        Some(name) => read.with_context(|| format!("the data can't be read for --task {name}; without that flag, their labels choose the task"))?,
-        None => read?,
+    let (mut dataset, task) = match task {
+        Some(name) => result.with_context(|| format!("the data can't be read for --task {name}; without that flag, their labels choose the task"))?,
+        None => result?,
     };
-    let name = task.as_ref().map(|found| found.task).unwrap_or_default();
+    let name = task
+        .as_ref()
+        .map(|dataset| dataset.task)
+        .unwrap_or_default();
     ensure!(
         ignore_index.is_none() || name == TaskName::Segmentation,
         "--ignore-index is for masks, and the task is {name}: leave it out"
     );
     let Some(task) = task else {
-        return Ok((found, Lines::classifier(arguments.all_layers)));
+        return Ok((dataset, NetworkTemplate::classifier(arguments.all_layers)));
     };
-    check_enough_classes(&task, &found.images.masks, ignore_index)?;
-    let images = &found.images;
-    let lines = Lines::built_in(&task, arguments.all_layers, gpus)?;
-    let has_numbers =
+    check_enough_classes(&task, &dataset.images.masks, ignore_index)?;
+    let images = &dataset.images;
+    let network_template = NetworkTemplate::built_in(&task, arguments.all_layers, gpus)?;
+    let has_numeric_masks =
         task.has_mask_files && images.masks.palette.is_empty() && images.masks.threshold.is_none();
     ensure!(
-        ignore_index.is_none() || has_numbers,
+        ignore_index.is_none() || has_numeric_masks,
         "--ignore-index is for mask files of indexes or grey levels, which these are not: leave it out; data.masks.ignore of the spec names unlabelled colours"
     );
     let has_plain_masks = task.has_mask_files && *images.masks == MasksSpec::default();
@@ -144,12 +156,12 @@ fn built_in(data: &Path, arguments: &NewArguments) -> anyhow::Result<(Recognised
         && images.labels.class_names.is_none()
     {
         let last = task.classes - 1;
-        found.notes.push(format!(
+        dataset.notes.push(format!(
             "the values 0 to {last} of the masks are taken to be classes; if one marks unlabelled pixels, add it as in --ignore-index {last}"
         ));
     }
-    found.evidence += &format!("; task {name}");
-    Ok((found, lines))
+    dataset.evidence += &format!("; task {name}");
+    Ok((dataset, network_template))
 }
 
 fn check_enough_classes(
@@ -158,41 +170,40 @@ fn check_enough_classes(
     ignore_index: Option<u16>,
 ) -> anyhow::Result<()> {
     let TaskStats { task, classes, .. } = *data;
-    let fewest = if task == TaskName::Segmentation { 2 } else { 1 };
-    // Grey levels are no indexes, and the ignored one is not among them.
+    let min_classes = if task == TaskName::Segmentation { 2 } else { 1 };
+    // Grey levels are not class indexes, and their list already excludes the ignored value.
     let is_class = |value: u16| u32::from(value) < classes && masks.levels.is_empty();
-    let left = classes - u32::from(ignore_index.is_some_and(is_class));
-    let cure = match ignore_index {
+    let usable_classes = classes - u32::from(ignore_index.is_some_and(is_class));
+    let hint = match ignore_index {
         Some(_) => "leave --ignore-index out, since the background is a class too",
         None => "label more of them, or name another --task",
     };
     ensure!(
-        left >= fewest,
-        "{task} needs {fewest} or more classes, and the training images have {left}: {cure}"
+        usable_classes >= min_classes,
+        "{task} needs {min_classes} or more classes, and the training images have {usable_classes}: {hint}"
     );
     Ok(())
 }
 
-/// Of the job and of its spec. Several specs for one folder are several jobs.
-fn name_and_file(out: Option<&Path>, folder: &Path) -> (String, PathBuf) {
-    let named = out.map(|out| out.with_extension(""));
-    let name = name(named.as_deref().unwrap_or(folder));
+/// The job is named after `out` if given, so that several specs for one folder get distinct names.
+fn job_name_and_spec_path(out: Option<&Path>, folder: &Path) -> (String, PathBuf) {
+    let stem = out.map(|out| out.with_extension(""));
+    let name = job_name(stem.as_deref().unwrap_or(folder));
     let file = out.map_or_else(|| PathBuf::from(format!("{name}.toml")), Path::to_owned);
     (name, file)
 }
 
-/// Says how the data were read, and what is in them.
-fn report(found: &RecognisedDataset, workload: &Workload) {
-    let layout = found
+fn print_dataset_summary(dataset: &RecognisedDataset, workload: &Workload) {
+    let layout = dataset
         .images
         .layout
         .map(|layout| layout.name())
         .unwrap_or_default();
     print_line(format_args!(
         "layout {layout}: {}",
-        printable(&found.evidence)
+        printable(&dataset.evidence)
     ));
-    print_guesses(found);
+    print_guesses(dataset);
     workload.notes.iter().for_each(eprint_line);
 }
 
@@ -206,29 +217,29 @@ fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {
     }
 }
 
-fn check_enough_for(
-    Workers { count, on_gpus }: Workers,
+fn check_enough_samples(
+    TargetWorkers { count, on_gpus }: TargetWorkers,
     samples: u64,
-    load: Load,
+    cost: SampleCost,
 ) -> anyhow::Result<()> {
-    let min = min_shard(on_gpus, load);
-    let most = (samples / u64::from(min)).max(1);
+    let min = min_shard(on_gpus, cost);
+    let max_workers = (samples / u64::from(min)).max(1);
     ensure!(
-        u64::from(count) <= most,
-        "{samples} training images are too few for {count} workers, which need {min} each: use --workers {most} or fewer"
+        u64::from(count) <= max_workers,
+        "{samples} training images are too few for {count} workers, which need {min} each: use --workers {max_workers} or fewer"
     );
     Ok(())
 }
 
-/// Those in archives and of manifests are counted when they are opened.
+/// Counts only loose image files. Archives and manifests are counted when they are opened.
 fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
     let images = match folder.is_dir() && !has_archives(folder, ARCHIVE_DEPTH) {
         true => image_files(folder)?.len(),
         false => 0,
     };
     ensure!(
-        images == 0 || images >= LEAST_IMAGES,
-        "{} holds {}: {LEAST_IMAGES} are the least to learn from and to test with",
+        images == 0 || images >= MIN_IMAGES,
+        "{} holds {}: {MIN_IMAGES} are the least to learn from and to test with",
         folder.display(),
         count(images as u64, "image")
     );
@@ -248,14 +259,19 @@ fn has_archives(folder: &Path, depth: u32) -> bool {
     })
 }
 
-fn checked(text: &str, out: &Path) -> anyhow::Result<(JobSpec, Workload)> {
+fn parse_and_check(text: &str, out: &Path) -> anyhow::Result<(JobSpec, Workload)> {
     let mut spec = JobSpec::parse(text, &out.display().to_string())?;
     spec.resolve_paths(&std::env::current_dir()?);
     let workload = spec_file::check_data(&spec, true)?;
     Ok((spec, workload))
 }
 
-fn next_steps(out: &Path, spec: &JobSpec, workers: Option<Workers>, min: Option<u32>) -> String {
+fn next_steps(
+    out: &Path,
+    spec: &JobSpec,
+    workers: Option<TargetWorkers>,
+    min: Option<u32>,
+) -> String {
     let out = out.display();
     let Some(workers) = workers else {
         let shards = spec.data_shards();
@@ -280,39 +296,39 @@ fn next_steps(out: &Path, spec: &JobSpec, workers: Option<Workers>, min: Option<
     )
 }
 
-/// The name of the folder, as a job may have it.
-fn name(folder: &Path) -> String {
+/// Turns the folder's name into a valid job name.
+fn job_name(folder: &Path) -> String {
     let folder = redacted_path(folder);
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
-    let plain = |symbol: char| {
-        if symbol.is_ascii_alphanumeric() {
-            symbol
+    let sanitize = |character: char| {
+        if character.is_ascii_alphanumeric() {
+            character
         } else {
             '-'
         }
     };
-    let name: String = name.chars().take(MOST_NAME_BYTES).map(plain).collect();
+    let name: String = name.chars().take(MAX_NAME_BYTES).map(sanitize).collect();
     match name.trim_matches('-') {
         "" => "images".to_owned(),
         name => name.to_lowercase(),
     }
 }
 
-pub(super) fn quoted(path: &Path) -> anyhow::Result<String> {
+pub(super) fn quote_path(path: &Path) -> anyhow::Result<String> {
     let text = path.to_str();
     let text = text.with_context(|| format!("{} is no UTF-8: rename it", path.display()))?;
-    // JSON's strings are TOML's too.
+    // A JSON string is also a valid TOML string.
     Ok(serde_json::to_string(text)?)
 }
 
-fn spec(
+fn render_spec(
     name: &str,
     images: &ImagesSpec,
-    network: &Lines,
-    sized_for: Option<Sizing>,
+    network: &NetworkTemplate,
+    sizing: Option<Sizing>,
 ) -> anyhow::Result<String> {
     let DataKeys { lines, tables } = DataKeys::new(images)?;
-    let Lines {
+    let NetworkTemplate {
         model,
         data,
         recipe,
@@ -320,7 +336,7 @@ fn spec(
     } = network;
     let (augment, training) = (
         recipe.augment(images.pixels.has_floats()),
-        recipe.training(sized_for),
+        recipe.training(sizing),
     );
     Ok(format!(
         r#"name = "{name}"
@@ -346,12 +362,12 @@ mod tests {
 
     use super::*;
 
-    fn spec_for(name: &str, folder: &Path, network: &Lines) -> String {
-        spec(name, &ImagesSpec::new(folder.into(), None), network, None).unwrap()
+    fn spec_for(name: &str, folder: &Path, network: &NetworkTemplate) -> String {
+        render_spec(name, &ImagesSpec::new(folder.into(), None), network, None).unwrap()
     }
 
     #[test]
-    fn a_network_of_ones_own_is_named_with_its_images_and_keeps_no_random_weights() {
+    fn exported_network_sets_file_and_image_size_and_is_frozen_only_if_trained() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("net.graph");
         let mut description = convoy_network::example::description([3, 96, 96], 4);
@@ -359,8 +375,8 @@ mod tests {
             description["is_trained"] = is_trained.into();
             let text = description.to_string();
             convoy_network::example::write_with_description(&file, &text, 3, 4).unwrap();
-            let lines = Lines::exported(&file, false, false).unwrap();
-            let text = spec_for("x", folder.path(), &lines);
+            let network_template = NetworkTemplate::exported(&file, false, false).unwrap();
+            let text = spec_for("x", folder.path(), &network_template);
             let model = JobSpec::parse(&text, "x.toml").unwrap().model;
             assert_eq!(model.file.as_deref(), Some(file.as_path()));
             assert_eq!(model.freeze == Freeze::Backbone, is_trained, "{text}");
@@ -369,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn any_folder_gives_a_spec_that_can_be_read() {
+    fn any_folder_name_gives_a_valid_spec() {
         for (folder, expected) in [
             ("/data/Flowers 2026", "flowers-2026"),
             ("/", "images"),
@@ -377,11 +393,15 @@ mod tests {
             ("/data/\"x\" \\ y", "x----y"),
             ("/data/\u{82b1}", "images"),
         ] {
-            let name = name(Path::new(folder));
+            let name = job_name(Path::new(folder));
             assert_eq!(name, expected);
-            let text = spec_for(&name, Path::new(folder), &Lines::classifier(false));
-            let mut read = JobSpec::parse(&text, "job.toml").unwrap();
-            read.resolve_paths(Path::new("/elsewhere"));
+            let text = spec_for(
+                &name,
+                Path::new(folder),
+                &NetworkTemplate::classifier(false),
+            );
+            let mut parsed = JobSpec::parse(&text, "job.toml").unwrap();
+            parsed.resolve_paths(Path::new("/elsewhere"));
             assert!(text.contains("test_share"), "{text}");
         }
     }

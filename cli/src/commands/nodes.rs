@@ -1,4 +1,4 @@
-//! `convoy nodes`.
+//! `convoy nodes`: lists the cluster's nodes with their state and load.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,7 @@ use convoy_output::print_line;
 use convoy_status::{Device, Node, NodePage};
 
 use super::block_on;
-use crate::arguments::{ListForm, NodesArguments};
+use crate::arguments::{ListFormat, NodesArguments};
 
 const COLUMNS: [Column<Node>; 13] = [
     Column::always("NODE", |node| Cell::new(&node.node)),
@@ -28,7 +28,7 @@ const COLUMNS: [Column<Node>; 13] = [
     }),
     Column::wide("DEVICES", |node| {
         let devices = node.load.iter().flat_map(|load| &load.devices);
-        or_dash(joined(devices.map(device)))
+        or_dash(join_nonempty(devices.map(format_device)))
     }),
     Column::wide("HEARTBEAT", |node| or_dash(node.silent_ms.map(last_seen))),
     Column::always("ADDRESS", |node| Cell::new(one_line(&node.address))),
@@ -38,10 +38,12 @@ const COLUMNS: [Column<Node>; 13] = [
     }),
     Column::always("LABELS", |node| {
         let labels = node.labels.iter();
-        or_dash(joined(labels.map(|(key, value)| format!("{key}={value}"))))
+        or_dash(join_nonempty(
+            labels.map(|(key, value)| format!("{key}={value}")),
+        ))
     }),
     Column::always("BUILD", |node| Cell::new(one_line(&node.build))),
-    // After the older columns, which scripts count.
+    // Comes after the older columns, because scripts select columns by position.
     Column::always("DISK-FREE", |node| {
         let load = node.load.as_ref();
         or_dash(load.and_then(|load| load.disk_free_bytes).map(size))
@@ -49,15 +51,15 @@ const COLUMNS: [Column<Node>; 13] = [
     Column::always("REASON", |node| Cell::new(one_line(&node.reason))),
 ];
 
-/// Lists nodes by their ids.
+/// Lists the nodes, ordered by id.
 pub(crate) fn nodes(arguments: &NodesArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let nodes = block_on(async { Ok(jobs.list_nodes().await?) })?;
     let nodes: Vec<Node> = nodes.into_iter().map(Node::from).collect();
     match arguments.output {
-        ListForm::Table => print_line(list(&COLUMNS, false, &nodes)),
-        ListForm::Wide => print_line(list(&COLUMNS, true, &nodes)),
-        ListForm::Json => {
+        ListFormat::Table => print_line(list(&COLUMNS, false, &nodes)),
+        ListFormat::Wide => print_line(list(&COLUMNS, true, &nodes)),
+        ListFormat::Json => {
             let next = None;
             print_line(serde_json::to_string_pretty(&NodePage { nodes, next })?);
         }
@@ -65,22 +67,26 @@ pub(crate) fn nodes(arguments: &NodesArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// `0: 93.1 % 40.2/80.0 GiB 61 C`, or why it can't be used.
-fn device(device: &Device) -> String {
-    let mut words = vec![format!("{}:", device.index)];
+/// Formats a device as `0: 93.1 % 40.2/80.0 GiB 61 C`, or shows its fault.
+fn format_device(device: &Device) -> String {
+    let mut parts = vec![format!("{}:", device.index)];
     if let Some(fault) = &device.fault {
-        words.push(fault.clone());
-        return words.join(" ");
+        parts.push(fault.clone());
+        return parts.join(" ");
     }
-    let busy = device.utilization;
-    words.extend(busy.map(|busy| percent_roughly(f64::from(busy))));
+    let utilization = device.utilization;
+    parts.extend(utilization.map(|utilization| percent_roughly(f64::from(utilization))));
     let used = device.memory_used_bytes.zip(device.memory_bytes);
-    words.extend(used.map(|(used, all)| memory(used, all)));
-    words.extend(device.temperature_celsius.map(|at| format!("{at:.0} C")));
-    words.join(" ")
+    parts.extend(used.map(|(used, total)| memory(used, total)));
+    parts.extend(
+        device
+            .temperature_celsius
+            .map(|celsius| format!("{celsius:.0} C")),
+    );
+    parts.join(" ")
 }
 
-fn joined(texts: impl Iterator<Item = String>) -> Option<String> {
+fn join_nonempty(texts: impl Iterator<Item = String>) -> Option<String> {
     let texts: Vec<String> = texts.collect();
     (!texts.is_empty()).then(|| one_line(&texts.join(",")))
 }
@@ -102,7 +108,7 @@ mod tests {
         }
     }
 
-    fn held(slot: u32, job: &str, worker_id: u32) -> v1::SlotUse {
+    fn used_slot(slot: u32, job: &str, worker_id: u32) -> v1::SlotUse {
         v1::SlotUse {
             slot,
             worker: Some(v1::WorkerRef {
@@ -113,7 +119,7 @@ mod tests {
         }
     }
 
-    fn lines(nodes: impl IntoIterator<Item = v1::NodeView>, is_wide: bool) -> Vec<String> {
+    fn render(nodes: impl IntoIterator<Item = v1::NodeView>, is_wide: bool) -> Vec<String> {
         let nodes: Vec<Node> = nodes.into_iter().map(Node::from).collect();
         let table = list(&COLUMNS, is_wide, &nodes).to_string();
         table
@@ -131,20 +137,24 @@ mod tests {
             ]
             .into(),
             worker_memory_bytes: Some(16 << 30),
-            used: vec![held(0, "a-1", 0), held(1, "b-2", 0), held(2, "b-2", 1)],
+            used: vec![
+                used_slot(0, "a-1", 0),
+                used_slot(1, "b-2", 0),
+                used_slot(2, "b-2", 1),
+            ],
             ..node("n1")
         };
         let lost = v1::NodeView {
             lost: Some("no heartbeat from its agent for 3.1 s".to_owned()),
             ..node("n2")
         };
-        let drains = v1::NodeView {
+        let draining = v1::NodeView {
             drains: Some("its agent leaves: the agent received SIGTERM".to_owned()),
-            used: vec![held(0, "a-1", 1)],
+            used: vec![used_slot(0, "a-1", 1)],
             ..node("n3")
         };
         assert_eq!(
-            lines([busy, lost, drains], false),
+            render([busy, lost, draining], false),
             [
                 " NODE  STATE   SLOTS  ADDRESS    MEM/WORKER  LABELS            BUILD  DISK-FREE  REASON",
                 " n1    alive   3/4    10.0.1.11  16,384 MiB  gpu=h100,rack=r1  0.1.0  -          runs 1 worker of a-1, runs 2 workers of b-2, 1 of 4 slots free",
@@ -155,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_line_tells_how_busy_a_node_and_its_devices_are() {
+    fn wide_output_shows_node_and_device_load() {
         let device = |index, fault| v1::Device {
             index,
             utilization: Some(0.931),
@@ -179,16 +189,16 @@ mod tests {
             silent_ms: Some(430),
             ..node("n1")
         };
-        let lines = lines([busy, node("n2")], true);
-        let words = [
+        let lines = render([busy, node("n2")], true);
+        let parts = [
             "3.2/16",
             "7.5",
             "12.0/64.0 GiB",
             "0: 93.1 % 40.0/80.0 GiB 61 C,1: is lost",
             "0.4 s ago",
         ];
-        for word in words {
-            assert!(lines[1].contains(word), "{word} is not in {lines:#?}");
+        for part in parts {
+            assert!(lines[1].contains(part), "{part} is not in {lines:#?}");
         }
         assert!(lines[0].ends_with("REASON"), "{}", lines[0]);
     }

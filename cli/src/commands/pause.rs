@@ -1,4 +1,4 @@
-//! `convoy pause` and `convoy resume`.
+//! `convoy pause` and `convoy resume`: stop a job after saving its state, and continue it later.
 
 use std::process::ExitCode;
 
@@ -7,8 +7,8 @@ use convoy_common::ids::JobId;
 use convoy_output::print_line;
 
 use super::block_on;
+use super::not_found::explain_job_error;
 use super::queue::for_each_job;
-use super::unknown::explained;
 use crate::arguments::{PauseArguments, ResumeArguments};
 
 /// Pauses jobs. Returns at once: `convoy ps` shows when their workers are gone.
@@ -18,7 +18,7 @@ pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
         Ok(()) => Ok(format!(
             "job {job} pauses: its workers save its state and leave; `convoy resume {job}` continues it"
         )),
-        Err(error) => Err(explained(&jobs, job, error).await),
+        Err(error) => Err(explain_job_error(&jobs, job, error).await),
     };
     block_on(async { Ok(for_each_job(&arguments.jobs, pause).await) })
 }
@@ -32,14 +32,14 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     let view = block_on(async {
         match jobs.resume(job, *from_start).await {
             Ok(()) => Ok(jobs.describe(job).await.unwrap_or_default()),
-            Err(error) => Err(explained(&jobs, job, error).await),
+            Err(error) => Err(explain_job_error(&jobs, job, error).await),
         }
     })?;
-    let is_lost = !view.lost_checkpoints.is_empty();
-    super::warn(&view.warnings);
+    let has_lost_checkpoints = !view.lost_checkpoints.is_empty();
+    super::print_warnings(&view.warnings);
     print_line(match from_start {
         true => format!("job {job} begins again from its first step"),
-        false if is_lost && view.checkpoints.is_empty() => {
+        false if has_lost_checkpoints && view.checkpoints.is_empty() => {
             format!(
                 "job {job} {}",
                 convoy_cli::formatting::one_line(&view.reason)

@@ -1,9 +1,9 @@
-//! `convoy predict`: what a trained model says of samples. A classifier's answers have a line for
-//! each image, all others one for each target.
+//! `convoy predict`: runs a trained model on samples and prints its predictions. A classifier gets
+//! one row per image; other networks get one row per target.
 
 mod coco;
+pub(super) mod csv_table;
 pub(super) mod predictor;
-pub(super) mod sheet;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,51 +16,59 @@ use convoy_common::trained::{PredictedValue, SamplePrediction, ScoredLabel};
 use convoy_output::{eprint_line, print_line};
 use serde::Serialize;
 
-use crate::arguments::{PredictArguments, PredictionForm, ResultForm};
+use crate::arguments::{PredictArguments, PredictionFormat, ResultFormat};
 use crate::checkpoints::ModelFile;
-use predictor::{Results, classes, option};
-use sheet::Sheet;
+use csv_table::CsvTable;
+use predictor::{PredictionResults, path_flag, top_classes};
 
-/// Of a longer list a table shows the beginning.
-const MAX_SHOWN: usize = 5;
+/// Tables truncate longer lists.
+const MAX_LISTED_ITEMS: usize = 5;
 
-const BY_IMAGE: [Column<SamplePrediction>; 4] = [
-    Column::always("IMAGE", |one| Cell::new(printable(&one.file_name))),
-    Column::always("CLASS", |one| match &one.error {
+const IMAGE_COLUMNS: [Column<SamplePrediction>; 4] = [
+    Column::always("IMAGE", |sample| Cell::new(printable(&sample.file_name))),
+    Column::always("CLASS", |sample| match &sample.error {
         Some(error) => Cell::new(format!("can't be read: {}", printable(error))),
-        None => or_dash(classes(one).first().map(|best| printable(&best.name))),
+        None => or_dash(
+            top_classes(sample)
+                .first()
+                .map(|best| printable(&best.name)),
+        ),
     }),
-    Column::always("PROBABILITY", |one| {
-        or_dash(classes(one).first().map(|best| percent(best.score)))
+    Column::always("PROBABILITY", |sample| {
+        or_dash(top_classes(sample).first().map(|best| percent(best.score)))
     }),
-    Column::always("NEXT", |one| {
-        or_dash(classes(one).get(1).map(|next| printable(&with_score(next))))
+    Column::always("NEXT", |sample| {
+        or_dash(
+            top_classes(sample)
+                .get(1)
+                .map(|next| printable(&format_with_score(next))),
+        )
     }),
 ];
 
-const BY_TARGET: [Column<[String; 3]>; 3] = [
+const TARGET_COLUMNS: [Column<[String; 3]>; 3] = [
     Column::always("SAMPLE", |line| Cell::new(printable(&line[0]))),
     Column::always("TARGET", |line| Cell::new(printable(&line[1]))),
     Column::always("PREDICTION", |line| Cell::new(printable(&line[2]))),
 ];
 
-/// The JSON of a classifier's answer.
+/// A classifier's prediction for one image, as printed in JSON.
 #[derive(Serialize)]
-struct Image<'a> {
+struct ImageOutput<'a> {
     file_name: &'a str,
-    classes: Vec<Class>,
+    classes: Vec<ClassOutput>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a str>,
 }
 
 #[derive(Serialize)]
-struct Class {
+struct ClassOutput {
     name: String,
     probability: f64,
 }
 
 pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> {
-    // Before a model is fetched.
+    // Report missing paths before fetching the model.
     for missing in arguments.images.iter().filter(|path| !path.exists()) {
         convoy_data::image_files(missing)?;
     }
@@ -68,79 +76,80 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
         (0.0..=1.0).contains(&arguments.min_score),
         "--min-score is from 0 to 1: 0.5 for 50 %"
     );
-    let usual = arguments.explain.then_some(Path::new("explained"));
-    let folder = arguments.draw.as_deref().or(usual);
+    let default_folder = arguments.explain.then_some(Path::new("explained"));
+    let folder = arguments.draw.as_deref().or(default_folder);
     let mut options = vec![format!("--min-score={}", arguments.min_score).into()];
     options.extend(arguments.explain.then(|| "--explain".into()));
-    options.extend(folder.map(|folder| option("--draw=", folder)));
+    options.extend(folder.map(|folder| path_flag("--draw=", folder)));
     let masks = arguments.masks.as_deref();
-    options.extend(masks.map(|folder| option("--masks=", folder)));
-    options.extend((arguments.output == PredictionForm::Coco).then(|| "--needs-boxes".into()));
+    options.extend(masks.map(|folder| path_flag("--masks=", folder)));
+    options.extend((arguments.output == PredictionFormat::Coco).then(|| "--needs-boxes".into()));
     options.extend(arguments.gpu.then(|| "--gpu".into()));
     let model = ModelFile::find(&arguments.model)?;
-    let results = Results::compute(&model, &options, &arguments.images)?;
+    let results = PredictionResults::compute(&model, &options, &arguments.images)?;
     let print = |form| match results.is_classifier {
         true => print_by_image(&results.samples, form),
         false => print_by_target(&results.samples, form),
     };
     match arguments.output {
-        PredictionForm::Table => print(ResultForm::Table)?,
-        PredictionForm::Json => print(ResultForm::Json)?,
-        PredictionForm::Csv => print(ResultForm::Csv)?,
-        PredictionForm::Coco => print_line(coco::document(&results)),
+        PredictionFormat::Table => print(ResultFormat::Table)?,
+        PredictionFormat::Json => print(ResultFormat::Json)?,
+        PredictionFormat::Csv => print(ResultFormat::Csv)?,
+        PredictionFormat::Coco => print_line(coco::document(&results)),
     }
-    for (what, folder) in [("pictures", folder), ("masks", masks)] {
+    for (kind, folder) in [("pictures", folder), ("masks", masks)] {
         if let Some(folder) = folder {
-            eprint_line(format_args!("the {what} are in {}", folder.display()));
+            eprint_line(format_args!("the {kind} are in {}", folder.display()));
         }
     }
     Ok(results.exit_code())
 }
 
-fn print_by_image(samples: &[SamplePrediction], form: ResultForm) -> anyhow::Result<()> {
+fn print_by_image(samples: &[SamplePrediction], form: ResultFormat) -> anyhow::Result<()> {
     match form {
-        ResultForm::Table => print_line(list(&BY_IMAGE, false, samples)),
-        ResultForm::Json => {
-            let class = |one: &ScoredLabel| Class {
-                name: one.name.clone(),
-                probability: one.score,
+        ResultFormat::Table => print_line(list(&IMAGE_COLUMNS, false, samples)),
+        ResultFormat::Json => {
+            let class = |item: &ScoredLabel| ClassOutput {
+                name: item.name.clone(),
+                probability: item.score,
             };
-            let images = samples.iter().map(|one| Image {
-                file_name: &one.file_name,
-                classes: classes(one).iter().map(class).collect(),
-                error: one.error.as_deref(),
+            let images = samples.iter().map(|item| ImageOutput {
+                file_name: &item.file_name,
+                classes: top_classes(item).iter().map(class).collect(),
+                error: item.error.as_deref(),
             });
             print_json(&Vec::from_iter(images))?;
         }
-        ResultForm::Csv => {
-            let mut sheet = Sheet::new(["file_name", "label", "probability"])?;
-            for one in samples {
-                let best = classes(one).first();
+        ResultFormat::Csv => {
+            let mut table = CsvTable::new(["file_name", "label", "probability"])?;
+            for item in samples {
+                let best = top_classes(item).first();
                 let name = best.map(|best| best.name.clone()).unwrap_or_default();
-                sheet.line(
-                    [one.file_name.clone(), name],
+                table.add_row(
+                    [item.file_name.clone(), name],
                     &[best.map(|best| best.score)],
                 )?;
             }
-            sheet.print()?;
+            table.print()?;
         }
     }
     Ok(())
 }
 
-fn print_by_target(samples: &[SamplePrediction], form: ResultForm) -> anyhow::Result<()> {
-    let answers = samples.iter().flat_map(|one| {
-        let targets = one.targets.iter();
-        targets.map(|(name, said)| (one.file_name.clone(), name.clone(), said))
+fn print_by_target(samples: &[SamplePrediction], form: ResultFormat) -> anyhow::Result<()> {
+    let predictions = samples.iter().flat_map(|sample| {
+        let targets = sample.targets.iter();
+        targets.map(|(name, prediction)| (sample.file_name.clone(), name.clone(), prediction))
     });
     match form {
-        ResultForm::Json => print_json(&Vec::from_iter(samples.iter().map(in_f32)))?,
-        ResultForm::Table => {
-            let lines = answers.map(|(file, name, said)| [file, name, summary(said)]);
-            print_line(list(&BY_TARGET, false, &Vec::from_iter(lines)));
+        ResultFormat::Json => print_json(&Vec::from_iter(samples.iter().map(round_scores)))?,
+        ResultFormat::Table => {
+            let lines =
+                predictions.map(|(file, name, prediction)| [file, name, summary(prediction)]);
+            print_line(list(&TARGET_COLUMNS, false, &Vec::from_iter(lines)));
         }
-        ResultForm::Csv => {
-            let mut sheet = Sheet::new([
+        ResultFormat::Csv => {
+            let mut table = CsvTable::new([
                 "file_name",
                 "target",
                 "text",
@@ -150,25 +159,26 @@ fn print_by_target(samples: &[SamplePrediction], form: ResultForm) -> anyhow::Re
                 "right",
                 "bottom",
             ])?;
-            for (file, name, said) in answers {
-                for (text, value, edges) in items(said) {
-                    let [left, top, right, bottom] = edges.map_or([None; 4], |all| all.map(Some));
+            for (file, name, prediction) in predictions {
+                for (text, value, edges) in csv_rows(prediction) {
+                    let [left, top, right, bottom] =
+                        edges.map_or([None; 4], |edges_px| edges_px.map(Some));
                     let numbers = [value, left, top, right, bottom];
-                    sheet.line([file.clone(), name.clone(), text], &numbers)?;
+                    table.add_row([file.clone(), name.clone(), text], &numbers)?;
                 }
             }
-            sheet.print()?;
+            table.print()?;
         }
     }
     Ok(())
 }
 
-/// With no more digits in its scores than a network's f32 outputs have.
-fn in_f32(sample: &SamplePrediction) -> SamplePrediction {
+/// Rounds scores to f32 precision, so that the JSON has no spurious digits.
+fn round_scores(sample: &SamplePrediction) -> SamplePrediction {
     let mut sample = sample.clone();
-    for said in sample.targets.values_mut() {
-        if let PredictedValue::Labels(found) = said {
-            for ScoredLabel { score, .. } in found {
+    for prediction in sample.targets.values_mut() {
+        if let PredictedValue::Labels(labels) = prediction {
+            for ScoredLabel { score, .. } in labels {
                 *score = (*score as f32).to_string().parse().unwrap_or(*score);
             }
         }
@@ -177,40 +187,40 @@ fn in_f32(sample: &SamplePrediction) -> SamplePrediction {
 }
 
 fn print_json(predictions: &[impl Serialize]) -> anyhow::Result<()> {
-    let all = BTreeMap::from([("predictions", predictions)]);
-    print_line(serde_json::to_string_pretty(&all)?);
+    let document = BTreeMap::from([("predictions", predictions)]);
+    print_line(serde_json::to_string_pretty(&document)?);
     Ok(())
 }
 
-/// Text, value and box of each line that an answer has in a spreadsheet.
-fn items(said: &PredictedValue) -> Vec<(String, Option<f64>, Option<[f64; 4]>)> {
-    let object = |one: &ScoredLabel| (one.name.clone(), Some(one.score), one.edges);
+/// Returns the text, value and box of each CSV row of a prediction.
+fn csv_rows(prediction: &PredictedValue) -> Vec<(String, Option<f64>, Option<[f64; 4]>)> {
+    let object = |label: &ScoredLabel| (label.name.clone(), Some(label.score), label.edges);
     let number = |number: &Option<f32>| (String::new(), number.map(f64::from), None);
-    match said {
+    match prediction {
         PredictedValue::Text(text) => vec![(text.clone(), None, None)],
-        PredictedValue::Labels(found) => found.iter().map(object).collect(),
+        PredictedValue::Labels(labels) => labels.iter().map(object).collect(),
         PredictedValue::Numbers(numbers) => numbers.iter().map(number).collect(),
     }
 }
 
-fn summary(said: &PredictedValue) -> String {
+fn summary(prediction: &PredictedValue) -> String {
     let number = |number: &Option<f32>| format!("{:.4}", number.unwrap_or(f32::NAN));
-    let items: Vec<String> = match said {
+    let items: Vec<String> = match prediction {
         PredictedValue::Text(text) => return text.clone(),
-        PredictedValue::Labels(found) => found.iter().map(with_score).collect(),
+        PredictedValue::Labels(labels) => labels.iter().map(format_with_score).collect(),
         PredictedValue::Numbers(numbers) => numbers.iter().map(number).collect(),
     };
     match items.len() {
         0 => "nothing".to_owned(),
-        1..=MAX_SHOWN => items.join(", "),
-        all => format!(
+        1..=MAX_LISTED_ITEMS => items.join(", "),
+        total => format!(
             "{} and {} more",
-            items[..MAX_SHOWN].join(", "),
-            all - MAX_SHOWN
+            items[..MAX_LISTED_ITEMS].join(", "),
+            total - MAX_LISTED_ITEMS
         ),
     }
 }
 
-fn with_score(found: &ScoredLabel) -> String {
-    format!("{} {}", found.name, percent(found.score))
+fn format_with_score(label: &ScoredLabel) -> String {
+    format!("{} {}", label.name, percent(label.score))
 }

@@ -1,4 +1,4 @@
-//! `convoy ps`.
+//! `convoy ps`: lists the cluster's jobs with their state and progress.
 
 use std::process::ExitCode;
 
@@ -13,42 +13,48 @@ use convoy_output::{eprint_line, print_line};
 use convoy_status::{JobPage, JobSummary};
 
 use super::block_on;
-use crate::arguments::{ListForm, PsArguments};
+use crate::arguments::{ListFormat, PsArguments};
 
-/// A job, and when it is looked at.
-struct Line {
+/// A job, with the current time for computing ages.
+struct JobRow {
     job: JobSummary,
     now_unix_ms: u64,
 }
 
-const COLUMNS: [Column<Line>; 12] = [
-    Column::always("JOB", |line| Cell::new(&line.job.job)),
-    Column::always("STATE", |line| job_state(line.job.state)),
-    Column::always("WORKERS", |line| Cell::new(queue::workers(&line.job))),
-    Column::wide("GENERATION", |line| Cell::new(line.job.generation)),
-    Column::always("STEP", |line| part(line.job.step, line.job.steps)),
-    Column::wide("EPOCH", |Line { job, .. }| {
-        // The first is 1 for people, and there is none after the last.
+const COLUMNS: [Column<JobRow>; 12] = [
+    Column::always("JOB", |row| Cell::new(&row.job.job)),
+    Column::always("STATE", |row| job_state(row.job.state)),
+    Column::always("WORKERS", |row| Cell::new(queue::workers(&row.job))),
+    Column::wide("GENERATION", |row| Cell::new(row.job.generation)),
+    Column::always("STEP", |row| progress_cell(row.job.step, row.job.steps)),
+    Column::wide("EPOCH", |JobRow { job, .. }| {
+        // Epochs are displayed from 1 and capped at the total.
         let epoch = job.epoch.map(|epoch| u64::from(epoch) + 1);
         let epochs = job.epochs.map(u64::from);
-        part(epoch.map(|at| at.min(epochs.unwrap_or(at))), epochs)
+        progress_cell(
+            epoch.map(|current| current.min(epochs.unwrap_or(current))),
+            epochs,
+        )
     }),
-    Column::wide("LOSS", |line| {
-        or_dash(line.job.loss.map(|loss| format!("{loss:.3}")))
+    Column::wide("LOSS", |row| {
+        or_dash(row.job.loss.map(|loss| format!("{loss:.3}")))
     }),
-    Column::wide("TEST METRICS", |Line { job, .. }| {
-        let all = job.evaluation.as_ref().map(|one| one.test_text(usize::MAX));
-        // All that an older coordinator lists.
-        or_dash(all.or(job.test_accuracy.map(percent)))
+    Column::wide("TEST METRICS", |JobRow { job, .. }| {
+        let metrics = job
+            .evaluation
+            .as_ref()
+            .map(|evaluation| evaluation.test_text(usize::MAX));
+        // An older coordinator reports only the accuracy.
+        or_dash(metrics.or(job.test_accuracy.map(percent)))
     }),
-    Column::always("SPEED", |line| {
-        let speed = line.job.images_per_second;
+    Column::always("SPEED", |row| {
+        let speed = row.job.images_per_second;
         or_dash(speed.filter(|speed| *speed > 0.0).map(rate))
     }),
-    Column::always("AGE", |Line { job, now_unix_ms }| {
+    Column::always("AGE", |JobRow { job, now_unix_ms }| {
         or_dash(job.submitted_unix_ms.map(|since| age(since, *now_unix_ms)))
     }),
-    Column::wide("TRAINED FOR", |Line { job, now_unix_ms }| {
+    Column::wide("TRAINED FOR", |JobRow { job, now_unix_ms }| {
         let until = job
             .paused_unix_ms
             .or(job.ended_unix_ms)
@@ -56,8 +62,8 @@ const COLUMNS: [Column<Line>; 12] = [
         let until = until.saturating_sub(job.idle_ms);
         or_dash(job.started_unix_ms.map(|since| age(since, until)))
     }),
-    Column::always("REASON", |line| {
-        Cell::new(one_line(&line.job.reason_with_warnings()))
+    Column::always("REASON", |row| {
+        Cell::new(one_line(&row.job.reason_with_warnings()))
     }),
 ];
 
@@ -69,11 +75,11 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
         jobs.retain(|job| job.owner == owner.as_str());
     }
     let jobs: Vec<JobSummary> = jobs.into_iter().map(JobSummary::from).collect();
-    let by_user = queue::slots_by_user(&jobs).filter(|_| arguments.output != ListForm::Json);
+    let by_user = queue::slots_by_user(&jobs).filter(|_| arguments.output != ListFormat::Json);
     match arguments.output {
-        ListForm::Table => print_line(table(jobs, false)),
-        ListForm::Wide => print_line(table(jobs, true)),
-        ListForm::Json => {
+        ListFormat::Table => print_line(table(jobs, false)),
+        ListFormat::Wide => print_line(table(jobs, true)),
+        ListFormat::Json => {
             let next = None;
             print_line(serde_json::to_string_pretty(&JobPage { jobs, next })?);
         }
@@ -87,18 +93,18 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
 fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
     let now_unix_ms = now_unix_ms();
     let mut columns = Vec::from(COLUMNS);
-    // Only where they say something, and before the reason: scripts count columns.
+    // Optional columns appear only if used, just before REASON: scripts select columns by position.
     let mut add = |column| columns.insert(columns.len() - 1, column);
     if jobs.iter().any(|job| job.owner.is_some()) {
-        add(Column::always("OWNER", |line: &Line| {
-            or_dash(line.job.owner.as_deref().map(one_line))
+        add(Column::always("OWNER", |row: &JobRow| {
+            or_dash(row.job.owner.as_deref().map(one_line))
         }));
     }
     let scheduled = || jobs.iter().flat_map(|job| &job.scheduling);
     if scheduled().any(|job| job.priority != Priority::default().to_string()) {
-        add(Column::always("PRIORITY", |line: &Line| {
+        add(Column::always("PRIORITY", |row: &JobRow| {
             or_dash(
-                line.job
+                row.job
                     .scheduling
                     .as_ref()
                     .map(|job| one_line(&job.priority)),
@@ -106,10 +112,10 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
         }));
     }
     if scheduled().any(|job| job.position.is_some()) {
-        add(Column::always("QUEUE", |line: &Line| {
-            or_dash(line.job.scheduling.as_ref().and_then(|job| job.position))
+        add(Column::always("QUEUE", |row: &JobRow| {
+            or_dash(row.job.scheduling.as_ref().and_then(|job| job.position))
         }));
-        add(Column::always("START", |Line { job, now_unix_ms }| {
+        add(Column::always("START", |JobRow { job, now_unix_ms }| {
             or_dash(
                 job.scheduling
                     .as_ref()
@@ -117,14 +123,14 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
             )
         }));
     }
-    let lines = jobs.into_iter().map(|job| Line { job, now_unix_ms });
-    list(&columns, is_wide, &lines.collect::<Vec<_>>())
+    let rows = jobs.into_iter().map(|job| JobRow { job, now_unix_ms });
+    list(&columns, is_wide, &rows.collect::<Vec<_>>())
 }
 
-/// `1,200/5,000`, as far as it is known.
-fn part(done: Option<u64>, all: Option<u64>) -> Cell {
-    or_dash(done.map(|done| match all {
-        Some(all) => format!("{}/{}", grouped(done), grouped(all)),
+/// Formats `1,200/5,000`, omitting unknown parts.
+fn progress_cell(done: Option<u64>, total: Option<u64>) -> Cell {
+    or_dash(done.map(|done| match total {
+        Some(total) => format!("{}/{}", grouped(done), grouped(total)),
         None => grouped(done),
     }))
 }
@@ -135,20 +141,20 @@ mod tests {
 
     use super::*;
 
-    fn lines(jobs: Vec<v1::JobSummary>, is_wide: bool) -> Vec<String> {
-        let line = |job| Line {
+    fn render(jobs: Vec<v1::JobSummary>, is_wide: bool) -> Vec<String> {
+        let job_row = |job| JobRow {
             job: JobSummary::from(job),
             now_unix_ms: 3_600_000,
         };
-        let lines: Vec<Line> = jobs.into_iter().map(line).collect();
-        let table = list(&COLUMNS, is_wide, &lines).to_string();
+        let rows: Vec<JobRow> = jobs.into_iter().map(job_row).collect();
+        let table = list(&COLUMNS, is_wide, &rows).to_string();
         table
             .lines()
-            .map(|line| line.trim_end().to_owned())
+            .map(|job_row| job_row.trim_end().to_owned())
             .collect()
     }
 
-    fn training() -> v1::JobSummary {
+    fn training_job() -> v1::JobSummary {
         v1::JobSummary {
             job_id: "tiny-1".to_owned(),
             number: 1,
@@ -190,7 +196,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            lines(vec![training(), waiting], false),
+            render(vec![training_job(), waiting], false),
             [
                 " JOB     STATE     WORKERS  STEP         SPEED           AGE     REASON",
                 " tiny-1  training  2/2      1,200/5,000  2,104 images/s  59 min  generation 1 trains with 2 workers: step 1200 of 5000",
@@ -200,17 +206,17 @@ mod tests {
     }
 
     #[test]
-    fn wide_line_tells_how_well_it_learns_and_for_how_long() {
-        let lines = lines(vec![training()], true);
-        let words = [
+    fn wide_output_shows_metrics_and_training_time() {
+        let lines = render(vec![training_job()], true);
+        let expected = [
             "2/5",
             "0.412",
             "accuracy 91.34 %, loss 0.2500",
             "59 min",
             "30 s",
         ];
-        for word in words {
-            assert!(lines[1].contains(word), "{word} is not in {lines:#?}");
+        for text in expected {
+            assert!(lines[1].contains(text), "{text} is not in {lines:#?}");
         }
         assert!(lines[0].ends_with("TRAINED FOR  REASON"), "{}", lines[0]);
     }

@@ -1,4 +1,5 @@
-//! `convoy scale`, `convoy priority` and `convoy quota`.
+//! The scheduling commands `convoy scale`, `convoy priority` and `convoy quota`, and functions that
+//! other job commands share.
 
 use std::process::ExitCode;
 
@@ -13,9 +14,9 @@ use convoy_output::{eprint_line, print_line};
 use convoy_status::{Usage, UserUsage};
 
 use super::block_on;
-use super::unknown::explained;
+use super::not_found::explain_job_error;
 use crate::arguments::{
-    OutputForm, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
+    OutputFormat, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
 };
 
 const COLUMNS: [Column<UserUsage>; 6] = [
@@ -34,7 +35,7 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
     block_on(async {
         let submitted = match jobs.spec(job).await {
             Ok(submitted) => submitted,
-            Err(error) => return Err(explained(&jobs, job, error).await),
+            Err(error) => return Err(explain_job_error(&jobs, job, error).await),
         };
         check_range(&JobSpec::from_masked_json(&submitted.spec_json)?, *workers).map_err(
             |error| {
@@ -63,14 +64,14 @@ pub(crate) fn priority(arguments: &PriorityArguments) -> anyhow::Result<ExitCode
     block_on(async {
         match jobs.change(job, None, Some(*priority)).await {
             Ok(()) => Ok(()),
-            Err(error) => Err(explained(&jobs, job, error).await),
+            Err(error) => Err(explain_job_error(&jobs, job, error).await),
         }
     })?;
     print_line(format_args!("job {job} now has {priority} priority"));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs one of the commands.
+/// Sets or lists the users' slot quotas.
 pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
@@ -89,8 +90,8 @@ pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
             QuotaCommand::Ls { output } => {
                 let usage = Usage::from(jobs.usage().await?);
                 match output {
-                    OutputForm::Table => print_line(list(&COLUMNS, false, &usage.users)),
-                    OutputForm::Json => print_line(serde_json::to_string_pretty(&usage)?),
+                    OutputFormat::Table => print_line(list(&COLUMNS, false, &usage.users)),
+                    OutputFormat::Json => print_line(serde_json::to_string_pretty(&usage)?),
                 }
             }
         }
@@ -121,13 +122,14 @@ async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// That the spec allows both ends of the range.
+/// Checks that the spec allows both ends of the worker range.
 pub(super) fn check_range(spec: &JobSpec, workers: WorkerRange) -> anyhow::Result<()> {
     spec.check_workers(workers.max)?;
     Ok(spec.check_workers(workers.min_workers())?)
 }
 
-/// Nodes may still join, so such a job is accepted. An error here must not hide that it was.
+/// Warns if the job can't fit on the current nodes; it is accepted anyway, since nodes may join.
+/// Errors are ignored so that they don't hide the acceptance.
 pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
     if let Ok(view) = jobs.describe(job).await
         && view
@@ -141,7 +143,7 @@ pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
     }
 }
 
-/// Runs `action` for each job, and goes on after one that fails.
+/// Runs `action` for each job, continuing after failures.
 pub(super) async fn for_each_job(
     ids: &[JobId],
     action: impl AsyncFn(&JobId) -> anyhow::Result<String>,
@@ -152,7 +154,7 @@ pub(super) async fn for_each_job(
             Ok(line) => print_line(line),
             Err(error) => {
                 code = convoy_cli::failure::report(&error);
-                // The others would each wait for the same timeout.
+                // Stop if the connection is lost: each remaining job would time out too.
                 if error
                     .downcast_ref()
                     .is_some_and(convoy_client::ClientError::is_connection_loss)

@@ -1,4 +1,4 @@
-//! `convoy rm` and `convoy prune`.
+//! `convoy rm` and `convoy prune`: delete the files of ended jobs, on a cluster or of local runs.
 
 mod cluster;
 mod report;
@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use convoy_common::ids::JobId;
 
-use self::report::Report;
+use self::report::RemovalReport;
 use super::block_on;
 use crate::arguments::{PruneArguments, RemovalOptions, RmArguments};
 
-/// Which jobs are meant.
+/// The jobs to remove.
 #[derive(Clone, Copy)]
 enum Selection<'a> {
     /// If one of them can't be removed, none is.
@@ -35,11 +35,11 @@ pub(crate) fn prune(arguments: &PruneArguments) -> anyhow::Result<ExitCode> {
 }
 
 fn remove(selection: Selection<'_>, options: &RemovalOptions) -> anyhow::Result<ExitCode> {
-    let mut report = Report::new(options.dry_run);
+    let mut report = RemovalReport::new(options.dry_run);
     match &options.work_dir {
         Some(work_dir) => runs::remove(work_dir, selection, options, &mut report)?,
         None => block_on(cluster::remove(selection, options, &mut report))?,
     }
-    report.close()?;
+    report.finish()?;
     Ok(ExitCode::SUCCESS)
 }

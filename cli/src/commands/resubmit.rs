@@ -1,4 +1,4 @@
-//! `convoy resubmit`.
+//! `convoy resubmit`: submits the spec of an existing job as a new job. The original is unchanged.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,45 +15,44 @@ use convoy_output::print_line;
 use convoy_proto::v1;
 
 use super::block_on;
+use super::not_found::explain_job_error;
 use super::queue::{check_range, warn_if_too_large};
-use super::unknown::explained;
 use crate::arguments::ResubmitArguments;
 
-/// Submits what was submitted, as a new job; the old one stays as it is.
 pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::new(caller.clone());
-    let old = &arguments.job;
+    let original = &arguments.job;
     block_on(async {
         let v1::JobSpecReply {
             spec_json,
             workers,
             is_masked,
             request,
-        } = match jobs.spec(old).await {
+        } = match jobs.spec(original).await {
             Ok(submitted) => submitted,
-            Err(error) => return Err(explained(&jobs, old, error).await),
+            Err(error) => return Err(explain_job_error(&jobs, original, error).await),
         };
         let mut request = convoy_client::parse_request(request)?;
-        let before = WorkerRange {
+        let original_workers = WorkerRange {
             min: request.min_workers,
             max: workers,
         };
-        let workers = arguments.workers.unwrap_or(before);
+        let workers = arguments.workers.unwrap_or(original_workers);
         request.min_workers = workers.min;
         request.priority = arguments.priority.unwrap_or(request.priority);
-        // The same words as `convoy submit` has for too many workers.
+        // Validate here, to give the same error for too many workers as `convoy submit`.
         let spec = JobSpec::from_masked_json(&spec_json)?;
         if is_masked {
-            check_complete(old, &spec)?;
+            check_nothing_masked(original, &spec)?;
         }
         if !arguments.as_admin {
-            check_rights(&jobs, caller, old).await?;
+            check_no_escalation(&jobs, caller, original).await?;
         }
         check_range(&spec, workers)?;
         check_message_size(&spec_json, workers.max.min(MAX_SLOTS))?;
         if !spec.inputs.is_empty() {
-            check_uploads(&jobs, old, &spec).await?;
+            check_uploads(&jobs, original, &spec).await?;
         }
         let job = jobs.submit_with(spec_json, workers.max, &request).await?;
         print_line(&job);
@@ -63,26 +62,26 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
 }
 
 /// Fails if the spec of another user would run with the rights of an admin.
-pub(super) async fn check_rights(
+pub(super) async fn check_no_escalation(
     jobs: &JobsClient,
     caller: Caller,
-    old: &JobId,
+    original: &JobId,
 ) -> anyhow::Result<()> {
-    let Some(owner) = convoy_status::Job::from(jobs.describe(old).await?).owner else {
+    let Some(owner) = convoy_status::Job::from(jobs.describe(original).await?).owner else {
         return Ok(());
     };
-    let me = AccountsClient::new(caller).identify().await?;
-    if me.role == Some(Role::Admin) && me.user != owner {
+    let identity = AccountsClient::new(caller).identify().await?;
+    if identity.role == Some(Role::Admin) && identity.user != owner {
         bail!(
-            "job {old} belongs to {}, and would run with your rights as an admin: let them resubmit it, or read its spec and add --as-admin",
+            "job {original} belongs to {}, and would run with your rights as an admin: let them resubmit it, or read its spec and add --as-admin",
             printable(&owner)
         );
     }
     Ok(())
 }
 
-/// Fails if masking may have taken something from `spec`.
-pub(super) fn check_complete(old: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
+/// Fails if secrets may have been masked out of `spec`.
+pub(super) fn check_nothing_masked(original: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
     let is_web = |path: &PathBuf| is_remote(path) && path.to_string_lossy().starts_with("http");
     let masked = if !spec.env.is_empty() {
         let names = Vec::from_iter(spec.env.keys().map(|name| printable(name)));
@@ -93,15 +92,15 @@ pub(super) fn check_complete(old: &JobId, spec: &JobSpec) -> anyhow::Result<()> 
         return Ok(());
     };
     bail!(
-        "job {old} can't be resubmitted by you, as only its owner and admins may see {masked}: ask one of them, or run `convoy submit` with a spec that has your own"
+        "job {original} can't be resubmitted by you, as only its owner and admins may see {masked}: ask one of them, or run `convoy submit` with a spec that has your own"
     )
 }
 
-/// Fails if an upload of the old job is on no live node. Passes while that is unknown, because a
-/// node has not reported on its store yet.
+/// Fails if no live node has one of the original job's uploads. Passes if a node has not reported
+/// its store's contents yet.
 pub(super) async fn check_uploads(
     jobs: &JobsClient,
-    old: &JobId,
+    original: &JobId,
     spec: &JobSpec,
 ) -> anyhow::Result<()> {
     let mut nodes = jobs.list_nodes().await?;
@@ -109,7 +108,7 @@ pub(super) async fn check_uploads(
     if nodes.is_empty() || !nodes.iter().all(|node| node.takes_uploads) {
         return Ok(());
     }
-    let inputs = convoy_status::Job::from(jobs.describe(old).await?).inputs;
+    let inputs = convoy_status::Job::from(jobs.describe(original).await?).inputs;
     for (kind, id) in &spec.inputs {
         let id = id.to_string();
         if inputs
@@ -117,7 +116,7 @@ pub(super) async fn check_uploads(
             .any(|input| input.id == id && input.nodes.is_empty())
         {
             bail!(
-                "no live node has the uploaded {kind} of job {old} any more, and resubmit uploads nothing: run `convoy submit` with the job's spec"
+                "no live node has the uploaded {kind} of job {original} any more, and resubmit uploads nothing: run `convoy submit` with the job's spec"
             );
         }
     }
@@ -142,7 +141,7 @@ mod tests {
             "env": env,
         });
         let masked = JobSpec::from_masked_json(&masked_spec(&spec.to_string()))?;
-        check_complete(&"toy-1".to_owned().try_into()?, &masked)
+        check_nothing_masked(&"toy-1".to_owned().try_into()?, &masked)
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `convoy runs`.
+//! `convoy runs`: lists the ended local runs and how their specs differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -17,13 +17,13 @@ use serde_json::Value;
 use super::block_on;
 use super::sweep::swept_name;
 use crate::archive::Archive;
-use crate::arguments::{OutputForm, RunsArguments};
-use crate::differences::{Keys, differing, keys};
+use crate::arguments::{OutputFormat, RunsArguments};
+use crate::differences::{FlatSpec, differing_keys, flatten_spec};
 
 struct Run {
     job: JobSummary,
-    spec: Keys,
-    /// What its spec says otherwise than that of the first run of its name, or of its sweep.
+    spec: FlatSpec,
+    /// How the spec differs from the first run with the same name, or within its sweep.
     changes: String,
 }
 
@@ -53,17 +53,17 @@ const COLUMNS: [Column<Run>; 6] = [
 pub(crate) fn runs(arguments: &RunsArguments) -> anyhow::Result<ExitCode> {
     let runs = block_on(async {
         let archive = Archive::open(&arguments.work_dir).await?;
-        let runs = read(&archive.jobs).await;
+        let runs = load_runs(&archive.jobs).await;
         archive.close().await;
         runs
     })?;
     match arguments.output {
-        OutputForm::Table if runs.is_empty() => eprint_line(format_args!(
+        OutputFormat::Table if runs.is_empty() => eprint_line(format_args!(
             "{} has no run that has ended; --work-dir names another folder",
             arguments.work_dir.display()
         )),
-        OutputForm::Table => print_line(list(&COLUMNS, false, &runs)),
-        OutputForm::Json => {
+        OutputFormat::Table => print_line(list(&COLUMNS, false, &runs)),
+        OutputFormat::Json => {
             let jobs = runs.into_iter().map(|run| run.job).collect();
             print_line(serde_json::to_string_pretty(&JobPage { jobs, next: None })?);
         }
@@ -71,25 +71,25 @@ pub(crate) fn runs(arguments: &RunsArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn read(jobs: &JobsClient) -> anyhow::Result<Vec<Run>> {
+async fn load_runs(jobs: &JobsClient) -> anyhow::Result<Vec<Run>> {
     let mut runs: Vec<Run> = Vec::new();
     for job in jobs.list_jobs(false).await? {
         let job = JobSummary::from(job);
         let submitted = jobs.spec(&JobId::try_from(job.job.clone())?).await?;
-        let spec = keys(&JobSpec::from_masked_json(&submitted.spec_json)?)?;
+        let spec = flatten_spec(&JobSpec::from_masked_json(&submitted.spec_json)?)?;
         let first = runs.iter().find(|run| run.job.name == job.name);
         let changes = first
-            .map(|first| changes(&first.spec, &spec))
+            .map(|first| describe_changes(&first.spec, &spec))
             .unwrap_or_default();
         runs.push(Run { job, spec, changes });
     }
-    show_swept_values(&mut runs)?;
+    fill_sweep_changes(&mut runs)?;
     Ok(runs)
 }
 
-/// Each trial has a name of its own. It shows every key that varies among the trials of its spec
-/// and the first plain run of that.
-fn show_swept_values(runs: &mut [Run]) -> anyhow::Result<()> {
+/// Sets `changes` for sweep trials, which all have distinct names. Lists every key that varies
+/// among a spec's trials and its first run outside a sweep.
+fn fill_sweep_changes(runs: &mut [Run]) -> anyhow::Result<()> {
     let schema = serde_json::to_value(json_schema())?;
     let mut sweeps = BTreeMap::<String, Vec<usize>>::new();
     for (index, run) in runs.iter().enumerate() {
@@ -99,16 +99,21 @@ fn show_swept_values(runs: &mut [Run]) -> anyhow::Result<()> {
         }
     }
     for (name, trials) in sweeps {
-        let plain = runs.iter().position(|run| run.job.name == name);
-        let specs = Vec::from_iter(trials.iter().chain(&plain).map(|index| &runs[*index].spec));
-        let mut swept = BTreeSet::from_iter(differing(&specs).into_iter().map(str::to_owned));
+        let baseline = runs.iter().position(|run| run.job.name == name);
+        let specs = Vec::from_iter(
+            trials
+                .iter()
+                .chain(&baseline)
+                .map(|index| &runs[*index].spec),
+        );
+        let mut swept = BTreeSet::from_iter(differing_keys(&specs).into_iter().map(str::to_owned));
         swept.remove("name");
         for index in trials {
             let text = |key: &String| {
                 // A stored spec omits some keys that have their default.
                 let default = format!("/properties/{}/default", key.replace('.', "/properties/"));
                 let default = schema.pointer(&default).filter(|value| !value.is_null());
-                setting(key, runs[index].spec.get(key).or(default))
+                format_setting(key, runs[index].spec.get(key).or(default))
             };
             runs[index].changes = Vec::from_iter(swept.iter().map(text)).join(" ");
         }
@@ -116,8 +121,8 @@ fn show_swept_values(runs: &mut [Run]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// As `--set` takes it; values of `[env]` may be secrets.
-fn setting(key: &str, value: Option<&Value>) -> String {
+/// Formats a key and value in `--set` syntax. Omits `[env]` values, which may be secrets.
+fn format_setting(key: &str, value: Option<&Value>) -> String {
     match value {
         _ if key.starts_with("env.") => key.to_owned(),
         Some(value) => format!(
@@ -128,9 +133,9 @@ fn setting(key: &str, value: Option<&Value>) -> String {
     }
 }
 
-fn changes(first: &Keys, spec: &Keys) -> String {
-    let keys = differing(&[first, spec]).into_iter();
-    let text = |key: &str| setting(key, spec.get(key));
+fn describe_changes(first: &FlatSpec, spec: &FlatSpec) -> String {
+    let keys = differing_keys(&[first, spec]).into_iter();
+    let text = |key: &str| format_setting(key, spec.get(key));
     let Some((parent, step)) = spec
         .get("fork.job")
         .and_then(Value::as_str)
@@ -138,20 +143,20 @@ fn changes(first: &Keys, spec: &Keys) -> String {
     else {
         return Vec::from_iter(keys.map(text)).join(" ");
     };
-    // A fork has starting files of its own, and absolute paths.
+    // Hide the differences that every fork has: its starting files and absolute paths.
     let is_path = |key: &str| {
         spec.get(key)
             .and_then(Value::as_str)
             .is_some_and(|text| text.starts_with('/'))
     };
-    let is_own = |key: &&str| {
+    let is_fork_specific = |key: &&str| {
         key.starts_with("fork.") || ["model.init", "model.file"].contains(key) || is_path(key)
     };
-    let set = keys.filter(|key| !is_own(key)).map(text);
+    let settings = keys.filter(|key| !is_fork_specific(key)).map(text);
     Vec::from_iter(
         [format!("fork of {parent} at step {step}")]
             .into_iter()
-            .chain(set),
+            .chain(settings),
     )
     .join(" ")
 }

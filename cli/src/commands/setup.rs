@@ -12,7 +12,7 @@ use rustix::process::{geteuid, umask};
 
 use crate::arguments::SetupArguments;
 
-/// Fetches nothing where workers have one that works, and mends a fetched one that is damaged.
+/// Downloads libtorch unless workers already have a working copy. Repairs a damaged download.
 pub(crate) fn setup(arguments: &SetupArguments) -> anyhow::Result<ExitCode> {
     let try_worker = || {
         commands::capture(
@@ -20,21 +20,24 @@ pub(crate) fn setup(arguments: &SetupArguments) -> anyhow::Result<ExitCode> {
             "a test worker",
         )
     };
-    let place = if arguments.system {
+    let folder = if arguments.system {
         ensure!(
             geteuid().is_root(),
             "only root may write to {SYSTEM_FOLDER}: use sudo, or leave --system out"
         );
-        // Services read it.
+        // The services must be able to read the files.
         umask(Mode::from_raw_mode(0o022));
         fetch_libtorch(SYSTEM_FOLDER.as_ref())?
-    } else if let Some(found) = libtorch::find()?.filter(|_| try_worker().is_ok()) {
-        found.folder
+    } else if let Some(installation) = libtorch::find()?.filter(|_| try_worker().is_ok()) {
+        installation.folder
     } else {
         fetch_libtorch(&data_folder()?)?
     };
     try_worker()
         .context("libtorch is there, but workers can't start; `convoy doctor` says more")?;
-    print_line(format_args!("libtorch {VERSION} is in {}", place.display()));
+    print_line(format_args!(
+        "libtorch {VERSION} is in {}",
+        folder.display()
+    ));
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,5 @@
-//! `convoy data show`: samples as the network gets them, on one sheet.
+//! `convoy data show`: draws samples, as the network receives them, on one contact sheet (a PNG
+//! grid).
 
 mod sheet;
 mod tiles;
@@ -21,9 +22,8 @@ use convoy_data::{
 use convoy_output::{eprint_line, print_line};
 
 use crate::arguments::{ShowDataArguments, SplitName};
-use tiles::Painter;
+use tiles::TilePainter;
 
-/// Writes the sheet.
 pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCode> {
     let mut spec: JobSpec = convoy_documents::read(&arguments.spec)?;
     spec.training.seed = arguments.seed.unwrap_or(spec.training.seed);
@@ -44,20 +44,20 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
         true => training_samples(&spec, task.as_ref(), &dataset, count)?,
         false => evaluation_samples(&spec, &dataset, count)?,
     };
-    let mut painter = Painter::new(&spec.data, task.unwrap_or_default(), &*dataset);
+    let mut painter = TilePainter::new(&spec.data, task.unwrap_or_default(), &*dataset);
     let mut tiles = Vec::new();
     while let Some(batch) = batches.next() {
         tiles.push(painter.tile(&batch?));
     }
-    let what = format!(
+    let title = format!(
         "{count} of {} {name} samples, {}, seed {}",
         grouped(dataset.len() as u64),
         dataset.shape(),
         spec.training.seed
     );
-    let default = || PathBuf::from(format!("{}-{name}.png", spec.name));
-    let out = arguments.out.clone().unwrap_or_else(default);
-    sheet::compose(&what, &tiles, &painter.legend()).save(&out)?;
+    let default_path = || PathBuf::from(format!("{}-{name}.png", spec.name));
+    let out = arguments.out.clone().unwrap_or_else(default_path);
+    sheet::compose(&title, &tiles, &painter.legend()).save(&out)?;
     let augment = &spec.data.augment;
     if is_training && (augment.mixup > 0.0 || augment.cutmix > 0.0) {
         eprint_line(
@@ -67,13 +67,12 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
     if dataset.shape().channels > 3 {
         eprint_line("note: the first three channels are shown as red, green and blue");
     }
-    painter.unwritable_names().iter().for_each(eprint_line);
-    print_line(format_args!("wrote {}: {what}", out.display()));
+    painter.unrenderable_names().iter().for_each(eprint_line);
+    print_line(format_args!("wrote {}: {title}", out.display()));
     Ok(ExitCode::SUCCESS)
 }
 
-/// A batch of one sample.
-fn request(split: Split, step: u64, position: u64) -> BatchRequest {
+fn single_sample_request(split: Split, step: u64, position: u64) -> BatchRequest {
     BatchRequest {
         split,
         epoch: EpochIndex(0),
@@ -83,7 +82,7 @@ fn request(split: Split, step: u64, position: u64) -> BatchRequest {
     }
 }
 
-/// The first samples that the job trains on, with the augmentation that they get.
+/// Returns the first samples that the job trains on, with their augmentation.
 fn training_samples(
     spec: &JobSpec,
     task: Option<&Task>,
@@ -91,10 +90,10 @@ fn training_samples(
     count: u64,
 ) -> anyhow::Result<Pipeline> {
     let (data, seed, shape) = (&spec.data, spec.training.seed, dataset.shape());
-    let plain = Transform::evaluation(shape, &data.mean, &data.std)?;
+    let unaugmented = Transform::evaluation(shape, &data.mean, &data.std)?;
     let transform = match task {
-        // Its dataset moves images, since targets have to follow.
-        Some(_) => plain.clone(),
+        // A task's dataset augments images itself, since the targets must be transformed too.
+        Some(_) => unaugmented.clone(),
         None => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
     };
     let is_balanced = spec.training.balance_classes == Balance::Sampling;
@@ -102,12 +101,12 @@ fn training_samples(
     let maker = |transform, ordering| BatchMaker::new(Arc::clone(dataset), transform, ordering);
     let train =
         maker(transform, SampleOrdering::Shuffled { seed })?.with_balancing(balanced.transpose()?);
-    let unused = maker(plain, SampleOrdering::Sequential)?;
+    let unused = maker(unaugmented, SampleOrdering::Sequential)?;
     let batch = u64::from(spec.training.global_batch);
     let plan = EpochPlan::new(dataset.len() as u64, batch, spec.data_shards())?;
     let requests = (0..plan.steps()).flat_map(move |step| {
         let positions = plan.batch(step);
-        positions.map(move |position| request(Split::Train, step, position))
+        positions.map(move |position| single_sample_request(Split::Train, step, position))
     });
     Ok(Pipeline::start_job(
         train,
@@ -119,7 +118,7 @@ fn training_samples(
     )?)
 }
 
-/// Drawn at random, since the first ones are often all of one class.
+/// Picks samples at random, since the first ones are often all of one class.
 fn evaluation_samples(
     spec: &JobSpec,
     dataset: &Arc<dyn Dataset>,
@@ -127,9 +126,9 @@ fn evaluation_samples(
 ) -> anyhow::Result<Pipeline> {
     let transform = Transform::evaluation(dataset.shape(), &spec.data.mean, &spec.data.std)?;
     let order = SampleOrder::new(spec.training.seed, EpochIndex(0), dataset.len() as u64);
-    // A pipeline of one dataset serves it as its training split.
-    let requests =
-        (0..count).map(move |position| request(Split::Train, 0, order.sample_at(position)));
+    // A pipeline with a single dataset serves it as the training split.
+    let requests = (0..count)
+        .map(move |position| single_sample_request(Split::Train, 0, order.sample_at(position)));
     let (dataset, ordering) = (Arc::clone(dataset), SampleOrdering::Sequential);
     Ok(Pipeline::start(
         dataset, transform, ordering, requests, 1, 1,

@@ -1,4 +1,4 @@
-//! `convoy validate` and `convoy schema`.
+//! `convoy validate` checks a job spec; `convoy schema` prints the JSON schema of specs.
 
 mod memory;
 
@@ -11,17 +11,19 @@ use convoy_output::{eprint_line, print_line};
 
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
-use crate::job_place::JobPlace;
+use crate::job_locator::JobLocator;
 use crate::run::hash_local_data;
-use crate::shards::{self, Known, Workers};
+use crate::shards::{self, ShardContext, TargetWorkers};
 use crate::starting_weights;
 
 pub(crate) use memory::parse_gigabytes;
 
-/// Checks a spec and, unless told otherwise, its data.
+/// Checks a spec and, without `--no-data`, its data.
 pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode> {
     let work_dir = &arguments.work_dir;
-    let spec = arguments.spec.resolved(&JobPlace::beside(work_dir))?;
+    let spec = arguments
+        .spec
+        .resolved(&JobLocator::for_work_dir(work_dir))?;
     if let Some(workers) = arguments.workers {
         spec.check_workers(workers)?;
         check_message_size(&spec.to_json()?, workers)?;
@@ -37,22 +39,26 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         hash_local_data(&spec, workload.task.as_ref(), work_dir)?;
         (Some(workload), weights)
     };
-    let most = Workers::max_for_batch(&spec, arguments.gpus);
+    let max_workers = TargetWorkers::max_for_batch(&spec, arguments.gpus);
     let workers = arguments
         .workers
-        .map_or(most, |count| Workers { count, ..most });
-    let known = workload
-        .as_ref()
-        .map_or_else(|| Known::without_data(&spec), Known::from_workload);
-    let warning = shards::warning(&spec, known, workers);
+        .map_or(max_workers, |count| TargetWorkers {
+            count,
+            ..max_workers
+        });
+    let shard_context = workload.as_ref().map_or_else(
+        || ShardContext::without_data(&spec),
+        ShardContext::from_workload,
+    );
+    let warning = shards::warning(&spec, shard_context, workers);
     warning.iter().for_each(eprint_line);
     let memory = workload
         .as_ref()
         .map(|workload| memory::check(arguments, &spec, workload));
     let memory = memory.transpose()?;
-    let facts = facts(&spec, workload.as_ref());
+    let description = describe_job(&spec, workload.as_ref());
     print_line(format_args!(
-        "{} is valid: {facts}",
+        "{} is valid: {description}",
         arguments.spec.path.display()
     ));
     if let Some(names) = workload.map(|workload| workload.class_names)
@@ -67,15 +73,15 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// Names of classes, as far as one reads them.
+/// Formats the number of classes and the first few names.
 pub(super) fn class_list(names: &[String]) -> String {
-    const MOST: usize = 20;
-    let shown: Vec<String> = names
+    const MAX_LISTED: usize = 20;
+    let listed: Vec<String> = names
         .iter()
-        .take(MOST)
+        .take(MAX_LISTED)
         .map(|name| printable(name))
         .collect();
-    let more = match names.len().saturating_sub(MOST) {
+    let more = match names.len().saturating_sub(MAX_LISTED) {
         0 => String::new(),
         more => format!(" and {} more", grouped(more as u64)),
     };
@@ -83,17 +89,16 @@ pub(super) fn class_list(names: &[String]) -> String {
         "{} {}: {}{more}",
         grouped(names.len() as u64),
         if names.len() == 1 { "class" } else { "classes" },
-        shown.join(", ")
+        listed.join(", ")
     )
 }
 
-/// Prints the schema.
 pub(crate) fn schema() -> anyhow::Result<ExitCode> {
     print_line(serde_json::to_string_pretty(&json_schema())?);
     Ok(ExitCode::SUCCESS)
 }
 
-fn facts(spec: &JobSpec, workload: Option<&Workload>) -> String {
+fn describe_job(spec: &JobSpec, workload: Option<&Workload>) -> String {
     let epochs = count(u64::from(spec.training.epochs), "epoch");
     let shards = count(u64::from(spec.data_shards()), "data shard");
     let name = &spec.name;

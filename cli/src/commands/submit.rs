@@ -1,4 +1,4 @@
-//! `convoy submit`: a job for a cluster that runs already.
+//! `convoy submit`: submits a job to a running cluster.
 
 use std::env::current_dir;
 use std::path::Path;
@@ -23,51 +23,52 @@ use convoy_output::{eprint_line, print_line};
 use super::block_on;
 use super::queue::{check_range, warn_if_too_large};
 use crate::arguments::SubmitArguments;
-use crate::job_place::JobPlace;
-use crate::run::{Run, WorkersAt, conclude};
-use crate::shards::{self, Known, Workers};
+use crate::job_locator::JobLocator;
+use crate::run::{JobFollower, WorkerHost, report_result};
+use crate::shards::{self, ShardContext, TargetWorkers};
 
-/// Checks the spec, except for what only a node can know, uploads what only this machine has, hands the job over, prints the job's id and, if asked to, follows it.
+/// Validates the spec as far as is possible locally, uploads the inputs that only this machine has,
+/// submits the job and prints its id. With `--wait`, follows the job.
 pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let mut spec = arguments
         .spec
-        .read(&JobPlace::cluster(&arguments.coordinators))?;
+        .read(&JobLocator::cluster(&arguments.coordinators))?;
     check_range(&spec, arguments.workers)?;
-    let request = request(arguments)?;
+    let request = job_request(arguments)?;
     crate::starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::new(caller.clone());
     block_on(async {
-        let shipping = InputUploader {
+        let uploader = InputUploader {
             caller: &caller,
             folder: &folder,
             always_uploads: arguments.upload,
             plain: arguments.plain,
             print_line: &|line| eprint_line(line),
         };
-        let as_written = spec.clone();
-        let shipped = shipping.prepare_inputs(&mut spec).await?;
+        let original_spec = spec.clone();
+        let upload = uploader.prepare_inputs(&mut spec).await?;
         check_local_data(
-            as_written,
+            original_spec,
             &folder,
             spec.inputs.contains_key(&InputKind::Data),
         )?;
-        let workers = Workers {
+        let workers = TargetWorkers {
             count: arguments.workers.max,
-            on_gpus: shipped.has_gpus,
+            on_gpus: upload.has_gpus,
         };
-        let known = Known {
+        let shard_context = ShardContext {
             samples: None,
-            uses_batch_statistics: shipped.uses_batch_statistics,
+            uses_batch_statistics: upload.uses_batch_statistics,
         };
-        let warning = shards::warning(&spec, known, workers);
+        let warning = shards::warning(&spec, shard_context, workers);
         warning.iter().for_each(eprint_line);
         let spec_json = spec.to_json()?;
-        // As many as one agent may be told to run.
+        // A single agent runs at most `MAX_SLOTS` workers.
         check_message_size(&spec_json, arguments.workers.max.min(MAX_SLOTS))?;
-        // First, so that Ctrl-C finds a job that can be cancelled.
+        // Handle signals before submitting, so that Ctrl-C can cancel the job.
         let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
         let job = jobs
             .submit_with(spec_json, arguments.workers.max, &request)
@@ -81,7 +82,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     })
 }
 
-fn request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
+fn job_request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
     let mut request = JobRequest {
         min_workers: arguments.workers.min,
         priority: arguments.priority,
@@ -98,9 +99,9 @@ fn request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
     Ok(request)
 }
 
-/// Whether all data are files of this machine. Unless `trusts_folders`, a folder that every machine
-/// has, such as `.`, does not count without the data in it.
-pub(super) fn has_data(spec: &JobSpec, folder: &Path, trusts_folders: bool) -> bool {
+/// Whether all of the spec's data are local files. Unless `trusts_folders`, a folder that exists
+/// everywhere, such as `.`, counts only if it contains data.
+pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, trusts_folders: bool) -> bool {
     let source = DataSource::new(spec, folder);
     let missing = match trusts_folders {
         true => source.missing_path(),
@@ -109,10 +110,12 @@ pub(super) fn has_data(spec: &JobSpec, folder: &Path, trusts_folders: bool) -> b
     missing.is_none() && source.local_paths().count() == spec.data.files.locations().len()
 }
 
-/// Says what would be misread or left out, if this machine has the data. Unless they were
-/// uploaded, the nodes may have other files.
+/// Inspects the data, if this machine has them, and prints any notes. An error is fatal only for
+/// uploaded data; otherwise the nodes may have different files.
 fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> anyhow::Result<()> {
-    if !(has_data(&spec, folder, are_uploaded) && matches!(spec.data.files, DataFiles::Images(_))) {
+    if !(has_local_data(&spec, folder, are_uploaded)
+        && matches!(spec.data.files, DataFiles::Images(_)))
+    {
         return Ok(());
     }
     spec.resolve_paths(folder);
@@ -137,15 +140,15 @@ pub(super) async fn follow(
     let folder = current_dir().context("the working directory is gone")?;
     let watch = jobs.watch(&job).await?;
     let mut screen = Screen::new(plain, folder.clone(), started);
-    let run = Run::new(
+    let follower = JobFollower::new(
         jobs,
         job.clone(),
         watch,
-        WorkersAt::Nodes,
+        WorkerHost::Cluster,
         &mut interrupts,
         &mut screen,
     );
-    let ending = run.follow().await;
+    let result = follower.follow().await;
     screen.close();
-    conclude(job, ending, &folder, None, started.elapsed())
+    report_result(job, result, &folder, None, started.elapsed())
 }

@@ -1,11 +1,11 @@
-//! `convoy sweep`: variants of a spec, trained and ranked; optionally by successive halving
-//! (Jamieson and Talwalkar, 2016).
+//! `convoy sweep`: trains variants of a spec (*trials*) and ranks them, optionally with successive
+//! halving (Jamieson and Talwalkar, 2016).
 //!
-//! **Invariant:** a sweep has no state of its own. Its trials are jobs whose names follow from their
-//! specs, and each decision follows from their evaluations, so that the same command continues it.
+//! **Invariant:** a sweep stores no state. Job names are derived from the trials' specs and
+//! decisions from their evaluations, so rerunning the command resumes the sweep.
 
 mod cluster;
-mod machine;
+mod local;
 mod ranking;
 mod space;
 mod trial;
@@ -25,22 +25,21 @@ use tokio::sync::watch;
 
 use super::block_on;
 use crate::arguments::SweepArguments;
-use crate::job_place::JobPlace;
+use crate::job_locator::JobLocator;
 use crate::spec_source::SpecSource;
-use cluster::Queue;
+use cluster::ClusterQueue;
 pub(crate) use space::{Axis, MAX_TRIALS};
 use trial::Trial;
 pub(super) use trial::swept_name;
 
-/// For images without a validation split.
+/// Applied to image datasets without a validation split.
 const HOLD_OUT: &str = "data.validation_share=0.1";
 
 struct Sweep<'a> {
     arguments: &'a SweepArguments,
-    /// The settings of all trials.
-    common: Vec<Setting>,
-    /// None on this machine.
-    queue: Option<Queue>,
+    shared_settings: Vec<Setting>,
+    /// `None` if the trials run locally.
+    queue: Option<ClusterQueue>,
 }
 
 pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
@@ -52,7 +51,7 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
     let variants = space::trials(&arguments.over, arguments.trials, arguments.seed)?;
     if arguments
         .trials
-        .is_some_and(|wanted| variants.len() < wanted as usize)
+        .is_some_and(|requested| variants.len() < requested as usize)
     {
         eprint_line(format_args!(
             "warning: these values give only {}; a range between whole numbers has no fractions, and 0.0..1.0 has",
@@ -62,15 +61,15 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
     block_on(async {
         let sweep = Sweep::new(arguments).await?;
         let mut trials = sweep.prepare(variants).await?;
-        let (mut interrupts, (stopper, stop)) = (Interrupts::listen()?, watch::channel(false));
+        let (mut interrupts, (stop_sender, stop)) = (Interrupts::listen()?, watch::channel(false));
         {
             let mut training = std::pin::pin!(sweep.train(&mut trials, stop));
             tokio::select! {
-                trained = &mut training => trained?,
+                result = &mut training => result?,
                 interrupt = interrupts.next() => {
                     let trials = if arguments.submit { "submitted trials train on" } else { "saving the trials" };
                     eprint_line(format_args!("{}: {trials}; the same command continues the sweep", interrupt.reason()));
-                    stopper.send_replace(true);
+                    stop_sender.send_replace(true);
                     training.await?;
                     return Ok(interrupt.exit_code().into());
                 }
@@ -90,17 +89,17 @@ impl<'a> Sweep<'a> {
     async fn new(arguments: &'a SweepArguments) -> anyhow::Result<Self> {
         let mut sweep = Self {
             arguments,
-            common: arguments.spec.settings.clone(),
+            shared_settings: arguments.spec.settings.clone(),
             queue: None,
         };
-        match arguments.spec.read(&sweep.place())?.data.files {
+        match arguments.spec.read(&sweep.job_locator())?.data.files {
             DataFiles::Images(images) if images.validation_split().is_some() => {}
             DataFiles::Images(_) => {
                 eprint_line(format_args!(
                     "note: the spec has no validation split to rank by, so all trials get {HOLD_OUT}"
                 ));
                 sweep
-                    .common
+                    .shared_settings
                     .push(HOLD_OUT.parse().map_err(anyhow::Error::msg)?);
             }
             DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
@@ -111,19 +110,19 @@ impl<'a> Sweep<'a> {
         }
         if arguments.submit {
             let jobs = JobsClient::new(arguments.coordinators.caller()?);
-            sweep.queue = Some(Queue::connect(jobs, arguments.workers).await?);
+            sweep.queue = Some(ClusterQueue::connect(jobs, arguments.workers).await?);
         }
         Ok(sweep)
     }
 
-    fn place(&self) -> JobPlace {
+    fn job_locator(&self) -> JobLocator {
         match self.arguments.submit {
-            true => JobPlace::cluster(&self.arguments.coordinators),
-            false => JobPlace::beside(&self.arguments.work_dir),
+            true => JobLocator::cluster(&self.arguments.coordinators),
+            false => JobLocator::for_work_dir(&self.arguments.work_dir),
         }
     }
 
-    /// Checks all variants before any trains. Those that come to the same spec are one trial.
+    /// Validates all variants before any trains. Variants with identical specs become one trial.
     async fn prepare(&self, variants: Vec<Vec<Setting>>) -> anyhow::Result<Vec<Trial>> {
         eprint_line(format_args!(
             "checking {}",
@@ -131,13 +130,13 @@ impl<'a> Sweep<'a> {
         ));
         let mut trials: Vec<Trial> = Vec::new();
         for settings in variants {
-            let named = Vec::from_iter(settings.iter().map(Setting::to_string)).join(" ");
+            let label = Vec::from_iter(settings.iter().map(Setting::to_string)).join(" ");
             let source = SpecSource::new(
                 self.arguments.spec.path.clone(),
-                [&self.common[..], &settings].concat(),
+                [&self.shared_settings[..], &settings].concat(),
             );
             let trial = self.prepare_trial(&source, settings).await;
-            let trial = trial.with_context(|| format!("the trial {named} can't be trained"))?;
+            let trial = trial.with_context(|| format!("the trial {label} can't be trained"))?;
             let is_new = |note: &&String| trials.iter().all(|other| !other.notes.contains(note));
             trial.notes.iter().filter(is_new).for_each(eprint_line);
             if trials
@@ -155,37 +154,33 @@ impl<'a> Sweep<'a> {
         source: &SpecSource,
         settings: Vec<Setting>,
     ) -> anyhow::Result<Trial> {
-        let (spec, folder) = (source.read(&self.place())?, source.folder()?);
+        let (spec, folder) = (source.read(&self.job_locator())?, source.folder()?);
         match &self.queue {
             Some(queue) => queue.prepare(spec, &folder, settings).await,
-            None => machine::prepare(spec, &folder, settings, self.arguments.workers.max),
+            None => local::prepare(spec, &folder, settings, self.arguments.workers.max),
         }
     }
 
-    /// Leaves them ranked.
+    /// Runs all rounds and sorts `trials`, best first.
     async fn train(&self, trials: &mut [Trial], stop: watch::Receiver<bool>) -> anyhow::Result<()> {
-        let rounds = rounds(trials.len(), self.arguments.halving);
+        let rounds = plan_rounds(trials.len(), self.arguments.halving);
         for (&(size, divisor), round) in rounds.iter().zip(1..) {
-            let mut taking_part = Vec::from_iter(
+            let mut active = Vec::from_iter(
                 trials
                     .iter_mut()
                     .take(size)
                     .filter(|trial| trial.failure.is_none()),
             );
-            for trial in &mut taking_part {
+            for trial in &mut active {
                 (trial.rounds, trial.epochs) =
                     (round, trial.spec.training.epochs.div_ceil(divisor));
             }
-            let epochs = taking_part
-                .iter()
-                .map(|trial| trial.epochs)
-                .max()
-                .unwrap_or(0);
-            let (size, all) = (count(taking_part.len() as u64, "trial"), rounds.len());
+            let epochs = active.iter().map(|trial| trial.epochs).max().unwrap_or(0);
+            let (size, total) = (count(active.len() as u64, "trial"), rounds.len());
             eprint_line(format_args!(
-                "round {round} of {all}: {size} up to epoch {epochs}"
+                "round {round} of {total}: {size} up to epoch {epochs}"
             ));
-            self.train_round(taking_part, &stop).await?;
+            self.train_round(active, &stop).await?;
             if *stop.borrow() {
                 break;
             }
@@ -199,30 +194,35 @@ impl<'a> Sweep<'a> {
         trials: Vec<&mut Trial>,
         stop: &watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
-        let at_once = self
+        let concurrency = self
             .queue
             .as_ref()
             .map_or(self.arguments.parallel, |_| MAX_TRIALS);
-        // Also after an error each is waited for, so that no run is left behind.
-        let advancing = stream::iter(trials).map(|trial| self.advance(trial, stop));
-        let outcomes: Vec<_> = advancing.buffer_unordered(at_once as usize).collect().await;
+        // Wait for all trials even after an error, so that none is left running.
+        let futures = stream::iter(trials).map(|trial| self.advance(trial, stop));
+        let outcomes: Vec<_> = futures
+            .buffer_unordered(concurrency as usize)
+            .collect()
+            .await;
         outcomes.into_iter().collect()
     }
 
     async fn advance(&self, trial: &mut Trial, stop: &watch::Receiver<bool>) -> anyhow::Result<()> {
         match &self.queue {
             Some(queue) => queue.advance(trial, stop.clone()).await?,
-            None => machine::advance(self.arguments, &self.common, trial, stop.clone()).await?,
+            None => {
+                local::advance(self.arguments, &self.shared_settings, trial, stop.clone()).await?
+            }
         }
         if !*stop.borrow() {
-            eprint_line(format_args!("  {}", ranking::progress(trial)));
+            eprint_line(format_args!("  {}", ranking::progress_line(trial)));
         }
         Ok(())
     }
 }
 
-/// For each round, how many trials take part and by what their epochs are divided.
-fn rounds(trials: usize, halving: Option<u32>) -> Vec<(usize, u32)> {
+/// Returns, for each round, the number of trials and the divisor of their epochs.
+fn plan_rounds(trials: usize, halving: Option<u32>) -> Vec<(usize, u32)> {
     let Some(factor) = halving else {
         return vec![(trials, 1)];
     };
@@ -242,9 +242,9 @@ mod tests {
 
     #[test]
     fn each_round_has_fewer_trials_and_more_epochs_and_the_last_has_all_epochs() {
-        assert_eq!(rounds(16, Some(3)), [(16, 9), (6, 3), (2, 1)]);
-        assert_eq!(rounds(4, Some(2)), [(4, 4), (2, 2), (1, 1)]);
-        assert_eq!(rounds(2, Some(3)), [(2, 1)]);
-        assert_eq!(rounds(16, None), [(16, 1)]);
+        assert_eq!(plan_rounds(16, Some(3)), [(16, 9), (6, 3), (2, 1)]);
+        assert_eq!(plan_rounds(4, Some(2)), [(4, 4), (2, 2), (1, 1)]);
+        assert_eq!(plan_rounds(2, Some(3)), [(2, 1)]);
+        assert_eq!(plan_rounds(16, None), [(16, 1)]);
     }
 }

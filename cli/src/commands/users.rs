@@ -1,4 +1,5 @@
-//! `convoy user`, and the tokens of users and hosts. A token is drawn here; the cluster gets its hash.
+//! `convoy user`, and the creation of user and join tokens. Tokens are generated locally; the
+//! cluster receives only their hashes.
 
 use std::process::ExitCode;
 
@@ -20,7 +21,7 @@ use serde::Serialize;
 
 use super::block_on;
 use super::cancel::open_jobs;
-use crate::arguments::{OutputForm, UserArguments, UserCommand};
+use crate::arguments::{OutputFormat, UserArguments, UserCommand};
 
 /// A line of `convoy user ls`.
 #[derive(Serialize)]
@@ -39,7 +40,7 @@ const COLUMNS: [Column<ListedUser>; 4] = [
     Column::always("EXPIRES", |user| or_dash(user.expires_unix_ms.map(utc))),
 ];
 
-/// Runs one of the commands.
+/// Adds, lists or revokes users.
 pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let accounts = AccountsClient::new(caller.clone());
@@ -51,9 +52,9 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
                 eprint_line(format_args!(
                     "user {name} was added as {role}; send them this line, which is shown only once:"
                 ));
-                print_line(login_line(&for_others(&caller).await, &token));
+                print_line(login_line(&shareable_address(&caller).await, &token));
             }
-            UserCommand::Ls { output } => show(accounts.users().await?, *output)?,
+            UserCommand::Ls { output } => print_users(accounts.users().await?, *output)?,
             UserCommand::Revoke { name } => {
                 ensure!(
                     accounts.identify().await?.user != name.as_str(),
@@ -72,7 +73,8 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The revocation has succeeded, so a failure here is only a warning.
+/// Lists a revoked user's unfinished jobs. A failure is only a warning, as the revocation has
+/// succeeded.
 async fn print_open_jobs(caller: &Caller, owner: &UserName) {
     match open_jobs(&JobsClient::new(caller.clone()), owner).await {
         Ok(jobs) if jobs.is_empty() => print_line("they have no open jobs"),
@@ -90,7 +92,7 @@ async fn print_open_jobs(caller: &Caller, owner: &UserName) {
     }
 }
 
-/// `convoy cluster token`.
+/// Implements `convoy cluster token`.
 pub(super) async fn print_join_token(
     caller: &Caller,
     role: HostRole,
@@ -106,7 +108,7 @@ pub(super) async fn print_join_token(
     eprint_line(format_args!(
         "within {hours} h, this makes any host a {role}:"
     ));
-    print_line(join_line(&for_others(caller).await, &token));
+    print_line(join_line(&shareable_address(caller).await, &token));
     Ok(())
 }
 
@@ -117,14 +119,14 @@ pub(super) async fn add_user(
     days: Option<u32>,
 ) -> anyhow::Result<Token> {
     let token = Token::generate(TokenKind::User, fingerprint)?;
-    let new = v1::NewToken {
+    let new_token = v1::NewToken {
         name: name.to_string(),
         role: role.to_string(),
         token_hash: token.hash().to_string(),
         lifetime_s: days.map(|days| u64::from(days) * 86_400),
     };
     accounts
-        .change("add the user", Change::AddUser(new))
+        .change("add the user", Change::AddUser(new_token))
         .await?;
     Ok(token)
 }
@@ -136,28 +138,37 @@ pub(super) async fn add_join_token(
     hours: u32,
 ) -> anyhow::Result<Token> {
     let token = Token::generate(TokenKind::Join(role), fingerprint)?;
-    let new = v1::NewToken {
+    let new_token = v1::NewToken {
         name: String::new(),
         role: role.to_string(),
         token_hash: token.hash().to_string(),
         lifetime_s: Some(u64::from(hours) * 3_600),
     };
     accounts
-        .change("add the join token", Change::AddJoinToken(new))
+        .change("add the join token", Change::AddJoinToken(new_token))
         .await?;
     Ok(token)
 }
 
 pub(super) fn join_line(address: &CoordinatorAddress, token: &Token) -> String {
-    format!("convoy join {} --token {}", typed(address), token.expose())
+    format!(
+        "convoy join {} --token {}",
+        address_argument(address),
+        token.expose()
+    )
 }
 
 pub(super) fn login_line(address: &CoordinatorAddress, token: &Token) -> String {
-    format!("convoy login {} --token {}", typed(address), token.expose())
+    format!(
+        "convoy login {} --token {}",
+        address_argument(address),
+        token.expose()
+    )
 }
 
-/// Without `http://`, which would suggest plaintext; quoted where a shell would read brackets.
-fn typed(address: &CoordinatorAddress) -> String {
+/// Formats an address for a shell command. Drops `http://`, which would suggest plaintext, and
+/// quotes IPv6 brackets.
+fn address_argument(address: &CoordinatorAddress) -> String {
     let text = address.to_string().replacen("http://", "", 1);
     match text.contains('[') {
         true => format!("'{text}'"),
@@ -165,19 +176,21 @@ fn typed(address: &CoordinatorAddress) -> String {
     }
 }
 
-/// The address in use, or that of a coordinator if this one means nothing on other machines.
-async fn for_others(caller: &Caller) -> CoordinatorAddress {
-    let used = answering(caller);
-    if !used.is_loopback() {
-        return used;
+/// Returns the address in use or, if that is loopback, a coordinator's advertised address.
+async fn shareable_address(caller: &Caller) -> CoordinatorAddress {
+    let current = current_coordinator(caller);
+    if !current.is_loopback() {
+        return current;
     }
-    let me = AccountsClient::new(caller.clone()).identify().await;
-    let advertised = me.ok().and_then(|me| me.coordinators.into_iter().next());
-    advertised.unwrap_or(used)
+    let identity = AccountsClient::new(caller.clone()).identify().await;
+    let advertised = identity
+        .ok()
+        .and_then(|identity| identity.coordinators.into_iter().next());
+    advertised.unwrap_or(current)
 }
 
-/// The coordinator that answered last.
-pub(super) fn answering(caller: &Caller) -> CoordinatorAddress {
+/// The last known leader, or else the first configured coordinator.
+pub(super) fn current_coordinator(caller: &Caller) -> CoordinatorAddress {
     let endpoints = caller.endpoints();
     // A list of coordinators is never empty.
     endpoints
@@ -191,11 +204,11 @@ fn fingerprint(caller: &Caller) -> Result<Fingerprint, UsageError> {
     })
 }
 
-fn show(users: Vec<v1::UserView>, output: OutputForm) -> anyhow::Result<()> {
-    let listed = |user: v1::UserView| ListedUser {
+fn print_users(users: Vec<v1::UserView>, output: OutputFormat) -> anyhow::Result<()> {
+    let to_row = |user: v1::UserView| ListedUser {
         state: match (user.is_revoked, user.expires_unix_s) {
             (true, _) => "revoked",
-            (false, Some(end)) if end < unix_seconds() => "expired",
+            (false, Some(expiry)) if expiry < unix_seconds() => "expired",
             (false, _) => "active",
         },
         name: user.name,
@@ -204,10 +217,10 @@ fn show(users: Vec<v1::UserView>, output: OutputForm) -> anyhow::Result<()> {
             .expires_unix_s
             .map(|seconds| seconds.saturating_mul(1_000)),
     };
-    let users: Vec<ListedUser> = users.into_iter().map(listed).collect();
+    let users: Vec<ListedUser> = users.into_iter().map(to_row).collect();
     match output {
-        OutputForm::Table => print_line(list(&COLUMNS, false, &users)),
-        OutputForm::Json => print_line(serde_json::to_string_pretty(
+        OutputFormat::Table => print_line(list(&COLUMNS, false, &users)),
+        OutputFormat::Json => print_line(serde_json::to_string_pretty(
             &serde_json::json!({ "users": users }),
         )?),
     }

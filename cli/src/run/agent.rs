@@ -1,4 +1,4 @@
-//! The agent of a local run: a child process whose workers are its own children.
+//! Starts and stops the agent of `convoy run`, a child process that in turn spawns the workers.
 
 use std::fs::{File, OpenOptions};
 use std::net::IpAddr;
@@ -14,53 +14,52 @@ use tokio::time::timeout;
 
 use super::log_tail::last_lines;
 
-/// Name of this machine in a cluster that has no other.
-const NODE: &str = "local";
+/// The node id in a single-node run.
+const LOCAL_NODE_ID: &str = "local";
 
-/// The agent gives its workers a few seconds to end; this is longer, and still within a person's patience.
-const GRACE: Duration = Duration::from_secs(10);
+/// Longer than the few seconds that the agent gives its workers to exit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For which coordinators on other hosts may be out of reach, as while a shared disk stalls.
-const PEERS_TIMEOUT_MS: &str = "60000";
+/// How long coordinators on other hosts may be unreachable, e.g. while a shared disk stalls.
+const COORDINATOR_TIMEOUT_MS: &str = "60000";
 
-/// The variable that says which GPUs an agent may use.
+/// The environment variable that selects the GPUs an agent may use.
 pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 
-/// How to start it.
+/// The parameters for starting a [`LocalAgent`].
 pub(crate) struct AgentCommand<'a> {
-    /// The binary.
     pub(crate) binary: &'a Path,
     /// `http://host:port` of the coordinator.
     pub(crate) coordinator: String,
-    /// The key that it shares with the coordinator, if there is one. Absolute.
+    /// Absolute path of the key shared with the coordinator, if any.
     pub(crate) cluster_key: Option<&'a Path>,
-    /// Workers it may run.
+    /// The number of worker slots.
     pub(crate) slots: u32,
-    /// Whether each has a GPU.
+    /// Whether each slot has a GPU.
     pub(crate) gpus: bool,
-    /// Where it keeps what belongs to jobs.
+    /// Where the agent stores the files of jobs.
     pub(crate) work_dir: &'a Path,
-    /// Where relative paths of the job's spec start. Absolute.
-    pub(crate) specs_from: &'a Path,
-    /// The input store, if not its own: the one that has downloaded the data.
+    /// The absolute folder against which the spec's relative paths are resolved.
+    pub(crate) spec_dir: &'a Path,
+    /// Overrides the agent's input store with the one that holds the downloaded data.
     pub(crate) input_dir: Option<PathBuf>,
-    /// Its own log; its folder exists.
+    /// The agent's log file; its folder must exist.
     pub(crate) log: PathBuf,
-    /// None if it is the only node.
+    /// `None` in a single-node run.
     pub(crate) peers: Option<AgentPeers<'a>>,
 }
 
-/// What an agent needs among others.
+/// Additional agent settings for a multi-node run.
 pub(crate) struct AgentPeers<'a> {
     pub(crate) node: &'a NodeId,
     pub(crate) address: IpAddr,
     pub(crate) is_insecure: bool,
-    /// Its share of the GPUs, for `CUDA_VISIBLE_DEVICES`.
+    /// The agent's share of the GPUs, for `CUDA_VISIBLE_DEVICES`.
     pub(crate) gpus: Option<&'a str>,
     pub(crate) cpus_per_slot: Option<u32>,
 }
 
-/// A running agent. The kernel ends it when this process ends, however that happens.
+/// A running agent. The kernel terminates it if this process exits for any reason.
 pub(crate) struct LocalAgent {
     child: Child,
     log: PathBuf,
@@ -68,28 +67,27 @@ pub(crate) struct LocalAgent {
 }
 
 impl LocalAgent {
-    /// Starts it.
     pub(crate) fn start(command: AgentCommand<'_>) -> anyhow::Result<Self> {
-        let output = open_log(&command.log)?;
-        let errors = output
+        let stdout = open_log(&command.log)?;
+        let stderr = stdout
             .try_clone()
             .map_err(|source| FileError::new("open", &command.log, source))?;
         let node = command
             .peers
             .as_ref()
-            .map_or(NODE, |peers| peers.node.as_str());
+            .map_or(LOCAL_NODE_ID, |peers| peers.node.as_str());
         let mut process = Command::new(command.binary);
         process
             .args(["--coordinator", &command.coordinator, "--node-id", node])
             .args(["--slots", &command.slots.to_string(), "--work-dir"])
             .arg(command.work_dir)
             .arg("--specs-from")
-            .arg(command.specs_from)
+            .arg(command.spec_dir)
             // The run drains the node before it stops the agent.
             .args(["--drain-s", "0"])
             .arg("--untried")
-            .stdout(output)
-            .stderr(errors);
+            .stdout(stdout)
+            .stderr(stderr);
         if let Some(folder) = &command.input_dir {
             process.env("CONVOY_CACHE", folder);
         }
@@ -102,16 +100,16 @@ impl LocalAgent {
         if let Some(peers) = &command.peers {
             process
                 .args(["--advertised-host", &peers.address.to_string()])
-                .args(["--coordinator-timeout-ms", PEERS_TIMEOUT_MS])
+                .args(["--coordinator-timeout-ms", COORDINATOR_TIMEOUT_MS])
                 .args(peers.is_insecure.then_some("--insecure"))
                 .envs(peers.gpus.map(|gpus| (VISIBLE_GPUS, gpus)));
             if let Some(cpus) = peers.cpus_per_slot {
                 process.env(convoy_process::SLOT_CPUS_VARIABLE, cpus.to_string());
             }
         }
-        let (told, exit) = watch::channel(None);
-        let child = Spawner::start()?.spawn(process, move |how| {
-            told.send_replace(Some(how.clone()));
+        let (exit_sender, exit) = watch::channel(None);
+        let child = Spawner::start()?.spawn(process, move |description| {
+            exit_sender.send_replace(Some(description.clone()));
         })?;
         Ok(Self {
             child,
@@ -120,50 +118,48 @@ impl LocalAgent {
         })
     }
 
-    /// The node that it is.
+    /// The agent's node id in a single-node run.
     pub(crate) fn node() -> Result<NodeId, InvalidId> {
-        NodeId::try_from(NODE.to_owned())
+        NodeId::try_from(LOCAL_NODE_ID.to_owned())
     }
 
-    /// Its process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.pid()
     }
 
-    /// Its log.
     pub(crate) fn log(&self) -> &Path {
         &self.log
     }
 
-    /// How it ended, once it has. Cancelling the wait loses nothing.
+    /// Waits for the agent to exit. Cancel-safe.
     pub(crate) async fn exited(&mut self) -> ExitDescription {
         match self.exit.wait_for(Option::is_some).await {
-            Ok(how) => how.clone().unwrap_or_else(unknown_exit),
+            Ok(description) => description.clone().unwrap_or_else(unknown_exit),
             Err(_) => unknown_exit(),
         }
     }
 
-    /// Why a run fails whose agent has ended.
-    pub(crate) fn exit_reason(&self, how: &ExitDescription) -> String {
-        agent_reason(self.pid(), how, &self.log, &last_lines(&self.log))
+    /// The run's failure message after the agent exited early.
+    pub(crate) fn exit_reason(&self, description: &ExitDescription) -> String {
+        format_exit_reason(self.pid(), description, &self.log, &last_lines(&self.log))
     }
 
-    /// Ends it in order: it ends its workers first. Kills it when that takes too long.
+    /// Stops the agent gracefully, which stops its workers first. Kills it after a timeout.
     pub(crate) async fn stop(&mut self) -> ExitDescription {
-        self.child.begin_stop(GRACE);
+        self.child.begin_stop(STOP_TIMEOUT);
         self.exited().await
     }
 
-    /// Ends it and its workers at once.
+    /// Kills the agent and its workers.
     pub(crate) async fn kill(&mut self) -> Result<(), SignalError> {
         self.child.signal(Signal::KILL)?;
-        // It can't refuse. Where the kernel holds it in an uninterruptible call, nobody is helped by waiting longer.
-        let _ = timeout(GRACE, self.exited()).await;
+        // Bound the wait: the process may be stuck in an uninterruptible system call.
+        let _ = timeout(STOP_TIMEOUT, self.exited()).await;
         Ok(())
     }
 }
 
-/// The thread that waits for the child went away without a word, which it never does.
+/// Fallback for when the thread that waits for the child exits without a report; not expected.
 fn unknown_exit() -> ExitDescription {
     ExitDescription {
         success: false,
@@ -180,9 +176,14 @@ fn open_log(log: &Path) -> Result<File, FileError> {
         .map_err(|source| FileError::new("open", log, source))
 }
 
-fn agent_reason(pid: u32, how: &ExitDescription, log: &Path, last_lines: &[String]) -> String {
+fn format_exit_reason(
+    pid: u32,
+    description: &ExitDescription,
+    log: &Path,
+    last_lines: &[String],
+) -> String {
     let mut reason = format!(
-        "the agent (pid {pid}) ended before the job: {how}; its log is {}",
+        "the agent (pid {pid}) ended before the job: {description}; its log is {}",
         log.display()
     );
     for line in last_lines {
@@ -197,15 +198,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dead_agent_is_told_with_log_and_last_lines() {
-        let how = ExitDescription {
+    fn exit_reason_includes_log_path_and_last_lines() {
+        let description = ExitDescription {
             success: false,
             message: "killed by signal 9 (SIGKILL)".to_owned(),
             status: None,
         };
-        let reason = agent_reason(
+        let reason = format_exit_reason(
             42,
-            &how,
+            &description,
             Path::new("/logs/agent.log"),
             &["line 1".to_owned()],
         );

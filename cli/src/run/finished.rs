@@ -1,4 +1,5 @@
-//! What a run that finished leaves beside its logs, so that a batch script that runs once more finds nothing to do.
+//! The record that a finished run leaves beside its logs, so that rerunning a batch script does not
+//! train the job again.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -13,55 +14,53 @@ use convoy_common::summary::RunSummary;
 use convoy_files::FileError;
 use serde::{Deserialize, Serialize};
 
-use super::job_number::{coordinator_data, newest_first};
-use super::preflight::Checked;
-use crate::allocation::Step;
+use super::job_number::{coordinator_data_dir, newest_first};
+use super::preflight::PreparedRun;
+use crate::allocation::SlurmStep;
 use crate::arguments::RunArguments;
 
-/// A run that finished.
 #[derive(Serialize, Deserialize)]
-struct Finished {
-    /// As it travels.
+struct FinishedRun {
+    /// The spec as submitted.
     spec_json: String,
     summary: RunSummary,
-    /// The Slurm job that ran it, and how often that had been requeued.
+    /// The Slurm job id and its restart count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     slurm: Option<(u64, u64)>,
 }
 
-/// Leaves word of a run that finished.
-pub(crate) fn leave(checked: &Checked, summary: RunSummary) -> anyhow::Result<()> {
-    let finished = Finished {
-        spec_json: checked.setup.spec_json.clone(),
+pub(crate) fn write_record(prepared: &PreparedRun, summary: RunSummary) -> anyhow::Result<()> {
+    let finished = FinishedRun {
+        spec_json: prepared.setup.spec_json.clone(),
         summary,
-        slurm: Step::from_env().map(|step| (step.job, step.restarts)),
+        slurm: SlurmStep::from_env().map(|step| (step.job, step.restarts)),
     };
     let json = serde_json::to_string_pretty(&finished)?;
     // The spec may have secrets in `[env]`.
-    let file = file(&checked.setup.work_dir, checked.job());
+    let file = record_path(&prepared.setup.work_dir, prepared.job());
     Ok(convoy_files::replace_private(&file, |file| {
         writeln!(file, "{json}")
     })?)
 }
 
-/// How the newest run of this spec ended, if it finished.
-pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSummary>> {
-    let mut spec: JobSpec = arguments.spec.resolved(&arguments.place())?;
+/// Returns the summary of the newest run of this spec, if it finished.
+pub(crate) fn newest_summary(arguments: &RunArguments) -> anyhow::Result<Option<RunSummary>> {
+    let mut spec: JobSpec = arguments.spec.resolved(&arguments.job_location())?;
     let folder = arguments.spec.folder()?;
     spec_file::pin_network(&mut spec, &folder)?;
     let work_dir = absolute(&arguments.work_dir).context("--work-dir is no path")?;
     if !work_dir.is_dir() {
         return Ok(None);
     }
-    // Forks and variants by `--set` have the same name.
+    // Forks and `--set` variants share the name, so compare the specs.
     let mut variant = None;
     for job in newest_first(&spec.name, &work_dir)? {
-        match read(&file(&work_dir, &job))? {
+        match read_record(&record_path(&work_dir, &job))? {
             Some(run) if spec_file::is_same_spec(&run.spec_json, &spec, &folder) => {
                 return Ok(Some(run.summary));
             }
             Some(_) => variant = variant.or(Some(job)),
-            None if coordinator_data(&work_dir, &job).is_dir() => break,
+            None if coordinator_data_dir(&work_dir, &job).is_dir() => break,
             None => {}
         }
     }
@@ -74,15 +73,16 @@ pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSumma
     }
 }
 
-/// How a run of this spec ended that this Slurm job finished before it was requeued. What is wrong
-/// with the spec is reported later.
-pub(crate) fn before_requeue(arguments: &RunArguments) -> Option<RunSummary> {
-    let step = Step::from_env().filter(|step| step.restarts > 0)?;
-    let mut spec: JobSpec = arguments.spec.resolved(&arguments.place()).ok()?;
+/// Returns the summary of a run of this spec that this Slurm job finished before it was requeued.
+/// Spec errors are ignored here and reported later.
+pub(crate) fn summary_before_requeue(arguments: &RunArguments) -> Option<RunSummary> {
+    let step = SlurmStep::from_env().filter(|step| step.restarts > 0)?;
+    let mut spec: JobSpec = arguments.spec.resolved(&arguments.job_location()).ok()?;
     let folder = arguments.spec.folder().ok()?;
     spec_file::pin_network(&mut spec, &folder).ok()?;
     let jobs = newest_first(&spec.name, &arguments.work_dir).ok()?;
-    let mut runs = jobs.filter_map(|job| read(&file(&arguments.work_dir, &job)).ok()?);
+    let mut runs =
+        jobs.filter_map(|job| read_record(&record_path(&arguments.work_dir, &job)).ok()?);
     let is_earlier = |(job, restarts)| job == step.job && restarts < step.restarts;
     let run = runs.find(|run| {
         run.slurm.is_some_and(is_earlier) && spec_file::is_same_spec(&run.spec_json, &spec, &folder)
@@ -90,18 +90,18 @@ pub(crate) fn before_requeue(arguments: &RunArguments) -> Option<RunSummary> {
     Some(run?.summary)
 }
 
-/// The step of the best checkpoint of the run with this work folder, if it finished and has one.
+/// The step of the best checkpoint of the run in `work_folder`, if it finished and has one.
 pub(crate) fn best_step(work_folder: &Path) -> Option<StepIndex> {
-    let finished = read(&work_folder.join(FINISHED_FILE)).ok()??;
+    let finished = read_record(&work_folder.join(FINISHED_FILE)).ok()??;
     let manifest = convoy_checkpoint::read_manifest(&finished.summary.best_checkpoint?);
     Some(manifest.ok()?.step)
 }
 
-fn file(work_dir: &Path, job: &JobId) -> PathBuf {
+fn record_path(work_dir: &Path, job: &JobId) -> PathBuf {
     work_dir.join(job.as_str()).join(FINISHED_FILE)
 }
 
-fn read(file: &Path) -> anyhow::Result<Option<Finished>> {
+fn read_record(file: &Path) -> anyhow::Result<Option<FinishedRun>> {
     match fs::read(file) {
         Ok(bytes) => {
             let finished = serde_json::from_slice(&bytes);

@@ -1,4 +1,5 @@
-//! A running job, followed to its end: its views, signals, and the life of the agent if it is ours.
+//! Follows a job until it ends: displays its progress, and handles signals and the exit of the
+//! local agent, if there is one.
 
 use std::time::Duration;
 
@@ -11,76 +12,76 @@ use convoy_process::ExitDescription;
 use convoy_proto::v1;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
-use super::ending::{Ending, how_it_goes_on, outcome};
-use super::workers_at::{Scope, WorkersAt};
-use crate::commands::closing_verdict;
+use super::run_result::{RunResult, outcome, resume_hint};
+use super::worker_host::{StopScope, WorkerHost};
+use crate::commands::final_verdict;
 
-/// After this the job is killed as if Ctrl-C had been pressed again. Slurm and Kubernetes kill after 30 s.
-const END_LIMIT: Duration = Duration::from_secs(25);
+/// After this a graceful stop becomes a kill, as on a second Ctrl-C. Slurm and Kubernetes kill
+/// after 30 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Asked only to explain why an agent ended.
-const LAST_WORDS_LIMIT: Duration = Duration::from_millis(500);
+/// Timeout for fetching the job's state after the agent has exited.
+const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Between two looks of an allocation's member at the other nodes.
-const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// How often a node of a multi-node run checks the other nodes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Everything that can happen while a job runs.
 enum Event {
     View(Box<v1::JobView>),
     WatchEnded(String),
     Interrupted(Interrupt),
-    EndOverdue,
+    StopTimedOut,
     Poll,
     AgentExited(ExitDescription),
 }
 
-/// The run is about to end before the job does.
+/// A graceful stop in progress.
 #[derive(Clone, Copy)]
-struct Stop {
+struct PendingStop {
     interrupt: Interrupt,
-    /// When it takes too long.
-    overdue: Instant,
-    /// What that makes of the job: cancelled, or interrupted.
+    /// When to stop waiting and kill.
+    deadline: Instant,
+    /// `Cancelled` or `Interrupted`.
     outcome: Outcome,
-    scope: Scope,
+    scope: StopScope,
 }
 
-impl Stop {
-    /// Whether all workers have left a job that others may go on with. One that is cancelled says so itself.
+impl PendingStop {
+    /// Whether all workers of an interrupted job have exited. A cancellation shows in the job's
+    /// state instead.
     fn is_done(&self, view: &v1::JobView) -> bool {
         let mut workers = view.workers.iter();
         self.outcome == Outcome::Interrupted && workers.all(|worker| worker.state == "exited")
     }
 }
 
-/// A submitted job and those who matter to it.
-pub(crate) struct Run<'a> {
+pub(crate) struct JobFollower<'a> {
     jobs: JobsClient,
     job: JobId,
     watch: JobWatch,
-    workers: WorkersAt<'a>,
+    workers: WorkerHost<'a>,
     interrupts: &'a mut Interrupts,
     screen: &'a mut Screen,
-    /// Since the first interrupt.
-    stop: Option<Stop>,
-    /// It stops once this step is evaluated.
+    /// Set by the first interrupt.
+    stop: Option<PendingStop>,
+    /// The run stops once this step has been evaluated.
     pause_step: Option<u64>,
     view: v1::JobView,
     waiting_since: Option<Instant>,
     polls: Interval,
 }
 
-impl<'a> Run<'a> {
-    /// A job that `watch` watches.
+impl<'a> JobFollower<'a> {
     pub(crate) fn new(
         jobs: JobsClient,
         job: JobId,
         watch: JobWatch,
-        workers: WorkersAt<'a>,
+        workers: WorkerHost<'a>,
         interrupts: &'a mut Interrupts,
         screen: &'a mut Screen,
     ) -> Self {
-        let mut polls = interval(POLL_PERIOD);
+        let mut polls = interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             waiting_since: None,
@@ -97,25 +98,25 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The same of a job that was there before, and was in this state.
-    pub(crate) fn from(self, view: v1::JobView) -> Self {
+    /// Sets the initial state, for a resumed job.
+    pub(crate) fn with_view(self, view: v1::JobView) -> Self {
         Self { view, ..self }
     }
 
-    /// The same that stops as if it were interrupted once this step is evaluated.
-    pub(crate) fn until(self, pause_step: Option<u64>) -> Self {
+    /// Makes the run stop, as if interrupted, once `pause_step` has been evaluated.
+    pub(crate) fn with_pause_step(self, pause_step: Option<u64>) -> Self {
         Self { pause_step, ..self }
     }
 
-    /// Shows what happens until the job is over, or until nothing more can come of it.
-    pub(crate) async fn follow(mut self) -> Ending {
+    /// Displays progress until the job ends, is stopped or can't continue.
+    pub(crate) async fn follow(mut self) -> RunResult {
         loop {
-            let is_alone = self.workers.member().is_none();
+            let is_standalone = self.workers.member().is_none();
             if let Some(stop) = self
                 .stop
-                .filter(|stop| is_alone && stop.is_done(&self.view))
+                .filter(|stop| is_standalone && stop.is_done(&self.view))
             {
-                return self.stopped(stop);
+                return self.finish_stop(stop);
             }
             match self.next_event().await {
                 Event::View(view) => {
@@ -124,34 +125,34 @@ impl<'a> Run<'a> {
                     if let Some(outcome) = outcome(&self.view) {
                         let reason = self.view.reason.clone();
                         let audit = match outcome {
-                            Outcome::Finished => closing_verdict(&self.jobs, &self.job).await,
+                            Outcome::Finished => final_verdict(&self.jobs, &self.job).await,
                             Outcome::Failed | Outcome::Cancelled | Outcome::Interrupted => None,
                         };
-                        let ending = self.end(outcome, reason);
-                        return Ending { audit, ..ending };
+                        let result = self.into_result(outcome, reason);
+                        return RunResult { audit, ..result };
                     }
-                    if let Some((outcome, reason)) = self.settled() {
-                        return self.end(outcome, reason);
+                    if let Some((outcome, reason)) = self.check_stopped_or_stuck() {
+                        return self.into_result(outcome, reason);
                     }
                     self.pause_if_due().await;
                 }
                 Event::Poll => {
                     if let (true, Some(stop)) = (self.poll().await, self.stop) {
-                        return self.stopped(stop);
+                        return self.finish_stop(stop);
                     }
-                    if let Some((outcome, reason)) = self.settled() {
-                        return self.end(outcome, reason);
+                    if let Some((outcome, reason)) = self.check_stopped_or_stuck() {
+                        return self.into_result(outcome, reason);
                     }
                 }
-                Event::WatchEnded(reason) => return self.unwatched(reason),
-                Event::AgentExited(how) => return self.agent_exited(&how).await,
+                Event::WatchEnded(reason) => return self.on_watch_ended(reason),
+                Event::AgentExited(exit) => return self.on_agent_exit(&exit).await,
                 Event::Interrupted(interrupt) => {
                     if let Some(stop) = self.stop {
                         return self.kill(stop).await;
                     }
-                    self.begin_stop(interrupt).await;
+                    self.request_stop(interrupt).await;
                 }
-                Event::EndOverdue => {
+                Event::StopTimedOut => {
                     if let Some(stop) = self.stop {
                         return self.kill(stop).await;
                     }
@@ -163,20 +164,21 @@ impl<'a> Run<'a> {
     async fn pause_if_due(&mut self) {
         let evaluated = self.view.evaluations.last().map(|last| last.step);
         if self.stop.is_none() && self.pause_step.is_some() && evaluated >= self.pause_step {
-            self.begin_stop(Interrupt::Planned).await;
+            self.request_stop(Interrupt::Planned).await;
         }
     }
 
-    /// How it ends without a further event, if it does.
-    fn settled(&mut self) -> Option<(Outcome, String)> {
+    /// Returns the outcome and reason if a multi-node job has paused, or if the job waits for nodes
+    /// that won't come.
+    fn check_stopped_or_stuck(&mut self) -> Option<(Outcome, String)> {
         let state = self.view.state();
-        let all_left = self
+        let all_exited = self
             .view
             .workers
             .iter()
             .all(|worker| worker.state == "exited");
-        // Another member of the allocation has stopped it.
-        if self.workers.member().is_some() && state == v1::JobState::Paused && all_left {
+        // Another node of the allocation may have paused the job.
+        if self.workers.member().is_some() && state == v1::JobState::Paused && all_exited {
             let reason = self
                 .stop
                 .map_or("stopped by another node, or by `convoy pause`", |stop| {
@@ -184,7 +186,7 @@ impl<'a> Run<'a> {
                 });
             return Some((
                 Outcome::Interrupted,
-                format!("{reason}; {}", how_it_goes_on(&self.view)),
+                format!("{reason}; {}", resume_hint(&self.view)),
             ));
         }
         if !self.workers.waits_for_nodes(&self.view) {
@@ -197,43 +199,48 @@ impl<'a> Run<'a> {
             .elapsed();
         let reason = self
             .workers
-            .dead_end(&self.view, waited)
+            .stuck_reason(&self.view, waited)
             .filter(|_| self.stop.is_none());
         reason.map(|reason| (Outcome::Failed, reason))
     }
 
-    /// What only the list of nodes shows. Returns whether this node has left the job.
+    /// Checks the state of the allocation's nodes. Returns whether this node has left the job.
     async fn poll(&mut self) -> bool {
-        let Some(member) = self.workers.member() else {
+        let Some(allocation_node) = self.workers.member() else {
             return false;
         };
         let position = self
             .view
             .progress
             .as_ref()
-            .and_then(|progress| progress.position);
-        member.note_step(position.map_or(0, |position| position.step));
-        if self.stop.is_some_and(|stop| stop.scope == Scope::Node) {
-            return member.is_drained().await;
+            .and_then(|read_state| read_state.position);
+        allocation_node.record_step(position.map_or(0, |position| position.step));
+        if self.stop.is_some_and(|stop| stop.scope == StopScope::Node) {
+            return allocation_node.is_drained().await;
         }
-        if self.stop.is_none() && self.screen.is_silent() && member.is_first_left().await {
-            // A member that has only seen the end sooner has printed it.
+        if self.stop.is_none()
+            && self.screen.is_silent()
+            && allocation_node.is_first_surviving_coordinator().await
+        {
+            // Take over the display, unless the job has ended: then the previous node printed the
+            // result.
             let view = self.jobs.describe(&self.job).await;
-            let goes_on = |view| outcome(&view).is_none() && view.state() != v1::JobState::Paused;
-            self.screen.set_silent(!view.is_ok_and(goes_on));
+            let is_running =
+                |view| outcome(&view).is_none() && view.state() != v1::JobState::Paused;
+            self.screen.set_silent(!view.is_ok_and(is_running));
             self.screen.print_line(&format!(
                 "node {} shows the progress from here on",
-                member.node()
+                allocation_node.node()
             ));
         }
         false
     }
 
     async fn next_event(&mut self) -> Event {
-        let overdue = self.stop.map(|stop| stop.overdue);
-        let polls = self.workers.member().is_some();
+        let deadline = self.stop.map(|stop| stop.deadline);
+        let should_poll = self.workers.member().is_some();
         tokio::select! {
-            // A job that is over explains why its agent ended, so that views come first.
+            // Prefer job updates: if the job has ended, that explains the agent's exit.
             biased;
             view = self.watch.next() => match view {
                 Ok(Some(view)) => Event::View(Box::new(view)),
@@ -241,58 +248,63 @@ impl<'a> Run<'a> {
                 Err(error) => Event::WatchEnded(error.to_string()),
             },
             interrupt = self.interrupts.next() => Event::Interrupted(interrupt),
-            how = self.workers.exited() => Event::AgentExited(how),
-            () = wait_for(overdue) => Event::EndOverdue,
-            _ = self.polls.tick(), if polls => Event::Poll,
+            exit = self.workers.exited() => Event::AgentExited(exit),
+            () = sleep_until_deadline(deadline) => Event::StopTimedOut,
+            _ = self.polls.tick(), if should_poll => Event::Poll,
         }
     }
 
-    /// What trains here saves its state, for `--resume`. What has not begun is cancelled, and so is a job of a cluster, which
-    /// would go on without us.
-    async fn begin_stop(&mut self, interrupt: Interrupt) {
+    /// Starts a graceful stop. A job of `convoy run` saves its state for `--resume`. A single-node
+    /// job that has not started is cancelled, as is a cluster job, which would otherwise keep
+    /// running.
+    async fn request_stop(&mut self, interrupt: Interrupt) {
         let reason = interrupt.reason();
-        let is_ours = self.workers.agent().is_some();
-        let (outcome, what) = if self.workers.saves(&self.view) {
+        let owns_agent = self.workers.agent().is_some();
+        let (outcome, action) = if self.workers.is_resumable(&self.view) {
             (Outcome::Interrupted, "saving the job's state")
         } else {
             (Outcome::Cancelled, "cancelling the job")
         };
-        let once_more = if interrupt == Interrupt::Planned {
+        let again_suffix = if interrupt == Interrupt::Planned {
             ""
         } else {
             " again"
         };
-        let again = if is_ours {
+        let effect = if owns_agent {
             "to kill it at once"
         } else {
             "to wait no longer"
         };
         self.screen.print_line(&format!(
-            "{reason}: {what}; press Ctrl-C{once_more} {again}"
+            "{reason}: {action}; press Ctrl-C{again_suffix} {effect}"
         ));
-        let begun = if outcome == Outcome::Interrupted {
-            self.workers.save(&self.jobs, &self.job, reason).await
+        let stop_result = if outcome == Outcome::Interrupted {
+            self.workers
+                .save_and_stop(&self.jobs, &self.job, reason)
+                .await
         } else {
             let cancelled = self.jobs.cancel(&self.job, reason).await;
-            cancelled.map(|()| Scope::Job).map_err(anyhow::Error::from)
+            cancelled
+                .map(|()| StopScope::Job)
+                .map_err(anyhow::Error::from)
         };
-        let mut overdue = Instant::now() + END_LIMIT;
-        if let Err(error) = &begun {
+        let mut deadline = Instant::now() + STOP_TIMEOUT;
+        if let Err(error) = &stop_result {
             self.screen.print_line(&format!("{error}"));
-            if is_ours {
-                // They would train on, and nothing of that would be saved.
-                overdue = Instant::now();
+            if owns_agent {
+                // Kill at once: the workers would keep training without saving.
+                deadline = Instant::now();
             }
         }
-        self.stop = Some(Stop {
+        self.stop = Some(PendingStop {
             interrupt,
-            overdue,
+            deadline,
             outcome,
-            scope: begun.unwrap_or(Scope::Job),
+            scope: stop_result.unwrap_or(StopScope::Job),
         });
     }
 
-    async fn kill(mut self, stop: Stop) -> Ending {
+    async fn kill(mut self, stop: PendingStop) -> RunResult {
         let reason = stop.interrupt.reason();
         let reason = match self.workers.agent() {
             Some(agent) => {
@@ -301,7 +313,7 @@ impl<'a> Run<'a> {
                     self.screen.print_line(&format!("{error}"));
                 }
                 if stop.outcome == Outcome::Interrupted {
-                    return self.stopped(stop);
+                    return self.finish_stop(stop);
                 }
                 format!("{reason}, and killed before it had ended in order")
             }
@@ -310,76 +322,76 @@ impl<'a> Run<'a> {
                 self.job
             ),
         };
-        self.end(stop.outcome, reason)
+        self.into_result(stop.outcome, reason)
     }
 
-    /// Nobody trains any more.
-    fn stopped(self, stop: Stop) -> Ending {
+    /// Builds the result once the workers have stopped.
+    fn finish_stop(self, stop: PendingStop) -> RunResult {
         let mut reason = stop.interrupt.reason().to_owned();
-        if stop.scope == Scope::Node {
+        if stop.scope == StopScope::Node {
             reason += "; this node has left, and the others continue";
         } else if stop.outcome == Outcome::Interrupted {
-            reason += &format!("; {}", how_it_goes_on(&self.view));
+            reason += &format!("; {}", resume_hint(&self.view));
         }
-        Ending {
-            is_local: stop.scope == Scope::Node,
-            ..self.end(stop.outcome, reason)
+        RunResult {
+            is_node_only: stop.scope == StopScope::Node,
+            ..self.into_result(stop.outcome, reason)
         }
     }
 
-    async fn agent_exited(mut self, how: &ExitDescription) -> Ending {
-        // The job may have ended first, and then knows better.
-        let view = timeout(LAST_WORDS_LIMIT, self.jobs.describe(&self.job)).await;
+    async fn on_agent_exit(mut self, exit: &ExitDescription) -> RunResult {
+        // If the job ended first, its reason is more informative.
+        let view = timeout(FINAL_STATUS_TIMEOUT, self.jobs.describe(&self.job)).await;
         if let Ok(Ok(view)) = view {
             self.view = view;
         }
         if let Some(outcome) = outcome(&self.view) {
             let reason = self.view.reason.clone();
-            return self.end(outcome, reason);
+            return self.into_result(outcome, reason);
         }
         let agent = self.workers.agent();
-        let reason = agent.map_or_else(|| how.to_string(), |agent| agent.exit_reason(how));
+        let reason = agent.map_or_else(|| exit.to_string(), |agent| agent.exit_reason(exit));
         self.give_up(reason)
     }
 
-    fn unwatched(self, mut reason: String) -> Ending {
+    fn on_watch_ended(self, mut reason: String) -> RunResult {
         match self.workers {
-            WorkersAt::Agent(_) => {}
-            WorkersAt::Allocation(_) => {
+            WorkerHost::Agent(_) => {}
+            WorkerHost::Allocation(_) => {
                 reason += "; if a majority of the coordinators is lost, --resume continues the job"
             }
-            WorkersAt::Nodes => reason += "; the job may continue all the same",
+            WorkerHost::Cluster => reason += "; the job may continue all the same",
         }
         self.give_up(reason)
     }
 
-    /// The job can't go on, and nobody is left who could say so.
-    fn give_up(self, reason: String) -> Ending {
+    /// Ends the run after losing the agent or the coordinator, without a final job state.
+    fn give_up(self, reason: String) -> RunResult {
         match self.stop {
-            Some(stop) => self.stopped(stop),
-            None => Ending {
-                is_local: true,
-                ..self.end(Outcome::Failed, reason)
+            Some(stop) => self.finish_stop(stop),
+            None => RunResult {
+                is_node_only: true,
+                ..self.into_result(Outcome::Failed, reason)
             },
         }
     }
 
-    fn end(self, outcome: Outcome, reason: String) -> Ending {
+    fn into_result(self, outcome: Outcome, reason: String) -> RunResult {
         let interrupt = self.stop.map(|stop| stop.interrupt);
-        Ending {
+        RunResult {
             view: self.view,
             outcome,
             reason,
             audit: None,
             interrupt,
-            is_local: false,
+            is_node_only: false,
         }
     }
 }
 
-async fn wait_for(moment: Option<Instant>) {
-    match moment {
-        Some(moment) => sleep_until(moment).await,
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }

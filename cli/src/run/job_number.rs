@@ -1,7 +1,7 @@
-//! A job id that no earlier run has.
+//! Allocates job ids (`NAME-NUMBER`) for `convoy run`, and finds earlier runs by their folders.
 //!
-//! A coordinator counts its jobs. The one that `convoy run` brings along knows nothing of earlier runs, and checkpoints
-//! are never replaced, so that it has to start counting after them.
+//! The embedded coordinator knows nothing of earlier runs, and checkpoints are never overwritten,
+//! so its job numbers must start after theirs.
 
 use std::fs::{File, TryLockError, create_dir, remove_dir};
 use std::io;
@@ -12,16 +12,16 @@ use convoy_cleanup::names::COORDINATOR_FOLDER;
 use convoy_common::ids::JobId;
 use convoy_files::FileError;
 
-/// A number, held by folders of the job's name.
+/// A job number, reserved by creating the job's folders. Empty folders are removed on drop.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct JobClaim {
     job: JobId,
     number: u64,
     folders: Vec<PathBuf>,
 }
 
-impl Claim {
-    /// That of a run which holds it already.
+impl JobClaim {
+    /// Refers to a number that is already reserved.
     pub(crate) fn existing(name: &str, number: u64) -> anyhow::Result<Self> {
         Ok(Self {
             job: JobId::try_from(format!("{name}-{number}"))?,
@@ -30,57 +30,55 @@ impl Claim {
         })
     }
 
-    /// Leaves its folders as they are, also empty ones: the job goes on without this process.
+    /// Keeps even empty folders on drop, for a job that continues without this process.
     pub(crate) fn keep(&mut self) {
         self.folders.clear();
     }
 
-    /// The id.
     pub(crate) fn job(&self) -> &JobId {
         &self.job
     }
 
-    /// The number in it.
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
 }
 
-impl Drop for Claim {
+impl Drop for JobClaim {
     fn drop(&mut self) {
-        // Refused where there are checkpoints or logs in it, and that is right.
+        // `remove_dir` leaves folders that hold checkpoints or logs, as intended.
         for folder in &self.folders {
-            disown(folder);
+            remove_lone_owner_file(folder);
             let _ = remove_dir(folder);
         }
     }
 }
 
-/// Frees a folder that holds nothing but the mark of its job.
-pub(crate) fn disown(folder: &Path) {
+/// Removes the owner file if the folder holds nothing else.
+pub(crate) fn remove_lone_owner_file(folder: &Path) {
     if std::fs::read_dir(folder).is_ok_and(|entries| entries.count() == 1) {
         let _ = std::fs::remove_file(folder.join(convoy_checkpoint::OWNER_FILE));
     }
 }
 
-/// The largest number that has a folder in one of the roots, which exist; 0 if there is none.
-pub(crate) fn newest(
+/// The largest job number in either folder, or 0. Both folders must exist.
+pub(crate) fn max_number(
     name: &str,
     checkpoint_root: &Path,
     work_dir: &Path,
 ) -> Result<u64, FileError> {
-    Ok(newest_in(name, checkpoint_root)?.max(newest_in(name, work_dir)?))
+    Ok(max_number_in(name, checkpoint_root)?.max(max_number_in(name, work_dir)?))
 }
 
-/// Takes the number after that one and after `floor`, by creating its folders.
+/// Reserves the next number above both [`max_number`] and `floor` by creating its folders.
 pub(crate) fn claim(
     name: &str,
     checkpoint_root: &Path,
     work_dir: &Path,
     floor: u64,
-) -> anyhow::Result<Claim> {
-    let roots = distinct([checkpoint_root, work_dir])?;
-    let mut newest = newest(name, checkpoint_root, work_dir)?.max(floor);
+) -> anyhow::Result<JobClaim> {
+    let roots = distinct_roots([checkpoint_root, work_dir])?;
+    let mut newest = max_number(name, checkpoint_root, work_dir)?.max(floor);
     loop {
         let number = newest.checked_add(1).with_context(|| {
             format!(
@@ -93,7 +91,7 @@ pub(crate) fn claim(
             .context("the name of the job makes no id")?;
         let folders: Vec<_> = roots.iter().map(|root| root.join(job.as_str())).collect();
         if create_all(&folders)? {
-            return Ok(Claim {
+            return Ok(JobClaim {
                 job,
                 number,
                 folders,
@@ -103,44 +101,45 @@ pub(crate) fn claim(
     }
 }
 
-/// The newest run of this name that did not come to its end, or the named one if it did not: it left its coordinator's data.
-pub(crate) fn unfinished(
+/// Returns the first of [`all_unfinished`].
+pub(crate) fn newest_unfinished(
     name: &str,
     work_dir: &Path,
-    named: Option<&JobId>,
-) -> anyhow::Result<Option<Claim>> {
-    Ok(all_unfinished(name, work_dir, named)?.next())
+    requested: Option<&JobId>,
+) -> anyhow::Result<Option<JobClaim>> {
+    Ok(all_unfinished(name, work_dir, requested)?.next())
 }
 
-/// All of them, the newest first.
+/// Returns the runs that still have coordinator data, newest first; only `requested` if given.
 pub(crate) fn all_unfinished(
     name: &str,
     work_dir: &Path,
-    named: Option<&JobId>,
-) -> anyhow::Result<impl Iterator<Item = Claim>> {
+    requested: Option<&JobId>,
+) -> anyhow::Result<impl Iterator<Item = JobClaim>> {
     let runs = runs(name, work_dir)?.into_iter();
-    let wanted = runs.filter(move |(_, job)| named.is_none_or(|named| named == job));
-    let left = wanted.filter(move |(_, job)| coordinator_data(work_dir, job).is_dir());
-    Ok(left.map(|(number, job)| Claim {
+    let matching = runs.filter(move |(_, job)| requested.is_none_or(|requested| requested == job));
+    let unfinished = matching.filter(move |(_, job)| coordinator_data_dir(work_dir, job).is_dir());
+    Ok(unfinished.map(|(number, job)| JobClaim {
         job,
         number,
         folders: Vec::new(),
     }))
 }
 
-/// A run of this name whose coordinator holds its lock.
-pub(crate) fn running(name: &str, work_dir: &Path) -> anyhow::Result<Option<JobId>> {
+/// Returns a run of this name whose coordinator holds its lock.
+pub(crate) fn find_running(name: &str, work_dir: &Path) -> anyhow::Result<Option<JobId>> {
     if !work_dir.is_dir() {
         return Ok(None);
     }
     let is_locked = |job: &JobId| {
-        let lock = File::open(coordinator_data(work_dir, job).join(convoy_coordinator::LOCK_FILE));
+        let lock =
+            File::open(coordinator_data_dir(work_dir, job).join(convoy_coordinator::LOCK_FILE));
         lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
     };
     Ok(newest_first(name, work_dir)?.find(is_locked))
 }
 
-/// All runs of this name that left something, the newest first.
+/// Returns all runs of this name that have a folder, newest first.
 pub(crate) fn newest_first(
     name: &str,
     work_dir: &Path,
@@ -149,21 +148,21 @@ pub(crate) fn newest_first(
     Ok(runs.into_iter().map(|(_, job)| job))
 }
 
-/// The same with their numbers.
+/// Like [`newest_first`], with the job numbers.
 fn runs(name: &str, work_dir: &Path) -> Result<Vec<(u64, JobId)>, FileError> {
     let mut numbers = numbers_in(name, work_dir)?;
-    numbers.sort_unstable_by(|one, other| other.cmp(one));
-    let named = |number| Some((number, JobId::try_from(format!("{name}-{number}")).ok()?));
-    Ok(numbers.into_iter().filter_map(named).collect())
+    numbers.sort_unstable_by(|a, b| b.cmp(a));
+    let with_id = |number| Some((number, JobId::try_from(format!("{name}-{number}")).ok()?));
+    Ok(numbers.into_iter().filter_map(with_id).collect())
 }
 
-/// Where a run's coordinator keeps what it knows of the job, as long as that is not over.
-pub(crate) fn coordinator_data(work_dir: &Path, job: &JobId) -> PathBuf {
+/// The data folder of a run's coordinator, which exists while the run is unfinished.
+pub(crate) fn coordinator_data_dir(work_dir: &Path, job: &JobId) -> PathBuf {
     work_dir.join(job.as_str()).join(COORDINATOR_FOLDER)
 }
 
-/// The roots under their own names, once where both are the same folder.
-fn distinct(roots: [&Path; 2]) -> Result<Vec<PathBuf>, FileError> {
+/// Canonicalizes and deduplicates the roots.
+fn distinct_roots(roots: [&Path; 2]) -> Result<Vec<PathBuf>, FileError> {
     let mut distinct: Vec<PathBuf> = Vec::new();
     for root in roots {
         let root = root
@@ -176,16 +175,16 @@ fn distinct(roots: [&Path; 2]) -> Result<Vec<PathBuf>, FileError> {
     Ok(distinct)
 }
 
-/// Creates all of these folders; false, and none of them, if one is there. So of several runs that start together one gets
-/// them, also where they have only one root in common.
+/// Creates all folders, or none and returns `false` if one exists. Only one of several concurrent
+/// runs succeeds, even if they share just one root.
 fn create_all(folders: &[PathBuf]) -> Result<bool, FileError> {
     for (index, folder) in folders.iter().enumerate() {
         let Err(error) = create_dir(folder) else {
             continue;
         };
-        for own in &folders[..index] {
-            // Made just now, and empty.
-            let _ = remove_dir(own);
+        for created in &folders[..index] {
+            // Roll back; these folders are new and empty.
+            let _ = remove_dir(created);
         }
         return if error.kind() == io::ErrorKind::AlreadyExists {
             Ok(false)
@@ -197,17 +196,17 @@ fn create_all(folders: &[PathBuf]) -> Result<bool, FileError> {
 }
 
 /// The largest number of a folder `NAME-NUMBER`; 0 if there is none.
-fn newest_in(name: &str, root: &Path) -> Result<u64, FileError> {
+fn max_number_in(name: &str, root: &Path) -> Result<u64, FileError> {
     let numbers = numbers_in(name, root)?;
     Ok(numbers.into_iter().max().unwrap_or(0))
 }
 
 /// The numbers of all folders `NAME-NUMBER`.
 fn numbers_in(name: &str, root: &Path) -> Result<Vec<u64>, FileError> {
-    let unreadable = |source| FileError::new("read folder", root, source);
+    let read_error = |source| FileError::new("read folder", root, source);
     let mut numbers = Vec::new();
-    for entry in std::fs::read_dir(root).map_err(unreadable)? {
-        let entry = entry.map_err(unreadable)?.file_name();
+    for entry in std::fs::read_dir(root).map_err(read_error)? {
+        let entry = entry.map_err(read_error)?.file_name();
         let digits = entry
             .to_str()
             .and_then(|entry| entry.strip_prefix(name))
@@ -238,13 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn newest_run_that_left_its_coordinators_data_is_unfinished() {
+    fn finds_newest_run_that_still_has_coordinator_data() {
         let work = tempfile::tempdir().unwrap();
-        let left = |named: Option<&JobId>| {
-            let claim = unfinished("fashion", work.path(), named).unwrap();
+        let find = |requested: Option<&JobId>| {
+            let claim = newest_unfinished("fashion", work.path(), requested).unwrap();
             claim.map(|claim| claim.number())
         };
-        let newest = || left(None);
+        let newest = || find(None);
         assert_eq!(newest(), None);
         create_dir(work.path().join("fashion-1")).unwrap();
         assert_eq!(newest(), None, "it ended in order");
@@ -255,10 +254,10 @@ mod tests {
         create_dir(work.path().join("fashion-10")).unwrap();
         create_dir(work.path().join("fashion-10/coordinator")).unwrap();
         assert_eq!(newest(), Some(10));
-        let named = |job: &str| left(Some(&JobId::try_from(job.to_owned()).unwrap()));
-        assert_eq!(named("fashion-1"), Some(1));
-        assert_eq!(named("fashion-2"), None);
-        assert_eq!(named("other-1"), None);
+        let requested = |job: &str| find(Some(&JobId::try_from(job.to_owned()).unwrap()));
+        assert_eq!(requested("fashion-1"), Some(1));
+        assert_eq!(requested("fashion-2"), None);
+        assert_eq!(requested("other-1"), None);
     }
 
     #[test]
@@ -275,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_that_start_together_and_share_one_folder_get_numbers_of_their_own() {
+    fn concurrent_runs_sharing_one_root_get_distinct_numbers() {
         const RUNS: usize = 8;
         let work = tempfile::tempdir().unwrap();
         for _ in 0..20 {
@@ -289,7 +288,7 @@ mod tests {
                 let runs: Vec<_> = (0..RUNS).map(|_| scope.spawn(run)).collect();
                 runs.into_iter().map(|run| run.join().unwrap()).collect()
             });
-            let mut numbers: Vec<_> = claims.iter().map(Claim::number).collect();
+            let mut numbers: Vec<_> = claims.iter().map(JobClaim::number).collect();
             numbers.sort_unstable();
             numbers.dedup();
             assert_eq!(numbers.len(), RUNS, "{numbers:?}");
@@ -297,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn folder_that_is_taken_leaves_none_of_the_others() {
+    fn create_all_rolls_back_if_a_folder_exists() {
         let roots = tempfile::tempdir().unwrap();
         let folders = ["a", "b"].map(|name| roots.path().join(name));
         create_dir(&folders[1]).unwrap();
@@ -314,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn number_that_none_can_follow_is_told_with_what_to_do() {
+    fn number_overflow_is_an_error_with_a_hint() {
         let (checkpoints, work) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         create_dir(work.path().join(format!("fashion-{}", u64::MAX))).unwrap();
         let error = claim("fashion", checkpoints.path(), work.path(), 0).unwrap_err();

@@ -1,4 +1,4 @@
-//! Workers that may outlive their agent for a moment.
+//! Waits at the end of `convoy run` for worker processes that briefly outlive their agent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,30 +6,31 @@ use std::time::Duration;
 use convoy_proto::v1;
 use tokio::time::{Instant, sleep};
 
-/// Workers die with their agent, by the kernel; it takes milliseconds.
-const LIMIT: Duration = Duration::from_secs(5);
-const PERIOD: Duration = Duration::from_millis(10);
+/// The kernel kills the workers within milliseconds of the agent's exit.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits until no worker of the job runs any more. Usually the agent has reaped them; where the agent was killed the
-/// kernel kills them, and someone else reaps them.
-pub(crate) async fn wait_until_gone(view: &v1::JobView) {
+/// Waits until no worker of the job is running. Usually the agent has reaped them already; if it
+/// was killed, the kernel kills them and another process reaps them.
+pub(crate) async fn wait_for_workers_to_exit(view: &v1::JobView) {
     let mut pids: BTreeSet<u32> = view
         .workers
         .iter()
         .map(|worker| worker.pid)
         .filter(|pid| *pid > 0)
         .collect();
-    let limit = Instant::now() + LIMIT;
-    while Instant::now() < limit {
+    let deadline = Instant::now() + TIMEOUT;
+    while Instant::now() < deadline {
         pids.retain(|pid| is_running(*pid));
         if pids.is_empty() {
             return;
         }
-        sleep(PERIOD).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Neither gone nor a zombie (proc(5), the state follows the name in brackets).
+/// Whether the process exists and is not a zombie. Its state follows the parenthesized name
+/// (proc(5)).
 fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat

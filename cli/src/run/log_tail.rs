@@ -1,4 +1,4 @@
-//! The last lines of a log.
+//! Reads the last lines of a log file, for error messages.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -6,10 +6,10 @@ use std::path::Path;
 
 use convoy_common::limits::{MAX_LAST_LINE_BYTES, MAX_LAST_LINES};
 
-/// Holds the last lines even if all are as long as they may be.
+/// Enough for the maximum number of lines at their maximum length.
 const TAIL_BYTES: u64 = (MAX_LAST_LINES * MAX_LAST_LINE_BYTES) as u64;
 
-/// The last lines of `log`, oldest first; none if it can't be read, since it is only looked at to explain other trouble.
+/// Returns the last lines of `log`, oldest first. Best effort: empty if the file can't be read.
 pub(crate) fn last_lines(log: &Path) -> Vec<String> {
     let text = read_tail(log).unwrap_or_default();
     let lines: Vec<&str> = text
@@ -19,7 +19,7 @@ pub(crate) fn last_lines(log: &Path) -> Vec<String> {
     lines
         .iter()
         .skip(lines.len().saturating_sub(MAX_LAST_LINES))
-        .map(|line| printable(line))
+        .map(|line| sanitize(line))
         .collect()
 }
 
@@ -32,8 +32,8 @@ fn read_tail(log: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Without what could drive the terminal.
-fn printable(line: &str) -> String {
+/// Removes control characters and truncates the line.
+fn sanitize(line: &str) -> String {
     let line: String = line.chars().filter(|c| !c.is_control()).collect();
     let end = (0..=MAX_LAST_LINE_BYTES.min(line.len()))
         .rev()
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_lines_are_taken_from_the_end_and_made_safe() {
+    fn returns_last_lines_without_control_characters() {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("log");
         let text: String = (0..5_000)

@@ -1,4 +1,5 @@
-//! Everything that can be known to be wrong before a process is started.
+//! The checks that `convoy run` makes before it starts any process, and the validated settings that
+//! they produce.
 
 use std::env::current_dir;
 use std::net::SocketAddr;
@@ -11,73 +12,78 @@ use convoy_cli::spec_file::{self, PinnedNetwork, Workload};
 use convoy_common::ids::JobId;
 use convoy_common::spec::{JobSpec, check_message_size};
 
-use super::job_number::{self, Claim};
+use super::job_number::{self, JobClaim};
 use crate::arguments::RunArguments;
-use crate::shards::{self, Known, Workers};
+use crate::shards::{self, ShardContext, TargetWorkers};
 use crate::starting_weights;
 
-/// What a run has, however many workers and whichever number it gets.
-pub(crate) struct Setup {
+/// The settings of a run that don't depend on its worker count or job number.
+pub(crate) struct RunSetup {
     /// With absolute paths.
     pub(crate) spec: JobSpec,
-    /// The same as it travels, with relative paths as they are written: then its folder may be moved, and the run still goes on.
+    /// The spec as submitted. Paths stay relative, so the run can be resumed after its folder is
+    /// moved.
     pub(crate) spec_json: String,
-    /// From where these start. Absolute.
-    pub(crate) specs_from: PathBuf,
-    /// How much there is to do.
+    /// The absolute folder against which relative paths are resolved.
+    pub(crate) spec_dir: PathBuf,
     pub(crate) workload: Workload,
-    /// What the weights start from, if that is a file.
-    pub(crate) weights: Option<String>,
-    /// Set if the job has a network of the user's own.
+    /// Describes the network file and starting weights, if any.
+    pub(crate) weights_summary: Option<String>,
+    /// Set if the job has a custom network.
     pub(crate) network: Option<PinnedNetwork>,
     pub(crate) opens_dashboard: bool,
     /// From `--pause-after-epoch`.
     pub(crate) pause_step: Option<u64>,
     pub(crate) listen: SocketAddr,
-    /// Whom the coordinator lets in.
+    /// How the coordinator authenticates clients.
     pub(crate) access: Access,
-    /// Absolute.
+    /// Absolute path of the key file.
     pub(crate) cluster_key: Option<PathBuf>,
     /// The working directory.
     pub(crate) folder: PathBuf,
-    /// Absolute; writable.
+    /// An absolute path, checked to be writable.
     pub(crate) work_dir: PathBuf,
     pub(crate) agent_binary: PathBuf,
 }
 
-impl Setup {
-    /// Takes a number that no run has here, above `floor`.
-    pub(super) fn claim_after(&self, floor: u64) -> anyhow::Result<Claim> {
+impl RunSetup {
+    /// Reserves an unused job number above `floor`.
+    pub(super) fn claim_after(&self, floor: u64) -> anyhow::Result<JobClaim> {
         let checkpoints = &self.spec.checkpoints.folder;
         job_number::claim(&self.spec.name, checkpoints, &self.work_dir, floor)
     }
 }
 
-/// A run that can start as far as that can be told.
-pub(crate) struct Checked {
-    pub(crate) setup: Setup,
+/// A run that has passed all checks and has a job id.
+pub(crate) struct PreparedRun {
+    pub(crate) setup: RunSetup,
     pub(crate) workers: u32,
-    /// Whether each has a GPU.
+    /// Whether each worker has a GPU.
     pub(crate) gpus: bool,
-    /// The number that makes the job's id one that no earlier run has, or that of the run that is resumed.
-    pub(crate) claim: Claim,
-    /// Whether a run that was interrupted or killed goes on.
+    /// A newly reserved job number, or that of the resumed run.
+    pub(crate) claim: JobClaim,
+    /// Whether this resumes an earlier run.
     pub(crate) resumes: bool,
-    /// Whether it may begin anew where there is nothing to go on with.
-    pub(crate) may_start: bool,
+    /// Whether to start over if there is nothing to resume (`--resume-or-start`).
+    pub(crate) may_start_over: bool,
     /// A run that could be resumed instead.
     unfinished: Option<JobId>,
 }
 
-impl Checked {
-    pub(super) fn new(setup: Setup, claim: Claim, workers: Workers, resumes: bool) -> Self {
+impl PreparedRun {
+    pub(super) fn new(
+        setup: RunSetup,
+        claim: JobClaim,
+        workers: TargetWorkers,
+        resumes: bool,
+    ) -> Self {
         Self {
             setup,
             workers: workers.count,
             gpus: workers.on_gpus,
             claim,
             resumes,
-            may_start: false,
+            may_start_over: false,
             unfinished: None,
         }
     }
@@ -87,23 +93,24 @@ impl Checked {
         self.claim.job()
     }
 
-    /// Takes a new number, so that it is a new run.
-    pub(crate) fn begin_anew(&mut self) -> anyhow::Result<()> {
+    /// Turns this into a new run with a new job number.
+    pub(crate) fn start_over(&mut self) -> anyhow::Result<()> {
         self.claim = self.setup.claim_after(0)?;
         self.resumes = false;
         Ok(())
     }
 }
 
-/// A run on this machine alone.
-pub(crate) fn check(arguments: &RunArguments, workers: u32) -> anyhow::Result<Checked> {
+/// Prepares a single-node run.
+pub(crate) fn check(arguments: &RunArguments, workers: u32) -> anyhow::Result<PreparedRun> {
     let setup = inspect(arguments, Some(workers))?;
-    let named = arguments.resume.as_ref().and_then(Option::as_ref);
-    let unfinished = job_number::unfinished(&setup.spec.name, &setup.work_dir, named)?;
+    let requested_job = arguments.resume.as_ref().and_then(Option::as_ref);
+    let unfinished =
+        job_number::newest_unfinished(&setup.spec.name, &setup.work_dir, requested_job)?;
     let resumes = arguments.resume.is_some() || (arguments.resume_or_start && unfinished.is_some());
     let (claim, unfinished) = if resumes {
         (
-            unfinished.ok_or_else(|| nothing_to_resume(named, &setup))?,
+            unfinished.ok_or_else(|| nothing_to_resume(requested_job, &setup))?,
             None,
         )
     } else {
@@ -112,32 +119,32 @@ pub(crate) fn check(arguments: &RunArguments, workers: u32) -> anyhow::Result<Ch
             unfinished.map(|unfinished| unfinished.job().clone()),
         )
     };
-    let workers = Workers {
+    let workers = TargetWorkers {
         count: workers,
         on_gpus: arguments.gpus,
     };
-    Ok(Checked {
-        may_start: arguments.resume_or_start,
+    Ok(PreparedRun {
+        may_start_over: arguments.resume_or_start,
         unfinished,
-        ..Checked::new(setup, claim, workers, resumes)
+        ..PreparedRun::new(setup, claim, workers, resumes)
     })
 }
 
 /// Checks spec, data, folders and binaries, and the number of workers if that is known.
-pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow::Result<Setup> {
+pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow::Result<RunSetup> {
     let cluster_key = arguments.cluster_key.as_deref();
     let access = Access::open(cluster_key, arguments.insecure)?;
     access.check_listen(arguments.listen.ip())?;
-    let mut as_written: JobSpec = arguments.spec.read(&arguments.place())?;
-    workers.map_or(Ok(()), |workers| as_written.check_workers(workers))?;
-    let specs_from = arguments.spec.folder()?;
-    let mut spec = as_written.clone();
-    spec.resolve_paths(&specs_from);
+    let mut original_spec: JobSpec = arguments.spec.read(&arguments.job_location())?;
+    workers.map_or(Ok(()), |workers| original_spec.check_workers(workers))?;
+    let spec_dir = arguments.spec.folder()?;
+    let mut spec = original_spec.clone();
+    spec.resolve_paths(&spec_dir);
     let workload = spec_file::check_data(&spec, !arguments.may_resume())?;
-    let weights = starting_weights::check(&spec, &workload)?;
-    let network = spec_file::pin_network(&mut as_written, &specs_from)?;
-    spec.model.file.clone_from(&as_written.model.file);
-    let spec_json = as_written.to_json()?;
+    let weights_summary = starting_weights::check(&spec, &workload)?;
+    let network = spec_file::pin_network(&mut original_spec, &spec_dir)?;
+    spec.model.file.clone_from(&original_spec.model.file);
+    let spec_json = original_spec.to_json()?;
     check_message_size(&spec_json, workers.unwrap_or(1))?;
     let checkpoints = &spec.checkpoints.folder;
     convoy_files::probe_writable(checkpoints).context("checkpoints.folder can't be written to")?;
@@ -148,13 +155,13 @@ pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow:
     let pause_epoch = arguments
         .pause_after_epoch
         .filter(|epoch| *epoch < spec.training.epochs);
-    Ok(Setup {
+    Ok(RunSetup {
         pause_step: pause_epoch.map(|epoch| u64::from(epoch) * workload.plan.steps()),
         spec,
         spec_json,
-        specs_from,
+        spec_dir,
         workload,
-        weights,
+        weights_summary,
         network,
         listen: arguments.listen,
         access,
@@ -169,38 +176,38 @@ pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow:
     })
 }
 
-pub(super) fn nothing_to_resume(named: Option<&JobId>, setup: &Setup) -> anyhow::Error {
+pub(super) fn nothing_to_resume(requested_job: Option<&JobId>, setup: &RunSetup) -> anyhow::Error {
     let (name, folder) = (&setup.spec.name, setup.work_dir.display());
-    let why = match named {
+    let reason = match requested_job {
         Some(job) => format!("job {job} in {folder} came to its end, or is none of {name:?}"),
         None => format!("all runs of {name:?} in {folder} came to their ends, or there is none"),
     };
-    anyhow!("there is nothing to resume: {why}; leave out --resume to start over")
+    anyhow!("there is nothing to resume: {reason}; leave out --resume to start over")
 }
 
-pub(super) fn other_spec(job: &JobId) -> String {
+pub(super) fn spec_mismatch_message(job: &JobId) -> String {
     format!(
         "job {job} can't be resumed: it began with another spec than this one; undo the changes, name the run of this spec with --resume=JOB, or continue with the changes by `convoy fork {job} --set KEY=VALUE`"
     )
 }
 
-/// What is going to happen, in two or three lines.
-pub(crate) fn summary(checked: &Checked) -> Vec<String> {
-    let Setup {
+/// Returns the lines that describe the run before it starts.
+pub(crate) fn summary(prepared: &PreparedRun) -> Vec<String> {
+    let RunSetup {
         spec,
         workload,
-        weights,
+        weights_summary,
         ..
-    } = &checked.setup;
-    let workers = Workers {
-        count: checked.workers,
-        on_gpus: checked.gpus,
+    } = &prepared.setup;
+    let workers = TargetWorkers {
+        count: prepared.workers,
+        on_gpus: prepared.gpus,
     };
     let steps = workload.plan.steps() * u64::from(spec.training.epochs);
     let mut lines = vec![
         format!(
             "job {}: {} for {} ({} of {} images)",
-            checked.job(),
+            prepared.job(),
             count(u64::from(workers.count), "worker"),
             count(u64::from(spec.training.epochs), "epoch"),
             count(steps, "step"),
@@ -209,11 +216,11 @@ pub(crate) fn summary(checked: &Checked) -> Vec<String> {
         format!("data: {} images", workload.describe_splits()),
     ];
     lines.extend(workload.notes.clone());
-    lines.extend(weights.clone());
-    // The spec of a run that goes on can't be changed.
-    let small_shards = shards::warning(spec, Known::from_workload(workload), workers);
-    lines.extend(small_shards.filter(|_| !checked.resumes));
-    if let Some(job) = &checked.unfinished {
+    lines.extend(weights_summary.clone());
+    // Skip the advice for a resumed run, whose spec can't be changed.
+    let small_shards = shards::warning(spec, ShardContext::from_workload(workload), workers);
+    lines.extend(small_shards.filter(|_| !prepared.resumes));
+    if let Some(job) = &prepared.unfinished {
         lines.push(format!(
             "job {job} did not finish: unless its run still goes on, --resume={job} continues it"
         ));

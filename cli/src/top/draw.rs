@@ -1,11 +1,11 @@
-//! Puts what is shown into a frame, whatever its size.
+//! Renders the screen of `convoy top` at any terminal size.
 
-mod ink;
+mod heights;
 mod lists;
-mod room;
 mod sparkline;
 #[cfg(test)]
 mod tests;
+mod theme;
 
 use convoy_cli::formatting::one_line;
 use convoy_cli::timestamps::utc;
@@ -14,11 +14,11 @@ use ratatui::layout::{Constraint, Flex, Layout, Rect};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Clear, Padding, Paragraph, Wrap};
 
-use super::state::{Dialog, Top};
-use crate::commands::describe::progress;
-use ink::Ink;
+use super::state::{Dialog, TopState};
+use crate::commands::describe::format_progress;
+use theme::Theme;
 
-const KEYS: &str =
+const KEY_HINTS: &str =
     " q quit   \u{2191}\u{2193} move   tab next list   enter look at   c cancel job   ? help";
 
 const HELP: &str = "\
@@ -31,15 +31,15 @@ q, escape                leave
 STEP MS is what a step takes of a worker itself, WAITING MS what it then waits for others. \
 Who takes much longer for a data shard than the others is marked as SLOW.";
 
-/// Draws all of it. Lists remember how far they were scrolled.
-pub(super) fn draw(top: &mut Top, frame: &mut Frame<'_>) {
-    let ink = Ink::new(top.is_coloured);
-    let wanted = [
-        top.nodes.all().len(),
-        top.jobs.all().len(),
-        top.workers.all().len(),
+/// Draws one frame. `top` is mutable because the lists store their scroll offsets.
+pub(super) fn draw(top: &mut TopState, frame: &mut Frame<'_>) {
+    let theme = Theme::new(top.is_coloured);
+    let row_counts = [
+        top.nodes.items().len(),
+        top.jobs.items().len(),
+        top.workers.items().len(),
     ];
-    let [nodes, jobs, workers] = room::shared(frame.area().height, wanted);
+    let [nodes, jobs, workers] = heights::allocate(frame.area().height, row_counts);
     let [head, nodes, jobs, job, workers, events, keys] = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(nodes),
@@ -50,97 +50,97 @@ pub(super) fn draw(top: &mut Top, frame: &mut Frame<'_>) {
         Constraint::Length(1),
     ])
     .areas(frame.area());
-    frame.render_widget(headline(top, ink, head.width), head);
-    lists::nodes(top, ink, frame, nodes);
-    lists::jobs(top, ink, frame, jobs);
-    frame.render_widget(Line::from(job_line(top)).style(ink.title()), job);
-    lists::workers(top, ink, frame, workers);
-    lists::events(top, ink, frame, events);
-    frame.render_widget(Line::from(KEYS).style(ink.quiet()), keys);
+    frame.render_widget(headline(top, theme, head.width), head);
+    lists::nodes(top, theme, frame, nodes);
+    lists::jobs(top, theme, frame, jobs);
+    frame.render_widget(Line::from(job_line(top)).style(theme.title()), job);
+    lists::workers(top, theme, frame, workers);
+    lists::events(top, theme, frame, events);
+    frame.render_widget(Line::from(KEY_HINTS).style(theme.dim()), keys);
     if let Some(dialog) = &top.dialog {
-        ask(dialog, frame);
+        draw_dialog(dialog, frame);
     }
 }
 
-/// Who leads and how full the cluster is, with the time at its end; or why nobody answers.
-fn headline(top: &Top, ink: Ink, width: u16) -> Line<'static> {
-    if let Some(why) = &top.silence {
-        return Line::from(format!(" NO ANSWER: {why}")).style(ink.bad());
+/// The top line: leader, slot usage and time, or the connection error.
+fn headline(top: &TopState, theme: Theme, width: u16) -> Line<'static> {
+    if let Some(reason) = &top.connection_error {
+        return Line::from(format!(" NO ANSWER: {reason}")).style(theme.error());
     }
-    let leads = match &top.cluster {
+    let leader_status = match &top.cluster {
         None => "asking the coordinators".to_owned(),
         Some(cluster) => match cluster.leader {
             Some(leader) => {
-                let all = cluster.coordinators.len();
-                format!("coordinator {leader} leads, {all} in all")
+                let total = cluster.coordinators.len();
+                format!("coordinator {leader} leads, {total} in all")
             }
             None => cluster.health.clone(),
         },
     };
-    let nodes = top.nodes.all().iter();
-    let (held, slots) = nodes.fold((0, 0), |(held, slots), node| {
-        (held + node.used.len(), slots + node.slots)
+    let nodes = top.nodes.items().iter();
+    let (used, slots) = nodes.fold((0, 0), |(used, slots), node| {
+        (used + node.used.len(), slots + node.slots)
     });
-    let by_user = convoy_cli::queue::slots_by_user(top.jobs.all());
+    let by_user = convoy_cli::queue::slots_by_user(top.jobs.items());
     let by_user = by_user.map_or_else(String::new, |users| format!(": {users}"));
-    let text = format!(" convoy top   {leads}   {held} of {slots} slots held{by_user}");
-    let moment = utc(top.now_unix_ms);
-    // Of the moment only the time of day.
-    let time = moment.get(11..).unwrap_or_default().to_owned();
-    let room = usize::from(width).saturating_sub(time.len() + 1);
+    let text = format!(" convoy top   {leader_status}   {used} of {slots} slots held{by_user}");
+    let timestamp = utc(top.now_unix_ms);
+    // Keep only the time of day.
+    let time = timestamp.get(11..).unwrap_or_default().to_owned();
+    let text_width = usize::from(width).saturating_sub(time.len() + 1);
     Line::from(vec![
-        Span::raw(format!("{text:<room$.room$}")),
+        Span::raw(format!("{text:<text_width$.text_width$}")),
         Span::raw(time),
     ])
-    .style(ink.title())
+    .style(theme.title())
 }
 
-/// How the job is that is looked at.
-fn job_line(top: &Top) -> String {
+/// The status line of the watched job.
+fn job_line(top: &TopState) -> String {
     let Some(job) = &top.job else {
         return " no job is looked at".to_owned();
     };
     let (id, state) = (&job.job, job.state);
     let text = match job.progress.as_ref().filter(|_| !state.has_ended()) {
-        Some(known) => progress(known),
+        Some(job_progress) => format_progress(job_progress),
         None => one_line(&job.reason),
     };
-    // Some reasons begin with the state themselves.
+    // Some reasons already start with the state.
     match text.starts_with(&state.to_string()) {
         true => format!(" {id} {text}"),
         false => format!(" {id} {state}: {text}"),
     }
 }
 
-fn ask(dialog: &Dialog, frame: &mut Frame<'_>) {
+fn draw_dialog(dialog: &Dialog, frame: &mut Frame<'_>) {
     let (title, text) = match dialog {
         Dialog::Help => (" help ", HELP.to_owned()),
         Dialog::Cancel(job) => {
-            let question = format!(
+            let prompt = format!(
                 "Cancel job {job}? It can't be taken back.\n\ny: cancel it   any other key: leave it as it is"
             );
-            (" cancel ", question)
+            (" cancel ", prompt)
         }
         Dialog::Text(text) => (" any key closes this ", text.clone()),
     };
-    let area = middle(frame.area(), &text);
+    let area = centered_area(frame.area(), &text);
     let block = Block::bordered()
         .title(title)
         .padding(Padding::horizontal(1));
-    let words = Paragraph::new(text).wrap(Wrap { trim: false }).block(block);
+    let paragraph = Paragraph::new(text).wrap(Wrap { trim: false }).block(block);
     frame.render_widget(Clear, area);
-    frame.render_widget(words, area);
+    frame.render_widget(paragraph, area);
 }
 
-/// Room for a text in the middle, as far as there is some.
-fn middle(area: Rect, text: &str) -> Rect {
+/// Returns a centered rectangle that fits `text`, limited to `area`.
+fn centered_area(area: Rect, text: &str) -> Rect {
     /// Longer lines are hard to read.
-    const MOST_COLUMNS: u16 = 76;
-    /// Of the border and its padding.
-    const AROUND: u16 = 4;
-    let width = area.width.min(MOST_COLUMNS);
-    let inner = usize::from(width.saturating_sub(AROUND)).max(1);
-    // Words that don't fit break a line early, at most once in each.
+    const MAX_WIDTH: u16 = 76;
+    /// Border and padding on both sides.
+    const BORDER_WIDTH: u16 = 4;
+    let width = area.width.min(MAX_WIDTH);
+    let inner = usize::from(width.saturating_sub(BORDER_WIDTH)).max(1);
+    // Allow extra lines, because word wrapping breaks lines early.
     let lines = text.lines().map(|line| {
         line.chars().count().div_ceil(inner).max(1) + line.chars().count() / (2 * inner)
     });

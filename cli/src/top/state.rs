@@ -1,6 +1,6 @@
-//! All that is shown, and what keys and news do to it.
+//! The UI state of `convoy top`, and how key presses and cluster updates change it. Does no I/O.
 
-mod lines;
+mod cursor_list;
 #[cfg(test)]
 mod tests;
 
@@ -9,42 +9,41 @@ use std::collections::{BTreeMap, VecDeque};
 use convoy_status::{Cluster, Event, Job, JobSummary, Node, StepTimes, Worker};
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-use super::news::News;
-pub(super) use lines::Lines;
+use super::updates::Update;
+pub(super) use cursor_list::CursorList;
 
-/// Of older steps a line has no room.
-const MAX_TIMES: usize = 120;
+/// Step times kept per worker; more would not fit on a line.
+const MAX_STEP_TIMES: usize = 120;
 
-/// Older events are left to `convoy events`.
+/// `convoy events` shows older events.
 const MAX_EVENTS: usize = 500;
 
-/// Lines that a page goes on by.
-const PAGE: isize = 10;
+/// Rows moved by page up and page down.
+const PAGE_ROWS: isize = 10;
 
-/// What is shown.
 #[derive(Debug, Default)]
-pub(super) struct Top {
+pub(super) struct TopState {
     pub(super) is_coloured: bool,
     pub(super) now_unix_ms: u64,
     pub(super) cluster: Option<Cluster>,
-    pub(super) nodes: Lines<Node>,
-    pub(super) jobs: Lines<JobSummary>,
-    /// The job that is looked at, as it was told last.
+    pub(super) nodes: CursorList<Node>,
+    pub(super) jobs: CursorList<JobSummary>,
+    /// The latest state of the watched job.
     pub(super) job: Option<Job>,
-    pub(super) workers: Lines<Worker>,
-    /// Own time of the newest steps in ms, without waiting for others, by worker and life.
-    pub(super) times: BTreeMap<(u32, u64), VecDeque<f64>>,
+    pub(super) workers: CursorList<Worker>,
+    /// Recent step times in ms, excluding waits for other workers, by worker id and incarnation.
+    pub(super) step_times: BTreeMap<(u32, u64), VecDeque<f64>>,
     /// Newest first.
-    pub(super) events: Lines<Event>,
+    pub(super) events: CursorList<Event>,
     pub(super) focus: Pane,
     pub(super) dialog: Option<Dialog>,
-    /// Why nobody answers.
-    pub(super) silence: Option<String>,
-    /// Id of the job that is looked at.
-    looked_at: Option<String>,
+    /// Set while the cluster is unreachable.
+    pub(super) connection_error: Option<String>,
+    /// The id of the job whose workers are shown.
+    watched_job: Option<String>,
 }
 
-/// A list, of which one has the cursor.
+/// The tables that can have the focus.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Pane {
     Nodes,
@@ -54,59 +53,58 @@ pub(super) enum Pane {
     Events,
 }
 
-/// Something in front of everything else.
+/// A modal dialog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Dialog {
     Help,
-    /// Whether this job is to be cancelled.
+    /// Requests confirmation to cancel this job.
     Cancel(String),
-    /// All of something that has no room in its line.
+    /// A message, or the full text of a row.
     Text(String),
 }
 
-/// What somebody wants that the state can't do by itself.
+/// A side effect that the event loop must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
-    Leave,
-    /// To be told about this job.
+pub(super) enum Action {
+    Quit,
+    /// Subscribe to updates of this job.
     Watch(String),
     Cancel(String),
 }
 
-/// What a key says.
-enum Meaning {
-    Leave,
+enum KeyCommand {
+    Quit,
     Help,
     Cancel,
-    /// The cursor, by so many lines.
+    /// Move the cursor by this many rows.
     Move(isize),
-    NextList,
-    ListBefore,
+    NextPane,
+    PreviousPane,
     Open,
 }
 
-const KEYS: [(KeyCode, Meaning); 18] = [
-    (KeyCode::Char('q'), Meaning::Leave),
-    (KeyCode::Esc, Meaning::Leave),
-    (KeyCode::Char('?'), Meaning::Help),
-    (KeyCode::F(1), Meaning::Help),
-    (KeyCode::Char('c'), Meaning::Cancel),
-    (KeyCode::Up, Meaning::Move(-1)),
-    (KeyCode::Char('k'), Meaning::Move(-1)),
-    (KeyCode::Down, Meaning::Move(1)),
-    (KeyCode::Char('j'), Meaning::Move(1)),
-    (KeyCode::PageUp, Meaning::Move(-PAGE)),
-    (KeyCode::PageDown, Meaning::Move(PAGE)),
-    (KeyCode::Home, Meaning::Move(isize::MIN)),
-    (KeyCode::End, Meaning::Move(isize::MAX)),
-    (KeyCode::Tab, Meaning::NextList),
-    (KeyCode::Right, Meaning::NextList),
-    (KeyCode::BackTab, Meaning::ListBefore),
-    (KeyCode::Left, Meaning::ListBefore),
-    (KeyCode::Enter, Meaning::Open),
+const KEY_BINDINGS: [(KeyCode, KeyCommand); 18] = [
+    (KeyCode::Char('q'), KeyCommand::Quit),
+    (KeyCode::Esc, KeyCommand::Quit),
+    (KeyCode::Char('?'), KeyCommand::Help),
+    (KeyCode::F(1), KeyCommand::Help),
+    (KeyCode::Char('c'), KeyCommand::Cancel),
+    (KeyCode::Up, KeyCommand::Move(-1)),
+    (KeyCode::Char('k'), KeyCommand::Move(-1)),
+    (KeyCode::Down, KeyCommand::Move(1)),
+    (KeyCode::Char('j'), KeyCommand::Move(1)),
+    (KeyCode::PageUp, KeyCommand::Move(-PAGE_ROWS)),
+    (KeyCode::PageDown, KeyCommand::Move(PAGE_ROWS)),
+    (KeyCode::Home, KeyCommand::Move(isize::MIN)),
+    (KeyCode::End, KeyCommand::Move(isize::MAX)),
+    (KeyCode::Tab, KeyCommand::NextPane),
+    (KeyCode::Right, KeyCommand::NextPane),
+    (KeyCode::BackTab, KeyCommand::PreviousPane),
+    (KeyCode::Left, KeyCommand::PreviousPane),
+    (KeyCode::Enter, KeyCommand::Open),
 ];
 
-impl Top {
+impl TopState {
     pub(super) fn new(is_coloured: bool) -> Self {
         Self {
             is_coloured,
@@ -114,126 +112,125 @@ impl Top {
         }
     }
 
-    /// Shows the workers of this job.
-    pub(super) fn look_at(&mut self, job: String) -> Wish {
+    /// Switches the workers pane to this job.
+    pub(super) fn watch_job(&mut self, job: String) -> Action {
         self.job = None;
-        self.workers = Lines::default();
-        self.times.clear();
-        self.looked_at = Some(job.clone());
-        Wish::Watch(job)
+        self.workers = CursorList::default();
+        self.step_times.clear();
+        self.watched_job = Some(job.clone());
+        Action::Watch(job)
     }
 
-    /// Takes up what the cluster says.
-    pub(super) fn hear(&mut self, news: News) -> Option<Wish> {
-        match news {
-            News::Cluster(cluster) => self.cluster = Some(cluster),
-            News::Lists { nodes, jobs } => {
-                self.silence = None;
+    pub(super) fn on_update(&mut self, update: Update) -> Option<Action> {
+        match update {
+            Update::Cluster(cluster) => self.cluster = Some(cluster),
+            Update::Lists { nodes, jobs } => {
+                self.connection_error = None;
                 self.nodes.replace(nodes, |node| node.node.clone());
                 self.jobs.replace(jobs, |job| job.job.clone());
-                let first = self.jobs.all().first().map(|job| job.job.clone());
+                let first = self.jobs.items().first().map(|job| job.job.clone());
                 return first
-                    .filter(|_| self.looked_at.is_none())
-                    .map(|first| self.look_at(first));
+                    .filter(|_| self.watched_job.is_none())
+                    .map(|first| self.watch_job(first));
             }
-            News::Job(job) => self.hear_of_job(*job),
-            News::Events(events) => {
+            Update::Job(job) => self.on_job_update(*job),
+            Update::Events(events) => {
                 let newest_first = events.into_iter().rev();
-                let known = self.events.all().iter().cloned();
-                let events = newest_first.chain(known).take(MAX_EVENTS).collect();
-                let at_newest = self.events.at() == 0;
+                let history = self.events.items().iter().cloned();
+                let events = newest_first.chain(history).take(MAX_EVENTS).collect();
+                let at_newest = self.events.cursor() == 0;
                 self.events.replace(events, |event| event.number);
                 if at_newest {
-                    self.events.go_by(isize::MIN);
+                    self.events.move_cursor(isize::MIN);
                 }
             }
-            News::Silence(why) => self.silence = Some(why),
-            News::Said(text) => self.dialog = Some(Dialog::Text(text)),
+            Update::Unreachable(reason) => self.connection_error = Some(reason),
+            Update::Message(text) => self.dialog = Some(Dialog::Text(text)),
         }
         None
     }
 
-    fn hear_of_job(&mut self, mut job: Job) {
-        // The last word about another one may have been on its way.
-        if self.looked_at.as_deref() != Some(&job.job) {
+    fn on_job_update(&mut self, mut job: Job) {
+        // An update for the previously watched job may still have been in flight.
+        if self.watched_job.as_deref() != Some(&job.job) {
             return;
         }
-        let life = |worker: &Worker| (worker.worker, worker.incarnation);
+        let worker_key = |worker: &Worker| (worker.worker, worker.incarnation);
         for worker in &job.workers {
-            let Some(own_ms) = own_ms(worker) else {
+            let Some(busy_ms) = busy_ms(worker) else {
                 continue;
             };
-            let known = self.times.entry(life(worker)).or_default();
-            known.push_back(own_ms);
-            if known.len() > MAX_TIMES {
-                known.pop_front();
+            let history = self.step_times.entry(worker_key(worker)).or_default();
+            history.push_back(busy_ms);
+            if history.len() > MAX_STEP_TIMES {
+                history.pop_front();
             }
         }
-        self.times
-            .retain(|of, _| job.workers.iter().any(|worker| life(worker) == *of));
-        self.workers.replace(std::mem::take(&mut job.workers), life);
+        self.step_times
+            .retain(|key, _| job.workers.iter().any(|worker| worker_key(worker) == *key));
+        self.workers
+            .replace(std::mem::take(&mut job.workers), worker_key);
         self.job = Some(job);
     }
 
-    /// Does what a key says.
-    pub(super) fn press(&mut self, key: KeyEvent) -> Option<Wish> {
+    pub(super) fn on_key(&mut self, key: KeyEvent) -> Option<Action> {
         let is_control = key.modifiers.contains(KeyModifiers::CONTROL);
         if is_control && key.code == KeyCode::Char('c') {
-            return Some(Wish::Leave);
+            return Some(Action::Quit);
         }
         if let Some(dialog) = self.dialog.take() {
-            // Any key closes what is only to be read; a job is cancelled by one alone.
+            // Any key closes a dialog; only `y` confirms a cancellation.
             let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y'));
             return match dialog {
-                Dialog::Cancel(job) if is_yes => Some(Wish::Cancel(job)),
+                Dialog::Cancel(job) if is_yes => Some(Action::Cancel(job)),
                 Dialog::Cancel(_) | Dialog::Help | Dialog::Text(_) => None,
             };
         }
-        let (_, meaning) = KEYS.iter().find(|(code, _)| *code == key.code)?;
-        match meaning {
-            Meaning::Leave => return Some(Wish::Leave),
-            Meaning::Help => self.dialog = Some(Dialog::Help),
-            Meaning::Cancel => self.dialog = self.job_meant().map(Dialog::Cancel),
-            Meaning::Move(lines) => self.go_by(*lines),
-            Meaning::NextList => self.focus = self.focus.next(),
-            Meaning::ListBefore => self.focus = self.focus.next().next().next(),
-            Meaning::Open => return self.open(),
+        let (_, command) = KEY_BINDINGS.iter().find(|(code, _)| *code == key.code)?;
+        match command {
+            KeyCommand::Quit => return Some(Action::Quit),
+            KeyCommand::Help => self.dialog = Some(Dialog::Help),
+            KeyCommand::Cancel => self.dialog = self.job_to_cancel().map(Dialog::Cancel),
+            KeyCommand::Move(rows) => self.move_cursor(*rows),
+            KeyCommand::NextPane => self.focus = self.focus.next(),
+            KeyCommand::PreviousPane => self.focus = self.focus.next().next().next(),
+            KeyCommand::Open => return self.open_selected(),
         }
         None
     }
 
-    /// Cancelling means the job under the cursor, or from other lists the one that is looked at.
-    fn job_meant(&self) -> Option<String> {
-        let under_cursor = self.jobs.chosen().map(|job| job.job.clone());
+    /// The selected job if the jobs pane has the focus, otherwise the watched job.
+    fn job_to_cancel(&self) -> Option<String> {
+        let under_cursor = self.jobs.selected().map(|job| job.job.clone());
         match self.focus {
             Pane::Jobs => under_cursor,
-            Pane::Nodes | Pane::Workers | Pane::Events => self.looked_at.clone(),
+            Pane::Nodes | Pane::Workers | Pane::Events => self.watched_job.clone(),
         }
     }
 
-    fn go_by(&mut self, lines: isize) {
+    fn move_cursor(&mut self, rows: isize) {
         match self.focus {
-            Pane::Nodes => self.nodes.go_by(lines),
-            Pane::Jobs => self.jobs.go_by(lines),
-            Pane::Workers => self.workers.go_by(lines),
-            Pane::Events => self.events.go_by(lines),
+            Pane::Nodes => self.nodes.move_cursor(rows),
+            Pane::Jobs => self.jobs.move_cursor(rows),
+            Pane::Workers => self.workers.move_cursor(rows),
+            Pane::Events => self.events.move_cursor(rows),
         }
     }
 
-    /// Shows the workers of a job; of anything else all that there is to read.
-    fn open(&mut self) -> Option<Wish> {
+    /// Watches the selected job or, in other panes, shows the selected row in full.
+    fn open_selected(&mut self) -> Option<Action> {
         let text = match self.focus {
             Pane::Jobs => {
-                let job = self.jobs.chosen()?.job.clone();
-                return Some(self.look_at(job));
+                let job = self.jobs.selected()?.job.clone();
+                return Some(self.watch_job(job));
             }
             Pane::Nodes => {
-                let node = self.nodes.chosen()?;
+                let node = self.nodes.selected()?;
                 format!("node {} ({}): {}", node.node, node.address, node.reason)
             }
-            Pane::Workers => worker_text(self.workers.chosen()?),
+            Pane::Workers => worker_text(self.workers.selected()?),
             Pane::Events => {
-                let event = self.events.chosen()?;
+                let event = self.events.selected()?;
                 format!("event {}: {}", event.number, event.text)
             }
         };
@@ -253,11 +250,11 @@ impl Pane {
     }
 }
 
-/// What a step takes of a worker itself: who waits for others is not slow. Builds that don't say where its time went tell how long it
-/// computes for each of its data shards.
-fn own_ms(worker: &Worker) -> Option<f64> {
-    let told = worker.step_times.as_ref();
-    let told = told.map(|times| {
+/// A worker's time per step, excluding waits for others. Older builds report no breakdown, so their
+/// time per data shard is used.
+fn busy_ms(worker: &Worker) -> Option<f64> {
+    let reported = worker.step_times.as_ref();
+    let reported = reported.map(|times| {
         let StepTimes {
             data_ms,
             forward_ms,
@@ -267,7 +264,7 @@ fn own_ms(worker: &Worker) -> Option<f64> {
         } = times;
         data_ms + forward_ms + backward_ms + update_ms
     });
-    told.or_else(|| Some(worker.shard_ms? * worker.shards.len() as f64))
+    reported.or_else(|| Some(worker.shard_ms? * worker.shards.len() as f64))
 }
 
 fn worker_text(worker: &Worker) -> String {

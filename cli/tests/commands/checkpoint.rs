@@ -1,4 +1,4 @@
-//! `convoy checkpoint export` and `convoy checkpoint show`.
+//! Tests of `convoy checkpoint export` and `convoy checkpoint show`.
 #![allow(
     clippy::unwrap_used,
     reason = "helpers of tests; clippy's allowance reaches only test functions"
@@ -14,9 +14,10 @@ use convoy_checkpoint::{
 };
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
 
-use crate::fixture::Place;
+use crate::fixture::TestDir;
 
-/// A checkpoint of one rank with one parameter and one optimizer tensor; returns the folder of its job.
+/// Writes a single-rank checkpoint with one parameter and one optimizer tensor. Returns the job's
+/// folder.
 fn write_checkpoint(root: &Path) -> PathBuf {
     let job = JobId::try_from("shapes-1".to_owned()).unwrap();
     let attempt = Attempt {
@@ -71,9 +72,9 @@ fn slice_file(job: &Path) -> PathBuf {
 
 #[test]
 fn model_is_exported_with_a_report() {
-    let place = Place::new();
-    write_checkpoint(&place.path().join("checkpoints"));
-    let ran = place.convoy(&[
+    let dir = TestDir::new();
+    write_checkpoint(&dir.path().join("checkpoints"));
+    let output = dir.convoy(&[
         "checkpoint",
         "export",
         "checkpoints/shapes-1",
@@ -82,26 +83,27 @@ fn model_is_exported_with_a_report() {
         "--json",
         "report.json",
     ]);
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
     let report: serde_json::Value =
-        serde_json::from_slice(&fs::read(place.path().join("report.json")).unwrap()).unwrap();
+        serde_json::from_slice(&fs::read(dir.path().join("report.json")).unwrap()).unwrap();
     assert_eq!(
         (&report["tensors"], &report["elements"], &report["step"]),
         (&1.into(), &4.into(), &10.into())
     );
     let sha256 = report["weights_sha256"].as_str().unwrap();
     assert!(
-        ran.out
+        output
+            .stdout
             .starts_with("model.safetensors: 1 tensor with 4 elements, "),
         "{}",
-        ran.out
+        output.stdout
     );
-    assert!(ran.out.ends_with(&format!(
+    assert!(output.stdout.ends_with(&format!(
         "job shapes-1 after 10 steps (2 epochs), SHA-256 of the weights {sha256}\n"
     )));
-    let bytes = fs::read(place.path().join("model.safetensors")).unwrap();
+    let bytes = fs::read(dir.path().join("model.safetensors")).unwrap();
     assert!(bytes.windows(11).any(|window| window == b"\"fc.weight\""));
-    place.refuses(
+    dir.assert_fails(
         &[
             "checkpoint",
             "export",
@@ -112,7 +114,7 @@ fn model_is_exported_with_a_report() {
         1,
         "error: model.safetensors is already there: name another file or say --force",
     );
-    let forced = place.convoy(&[
+    let forced = dir.convoy(&[
         "checkpoint",
         "export",
         "checkpoints/shapes-1",
@@ -124,36 +126,38 @@ fn model_is_exported_with_a_report() {
 }
 
 #[test]
-fn changed_slice_is_neither_exported_nor_shown_as_whole() {
-    let place = Place::new();
-    let job = write_checkpoint(&place.path().join("checkpoints"));
+fn corrupt_slice_fails_export_and_show() {
+    let dir = TestDir::new();
+    let job = write_checkpoint(&dir.path().join("checkpoints"));
     let file = slice_file(&job);
     let mut bytes = fs::read(&file).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&file, bytes).unwrap();
-    let ran = place.convoy(&[
+    let output = dir.convoy(&[
         "checkpoint",
         "export",
         "checkpoints/shapes-1",
         "--out",
         "model.safetensors",
     ]);
-    assert_eq!(ran.code, Some(1));
+    assert_eq!(output.code, Some(1));
     assert!(
-        ran.err
+        output
+            .stderr
             .starts_with("error: slice checkpoints/shapes-1/step-00000010/slice-"),
         "{}",
-        ran.err
+        output.stderr
     );
     assert!(
-        ran.err.contains("it was changed or its disk is failing"),
+        output
+            .stderr
+            .contains("it was changed or its disk is failing"),
         "{}",
-        ran.err
+        output.stderr
     );
-    assert!(!place.path().join("model.safetensors").exists());
+    assert!(!dir.path().join("model.safetensors").exists());
     assert_eq!(
-        place
-            .convoy(&["checkpoint", "show", "checkpoints/shapes-1"])
+        dir.convoy(&["checkpoint", "show", "checkpoints/shapes-1"])
             .code,
         Some(1)
     );
@@ -161,32 +165,32 @@ fn changed_slice_is_neither_exported_nor_shown_as_whole() {
 
 #[test]
 fn checkpoint_is_shown_with_its_slices() {
-    let place = Place::new();
-    write_checkpoint(&place.path().join("checkpoints"));
-    let ran = place.convoy(&[
+    let dir = TestDir::new();
+    write_checkpoint(&dir.path().join("checkpoints"));
+    let output = dir.convoy(&[
         "checkpoint",
         "show",
         "checkpoints/shapes-1/step-00000010/manifest.json",
     ]);
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
     for part in [
         "shapes-1",
         "10 steps, 2 epochs",
         "the job's last",
         "slice-g000001-a1.1-r0000-of-0001.safetensors",
     ] {
-        assert!(ran.out.contains(part), "{part} in {}", ran.out);
+        assert!(output.stdout.contains(part), "{part} in {}", output.stdout);
     }
     assert!(
-        ran.out.ends_with(
+        output.stdout.ends_with(
             "every slice is there and has the length and BLAKE3 that the manifest says\n"
         )
     );
 }
 
 #[test]
-fn folder_that_is_no_checkpoint_is_refused() {
-    Place::new().refuses(
+fn folder_without_a_checkpoint_is_rejected() {
+    TestDir::new().assert_fails(
         &["checkpoint", "show", "data"],
         1,
         "error: data is neither a manifest nor a folder of a checkpoint (with manifest.json) or of a job (with step-... folders)",

@@ -1,4 +1,5 @@
-//! A coordinator in the test's own process, with agents that only talk.
+//! A test cluster: an in-process coordinator, with fake agents that open a session but run no
+//! workers.
 #![allow(
     clippy::unwrap_used,
     reason = "helpers of tests; clippy's allowance reaches only test functions"
@@ -16,28 +17,28 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::fixture::{Place, Ran, SPEC};
+use crate::fixture::{CommandOutput, SPEC, TestDir};
 
-/// Only a hang takes so long.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Exceeded only by a hang.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster of one, beside a folder with a job spec.
-pub(crate) struct Cluster {
-    pub(crate) place: Place,
+/// A single coordinator, and a test folder with a job spec.
+pub(crate) struct TestCluster {
+    pub(crate) dir: TestDir,
     pub(crate) address: String,
     runtime: Runtime,
     coordinator: Option<Coordinator>,
     _data: TempDir,
 }
 
-impl Cluster {
+impl TestCluster {
     pub(crate) fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
         let runtime = Runtime::new().unwrap();
         let settings = CoordinatorSettings::embedded(data.path().join("coordinator"));
         let coordinator = runtime.block_on(Coordinator::start(settings)).unwrap();
         Self {
-            place: Place::new(),
+            dir: TestDir::new(),
             address: format!("http://{}", coordinator.address()),
             runtime,
             coordinator: Some(coordinator),
@@ -45,62 +46,69 @@ impl Cluster {
         }
     }
 
-    /// Runs `convoy`, told of the cluster by its variable.
-    pub(crate) fn convoy(&self, arguments: &[&str]) -> Ran {
-        let mut command = self.place.command(arguments);
-        Ran::of(command.env("CONVOY_COORDINATORS", &self.address))
+    /// Runs `convoy` against this cluster.
+    pub(crate) fn convoy(&self, arguments: &[&str]) -> CommandOutput {
+        let mut command = self.dir.command(arguments);
+        CommandOutput::capture(command.env("CONVOY_COORDINATORS", &self.address))
     }
 
-    /// Runs it, expects success and nothing on standard error; what it printed.
+    /// Runs `convoy`, asserts success with empty stderr, and returns stdout.
     #[track_caller]
-    pub(crate) fn says(&self, arguments: &[&str]) -> String {
-        let ran = self.convoy(arguments);
-        assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""), "{ran:?}");
-        ran.out
+    pub(crate) fn run_ok(&self, arguments: &[&str]) -> String {
+        let output = self.convoy(arguments);
+        assert_eq!(
+            (output.code, output.stderr.as_str()),
+            (Some(0), ""),
+            "{output:?}"
+        );
+        output.stdout
     }
 
     #[track_caller]
     pub(crate) fn json(&self, arguments: &[&str]) -> serde_json::Value {
-        serde_json::from_str(&self.says(arguments)).unwrap()
+        serde_json::from_str(&self.run_ok(arguments)).unwrap()
     }
 
-    /// Submits `job.toml`; its id.
+    /// Submits `job.toml` and returns the job id.
     #[track_caller]
     pub(crate) fn submit(&self, workers: &str) -> String {
-        let ran = self.convoy(&["submit", "job.toml", "--workers", workers]);
-        // One line says whose data the job uses; another follows where no node can run it.
-        let lines = ran.err.lines().filter(|line| !line.contains("can't fit"));
-        assert_eq!((ran.code, lines.count()), (Some(0), 1), "{ran:?}");
-        assert!(ran.err.contains("the nodes"), "{ran:?}");
-        ran.out.strip_suffix('\n').unwrap().to_owned()
+        let output = self.convoy(&["submit", "job.toml", "--workers", workers]);
+        // Expect one line about the data's location, ignoring the warning that the job can't fit.
+        let lines = output
+            .stderr
+            .lines()
+            .filter(|line| !line.contains("can't fit"));
+        assert_eq!((output.code, lines.count()), (Some(0), 1), "{output:?}");
+        assert!(output.stderr.contains("the nodes"), "{output:?}");
+        output.stdout.strip_suffix('\n').unwrap().to_owned()
     }
 
-    /// Submits so many jobs in a row.
-    pub(crate) fn submit_many(&self, jobs: usize) {
+    /// Submits `count` jobs directly through the client.
+    pub(crate) fn submit_many(&self, count: usize) {
         let spec_json = JobSpec::parse(SPEC, "job.toml").unwrap().to_json().unwrap();
         self.runtime.block_on(async {
-            let client = JobsClient::connect(&self.endpoints(), PATIENCE)
+            let client = JobsClient::connect(&self.endpoints(), TIMEOUT)
                 .await
                 .unwrap();
-            for _ in 0..jobs {
+            for _ in 0..count {
                 client.submit(spec_json.clone(), 1).await.unwrap();
             }
         });
     }
 
-    /// What was submitted.
+    /// Returns the submitted spec of `job`.
     pub(crate) fn spec(&self, job: &str) -> v1::JobSpecReply {
         let job = JobId::try_from(job.to_owned()).unwrap();
         self.runtime.block_on(async {
-            let jobs = JobsClient::connect(&self.endpoints(), PATIENCE)
+            let jobs = JobsClient::connect(&self.endpoints(), TIMEOUT)
                 .await
                 .unwrap();
             jobs.spec(&job).await.unwrap()
         })
     }
 
-    /// An agent that says hello, and afterwards what the test tells it to.
-    pub(crate) fn agent(&self, node: &str, slots: u32) -> AgentSession {
+    /// Opens an agent session, which the test then drives.
+    pub(crate) fn connect_agent(&self, node: &str, slots: u32) -> AgentSession {
         let hello = v1::AgentHello {
             protocol_version: PROTOCOL_VERSION,
             build: "test".to_owned(),
@@ -113,20 +121,26 @@ impl Cluster {
             ..v1::AgentHello::default()
         };
         let endpoints = self.endpoints();
-        let open = AgentSession::open(&endpoints, hello, PATIENCE);
+        let open = AgentSession::open(&endpoints, hello, TIMEOUT);
         self.runtime.block_on(open).unwrap()
     }
 
-    /// Waits until `agent` is told to run so many workers; which.
-    pub(crate) fn told(&self, agent: &mut AgentSession, workers: usize) -> Vec<v1::WorkerRef> {
+    /// Waits until `agent` is assigned this number of workers, and returns them.
+    pub(crate) fn wait_for_workers(
+        &self,
+        agent: &mut AgentSession,
+        workers: usize,
+    ) -> Vec<v1::WorkerRef> {
         self.runtime.block_on(async {
             loop {
-                let directive = timeout(PATIENCE, agent.next_directive()).await.unwrap();
+                let directive = timeout(TIMEOUT, agent.next_directive()).await.unwrap();
                 if let Directive::Desired(desired) = directive.unwrap().unwrap()
                     && desired.workers.len() == workers
                 {
                     let assigned = desired.workers.into_iter();
-                    return assigned.map(|one| one.worker.unwrap()).collect();
+                    return assigned
+                        .map(|assignment| assignment.worker.unwrap())
+                        .collect();
                 }
             }
         })
@@ -138,7 +152,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         if let Some(coordinator) = self.coordinator.take() {
             self.runtime.block_on(coordinator.shutdown());

@@ -1,4 +1,5 @@
-//! What `convoy validate` finds in the content of samples, and the sheet of `convoy data show`.
+//! Tests of the dataset content warnings of `convoy validate`, and of the contact sheet of
+//! `convoy data show`.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 use std::fs;
@@ -10,10 +11,10 @@ use convoy_network::example;
 use image::{GrayImage, Luma, Rgb, RgbImage};
 use serde_json::{Value, json};
 
-use crate::fixture::{Place, Ran};
+use crate::fixture::{CommandOutput, TestDir};
 
 const SIDE: u32 = 16;
-const NAMES: [&str; 3] = ["apple", "lime", "plum"];
+const CLASS_NAMES: [&str; 3] = ["apple", "lime", "plum"];
 const SPLITS: [(&str, std::ops::Range<u32>); 2] = [("train", 0..48), ("test", 48..60)];
 
 #[derive(Clone, Copy, PartialEq)]
@@ -23,16 +24,16 @@ enum Target {
     Boxes,
 }
 
-fn photo(number: u32) -> RgbImage {
-    let mut draws = SplitMix64::new(number.into());
-    RgbImage::from_fn(SIDE, SIDE, |_, _| Rgb([draws.draw() as u8 % 40; 3]))
+fn noise_image(number: u32) -> RgbImage {
+    let mut rng = SplitMix64::new(number.into());
+    RgbImage::from_fn(SIDE, SIDE, |_, _| Rgb([rng.draw() as u8 % 40; 3]))
 }
 
-fn name(number: u32) -> &'static str {
-    NAMES[number as usize % 3]
+fn class_name(number: u32) -> &'static str {
+    CLASS_NAMES[number as usize % 3]
 }
 
-/// Writes `train/annotations.json` and that of `test`, with this `bbox` in every image.
+/// Writes `annotations.json` for both splits, with this `bbox` in every image.
 fn write_coco(root: &Path, bbox: [u32; 4]) {
     for (split, numbers) in SPLITS {
         let image = |id| json!({"id": id, "file_name": format!("images/{id}.png")});
@@ -40,7 +41,7 @@ fn write_coco(root: &Path, bbox: [u32; 4]) {
         let coco = json!({
             "images": Vec::from_iter(numbers.clone().map(image)),
             "annotations": Vec::from_iter(numbers.map(object)),
-            "categories": Vec::from_iter((0..3).map(|id| json!({"id": id, "name": name(id)}))),
+            "categories": Vec::from_iter((0..3).map(|id| json!({"id": id, "name": class_name(id)}))),
         });
         fs::write(root.join(split).join("annotations.json"), coco.to_string()).unwrap();
     }
@@ -67,18 +68,19 @@ fn write_network(root: &Path, task: Value) {
     example::write_with_description(&root.join("net.graph"), &network.to_string(), 3, 3).unwrap();
 }
 
-/// 48 training and 12 test images of noise, with nothing to warn of, and `job.toml` for them.
-fn clean(target: Target) -> Place {
-    let place = Place::new();
-    let root = place.path();
+/// Creates 48 training and 12 test images of noise that cause no warning, and a `job.toml` for
+/// them.
+fn clean_dataset(target: Target) -> TestDir {
+    let dir = TestDir::new();
+    let root = dir.path();
     for (split, numbers) in SPLITS {
         fs::create_dir_all(root.join(split).join("images")).unwrap();
         let mut table = "file_name,label\n".to_owned();
         for number in numbers {
-            photo(number)
+            noise_image(number)
                 .save(root.join(format!("{split}/images/{number}.png")))
                 .unwrap();
-            table += &format!("images/{number}.png,{}\n", name(number));
+            table += &format!("images/{number}.png,{}\n", class_name(number));
         }
         if target == Target::Class {
             fs::write(root.join(split).join("metadata.csv"), table).unwrap();
@@ -112,7 +114,7 @@ fn clean(target: Target) -> Place {
          [data]\nformat = 'images'\ntrain = 'train'\ntest = 'test'\n{size}\n"
     );
     fs::write(root.join("job.toml"), spec).unwrap();
-    place
+    dir
 }
 
 fn replace(root: &Path, file: &str, old: &str, new: &str) {
@@ -121,17 +123,17 @@ fn replace(root: &Path, file: &str, old: &str, new: &str) {
     fs::write(root.join(file), text.replacen(old, new, 1)).unwrap();
 }
 
-fn validate(place: &Place) -> Ran {
-    let mut ran = place.convoy(&["validate", "job.toml"]);
-    let root = place.path().canonicalize().unwrap();
-    ran.err = ran.err.replace(&format!("{}/", root.display()), "");
-    ran
+fn validate(dir: &TestDir) -> CommandOutput {
+    let mut output = dir.convoy(&["validate", "job.toml"]);
+    let root = dir.path().canonicalize().unwrap();
+    output.stderr = output.stderr.replace(&format!("{}/", root.display()), "");
+    output
 }
 
 fn copy_training_images(root: &Path) {
     for number in 0..12 {
-        // In another encoding.
-        let copy = image::DynamicImage::from(photo(number)).into_luma8();
+        // Re-encode, so that only the pixels are equal.
+        let copy = image::DynamicImage::from(noise_image(number)).into_luma8();
         copy.save(root.join(format!("test/images/{}.png", 48 + number)))
             .unwrap();
     }
@@ -140,23 +142,23 @@ fn copy_training_images(root: &Path) {
 #[test]
 fn clean_data_get_no_warning() {
     for target in [Target::Class, Target::Mask, Target::Boxes] {
-        let ran = validate(&clean(target));
-        assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+        let output = validate(&clean_dataset(target));
+        assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
     }
 }
 
-/// A task, what is done to its clean data, and the words of the one warning.
+/// A target kind, a function that corrupts its clean dataset, and parts of the expected warning.
 type Case = (Target, fn(&Path), &'static [&'static str]);
 
-const COPIES: &[&str] = &[
+const COPY_WARNING: &[&str] = &[
     "12 of 12 test samples are copies of training samples",
     "\"test/images/48.png\" and \"train/images/0.png\"",
 ];
 
 const CASES: [Case; 11] = [
-    (Target::Class, copy_training_images, COPIES),
-    (Target::Mask, copy_training_images, COPIES),
-    (Target::Boxes, copy_training_images, COPIES),
+    (Target::Class, copy_training_images, COPY_WARNING),
+    (Target::Mask, copy_training_images, COPY_WARNING),
+    (Target::Boxes, copy_training_images, COPY_WARNING),
     (
         Target::Class,
         |root| {
@@ -174,7 +176,11 @@ const CASES: [Case; 11] = [
     ),
     (
         Target::Mask,
-        |root| photo(0).save(root.join("train/images/1.png")).unwrap(),
+        |root| {
+            noise_image(0)
+                .save(root.join("train/images/1.png"))
+                .unwrap()
+        },
         &[
             "conflicting labels for 1 sample",
             "\"train/images/0.png\" and \"train/images/1.png\"",
@@ -223,75 +229,80 @@ const CASES: [Case; 11] = [
 
 #[test]
 fn suspicious_content_gets_one_warning_with_counts_and_files() {
-    for (target, spoil, words) in CASES {
-        let place = clean(target);
-        spoil(place.path());
-        let Ran { code, err, .. } = validate(&place);
-        let warnings = err.lines().filter(|line| !line.starts_with(' '));
-        assert_eq!((code, warnings.count()), (Some(0), 1), "{words:?}: {err}");
+    for (target, corrupt, expected) in CASES {
+        let dir = clean_dataset(target);
+        corrupt(dir.path());
+        let CommandOutput { code, stderr, .. } = validate(&dir);
+        let warnings = stderr.lines().filter(|line| !line.starts_with(' '));
+        assert_eq!(
+            (code, warnings.count()),
+            (Some(0), 1),
+            "{expected:?}: {stderr}"
+        );
         assert!(
-            words.iter().all(|words| err.contains(words)),
-            "{words:?}: {err}"
+            expected.iter().all(|expected| stderr.contains(expected)),
+            "{expected:?}: {stderr}"
         );
     }
 }
 
 #[test]
-fn advice_for_boxes_with_corners_ends_the_warning() {
-    let place = clean(Target::Boxes).with("[data]", "[data]\nlabels.box_format = 'xyxy'");
-    write_coco(place.path(), [8, 8, 14, 14]);
-    assert_eq!(validate(&place).err, "");
+fn suggested_xyxy_box_format_removes_the_warning() {
+    let dir =
+        clean_dataset(Target::Boxes).edit_spec("[data]", "[data]\nlabels.box_format = 'xyxy'");
+    write_coco(dir.path(), [8, 8, 14, 14]);
+    assert_eq!(validate(&dir).stderr, "");
 }
 
 #[test]
-fn skipping_is_neither_advised_nor_accepted_where_it_leaves_nothing() {
-    let place = clean(Target::Mask);
-    write_masks(place.path(), SIDE / 2, |_, x| u8::from(x > 4));
-    let ran = validate(&place);
-    assert_eq!(ran.code, Some(1));
-    assert!(!ran.err.contains("on_broken"), "{}", ran.err);
-    let ran = validate(&place.with("[data]", "[data]\non_broken = 'skip'"));
-    assert_eq!(ran.code, Some(1));
-    for words in [
+fn skipping_is_neither_suggested_nor_accepted_if_no_sample_would_remain() {
+    let dir = clean_dataset(Target::Mask);
+    write_masks(dir.path(), SIDE / 2, |_, x| u8::from(x > 4));
+    let output = validate(&dir);
+    assert_eq!(output.code, Some(1));
+    assert!(!output.stderr.contains("on_broken"), "{}", output.stderr);
+    let output = validate(&dir.edit_spec("[data]", "[data]\non_broken = 'skip'"));
+    assert_eq!(output.code, Some(1));
+    for expected in [
         "train/masks/0.png",
         "8x16 pixels",
         "nothing of the training split",
     ] {
-        assert!(ran.err.contains(words), "{}", ran.err);
+        assert!(output.stderr.contains(expected), "{}", output.stderr);
     }
 }
 
 #[test]
-fn test_split_beyond_the_limit_of_workers_is_refused() {
-    let place = clean(Target::Boxes);
-    fs::remove_file(place.path().join("test/annotations.json")).unwrap();
+fn test_split_too_large_for_workers_is_rejected() {
+    let dir = clean_dataset(Target::Boxes);
+    fs::remove_file(dir.path().join("test/annotations.json")).unwrap();
     let row = r#"{"file_name": "images/48.png", "objects": {"bbox": [[1, 1, 4, 4]], "category": ["lime"]}}"#;
     let rows = format!("{row}\n").repeat(56_000);
-    fs::write(place.path().join("test/metadata.jsonl"), rows).unwrap();
-    let ran = validate(&place);
-    assert_eq!(ran.code, Some(1));
+    fs::write(dir.path().join("test/metadata.jsonl"), rows).unwrap();
+    let output = validate(&dir);
+    assert_eq!(output.code, Some(1));
     assert!(
-        ran.err.contains("56000 samples") && ran.err.contains("55924"),
+        output.stderr.contains("56000 samples") && output.stderr.contains("55924"),
         "{}",
-        ran.err
+        output.stderr
     );
 }
 
-fn sheet(place: &Place, flags: &[&str]) -> RgbImage {
-    let ran = place.convoy(&[&["data", "show", "--out=sheet.png"], flags].concat());
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
-    image::open(place.path().join("sheet.png"))
+fn render_sheet(dir: &TestDir, flags: &[&str]) -> RgbImage {
+    let output = dir.convoy(&[&["data", "show", "--out=sheet.png"], flags].concat());
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
+    image::open(dir.path().join("sheet.png"))
         .unwrap()
         .into_rgb8()
 }
 
-/// Whether `sheet` has `text` in black, pixel by pixel.
-fn has_text(place: &Place, sheet: &RgbImage, text: &str) -> bool {
-    let (across, down) = Drawing::CHARACTER_PX;
-    let mut drawing = Drawing::blank((across * text.len() as u32, down), [255; 3]);
+/// Whether `sheet` contains `text` in black, compared pixel by pixel.
+fn has_text(dir: &TestDir, sheet: &RgbImage, text: &str) -> bool {
+    let (dx, dy) = Drawing::CHARACTER_PX;
+    let mut drawing = Drawing::blank((dx * text.len() as u32, dy), [255; 3]);
     drawing.write(text, (0, 0), [0; 3]);
-    drawing.save(&place.path().join("text.png")).unwrap();
-    let text = image::open(place.path().join("text.png"))
+    drawing.save(&dir.path().join("text.png")).unwrap();
+    let text = image::open(dir.path().join("text.png"))
         .unwrap()
         .into_rgb8();
     let is_black = |pixel: &Rgb<u8>| pixel.0 == [0; 3];
@@ -301,12 +312,10 @@ fn has_text(place: &Place, sheet: &RgbImage, text: &str) -> bool {
         .unwrap();
     let mut black = sheet.enumerate_pixels().filter(|pixel| is_black(pixel.2));
     black.any(|(left, top, _)| {
-        text.enumerate_pixels().all(|(across, down, pixel)| {
-            let found = sheet.get_pixel_checked(
-                (left + across).wrapping_sub(x),
-                (top + down).wrapping_sub(y),
-            );
-            found.is_some_and(|found| is_black(found) == is_black(pixel))
+        text.enumerate_pixels().all(|(dx, dy, pixel)| {
+            let actual =
+                sheet.get_pixel_checked((left + dx).wrapping_sub(x), (top + dy).wrapping_sub(y));
+            actual.is_some_and(|actual| is_black(actual) == is_black(pixel))
         })
     })
 }
@@ -314,12 +323,13 @@ fn has_text(place: &Place, sheet: &RgbImage, text: &str) -> bool {
 #[test]
 fn sheet_names_classes_and_draws_masks_and_boxes_in_their_colours() {
     for target in [Target::Class, Target::Mask, Target::Boxes] {
-        let place = clean(target);
-        let sheet = sheet(&place, &["job.toml", "--split=test", "--count=6"]);
+        let dir = clean_dataset(target);
+        let sheet = render_sheet(&dir, &["job.toml", "--split=test", "--count=6"]);
         let name = if target == Target::Mask { "1" } else { "lime" };
-        assert!(has_text(&place, &sheet, name));
-        assert!(!has_text(&place, &sheet, "pear"));
-        // More than the legend has: the images are dark, and so are the tints of masks.
+        assert!(has_text(&dir, &sheet, name));
+        assert!(!has_text(&dir, &sheet, "pear"));
+        // Require more blue than the legend has. The threshold is low because images and mask tints
+        // are dark.
         let is_blue = |Rgb([red, _, blue]): &&Rgb<u8>| blue.saturating_sub(*red) > 60;
         let blue = sheet.pixels().filter(is_blue).count();
         assert_eq!(blue > 1_000, target != Target::Class, "{blue}");
@@ -328,29 +338,32 @@ fn sheet_names_classes_and_draws_masks_and_boxes_in_their_colours() {
 
 #[test]
 fn sheet_follows_seed_and_augmentation_in_idx_and_cifar_files() {
-    for (place, spec) in [
-        (Place::new(), "job.toml"),
-        (Place::of_cifar(), "specs/job.toml"),
+    for (dir, spec) in [
+        (TestDir::new(), "job.toml"),
+        (TestDir::with_cifar(), "specs/job.toml"),
     ] {
-        let show = |flag| sheet(&place, &[spec, "--count=2", flag]);
+        let show = |flag| render_sheet(&dir, &[spec, "--count=2", flag]);
         let (plain, test) = (show("--seed=1"), show("--split=test"));
         assert!(plain.height() > 240, "small images are enlarged");
         assert!(plain != show("--seed=2"));
         let augmented = "[data.augment]\ncrop_padding = 4\n[training]";
-        replace(place.path(), spec, "[training]", augmented);
+        replace(dir.path(), spec, "[training]", augmented);
         assert!(plain != show("--seed=1") && test == show("--split=test"));
     }
 }
 
 #[test]
-fn sheet_of_a_missing_split_or_over_another_kind_of_file_is_refused() {
-    let place = Place::new();
-    for (flag, code, words) in [
+fn data_show_rejects_missing_split_and_non_png_output() {
+    let dir = TestDir::new();
+    for (flag, code, expected) in [
         ("--split=validation", 1, "no validation split"),
         ("--out=job.toml", 2, "must end with .png"),
     ] {
-        let ran = place.convoy(&["data", "show", "job.toml", flag]);
-        assert!(ran.code == Some(code) && ran.err.contains(words), "{ran:?}");
+        let output = dir.convoy(&["data", "show", "job.toml", flag]);
+        assert!(
+            output.code == Some(code) && output.stderr.contains(expected),
+            "{output:?}"
+        );
     }
-    assert_eq!(place.names(), ["data", "job.toml"]);
+    assert_eq!(dir.file_names(), ["data", "job.toml"]);
 }

@@ -1,4 +1,5 @@
-//! A folder with a job spec and a small dataset, and the binary run in it.
+//! The fixture of the CLI tests: runs the `convoy` binary in a temporary folder with a job spec and
+//! a small dataset.
 #![allow(
     clippy::unwrap_used,
     reason = "helpers of tests; clippy's allowance reaches only test functions"
@@ -42,16 +43,15 @@ max_workers = 2
 folder = "checkpoints"
 "#;
 
-/// What a run of the binary gave.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Ran {
+pub(crate) struct CommandOutput {
     pub(crate) code: Option<i32>,
-    pub(crate) out: String,
-    pub(crate) err: String,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
 }
 
-impl Ran {
-    pub(crate) fn of(command: &mut Command) -> Self {
+impl CommandOutput {
+    pub(crate) fn capture(command: &mut Command) -> Self {
         let Output {
             status,
             stdout,
@@ -60,19 +60,19 @@ impl Ran {
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         Self {
             code: status.code(),
-            out: text(stdout),
-            err: text(stderr),
+            stdout: text(stdout),
+            stderr: text(stderr),
         }
     }
 }
 
-/// A folder of its own for each test.
-pub(crate) struct Place {
+/// A temporary folder for one test.
+pub(crate) struct TestDir {
     folder: TempDir,
 }
 
-impl Place {
-    /// With the spec above as `job.toml` and 320 training and 40 test images.
+impl TestDir {
+    /// Writes [`SPEC`] as `job.toml`, with 320 training and 40 test images.
     pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         write_idx_dataset(&folder.path().join("data"), 320, 40, 12, 10, 7).unwrap();
@@ -80,28 +80,28 @@ impl Place {
         Self { folder }
     }
 
-    /// The same with CIFAR-10's files: the spec in `specs`, its folder of data beside it.
-    pub(crate) fn of_cifar() -> Self {
-        let place = Self::new();
-        write_cifar10_dataset(&place.path().join("specs/cifar"), 320, 40, 10, 7).unwrap();
-        let kept: Vec<&str> = SPEC
+    /// Also writes a CIFAR-10 dataset to `specs/cifar`, with `specs/job.toml` for it.
+    pub(crate) fn with_cifar() -> Self {
+        let dir = Self::new();
+        write_cifar10_dataset(&dir.path().join("specs/cifar"), 320, 40, 10, 7).unwrap();
+        let lines: Vec<&str> = SPEC
             .lines()
             .filter(|line| !line.contains("data/"))
             .collect();
-        let spec = kept
+        let spec = lines
             .join("\n")
             .replace("\"idx\"", "\"cifar10\"\nfolder = \"cifar\"")
             .replace("[0.25]", "[0.25, 0.25, 0.25]");
-        fs::write(place.path().join("specs/job.toml"), spec).unwrap();
-        place
+        fs::write(dir.path().join("specs/job.toml"), spec).unwrap();
+        dir
     }
 
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Replaces the one `old` in the spec.
-    pub(crate) fn with(self, old: &str, new: &str) -> Self {
+    /// Replaces `old`, which must occur exactly once in the spec.
+    pub(crate) fn edit_spec(self, old: &str, new: &str) -> Self {
         let file = self.path().join("job.toml");
         let spec = fs::read_to_string(&file).unwrap();
         assert_eq!(spec.matches(old).count(), 1, "{old}");
@@ -110,17 +110,17 @@ impl Place {
     }
 
     /// Runs `convoy` in the folder.
-    pub(crate) fn convoy(&self, arguments: &[&str]) -> Ran {
-        Ran::of(&mut self.command(arguments))
+    pub(crate) fn convoy(&self, arguments: &[&str]) -> CommandOutput {
+        CommandOutput::capture(&mut self.command(arguments))
     }
 
-    /// `convoy` in the folder, not yet started.
+    /// Builds a `convoy` command that runs in the folder.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_convoy"));
         command
             .args(arguments)
             .current_dir(self.path())
-            // What a user may have set must not show.
+            // Isolate the test from the user's environment.
             .env_remove("CONVOY_LOG")
             .env_remove("CONVOY_CLUSTER")
             .env_remove("CONVOY_CLUSTER_KEY")
@@ -134,24 +134,24 @@ impl Place {
         command
     }
 
-    /// Runs it and expects this exit code and exactly this on standard error.
+    /// Runs `convoy` and asserts its exit code, exact stderr and empty stdout.
     #[track_caller]
-    pub(crate) fn refuses(&self, arguments: &[&str], code: i32, err: &str) {
-        let expected = Ran {
+    pub(crate) fn assert_fails(&self, arguments: &[&str], code: i32, stderr: &str) {
+        let expected = CommandOutput {
             code: Some(code),
-            out: String::new(),
-            err: format!("{err}\n"),
+            stdout: String::new(),
+            stderr: format!("{stderr}\n"),
         };
         assert_eq!(self.convoy(arguments), expected);
     }
 
-    /// The JSON in one of its files.
+    /// Parses a JSON file in the folder.
     pub(crate) fn json(&self, file: &str) -> serde_json::Value {
         serde_json::from_slice(&fs::read(self.path().join(file)).unwrap()).unwrap()
     }
 
-    /// Names in the folder, sorted.
-    pub(crate) fn names(&self) -> Vec<String> {
+    /// The sorted names of the folder's entries.
+    pub(crate) fn file_names(&self) -> Vec<String> {
         let entries = fs::read_dir(self.path()).unwrap();
         let mut names: Vec<String> = entries
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())

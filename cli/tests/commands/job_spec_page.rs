@@ -1,17 +1,18 @@
-//! `docs/job-spec.md` is written from what `convoy schema` says.
+//! Generates `docs/job-spec.md` from the output of `convoy schema`, and checks that it is up to
+//! date.
 
 use std::fs;
 
 use serde_json::Value;
 
-use crate::fixture::Place;
+use crate::fixture::TestDir;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/job-spec.md");
 
-/// Has this test write the page instead of comparing it.
-const WRITE: &str = "CONVOY_WRITE_DOCS";
+/// Set this environment variable to rewrite the page.
+const WRITE_VARIABLE: &str = "CONVOY_WRITE_DOCS";
 
-const HEAD: &str = "# Job spec
+const INTRO: &str = "# Job spec
 
 A job spec is a TOML file. `deploy/examples/fashion-mnist.toml` is one with a comment for each key, and `convoy validate FILE` checks one: mistakes are reported with line,
 column and the nearest valid name. `convoy schema` prints the JSON schema, from which this page is made.
@@ -24,36 +25,36 @@ configuration files too.
 ";
 
 #[test]
-fn page_about_the_job_spec_lists_what_the_schema_does() {
-    let ran = Place::new().convoy(&["schema"]);
-    let schema: Value = serde_json::from_str(&ran.out).unwrap();
-    let page = page(&schema);
-    if std::env::var_os(WRITE).is_some() {
+fn job_spec_page_matches_the_schema() {
+    let output = TestDir::new().convoy(&["schema"]);
+    let schema: Value = serde_json::from_str(&output.stdout).unwrap();
+    let page = render_page(&schema);
+    if std::env::var_os(WRITE_VARIABLE).is_some() {
         fs::write(PAGE, &page).unwrap();
     }
-    let found = fs::read_to_string(PAGE).unwrap_or_default();
+    let actual = fs::read_to_string(PAGE).unwrap_or_default();
     assert!(
-        found == page,
-        "docs/job-spec.md is out of date; {WRITE}=1 has this test write it"
+        actual == page,
+        "docs/job-spec.md is out of date; {WRITE_VARIABLE}=1 has this test write it"
     );
 }
 
-fn page(schema: &Value) -> String {
+fn render_page(schema: &Value) -> String {
     let is_section = |key: &Value| !key["properties"].is_null();
-    let mut page = format!("{HEAD}\n{}", table(schema));
+    let mut page = format!("{INTRO}\n{}", render_table(schema));
     for (name, section) in keys(schema).into_iter().filter(|(_, key)| is_section(key)) {
-        page += &format!("\n## `[{name}]`\n\n{}\n\n", text(section));
-        page += &table(section);
+        page += &format!("\n## `[{name}]`\n\n{}\n\n", description(section));
+        page += &render_table(section);
         for (inner, key) in keys(section).into_iter().filter(|(_, key)| is_section(key)) {
-            page += &format!("\n### `[{name}.{inner}]`\n\n{}\n\n", text(key));
-            page += &table(key);
+            page += &format!("\n### `[{name}.{inner}]`\n\n{}\n\n", description(key));
+            page += &render_table(key);
         }
     }
     page
 }
 
-/// The keys of a section, without sections of its own.
-fn table(section: &Value) -> String {
+/// Renders the keys of a section, excluding its subsections.
+fn render_table(section: &Value) -> String {
     let mut table = "| key | value | default | meaning |\n|---|---|---|---|\n".to_owned();
     for (name, key) in keys(section)
         .into_iter()
@@ -65,10 +66,10 @@ fn table(section: &Value) -> String {
             None => String::new(),
             Some(default) => format!("`{default}`"),
         };
-        let (values, choices) = (values(key), choices(key));
+        let (values, choices) = (describe_values(key), describe_choices(key));
         table += &format!(
             "| `{name}` | {values} | {default} | {}{choices} |\n",
-            text(key)
+            description(key)
         );
     }
     table
@@ -79,7 +80,7 @@ fn is_required(section: &Value, name: &str) -> bool {
     required.is_some_and(|required| required.iter().any(|key| key == name))
 }
 
-/// Those that have to be there come first.
+/// Returns the keys of a section, required ones first.
 fn keys(section: &Value) -> Vec<(&str, &Value)> {
     let properties = section["properties"].as_object().into_iter().flatten();
     let keys = properties.filter(|(_, key)| key.is_object());
@@ -88,7 +89,7 @@ fn keys(section: &Value) -> Vec<(&str, &Value)> {
     keys
 }
 
-fn values(key: &Value) -> String {
+fn describe_values(key: &Value) -> String {
     if let Some(choices) = key["oneOf"].as_array() {
         let choices = choices
             .iter()
@@ -106,18 +107,19 @@ fn values(key: &Value) -> String {
     };
     match (&key["minimum"], &key["maximum"]) {
         (Value::Null, _) => kind.to_owned(),
-        (least, Value::Null) => format!("{kind}, at least {least}"),
-        (least, most) => format!("{kind}, {least} to {most}"),
+        (min, Value::Null) => format!("{kind}, at least {min}"),
+        (min, max) => format!("{kind}, {min} to {max}"),
     }
 }
 
-fn choices(key: &Value) -> String {
+fn describe_choices(key: &Value) -> String {
     let choices = key["oneOf"].as_array().into_iter().flatten();
-    let choices = choices.map(|choice| format!("<br>`{}`: {}", choice["const"], text(choice)));
+    let choices =
+        choices.map(|choice| format!("<br>`{}`: {}", choice["const"], description(choice)));
     choices.collect()
 }
 
-fn text(described: &Value) -> String {
-    let text = described["description"].as_str().unwrap_or_default();
+fn description(schema: &Value) -> String {
+    let text = schema["description"].as_str().unwrap_or_default();
     text.replace('\n', " ").replace('|', "\\|")
 }

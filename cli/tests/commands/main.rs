@@ -1,5 +1,6 @@
-//! The built binary, as a person at a terminal meets it: what it prints, where, and with which exit code.
+//! End-to-end tests of the `convoy` binary: its standard output, standard error and exit codes.
 
+mod access;
 mod chaos;
 mod checkpoint;
 mod cluster;
@@ -8,8 +9,7 @@ mod fixture;
 mod images;
 mod job_spec_page;
 mod jobs;
-mod refusals;
+mod preflight;
 mod removal;
 mod spec;
 mod top;
-mod ways_in;

@@ -1,16 +1,20 @@
-//! `convoy rm` and `convoy prune` against a coordinator, and on the folders of `convoy run`.
+//! Tests of `convoy rm` and `convoy prune`, against a coordinator and on the folders of
+//! `convoy run`.
 
 use std::fs::{self, File};
 
-use crate::cluster::Cluster;
-use crate::fixture::{Place, Ran};
+use crate::cluster::TestCluster;
+use crate::fixture::{CommandOutput, TestDir};
 
 #[track_caller]
-fn assert_fails(ran: &Ran, code: i32, words: &str) {
-    assert!(ran.code == Some(code) && ran.err.contains(words), "{ran:?}");
+fn assert_fails(output: &CommandOutput, code: i32, expected: &str) {
+    assert!(
+        output.code == Some(code) && output.stderr.contains(expected),
+        "{output:?}"
+    );
 }
 
-fn is_removed(cluster: &Cluster, job: &str) -> bool {
+fn is_removed(cluster: &TestCluster, job: &str) -> bool {
     let described = cluster.json(&["describe", job, "-o", "json"]);
     described["reason"]
         .as_str()
@@ -18,30 +22,30 @@ fn is_removed(cluster: &Cluster, job: &str) -> bool {
 }
 
 #[test]
-fn nothing_is_removed_if_one_of_the_named_jobs_is_open_paused_or_unknown() {
-    let cluster = Cluster::start();
+fn nothing_is_removed_if_any_named_job_is_active_paused_or_unknown() {
+    let cluster = TestCluster::start();
     cluster.submit_many(3);
-    cluster.says(&["cancel", "shapes-1"]);
-    cluster.says(&["pause", "shapes-3"]);
-    for (job, words) in [
+    cluster.run_ok(&["cancel", "shapes-1"]);
+    cluster.run_ok(&["pause", "shapes-3"]);
+    for (job, expected) in [
         ("shapes-2", "`convoy cancel shapes-2`"),
         ("shapes-3", "job shapes-3 is paused"),
         ("other-9", "add --work-dir .convoy"),
     ] {
-        assert_fails(&cluster.convoy(&["rm", "shapes-1", job]), 1, words);
+        assert_fails(&cluster.convoy(&["rm", "shapes-1", job]), 1, expected);
     }
     assert!(!is_removed(&cluster, "shapes-1"));
 }
 
 #[test]
-fn prune_takes_jobs_that_ended_long_enough_ago_and_a_dry_run_none() {
-    let cluster = Cluster::start();
+fn prune_removes_old_ended_jobs_and_dry_run_removes_none() {
+    let cluster = TestCluster::start();
     cluster.submit_many(2);
-    cluster.says(&["cancel", "shapes-1"]);
-    cluster.says(&["prune", "--older-than", "30d"]);
-    cluster.says(&["prune", "--older-than", "0s", "--dry-run"]);
+    cluster.run_ok(&["cancel", "shapes-1"]);
+    cluster.run_ok(&["prune", "--older-than", "30d"]);
+    cluster.run_ok(&["prune", "--older-than", "0s", "--dry-run"]);
     assert!(!is_removed(&cluster, "shapes-1"));
-    cluster.says(&["prune", "--older-than", "0s"]);
+    cluster.run_ok(&["prune", "--older-than", "0s"]);
     assert!(is_removed(&cluster, "shapes-1") && !is_removed(&cluster, "shapes-2"));
     assert_fails(
         &cluster.convoy(&["resume", "shapes-1"]),
@@ -53,19 +57,19 @@ fn prune_takes_jobs_that_ended_long_enough_ago_and_a_dry_run_none() {
 }
 
 #[test]
-fn agent_of_an_older_build_is_named_and_not_sent_what_it_does_not_know() {
-    let cluster = Cluster::start();
+fn agent_too_old_for_cleanup_is_reported() {
+    let cluster = TestCluster::start();
     cluster.submit_many(1);
-    cluster.says(&["cancel", "shapes-1"]);
-    let _agent = cluster.agent("old", 1);
-    let words = "node old keeps whatever it has of shapes-1: its agent is too old";
-    assert_fails(&cluster.convoy(&["rm", "shapes-1"]), 1, words);
+    cluster.run_ok(&["cancel", "shapes-1"]);
+    let _agent = cluster.connect_agent("old", 1);
+    let expected = "node old keeps whatever it has of shapes-1: its agent is too old";
+    assert_fails(&cluster.convoy(&["rm", "shapes-1"]), 1, expected);
 }
 
 #[test]
-fn run_is_refused_while_it_runs_and_given_up_only_when_asked() {
-    let place = Place::new();
-    let folder = place.path().join(".convoy/shapes-1");
+fn unfinished_run_is_removed_only_with_the_flag_and_when_not_running() {
+    let dir = TestDir::new();
+    let folder = dir.path().join(".convoy/shapes-1");
     fs::create_dir_all(folder.join("coordinator")).unwrap();
     let lock = File::create(
         folder
@@ -73,8 +77,7 @@ fn run_is_refused_while_it_runs_and_given_up_only_when_asked() {
             .join(convoy_coordinator::LOCK_FILE),
     )
     .unwrap();
-    let local =
-        |arguments: &[&str]| place.convoy(&[arguments, &["--work-dir", ".convoy"]].concat());
+    let local = |arguments: &[&str]| dir.convoy(&[arguments, &["--work-dir", ".convoy"]].concat());
     assert_fails(&local(&["rm", "shapes-1"]), 1, "add --unfinished");
     assert_fails(
         &local(&["prune", "--older-than", "0s"]),

@@ -1,4 +1,4 @@
-//! `convoy validate` and `convoy schema`.
+//! Tests of `convoy validate` and `convoy schema`.
 
 use std::fs;
 use std::path::Path;
@@ -7,42 +7,45 @@ use convoy_common::spec::{ModelName, ModelSpec};
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_network::BuiltInNetwork;
 
-use crate::fixture::{Place, Ran};
+use crate::fixture::{CommandOutput, TestDir};
 
-const MEMORY: &str = "memory of a worker on CPUs: ";
+const MEMORY_PREFIX: &str = "memory of a worker on CPUs: ";
 
 #[test]
 fn valid_spec_is_confirmed_with_its_numbers() {
-    let place = Place::new();
-    let ran = place.convoy(&["validate", "job.toml", "--workers", "2"]);
-    let (facts, memory) = ran.out.split_once(MEMORY).unwrap();
+    let dir = TestDir::new();
+    let output = dir.convoy(&["validate", "job.toml", "--workers", "2"]);
+    let (summary, memory) = output.stdout.split_once(MEMORY_PREFIX).unwrap();
     assert_eq!(
-        facts,
+        summary,
         "job.toml is valid: job shapes, 2 epochs of 5 steps, 2 data shards, 320 training and 40 test samples\n"
     );
     assert!(memory.contains("(weights 677.5 kB, optimizer"), "{memory}");
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
 }
 
 #[test]
 fn examples_stay_valid() {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples");
     let mut checked = 0;
-    let below = |folder| {
+    let entries_in = |folder| {
         fs::read_dir(examples.join(folder))
             .unwrap()
             .map(|entry| entry.unwrap().path())
     };
-    let of_tasks = below("tasks").map(|task| task.join("job.toml"));
-    for file in below("").chain(of_tasks).filter(|file| file.is_file()) {
-        // Configurations of the other programs, which their own tests check.
+    let task_specs = entries_in("tasks").map(|task| task.join("job.toml"));
+    for file in entries_in("")
+        .chain(task_specs)
+        .filter(|file| file.is_file())
+    {
+        // These are not job specs; the tests of their own programs check them.
         if ["agent.toml", "config.toml", "coordinator.toml"]
             .iter()
             .any(|name| file.ends_with(name))
         {
             continue;
         }
-        let ran = Place::new().convoy(&[
+        let output = TestDir::new().convoy(&[
             "validate",
             file.to_str().unwrap(),
             "--no-data",
@@ -50,7 +53,7 @@ fn examples_stay_valid() {
             "2",
         ]);
         assert_eq!(
-            (ran.code, ran.err.as_str()),
+            (output.code, output.stderr.as_str()),
             (Some(0), ""),
             "{}",
             file.display()
@@ -61,66 +64,71 @@ fn examples_stay_valid() {
 }
 
 #[test]
-fn relative_paths_start_from_the_folder_of_the_spec() {
-    let place = Place::new();
-    fs::create_dir(place.path().join("specs")).unwrap();
-    let spec = fs::read_to_string(place.path().join("job.toml")).unwrap();
+fn relative_paths_are_resolved_against_the_spec_folder() {
+    let dir = TestDir::new();
+    fs::create_dir(dir.path().join("specs")).unwrap();
+    let spec = fs::read_to_string(dir.path().join("job.toml")).unwrap();
     fs::write(
-        place.path().join("specs/job.toml"),
+        dir.path().join("specs/job.toml"),
         spec.replace("data/", "../data/"),
     )
     .unwrap();
-    let ran = place.convoy(&["validate", "specs/job.toml"]);
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+    let output = dir.convoy(&["validate", "specs/job.toml"]);
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
 }
 
 #[test]
-fn spec_can_be_checked_where_its_data_is_not() {
-    let place = Place::new();
-    fs::remove_dir_all(place.path().join("data")).unwrap();
-    let ran = place.convoy(&["validate", "job.toml", "--no-data"]);
+fn no_data_flag_validates_a_spec_without_its_dataset() {
+    let dir = TestDir::new();
+    fs::remove_dir_all(dir.path().join("data")).unwrap();
+    let output = dir.convoy(&["validate", "job.toml", "--no-data"]);
     assert_eq!(
-        ran.out,
+        output.stdout,
         "job.toml is valid: job shapes, 2 epochs, 2 data shards; data not checked\n"
     );
-    assert_eq!(ran.code, Some(0));
+    assert_eq!(output.code, Some(0));
 }
 
 #[test]
-fn mistyped_key_is_shown_with_its_place_and_the_nearest_name() {
-    let place = Place::new().with("global_batch = 64", "globl_batch = 64");
-    let ran = place.convoy(&["validate", "job.toml"]);
-    assert_eq!(ran.code, Some(2));
+fn mistyped_key_is_reported_with_location_and_suggestion() {
+    let dir = TestDir::new().edit_spec("global_batch = 64", "globl_batch = 64");
+    let output = dir.convoy(&["validate", "job.toml"]);
+    assert_eq!(output.code, Some(2));
     assert!(
-        ran.err
+        output
+            .stderr
             .starts_with("error: job.toml:18:1: training.globl_batch: "),
         "{}",
-        ran.err
+        output.stderr
     );
     assert!(
-        ran.err.contains("18 | globl_batch = 64\n   | ^^^^^^^^^^^"),
+        output
+            .stderr
+            .contains("18 | globl_batch = 64\n   | ^^^^^^^^^^^"),
         "{}",
-        ran.err
+        output.stderr
     );
-    assert!(ran.err.contains("global_batch"), "{}", ran.err);
+    assert!(output.stderr.contains("global_batch"), "{}", output.stderr);
 }
 
 #[test]
 fn unknown_model_is_an_error() {
-    let place = Place::new().with("\"small_cnn\"", "\"small_cn\"");
-    let ran = place.convoy(&["validate", "job.toml"]);
-    assert_eq!(ran.code, Some(2));
+    let dir = TestDir::new().edit_spec("\"small_cnn\"", "\"small_cn\"");
+    let output = dir.convoy(&["validate", "job.toml"]);
+    assert_eq!(output.code, Some(2));
     assert!(
-        ran.err.starts_with("error: job.toml:4:8: model.name: "),
+        output
+            .stderr
+            .starts_with("error: job.toml:4:8: model.name: "),
         "{}",
-        ran.err
+        output.stderr
     );
-    assert!(ran.err.contains("small_cnn"), "{}", ran.err);
+    assert!(output.stderr.contains("small_cnn"), "{}", output.stderr);
 }
 
 #[test]
 fn missing_spec_is_named() {
-    Place::new().refuses(
+    TestDir::new().assert_fails(
         &["validate", "other.toml"],
         1,
         "error: cannot read the job spec other.toml\n  because: No such file or directory (os error 2)",
@@ -128,8 +136,8 @@ fn missing_spec_is_named() {
 }
 
 #[test]
-fn more_workers_than_shards_are_refused_with_both_numbers() {
-    Place::new().refuses(
+fn more_workers_than_shards_are_rejected_with_both_numbers() {
+    TestDir::new().assert_fails(
         &["validate", "job.toml", "--workers", "3"],
         2,
         "error: more workers than data shards: 3 workers cannot share 2 data shards, each needs one of its own; \
@@ -139,64 +147,70 @@ fn more_workers_than_shards_are_refused_with_both_numbers() {
 
 #[test]
 fn smallest_possible_batch_works_whatever_the_number_of_samples() {
-    // Of 80 steps, the smallest would have 3 samples for 2 shards.
-    let place = Place::new().with("global_batch = 64", "global_batch = 4");
-    let images = fs::read(place.path().join("data/train-images-idx3-ubyte")).unwrap();
-    let labels = fs::read(place.path().join("data/train-labels-idx1-ubyte")).unwrap();
+    // With 80 steps, the smallest would have only 3 samples for 2 shards.
+    let dir = TestDir::new().edit_spec("global_batch = 64", "global_batch = 4");
+    let images = fs::read(dir.path().join("data/train-images-idx3-ubyte")).unwrap();
+    let labels = fs::read(dir.path().join("data/train-labels-idx1-ubyte")).unwrap();
     let shorten = |bytes: &[u8], end: usize| {
         let mut bytes = bytes[..end].to_vec();
         bytes[4..8].copy_from_slice(&319u32.to_be_bytes());
         bytes
     };
     fs::write(
-        place.path().join("data/train-images-idx3-ubyte"),
+        dir.path().join("data/train-images-idx3-ubyte"),
         shorten(&images, 16 + 319 * 144),
     )
     .unwrap();
     fs::write(
-        place.path().join("data/train-labels-idx1-ubyte"),
+        dir.path().join("data/train-labels-idx1-ubyte"),
         shorten(&labels, 8 + 319),
     )
     .unwrap();
-    let ran = place.convoy(&["validate", "job.toml"]);
-    assert_eq!(ran.code, Some(0), "{}", ran.err);
-    assert!(ran.out.contains(" of 79 steps"), "{}", ran.out);
+    let output = dir.convoy(&["validate", "job.toml"]);
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    assert!(output.stdout.contains(" of 79 steps"), "{}", output.stdout);
 }
 
 #[test]
-fn built_in_network_is_ranked_by_a_standard_metric_and_by_no_unknown_one() {
+fn built_in_network_accepts_only_standard_metrics_for_best_by() {
     for (name, code) in [("f1", 0), ("acuracy", 2)] {
-        let place = Place::new().with("[training]", &format!("[training]\nbest_by = {name:?}"));
-        let ran = place.convoy(&["validate", "job.toml", "--no-data"]);
-        assert_eq!(ran.code, Some(code), "{}", ran.err);
-        assert_eq!(ran.err.contains("set one of"), code == 2, "{}", ran.err);
+        let dir =
+            TestDir::new().edit_spec("[training]", &format!("[training]\nbest_by = {name:?}"));
+        let output = dir.convoy(&["validate", "job.toml", "--no-data"]);
+        assert_eq!(output.code, Some(code), "{}", output.stderr);
+        assert_eq!(
+            output.stderr.contains("set one of"),
+            code == 2,
+            "{}",
+            output.stderr
+        );
     }
 }
 
 #[test]
-fn lowest_value_of_a_standard_score_is_not_the_best() {
-    let ranked = |name: &str| {
+fn best_is_lowest_is_accepted_for_loss_but_not_f1() {
+    let ranked_by = |name: &str| {
         let keys = format!("[training]\nbest_by = {name:?}\nbest_is = \"lowest\"");
-        Place::new().with("[training]", &keys)
+        TestDir::new().edit_spec("[training]", &keys)
     };
     for (name, code) in [("f1", 2), ("loss", 0)] {
-        let ran = ranked(name).convoy(&["validate", "job.toml", "--no-data"]);
-        assert_eq!(ran.code, Some(code), "{}", ran.err);
+        let output = ranked_by(name).convoy(&["validate", "job.toml", "--no-data"]);
+        assert_eq!(output.code, Some(code), "{}", output.stderr);
         assert_eq!(
-            ran.err.contains("the highest f1 is the best"),
+            output.stderr.contains("the highest f1 is the best"),
             code == 2,
             "{}",
-            ran.err
+            output.stderr
         );
     }
 }
 
 #[test]
 fn missing_data_file_is_named_with_its_key() {
-    let place = Place::new();
-    let file = place.path().join("data/train-labels-idx1-ubyte");
+    let dir = TestDir::new();
+    let file = dir.path().join("data/train-labels-idx1-ubyte");
     fs::remove_file(&file).unwrap();
-    place.refuses(
+    dir.assert_fails(
         &["validate", "job.toml"],
         1,
         &format!(
@@ -208,22 +222,22 @@ fn missing_data_file_is_named_with_its_key() {
 
 #[test]
 fn cifar_is_read_from_a_folder_beside_the_spec() {
-    let ran = Place::of_cifar().convoy(&["validate", "specs/job.toml"]);
+    let output = TestDir::with_cifar().convoy(&["validate", "specs/job.toml"]);
     assert_eq!(
-        ran.out.split_once(MEMORY).unwrap().0,
+        output.stdout.split_once(MEMORY_PREFIX).unwrap().0,
         "specs/job.toml is valid: job shapes, 2 epochs of 5 steps, 2 data shards, 320 training and 40 test samples\n"
     );
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
 }
 
 #[test]
 fn truncated_cifar_file_is_named_with_both_lengths() {
-    let place = Place::of_cifar();
-    let file = place.path().join("specs/cifar/data_batch_2.bin");
+    let dir = TestDir::with_cifar();
+    let file = dir.path().join("specs/cifar/data_batch_2.bin");
     let bytes = fs::read(&file).unwrap();
     fs::write(&file, &bytes[..bytes.len() - 100]).unwrap();
     let file = file.canonicalize().unwrap();
-    place.refuses(
+    dir.assert_fails(
         &["validate", "specs/job.toml"],
         1,
         &format!(
@@ -234,26 +248,26 @@ fn truncated_cifar_file_is_named_with_both_lengths() {
 }
 
 #[test]
-fn files_of_another_format_are_shown_with_their_place() {
-    let place = Place::new().with("format = \"idx\"", "format = \"cifar10\"");
-    let ran = place.convoy(&["validate", "job.toml"]);
-    assert_eq!(ran.code, Some(2));
+fn keys_of_another_data_format_are_reported_with_their_location() {
+    let dir = TestDir::new().edit_spec("format = \"idx\"", "format = \"cifar10\"");
+    let output = dir.convoy(&["validate", "job.toml"]);
+    assert_eq!(output.code, Some(2));
     for part in [
         "data.folder: this key is missing",
         "9 | train_images = \"data/train-images-idx3-ubyte\"\n  | ^^^^^^^^^^^^",
         "= valid keys with format = \"cifar10\": augment, folder, format, mean, std",
     ] {
-        assert!(ran.err.contains(part), "{}", ran.err);
+        assert!(output.stderr.contains(part), "{}", output.stderr);
     }
 }
 
 #[test]
-fn truncated_images_are_found_before_anything_starts() {
-    let place = Place::new();
-    let file = place.path().join("data/t10k-images-idx3-ubyte");
+fn truncated_images_are_rejected() {
+    let dir = TestDir::new();
+    let file = dir.path().join("data/t10k-images-idx3-ubyte");
     let bytes = fs::read(&file).unwrap();
     fs::write(&file, &bytes[..bytes.len() - 100]).unwrap();
-    place.refuses(
+    dir.assert_fails(
         &["validate", "job.toml"],
         1,
         &format!(
@@ -263,10 +277,10 @@ fn truncated_images_are_found_before_anything_starts() {
 }
 
 #[test]
-fn labels_out_of_range_are_found_before_anything_starts() {
-    let place = Place::new().with("classes = 10", "classes = 9");
-    let file = place.path().join("data/train-labels-idx1-ubyte");
-    place.refuses(
+fn out_of_range_labels_are_rejected() {
+    let dir = TestDir::new().edit_spec("classes = 10", "classes = 9");
+    let file = dir.path().join("data/train-labels-idx1-ubyte");
+    dir.assert_fails(
         &["validate", "job.toml"],
         1,
         &format!(
@@ -277,10 +291,10 @@ fn labels_out_of_range_are_found_before_anything_starts() {
 }
 
 #[test]
-fn padding_that_could_crop_the_whole_image_away_is_found_before_anything_starts() {
-    Place::new()
-        .with("std = [0.25]", "std = [0.25]\naugment = { crop_padding = 12 }")
-        .refuses(
+fn crop_padding_as_large_as_the_image_is_rejected() {
+    TestDir::new()
+        .edit_spec("std = [0.25]", "std = [0.25]\naugment = { crop_padding = 12 }")
+        .assert_fails(
             &["validate", "job.toml"],
             1,
             "error: data.augment.crop_padding = 12 is not smaller than the sides of the images (1 x 12 x 12): a crop could hold \
@@ -289,10 +303,10 @@ fn padding_that_could_crop_the_whole_image_away_is_found_before_anything_starts(
 }
 
 #[test]
-fn images_that_are_too_small_for_the_network_are_found_before_anything_starts() {
-    let place = Place::new();
-    write_idx_dataset(&place.path().join("data"), 320, 40, 3, 10, 7).unwrap();
-    place.refuses(
+fn images_too_small_for_the_network_are_rejected() {
+    let dir = TestDir::new();
+    write_idx_dataset(&dir.path().join("data"), 320, 40, 3, 10, 7).unwrap();
+    dir.assert_fails(
         &["validate", "job.toml"],
         1,
         "error: small_cnn needs images of at least 4x4 pixels, the dataset has 3x3; take a dataset with larger images or \
@@ -300,7 +314,8 @@ fn images_that_are_too_small_for_the_network_are_found_before_anything_starts() 
     );
 }
 
-/// A safetensors file of a `small_cnn` for 7 classes and grey images of 12 x 12 pixels, as somebody's script saves it.
+/// A safetensors file of a `small_cnn` for 7 classes and 12 x 12 grey images, as a user's script
+/// would save it.
 fn weights_for_7_classes() -> Vec<u8> {
     let network = {
         let name = ModelName::SmallCnn;
@@ -312,10 +327,10 @@ fn weights_for_7_classes() -> Vec<u8> {
     let entries: Vec<String> = tensors
         .chain([("epoch".to_owned(), vec![1])])
         .map(|(name, shape)| {
-            let begin = end;
+            let start = end;
             end += 4 * shape.iter().product::<usize>();
             format!(
-                r#""{name}":{{"dtype":"F32","shape":{shape:?},"data_offsets":[{begin},{end}]}}"#
+                r#""{name}":{{"dtype":"F32","shape":{shape:?},"data_offsets":[{start},{end}]}}"#
             )
         })
         .collect();
@@ -327,80 +342,80 @@ fn weights_for_7_classes() -> Vec<u8> {
 }
 
 #[test]
-fn starting_weights_are_told_with_what_starts_anew_and_what_is_left_out() {
-    let place = Place::new().with("classes = 10", "classes = 10\ninit = \"w.safetensors\"");
-    let file = place.path().join("w.safetensors");
+fn starting_weights_summary_lists_reinitialised_and_ignored_tensors() {
+    let dir = TestDir::new().edit_spec("classes = 10", "classes = 10\ninit = \"w.safetensors\"");
+    let file = dir.path().join("w.safetensors");
     fs::write(&file, weights_for_7_classes()).unwrap();
-    let ran = place.convoy(&["validate", "job.toml"]);
+    let output = dir.convoy(&["validate", "job.toml"]);
     let expected = format!(
         "weights: start from {}, 12 tensors; the last layer is newly initialised, as the file has 7 classes and model.classes is 10; left \
          out: epoch\n",
         file.canonicalize().unwrap().display()
     );
-    assert_eq!(ran.err, "");
-    assert!(ran.out.contains(&expected), "{}", ran.out);
+    assert_eq!(output.stderr, "");
+    assert!(output.stdout.contains(&expected), "{}", output.stdout);
 }
 
 #[test]
-fn starting_weights_of_another_network_are_found_before_anything_starts() {
+fn starting_weights_of_another_network_are_rejected() {
     let resnet = "\"resnet18\"\ninit = \"w.safetensors\"";
-    let place = Place::new().with("\"small_cnn\"", resnet);
-    fs::write(place.path().join("w.safetensors"), weights_for_7_classes()).unwrap();
-    let ran = place.convoy(&["validate", "job.toml"]);
-    assert_eq!(ran.code, Some(1));
+    let dir = TestDir::new().edit_spec("\"small_cnn\"", resnet);
+    fs::write(dir.path().join("w.safetensors"), weights_for_7_classes()).unwrap();
+    let output = dir.convoy(&["validate", "job.toml"]);
+    assert_eq!(output.code, Some(1));
     for part in [
         "w.safetensors does not fit model.name resnet18 with 10 classes: conv1.weight (model.conv1.weight) is F32 [32, 1, 3, 3] in the file",
         "; it fits model.name = \"small_cnn\" without model.stem",
     ] {
-        assert!(ran.err.contains(part), "{}", ran.err);
+        assert!(output.stderr.contains(part), "{}", output.stderr);
     }
 }
 
 #[test]
-fn starting_weights_that_cannot_be_read_are_found_before_anything_starts() {
-    let place = Place::new().with("classes = 10", "classes = 10\ninit = \"w.safetensors\"");
-    let file = place.path().join("w.safetensors");
-    let shown = place.path().canonicalize().unwrap().join("w.safetensors");
-    let shown = shown.display();
-    place.refuses(
+fn unreadable_starting_weights_are_rejected() {
+    let dir = TestDir::new().edit_spec("classes = 10", "classes = 10\ninit = \"w.safetensors\"");
+    let file = dir.path().join("w.safetensors");
+    let path = dir.path().canonicalize().unwrap().join("w.safetensors");
+    let path = path.display();
+    dir.assert_fails(
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: model.init can't be used\n  because: cannot read weights {shown}: No such file or directory (os error 2)"
+            "error: model.init can't be used\n  because: cannot read weights {path}: No such file or directory (os error 2)"
         ),
     );
-    let whole = weights_for_7_classes();
-    let (all, cut) = (whole.len(), whole.len() - 100);
-    fs::write(&file, &whole[..cut]).unwrap();
-    place.refuses(
+    let bytes = weights_for_7_classes();
+    let (full_length, truncated_length) = (bytes.len(), bytes.len() - 100);
+    fs::write(&file, &bytes[..truncated_length]).unwrap();
+    dir.assert_fails(
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: model.init can't be used\n  because: {shown} is not readable as safetensors: its header describes {all} \
-             bytes and it has {cut} bytes"
+            "error: model.init can't be used\n  because: {path} is not readable as safetensors: its header describes {full_length} \
+             bytes and it has {truncated_length} bytes"
         ),
     );
-    let ran = place.convoy(&["validate", "job.toml", "--no-data"]);
-    assert_eq!(ran.code, Some(0), "{}", ran.err);
+    let output = dir.convoy(&["validate", "job.toml", "--no-data"]);
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
 }
 
 #[test]
-fn tilde_is_the_home_folder_of_who_runs_the_command() {
-    let place = Place::new();
-    let spec = fs::read_to_string(place.path().join("job.toml")).unwrap();
-    fs::create_dir(place.path().join("specs")).unwrap();
+fn tilde_expands_to_the_home_folder() {
+    let dir = TestDir::new();
+    let spec = fs::read_to_string(dir.path().join("job.toml")).unwrap();
+    fs::create_dir(dir.path().join("specs")).unwrap();
     let spec = spec.replace("\"data/", "\"~/data/");
-    fs::write(place.path().join("specs/job.toml"), spec).unwrap();
-    let mut command = place.command(&["validate", "specs/job.toml"]);
-    let ran = Ran::of(command.env("HOME", place.path()));
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+    fs::write(dir.path().join("specs/job.toml"), spec).unwrap();
+    let mut command = dir.command(&["validate", "specs/job.toml"]);
+    let output = CommandOutput::capture(command.env("HOME", dir.path()));
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
 }
 
 #[test]
 fn schema_describes_every_section() {
-    let ran = Place::new().convoy(&["schema"]);
-    assert_eq!(ran.code, Some(0));
-    let schema: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
+    let output = TestDir::new().convoy(&["schema"]);
+    assert_eq!(output.code, Some(0));
+    let schema: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
     let sections = schema["properties"].as_object().unwrap();
     for section in [
         "name",

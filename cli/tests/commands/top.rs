@@ -1,4 +1,4 @@
-//! `convoy top` on a terminal, which `script` (of every Debian) plays.
+//! Tests of `convoy top` on a pseudo-terminal provided by `script`, which every Debian has.
 #![allow(
     clippy::unwrap_used,
     reason = "helpers of tests; clippy's allowance reaches only test functions"
@@ -8,22 +8,23 @@ use std::fs;
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
-use crate::cluster::Cluster;
-use crate::fixture::Place;
+use crate::cluster::TestCluster;
+use crate::fixture::TestDir;
 
-/// Takes the whole screen, and gives it back.
-const ENTER: &str = "\u{1b}[?1049h";
-const LEAVE: &str = "\u{1b}[?1049l";
+/// The escape sequences that enter and leave the alternate screen.
+const ENTER_ALT_SCREEN: &str = "\u{1b}[?1049h";
+const LEAVE_ALT_SCREEN: &str = "\u{1b}[?1049l";
 
-/// Starts it in front of this cluster; returns when it shows the cluster.
-fn start(cluster: &Cluster) -> (Child, String) {
+/// Starts `convoy top` and waits until it shows the cluster. Returns `script` and the output so
+/// far.
+fn start_top(cluster: &TestCluster) -> (Child, String) {
     let command = format!(
         "stty cols 80 rows 24; exec {} top",
         env!("CARGO_BIN_EXE_convoy")
     );
     let mut script = Command::new("script")
         .args(["--quiet", "--return", "--command", &command, "/dev/null"])
-        .current_dir(cluster.place.path())
+        .current_dir(cluster.dir.path())
         .env("CONVOY_COORDINATORS", &cluster.address)
         .env("SHELL", "/bin/sh")
         .env("TERM", "xterm")
@@ -31,19 +32,19 @@ fn start(cluster: &Cluster) -> (Child, String) {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut shown = String::new();
+    let mut output = String::new();
     let mut bytes = [0; 1];
     let out = script.stdout.as_mut().unwrap();
-    while !shown.contains("coordinator 1 leads") {
-        assert_eq!(out.read(&mut bytes).unwrap(), 1, "{shown}");
-        shown.push(char::from(bytes[0]));
+    while !output.contains("coordinator 1 leads") {
+        assert_eq!(out.read(&mut bytes).unwrap(), 1, "{output}");
+        output.push(char::from(bytes[0]));
     }
-    assert!(shown.contains(ENTER), "{shown}");
-    (script, shown)
+    assert!(output.contains(ENTER_ALT_SCREEN), "{output}");
+    (script, output)
 }
 
-/// Its exit code and what it wrote last.
-fn end(mut script: Child) -> (Option<i32>, String) {
+/// Returns the exit code and the remaining output.
+fn wait_for_exit(mut script: Child) -> (Option<i32>, String) {
     let mut rest = Vec::new();
     let mut out = script.stdout.take().unwrap();
     out.read_to_end(&mut rest).unwrap();
@@ -51,37 +52,40 @@ fn end(mut script: Child) -> (Option<i32>, String) {
     (code, String::from_utf8_lossy(&rest).into_owned())
 }
 
-/// What `script` runs, which is `convoy` itself.
-fn child(script: &Child) -> String {
+/// The pid of the child of `script`.
+fn convoy_pid(script: &Child) -> String {
     let pid = script.id();
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
     children.unwrap().trim().to_owned()
 }
 
 #[test]
-fn terminal_is_given_back_when_somebody_leaves() {
-    let cluster = Cluster::start();
-    let (mut script, _) = start(&cluster);
+fn terminal_is_restored_on_quit() {
+    let cluster = TestCluster::start();
+    let (mut script, _) = start_top(&cluster);
     script.stdin.as_mut().unwrap().write_all(b"q").unwrap();
-    let (code, rest) = end(script);
+    let (code, rest) = wait_for_exit(script);
     assert_eq!(code, Some(0), "{rest}");
-    assert!(rest.contains(LEAVE), "{rest}");
+    assert!(rest.contains(LEAVE_ALT_SCREEN), "{rest}");
 }
 
 #[test]
-fn terminal_is_given_back_when_the_process_is_to_end() {
-    let cluster = Cluster::start();
-    let (script, _) = start(&cluster);
-    let killed = Command::new("kill").arg(child(&script)).status().unwrap();
+fn terminal_is_restored_on_sigterm() {
+    let cluster = TestCluster::start();
+    let (script, _) = start_top(&cluster);
+    let killed = Command::new("kill")
+        .arg(convoy_pid(&script))
+        .status()
+        .unwrap();
     assert!(killed.success());
-    let (code, rest) = end(script);
+    let (code, rest) = wait_for_exit(script);
     assert_eq!(code, Some(143), "{rest}");
-    assert!(rest.contains(LEAVE), "{rest}");
+    assert!(rest.contains(LEAVE_ALT_SCREEN), "{rest}");
 }
 
 #[test]
-fn without_a_terminal_other_commands_are_named() {
-    let ran = Place::new().convoy(&["top"]);
-    assert_eq!((ran.code, ran.out.as_str()), (Some(2), ""));
-    assert!(ran.err.contains("`convoy ps`"), "{}", ran.err);
+fn error_without_a_terminal_suggests_other_commands() {
+    let output = TestDir::new().convoy(&["top"]);
+    assert_eq!((output.code, output.stdout.as_str()), (Some(2), ""));
+    assert!(output.stderr.contains("`convoy ps`"), "{}", output.stderr);
 }

@@ -1,4 +1,5 @@
-//! The side of the rendezvous that connects.
+//! The client side of the rendezvous of a multi-node run: sends this node's `Hello` to the host and
+//! waits for the response.
 
 use std::time::Duration;
 
@@ -8,62 +9,63 @@ use convoy_output::eprint_line;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Answer, FIRST_NOTICE, HELLO_TIMEOUT, JOIN_TIMEOUT, NOTICE_PERIOD};
+use super::{FIRST_NOTICE_DELAY, HELLO_TIMEOUT, HostResponse, JOIN_TIMEOUT, NOTICE_PERIOD};
 use crate::allocation::channel::{Channel, ChannelError};
-use crate::allocation::launch::{Launch, Venue};
+use crate::allocation::launch::{LaunchConfig, RendezvousPoint};
 use crate::allocation::roster::Hello;
 
-/// Several calls fit into the host's last call.
+/// Short enough that several announcements arrive within the host's last-call period.
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(2);
 
-/// One attempt. The inner error says why another may succeed.
-pub(super) async fn attend(
-    launch: &Launch,
+/// Makes one attempt to join. The inner error is retryable; the outer one is fatal.
+pub(super) async fn try_join(
+    launch: &LaunchConfig,
     hello: &mut Hello,
-) -> anyhow::Result<Result<Answer, String>> {
-    let (endpoints, mut obstacle) = match &launch.venue {
-        Venue::Endpoint(endpoint) => (vec![endpoint.clone()], String::new()),
-        Venue::Slurm(files) => (
+) -> anyhow::Result<Result<HostResponse, String>> {
+    let (endpoints, mut reason) = match &launch.rendezvous_point {
+        RendezvousPoint::Endpoint(endpoint) => (vec![endpoint.clone()], String::new()),
+        RendezvousPoint::Slurm(files) => (
             files.read_endpoints(),
             format!(
                 "task 0 has not written {}; if the nodes don't share that folder, name one that they do with --work-dir, or use --rdzv-endpoint and --cluster-key",
                 files.endpoints.display()
             ),
         ),
-        Venue::Alone => bail!("a node that is alone hosts its own rendezvous"),
+        RendezvousPoint::SingleNode => bail!("a node that is alone hosts its own rendezvous"),
     };
     for endpoint in endpoints {
-        let visit = async {
+        let exchange = async {
             let mut channel = connect(&endpoint, launch.rendezvous_key()?).await?;
             hello.address = launch.address.unwrap_or(channel.local_ip()?);
             launch.access()?.check_listen(hello.address)?;
             channel.send(hello).await?;
-            let answer = timeout(2 * JOIN_TIMEOUT, channel.receive()).await;
-            anyhow::Ok(answer.map_err(|late| ChannelError::Io(late.into()))??)
+            let response = timeout(2 * JOIN_TIMEOUT, channel.receive()).await;
+            anyhow::Ok(response.map_err(|elapsed| ChannelError::Io(elapsed.into()))??)
         };
-        let error = match visit.await {
-            Ok(answer) => return Ok(Ok(answer)),
+        let error = match exchange.await {
+            Ok(response) => return Ok(Ok(response)),
             Err(error) => error,
         };
-        // The files of a step may be those of an earlier job with its id, until they are replaced.
-        let may_pass = matches!(error.downcast_ref(), Some(ChannelError::Io(_)))
-            || matches!(launch.venue, Venue::Slurm(_));
-        if !may_pass {
+        // Under Slurm every error is retried: the files may be stale ones from an earlier job with
+        // the same id.
+        let is_retryable = matches!(error.downcast_ref(), Some(ChannelError::Io(_)))
+            || matches!(launch.rendezvous_point, RendezvousPoint::Slurm(_));
+        if !is_retryable {
             return Err(error).with_context(|| format!("cannot join the rendezvous at {endpoint}"));
         }
-        obstacle = format!("{endpoint} can't be reached: {error}");
+        reason = format!("{endpoint} can't be reached: {error}");
     }
-    Ok(Err(obstacle))
+    Ok(Err(reason))
 }
 
 async fn connect(endpoint: &str, key: ClusterKey) -> Result<Channel, ChannelError> {
     let open =
         async { Channel::open(TcpStream::connect(endpoint).await?, key, Role::Dialer).await };
-    let opened = timeout(HELLO_TIMEOUT, open).await;
-    opened.map_err(|late| ChannelError::Io(late.into()))?
+    let result = timeout(HELLO_TIMEOUT, open).await;
+    result.map_err(|elapsed| ChannelError::Io(elapsed.into()))?
 }
 
-/// Tells whoever hosts the rendezvous that the cluster in `hello` runs.
+/// Periodically announces the running cluster in `hello`, in case the host has restarted.
 pub(super) async fn announce(endpoint: String, key: ClusterKey, hello: Hello) {
     loop {
         sleep(ANNOUNCE_PERIOD).await;
@@ -75,42 +77,42 @@ pub(super) async fn announce(endpoint: String, key: ClusterKey, hello: Hello) {
 }
 
 /// The time that a guest has waited for its host.
-pub(super) struct Waiting {
-    began: Instant,
+pub(super) struct WaitTimer {
+    started: Instant,
     next_notice: Instant,
 }
 
-impl Waiting {
-    pub(super) fn new(began: Instant) -> Self {
+impl WaitTimer {
+    pub(super) fn new(started: Instant) -> Self {
         Self {
-            began,
-            next_notice: began + FIRST_NOTICE,
+            started,
+            next_notice: started + FIRST_NOTICE_DELAY,
         }
     }
 
-    /// Says now and then what it waits for, and fails once that took too long.
+    /// Periodically prints why the node is waiting, and fails after `JOIN_TIMEOUT`.
     pub(super) fn report(
         &mut self,
-        launch: &Launch,
+        launch: &LaunchConfig,
         hello: &Hello,
-        obstacle: &str,
+        reason: &str,
     ) -> anyhow::Result<()> {
-        let waited = self.began.elapsed();
+        let waited = self.started.elapsed();
         if waited >= JOIN_TIMEOUT {
             let seconds = waited.as_secs();
             return Err(match &hello.problem {
                 Some(problem) => anyhow!("on {}: {problem}", hello.host),
-                None => anyhow!("no rendezvous within {seconds} s: {obstacle}"),
+                None => anyhow!("no rendezvous within {seconds} s: {reason}"),
             });
         }
-        // All tasks of a step would say the same.
-        let speaks = launch
+        // Only the last Slurm task prints, to avoid duplicate lines.
+        let should_print = launch
             .slurm
             .as_ref()
             .is_none_or(|step| step.task + 1 == step.tasks);
-        if speaks && Instant::now() >= self.next_notice {
+        if should_print && Instant::now() >= self.next_notice {
             self.next_notice = Instant::now() + NOTICE_PERIOD;
-            eprint_line(format_args!("waiting for the rendezvous: {obstacle}"));
+            eprint_line(format_args!("waiting for the rendezvous: {reason}"));
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The side of the rendezvous that listens.
+//! The server side of the rendezvous of a multi-node run: collects a `Hello` from each other node
+//! (a *guest*), builds the roster and sends each node its assignment.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,37 +15,38 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::{Answer, FIRST_NOTICE, HELLO_TIMEOUT, JOIN_TIMEOUT, MAX_RETRY_PERIOD, NOTICE_PERIOD};
+use super::{
+    FIRST_NOTICE_DELAY, HELLO_TIMEOUT, HostResponse, JOIN_TIMEOUT, MAX_RETRY_PERIOD, NOTICE_PERIOD,
+};
 use crate::allocation::channel::{Channel, ChannelError};
-use crate::allocation::launch::{Launch, Venue};
+use crate::allocation::launch::{LaunchConfig, RendezvousPoint};
 use crate::allocation::placement;
-use crate::allocation::roster::{Hello, Roster, seats};
+use crate::allocation::roster::{Hello, Roster, assign_nodes};
 use crate::checks::{Finding, Severity};
 use crate::commands::{default_address, host_name};
 
-/// Once the minimum is there, how long after the last arrival others may still come in time for
-/// the start.
-const LAST_CALL: Duration = Duration::from_secs(10);
-/// Connections that have proven nothing yet; further ones wait in the kernel's queue.
-const MAX_UNPROVEN: usize = 256;
+/// Once the minimum node count is reached, how long to wait for more after the latest arrival.
+const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Further connections wait in the kernel's accept queue.
+const MAX_UNAUTHENTICATED: usize = 256;
 
 struct Guest {
     hello: Hello,
     channel: Channel,
 }
 
-/// What a host listens on; a node that is alone needs nothing.
+/// The host's socket; `None` for a single-node run.
 pub(super) struct Listener(Option<TcpListener>);
 
-/// None if another node is the host.
-pub(super) async fn listen(launch: &Launch) -> anyhow::Result<Option<Listener>> {
-    let listener = match (&launch.venue, &launch.slurm) {
-        (Venue::Alone, _) => None,
-        (Venue::Endpoint(endpoint), _) => match listen_at(launch, endpoint).await? {
+/// Tries to become the host. Returns `None` if another node is the host.
+pub(super) async fn listen(launch: &LaunchConfig) -> anyhow::Result<Option<Listener>> {
+    let listener = match (&launch.rendezvous_point, &launch.slurm) {
+        (RendezvousPoint::SingleNode, _) => None,
+        (RendezvousPoint::Endpoint(endpoint), _) => match listen_at(launch, endpoint).await? {
             None => return Ok(None),
             listener => listener,
         },
-        (Venue::Slurm(files), Some(step)) if step.task == 0 => {
+        (RendezvousPoint::Slurm(files), Some(step)) if step.task == 0 => {
             files
                 .write_key()
                 .context("--work-dir can't be written to")?;
@@ -63,21 +65,21 @@ pub(super) async fn listen(launch: &Launch) -> anyhow::Result<Option<Listener>> 
             files.write_endpoints(&Vec::from_iter(by_name.chain(by_ip)))?;
             Some(listener)
         }
-        (Venue::Slurm(_), _) => return Ok(None),
+        (RendezvousPoint::Slurm(_), _) => return Ok(None),
     };
     Ok(Some(Listener(listener)))
 }
 
-async fn listen_at(launch: &Launch, endpoint: &str) -> anyhow::Result<Option<TcpListener>> {
+async fn listen_at(launch: &LaunchConfig, endpoint: &str) -> anyhow::Result<Option<TcpListener>> {
     // A pod's name resolves only once it runs.
     let Ok(addresses) = lookup_host(endpoint).await else {
         return Ok(None);
     };
-    let is_meant_locally =
+    let is_explicit_address =
         endpoint.starts_with("localhost:") || endpoint.parse::<SocketAddr>().is_ok();
     for mut address in addresses {
         // Debian maps a host's own name to 127.0.1.1, where other hosts can't reach it.
-        if address.ip().is_loopback() && !is_meant_locally {
+        if address.ip().is_loopback() && !is_explicit_address {
             address.set_ip(match address {
                 SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
                 SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -98,105 +100,113 @@ async fn listen_at(launch: &Launch, endpoint: &str) -> anyhow::Result<Option<Tcp
     Ok(None)
 }
 
-/// Waits for enough guests, answers them, and returns the host's own answer. What `tasks` gets
-/// answers those that come later.
+/// Waits for enough guests, responds to them, and returns the response for the host itself. Adds a
+/// task to `tasks` that admits late nodes.
 pub(super) async fn gather(
-    launch: &Launch,
+    launch: &LaunchConfig,
     listener: Listener,
-    own: &mut Hello,
-    claim: impl FnOnce(u64) -> anyhow::Result<u64>,
+    own_hello: &mut Hello,
+    claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
     tasks: &mut JoinSet<()>,
-) -> anyhow::Result<Answer> {
-    let mut arrivals = open(launch, listener, own, tasks)?;
+) -> anyhow::Result<HostResponse> {
+    let mut arrivals = start_accepting(launch, listener, own_hello, tasks)?;
     let mut guests = Vec::new();
-    let decided = match wait(launch, own, &mut arrivals, &mut guests).await {
+    let decision = match wait_for_guests(launch, own_hello, &mut arrivals, &mut guests).await {
         Ok(Some(roster)) => Ok(Vec::from_iter(
-            (0..=guests.len()).map(|_| Answer::Running(roster.clone())),
+            (0..=guests.len()).map(|_| HostResponse::Running(roster.clone())),
         )),
-        Ok(None) => start(launch, own, &mut guests, claim),
+        Ok(None) => plan_start(launch, own_hello, &mut guests, claim_job_number),
         Err(error) => Err(error),
     };
-    let mut answers = match decided {
-        Ok(answers) => answers,
+    let mut responses = match decision {
+        Ok(responses) => responses,
         Err(error) => {
             let reason = format!("{error:#}");
-            let off = guests
+            let aborts = guests
                 .into_iter()
-                .map(|guest| guest.answer(Answer::CalledOff(reason.clone())));
-            join_all(off).await;
+                .map(|guest| guest.respond(HostResponse::CalledOff(reason.clone())));
+            join_all(aborts).await;
             return Err(error);
         }
     };
-    let own_answer = answers.remove(0);
-    let sent = guests.into_iter().zip(answers);
-    join_all(sent.map(|(guest, answer)| guest.answer(answer))).await;
-    if let Answer::Start(roster, _) | Answer::Running(roster) = &own_answer {
-        tasks.spawn(admit_latecomers(arrivals, own.clone(), roster.clone()));
+    let own_response = responses.remove(0);
+    let recipients = guests.into_iter().zip(responses);
+    join_all(recipients.map(|(guest, response)| guest.respond(response))).await;
+    if let HostResponse::Start(roster, _) | HostResponse::Running(roster) = &own_response {
+        tasks.spawn(admit_late_nodes(
+            arrivals,
+            own_hello.clone(),
+            roster.clone(),
+        ));
     }
-    Ok(own_answer)
+    Ok(own_response)
 }
 
-/// The host's side of [`super::survey`].
-pub(super) async fn survey(
-    launch: &Launch,
+/// The host's side of [`super::collect_findings`].
+pub(super) async fn collect_findings(
+    launch: &LaunchConfig,
     listener: Listener,
-    mut own: Hello,
+    mut own_hello: Hello,
     deadline: Instant,
 ) -> anyhow::Result<Vec<Finding>> {
     let (mut tasks, mut guests) = (JoinSet::new(), Vec::new());
-    let mut arrivals = open(launch, listener, &mut own, &mut tasks)?;
-    let _ = timeout_at(deadline, wait(launch, &own, &mut arrivals, &mut guests)).await;
-    // Before the guests leave, whose next command may look for the same files.
+    let mut arrivals = start_accepting(launch, listener, &mut own_hello, &mut tasks)?;
+    let _ = timeout_at(
+        deadline,
+        wait_for_guests(launch, &own_hello, &mut arrivals, &mut guests),
+    )
+    .await;
+    // Clean up before releasing the guests, whose next command may read the same files.
     launch.clean_up();
-    let hellos = hellos(&own, &mut guests);
-    let dismiss = |guest: Guest| guest.answer(Answer::CalledOff("only a check".to_owned()));
+    let hellos = sorted_hellos(&own_hello, &mut guests);
+    let dismiss = |guest: Guest| guest.respond(HostResponse::CalledOff("only a check".to_owned()));
     join_all(guests.into_iter().map(dismiss)).await;
-    let mut findings = placement::assess(launch, &hellos, &mut seats(&hellos)?);
-    let found = format!("{} of {} have reported", hellos.len(), launch.nodes);
+    let mut findings = placement::assess(launch, &hellos, &mut assign_nodes(&hellos)?);
+    let message = format!("{} of {} have reported", hellos.len(), launch.nodes);
     let hint = "name a --work-dir that all nodes share, and with --local-addr an interface on which they reach each other; srun names tasks that failed";
     findings.push(match hellos.len() < launch.nodes.min as usize {
-        true => Finding::new("tasks", found).problem(hint),
-        false => Finding::new("tasks", found),
+        true => Finding::new("tasks", message).problem(hint),
+        false => Finding::new("tasks", message),
     });
     Ok(findings)
 }
 
 /// Accepts guests until `tasks` is dropped.
-fn open(
-    launch: &Launch,
+fn start_accepting(
+    launch: &LaunchConfig,
     Listener(listener): Listener,
-    own: &mut Hello,
+    own_hello: &mut Hello,
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<mpsc::Receiver<Guest>> {
-    let (arrived, arrivals) = mpsc::channel(MAX_UNPROVEN);
+    let (sender, arrivals) = mpsc::channel(MAX_UNAUTHENTICATED);
     if let Some(listener) = listener {
-        // Each guest holds a connection; with too few files the next ones wait.
+        // Each guest needs a file descriptor; if the limit is too low, later guests wait.
         let _ = convoy_process::raise_open_files();
         let ip = Some(listener.local_addr()?.ip()).filter(|ip| !ip.is_unspecified());
-        own.address = launch.address.or(ip).unwrap_or(own.address);
-        tasks.spawn(accept(listener, launch.rendezvous_key()?, arrived));
+        own_hello.address = launch.address.or(ip).unwrap_or(own_hello.address);
+        tasks.spawn(accept(listener, launch.rendezvous_key()?, sender));
     }
     Ok(arrivals)
 }
 
-/// Until all are there, or the minimum and the last call is over. Returns the roster of a cluster
-/// that turns out to run already.
-async fn wait(
-    launch: &Launch,
-    own: &Hello,
+/// Waits for the maximum node count, or for the minimum plus `LAST_CALL_TIMEOUT`. Returns a roster
+/// if a guest announces a cluster that is already running.
+async fn wait_for_guests(
+    launch: &LaunchConfig,
+    own_hello: &Hello,
     arrivals: &mut mpsc::Receiver<Guest>,
     guests: &mut Vec<Guest>,
 ) -> anyhow::Result<Option<Roster>> {
     let (min, max) = (launch.nodes.min as usize, launch.nodes.max as usize);
-    let began = Instant::now();
-    let (mut last_arrival, mut next_notice) = (began, began + FIRST_NOTICE);
+    let started = Instant::now();
+    let (mut last_arrival, mut next_notice) = (started, started + FIRST_NOTICE_DELAY);
     loop {
         guests.retain(|guest| !guest.channel.is_closed());
         let (nodes, now) = (guests.len() + 1, Instant::now());
         let deadline = if nodes >= min {
-            last_arrival + LAST_CALL
+            last_arrival + LAST_CALL_TIMEOUT
         } else {
-            began + JOIN_TIMEOUT
+            started + JOIN_TIMEOUT
         };
         if nodes >= max || (nodes >= min && now >= deadline) {
             return Ok(None);
@@ -218,12 +228,12 @@ async fn wait(
             Some(guest) = arrivals.recv() => guest,
             () = sleep_until(deadline.min(next_notice)) => continue,
         };
-        // Those of a Slurm step are compared at the start, which is called off for all.
-        if let Some(reason) = own
+        // Slurm tasks are compared in `plan_start` instead, where a mismatch aborts all of them.
+        if let Some(reason) = own_hello
             .mismatch(&guest.hello)
             .filter(|_| launch.slurm.is_none())
         {
-            guest.answer(Answer::Refused(reason)).await;
+            guest.respond(HostResponse::Refused(reason)).await;
         } else if let Some(roster) = guest.hello.running.take() {
             return Ok(Some(roster));
         } else {
@@ -233,14 +243,15 @@ async fn wait(
     }
 }
 
-/// The answers for the host and then for each guest, whom it sorts.
-fn start(
-    launch: &Launch,
-    own: &Hello,
+/// Validates the nodes and builds the roster. Sorts `guests`, and returns the host's response
+/// followed by theirs.
+fn plan_start(
+    launch: &LaunchConfig,
+    own_hello: &Hello,
     guests: &mut [Guest],
-    claim: impl FnOnce(u64) -> anyhow::Result<u64>,
-) -> anyhow::Result<Vec<Answer>> {
-    let hellos = hellos(own, guests);
+    claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+) -> anyhow::Result<Vec<HostResponse>> {
+    let hellos = sorted_hellos(own_hello, guests);
     if let Some((hello, problem)) = hellos
         .iter()
         .find_map(|hello| Some((hello, hello.problem.as_ref()?)))
@@ -252,37 +263,37 @@ fn start(
             },
         );
     }
-    if let Some(reason) = hellos.iter().find_map(|hello| own.mismatch(hello)) {
+    if let Some(reason) = hellos.iter().find_map(|hello| own_hello.mismatch(hello)) {
         bail!(reason);
     }
-    let (roster, mut seats) = Roster::new(&hellos, random_u64(), claim)?;
-    if roster.slots == 0 && own.slots_per_worker > 1 {
+    let (roster, mut assignments) = Roster::new(&hellos, random_u64(), claim_job_number)?;
+    if roster.slots == 0 && own_hello.slots_per_worker > 1 {
         bail!(
             "no node has the {} slots of one worker: give each task more GPUs, or lower training.gpus_per_worker",
-            own.slots_per_worker
+            own_hello.slots_per_worker
         );
     }
-    if roster.slots < own.min_slots && hellos.len() >= launch.nodes.max as usize {
+    if roster.slots < own_hello.min_slots && hellos.len() >= launch.nodes.max as usize {
         bail!(
             "the nodes have slots for {} workers, and the job waits for elastic.min_workers = {}: give it more GPUs or tasks, or lower that key",
             roster.slots,
-            own.min_slots
+            own_hello.min_slots
         );
     }
-    for finding in placement::assess(launch, &hellos, &mut seats) {
+    for finding in placement::assess(launch, &hellos, &mut assignments) {
         match finding.subject == placement::NETWORK && finding.severity == Severity::Ok {
-            true => eprint_line(&finding.found),
+            true => eprint_line(&finding.message),
             false => finding.warn(),
         }
     }
-    Ok(seats
+    Ok(assignments
         .into_iter()
-        .map(|seat| Answer::Start(roster.clone(), seat))
+        .map(|assignment| HostResponse::Start(roster.clone(), assignment))
         .collect())
 }
 
 /// Sorts the guests, and returns the host's hello followed by theirs.
-fn hellos(own: &Hello, guests: &mut [Guest]) -> Vec<Hello> {
+fn sorted_hellos(own_hello: &Hello, guests: &mut [Guest]) -> Vec<Hello> {
     guests.sort_by_key(|guest| {
         (
             guest.hello.task,
@@ -291,39 +302,43 @@ fn hellos(own: &Hello, guests: &mut [Guest]) -> Vec<Hello> {
         )
     });
     let hellos = guests.iter().map(|guest| guest.hello.clone());
-    let mut hellos = Vec::from_iter([own.clone()].into_iter().chain(hellos));
-    // Whoever came over loopback is on this host, which the others reach where they just did.
-    let mut reached = guests
+    let mut hellos = Vec::from_iter([own_hello.clone()].into_iter().chain(hellos));
+    // Nodes with a loopback address are on this machine. Give them the address at which remote
+    // guests reached it.
+    let mut local_ips = guests
         .iter()
         .filter_map(|guest| guest.channel.local_ip().ok());
-    let outward: Option<IpAddr> = reached.find(|ip| !ip.is_loopback());
+    let external_ip: Option<IpAddr> = local_ips.find(|ip| !ip.is_loopback());
     for hello in hellos
         .iter_mut()
         .filter(|hello| hello.address.is_loopback())
     {
-        hello.address = outward.unwrap_or(hello.address);
+        hello.address = external_ip.unwrap_or(hello.address);
     }
     hellos
 }
 
-async fn admit_latecomers(mut arrivals: mpsc::Receiver<Guest>, own: Hello, roster: Roster) {
+async fn admit_late_nodes(mut arrivals: mpsc::Receiver<Guest>, own_hello: Hello, roster: Roster) {
     while let Some(guest) = arrivals.recv().await {
-        let refusal = own.mismatch(&guest.hello);
-        let answer = refusal.map_or_else(|| Answer::Running(roster.clone()), Answer::Refused);
-        guest.answer(answer).await;
+        let mismatch = own_hello.mismatch(&guest.hello);
+        let response = mismatch.map_or_else(
+            || HostResponse::Running(roster.clone()),
+            HostResponse::Refused,
+        );
+        guest.respond(response).await;
     }
 }
 
-async fn accept(listener: TcpListener, key: ClusterKey, arrived: mpsc::Sender<Guest>) {
-    let mut unproven = JoinSet::new();
+async fn accept(listener: TcpListener, key: ClusterKey, sender: mpsc::Sender<Guest>) {
+    let mut handshakes = JoinSet::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if unproven.len() < MAX_UNPROVEN => match accepted {
-                Ok((stream, _)) => drop(unproven.spawn(timeout(HELLO_TIMEOUT, greet(stream, key.clone())))),
+            accepted = listener.accept(), if handshakes.len() < MAX_UNAUTHENTICATED => match accepted {
+                Ok((stream, _)) => drop(handshakes.spawn(timeout(HELLO_TIMEOUT, handshake(stream, key.clone())))),
                 Err(_) => sleep(MAX_RETRY_PERIOD).await,
             },
-            Some(greeted) = unproven.join_next() => {
-                if let Ok(Ok(Ok(guest))) = greeted && arrived.send(guest).await.is_err() {
+            Some(result) = handshakes.join_next() => {
+                if let Ok(Ok(Ok(guest))) = result && sender.send(guest).await.is_err() {
                     return;
                 }
             }
@@ -331,21 +346,23 @@ async fn accept(listener: TcpListener, key: ClusterKey, arrived: mpsc::Sender<Gu
     }
 }
 
-async fn greet(stream: TcpStream, key: ClusterKey) -> Result<Guest, ChannelError> {
+async fn handshake(stream: TcpStream, key: ClusterKey) -> Result<Guest, ChannelError> {
     let mut channel = Channel::open(stream, key, Role::Listener).await?;
     match channel.receive().await {
         Ok(hello) => Ok(Guest { hello, channel }),
         Err(error) => {
-            // One with another key finds that out from the proof.
-            channel.send(&Answer::Refused(error.to_string())).await?;
+            // A guest with the wrong key finds out when it fails to verify this response.
+            channel
+                .send(&HostResponse::Refused(error.to_string()))
+                .await?;
             Err(error)
         }
     }
 }
 
 impl Guest {
-    async fn answer(mut self, answer: Answer) {
-        // One that has left meanwhile is missed when the agents are counted.
-        let _ = timeout(HELLO_TIMEOUT, self.channel.send(&answer)).await;
+    async fn respond(mut self, response: HostResponse) {
+        // If the guest has left, the founder notices when it counts the agents.
+        let _ = timeout(HELLO_TIMEOUT, self.channel.send(&response)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! `convoy doctor` under `srun`: each task checks its node, and the first one prints for all.
+//! `convoy doctor` under `srun`: each task checks its node, and the first task prints all findings.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use convoy_stores::{Environment, HubClient, StoreError};
 use nvml_wrapper::Nvml;
 
-use super::{Report, libraries};
-use crate::allocation::{self, Launch};
+use super::{DoctorReport, libraries};
+use crate::allocation::{self, LaunchConfig};
 use crate::checks::{self, Finding, spawn};
 
-/// All three count from the start, so that the report comes within a minute.
+/// All three timeouts run from the same start, so the report arrives within a minute.
 const HUB_TIMEOUT: Duration = Duration::from_secs(10);
 const LIBRARIES_TIMEOUT: Duration = Duration::from_secs(40);
 const RENDEZVOUS_TIMEOUT: Duration = Duration::from_secs(50);
@@ -20,13 +20,16 @@ const HUB_FILE: &str = "timm/resnet18.a1_in1k/resolve/main/model.safetensors";
 const HUB_HINT: &str = "jobs use the weights that `convoy new` or `convoy validate` cached on the login node, and HF_HUB_OFFLINE=1 skips the attempt; for other weights set HTTPS_PROXY or HF_ENDPOINT";
 
 /// The findings of all tasks, or none if another task prints them.
-pub(super) fn check(mut launch: Launch, work_dir: &Path) -> anyhow::Result<Option<Vec<Finding>>> {
-    let began = Instant::now();
-    let left = |timeout: Duration| timeout.saturating_sub(began.elapsed());
-    let (hub, driver) = (spawn(hub), spawn(|| Nvml::init().is_ok()));
+pub(super) fn check(
+    mut launch: LaunchConfig,
+    work_dir: &Path,
+) -> anyhow::Result<Option<Vec<Finding>>> {
+    let started = Instant::now();
+    let remaining = |timeout: Duration| timeout.saturating_sub(started.elapsed());
+    let (hub, driver) = (spawn(check_hub), spawn(|| Nvml::init().is_ok()));
     let may_use_gpus = launch.gpus || launch.slurm.is_none();
     let libraries = spawn(move || {
-        let mut report = Report::collecting();
+        let mut report = DoctorReport::collecting();
         if may_use_gpus {
             libraries::check(&mut report, None);
         } else {
@@ -34,10 +37,13 @@ pub(super) fn check(mut launch: Launch, work_dir: &Path) -> anyhow::Result<Optio
         }
         report.collected.unwrap_or_default().into_inner()
     });
-    let silent = |_| Finding::new("Hub", "does not answer").note(HUB_HINT);
-    let mut findings = vec![hub.recv_timeout(left(HUB_TIMEOUT)).unwrap_or_else(silent)];
-    match driver.recv_timeout(left(checks::driver::TIMEOUT)) {
-        // The check of the libraries reports that it hangs.
+    let on_hub_timeout = |_| Finding::new("Hub", "does not answer").note(HUB_HINT);
+    let mut findings = vec![
+        hub.recv_timeout(remaining(HUB_TIMEOUT))
+            .unwrap_or_else(on_hub_timeout),
+    ];
+    match driver.recv_timeout(remaining(checks::driver::TIMEOUT)) {
+        // The library check reports the hung driver.
         Err(_) => launch.gpus = false,
         Ok(has_driver) if launch.slurm.is_none() => launch.gpus = has_driver,
         Ok(true) if !launch.gpus => {
@@ -50,16 +56,17 @@ pub(super) fn check(mut launch: Launch, work_dir: &Path) -> anyhow::Result<Optio
         findings.push(Finding::new("disk", error.to_string()).problem("name another --work-dir"));
     }
     let hint = "a first load from a network disk can take minutes: run this again, or `convoy doctor --gpus`, which waits longer";
-    let slow = |_| {
+    let on_libraries_timeout = |_| {
         vec![Finding::new("libtorch", "it and the GPUs could not be checked in time").problem(hint)]
     };
-    let libraries = libraries.recv_timeout(left(LIBRARIES_TIMEOUT));
-    findings.extend(libraries.unwrap_or_else(slow));
-    let deadline = (began + RENDEZVOUS_TIMEOUT).into();
-    crate::commands::block_on(allocation::survey(&launch, findings, deadline))
+    let libraries = libraries.recv_timeout(remaining(LIBRARIES_TIMEOUT));
+    findings.extend(libraries.unwrap_or_else(on_libraries_timeout));
+    let deadline = (started + RENDEZVOUS_TIMEOUT).into();
+    crate::commands::block_on(allocation::collect_findings(&launch, findings, deadline))
 }
 
-fn hub() -> Finding {
+/// Checks that the Hugging Face Hub is reachable.
+fn check_hub() -> Finding {
     let environment = Environment::from_process();
     if environment.is_enabled("HF_HUB_OFFLINE") {
         return Finding::new("Hub", "not used, as HF_HUB_OFFLINE is set");

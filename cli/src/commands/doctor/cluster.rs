@@ -1,4 +1,5 @@
-//! The nodes of a cluster, and the links between them as their agents measure them.
+//! The cluster checks of `convoy doctor`: node health, clock skew, lost checkpoints, and the
+//! bandwidth between nodes as measured by their agents.
 
 use convoy_access::tls::Credentials;
 use convoy_cli::formatting::{count, one_line, size};
@@ -8,41 +9,41 @@ use convoy_common::accounts::Role;
 use convoy_proto::v1;
 use futures::future::join_all;
 
-use super::Report;
+use super::DoctorReport;
 
 /// Below 100 Mbit/s, the gradients of a ResNet-18 take four seconds a step.
 const SLOW_BYTES_PER_S: f64 = 12.5e6;
-/// Events of clocks that differ by more are hard to read together.
-const MOST_SKEW_MS: u64 = 5_000;
-const FIREWALL: &str = "let copy_port and data_port_range through the firewall, and check interface and advertised_address in the agent's configuration";
+/// With more clock skew than this, events from different hosts are hard to correlate.
+const MAX_SKEW_MS: u64 = 5_000;
+const FIREWALL_HINT: &str = "let copy_port and data_port_range through the firewall, and check interface and advertised_address in the agent's configuration";
 
-pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
+pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
     let jobs = JobsClient::new(Caller::new(endpoints.clone().with_fail_fast()));
     let nodes = match jobs.list_nodes().await {
         Ok(nodes) => nodes,
         Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "none answers on this machine", "to check one, name it with --coordinator"),
         Err(error) => return report.problem("cluster", &error.to_string(), "start a majority of its coordinators, and check their addresses, your credentials and this machine's clock"),
     };
-    report.fine(
+    report.ok(
         "cluster",
         &format!("has a leader and {}", count(nodes.len() as u64, "node")),
     );
-    check_losses(report, &jobs).await;
+    check_lost_checkpoints(report, &jobs).await;
     let has_users = endpoints.credentials().fingerprint().is_some();
     let accounts = AccountsClient::new(Caller::new(endpoints));
-    let is_viewer =
-        has_users && (accounts.identify().await).is_ok_and(|me| me.role == Some(Role::Viewer));
+    let is_viewer = has_users
+        && (accounts.identify().await).is_ok_and(|identity| identity.role == Some(Role::Viewer));
     let credentials = match accounts.node_credentials().await {
         Ok(credentials) => credentials,
         Err(error) => {
             return report.problem("cluster", &error.to_string(), "run `convoy login` again");
         }
     };
-    let clocks = join_all(nodes.iter().map(|node| skew_ms(node, &credentials))).await;
+    let skews = join_all(nodes.iter().map(|node| skew_ms(node, &credentials))).await;
     let nodes = nodes
         .iter()
-        .zip(clocks)
-        .filter_map(|(node, clock)| is_ready(report, node, clock).then_some(node));
+        .zip(skews)
+        .filter_map(|(node, skew)| check_node(report, node, skew).then_some(node));
     let nodes: Vec<&v1::NodeView> = nodes.collect();
     if is_viewer {
         return report.note("link", "not measured", "a member or an admin can do that");
@@ -57,24 +58,24 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
         for ((from, to), rate) in pairs.zip(rates) {
             let link = format!("{} to {}", from.node_id, to.node_id);
             match rate.map(|rate| (rate, format!("{link}: {:.0} MB/s", rate / 1e6))) {
-                Ok((rate, found)) if rate >= SLOW_BYTES_PER_S => report.fine("link", &found),
-                Ok((_, found)) => report.note(
+                Ok((rate, message)) if rate >= SLOW_BYTES_PER_S => report.ok("link", &message),
+                Ok((_, message)) => report.note(
                     "link",
-                    &found,
+                    &message,
                     "steps will wait for it: set interface to the fastest network of both nodes",
                 ),
-                Err(reason) => report.problem("link", &format!("{link}: {reason}"), FIREWALL),
+                Err(reason) => report.problem("link", &format!("{link}: {reason}"), FIREWALL_HINT),
             }
         }
     }
 }
 
-async fn check_losses(report: &mut Report, jobs: &JobsClient) {
-    let all = match jobs.list_jobs(false).await {
-        Ok(all) => all,
+async fn check_lost_checkpoints(report: &mut DoctorReport, jobs: &JobsClient) {
+    let all_jobs = match jobs.list_jobs(false).await {
+        Ok(all_jobs) => all_jobs,
         Err(error) => return report.problem("jobs", &error.to_string(), "try again"),
     };
-    for job in all.iter().filter(|job| job.has_lost_checkpoints) {
+    for job in all_jobs.iter().filter(|job| job.has_lost_checkpoints) {
         let (id, loss) = (&job.job_id, job.warnings.first().map_or("", String::as_str));
         let hint = format!(
             "bring back the node's disk, or give up: `convoy resume {id} --from-start` for a waiting job, `convoy rm {id} --models` for an ended one"
@@ -83,23 +84,27 @@ async fn check_losses(report: &mut Report, jobs: &JobsClient) {
     }
 }
 
-/// By how much the node's clock differs from this one at least.
+/// Returns a lower bound on the skew between the node's clock and the local one.
 async fn skew_ms(node: &v1::NodeView, credentials: &Credentials) -> Result<u64, String> {
     let before = now_unix_ms();
-    let theirs = agents::read_clock(&node.copies_address, credentials).await?;
+    let node_time = agents::read_clock(&node.copies_address, credentials).await?;
     Ok(before
-        .saturating_sub(theirs)
-        .max(theirs.saturating_sub(now_unix_ms())))
+        .saturating_sub(node_time)
+        .max(node_time.saturating_sub(now_unix_ms())))
 }
 
-/// Reports on a node; whether its links can be measured.
-fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, String>) -> bool {
+/// Reports a node's health. Returns whether its links can be measured.
+fn check_node(
+    report: &mut DoctorReport,
+    node: &v1::NodeView,
+    skew_ms: Result<u64, String>,
+) -> bool {
     let name = &node.node_id;
     for warning in &node.warnings {
-        let found = format!("{name}: {}", one_line(warning));
+        let message = format!("{name}: {}", one_line(warning));
         report.note(
             "node",
-            &found,
+            &message,
             "`convoy ps --all` has the warning of each job, with its cause",
         );
     }
@@ -126,7 +131,7 @@ fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, Strin
             &format!("{name}: {}{free}", withheld.reason),
             "run `convoy doctor` there; if libtorch is missing, a service needs `convoy setup --system`",
         ),
-        None => report.fine(
+        None => report.ok(
             "node",
             &format!(
                 "{name}: {}, version {}{free}",
@@ -136,7 +141,7 @@ fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, Strin
         ),
     }
     match &skew_ms {
-        Ok(..=MOST_SKEW_MS) => {}
+        Ok(..=MAX_SKEW_MS) => {}
         Ok(skew) => report.note(
             "clock",
             &format!(
@@ -148,7 +153,7 @@ fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, Strin
         Err(reason) => report.problem(
             "link",
             &format!("this machine to {name}: {reason}"),
-            &format!("run this command on a node, or {FIREWALL}"),
+            &format!("run this command on a node, or {FIREWALL_HINT}"),
         ),
     }
     skew_ms.is_ok()

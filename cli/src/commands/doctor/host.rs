@@ -1,4 +1,4 @@
-//! Ports, clock and disk of this machine.
+//! The host checks of `convoy doctor`: configuration files, ports, clock and disk.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -10,37 +10,37 @@ use std::time::{Duration, Instant};
 use convoy_common::config::{AgentConfig, CoordinatorConfig};
 use convoy_setup::commands;
 
-use super::Report;
+use super::DoctorReport;
 use crate::arguments::DoctorArguments;
 use crate::checks::free_space;
 
-/// Where commands look for a coordinator by default.
-const USUAL_PORT: u16 = 7_700;
-/// Every decision of the coordinators waits for one fsync; etcd asks for the same of its disks.
+/// The coordinator port that commands use by default.
+const DEFAULT_PORT: u16 = 7_700;
+/// Every coordinator commit waits for one fsync. etcd recommends the same limit.
 const SLOW_SYNC: Duration = Duration::from_millis(10);
-/// A disk is measured by so many writes, or for so long.
-const MOST_SYNCS: u64 = 100;
-const SYNC_LIMIT: Duration = Duration::from_secs(2);
+/// The disk benchmark stops after this many writes or `SYNC_TIME_LIMIT`.
+const MAX_SYNCS: u64 = 100;
+const SYNC_TIME_LIMIT: Duration = Duration::from_secs(2);
 
-pub(super) fn check(report: &mut Report, arguments: &DoctorArguments) {
+pub(super) fn check(report: &mut DoctorReport, arguments: &DoctorArguments) {
     let folder = arguments
         .config_dir
         .as_deref()
         .unwrap_or(Path::new("/etc/convoy"));
     let file = |name| Some(folder.join(name)).filter(|file| file.exists());
     let coordinator = file("coordinator.toml").and_then(|file| {
-        valid(
+        check_config(
             report,
             &file,
             convoy_documents::read::<CoordinatorConfig>(&file),
         )
     });
     let agent = file("agent.toml")
-        .and_then(|file| valid(report, &file, convoy_documents::read::<AgentConfig>(&file)));
+        .and_then(|file| check_config(report, &file, convoy_documents::read::<AgentConfig>(&file)));
     let listen = coordinator
         .as_ref()
-        .map_or(USUAL_PORT, |config| config.listen.port());
-    ports(report, "listen", "convoy-coordinator", [listen; 2]);
+        .map_or(DEFAULT_PORT, |config| config.listen.port());
+    check_ports(report, "listen", "convoy-coordinator", [listen; 2]);
     if let Some(agent) = agent {
         report.extend(free_space(&agent.work_dir));
         let ranges = [
@@ -55,51 +55,51 @@ pub(super) fn check(report: &mut Report, arguments: &DoctorArguments) {
             range
                 .into_iter()
                 .filter(|[first, _]| *first > 0)
-                .for_each(|range| ports(report, key, "convoy-agent", range));
+                .for_each(|range| check_ports(report, key, "convoy-agent", range));
         }
     }
-    clock(report);
-    // It need not exist yet.
-    let configured = coordinator
+    check_clock(report);
+    // The data folder may not exist yet, so use its nearest existing ancestor.
+    let configured_dir = coordinator
         .as_ref()
         .and_then(|config| config.data_dir.ancestors().find(|folder| folder.is_dir()));
-    disk(
+    check_disk(
         report,
         arguments
             .data_dir
             .as_deref()
-            .or(configured)
+            .or(configured_dir)
             .unwrap_or(Path::new(".")),
     );
 }
 
-fn valid<T>(
-    report: &mut Report,
+fn check_config<T>(
+    report: &mut DoctorReport,
     file: &Path,
-    read: Result<T, impl std::fmt::Display>,
+    result: Result<T, impl std::fmt::Display>,
 ) -> Option<T> {
-    match &read {
-        Ok(_) => report.fine("config", &file.display().to_string()),
+    match &result {
+        Ok(_) => report.ok("config", &file.display().to_string()),
         Err(error) => report.problem(
             "config",
             &format!("{error:#}"),
             &format!("correct {}", file.display()),
         ),
     }
-    read.ok()
+    result.ok()
 }
 
-/// A port is tried on all addresses at once, and closed before anybody could be answered.
-fn ports(report: &Report, key: &str, program: &str, [first, last]: [u16; 2]) {
-    let refused = |port| {
+/// Binds each port on all addresses and closes it again without accepting a connection.
+fn check_ports(report: &DoctorReport, key: &str, program: &str, [first, last]: [u16; 2]) {
+    let bind_error = |port| {
         Some((
             port,
             TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).err()?,
         ))
     };
-    match (first..=last).find_map(refused) {
-        None if first == last => report.fine("ports", &format!("{first} is free ({key})")),
-        None => report.fine("ports", &format!("{first} to {last} are free ({key})")),
+    match (first..=last).find_map(bind_error) {
+        None if first == last => report.ok("ports", &format!("{first} is free ({key})")),
+        None => report.ok("ports", &format!("{first} to {last} are free ({key})")),
         Some((port, error)) if error.kind() == ErrorKind::AddrInUse => {
             report.note(
                 "ports",
@@ -117,60 +117,60 @@ fn ports(report: &Report, key: &str, program: &str, [first, last]: [u16; 2]) {
     }
 }
 
-fn clock(report: &Report) {
-    let cure =
+fn check_clock(report: &DoctorReport) {
+    let hint =
         "clocks of a cluster must agree to 300 s: run chrony or systemd-timesyncd on each host";
-    let asked = commands::capture(
+    let output = commands::capture(
         Command::new("timedatectl").args(["show", "--value", "--property=NTPSynchronized"]),
         "timedatectl",
     );
-    match asked.as_deref().map(str::trim) {
-        Ok("yes") => report.fine("clock", "synchronised"),
-        Ok(_) => report.note("clock", "not synchronised", cure),
+    match output.as_deref().map(str::trim) {
+        Ok("yes") => report.ok("clock", "synchronised"),
+        Ok(_) => report.note("clock", "not synchronised", hint),
         Err(_) => report.note(
             "clock",
             "not known to be synchronised: timedatectl does not answer",
-            cure,
+            hint,
         ),
     }
 }
 
-fn disk(report: &mut Report, folder: &Path) {
+fn check_disk(report: &mut DoctorReport, folder: &Path) {
     report.extend(free_space(folder));
-    let shown = folder.display();
-    let times = match sync_times(folder) {
+    let path = folder.display();
+    let times = match measure_fsync(folder) {
         Ok(times) => times,
         Err(error) => {
             return report.note(
                 "disk",
-                &format!("{shown} was not measured: {error}"),
+                &format!("{path} was not measured: {error}"),
                 "name a folder on that disk that you can write to with --data-dir",
             );
         }
     };
     let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
-    let [usual, worst] = [median, slowest].map(|time| 1e3 * time.as_secs_f64());
-    let found = format!("fsync takes {usual:.2} ms (median; at most {worst:.2}) in {shown}");
+    let [median_ms, max_ms] = [median, slowest].map(|time| 1e3 * time.as_secs_f64());
+    let message = format!("fsync takes {median_ms:.2} ms (median; at most {max_ms:.2}) in {path}");
     match median <= SLOW_SYNC {
-        true => report.fine("disk", &found),
+        true => report.ok("disk", &message),
         false => report.note(
             "disk",
-            &found,
+            &message,
             "recoveries wait for it: put the coordinator's data_dir on a local SSD",
         ),
     }
 }
 
-/// Of small appends, sorted; at least one.
-fn sync_times(folder: &Path) -> io::Result<Vec<Duration>> {
+/// Returns the sorted latencies of small synced appends; never empty.
+fn measure_fsync(folder: &Path) -> io::Result<Vec<Duration>> {
     const RECORD: [u8; 512] = [1; 512];
     let (file, mut times) = (tempfile::tempfile_in(folder)?, Vec::new());
-    for index in 0..MOST_SYNCS {
-        let began = Instant::now();
+    for index in 0..MAX_SYNCS {
+        let started = Instant::now();
         file.write_all_at(&RECORD, index * RECORD.len() as u64)?;
         file.sync_data()?;
-        times.push(began.elapsed());
-        if times.iter().sum::<Duration>() > SYNC_LIMIT {
+        times.push(started.elapsed());
+        if times.iter().sum::<Duration>() > SYNC_TIME_LIMIT {
             break;
         }
     }

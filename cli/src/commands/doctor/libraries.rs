@@ -1,4 +1,5 @@
-//! libtorch, driver, GPUs and NCCL, as a real worker finds them.
+//! The library checks of `convoy doctor`: libtorch, the NVIDIA driver, GPUs and NCCL. A real worker
+//! process is started to load the libraries.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -13,43 +14,43 @@ use nvml_wrapper::error::NvmlError;
 use serde_json::Value;
 use tempfile::tempfile;
 
-use super::Report;
+use super::DoctorReport;
 use crate::checks::driver::{self, INSTALL_HINT};
 use crate::checks::{Finding, spawn};
 
-const CUDA_CURE: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` brings them; or name a torch for CUDA in CONVOY_LIBTORCH";
+const CUDA_HINT: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` brings them; or name a torch for CUDA in CONVOY_LIBTORCH";
 
 /// What NVML reports.
-struct Driver {
+struct DriverInfo {
     version: Finding,
-    /// A description of each.
+    /// A description of each GPU.
     gpus: Vec<Result<String, NvmlError>>,
 }
 
-/// Returns how many GPUs a worker sees, if it can use the first.
-pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u32> {
-    let limited = |timeout: Duration| {
-        let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        left.map_or(timeout, |left| left.min(timeout))
+/// Returns the number of GPUs that a worker sees, or `None` if it can't use the first one.
+pub(super) fn check(report: &mut DoctorReport, deadline: Option<Instant>) -> Option<u32> {
+    let cap_to_deadline = |timeout: Duration| {
+        let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        remaining.map_or(timeout, |remaining| remaining.min(timeout))
     };
-    check_libtorch(report, limited(STARTUP_TIMEOUT.get()));
-    driver(report, Driver::ask, driver::TIMEOUT)?.report(report);
-    kernels(report, limited(STARTUP_TIMEOUT.get()))
+    check_libtorch(report, cap_to_deadline(STARTUP_TIMEOUT.get()));
+    query_driver(report, DriverInfo::query, driver::TIMEOUT)?.report(report);
+    check_kernels(report, cap_to_deadline(STARTUP_TIMEOUT.get()))
 }
 
 /// The part of [`check`] that needs no GPU.
-pub(super) fn check_libtorch(report: &mut Report, timeout: Duration) {
-    match ask_worker(&["--check"], timeout) {
+pub(super) fn check_libtorch(report: &mut DoctorReport, timeout: Duration) {
+    match query_worker(&["--check"], timeout) {
         Ok(_) => {
-            let place = libtorch::find()
+            let location = libtorch::find()
                 .ok()
                 .flatten()
-                .map(|found| format!("in {}", found.folder.display()));
-            report.fine(
+                .map(|installation| format!("in {}", installation.folder.display()));
+            report.ok(
                 "libtorch",
                 &format!(
                     "{VERSION}, {}",
-                    place.as_deref().unwrap_or("found by the dynamic linker")
+                    location.as_deref().unwrap_or("found by the dynamic linker")
                 ),
             );
         }
@@ -57,13 +58,13 @@ pub(super) fn check_libtorch(report: &mut Report, timeout: Duration) {
     }
 }
 
-/// The answer of `ask`; if there is none, it reports why. A call that hangs is left behind.
-fn driver(
-    report: &mut Report,
-    ask: impl FnOnce() -> Result<Driver, NvmlError> + Send + 'static,
+/// Runs `query` on a thread and reports an error or timeout. A hung thread is abandoned.
+fn query_driver(
+    report: &mut DoctorReport,
+    query: impl FnOnce() -> Result<DriverInfo, NvmlError> + Send + 'static,
     timeout: Duration,
-) -> Option<Driver> {
-    match spawn(ask).recv_timeout(timeout) {
+) -> Option<DriverInfo> {
+    match spawn(query).recv_timeout(timeout) {
         Ok(Ok(driver)) => return Some(driver),
         Ok(Err(NvmlError::LibloadingError(_))) => report.note(
             "GPUs",
@@ -80,25 +81,25 @@ fn driver(
     None
 }
 
-fn kernels(report: &mut Report, timeout: Duration) -> Option<u32> {
-    match ask_worker(&["--check", "--gpu"], timeout) {
-        Ok(facts) => {
-            report.fine(
+fn check_kernels(report: &mut DoctorReport, timeout: Duration) -> Option<u32> {
+    match query_worker(&["--check", "--gpu"], timeout) {
+        Ok(info) => {
+            report.ok(
                 "kernels",
                 "of libtorch, cuBLAS, cuDNN and NVRTC run on the first GPU",
             );
-            report.fine("NCCL", facts["gpu"].as_str().unwrap_or_default());
-            facts["visible_gpus"].as_u64()?.try_into().ok()
+            report.ok("NCCL", info["gpu"].as_str().unwrap_or_default());
+            info["visible_gpus"].as_u64()?.try_into().ok()
         }
         Err(reason) => {
-            report.problem("CUDA", &reason, CUDA_CURE);
+            report.problem("CUDA", &reason, CUDA_HINT);
             None
         }
     }
 }
 
-impl Driver {
-    fn ask() -> Result<Self, NvmlError> {
+impl DriverInfo {
+    fn query() -> Result<Self, NvmlError> {
         let nvml = Nvml::init()?;
         let describe = |index| {
             let gpu = nvml.device_by_index(index)?;
@@ -107,10 +108,10 @@ impl Driver {
             });
             let capability = gpu
                 .cuda_compute_capability()
-                .map(|found| format!(", compute capability {}.{}", found.major, found.minor));
+                .map(|version| format!(", compute capability {}.{}", version.major, version.minor));
             Ok(gpu.name()? + &capability.unwrap_or_default() + &memory.unwrap_or_default())
         };
-        // A GPU that is lost must not hide the driver and the others.
+        // One failed GPU must not hide the results for the driver and the other GPUs.
         let gpus = (0..nvml.device_count()?).map(describe);
         Ok(Self {
             version: driver::compare_with_torch(&nvml)?,
@@ -118,18 +119,18 @@ impl Driver {
         })
     }
 
-    fn report(&self, report: &mut Report) {
+    fn report(&self, report: &mut DoctorReport) {
         report.extend([self.version.clone()]);
         for (index, gpu) in self.gpus.iter().enumerate() {
             let name = format!("GPU {index}");
             match gpu {
-                Ok(found) => report.fine(&name, found),
+                Ok(description) => report.ok(&name, description),
                 Err(error) => report.problem(&name, &error.to_string(), INSTALL_HINT),
             }
         }
         // Under Slurm, the other GPUs belong to other jobs.
         let visible = std::env::var_os("CUDA_VISIBLE_DEVICES");
-        if let (Some(visible), None) = (visible, crate::allocation::Step::from_env()) {
+        if let (Some(visible), None) = (visible, crate::allocation::SlurmStep::from_env()) {
             report.note(
                 "GPUs",
                 &format!("only those of CUDA_VISIBLE_DEVICES={visible:?} are tried"),
@@ -139,18 +140,18 @@ impl Driver {
     }
 }
 
-fn ask_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> {
+fn query_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> {
     let worker = WorkerProgram::find().map_err(|error| format!("{error:#}"))?;
     if worker.lacks_libtorch() {
         return Err(format!("libtorch {VERSION} was not found"));
     }
-    let ran = || -> anyhow::Result<Value> {
-        let (mut answer, mut errors) = (tempfile()?, tempfile()?);
+    let run = || -> anyhow::Result<Value> {
+        let (mut stdout, mut stderr) = (tempfile()?, tempfile()?);
         let mut command = worker.command();
         command.args(arguments);
         command
-            .stdout(answer.try_clone()?)
-            .stderr(errors.try_clone()?);
+            .stdout(stdout.try_clone()?)
+            .stderr(stderr.try_clone()?);
         let child = Spawner::start()?.spawn(command, |_| {})?;
         let Some(exit) = child.wait_timeout(timeout) else {
             child.begin_stop(Duration::ZERO);
@@ -161,16 +162,16 @@ fn ask_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> {
             );
         };
         // CUDA's libraries may log to the same stream.
-        let (answer, errors) = (read(&mut answer)?, read(&mut errors)?);
-        let facts = answer
+        let (stdout, stderr) = (read_from_start(&mut stdout)?, read_from_start(&mut stderr)?);
+        let info = stdout
             .lines()
             .find_map(|line| serde_json::from_str(line).ok());
-        facts.with_context(|| format!("a test worker failed ({exit}): {}", errors.trim()))
+        info.with_context(|| format!("a test worker failed ({exit}): {}", stderr.trim()))
     };
-    ran().map_err(|error| format!("{error:#}"))
+    run().map_err(|error| format!("{error:#}"))
 }
 
-fn read(file: &mut File) -> io::Result<String> {
+fn read_from_start(file: &mut File) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;
@@ -182,16 +183,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn driver_that_hangs_is_a_problem_and_is_not_waited_for() {
+    fn hung_driver_times_out_and_is_reported() {
         let (_release, released) = std::sync::mpsc::channel::<()>();
         let hang = move || {
             let _ = released.recv();
             Err(NvmlError::Unknown)
         };
-        let mut report = Report::default();
-        assert!(driver(&mut report, hang, Duration::from_millis(1)).is_none());
+        let mut report = DoctorReport::default();
+        assert!(query_driver(&mut report, hang, Duration::from_millis(1)).is_none());
         assert_eq!(report.problems, 1);
-        let lines = report.lines.borrow();
+        let lines = report.transcript.borrow();
         assert!(lines.starts_with("PROBLEM driver    no answer"), "{lines}");
         assert!(lines.contains("reset the GPUs"), "{lines}");
     }

@@ -10,21 +10,21 @@ use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_data::Files;
 
 use crate::arguments::EvaluateArguments;
-use crate::checkpoints::job_named;
+use crate::checkpoints::as_job_id;
 use crate::commands::block_on;
-use crate::commands::export::spec_of_run;
-use crate::commands::predict::predictor::Results;
-use crate::job_place::FoundJob;
+use crate::commands::export::local_run_spec;
+use crate::commands::predict::predictor::PredictionResults;
+use crate::job_locator::LocatedJob;
 
-/// Among more training files, most share their length with an evaluated one by chance, and would
-/// have to be read. A copy must then have the same name too.
+/// With more training files than this, most match the size of an evaluated file by chance and would
+/// have to be hashed. Copies are then detected only if their name matches too.
 const MAX_FILES_FOR_RENAMED_COPIES: usize = 50_000;
 
-/// Fails if the job or its data are not found from this machine.
-pub(super) fn training_samples(
+/// Fails if the job or its data can't be found from this machine.
+pub(super) fn count_training_samples(
     arguments: &EvaluateArguments,
     model: &Path,
-    results: &Results,
+    results: &PredictionResults,
 ) -> anyhow::Result<u64> {
     let file = WeightsFile::open(model)?;
     let spec = job_spec(arguments, &file)?.context("the model's job was not found")?;
@@ -32,76 +32,82 @@ pub(super) fn training_samples(
         matches!(spec.data.files, DataFiles::Images(_)),
         "the job's data are no image files"
     );
-    let measured = results.samples.iter().filter(|one| one.error.is_none());
-    let measured = Vec::from_iter(measured.map(|one| PathBuf::from(&one.file_name)));
-    let is_downloaded = |store: PathBuf| measured.iter().any(|path| path.starts_with(&store));
+    let evaluated = results
+        .samples
+        .iter()
+        .filter(|sample| sample.error.is_none());
+    let evaluated = Vec::from_iter(evaluated.map(|sample| PathBuf::from(&sample.file_name)));
+    let is_downloaded = |store: PathBuf| evaluated.iter().any(|path| path.starts_with(&store));
     ensure!(
         download_store(&spec).is_none_or(is_downloaded),
         "the job's data would have to be downloaded"
     );
     let splits = open_data(&spec.data, &file.trained_model()?.model_spec(model));
     let train = splits.context("the job's data can't be opened here")?.train;
-    let trained = Vec::from_iter((0..train.len()).filter_map(|index| train.path(index)));
-    let shared = count_shared(&measured, &trained);
+    let training_files = Vec::from_iter((0..train.len()).filter_map(|index| train.path(index)));
+    let shared = count_shared(&evaluated, &training_files);
     let are_files = |paths: &[PathBuf]| paths.first().is_none_or(|path| path.is_file());
     ensure!(
         shared > 0
-            || trained.len() <= MAX_FILES_FOR_RENAMED_COPIES
-            || (are_files(&measured) && are_files(&trained)),
+            || training_files.len() <= MAX_FILES_FOR_RENAMED_COPIES
+            || (are_files(&evaluated) && are_files(&training_files)),
         "among more than {MAX_FILES_FOR_RENAMED_COPIES} training images, copies are found by their names, which archives may not keep"
     );
     Ok(shared)
 }
 
-/// The relative paths of a cluster's job start from the folder of a spec in `--data`, or else from
-/// the working directory.
+/// Finds the spec of the model's job. For a cluster job, relative paths are resolved against the
+/// folder of the spec given as `--data`, or else the working directory.
 fn job_spec(arguments: &EvaluateArguments, file: &WeightsFile) -> anyhow::Result<Option<JobSpec>> {
     let EvaluateArguments { model, data, .. } = arguments;
-    let local = spec_of_run(&model.place, file)?;
-    let Some(job) = job_named(&model.model).filter(|_| local.is_none()) else {
+    let local = local_run_spec(&model.place, file)?;
+    let Some(job) = as_job_id(&model.model).filter(|_| local.is_none()) else {
         return Ok(local);
     };
-    let ask = async |found: &FoundJob| Ok(found.jobs.spec(&found.id).await?.spec_json);
-    let mut spec = JobSpec::from_masked_json(&block_on(model.place.with_job(&job, ask))?)?;
-    let is_spec = data.extension().is_some_and(|ending| ending == "toml");
+    let fetch_spec = async |found: &LocatedJob| Ok(found.jobs.spec(&found.id).await?.spec_json);
+    let mut spec = JobSpec::from_masked_json(&block_on(model.place.with_job(&job, fetch_spec))?)?;
+    let is_spec = data
+        .extension()
+        .is_some_and(|extension| extension == "toml");
     let folder = data.parent().filter(|_| is_spec).unwrap_or(Path::new(""));
     spec.resolve_paths(&std::env::current_dir()?.join(folder));
     Ok(Some(spec))
 }
 
-/// How many of `measured` are in `trained`, or are copies of files there.
-fn count_shared(measured: &[PathBuf], trained: &[PathBuf]) -> u64 {
-    let paths = BTreeSet::from_iter(trained.iter().filter_map(|path| canonical(path)));
-    let is_other = |path: &&PathBuf| canonical(path).is_none_or(|path| !paths.contains(&path));
-    let others = Vec::from_iter(measured.iter().filter(is_other));
-    let needs_name = trained.len() > MAX_FILES_FOR_RENAMED_COPIES;
+/// Counts the `evaluated` files that are in `training_files` or are copies of one.
+fn count_shared(evaluated: &[PathBuf], training_files: &[PathBuf]) -> u64 {
+    let paths = BTreeSet::from_iter(training_files.iter().filter_map(|path| canonical(path)));
+    let is_unmatched = |path: &&PathBuf| canonical(path).is_none_or(|path| !paths.contains(&path));
+    let unmatched = Vec::from_iter(evaluated.iter().filter(is_unmatched));
+    let needs_name = training_files.len() > MAX_FILES_FOR_RENAMED_COPIES;
     let files = Files::default().with_archives(true);
     let digest = |path: &Path| {
         let mut hasher = blake3::Hasher::new();
         hasher.update_reader(files.stream(path).ok()?.0).ok()?;
         Some(*hasher.finalize().as_bytes())
     };
+    // Hash only files whose size (and name, if required) matches.
     let key = |path: &Path| {
         let name = path.file_name().filter(|_| needs_name).map(PathBuf::from);
         Some((files.stream(path).ok()?.1, name))
     };
-    let keys = others.iter().filter_map(|path| key(path));
+    let keys = unmatched.iter().filter_map(|path| key(path));
     let mut digests = BTreeMap::from_iter(keys.map(|key| (key, BTreeSet::new())));
-    for path in trained {
+    for path in training_files {
         if let Some(candidates) = key(path).and_then(|key| digests.get_mut(&key)) {
             candidates.extend(digest(path));
         }
     }
-    let copies = others.iter().filter(|path| {
+    let copies = unmatched.iter().filter(|path| {
         let candidates = key(path).and_then(|key| digests.get(&key));
-        candidates.is_some_and(|all| {
-            !all.is_empty() && digest(path).is_some_and(|own| all.contains(&own))
+        candidates.is_some_and(|hashes| {
+            !hashes.is_empty() && digest(path).is_some_and(|hash| hashes.contains(&hash))
         })
     });
-    (measured.len() - others.len() + copies.count()) as u64
+    (evaluated.len() - unmatched.len() + copies.count()) as u64
 }
 
-/// Also for an image in an archive, which is named as if that were a folder.
+/// Canonicalizes a path, including one that points into an archive (`all.tar/0.jpg`).
 fn canonical(path: &Path) -> Option<PathBuf> {
     let resolve = |file: &Path| {
         Some(
@@ -118,18 +124,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_copies_and_members_of_archives_count_and_other_files_of_that_length_do_not() {
+    fn counts_links_copies_and_archive_entries_but_not_other_files_of_equal_size() {
         let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let path_to = |name: &str| folder.path().join(name);
         for (name, text) in [("a", "1"), ("copy", "1"), ("b", "2"), ("all.tar", "")] {
-            std::fs::write(at(name), text).unwrap();
+            std::fs::write(path_to(name), text).unwrap();
         }
-        std::os::unix::fs::symlink(at("all.tar"), at("link.tar")).unwrap();
-        let trained = ["a", "all.tar/0.jpg"].map(at);
+        std::os::unix::fs::symlink(path_to("all.tar"), path_to("link.tar")).unwrap();
+        let training_files = ["a", "all.tar/0.jpg"].map(path_to);
         assert_eq!(
-            count_shared(&["a", "copy", "link.tar/0.jpg"].map(at), &trained),
+            count_shared(
+                &["a", "copy", "link.tar/0.jpg"].map(path_to),
+                &training_files
+            ),
             3
         );
-        assert_eq!(count_shared(&["b", "all.tar/1.jpg"].map(at), &trained), 0);
+        assert_eq!(
+            count_shared(&["b", "all.tar/1.jpg"].map(path_to), &training_files),
+            0
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! The page of `convoy evaluate --report`: one file without scripts.
+//! Renders the HTML page of `convoy evaluate --report`: a single file without scripts.
 //!
-//! **Invariant:** all text from data passes through [`text`].
+//! **Invariant:** all text that comes from data passes through [`escape`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -11,35 +11,36 @@ use convoy_common::trained::{Review, ReviewUnit};
 use convoy_data::Drawing;
 use convoy_files::FileError;
 
-use super::{decimal, overlap_warning};
-use crate::commands::predict::predictor::Results;
+use super::{format_decimal, overlap_warning};
+use crate::commands::predict::predictor::PredictionResults;
 
-const POLICY: &str = "default-src 'none'; img-src data:; style-src 'unsafe-inline'";
+const CONTENT_SECURITY_POLICY: &str =
+    "default-src 'none'; img-src data:; style-src 'unsafe-inline'";
 const STYLE: &str = include_str!("report.css");
-/// A larger matrix can't be read.
+/// A larger confusion matrix would be unreadable.
 const MAX_MATRIX_CLASSES: usize = 40;
 
-/// None stands for the background, or for an absent class.
+/// A class index. `None` is the background or an absent class.
 type Class = Option<usize>;
 
 #[derive(Clone, Copy, Default)]
 struct Totals {
     truths: u64,
     predictions: u64,
-    right: u64,
+    correct: u64,
 }
 
-pub(super) fn page(title: &str, results: &Results) -> anyhow::Result<String> {
-    let (title, mut html) = (text(title), String::new());
+pub(super) fn render_page(title: &str, results: &PredictionResults) -> anyhow::Result<String> {
+    let (title, mut html) = (escape(title), String::new());
     write!(
         html,
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\"><title>{title}</title><style>{STYLE}</style>\n<main><h1>{title}</h1>"
+         <meta http-equiv=\"Content-Security-Policy\" content=\"{CONTENT_SECURITY_POLICY}\"><title>{title}</title><style>{STYLE}</style>\n<main><h1>{title}</h1>"
     )?;
     let unreadable = results
         .samples
         .iter()
-        .filter(|one| one.error.is_some())
+        .filter(|sample| sample.error.is_some())
         .count();
     write!(
         html,
@@ -54,46 +55,46 @@ pub(super) fn page(title: &str, results: &Results) -> anyhow::Result<String> {
         )?;
     }
     if let Some(warning) = overlap_warning(results) {
-        write!(html, "; <strong>{}</strong>", text(&warning))?;
+        write!(html, "; <strong>{}</strong>", escape(&warning))?;
     }
     html += ".</p>";
     for warning in &results.warnings {
-        write!(html, "<p>{}</p>", text(warning))?;
+        write!(html, "<p>{}</p>", escape(warning))?;
     }
     html += "<h2>Metrics</h2><table id=\"metrics\">";
     for metric in &results.metrics {
-        let value = metric.value.map_or_else(|| "–".to_owned(), decimal);
+        let value = metric.value.map_or_else(|| "–".to_owned(), format_decimal);
         write!(
             html,
             "<tr><th scope=\"row\">{}<td>{value}",
-            text(&metric.name)
+            escape(&metric.name)
         )?;
     }
     html += "</table>\n";
     match &results.review {
         Some(review) => {
-            let totals = totals(review);
-            by_class(&mut html, review, &totals, &results.class_names)?;
-            matrix(&mut html, review, &totals, &results.class_names)?;
-            mistakes(&mut html, review)?;
+            let totals = class_totals(review);
+            write_class_table(&mut html, review, &totals, &results.class_names)?;
+            write_confusion_matrix(&mut html, review, &totals, &results.class_names)?;
+            write_mistakes(&mut html, review)?;
         }
         None => html += "<p>This network predicts no classes, so it has no confusion matrix.</p>",
     }
     Ok(html + "</main></html>\n")
 }
 
-fn totals(review: &Review) -> BTreeMap<Class, Totals> {
+fn class_totals(review: &Review) -> BTreeMap<Class, Totals> {
     let mut totals = BTreeMap::<Class, Totals>::new();
-    for &(truth, said, count) in &review.confusions {
+    for &(truth, prediction, count) in &review.confusions {
         totals.entry(truth).or_default().truths += count;
-        let predicted = totals.entry(said).or_default();
+        let predicted = totals.entry(prediction).or_default();
         predicted.predictions += count;
-        predicted.right += if truth == said { count } else { 0 };
+        predicted.correct += if truth == prediction { count } else { 0 };
     }
     totals
 }
 
-fn by_class(
+fn write_class_table(
     html: &mut String,
     review: &Review,
     totals: &BTreeMap<Class, Totals>,
@@ -113,19 +114,19 @@ fn by_class(
         "<div class=\"scrolls\" tabindex=\"0\"><table id=\"classes\"><thead><tr><th>Class<th>True {}<th>Predicted<th>Precision<th>Recall<tbody>",
         unit.name()
     )?;
-    for (class, one) in totals
+    for (class, counts) in totals
         .iter()
-        .filter_map(|(class, one)| class.zip(Some(one)))
+        .filter_map(|(class, counts)| class.zip(Some(counts)))
     {
-        let share = |all: u64| {
-            if all == 0 {
+        let ratio = |total: u64| {
+            if total == 0 {
                 "–".to_owned()
             } else {
-                percent(one.right as f64 / all as f64)
+                percent(counts.correct as f64 / total as f64)
             }
         };
         *html += "<tr><th scope=\"row\">";
-        // Masks leave class 0 as it is.
+        // Class 0 is not coloured in masks.
         if unit == ReviewUnit::Boxes || unit == ReviewUnit::Pixels && class > 0 {
             let [red, green, blue] = Drawing::colour(class);
             write!(
@@ -134,30 +135,32 @@ fn by_class(
             )?;
         }
         let cells = [
-            grouped(one.truths),
-            grouped(one.predictions),
-            share(one.predictions),
-            share(one.truths),
+            grouped(counts.truths),
+            grouped(counts.predictions),
+            ratio(counts.predictions),
+            ratio(counts.truths),
         ];
         write!(
             html,
             "{}<td>{}",
-            name(Some(class), names),
+            class_name(Some(class), names),
             cells.join("<td>")
         )?;
     }
     html.write_str("</table></div>\n")
 }
 
-fn matrix(
+fn write_confusion_matrix(
     html: &mut String,
     review: &Review,
     totals: &BTreeMap<Class, Totals>,
     names: &[String],
 ) -> std::fmt::Result {
     let mut worst = Vec::from_iter(totals.iter());
-    worst.sort_by_key(|(_, one)| std::cmp::Reverse(one.truths + one.predictions - 2 * one.right));
-    let shown = BTreeSet::from_iter(
+    worst.sort_by_key(|(_, counts)| {
+        std::cmp::Reverse(counts.truths + counts.predictions - 2 * counts.correct)
+    });
+    let shown_classes = BTreeSet::from_iter(
         worst
             .iter()
             .take(MAX_MATRIX_CLASSES)
@@ -168,39 +171,43 @@ fn matrix(
         "<h2>Confusion matrix</h2><p>Counts of {}, with a row for each true class and a column for each predicted one.",
         review.unit.name()
     )?;
-    if shown.len() < totals.len() {
+    if shown_classes.len() < totals.len() {
         write!(
             html,
             " It has the {} classes with the most mistakes, of {}.",
-            shown.len(),
+            shown_classes.len(),
             totals.len()
         )?;
     }
     *html += "</p><div class=\"scrolls\" tabindex=\"0\"><table class=\"matrix\"><thead><tr><th>True class";
-    for (_, class) in &shown {
-        write!(html, "<th>{}", name(*class, names))?;
+    for (_, class) in &shown_classes {
+        write!(html, "<th>{}", class_name(*class, names))?;
     }
     *html += "<tbody>";
     let cells = BTreeMap::from_iter(
         review
             .confusions
             .iter()
-            .map(|&(truth, said, count)| ((truth, said), count)),
+            .map(|&(truth, prediction, count)| ((truth, prediction), count)),
     );
-    for &(_, truth) in &shown {
-        write!(html, "<tr><th scope=\"row\">{}", name(truth, names))?;
-        for &(_, said) in &shown {
-            let Some(&count) = cells.get(&(truth, said)) else {
+    for &(_, truth) in &shown_classes {
+        write!(html, "<tr><th scope=\"row\">{}", class_name(truth, names))?;
+        for &(_, prediction) in &shown_classes {
+            let Some(&count) = cells.get(&(truth, prediction)) else {
                 *html += "<td>";
                 continue;
             };
-            let (kind, share) = (
-                if truth == said { "right" } else { "wrong" },
+            let (kind, ratio) = (
+                if truth == prediction {
+                    "right"
+                } else {
+                    "wrong"
+                },
                 count as f64 / totals[&truth].truths as f64,
             );
             write!(
                 html,
-                "<td class=\"{kind}\" style=\"--share: {share:.2}\">{}",
+                "<td class=\"{kind}\" style=\"--share: {ratio:.2}\">{}",
                 grouped(count)
             )?;
         }
@@ -208,7 +215,7 @@ fn matrix(
     html.write_str("</table></div>\n")
 }
 
-fn mistakes(html: &mut String, review: &Review) -> anyhow::Result<()> {
+fn write_mistakes(html: &mut String, review: &Review) -> anyhow::Result<()> {
     let introduction = match review.worst.first().map(|first| first.images.len()) {
         None => "There are none.",
         Some(1) => "As the network saw them, the worst first.",
@@ -236,21 +243,21 @@ fn mistakes(html: &mut String, review: &Review) -> anyhow::Result<()> {
         write!(
             html,
             "<figcaption>{}<small>{}</small></figcaption></figure>",
-            text(&mistake.summary),
-            text(&mistake.file_name)
+            escape(&mistake.summary),
+            escape(&mistake.file_name)
         )?;
     }
     Ok(html.write_str("</div>")?)
 }
 
-fn name(class: Class, names: &[String]) -> String {
+fn class_name(class: Class, names: &[String]) -> String {
     class
         .and_then(|class| names.get(class))
-        .map_or_else(|| "<i>nothing</i>".to_owned(), |name| text(name))
+        .map_or_else(|| "<i>nothing</i>".to_owned(), |name| escape(name))
 }
 
-/// Safe as the content of an element; it is put into no attribute.
-fn text(raw: &str) -> String {
+/// Escapes text for use as element content. Not safe for attributes.
+fn escape(raw: &str) -> String {
     printable(raw)
         .replace('&', "&amp;")
         .replace('<', "&lt;")

@@ -1,12 +1,13 @@
-//! Which keys a fork may change.
+//! Checks which spec keys `convoy fork` may override. A fork continues from its parent's training
+//! state, which must remain valid.
 
 use convoy_cli::failure::UsageError;
 use convoy_common::spec::{JobSpec, Precision};
 
-use crate::differences::{differing, keys};
+use crate::differences::{differing_keys, flatten_spec};
 
-/// Keys, and beginnings of keys, that the state or the order of samples depends on.
-const FIXED: [&str; 8] = [
+/// Prefixes of the keys that the training state or the sample order depends on.
+const IMMUTABLE_KEYS: [&str; 8] = [
     "model.",
     "data.",
     "fork.",
@@ -17,28 +18,30 @@ const FIXED: [&str; 8] = [
     "training.reproducibility",
 ];
 
-/// Exceptions to [`FIXED`].
-const FREE: [&str; 4] = [
+/// Exceptions to [`IMMUTABLE_KEYS`].
+const MUTABLE_KEYS: [&str; 4] = [
     "model.dropout",
     "model.freeze_",
     "data.augment.",
     "data.on_broken",
 ];
 
-/// Refuses a change after which the parent's state would not fit, or would mean something else.
+/// Rejects a change that would invalidate the parent's state or alter its meaning.
 pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
-    let (before, after) = (keys(parent)?, keys(fork)?);
-    let is_in = |list: &[&str], key: &str| list.iter().any(|start| key.starts_with(start));
-    // The score of the best evaluation is part of the state of a job with patience.
+    let (before, after) = (flatten_spec(parent)?, flatten_spec(fork)?);
+    let has_prefix = |list: &[&str], key: &str| list.iter().any(|prefix| key.starts_with(prefix));
+    // With early stopping, the best evaluation score is part of the state.
     let is_ranking =
         |key: &str| parent.training.patience.is_some() && key.starts_with("training.best_");
-    let mut changed = differing(&[&before, &after]).into_iter();
-    let fixed = changed.find(|key| is_in(&FIXED, key) && !is_in(&FREE, key) || is_ranking(key));
-    let mut both = optional_state(parent).into_iter().zip(optional_state(fork));
-    let switched = both
+    let mut changed = differing_keys(&[&before, &after]).into_iter();
+    let immutable_key = changed.find(|key| {
+        has_prefix(&IMMUTABLE_KEYS, key) && !has_prefix(&MUTABLE_KEYS, key) || is_ranking(key)
+    });
+    let mut pairs = optional_state(parent).into_iter().zip(optional_state(fork));
+    let toggled_key = pairs
         .find(|(before, after)| before != after)
         .map(|((key, _), _)| key);
-    let what = match (fixed, switched) {
+    let change = match (immutable_key, toggled_key) {
         (Some("model.freeze"), _) => {
             "change model.freeze (model.freeze_epochs thaws a backbone)".to_owned()
         }
@@ -47,25 +50,32 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         (None, None) => return Ok(()),
     };
     Err(UsageError(format!(
-        "a fork can't {what}, since it continues with its parent's state: to start a new job from the weights alone, add --set model.init=JOB to `convoy run` or `convoy submit`"
+        "a fork can't {change}, since it continues with its parent's state: to start a new job from the weights alone, add --set model.init=JOB to `convoy run` or `convoy submit`"
     ))
     .into())
 }
 
-/// Refuses a thaw that is moved from or to before the fork: the optimizer counts the backbone's
-/// updates from it. `epochs` have begun there.
-pub(super) fn check_thaw(parent: &JobSpec, fork: &JobSpec, epochs: u64) -> Result<(), UsageError> {
-    let thaws = [parent, fork].map(|spec| spec.model.freeze_epochs.map_or(u64::MAX, u64::from));
-    if thaws[0] == thaws[1] || thaws[0].min(thaws[1]) >= epochs {
+/// Allows a change of `model.freeze_epochs` only if neither the old nor the new value is before the
+/// fork point, because the optimizer counts the backbone's updates from that epoch.
+pub(super) fn check_freeze_epochs(
+    parent: &JobSpec,
+    fork: &JobSpec,
+    started_epochs: u64,
+) -> Result<(), UsageError> {
+    let unfreeze_epochs =
+        [parent, fork].map(|spec| spec.model.freeze_epochs.map_or(u64::MAX, u64::from));
+    if unfreeze_epochs[0] == unfreeze_epochs[1]
+        || unfreeze_epochs[0].min(unfreeze_epochs[1]) >= started_epochs
+    {
         return Ok(());
     }
-    Err(UsageError(match thaws[0] < epochs {
+    Err(UsageError(match unfreeze_epochs[0] < started_epochs {
         true => "a fork can't change model.freeze_epochs after the thaw: fork an earlier checkpoint with --step".to_owned(),
-        false => format!("a fork can't thaw before its own start: set model.freeze_epochs to {epochs} or more"),
+        false => format!("a fork can't thaw before its own start: set model.freeze_epochs to {started_epochs} or more"),
     }))
 }
 
-/// What adds tensors to the state, and whether the job has it.
+/// The settings that add tensors to the state, and whether each is enabled.
 fn optional_state(spec: &JobSpec) -> [(&'static str, bool); 4] {
     [
         ("optimizer.ema_decay", spec.optimizer.ema_decay.is_some()),
@@ -84,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    fn outcome(setting: &str) -> Result<(), String> {
+    fn check_override(setting: &str) -> Result<(), String> {
         let text = include_bytes!("../../../../deploy/examples/fashion-mnist.toml");
         let parent = parse_spec(text, "job.toml", &[]).unwrap();
         let fork = parse_spec(text, "job.toml", &[setting.parse().unwrap()]).unwrap();
@@ -92,26 +102,26 @@ mod tests {
     }
 
     #[test]
-    fn thaw_may_move_only_while_it_is_ahead() {
+    fn freeze_epochs_may_change_only_before_unfreezing() {
         let spec = |epochs| {
             let text = include_bytes!("../../../../deploy/examples/fashion-mnist.toml");
             let mut spec = parse_spec(text, "job.toml", &[]).unwrap();
             spec.model.freeze_epochs = epochs;
             spec
         };
-        let is_allowed = |parent, fork| check_thaw(&spec(parent), &spec(fork), 3).is_ok();
+        let is_allowed = |parent, fork| check_freeze_epochs(&spec(parent), &spec(fork), 3).is_ok();
         assert!(is_allowed(None, Some(3)) && is_allowed(Some(1), Some(1)));
         assert!(!is_allowed(None, Some(2)) && !is_allowed(Some(2), None));
     }
 
     #[test]
-    fn length_rates_and_augmentation_may_change_and_what_the_state_depends_on_may_not() {
+    fn only_keys_that_the_state_does_not_depend_on_may_change() {
         for setting in [
             "training.epochs=9",
             "optimizer.learning_rate=0.5",
             "data.augment.crop_padding=1",
         ] {
-            assert_eq!(outcome(setting), Ok(()));
+            assert_eq!(check_override(setting), Ok(()));
         }
         for setting in [
             "training.seed=9",
@@ -120,7 +130,10 @@ mod tests {
             "training.patience=2",
         ] {
             let (key, _) = setting.split_once('=').unwrap();
-            assert!(outcome(setting).unwrap_err().contains(key), "{setting}");
+            assert!(
+                check_override(setting).unwrap_err().contains(key),
+                "{setting}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `convoy cluster init`: makes the certificate authority, the first admin and two join tokens.
+//! `convoy cluster init`: creates the certificate authority, the first admin and two join tokens.
 
 use std::fs;
 use std::path::Path;
@@ -17,59 +17,59 @@ use convoy_common::ids::UserName;
 use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings, StartMode};
 use convoy_output::{eprint_line, print_line};
 
-use super::{Found, Host, Start, system_key};
+use super::{ExistingSetup, Host, ServiceStart, system_key};
 use crate::arguments::{InitArguments, JOIN_TOKEN_HOURS};
 use crate::commands::block_on;
 use crate::commands::users::{add_join_token, add_user, join_line, login_line};
 
-/// Beside the credentials: the `--admin` that a later `cluster init` may repeat.
+/// A file in the credentials folder that records `--admin`, so that a rerun can check it.
 const FIRST_ADMIN_FILE: &str = "first-admin";
 
-/// What the other hosts and the admin need.
-struct FirstTokens {
+/// The admin's login token and the join tokens for other hosts.
+struct InitialTokens {
     admin: Token,
     node: Token,
     coordinator: Token,
 }
 
-/// Sets up the first coordinator, or gives one of a cluster with a key its certificate authority.
+/// Sets up the first coordinator, or adds a certificate authority to a shared-key cluster.
 pub(crate) fn init(arguments: &InitArguments, cluster: &ClusterFlags) -> anyhow::Result<ExitCode> {
     ensure!(
         !cluster.is_given(),
         UsageError("--coordinator, --cluster, --cluster-key and --credentials choose a running cluster: `cluster init` takes --advertise, --name and --config instead".to_owned())
     );
     let mut host = Host::find(HostRole::Coordinator, &arguments.host)?;
-    if host.found == Found::Nothing {
+    if host.existing == ExistingSetup::Nothing {
         host.config.set("id", 1);
         host.config
             .set("cluster", arguments.name.as_deref().unwrap_or("convoy"));
-        host.place_coordinator(&arguments.host, None)?;
+        host.configure_new_coordinator(&arguments.host, None)?;
     } else {
         check_names(&mut host, arguments)?;
         host.move_coordinator(&arguments.host)?;
     }
-    if host.found == Found::Credentials {
+    if host.existing == ExistingSetup::Credentials {
         eprint_line(
             "this host is a coordinator already; `convoy cluster token node` prints a line for other hosts",
         );
         return host.run();
     }
-    let config: CoordinatorConfig = host.checked()?;
-    let key_file = match host.start {
-        Start::Systemd => config.cluster_key.as_deref().map(system_key),
-        Start::Foreground | Start::ByItsOwner => config.cluster_key.as_deref(),
+    let config: CoordinatorConfig = host.validated_config()?;
+    let key_file = match host.start_mode {
+        ServiceStart::Systemd => config.cluster_key.as_deref().map(system_key),
+        ServiceStart::Foreground | ServiceStart::External => config.cluster_key.as_deref(),
     };
     let authority = Authority::generate()?;
     authority.write(&host.credentials)?;
     let tokens = block_on(async {
         let file = host.credentials.join(FIRST_ADMIN_FILE);
-        convoy_files::replace(&file, |file| write!(file, "{}", admin(arguments)))?;
+        convoy_files::replace(&file, |file| write!(file, "{}", admin_name(arguments)))?;
         match key_file {
-            Some(key) => extend_cluster(&config, key, authority.fingerprint(), arguments).await,
+            Some(key) => migrate_cluster(&config, key, authority.fingerprint(), arguments).await,
             None => {
                 let fingerprint = authority.fingerprint();
                 let add = async |accounts: &AccountsClient| {
-                    first_tokens(accounts, fingerprint, arguments).await
+                    create_initial_tokens(accounts, fingerprint, arguments).await
                 };
                 create_cluster(&config, StartMode::Create, authority, add).await
             }
@@ -78,24 +78,24 @@ pub(crate) fn init(arguments: &InitArguments, cluster: &ClusterFlags) -> anyhow:
     let tokens = tokens
         .and_then(|tokens| host.config.save().map(|()| tokens))
         .inspect_err(|_| {
-            // Both were empty or missing before; what stays is reported by the next try.
+            // Roll back: both folders were empty or missing. The next run reports any leftovers.
             let _ = fs::remove_dir_all(&host.credentials);
-            if host.found == Found::Nothing {
-                let _ = fs::remove_dir_all(&host.state);
+            if host.existing == ExistingSetup::Nothing {
+                let _ = fs::remove_dir_all(&host.state_dir);
             }
         })?;
-    show(&config, key_file, &tokens, arguments);
+    log_in_and_print_tokens(&config, key_file, &tokens, arguments);
     host.run()
 }
 
-fn admin(arguments: &InitArguments) -> UserName {
-    let usual = || UserName::try_from("admin".to_owned()).expect("it is a valid name");
-    arguments.admin.clone().unwrap_or_else(usual)
+fn admin_name(arguments: &InitArguments) -> UserName {
+    let default_name = || UserName::try_from("admin".to_owned()).expect("it is a valid name");
+    arguments.admin.clone().unwrap_or_else(default_name)
 }
 
-/// For a cluster that exists, `--name` and `--admin` can only be repeated.
+/// For an existing cluster, `--name` and `--admin` must match their original values.
 fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()> {
-    let cluster = host.checked::<CoordinatorConfig>()?.cluster;
+    let cluster = host.validated_config::<CoordinatorConfig>()?.cluster;
     if let Some(name) = &arguments.name {
         ensure!(
             *name == cluster || cluster.starts_with(&format!("{name}-recovered-")),
@@ -104,30 +104,30 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
             ))
         );
     }
-    if let (Some(admin), Found::Credentials) = (&arguments.admin, host.found) {
+    if let (Some(admin), ExistingSetup::Credentials) = (&arguments.admin, host.existing) {
         let hint = format!(
             "--admin {admin} adds no user to a cluster that exists: leave it out, and run `convoy user add {admin} --role admin`"
         );
         match fs::read_to_string(host.credentials.join(FIRST_ADMIN_FILE)) {
             Ok(first) => ensure!(first == admin.as_str(), UsageError(hint)),
-            // Older builds kept no record, and their line must still start the coordinator.
+            // Older builds did not write the file; rerunning their command must still work.
             Err(_) => eprint_line(format_args!("warning: {hint} if there is no such user")),
         }
     }
     Ok(())
 }
 
-/// The coordinator runs inside this process until the accounts are committed.
+/// Runs a temporary coordinator in this process until the accounts are committed.
 pub(crate) async fn create_cluster<T>(
     config: &CoordinatorConfig,
-    begin: StartMode,
+    startup_mode: StartMode,
     authority: Authority,
     add_accounts: impl AsyncFnOnce(&AccountsClient) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let identity = CertificateSettings::from_file(config).identity(authority)?;
     let access = Access::Certified(identity, None);
     let mut settings = CoordinatorSettings::from_file(config, access.clone(), true);
-    settings.replica.start_mode = begin;
+    settings.replica.start_mode = startup_mode;
     settings.listen = ([127, 0, 0, 1], 0).into();
     let coordinator = Coordinator::start(settings).await?;
     let endpoints = Endpoints::from(convoy_client::CoordinatorAddress::from(
@@ -141,13 +141,14 @@ pub(crate) async fn create_cluster<T>(
     tokens
 }
 
-/// Only hashes cross the network, which is not encrypted yet.
-async fn extend_cluster(
+/// Creates the initial tokens in a running shared-key cluster. Only their hashes are sent, since
+/// the connection is not encrypted yet.
+async fn migrate_cluster(
     config: &CoordinatorConfig,
     key: &Path,
     fingerprint: Fingerprint,
     arguments: &InitArguments,
-) -> anyhow::Result<FirstTokens> {
+) -> anyhow::Result<InitialTokens> {
     let peers = config.peers.iter().map(|peer| peer.address.clone());
     let endpoints = Endpoints::new([config.advertised(config.listen)].into_iter().chain(peers))?;
     let accounts = AccountsClient::new(Caller::new(
@@ -161,16 +162,16 @@ async fn extend_cluster(
         users.iter().all(|user| user.is_revoked),
         "the cluster has a certificate authority already: run `convoy join` here, with a token from `convoy cluster token coordinator`"
     );
-    first_tokens(&accounts, fingerprint, arguments).await
+    create_initial_tokens(&accounts, fingerprint, arguments).await
 }
 
-/// The admin comes last: once there is one, the cluster counts as set up.
-async fn first_tokens(
+/// Creates the admin last, because a cluster with an admin counts as set up.
+async fn create_initial_tokens(
     accounts: &AccountsClient,
     fingerprint: Fingerprint,
     arguments: &InitArguments,
-) -> anyhow::Result<FirstTokens> {
-    Ok(FirstTokens {
+) -> anyhow::Result<InitialTokens> {
+    Ok(InitialTokens {
         node: add_join_token(accounts, fingerprint, HostRole::Node, JOIN_TOKEN_HOURS).await?,
         coordinator: add_join_token(
             accounts,
@@ -182,17 +183,17 @@ async fn first_tokens(
         admin: add_user(
             accounts,
             fingerprint,
-            (&admin(arguments), Role::Admin),
+            (&admin_name(arguments), Role::Admin),
             None,
         )
         .await?,
     })
 }
 
-fn show(
+fn log_in_and_print_tokens(
     config: &CoordinatorConfig,
     key_file: Option<&Path>,
-    tokens: &FirstTokens,
+    tokens: &InitialTokens,
     arguments: &InitArguments,
 ) {
     let address = config.advertised(config.listen);
@@ -207,7 +208,7 @@ fn show(
         token: &tokens.admin,
         cluster_key: key_file,
     };
-    let admin = admin(arguments);
+    let admin = admin_name(arguments);
     match profile::save(&login) {
         Ok(saved) => eprint_line(format_args!("you are logged in as {admin}; {saved}")),
         Err(error) => eprint_line(format_args!(

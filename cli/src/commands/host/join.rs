@@ -17,26 +17,26 @@ use convoy_common::limits::{MAX_COORDINATORS, MAX_SLOTS};
 use convoy_coordinator::CertificateSettings;
 use convoy_output::eprint_line;
 use convoy_proto::v1;
-use convoy_proto::v1::join_reply::Credentials as Issued;
+use convoy_proto::v1::join_reply::Credentials as IssuedCredentials;
 use convoy_status::Standing;
 use tokio::time::timeout;
 
 use super::network::own_address;
-use super::{Found, Host, SYSTEM_LOGS, Start, is_empty, text};
+use super::{ExistingSetup, Host, SYSTEM_LOGS, ServiceStart, is_empty, path_str};
 use crate::arguments::JoinArguments;
 use crate::commands::block_on;
 use crate::commands::login::read_token;
 
 /// Coordinators are added one at a time, and several hosts may join at once.
-const MAX_ADD_TRIES: u32 = 40;
+const MAX_ADD_ATTEMPTS: u32 = 40;
 const ADD_RETRY_PERIOD: Duration = Duration::from_millis(250);
 
-/// A coordinator that starts again must not wait for a leader that needs its vote.
+/// A restarting coordinator must not wait for a leader, whose election may need its vote.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-const OTHER_ROLE: &str = "the coordinator sent the credentials of another role";
+const WRONG_ROLE_MESSAGE: &str = "the coordinator sent the credentials of another role";
 
-/// Makes this host what its token says, and starts it. Run again, it applies what has changed.
+/// Sets this host up in the token's role and starts it. A rerun applies any changed flags.
 pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
     let token = read_token(arguments.token.as_deref())?;
     let TokenKind::Join(role) = token.kind() else {
@@ -54,7 +54,7 @@ pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
     host.run()
 }
 
-/// Refuses the flags of the other role.
+/// Rejects flags that belong to the other role.
 fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), UsageError> {
     let has_folders = !arguments.member_folders.is_empty();
     let flags = [
@@ -70,7 +70,7 @@ fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), UsageErr
     ];
     match flags
         .iter()
-        .find(|(_, owner, is_typed)| *is_typed && *owner != role)
+        .find(|(_, owner, is_set)| *is_set && *owner != role)
     {
         Some((flag, owner, _)) => Err(UsageError(format!(
             "{flag} is for a {owner}, and this token makes a {role}: leave the flag out, or use the line of `convoy cluster token {owner}`"
@@ -79,7 +79,7 @@ fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), UsageErr
     }
 }
 
-async fn exchange(
+async fn exchange_token(
     arguments: &JoinArguments,
     token: Token,
     request: &v1::JoinRequest,
@@ -91,30 +91,31 @@ async fn exchange(
         .await
 }
 
-fn members(reply: &v1::JoinReply) -> BTreeMap<u64, CoordinatorAddress> {
+fn coordinator_addresses(reply: &v1::JoinReply) -> BTreeMap<u64, CoordinatorAddress> {
     let parsed = reply
         .coordinators
         .iter()
         .filter_map(|(id, address)| Some((*id, address.parse().ok()?)));
-    // One more must fit into a configuration.
+    // Leave one entry free for the address that the caller adds.
     parsed.rev().take(MAX_COORDINATORS - 1).collect()
 }
 
 async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> anyhow::Result<()> {
-    let named = host.config.text("node_id");
+    let configured_name = host.config.text("node_id");
     let name = arguments
         .name
         .as_ref()
         .map(ToString::to_string)
-        .or(named.clone())
+        .or(configured_name.clone())
         .unwrap_or_else(host_name);
     let key = generate_key()?;
     let request = v1::JoinRequest {
         node_id: name.clone(),
         public_key: key.public_key_raw().to_vec(),
     };
-    let is_member = named.as_ref() == Some(&name) && Identity::read_node(&host.credentials).is_ok();
-    let reply = match exchange(arguments, token, &request).await {
+    let is_member =
+        configured_name.as_ref() == Some(&name) && Identity::read_node(&host.credentials).is_ok();
+    let reply = match exchange_token(arguments, token, &request).await {
         Ok(reply) => Some(reply),
         Err(error) if is_member => {
             eprint_line(format_args!(
@@ -125,25 +126,28 @@ async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> 
         Err(error) => return Err(error.into()),
     };
     host.config.set("node_id", &name);
-    if let Some(reply) = reply.as_ref().filter(|_| host.found == Found::Nothing) {
-        place_node(
+    if let Some(reply) = reply
+        .as_ref()
+        .filter(|_| host.existing == ExistingSetup::Nothing)
+    {
+        configure_new_node(
             host,
             arguments,
-            &Vec::from_iter(members(reply).into_values()),
+            &Vec::from_iter(coordinator_addresses(reply).into_values()),
         )?;
     }
     apply_flags(host, arguments)?;
-    store_typed_address(host, &arguments.address, reply.as_ref())?;
+    store_join_address(host, &arguments.address, reply.as_ref())?;
     if let Some(reply) = reply {
-        let Some(Issued::Node(signed)) = reply.credentials else {
-            bail!(OTHER_ROLE)
+        let Some(IssuedCredentials::Node(signed)) = reply.credentials else {
+            bail!(WRONG_ROLE_MESSAGE)
         };
         match Identity::write_node(&host.credentials, &key, &signed.chain, signed.lifetime_s) {
             Ok(_) => eprint_line(format_args!(
                 "this host is node {name} of cluster {}",
                 reply.cluster
             )),
-            // On a full or read-only disk it must still start, to serve its checkpoints.
+            // A node with a full or read-only disk must still start, to serve its checkpoints.
             Err(_) if is_member => eprint_line(format_args!(
                 "node {name} keeps the certificate that it has, as {} can't be written to",
                 host.credentials.display()
@@ -154,44 +158,49 @@ async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> 
     host.config.save()
 }
 
-fn store_typed_address(
+fn store_join_address(
     host: &mut Host,
-    typed: &CoordinatorAddress,
+    join_address: &CoordinatorAddress,
     reply: Option<&v1::JoinReply>,
 ) -> anyhow::Result<()> {
-    let known = host.checked::<AgentConfig>()?.coordinators;
-    if !known.contains(typed) {
-        // Without an answer the typed address may be wrong, so the others stay.
-        let others = reply.map_or(known, |reply| members(reply).into_values().collect());
-        set_coordinators(host, typed, &others);
+    let configured = host.validated_config::<AgentConfig>()?.coordinators;
+    if !configured.contains(join_address) {
+        // Without a reply the new address may be wrong, so keep the configured ones.
+        let others = reply.map_or(configured, |reply| {
+            coordinator_addresses(reply).into_values().collect()
+        });
+        set_coordinators(host, join_address, &others);
         eprint_line(format_args!(
             "added {} to `coordinators` in {}",
-            typed,
+            join_address,
             host.config.file().display()
         ));
     }
     Ok(())
 }
 
-fn set_coordinators(host: &mut Host, typed: &CoordinatorAddress, others: &[CoordinatorAddress]) {
-    let others = others.iter().filter(|other| *other != typed);
-    let all = others.take(MAX_COORDINATORS - 1).chain([typed]);
+fn set_coordinators(
+    host: &mut Host,
+    join_address: &CoordinatorAddress,
+    others: &[CoordinatorAddress],
+) {
+    let others = others.iter().filter(|other| *other != join_address);
+    let addresses = others.take(MAX_COORDINATORS - 1).chain([join_address]);
     host.config
-        .set_list("coordinators", all.map(ToString::to_string));
+        .set_list("coordinators", addresses.map(ToString::to_string));
 }
 
-/// The defaults of a new node.
-fn place_node(
+fn configure_new_node(
     host: &mut Host,
     arguments: &JoinArguments,
     coordinators: &[CoordinatorAddress],
 ) -> anyhow::Result<()> {
     let first = coordinators.first().unwrap_or(&arguments.address);
-    let own = own_address(&arguments.host, Some(first))?;
+    let local_address = own_address(&arguments.host, Some(first))?;
     set_coordinators(host, &arguments.address, coordinators);
-    host.config.set("listen", own.to_string());
-    host.config.set("work_dir", text(&host.state)?);
-    if host.start == Start::Systemd {
+    host.config.set("listen", local_address.to_string());
+    host.config.set("work_dir", path_str(&host.state_dir)?);
+    if host.start_mode == ServiceStart::Systemd {
         host.config.set("log_dir", SYSTEM_LOGS);
     }
     let gpus = nvml_wrapper::Nvml::init().and_then(|nvml| nvml.device_count());
@@ -201,11 +210,11 @@ fn place_node(
     Ok(())
 }
 
-/// What is typed counts also for a node that was set up before.
+/// Applies the command-line flags, overriding any existing configuration.
 fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()> {
     if let Some(address) = arguments.host.advertise {
         let address = address.to_string();
-        // Behind NAT it is not the address that the node listens on.
+        // Behind NAT, the advertised address differs from the listen address.
         let is_set = |key| host.config.text(key).as_ref() == Some(&address);
         if !is_set("advertised_address") && !is_set("listen") {
             host.config.remove("advertised_address");
@@ -226,7 +235,7 @@ fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()>
     if !arguments.member_folders.is_empty() {
         let absolute = |folder: &String| match folder.contains("://") {
             true => Ok(folder.clone()),
-            false => Ok(text(&std::path::absolute(folder)?)?.to_owned()),
+            false => Ok(path_str(&std::path::absolute(folder)?)?.to_owned()),
         };
         let folders: anyhow::Result<Vec<String>> =
             arguments.member_folders.iter().map(absolute).collect();
@@ -235,7 +244,7 @@ fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Without its domain.
+/// Returns the host name without its domain.
 pub(crate) fn host_name() -> String {
     let system = rustix::system::uname();
     let name = system.nodename().to_string_lossy();
@@ -247,45 +256,45 @@ async fn join_coordinator(
     arguments: &JoinArguments,
     token: Token,
 ) -> anyhow::Result<()> {
-    let is_new = host.found == Found::Nothing;
-    let own = is_new
-        .then(|| host.place_coordinator(&arguments.host, Some(&arguments.address)))
+    let is_new = host.existing == ExistingSetup::Nothing;
+    let local_address = is_new
+        .then(|| host.configure_new_coordinator(&arguments.host, Some(&arguments.address)))
         .transpose()?;
     if !is_new {
         host.move_coordinator(&arguments.host)?;
     }
-    if host.found != Found::Credentials || Authority::read(&host.credentials).is_err() {
-        let reply = exchange(arguments, token, &v1::JoinRequest::default()).await?;
-        let Some(Issued::Authority(pem)) = &reply.credentials else {
-            bail!(OTHER_ROLE)
+    if host.existing != ExistingSetup::Credentials || Authority::read(&host.credentials).is_err() {
+        let reply = exchange_token(arguments, token, &v1::JoinRequest::default()).await?;
+        let Some(IssuedCredentials::Authority(pem)) = &reply.credentials else {
+            bail!(WRONG_ROLE_MESSAGE)
         };
         let authority =
             Authority::from_pem(pem).context("the authority that was sent is malformed")?;
-        if let Some(own) = own {
-            let id = AccountsClient::new(as_coordinator(arguments, authority.clone())?)
+        if let Some(local_address) = local_address {
+            let id = AccountsClient::new(coordinator_caller(arguments, authority.clone())?)
                 .reserve_coordinator()
                 .await?;
-            let mut peers = members(&reply);
-            peers.retain(|_, address| *address != own);
-            peers.insert(id, own);
+            let mut peers = coordinator_addresses(&reply);
+            peers.retain(|_, address| *address != local_address);
+            peers.insert(id, local_address);
             host.config.set("id", i64::try_from(id)?);
             host.config.set("cluster", &reply.cluster);
             host.config.set("join", true);
             host.config.set_peers(&peers)?;
         }
-        host.checked::<CoordinatorConfig>()?;
+        host.validated_config::<CoordinatorConfig>()?;
         authority.write(&host.credentials)?;
         host.config.save()?;
     }
-    let config: CoordinatorConfig = host.checked()?;
-    if host.found == Found::Credentials {
+    let config: CoordinatorConfig = host.validated_config()?;
+    if host.existing == ExistingSetup::Credentials {
         check_membership(host, &config, arguments).await?;
         update_peer(host, &config, arguments).await?;
     }
     if config.join && is_empty(&config.data_dir) {
-        add(
+        add_self(
             &config,
-            as_coordinator(arguments, Authority::read(&host.credentials)?)?,
+            coordinator_caller(arguments, Authority::read(&host.credentials)?)?,
         )
         .await?;
     }
@@ -296,60 +305,74 @@ async fn join_coordinator(
     Ok(())
 }
 
-/// Stores the typed address if a coordinator has moved there. It may also be another name of one.
+/// Saves the address from the command line if a coordinator has moved there. An alias of a
+/// coordinator's address is not saved.
 async fn update_peer(
     host: &mut Host,
     config: &CoordinatorConfig,
     arguments: &JoinArguments,
 ) -> anyhow::Result<()> {
-    let typed = &arguments.address;
-    if config.peers.iter().any(|peer| peer.address == *typed) {
+    let join_address = &arguments.address;
+    if config
+        .peers
+        .iter()
+        .any(|peer| peer.address == *join_address)
+    {
         return Ok(());
     }
-    let caller = as_coordinator(arguments, Authority::read(&host.credentials)?)?;
+    let caller = coordinator_caller(arguments, Authority::read(&host.credentials)?)?;
     let coordinators = CoordinatorsClient::new(caller);
     let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.local_status()).await else {
         eprint_line(format_args!(
-            "warning: no coordinator of this cluster answers at {typed}, so it is not stored: if one has moved there, start it and run this again"
+            "warning: no coordinator of this cluster answers at {join_address}, so it is not stored: if one has moved there, start it and run this again"
         ));
         return Ok(());
     };
-    let all = convoy_status::Cluster::from(status).coordinators;
-    if let Some(moved) = all.iter().find(|one| one.address == typed.to_string()) {
-        host.save_address(config, moved.id, typed)?;
-        eprint_line(format_args!("coordinator {} is at {typed}", moved.id));
+    let members = convoy_status::Cluster::from(status).coordinators;
+    if let Some(moved) = members
+        .iter()
+        .find(|coordinator| coordinator.address == join_address.to_string())
+    {
+        host.save_address(config, moved.id, join_address)?;
+        eprint_line(format_args!(
+            "coordinator {} is at {join_address}",
+            moved.id
+        ));
     }
     Ok(())
 }
 
-/// Fails for a coordinator that can't return under its id. Passes while the cluster has no leader.
+/// Fails if this coordinator can't rejoin under its id. Passes if the cluster has no leader.
 async fn check_membership(
     host: &Host,
     config: &CoordinatorConfig,
     arguments: &JoinArguments,
 ) -> anyhow::Result<()> {
-    let caller = as_coordinator(arguments, Authority::read(&host.credentials)?)?;
+    let caller = coordinator_caller(arguments, Authority::read(&host.credentials)?)?;
     let coordinators = CoordinatorsClient::new(caller);
     let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.status()).await else {
         return Ok(());
     };
     let (id, cluster) = (config.id, convoy_status::Cluster::from(status));
-    let own = cluster.coordinators.iter().find(|one| one.id == id);
-    let what = match (own, is_empty(&config.data_dir)) {
+    let member = cluster
+        .coordinators
+        .iter()
+        .find(|coordinator| coordinator.id == id);
+    let problem = match (member, is_empty(&config.data_dir)) {
         (None, false) => "was removed from its cluster:".to_owned(),
-        (Some(own), true) if own.standing != Standing::Learner => {
+        (Some(member), true) if member.standing != Standing::Learner => {
             format!("has lost its data: run `convoy cluster remove {id}`,")
         }
         (None, true) | (Some(_), _) => return Ok(()),
     };
     bail!(
-        "coordinator {id} {what} delete {} and {}, and join with a new token to get a new id",
+        "coordinator {id} {problem} delete {} and {}, and join with a new token to get a new id",
         host.config.file().display(),
         config.data_dir.display()
     )
 }
 
-fn as_coordinator(arguments: &JoinArguments, authority: Authority) -> anyhow::Result<Caller> {
+fn coordinator_caller(arguments: &JoinArguments, authority: Authority) -> anyhow::Result<Caller> {
     let credentials =
         Credentials::default().with_identity(CertificateSettings::default().identity(authority)?);
     Ok(Caller::new(
@@ -357,23 +380,23 @@ fn as_coordinator(arguments: &JoinArguments, authority: Authority) -> anyhow::Re
     ))
 }
 
-async fn add(config: &CoordinatorConfig, caller: Caller) -> anyhow::Result<()> {
+async fn add_self(config: &CoordinatorConfig, caller: Caller) -> anyhow::Result<()> {
     let address = config.advertised(config.listen);
-    let added = add_coordinator(&CoordinatorsClient::new(caller), config.id, &address).await;
-    added.context("this coordinator was not added; the same command tries again")
+    let result = add_coordinator(&CoordinatorsClient::new(caller), config.id, &address).await;
+    result.context("this coordinator was not added; the same command tries again")
 }
 
-/// It votes once it has started and caught up.
+/// Adds a coordinator, with retries. It becomes a voter once it has started and caught up.
 pub(crate) async fn add_coordinator(
     coordinators: &CoordinatorsClient,
     id: u64,
     address: &CoordinatorAddress,
 ) -> Result<(), ClientError> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
         match coordinators.add(id, address).await {
-            Err(ClientError::Rejected { .. }) if tries < MAX_ADD_TRIES => tries += 1,
-            added => return added,
+            Err(ClientError::Rejected { .. }) if attempts < MAX_ADD_ATTEMPTS => attempts += 1,
+            result => return result,
         }
         tokio::time::sleep(ADD_RETRY_PERIOD).await;
     }

@@ -1,4 +1,4 @@
-//! The addresses of this host.
+//! Chooses this host's listen and advertised addresses for `convoy cluster init` and `convoy join`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -11,11 +11,11 @@ use convoy_client::CoordinatorAddress;
 use convoy_common::config::CoordinatorConfig;
 use convoy_output::eprint_line;
 
-use super::{Found, Host, Start, is_empty, text};
+use super::{ExistingSetup, Host, ServiceStart, is_empty, path_str};
 use crate::arguments::{DEFAULT_PORT, HostOptions};
 
 /// Reserved for documentation (RFC 5737), so that only the default route leads there.
-const NOWHERE: (&str, u16) = ("192.0.2.1", 9);
+const ROUTE_PROBE_TARGET: (&str, u16) = ("192.0.2.1", 9);
 
 pub(super) fn check_advertised(options: &HostOptions) -> Result<(), UsageError> {
     match options.advertise.filter(IpAddr::is_unspecified) {
@@ -26,26 +26,27 @@ pub(super) fn check_advertised(options: &HostOptions) -> Result<(), UsageError> 
     }
 }
 
-/// The address of the route to a coordinator, or else of the default route, or else the only one.
+/// Returns this host's address: from the flags, else from the route to `coordinator`, else
+/// [`default_address`].
 pub(super) fn own_address(
     options: &HostOptions,
     coordinator: Option<&CoordinatorAddress>,
 ) -> anyhow::Result<IpAddr> {
-    let listening = options
+    let listen_ip = options
         .listen
         .map(|listen| listen.ip())
         .filter(|ip| !ip.is_unspecified());
-    let routed = || {
+    let route_ip = || {
         let address = coordinator?;
-        route_to((address.host().trim_matches(['[', ']']), address.port()))
+        source_address_for((address.host().trim_matches(['[', ']']), address.port()))
     };
-    let known = options.advertise.or(listening).or_else(routed);
-    known.map_or_else(default_address, Ok)
+    let chosen_ip = options.advertise.or(listen_ip).or_else(route_ip);
+    chosen_ip.map_or_else(default_address, Ok)
 }
 
-/// That of the default route, or else the only one.
+/// Returns the source address of the default route, or else the only non-loopback IPv4 address.
 pub(crate) fn default_address() -> anyhow::Result<IpAddr> {
-    if let Some(address) = route_to(NOWHERE) {
+    if let Some(address) = source_address_for(ROUTE_PROBE_TARGET) {
         return Ok(address);
     }
     let interfaces = if_addrs::get_if_addrs().context("cannot list the network interfaces")?;
@@ -62,61 +63,62 @@ pub(crate) fn default_address() -> anyhow::Result<IpAddr> {
     }
 }
 
-/// Connecting a UDP socket sends nothing.
-fn route_to(target: (&str, u16)) -> Option<IpAddr> {
-    ["0.0.0.0:0", "[::]:0"].into_iter().find_map(|any| {
-        let socket = UdpSocket::bind(any).ok()?;
+/// Looks up the route by connecting a UDP socket, which sends no packet.
+fn source_address_for(target: (&str, u16)) -> Option<IpAddr> {
+    ["0.0.0.0:0", "[::]:0"].into_iter().find_map(|wildcard| {
+        let socket = UdpSocket::bind(wildcard).ok()?;
         socket.connect(target).ok()?;
         Some(socket.local_addr().ok()?.ip())
     })
 }
 
 impl Host {
-    /// Fills in where a new coordinator listens and keeps its log, and returns its address.
-    pub(super) fn place_coordinator(
+    /// Sets a new coordinator's addresses and data folder. Returns its advertised address.
+    pub(super) fn configure_new_coordinator(
         &mut self,
         options: &HostOptions,
-        other: Option<&CoordinatorAddress>,
+        peer: Option<&CoordinatorAddress>,
     ) -> anyhow::Result<CoordinatorAddress> {
         ensure!(
-            is_empty(&self.state),
+            is_empty(&self.state_dir),
             "{} holds the data of an earlier coordinator: remove it if that cluster is gone, or choose another --dir",
-            self.state.display()
+            self.state_dir.display()
         );
-        let own = own_address(options, other)?;
-        let all = if own.is_ipv4() {
+        let own_ip = own_address(options, peer)?;
+        let default_listen_ip = if own_ip.is_ipv4() {
             Ipv4Addr::UNSPECIFIED.into()
         } else {
-            own
+            own_ip
         };
-        let listen = options
-            .listen
-            .unwrap_or_else(|| SocketAddr::new(options.advertise.unwrap_or(all), DEFAULT_PORT));
+        let listen = options.listen.unwrap_or_else(|| {
+            SocketAddr::new(options.advertise.unwrap_or(default_listen_ip), DEFAULT_PORT)
+        });
         check_listen(listen)?;
-        let address = CoordinatorAddress::from(SocketAddr::new(own, listen.port()));
+        let address = CoordinatorAddress::from(SocketAddr::new(own_ip, listen.port()));
         self.config.set("listen", listen.to_string());
         self.config.set("advertised_address", address.to_string());
-        self.config.set("data_dir", text(&self.state)?);
+        self.config.set("data_dir", path_str(&self.state_dir)?);
         Ok(address)
     }
 
     /// Applies `--advertise` and `--listen` to a coordinator that was set up before.
     pub(super) fn move_coordinator(&mut self, options: &HostOptions) -> anyhow::Result<()> {
-        let config: CoordinatorConfig = self.checked()?;
+        let config: CoordinatorConfig = self.validated_config()?;
         let old = config.advertised(config.listen);
-        let (listen, new) = moved(options, config.listen, &old)?;
+        let (listen, new) = updated_addresses(options, config.listen, &old)?;
         if (listen, &new) == (config.listen, &old) {
             return Ok(());
         }
         let (id, file) = (config.id, self.config.file().display());
         ensure!(
-            self.found == Found::Credentials,
+            self.existing == ExistingSetup::Credentials,
             UsageError(format!(
                 "coordinator {id} stays at {old} while it gets a certificate: leave --advertise and --listen out, or edit {file}"
             ))
         );
-        // Under systemd it still runs, and holds its port.
-        let is_own_port = listen.port() == config.listen.port() && self.start != Start::Foreground;
+        // Under systemd the coordinator is still running and holds its port.
+        let is_own_port =
+            listen.port() == config.listen.port() && self.start_mode != ServiceStart::Foreground;
         check_listen(if is_own_port {
             (listen.ip(), 0).into()
         } else {
@@ -131,7 +133,7 @@ impl Host {
             ));
             let authority = fingerprint_in(&self.credentials);
             if let Some(Err(error)) =
-                authority.map(|own| profile::move_coordinator(own, &old, &new))
+                authority.map(|fingerprint| profile::move_coordinator(fingerprint, &old, &new))
             {
                 eprint_line(format_args!("warning: run `convoy login {new}`: {error:#}"));
             }
@@ -139,8 +141,8 @@ impl Host {
         Ok(())
     }
 
-    /// Saves the configuration with this address for coordinator `id`, if `[[peers]]` has one: that
-    /// takes precedence over what the cluster knows.
+    /// Updates the `[[peers]]` entry of coordinator `id`, if any, and saves the configuration. Such
+    /// an entry overrides the address stored in the cluster.
     pub(super) fn save_address(
         &mut self,
         config: &CoordinatorConfig,
@@ -155,29 +157,30 @@ impl Host {
         if peers.insert(id, address.clone()).is_some() {
             self.config.set_peers(&peers)?;
         }
-        self.checked::<CoordinatorConfig>()?;
+        self.validated_config::<CoordinatorConfig>()?;
         self.config.save()
     }
 }
 
-/// Where a coordinator listens and is reached with these flags. What they repeat changes nothing.
-fn moved(
+/// Applies the flags to a coordinator's listen and advertised addresses and returns both. Flags
+/// that repeat the current values change nothing.
+fn updated_addresses(
     options: &HostOptions,
-    listened: SocketAddr,
+    old_listen: SocketAddr,
     old: &CoordinatorAddress,
 ) -> anyhow::Result<(SocketAddr, CoordinatorAddress)> {
     let is_new = |ip: &IpAddr| old.host().trim_matches(['[', ']']) != ip.to_string();
     let is_covered =
-        |ip: &IpAddr| listened.ip().is_unspecified() && ip.is_ipv4() == listened.is_ipv4();
+        |ip: &IpAddr| old_listen.ip().is_unspecified() && ip.is_ipv4() == old_listen.is_ipv4();
     let uncovered = options.advertise.filter(|ip| is_new(ip) && !is_covered(ip));
-    let implied = SocketAddr::new(uncovered.unwrap_or(listened.ip()), listened.port());
+    let implied = SocketAddr::new(uncovered.unwrap_or(old_listen.ip()), old_listen.port());
     let listen = options.listen.unwrap_or(implied);
-    let port = match listen.port() == listened.port() {
+    let port = match listen.port() == old_listen.port() {
         true => old.port(),
         false => listen.port(),
     };
-    let listening = Some(listen.ip()).filter(|ip| *ip != listened.ip() && !ip.is_unspecified());
-    let address = match options.advertise.or(listening) {
+    let listen_ip = Some(listen.ip()).filter(|ip| *ip != old_listen.ip() && !ip.is_unspecified());
+    let address = match options.advertise.or(listen_ip) {
         Some(ip) => SocketAddr::new(ip, port).into(),
         None if port == old.port() => old.clone(),
         None => format!("http://{}:{port}", old.host()).parse()?,
@@ -185,7 +188,7 @@ fn moved(
     Ok((listen, address))
 }
 
-/// Before the cluster learns of a coordinator that can't start.
+/// Tests the bind early, so that a coordinator that can't start is not added to the cluster.
 fn check_listen(listen: SocketAddr) -> anyhow::Result<()> {
     TcpListener::bind(listen).map(drop).with_context(|| {
         format!("cannot listen on {listen}: stop what runs there, or name another address or port with --listen")
@@ -197,8 +200,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_change_what_they_name_and_keep_the_rest() {
-        // Listening and advertised before, --advertise, --listen, and the first two afterwards.
+    fn flags_change_only_the_affected_addresses() {
+        // Old listen, old advertised, --advertise, --listen, new listen, new advertised.
         for case in [
             "10.0.0.1:9 10.0.0.1:9 10.0.0.2 - 10.0.0.2:9 10.0.0.2:9",
             "0.0.0.0:9 10.0.0.1:9 10.0.0.2 - 0.0.0.0:9 10.0.0.2:9",
@@ -208,17 +211,18 @@ mod tests {
             "10.0.0.1:9 head:7 - 10.0.0.1:9 10.0.0.1:9 head:7",
             "10.0.0.1:9 10.9.9.9:7 10.9.9.9 - 10.0.0.1:9 10.9.9.9:7",
         ] {
-            let words = Vec::from_iter(case.split(' '));
-            let address = |index: usize| format!("http://{}", words[index]).parse().unwrap();
+            let fields = Vec::from_iter(case.split(' '));
+            let address = |index: usize| format!("http://{}", fields[index]).parse().unwrap();
             let options = HostOptions {
-                advertise: words[2].parse().ok(),
-                listen: words[3].parse().ok(),
+                advertise: fields[2].parse().ok(),
+                listen: fields[3].parse().ok(),
                 dir: None,
                 systemd: false,
                 config: None,
             };
-            let found = moved(&options, words[0].parse().unwrap(), &address(1)).unwrap();
-            assert_eq!(found, (words[4].parse().unwrap(), address(5)), "{case}");
+            let actual =
+                updated_addresses(&options, fields[0].parse().unwrap(), &address(1)).unwrap();
+            assert_eq!(actual, (fields[4].parse().unwrap(), address(5)), "{case}");
         }
     }
 }

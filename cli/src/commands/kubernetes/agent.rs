@@ -1,4 +1,4 @@
-//! An agent's pod gets a new certificate at each start.
+//! Prepares an agent pod: writes its configuration and requests a new certificate at each start.
 
 use std::path::PathBuf;
 
@@ -8,13 +8,13 @@ use convoy_cli::config_file::ConfigFile;
 use convoy_client::{AccountsClient, Caller, Endpoints};
 use convoy_common::config::AgentConfig;
 use convoy_proto::v1;
-use convoy_proto::v1::join_reply::Credentials as Issued;
+use convoy_proto::v1::join_reply::Credentials as IssuedCredentials;
 
 use super::retry;
 use crate::arguments::AgentPod;
 use crate::commands::login::read_token;
 
-/// Returns the file of its configuration.
+/// Returns the path of the agent's configuration file.
 pub(super) async fn prepare(pod: &AgentPod) -> anyhow::Result<PathBuf> {
     let mut file = ConfigFile::open(pod.config.clone())?.with_path(pod.dir.join("agent.toml"));
     file.set("node_id", pod.name.as_str());
@@ -29,7 +29,7 @@ pub(super) async fn prepare(pod: &AgentPod) -> anyhow::Result<PathBuf> {
         public_key: key.public_key_raw().to_vec(),
     };
     let reply = retry(async || {
-        // Each time, as an admin may replace it.
+        // Reread the token on each attempt, since an admin may replace it.
         let token = std::fs::read_to_string(&pod.token_file);
         let token = token.with_context(|| format!("cannot read {}", pod.token_file.display()))?;
         let credentials = Credentials::default().with_token(read_token(Some(token.trim()))?);
@@ -39,7 +39,7 @@ pub(super) async fn prepare(pod: &AgentPod) -> anyhow::Result<PathBuf> {
             .await?)
     })
     .await;
-    let Some(Issued::Node(signed)) = reply.credentials else {
+    let Some(IssuedCredentials::Node(signed)) = reply.credentials else {
         bail!(
             "{} holds no token for nodes: `convoy cluster token node` prints one",
             pod.token_file.display()

@@ -1,12 +1,11 @@
-//! A coordinator's pod: who it is, and whether the cluster is created.
+//! Prepares a coordinator pod: determines its id, and whether it creates the cluster or joins it.
 //!
-//! The Secret holds the certificate authority, and so says that the cluster exists.
+//! The cluster counts as created once its certificate authority (CA) is in the Kubernetes Secret.
 //!
-//! **Invariant:** a cluster counts as created only once its authority is in the Secret. That is put
-//! there only while the Secret has none, and after all other pods have noted in it that they have
-//! no data. So no loss of volumes, or of the Secret, starts a second cluster: a pod without data
-//! takes a new id in the one that exists, or waits for it. A recovery from a backup is a creation
-//! with another initial state, under the same conditions.
+//! **Invariant:** the CA is stored only if the Secret has none and all other pods have recorded
+//! there that their volumes are empty. Losing volumes or the Secret therefore never starts a second
+//! cluster: a pod without data joins the existing one under a new id, or waits for it. Recovery
+//! from a backup follows the same rules, with a different initial state.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,24 +30,24 @@ use crate::arguments::CoordinatorPod;
 use crate::commands::host::{add_coordinator, create_cluster, is_empty};
 use crate::commands::users::add_join_token;
 
-/// Entries of the Secret, beside [`AUTHORITY_FILE`].
+/// Keys of the Secret, in addition to [`AUTHORITY_FILE`].
 const AUTHORITY_WITH_KEY: &str = "authority-with-key.pem";
 const NODE_TOKEN: &str = "node-token";
 const RECOVERED_NAME: &str = "recovered-name";
 
-/// In the pod's folder.
-const DATA: &str = "data";
-const CREDENTIALS: &str = "credentials";
-const MEMBERSHIP: &str = "membership.json";
+/// Paths relative to the pod's folder.
+const DATA_DIR: &str = "data";
+const CREDENTIALS_DIR: &str = "credentials";
+const MEMBERSHIP_FILE: &str = "membership.json";
 
-/// Ten years: each agent needs it at each start.
+/// Ten years, because agents need the token at every start.
 const NODE_TOKEN_HOURS: u32 = (convoy_common::limits::MAX_LIFETIME_S / 3_600) as u32;
 
-/// What the volume says about the coordinator that its data are of.
+/// The coordinator's identity, stored on the volume beside its data.
 #[derive(Serialize, Deserialize)]
 struct Membership {
     id: u64,
-    /// With itself; none for the one that created the cluster.
+    /// Includes this coordinator. Empty if it created the cluster.
     peers: BTreeMap<u64, CoordinatorAddress>,
     /// Overrides the configured name of the cluster after a recovery.
     recovered_name: Option<String>,
@@ -64,11 +63,11 @@ impl Membership {
     }
 }
 
-/// Returns the file of its configuration.
+/// Returns the path of the coordinator's configuration file.
 pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
-    // Before anything is waited for.
-    let config: CoordinatorConfig = configuration(pod, &Membership::founder(None))?.validate()?;
-    let path = pod.dir.join(MEMBERSHIP);
+    // Validate the configuration before waiting for anything.
+    let config: CoordinatorConfig = build_config(pod, &Membership::founder(None))?.validate()?;
+    let path = pod.dir.join(MEMBERSHIP_FILE);
     let stored = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         read => Some(
@@ -78,22 +77,22 @@ pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
     };
     let membership = match stored.filter(|_| !is_empty(&config.data_dir)) {
         Some(membership) => membership,
-        None => retry(async || enter(pod, &config).await).await,
+        None => retry(async || create_or_join(pod, &config).await).await,
     };
     convoy_files::replace(&path, |file| Ok(serde_json::to_writer(file, &membership)?))?;
     close_inbox(&pod.dir).context("cannot delete the received backup")?;
-    let file = configuration(pod, &membership)?;
+    let file = build_config(pod, &membership)?;
     file.save()?;
     Ok(file.file().to_owned())
 }
 
-fn configuration(pod: &CoordinatorPod, membership: &Membership) -> anyhow::Result<ConfigFile> {
+fn build_config(pod: &CoordinatorPod, membership: &Membership) -> anyhow::Result<ConfigFile> {
     let mut file =
         ConfigFile::open(pod.config.clone())?.with_path(pod.dir.join("coordinator.toml"));
     file.set("id", i64::try_from(membership.id)?);
     file.set("advertised_address", pod.address.to_string());
-    file.set("data_dir", DATA);
-    file.set("credentials", CREDENTIALS);
+    file.set("data_dir", DATA_DIR);
+    file.set("credentials", CREDENTIALS_DIR);
     if let Some(name) = &membership.recovered_name {
         file.set("cluster", name);
     }
@@ -104,16 +103,19 @@ fn configuration(pod: &CoordinatorPod, membership: &Membership) -> anyhow::Resul
     Ok(file)
 }
 
-/// One attempt of a pod that is no member yet, or no longer.
-async fn enter(pod: &CoordinatorPod, config: &CoordinatorConfig) -> anyhow::Result<Membership> {
-    let (secret, credentials) = (Secret::read(&pod.secret)?, pod.dir.join(CREDENTIALS));
+/// Makes one attempt to become a member, for a pod that is new or has lost its data.
+async fn create_or_join(
+    pod: &CoordinatorPod,
+    config: &CoordinatorConfig,
+) -> anyhow::Result<Membership> {
+    let (secret, credentials) = (Secret::read(&pod.secret)?, pod.dir.join(CREDENTIALS_DIR));
     let Some(pem) = secret.get(AUTHORITY_WITH_KEY) else {
         return create(pod, config, secret).await;
     };
     let authority = Authority::from_pem(&pem)
         .with_context(|| format!("the Secret {} is damaged", pod.secret))?;
     if !is_empty(&config.data_dir) {
-        // It has filled the Secret, and ended before it wrote that down.
+        // This pod stored the CA in the Secret, but exited before it wrote its membership file.
         ensure!(
             fingerprint_in(&credentials) == Some(authority.fingerprint()),
             "{} holds the data of another cluster: delete this pod's volume",
@@ -136,33 +138,34 @@ async fn create(
     secret: Secret,
 ) -> anyhow::Result<Membership> {
     let addresses = pod.coordinators.addresses();
-    let notes =
+    let empty_markers =
         Vec::from_iter((1..addresses.len()).map(|index| format!("volume-{index}-is-empty")));
-    let mut others = addresses[1..].iter().zip(&notes);
+    let mut others = addresses[1..].iter().zip(&empty_markers);
     if addresses[0] != pod.address {
-        let own = others.find(|(address, _)| **address == pod.address);
-        let (_, note) = own.context("--address is not among --coordinators")?;
-        if secret.get(note).is_none() {
-            secret.update(&[(note, "true")], &[])?;
+        let own_entry = others.find(|(address, _)| **address == pod.address);
+        let (_, marker) = own_entry.context("--address is not among --coordinators")?;
+        if secret.get(marker).is_none() {
+            secret.update(&[(marker, "true")], &[])?;
         }
         bail!("the first coordinator has not created the cluster yet");
     }
-    if let Some((other, _)) = others.find(|(_, note)| secret.get(note).is_none()) {
+    if let Some((other, _)) = others.find(|(_, marker)| secret.get(marker).is_none()) {
         bail!(
             "a new cluster needs all coordinators with empty volumes, and {other} has not reported one; if it has data, restore the Secret {}",
             pod.secret
         );
     }
-    // Left by an attempt that did not get as far as the Secret, and so never served anyone.
+    // Any data is from an attempt that failed before updating the Secret, so it was never served.
     if !is_empty(&config.data_dir) {
         fs::remove_dir_all(&config.data_dir)?;
     }
-    // That of lost data must not be taken for that of the new ones.
-    drop(fs::remove_file(pod.dir.join(MEMBERSHIP)));
-    let credentials = pod.dir.join(CREDENTIALS);
-    let (membership, begin) = if pod.recover {
+    // A stale membership file must not be applied to the new data.
+    drop(fs::remove_file(pod.dir.join(MEMBERSHIP_FILE)));
+    let credentials = pod.dir.join(CREDENTIALS_DIR);
+    let (membership, startup_mode) = if pod.recover {
         let backup = received_backup(&pod.dir)?;
-        // An earlier attempt may have left another authority; `recover` reports one that stays.
+        // An earlier attempt may have left a different CA. If this removal fails, `recover` reports
+        // it.
         drop(fs::remove_dir_all(&credentials));
         let name = recover(config, &backup)?.name;
         (Membership::founder(Some(name)), StartMode::Open)
@@ -170,29 +173,30 @@ async fn create(
         Authority::generate()?.write(&credentials)?;
         (Membership::founder(None), StartMode::Create)
     };
-    let config: CoordinatorConfig = configuration(pod, &membership)?.validate()?;
+    let config: CoordinatorConfig = build_config(pod, &membership)?.validate()?;
     let authority = Authority::read(&credentials)?;
     let fingerprint = authority.fingerprint();
     let add_token = async |accounts: &AccountsClient| {
         add_join_token(accounts, fingerprint, HostRole::Node, NODE_TOKEN_HOURS).await
     };
-    let token = create_cluster(&config, begin, authority.clone(), add_token).await?;
+    let token = create_cluster(&config, startup_mode, authority.clone(), add_token).await?;
     let (pem, token) = (authority.to_pem(), token.expose().to_string());
-    let public = fs::read_to_string(credentials.join(AUTHORITY_FILE))?;
+    let certificate = fs::read_to_string(credentials.join(AUTHORITY_FILE))?;
     let mut entries = vec![
         (AUTHORITY_WITH_KEY, pem.as_str()),
-        (AUTHORITY_FILE, public.as_str()),
+        (AUTHORITY_FILE, certificate.as_str()),
         (NODE_TOKEN, token.as_str()),
     ];
     if let Some(name) = &membership.recovered_name {
         entries.push((RECOVERED_NAME, name));
     }
-    secret.update(&entries, &notes)?;
+    secret.update(&entries, &empty_markers)?;
     eprint_line(format_args!("created the cluster {}", config.cluster));
     Ok(membership)
 }
 
-/// Under a new id, as the votes of the one that had this address are lost with its data.
+/// Joins under a new id, replacing any member with this address: its Raft votes were lost with its
+/// data.
 async fn join(
     pod: &CoordinatorPod,
     authority: Authority,

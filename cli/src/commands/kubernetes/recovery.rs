@@ -1,5 +1,6 @@
-//! How a backup reaches the first coordinator's pod. It may be too large for a Secret, and the
-//! image has no `tar` for `kubectl cp`, so it arrives on the standard input of `kubectl exec`.
+//! Delivers a backup to the first coordinator's pod. A backup may be too large for a Secret, and
+//! the image has no `tar` for `kubectl cp`, so it is read from the standard input of
+//! `kubectl exec`.
 
 use std::fs;
 use std::io::{self, IsTerminal, Read};
@@ -9,7 +10,7 @@ use anyhow::{Context, ensure};
 use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, summarize_state};
 use convoy_output::print_line;
 
-/// In the pod's folder. It exists only while the pod accepts a backup.
+/// A subfolder of the pod's folder that exists only while the pod accepts a backup.
 const INBOX: &str = "recovery";
 const BACKUP: &str = "cluster.backup";
 const USAGE: &str = "run `kubectl exec -i POD -- convoy kubernetes recover < FILE`";

@@ -1,4 +1,5 @@
-//! The cluster's Secret, through the Kubernetes API and with the pod's service account.
+//! Reads and updates the cluster's Secret through the Kubernetes API, using the pod's service
+//! account.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,10 +15,10 @@ use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Twice what a Secret can hold.
+/// Twice the maximum size of a Secret.
 const MAX_REPLY_BYTES: u64 = 2 << 20;
 
-/// As it was read. It has no `Debug`, since it holds the authority's key.
+/// A snapshot of the Secret. Not `Debug`, since it holds the CA's private key.
 pub(super) struct Secret {
     url: String,
     object: Value,
@@ -37,9 +38,9 @@ impl Secret {
         } else {
             host
         };
-        let namespace = account_file("namespace")?;
+        let namespace = read_account_file("namespace")?;
         let url = format!("https://{host}:{port}/api/v1/namespaces/{namespace}/secrets/{name}");
-        let object = call("GET", &url, Vec::new())
+        let object = call_api("GET", &url, Vec::new())
             .with_context(|| format!("cannot read the Secret {name}"))?;
         Ok(Self { url, object })
     }
@@ -48,7 +49,7 @@ impl Secret {
         String::from_utf8(STANDARD.decode(self.object["data"][key].as_str()?).ok()?).ok()
     }
 
-    /// Sets and removes entries, unless the Secret has changed since it was read.
+    /// Sets and removes entries. Fails if the Secret has changed since it was read.
     pub(super) fn update(
         mut self,
         entries: &[(&str, &str)],
@@ -60,29 +61,29 @@ impl Secret {
         if let Some(data) = self.object["data"].as_object_mut() {
             data.retain(|key, _| !removed.contains(key));
         }
-        // Its `resourceVersion` makes the update conditional.
-        let updated = call("PUT", &self.url, serde_json::to_vec(&self.object)?);
+        // The object's `resourceVersion` makes the update conditional.
+        let updated = call_api("PUT", &self.url, serde_json::to_vec(&self.object)?);
         updated.map(drop).context("cannot update the Secret")
     }
 }
 
-fn account_file(name: &str) -> anyhow::Result<String> {
+fn read_account_file(name: &str) -> anyhow::Result<String> {
     let path = Path::new(SERVICE_ACCOUNT).join(name);
     let text = std::fs::read_to_string(&path)
         .with_context(|| format!("cannot read {}", path.display()))?;
     Ok(text.trim().to_owned())
 }
 
-fn call(method: &str, url: &str, body: Vec<u8>) -> anyhow::Result<Value> {
+fn call_api(method: &str, url: &str, body: Vec<u8>) -> anyhow::Result<Value> {
     let request = Request::builder()
         .method(method)
         .uri(url)
         .header(
             "authorization",
-            format!("Bearer {}", account_file("token")?),
+            format!("Bearer {}", read_account_file("token")?),
         )
         .header("content-type", "application/json");
-    let mut response = agent()?.run(request.body(body)?)?;
+    let mut response = http_client()?.run(request.body(body)?)?;
     let bytes = response
         .body_mut()
         .with_config()
@@ -102,8 +103,8 @@ fn call(method: &str, url: &str, body: Vec<u8>) -> anyhow::Result<Value> {
     Ok(reply)
 }
 
-fn agent() -> anyhow::Result<Agent> {
-    let pem = account_file("ca.crt")?;
+fn http_client() -> anyhow::Result<Agent> {
+    let pem = read_account_file("ca.crt")?;
     let certificates = parse_pem(pem.as_bytes()).flatten();
     let roots = certificates.filter_map(|item| {
         if let PemItem::Certificate(root) = item {

@@ -1,30 +1,35 @@
-//! Logs on standard output: one as it is, several line by line, each with its worker's number.
+//! Prints worker logs. A single log is passed through unchanged; several are interleaved line by
+//! line, each line prefixed with its worker id.
 
 use std::io::{self, Write};
 
-/// A line is held until it ends, so that no other log comes between; a longer one is shown in pieces.
+/// Lines are buffered so that logs don't mix within a line. Longer lines are split.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// Where logs go.
 #[derive(Debug)]
 pub(super) struct Printer<W> {
     out: W,
-    is_named: bool,
+    prefix_lines: bool,
 }
 
-/// What was read of a log and waits for the end of its line.
+/// The incomplete last line of a log.
 #[derive(Debug, Default)]
-pub(super) struct Line(Vec<u8>);
+pub(super) struct LineBuffer(Vec<u8>);
 
 impl<W: Write> Printer<W> {
-    /// Lines are named after their workers where there are several.
-    pub(super) fn new(out: W, is_named: bool) -> Self {
-        Self { out, is_named }
+    /// With `prefix_lines`, each line starts with its worker id.
+    pub(super) fn new(out: W, prefix_lines: bool) -> Self {
+        Self { out, prefix_lines }
     }
 
-    /// Prints what was read of a worker's log. Fails when nobody listens any more.
-    pub(super) fn print(&mut self, worker: u32, line: &mut Line, bytes: &[u8]) -> io::Result<()> {
-        if !self.is_named {
+    /// Prints a chunk of a worker's log. Fails if the output is closed.
+    pub(super) fn print(
+        &mut self,
+        worker: u32,
+        line: &mut LineBuffer,
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        if !self.prefix_lines {
             self.out.write_all(bytes)?;
             return self.out.flush();
         }
@@ -37,8 +42,8 @@ impl<W: Write> Printer<W> {
         self.out.flush()
     }
 
-    /// Nothing more comes: prints a last line that has no end.
-    pub(super) fn finish(&mut self, worker: u32, line: &mut Line) -> io::Result<()> {
+    /// Flushes an unterminated last line at the end of a log.
+    pub(super) fn finish(&mut self, worker: u32, line: &mut LineBuffer) -> io::Result<()> {
         if line.0.is_empty() {
             return Ok(());
         }
@@ -46,7 +51,7 @@ impl<W: Write> Printer<W> {
         self.out.flush()
     }
 
-    fn end_line(&mut self, worker: u32, line: &mut Line) -> io::Result<()> {
+    fn end_line(&mut self, worker: u32, line: &mut LineBuffer) -> io::Result<()> {
         write!(self.out, "worker {worker}: ")?;
         self.out.write_all(&line.0)?;
         if !line.0.ends_with(b"\n") {
@@ -62,10 +67,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_several_logs_are_named_and_stay_whole() {
+    fn lines_of_several_logs_are_prefixed_and_not_mixed() {
         let mut out = Vec::new();
         let mut printer = Printer::new(&mut out, true);
-        let (mut first, mut second) = (Line::default(), Line::default());
+        let (mut first, mut second) = (LineBuffer::default(), LineBuffer::default());
         printer.print(0, &mut first, b"one\ntw").unwrap();
         printer.print(1, &mut second, b"\nother").unwrap();
         printer.print(0, &mut first, b"o\n").unwrap();
@@ -78,9 +83,9 @@ mod tests {
     }
 
     #[test]
-    fn single_log_is_printed_byte_by_byte_and_a_line_without_end_in_pieces() {
+    fn single_log_is_unchanged_and_overlong_line_is_split() {
         let mut out = Vec::new();
-        let mut line = Line::default();
+        let mut line = LineBuffer::default();
         Printer::new(&mut out, false)
             .print(0, &mut line, b"\xff\n x")
             .unwrap();

@@ -1,48 +1,50 @@
-//! Augmentation, batch and optimizer that suit what is trained.
+//! Training recipes for `convoy new`: default augmentation, batch size, epochs and optimizer for
+//! each kind of network.
 
-use crate::shards::{BASE_BATCH, DENSE_BATCH, Load, Workers};
+use crate::shards::{BASE_BATCH, DENSE_BATCH, SampleCost, TargetWorkers};
 
-/// Of a classifier or an exported network.
+/// For a classifier or an exported network.
 const EPOCHS: u64 = 10;
-/// Of these, the last layer trains alone before all layers do (Kumar et al., "Fine-Tuning can
-/// Distort Pretrained Features", 2022).
+/// Initial epochs in which only the last layer trains (Kumar et al., "Fine-Tuning can Distort
+/// Pretrained Features", 2022).
 pub(super) const FROZEN_EPOCHS: u64 = EPOCHS / 2;
-/// SGD's learning rate at [`BASE_BATCH`], and that of the pretrained ResNet beside it.
+/// SGD learning rates at [`BASE_BATCH`]: the default, and the rate for pretrained ResNet layers.
 const SGD_RATE: f64 = 0.05;
 const PRETRAINED_SGD_RATE: f64 = 0.01;
-/// The head of a detector or U-Net starts from random weights, and needs about so many steps on
-/// CPUs, however small the dataset is.
+/// Steps that the randomly initialized head of a detector or U-Net needs on CPUs, however small the
+/// dataset is.
 const DETECTION_STEPS: u64 = 650;
 const SEGMENTATION_STEPS: u64 = 850;
-/// The same for the last layer of a multi-label classifier, whose rare classes are learnt late.
+/// Steps for the last layer of a multi-label classifier, which learns rare classes late.
 const MULTI_LABEL_STEPS: u64 = 100;
-/// GPUs train so many times as long.
-const GPU_FACTOR: u64 = 4;
-/// Each epoch ends with an evaluation and a checkpoint.
+/// Multiplies the number of epochs on GPUs.
+const GPU_EPOCH_FACTOR: u64 = 4;
+/// Limits overhead: each epoch ends with an evaluation and a checkpoint.
 const MAX_EPOCHS: u64 = 100;
 
-/// What a spec is sized for.
+/// The inputs that determine batch size, data shards and epochs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizing {
-    pub(super) workers: Workers,
-    /// The lower end of a range of workers.
+    pub(super) workers: TargetWorkers,
+    /// The minimum number of workers, if a range was given.
     pub(super) min: Option<u32>,
-    /// Of the training split.
+    /// The size of the training split.
     pub(super) samples: u64,
 }
 
-/// What is trained.
+/// The kind of training that a spec is generated for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Recipe {
-    /// Of a pretrained classifier.
+    /// Trains only the last layer of a pretrained classifier.
     LastLayer,
-    /// Of the built-in pretrained ResNet.
+    /// Fine-tunes the whole built-in pretrained ResNet.
     AllLayers,
-    /// Of an exported network. Nobody knows the scale of its gradients, so it gets AdamW.
+    /// Fine-tunes a whole exported network, with AdamW because its gradient scale is unknown.
     AllLayersExported,
     /// A classifier with random weights.
     Scratch,
-    /// An exported network with named inputs or targets, of which nobody knows which changes they bear.
+    /// An exported network with named inputs or targets. It is unknown which augmentations are
+    /// safe.
     Task,
     MultiLabel,
     Detection,
@@ -50,24 +52,24 @@ pub(super) enum Recipe {
 }
 
 impl Recipe {
-    pub(super) fn load(self) -> Load {
+    pub(super) fn sample_cost(self) -> SampleCost {
         match self {
             Self::LastLayer
             | Self::AllLayers
             | Self::AllLayersExported
             | Self::Scratch
-            | Self::MultiLabel => Load::Classifier,
-            Self::Task => Load::Task,
-            Self::Detection | Self::Segmentation => Load::Dense,
+            | Self::MultiLabel => SampleCost::Classifier,
+            Self::Task => SampleCost::Task,
+            Self::Detection | Self::Segmentation => SampleCost::Dense,
         }
     }
 
-    /// Whether it learns badly or slowly with the default shards, which are small and many.
+    /// Whether training is poor or slow with the default of many small data shards.
     pub(super) fn needs_sizing(self) -> bool {
-        self.rates().is_some() || self == Self::AllLayers
+        self.adamw_rates().is_some() || self == Self::AllLayers
     }
 
-    /// The colours of images with floats can't be changed.
+    /// Renders the `augment` key. Float images get no colour changes, which don't support them.
     pub(super) fn augment(self, has_floats: bool) -> String {
         const CROPS: &str = "flip = true, random_resized_crop = [0.5, 1.0]";
         let colours = if has_floats {
@@ -100,8 +102,8 @@ impl Recipe {
         )
     }
 
-    /// AdamW's learning rates for pretrained layers and for the head. The others use SGD.
-    fn rates(self) -> Option<[f64; 2]> {
+    /// AdamW learning rates for the pretrained layers and the head; `None` if the recipe uses SGD.
+    fn adamw_rates(self) -> Option<[f64; 2]> {
         match self {
             Self::LastLayer | Self::AllLayers | Self::Scratch | Self::Task => None,
             Self::AllLayersExported => Some([1e-4, 5e-3]),
@@ -110,8 +112,8 @@ impl Recipe {
         }
     }
 
-    /// Where the epochs follow from a number of steps.
-    fn steps(self) -> Option<u64> {
+    /// The step count from which the epochs are derived, if any.
+    fn target_steps(self) -> Option<u64> {
         match self {
             Self::LastLayer
             | Self::AllLayers
@@ -137,8 +139,8 @@ impl Recipe {
         }
     }
 
-    /// The tables from `[training]` on, for these workers and so many training samples.
-    pub(super) fn training(self, sized_for: Option<Sizing>) -> String {
+    /// Renders `[training]`, `[optimizer]`, `[schedule]` and `[elastic]`.
+    pub(super) fn training(self, sizing: Option<Sizing>) -> String {
         let mut epochs = EPOCHS;
         let mut batch = BASE_BATCH;
         let (mut keys, mut elastic) = (String::new(), String::new());
@@ -146,14 +148,14 @@ impl Recipe {
             workers,
             min,
             samples,
-        }) = sized_for
+        }) = sizing
         {
             let shards = workers.count;
-            batch = workers.suitable_batch(samples, self.load());
-            if let Some(steps) = self.steps() {
-                let factor = if workers.on_gpus { GPU_FACTOR } else { 1 };
-                let wanted = (steps * u64::from(batch)).div_ceil(samples);
-                epochs = (factor * wanted.max(EPOCHS)).min(MAX_EPOCHS);
+            batch = workers.suitable_batch(samples, self.sample_cost());
+            if let Some(steps) = self.target_steps() {
+                let factor = if workers.on_gpus { GPU_EPOCH_FACTOR } else { 1 };
+                let needed_epochs = (steps * u64::from(batch)).div_ceil(samples);
+                epochs = (factor * needed_epochs.max(EPOCHS)).min(MAX_EPOCHS);
             }
             keys = format!(
                 "\ndata_shards = {shards}   # the most workers that the job can have; BatchNorm sees one shard"
@@ -168,7 +170,7 @@ impl Recipe {
             self.best_by()
                 .map(|metric| format!("\nbest_by = \"{metric}\"")),
         );
-        let schedule = match batch > BASE_BATCH || self.rates().is_some() {
+        let schedule = match batch > BASE_BATCH || self.adamw_rates().is_some() {
             true => "\n[schedule]\nwarmup_epochs = 1\n",
             false => "",
         };
@@ -179,15 +181,15 @@ impl Recipe {
     }
 
     fn optimizer(self, batch: u32) -> String {
-        let base = if self.load() == Load::Dense {
+        let base = if self.sample_cost() == SampleCost::Dense {
             DENSE_BATCH
         } else {
             BASE_BATCH
         };
-        // By the square root: runs are short, and the linear rule needs a long warm-up.
+        // Square-root scaling: runs are short, and the linear rule needs a long warm-up.
         let factor = (f64::from(batch) / f64::from(base)).sqrt();
         let scaled = |rate: f64, unit: f64| (rate * factor * unit).round() / unit;
-        let Some([pretrained, head]) = self.rates() else {
+        let Some([pretrained, head]) = self.adamw_rates() else {
             let mut rates = format!("{:?}", scaled(SGD_RATE, 1e3));
             if self == Self::AllLayers {
                 rates = format!(
@@ -197,7 +199,7 @@ impl Recipe {
             }
             return format!("name = \"sgd\"\nlearning_rate = {rates}\nmomentum = 0.9");
         };
-        // AdamW's steps don't shrink with the noise of a batch, so its rates grow less far.
+        // AdamW's steps don't shrink with the noise of a batch, so scale its rates by at most 2.
         let scaled = |rate: f64| scaled(rate, 1e5).min(2.0 * rate);
         format!(
             "name = \"adamw\"

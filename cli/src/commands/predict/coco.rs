@@ -1,13 +1,13 @@
-//! Predicted boxes as a COCO file: labelling tools import it, and its `annotations` are results
-//! for pycocotools.
+//! Formats predicted boxes as a COCO file. Labelling tools can import it, and pycocotools accepts
+//! its `annotations` as results.
 
 use convoy_common::trained::PredictedValue;
 use serde_json::{Value, json};
 
-use super::predictor::Results;
+use super::predictor::PredictionResults;
 
 /// Ids count from 1, in the order of the images and of the model's classes.
-pub(super) fn document(results: &Results) -> Value {
+pub(super) fn document(results: &PredictionResults) -> Value {
     let (mut images, mut annotations) = (Vec::new(), Vec::new());
     let names = &results.class_names;
     for sample in &results.samples {
@@ -16,20 +16,26 @@ pub(super) fn document(results: &Results) -> Value {
         };
         let image_id = images.len() + 1;
         images.push(json!({ "id": image_id, "file_name": sample.file_name, "width": width, "height": height }));
-        let found = sample.targets.values().flat_map(|answer| match answer {
-            PredictedValue::Labels(found) => found.as_slice(),
-            PredictedValue::Text(_) | PredictedValue::Numbers(_) => &[],
-        });
-        for (one, [left, top, right, bottom]) in found.filter_map(|one| Some((one, one.edges?))) {
+        let detections =
+            sample
+                .targets
+                .values()
+                .flat_map(|predicted_value| match predicted_value {
+                    PredictedValue::Labels(detections) => detections.as_slice(),
+                    PredictedValue::Text(_) | PredictedValue::Numbers(_) => &[],
+                });
+        for (detection, [left, top, right, bottom]) in
+            detections.filter_map(|detection| Some((detection, detection.edges?)))
+        {
             let (width, height) = (right - left, bottom - top);
             annotations.push(json!({
                 "id": annotations.len() + 1,
                 "image_id": image_id,
-                "category_id": names.iter().position(|name| *name == one.name).map(|class| class + 1),
+                "category_id": names.iter().position(|name| *name == detection.name).map(|class| class + 1),
                 "bbox": ([left, top, width, height].map(|pixels| rounded(pixels, 2))),
                 "area": rounded(width * height, 2),
                 "iscrowd": 0,
-                "score": rounded(one.score, 6),
+                "score": rounded(detection.score, 6),
             }));
         }
     }

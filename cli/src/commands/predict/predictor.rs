@@ -18,40 +18,40 @@ use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use crate::checkpoints::ModelFile;
 
-/// All that the worker reported; see [`Reply`].
+/// The collected replies of a `convoy-worker predict` process.
 #[derive(Default)]
-pub(in crate::commands) struct Results {
-    /// Which one it was, in a few words.
+pub(in crate::commands) struct PredictionResults {
+    /// The model's display name.
     pub(in crate::commands) model: String,
     pub(in crate::commands) is_classifier: bool,
     pub(in crate::commands) class_names: Vec<String>,
     pub(in crate::commands) samples: Vec<SamplePrediction>,
-    /// One for each sample in the evaluation of a classifier.
+    /// The true class of each sample, when a classifier is evaluated.
     pub(in crate::commands) labels: Vec<u32>,
     pub(in crate::commands) metrics: Vec<MetricResult>,
     pub(in crate::commands) review: Option<Review>,
-    /// Of an evaluation: how many samples were found in the training split, if any.
+    /// Evaluation only: the number of samples that are also in the training split, if any.
     pub(in crate::commands) training_samples: Option<u64>,
-    /// Of an evaluation: what is missing from the data, left out, or not checked.
+    /// Evaluation only: warnings about missing, skipped or unchecked data.
     pub(in crate::commands) warnings: Vec<String>,
 }
 
-impl Results {
+impl PredictionResults {
     /// Runs `convoy-worker predict` with `options` over `data`, showing its progress.
     pub(in crate::commands) fn compute(
         model: &ModelFile,
         options: &[OsString],
         data: &[PathBuf],
     ) -> anyhow::Result<Self> {
-        let (output, for_output) = pipe().context("cannot make a pipe")?;
+        let (output, output_writer) = pipe().context("cannot make a pipe")?;
         let mut command = WorkerProgram::find_with_libtorch()?.command();
         command.args(["predict", "--model"]).arg(model.path());
         command.args(options);
-        command.args(data.iter().map(|path| option("--data=", path)));
-        command.stdout(Stdio::from(for_output));
+        command.args(data.iter().map(|path| path_flag("--data=", path)));
+        command.stdout(Stdio::from(output_writer));
         let spawner = Spawner::start()?;
         let child = spawner.spawn(command, |_| {})?;
-        // It draws nothing where there is no terminal.
+        // The bar is hidden if standard error is not a terminal.
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
         let mut results = Self {
             model: model.name().to_owned(),
@@ -67,10 +67,13 @@ impl Results {
                     bar.set_length(samples as u64);
                     (results.is_classifier, results.class_names) = (is_classifier, class_names);
                 }
-                PredictReply::Sample { label, predicted } => {
+                PredictReply::Sample {
+                    label,
+                    predicted: sample_prediction,
+                } => {
                     bar.inc(1);
                     results.labels.extend(label);
-                    results.samples.push(predicted);
+                    results.samples.push(sample_prediction);
                 }
                 PredictReply::Review(review) => results.review = Some(review),
                 PredictReply::Finished(metrics) => {
@@ -81,11 +84,11 @@ impl Results {
                 PredictReply::Failed(reason) => bail!(reason),
             }
         }
-        // It has said why on standard error, which it shares with this program.
+        // The worker has printed its error to the inherited standard error.
         bail!("the worker that computes ended: {}", child.wait().message)
     }
 
-    /// Names the samples that could not be read, which make the command fail.
+    /// Prints the unreadable samples and returns a failure code if there are any.
     pub(in crate::commands) fn exit_code(&self) -> ExitCode {
         let mut code = ExitCode::SUCCESS;
         for sample in &self.samples {
@@ -99,13 +102,13 @@ impl Results {
     }
 }
 
-/// One argument, so that a path may begin with a dash.
-pub(in crate::commands) fn option(flag: &str, path: &Path) -> OsString {
+/// Joins flag and path into one argument, so that the path may start with a dash.
+pub(in crate::commands) fn path_flag(flag: &str, path: &Path) -> OsString {
     [flag.as_ref(), path.as_os_str()].into_iter().collect()
 }
 
-/// The likeliest classes that a classifier gave a sample, the likeliest first.
-pub(in crate::commands) fn classes(sample: &SamplePrediction) -> &[ScoredLabel] {
+/// A classifier's most likely classes for a sample, in descending order.
+pub(in crate::commands) fn top_classes(sample: &SamplePrediction) -> &[ScoredLabel] {
     match sample.targets.get(LABEL) {
         Some(PredictedValue::Labels(classes)) => classes,
         Some(PredictedValue::Text(_) | PredictedValue::Numbers(_)) | None => &[],

@@ -1,7 +1,8 @@
-//! Removes jobs of a cluster: first in the coordinators' state, then from one node after the other.
+//! Removes cluster jobs: first in the coordinators' state, then from each node in turn.
 //!
-//! Every node is asked about every job, because the state does not list all nodes that a job has
-//! used. So the same command completes what a node has missed.
+//! Every node gets a request for every job, because the state does not list all nodes that a job
+//! has used. Rerunning the command therefore cleans up nodes that were missed. A *forgotten* job
+//! still has files on a node but is no longer known to the coordinators.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,35 +19,35 @@ use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_status::JobState;
 
-use super::{Report, Selection};
+use super::{RemovalReport, Selection};
 use crate::arguments::RemovalOptions;
 
-/// Jobs that a message names before it only counts them.
-const MAX_SHOWN_JOBS: usize = 5;
+/// With more jobs than this, a message gives only their count.
+const MAX_LISTED_JOBS: usize = 5;
 
 /// All jobs that the coordinators know, by id.
-type Known = BTreeMap<String, v1::JobSummary>;
+type JobsById = BTreeMap<String, v1::JobSummary>;
 
 pub(super) async fn remove(
     selection: Selection<'_>,
     options: &RemovalOptions,
-    report: &mut Report,
+    report: &mut RemovalReport,
 ) -> anyhow::Result<()> {
     let caller = options.coordinators.caller()?;
     let (jobs, removals) = (
         JobsClient::new(caller.clone()),
         RemovalsClient::new(caller.clone()),
     );
-    let known = jobs.list_jobs(false).await;
-    let known = known.context(
+    let known_jobs = jobs.list_jobs(false).await;
+    let known_jobs = known_jobs.context(
         "no jobs of a cluster are listed; for those of `convoy run`, add --work-dir .convoy",
     )?;
-    let known: Known = known
+    let known_jobs: JobsById = known_jobs
         .into_iter()
         .map(|job| (job.job_id.clone(), job))
         .collect();
-    let member = member_name(caller).await?;
-    let (selected, idle) = select(selection, &known, options, member.as_deref())?;
+    let non_admin = non_admin_user(caller).await?;
+    let (selected, min_idle) = select(selection, &known_jobs, options, non_admin.as_deref())?;
     let nodes = jobs.list_nodes().await?;
     if selected.len() > MAX_CLEANED_JOBS {
         let (jobs, nodes) = (
@@ -56,7 +57,7 @@ pub(super) async fn remove(
         eprint_line(format_args!("going through {jobs} on {nodes}"));
     }
     if !options.dry_run {
-        for id in selected.iter().filter(|id| known.contains_key(*id)) {
+        for id in selected.iter().filter(|id| known_jobs.contains_key(*id)) {
             removals
                 .remove(&JobId::try_from(id.clone())?, options.models)
                 .await?;
@@ -65,70 +66,74 @@ pub(super) async fn remove(
     let is_prune = matches!(selection, Selection::OlderThan(_));
     let lists_forgotten = options.forgotten && is_prune;
     for node in nodes {
-        let mut cleaning = NodeCleaning {
+        let mut cleanup = NodeCleanup {
             removals: &removals,
             node: node.node_id,
-            left: selected.clone(),
+            pending: selected.clone(),
             options: v1::CleanOptions {
                 dry_run: options.dry_run,
                 models: options.models,
-                forgotten_idle_s: options.forgotten.then_some(idle.as_secs()),
+                forgotten_idle_s: options.forgotten.then_some(min_idle.as_secs()),
                 ..v1::CleanOptions::default()
             },
         };
-        if let Err(error) = cleaning
-            .run(lists_forgotten.then_some(&known), report)
+        if let Err(error) = cleanup
+            .run(lists_forgotten.then_some(&known_jobs), report)
             .await
         {
-            report.fail(&cleaning.failure(&error));
-        } else if is_prune && member.is_none() {
-            cleaning.free_uploads(idle, report).await;
+            report.fail(&cleanup.failure_message(&error));
+        } else if is_prune && non_admin.is_none() {
+            cleanup.free_uploads(min_idle, report).await;
         }
     }
     Ok(())
 }
 
-/// The user, unless that is an admin or the cluster has no users.
-async fn member_name(caller: Caller) -> anyhow::Result<Option<String>> {
+/// Returns the caller's user name, or `None` for an admin or a cluster without users.
+async fn non_admin_user(caller: Caller) -> anyhow::Result<Option<String>> {
     if caller.endpoints().credentials().fingerprint().is_none() {
         return Ok(None);
     }
-    let me = AccountsClient::new(caller).identify().await?;
-    Ok((me.role != Some(Role::Admin)).then_some(me.user))
+    let identity = AccountsClient::new(caller).identify().await?;
+    Ok((identity.role != Some(Role::Admin)).then_some(identity.user))
 }
 
-/// The jobs to remove, and for how long a forgotten one must have been idle.
+/// Returns the jobs to remove, and the minimum idle time for forgotten jobs.
 fn select(
     selection: Selection<'_>,
-    known: &Known,
+    known_jobs: &JobsById,
     options: &RemovalOptions,
-    member: Option<&str>,
+    non_admin: Option<&str>,
 ) -> anyhow::Result<(Vec<String>, Duration)> {
-    let is_of_another = |id: &String| {
-        let both = known.get(id).zip(member);
-        both.is_some_and(|(job, me)| job.owner != me)
+    let has_other_owner = |id: &String| {
+        let job_and_user = known_jobs.get(id).zip(non_admin);
+        job_and_user.is_some_and(|(job, user)| job.owner != user)
     };
     match selection {
-        Selection::Named(named) => {
-            let ids = check_named(named, known, options.forgotten)?;
-            if let Some(job) = ids.iter().find(|id| is_of_another(id)) {
+        Selection::Named(requested) => {
+            let ids = check_removable(requested, known_jobs, options.forgotten)?;
+            if let Some(job) = ids.iter().find(|id| has_other_owner(id)) {
                 bail!("job {job} is not yours, so nothing was removed: ask its owner or an admin");
             }
             Ok((ids, Duration::ZERO))
         }
         Selection::OlderThan(age) => {
-            let mut ids = older_than(age, known, now_unix_ms());
-            ids.retain(|id| !is_of_another(id));
+            let mut ids = older_than(age, known_jobs, now_unix_ms());
+            ids.retain(|id| !has_other_owner(id));
             Ok((ids, age))
         }
     }
 }
 
-/// Their ids, each once, if all of them can be removed.
-fn check_named(named: &[JobId], known: &Known, forgotten: bool) -> anyhow::Result<Vec<String>> {
+/// Returns the deduplicated ids, or fails if any job can't be removed.
+fn check_removable(
+    requested: &[JobId],
+    known_jobs: &JobsById,
+    forgotten: bool,
+) -> anyhow::Result<Vec<String>> {
     let mut ids = Vec::new();
-    for job in named {
-        match known
+    for job in requested {
+        match known_jobs
             .get(job.as_str())
             .map(|job| JobState::from(job.state()))
         {
@@ -138,11 +143,12 @@ fn check_named(named: &[JobId], known: &Known, forgotten: bool) -> anyhow::Resul
             ),
             None if forgotten => {}
             None => {
-                let meant = nearest(job.as_str(), known.keys().map(String::as_str));
-                let meant =
-                    meant.map_or_else(String::new, |meant| format!(" (did you mean {meant}?)"));
+                let suggestion = nearest(job.as_str(), known_jobs.keys().map(String::as_str));
+                let suggestion = suggestion.map_or_else(String::new, |suggestion| {
+                    format!(" (did you mean {suggestion}?)")
+                });
                 bail!(
-                    "there is no job {job}{meant}, so nothing was removed: add --work-dir .convoy for a job of `convoy run`, \
+                    "there is no job {job}{suggestion}, so nothing was removed: add --work-dir .convoy for a job of `convoy run`, \
                      or --forgotten for one that the coordinators have forgotten"
                 );
             }
@@ -154,48 +160,59 @@ fn check_named(named: &[JobId], known: &Known, forgotten: bool) -> anyhow::Resul
     Ok(ids)
 }
 
-/// A job whose end has no recorded time is never old enough.
-fn older_than(age: Duration, known: &Known, now_unix_ms: u64) -> Vec<String> {
+/// Returns the jobs that ended at least `age` ago, skipping those without an end time.
+fn older_than(age: Duration, known_jobs: &JobsById, now_unix_ms: u64) -> Vec<String> {
     let is_old = |job: &&v1::JobSummary| {
         let ended = job.times.and_then(|times| times.ended_unix_ms);
-        let since = ended.map(|ended| Duration::from_millis(now_unix_ms.saturating_sub(ended)));
-        JobState::from(job.state()).has_ended() && since.is_some_and(|since| since >= age)
+        let elapsed = ended.map(|ended| Duration::from_millis(now_unix_ms.saturating_sub(ended)));
+        JobState::from(job.state()).has_ended() && elapsed.is_some_and(|elapsed| elapsed >= age)
     };
-    known
+    known_jobs
         .values()
         .filter(is_old)
         .map(|job| job.job_id.clone())
         .collect()
 }
 
-struct NodeCleaning<'a> {
+struct NodeCleanup<'a> {
     removals: &'a RemovalsClient,
     node: String,
-    /// The jobs that the node has not answered for yet.
-    left: Vec<String>,
+    /// The jobs that the node has not reported on yet.
+    pending: Vec<String>,
     options: v1::CleanOptions,
 }
 
-impl NodeCleaning<'_> {
-    /// With `known`, also cleans the idle jobs that are not among them.
-    async fn run(&mut self, known: Option<&Known>, report: &mut Report) -> anyhow::Result<()> {
-        while let Some(known) = known {
-            let idle = self.ask(&[]).await?.idle_job_ids;
-            let Some(last) = idle.last().filter(|last| **last > self.options.list_after) else {
+impl NodeCleanup<'_> {
+    /// Cleans the pending jobs. With `known_jobs`, also cleans the node's idle jobs that are not in
+    /// it.
+    async fn run(
+        &mut self,
+        known_jobs: Option<&JobsById>,
+        report: &mut RemovalReport,
+    ) -> anyhow::Result<()> {
+        while let Some(known_jobs) = known_jobs {
+            let idle_jobs = self.request_cleanup(&[]).await?.idle_job_ids;
+            let Some(last) = idle_jobs
+                .last()
+                .filter(|last| **last > self.options.list_after)
+            else {
                 break;
             };
             self.options.list_after.clone_from(last);
-            self.left
-                .extend(idle.into_iter().filter(|id| !known.contains_key(id)));
+            self.pending.extend(
+                idle_jobs
+                    .into_iter()
+                    .filter(|id| !known_jobs.contains_key(id)),
+            );
         }
-        while !self.left.is_empty() {
+        while !self.pending.is_empty() {
             let limit = if self.options.dry_run {
                 MAX_NAMED_JOBS
             } else {
                 MAX_CLEANED_JOBS
             };
-            let batch = &self.left[..self.left.len().min(limit)];
-            let cleaned = self.ask(batch).await?.jobs;
+            let batch = &self.pending[..self.pending.len().min(limit)];
+            let cleaned = self.request_cleanup(batch).await?.jobs;
             ensure!(
                 (1..=batch.len()).contains(&cleaned.len()),
                 "its agent answered for other jobs"
@@ -203,16 +220,16 @@ impl NodeCleaning<'_> {
             for files in &cleaned {
                 report.add(Some(&self.node), files);
             }
-            self.left.drain(..cleaned.len());
+            self.pending.drain(..cleaned.len());
         }
         Ok(())
     }
 
-    /// A node that can't be asked is no failure, since it is not known to have any.
-    async fn free_uploads(mut self, idle: Duration, report: &mut Report) {
-        self.options.uploads_idle_s = Some(idle.as_secs());
+    /// Frees abandoned uploads. A failed request is only a notice, since the node may have none.
+    async fn free_uploads(mut self, min_idle: Duration, report: &mut RemovalReport) {
+        self.options.uploads_idle_s = Some(min_idle.as_secs());
         let node = &self.node;
-        match self.ask(&[]).await {
+        match self.request_cleanup(&[]).await {
             Ok(reply) => report.add_uploads(node, reply.uploads.unwrap_or_default()),
             Err(error) => eprint_line(format_args!(
                 "node {node} keeps any abandoned uploads: {error}"
@@ -220,7 +237,7 @@ impl NodeCleaning<'_> {
         }
     }
 
-    async fn ask(&self, jobs: &[String]) -> Result<v1::CleanNodeReply, ClientError> {
+    async fn request_cleanup(&self, jobs: &[String]) -> Result<v1::CleanNodeReply, ClientError> {
         let request = v1::CleanNodeRequest {
             node_id: self.node.clone(),
             job_ids: jobs.to_vec(),
@@ -229,18 +246,18 @@ impl NodeCleaning<'_> {
         self.removals.clean(&request).await
     }
 
-    fn failure(&self, error: &anyhow::Error) -> String {
-        let why = match error.downcast_ref() {
+    fn failure_message(&self, error: &anyhow::Error) -> String {
+        let reason = match error.downcast_ref() {
             Some(ClientError::Rejected { message, .. }) => message.clone(),
             Some(_) | None => format!("{error:#}").replace('\n', " "),
         };
-        let jobs = match self.left.len() {
+        let jobs = match self.pending.len() {
             0 => "forgotten jobs".to_owned(),
-            1..=MAX_SHOWN_JOBS => self.left.join(", "),
-            many => count(many as u64, "job"),
+            1..=MAX_LISTED_JOBS => self.pending.join(", "),
+            total => count(total as u64, "job"),
         };
         let node = &self.node;
-        format!("node {node} keeps whatever it has of {jobs}: {why}")
+        format!("node {node} keeps whatever it has of {jobs}: {reason}")
     }
 }
 
@@ -249,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn age_counts_from_the_end_of_a_job_and_open_jobs_have_none() {
+    fn age_counts_from_job_end_and_unfinished_jobs_are_skipped() {
         let job = |id: &str, state: v1::JobState, ended_unix_ms| {
             let summary = v1::JobSummary {
                 job_id: id.to_owned(),
@@ -263,13 +280,16 @@ mod tests {
             };
             (id.to_owned(), summary)
         };
-        let known = Known::from([
+        let known_jobs = JobsById::from([
             job("old-1", v1::JobState::Failed, Some(1_000)),
             job("young-2", v1::JobState::Finished, Some(1_001)),
             job("paused-3", v1::JobState::Paused, None),
             job("undated-4", v1::JobState::Finished, None),
             job("ahead-5", v1::JobState::Finished, Some(9_000)),
         ]);
-        assert_eq!(older_than(Duration::from_secs(2), &known, 3_000), ["old-1"]);
+        assert_eq!(
+            older_than(Duration::from_secs(2), &known_jobs, 3_000),
+            ["old-1"]
+        );
     }
 }

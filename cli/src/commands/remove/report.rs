@@ -1,4 +1,5 @@
-//! What a removal prints: a line for each group of files as soon as it is known, then the sums.
+//! The output of `convoy rm` and `convoy prune`: a line for each group of files as it is reported,
+//! then the totals.
 
 use std::collections::BTreeSet;
 
@@ -7,22 +8,23 @@ use convoy_cli::formatting::{count, one_line, size};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 
-/// Stands in the place of a job id.
+/// Shown instead of a job id.
 const UPLOADS: &str = "uploads without a job";
 
 #[derive(Default)]
-pub(super) struct Report {
+pub(super) struct RemovalReport {
     dry_run: bool,
     freed_bytes: u64,
-    kept_bytes: u64,
-    /// Jobs of which something was freed.
+    retained_bytes: u64,
+    /// Jobs that had files freed.
     jobs: BTreeSet<String>,
-    /// Groups that are still there, so that all nodes which share their folder report them.
+    /// Deduplicates undeleted groups, which every node that shares their folder reports. The key is
+    /// (job, kind, `is_kept`, folder, folder id).
     seen: BTreeSet<(String, i32, bool, String, u64)>,
     failures: u64,
 }
 
-impl Report {
+impl RemovalReport {
     pub(super) fn new(dry_run: bool) -> Self {
         Self {
             dry_run,
@@ -30,16 +32,16 @@ impl Report {
         }
     }
 
-    /// Adds what became of a job's files, on `node` or on this machine.
+    /// Prints and counts the result for a job's files on `node`, or locally if `None`.
     pub(super) fn add(&mut self, node: Option<&str>, files: &JobFiles) {
         let job = one_line(&files.job_id);
-        let on = node.map_or_else(String::new, |node| format!(" on node {node}"));
+        let location = node.map_or_else(String::new, |node| format!(" on node {node}"));
         for group in &files.groups {
-            if self.is_repeated(&job, group) {
+            if self.is_duplicate(&job, group) {
                 continue;
             }
             let (verb, sum) = match (group.is_kept, self.dry_run) {
-                (true, _) => ("keeps", &mut self.kept_bytes),
+                (true, _) => ("keeps", &mut self.retained_bytes),
                 (false, true) => ("would free", &mut self.freed_bytes),
                 (false, false) => ("freed", &mut self.freed_bytes),
             };
@@ -49,18 +51,18 @@ impl Report {
             }
             let (bytes, kind, folder) = (
                 size(group.bytes),
-                name(group.kind()),
+                kind_name(group.kind()),
                 one_line(&group.folder),
             );
             print_line(format_args!(
-                "{job}: {verb} {bytes} of {kind} in {folder}{on}"
+                "{job}: {verb} {bytes} of {kind} in {folder}{location}"
             ));
         }
         for note in &files.notes {
-            eprint_line(format_args!("{job}{on}: {}", one_line(note)));
+            eprint_line(format_args!("{job}{location}: {}", one_line(note)));
         }
         for error in &files.errors {
-            self.fail(&format!("{job}{on}: {error}"));
+            self.fail(&format!("{job}{location}: {error}"));
         }
     }
 
@@ -69,8 +71,8 @@ impl Report {
         self.add(Some(node), &JobFiles { job_id, ..files });
     }
 
-    fn is_repeated(&mut self, job: &str, group: &FileGroup) -> bool {
-        let is_still_there = self.dry_run || group.is_kept;
+    fn is_duplicate(&mut self, job: &str, group: &FileGroup) -> bool {
+        let still_exists = self.dry_run || group.is_kept;
         let folder = group.folder.clone();
         let key = (
             job.to_owned(),
@@ -79,17 +81,17 @@ impl Report {
             folder,
             group.folder_id,
         );
-        is_still_there && group.folder_id != 0 && !self.seen.insert(key)
+        still_exists && group.folder_id != 0 && !self.seen.insert(key)
     }
 
-    /// Records that something stays which should go.
-    pub(super) fn fail(&mut self, why: &str) {
+    /// Records and prints a failure to remove files.
+    pub(super) fn fail(&mut self, reason: &str) {
         self.failures += 1;
-        eprint_line(one_line(why));
+        eprint_line(one_line(reason));
     }
 
-    /// Prints the sums; fails if anything did.
-    pub(super) fn close(mut self) -> anyhow::Result<()> {
+    /// Prints the totals. Returns an error if any failure was recorded.
+    pub(super) fn finish(mut self) -> anyhow::Result<()> {
         let verb = if self.dry_run { "would free" } else { "freed" };
         let (has_uploads, bytes) = (self.jobs.remove(UPLOADS), size(self.freed_bytes));
         let jobs = count(self.jobs.len() as u64, "job");
@@ -99,10 +101,10 @@ impl Report {
             (false, false) => print_line(format_args!("{verb} {bytes} of {jobs}")),
             (false, true) => print_line(format_args!("{verb} {bytes} of {jobs} and of {UPLOADS}")),
         }
-        if self.kept_bytes > 0 {
-            let kept = size(self.kept_bytes);
+        if self.retained_bytes > 0 {
+            let retained_size = size(self.retained_bytes);
             print_line(format_args!(
-                "{kept} of final models stay; --models deletes them"
+                "{retained_size} of final models stay; --models deletes them"
             ));
         }
         ensure!(
@@ -115,7 +117,7 @@ impl Report {
     }
 }
 
-fn name(kind: FileKind) -> &'static str {
+fn kind_name(kind: FileKind) -> &'static str {
     match kind {
         FileKind::Logs => "logs",
         FileKind::Curves => "TensorBoard curves",
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dry_run_counts_a_shared_folder_once_and_own_folders_of_one_name_each() {
+    fn dry_run_counts_shared_folder_once_and_local_folders_separately() {
         let files = |folder_id| JobFiles {
             job_id: "a-1".to_owned(),
             groups: vec![FileGroup {
@@ -142,7 +144,7 @@ mod tests {
             }],
             ..JobFiles::default()
         };
-        let mut report = Report::new(true);
+        let mut report = RemovalReport::new(true);
         for (node, folder_id) in [("n1", 7), ("n2", 7), ("n3", 8)] {
             report.add(Some(node), &files(folder_id));
         }

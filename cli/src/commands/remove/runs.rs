@@ -1,4 +1,4 @@
-//! Removes what `convoy run` has left on this machine.
+//! Removes the files of local runs (`convoy run`) for `convoy rm` and `convoy prune`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -14,48 +14,48 @@ use convoy_inputs::Store;
 use convoy_output::eprint_line;
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 
-use super::{Report, Selection};
+use super::{RemovalReport, Selection};
 use crate::arguments::RemovalOptions;
 
-/// Whether a run may be removed.
-enum Run {
-    /// With the lock of its coordinator if it has one, which keeps it from being resumed meanwhile.
+enum Removability {
+    /// Holds the lock of the run's coordinator, if any, to prevent a concurrent resume.
     Removable(Option<File>),
-    /// Why not, and what to do.
-    Refused(String),
+    /// The reason, with a hint for the user.
+    Blocked(String),
 }
 
 pub(super) fn remove(
     work_dir: &Path,
     selection: Selection<'_>,
     options: &RemovalOptions,
-    report: &mut Report,
+    report: &mut RemovalReport,
 ) -> anyhow::Result<()> {
     let work_dir = &absolute(work_dir).context("--work-dir is no path")?;
-    let shown = work_dir.display();
+    let path = work_dir.display();
     ensure!(
         work_dir.is_dir(),
-        "there is no folder {shown}: name the --work-dir of `convoy run`"
+        "there is no folder {path}: name the --work-dir of `convoy run`"
     );
-    let is_wanted = |job: &JobId| match selection {
-        Selection::Named(named) => named.contains(job),
+    let is_selected = |job: &JobId| match selection {
+        Selection::Named(requested) => requested.contains(job),
         Selection::OlderThan(_) => true,
     };
-    let mut folders = WorkFolder::list(work_dir, None, is_wanted)?;
-    // The others are those of an agent with the same work_dir, whose jobs may be open.
+    let mut folders = WorkFolder::list(work_dir, None, is_selected)?;
+    // Skip the folders of an agent that shares `work_dir`; its jobs may be unfinished.
     folders.retain(|folder| folder.is_run);
     match selection {
         Selection::OlderThan(age) => folders.retain(|folder| folder.is_idle_for(age)),
-        Selection::Named(named) => {
-            if let Some(job) = named
+        Selection::Named(requested) => {
+            if let Some(job) = requested
                 .iter()
                 .find(|job| folders.iter().all(|folder| folder.job != **job))
             {
-                bail!("{shown} has no job {job} of `convoy run`, so nothing was removed");
+                bail!("{path} has no job {job} of `convoy run`, so nothing was removed");
             }
             for folder in &folders {
-                if let Run::Refused(why) = examine(folder, options.unfinished)? {
-                    bail!("nothing was removed: {why}");
+                if let Removability::Blocked(reason) = check_removable(folder, options.unfinished)?
+                {
+                    bail!("nothing was removed: {reason}");
                 }
             }
         }
@@ -70,19 +70,22 @@ pub(super) fn remove(
     free_inputs(work_dir, &removed, options.dry_run, report)
 }
 
-/// The runs of a work folder share one store, which goes when no job there can need it any more.
+/// Frees the input store that all runs in `work_dir` share, once no job there can still need it.
 fn free_inputs(
     work_dir: &Path,
     removed: &[&WorkFolder],
     dry_run: bool,
-    report: &mut Report,
+    report: &mut RemovalReport,
 ) -> anyhow::Result<()> {
     let Some(last) = removed.last() else {
         return Ok(());
     };
     let may_continue = |folder: &WorkFolder| {
         let is_open = !folder.is_run || folder.path.join(COORDINATOR_FOLDER).exists();
-        is_open && removed.iter().all(|gone| gone.path != folder.path)
+        is_open
+            && removed
+                .iter()
+                .all(|removed_folder| removed_folder.path != folder.path)
     };
     if WorkFolder::list(work_dir, None, |_| true)?
         .iter()
@@ -108,43 +111,43 @@ fn free_inputs(
     Ok(())
 }
 
-fn examine(folder: &WorkFolder, unfinished: bool) -> Result<Run, FileError> {
+fn check_removable(folder: &WorkFolder, allow_unfinished: bool) -> Result<Removability, FileError> {
     let (job, data) = (&folder.job, folder.path.join(COORDINATOR_FOLDER));
     if !data.is_dir() {
-        return Ok(Run::Removable(None));
+        return Ok(Removability::Removable(None));
     }
     let path = data.join(convoy_coordinator::LOCK_FILE);
     let lock = match File::options().read(true).write(true).open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
-        opened => Some(opened.map_err(|error| FileError::new("open", &path, error))?),
+        result => Some(result.map_err(|error| FileError::new("open", &path, error))?),
     };
     Ok(match lock.as_ref().map_or(Ok(()), File::try_lock) {
-        Ok(()) if unfinished => Run::Removable(lock),
-        Ok(()) => Run::Refused(format!(
+        Ok(()) if allow_unfinished => Removability::Removable(lock),
+        Ok(()) => Removability::Blocked(format!(
             "job {job} is unfinished: continue it with `convoy run --resume={job}`, or add --unfinished to give it up"
         )),
-        Err(TryLockError::WouldBlock) => Run::Refused(format!(
+        Err(TryLockError::WouldBlock) => Removability::Blocked(format!(
             "job {job} is running: wait for its end, or stop it"
         )),
         Err(TryLockError::Error(error)) => return Err(FileError::new("lock", &path, error)),
     })
 }
 
-/// Returns whether the run was taken.
+/// Returns `false` if the run was skipped.
 fn remove_run(
     folder: &WorkFolder,
     options: &RemovalOptions,
-    report: &mut Report,
+    report: &mut RemovalReport,
 ) -> anyhow::Result<bool> {
-    let lock = match examine(folder, options.unfinished)? {
-        Run::Removable(lock) => lock,
-        Run::Refused(why) => {
-            eprint_line(format_args!("skipped: {why}"));
+    let lock = match check_removable(folder, options.unfinished)? {
+        Removability::Removable(lock) => lock,
+        Removability::Blocked(reason) => {
+            eprint_line(format_args!("skipped: {reason}"));
             return Ok(false);
         }
     };
     let plan = folder.plan(options.models, crate::run::best_step(&folder.path))?;
-    // First, so that nobody resumes a run whose checkpoints are going.
+    // Remove this first, so that the run can't be resumed while its checkpoints are being deleted.
     let journal = remove_coordinator_data(&folder.path, options.dry_run)?;
     drop(lock);
     let mut files = convoy_cleanup::clean(&plan, options.dry_run);
@@ -158,12 +161,12 @@ fn remove_coordinator_data(
     dry_run: bool,
 ) -> Result<Option<FileGroup>, FileError> {
     let data = work_folder.join(COORDINATOR_FOLDER);
-    let bytes = match bytes_below(&data) {
+    let bytes = match total_size(&data) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        counted => counted.map_err(|error| FileError::new("read folder", &data, error))?,
+        result => result.map_err(|error| FileError::new("read folder", &data, error))?,
     };
     if !dry_run {
-        // It follows no links either.
+        // Like `total_size`, this does not follow symlinks.
         fs::remove_dir_all(&data).map_err(|error| FileError::new("remove folder", &data, error))?;
     }
     Ok(Some(FileGroup {
@@ -174,12 +177,12 @@ fn remove_coordinator_data(
     }))
 }
 
-fn bytes_below(path: &Path) -> io::Result<u64> {
+fn total_size(path: &Path) -> io::Result<u64> {
     let metadata = fs::symlink_metadata(path)?;
     if !metadata.is_dir() {
         return Ok(metadata.len());
     }
     fs::read_dir(path)?
-        .map(|entry| bytes_below(&entry?.path()))
+        .map(|entry| total_size(&entry?.path()))
         .sum()
 }

@@ -1,4 +1,5 @@
-//! One sample as pictures and lines of text.
+//! Renders one sample as a tile of `convoy data show`: its images, with masks and boxes, and
+//! captions.
 
 use std::collections::BTreeSet;
 
@@ -7,38 +8,37 @@ use convoy_common::spec::DataSpec;
 use convoy_common::task::{self, BOX_VALUES, Field, FieldKind, MISSING, Task};
 use convoy_data::{Batch, Dataset, Drawing, mean_and_std};
 
-/// Images are enlarged by a whole factor up to this longer side.
+/// Small images are upscaled by an integer factor, to at most this longer side.
 const ENLARGED_SIDE_PX: u32 = 256;
 /// Larger images are reduced to this longer side, so that a sheet fits into memory.
 const MAX_SIDE_PX: u32 = 640;
-/// Of pixels that a mask ignores.
-const IGNORED: [u8; 3] = [255; 3];
+const IGNORED_PIXEL_COLOUR: [u8; 3] = [255; 3];
 
 /// A sample on the sheet.
 pub(super) struct Tile {
     /// Side by side, all of one size.
-    pub(super) pictures: Vec<Drawing>,
-    /// Its targets and other inputs.
+    pub(super) images: Vec<Drawing>,
+    /// The sample's targets and other inputs, as text.
     pub(super) lines: Vec<String>,
-    /// Its file, or its number.
+    /// The sample's file path or index.
     pub(super) source: String,
 }
 
-/// Makes tiles, and remembers which classes they show.
-pub(super) struct Painter<'a> {
+/// Renders tiles and tracks the classes that appear in them.
+pub(super) struct TilePainter<'a> {
     task: Task,
     dataset: &'a dyn Dataset,
     mean: Vec<f32>,
     std: Vec<f32>,
-    /// Classes of masks and boxes.
-    coloured: BTreeSet<usize>,
+    /// The classes of the masks and boxes drawn so far.
+    legend_classes: BTreeSet<usize>,
     has_ignored: bool,
-    /// Classes whose names the font lacks.
-    unwritable: BTreeSet<usize>,
+    /// Classes whose names have characters that the font lacks.
+    unrenderable_classes: BTreeSet<usize>,
 }
 
-impl<'a> Painter<'a> {
-    /// The task of a classifier has no fields here.
+impl<'a> TilePainter<'a> {
+    /// For a classifier, `task` has no fields.
     pub(super) fn new(data: &DataSpec, task: Task, dataset: &'a dyn Dataset) -> Self {
         let (mean, std) = mean_and_std(dataset.shape(), &data.mean, &data.std);
         Self {
@@ -46,19 +46,19 @@ impl<'a> Painter<'a> {
             dataset,
             mean,
             std,
-            coloured: BTreeSet::new(),
+            legend_classes: BTreeSet::new(),
             has_ignored: false,
-            unwritable: BTreeSet::new(),
+            unrenderable_classes: BTreeSet::new(),
         }
     }
 
-    /// Of a batch of one sample.
+    /// Renders a batch that holds a single sample.
     pub(super) fn tile(&mut self, batch: &Batch) -> Tile {
         let index = batch.samples[0] as usize;
         let path = self.dataset.path(index);
         let mut tile = Tile {
-            pictures: Vec::from_iter(
-                (!self.task.without_image).then(|| self.picture(&batch.images)),
+            images: Vec::from_iter(
+                (!self.task.without_image).then(|| self.draw_image(&batch.images)),
             ),
             lines: Vec::new(),
             source: path.map_or_else(
@@ -71,36 +71,36 @@ impl<'a> Painter<'a> {
             return tile;
         }
         if batch.fields.is_empty() && batch.labels[0] >= 0 {
-            tile.lines.push(self.name(batch.labels[0] as usize));
+            tile.lines.push(self.class_label(batch.labels[0] as usize));
         }
         let fields = Vec::from_iter(self.task.fields().cloned());
         for (field, values) in fields.iter().zip(&batch.fields) {
-            self.add(field, values, &batch.images, &mut tile);
+            self.add_field(field, values, &batch.images, &mut tile);
         }
         tile
     }
 
-    fn add(&mut self, field: &Field, values: &[f32], image: &[f32], tile: &mut Tile) {
+    fn add_field(&mut self, field: &Field, values: &[f32], image: &[f32], tile: &mut Tile) {
         let text = match &field.kind {
-            FieldKind::Image | FieldKind::View => return tile.pictures.push(self.picture(values)),
+            FieldKind::Image | FieldKind::View => return tile.images.push(self.draw_image(values)),
             FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
-                // Beside the image, which the colours would hide.
-                let mut picture = self.picture(image);
-                self.mask(&field.kind, values, &mut picture);
-                return tile.pictures.push(picture);
+                // Draw the mask on a second copy, because its colours hide the image.
+                let mut drawing = self.draw_image(image);
+                self.draw_mask(&field.kind, values, &mut drawing);
+                return tile.images.push(drawing);
             }
             FieldKind::Boxes { .. } => {
-                let drawn = tile
-                    .pictures
+                let box_count = tile
+                    .images
                     .first_mut()
-                    .map(|picture| self.boxes(values, picture));
-                drawn.unwrap_or(0).to_string()
+                    .map(|drawing| self.draw_boxes(values, drawing));
+                box_count.unwrap_or(0).to_string()
             }
             FieldKind::Class if values[0] == MISSING => "none".to_owned(),
-            FieldKind::Class => self.name(values[0] as usize),
+            FieldKind::Class => self.class_label(values[0] as usize),
             FieldKind::Classes => {
                 let classes = (0..values.len()).filter(|class| values[*class] > 0.0);
-                Vec::from_iter(classes.map(|class| self.name(class))).join(", ")
+                Vec::from_iter(classes.map(|class| self.class_label(class))).join(", ")
             }
             FieldKind::Text { alphabet, .. } => task::decode(values, alphabet.as_deref()),
             FieldKind::Numbers { .. } => {
@@ -111,7 +111,7 @@ impl<'a> Painter<'a> {
         tile.lines.push(format!("{}: {text}", field.name));
     }
 
-    fn picture(&self, values: &[f32]) -> Drawing {
+    fn draw_image(&self, values: &[f32]) -> Drawing {
         let shape = self.dataset.shape();
         let sides = [shape.channels, shape.height, shape.width];
         let drawing = Drawing::from_normalised(values, sides, &self.mean, &self.std);
@@ -122,56 +122,59 @@ impl<'a> Painter<'a> {
         drawing.resized((scaled(width), scaled(height)))
     }
 
-    fn mask(&mut self, kind: &FieldKind, values: &[f32], picture: &mut Drawing) {
-        let is_of_classes = matches!(kind, FieldKind::Mask { .. });
+    fn draw_mask(&mut self, kind: &FieldKind, values: &[f32], drawing: &mut Drawing) {
+        let is_class_mask = matches!(kind, FieldKind::Mask { .. });
         self.has_ignored |= values.contains(&MISSING);
-        if is_of_classes {
-            let known = values.iter().filter(|value| **value != MISSING);
-            self.coloured.extend(known.map(|value| *value as usize));
+        if is_class_mask {
+            let labelled = values.iter().filter(|value| **value != MISSING);
+            self.legend_classes
+                .extend(labelled.map(|value| *value as usize));
         }
-        picture.overlay(values, self.dataset.shape().width, |value| match value {
-            MISSING => Some(IGNORED),
-            0.0 if !is_of_classes => None,
+        drawing.overlay(values, self.dataset.shape().width, |value| match value {
+            MISSING => Some(IGNORED_PIXEL_COLOUR),
+            0.0 if !is_class_mask => None,
             _ => Some(Drawing::colour(value as usize)),
         });
     }
 
-    /// Returns how many there are.
-    fn boxes(&mut self, values: &[f32], picture: &mut Drawing) -> usize {
-        let scale = f64::from(picture.size().0) / self.dataset.shape().width as f64;
+    /// Returns the number of boxes drawn.
+    fn draw_boxes(&mut self, values: &[f32], drawing: &mut Drawing) -> usize {
+        let scale = f64::from(drawing.size().0) / self.dataset.shape().width as f64;
         let (rows, _) = values.as_chunks::<BOX_VALUES>();
         let rows = rows.iter().filter(|row| row[4] != MISSING);
         for &[edges @ .., class, _] in rows.clone() {
             let (edges, class) = (edges.map(|edge| f64::from(edge) * scale), class as usize);
-            self.coloured.insert(class);
-            picture.draw_box(edges, class);
-            picture.label_box(&self.name(class), edges, class);
+            self.legend_classes.insert(class);
+            drawing.draw_box(edges, class);
+            drawing.label_box(&self.class_label(class), edges, class);
         }
         rows.count()
     }
 
-    fn name(&mut self, class: usize) -> String {
+    fn class_label(&mut self, class: usize) -> String {
         match self.dataset.class_names().get(class) {
             Some(name) if Drawing::can_write(name) => name.clone(),
             name => {
-                self.unwritable.extend(name.map(|_| class));
+                self.unrenderable_classes.extend(name.map(|_| class));
                 format!("class {class}")
             }
         }
     }
 
-    /// The colours of all tiles so far, with what they stand for.
+    /// Returns the label and colour of each class drawn so far.
     pub(super) fn legend(&mut self) -> Vec<(String, [u8; 3])> {
-        let ignored = self.has_ignored.then(|| ("ignored".to_owned(), IGNORED));
-        let classes = self.coloured.clone().into_iter();
-        let entry = |class| (self.name(class), Drawing::colour(class));
+        let ignored = self
+            .has_ignored
+            .then(|| ("ignored".to_owned(), IGNORED_PIXEL_COLOUR));
+        let classes = self.legend_classes.clone().into_iter();
+        let entry = |class| (self.class_label(class), Drawing::colour(class));
         classes.map(entry).chain(ignored).collect()
     }
 
-    /// A line for each class that the sheet shows by its number.
-    pub(super) fn unwritable_names(&self) -> Vec<String> {
+    /// Returns a line that names each class which the sheet shows only by number.
+    pub(super) fn unrenderable_names(&self) -> Vec<String> {
         let names = self.dataset.class_names();
         let line = |class: &usize| format!("class {class} is {}", printable(&names[*class]));
-        self.unwritable.iter().map(line).collect()
+        self.unrenderable_classes.iter().map(line).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The estimate of `convoy validate`, which a worker makes.
+//! The memory estimate of `convoy validate`, computed by a `convoy-worker estimate` subprocess.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -13,7 +13,7 @@ use convoy_output::eprint_line;
 
 use crate::arguments::ValidateArguments;
 
-/// To bytes.
+/// Parses a number of gigabytes and returns bytes.
 pub(crate) fn parse_gigabytes(text: &str) -> Result<u64, String> {
     let gigabytes = text
         .parse::<f64>()
@@ -23,13 +23,13 @@ pub(crate) fn parse_gigabytes(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| "write a number of gigabytes, such as 24 or 0.5".to_owned())
 }
 
-/// A line for each device. Fails only if the job can't fit.
+/// Returns a line with the estimate for each device. Fails only if the job certainly can't fit.
 pub(super) fn check(
     arguments: &ValidateArguments,
     spec: &JobSpec,
     workload: &Workload,
 ) -> anyhow::Result<Vec<String>> {
-    let estimate = match ask(arguments, spec, workload) {
+    let estimate = match request_estimate(arguments, spec, workload) {
         Ok(estimate) => estimate,
         Err(error) => {
             eprint_line(printable(&format!(
@@ -63,13 +63,13 @@ pub(super) fn check(
     Ok(lines.collect())
 }
 
-fn ask(
+fn request_estimate(
     arguments: &ValidateArguments,
     spec: &JobSpec,
     workload: &Workload,
 ) -> anyhow::Result<MemoryEstimate> {
     let images = workload.images;
-    let question = MemoryQuery {
+    let request = MemoryQuery {
         spec_json: spec.to_json()?,
         model: workload.model.clone(),
         images: [images.channels, images.height, images.width],
@@ -91,14 +91,14 @@ fn ask(
         .stderr(Stdio::piped());
     let mut worker = command.spawn().context("cannot start convoy-worker")?;
     if let Some(mut input) = worker.stdin.take() {
-        // If it has ended, its output says why.
-        let _ = writeln!(input, "{}", serde_json::to_string(&question)?);
+        // If the worker has exited, its output explains why.
+        let _ = writeln!(input, "{}", serde_json::to_string(&request)?);
     }
     let output = worker.wait_with_output()?;
-    let answer: Result<MemoryEstimate, String> =
+    let response: Result<MemoryEstimate, String> =
         serde_json::from_slice(&output.stdout).map_err(|_| {
-            let said = one_line(&String::from_utf8_lossy(&output.stderr));
-            anyhow!("convoy-worker ended with {}: {said}", output.status)
+            let stderr = one_line(&String::from_utf8_lossy(&output.stderr));
+            anyhow!("convoy-worker ended with {}: {stderr}", output.status)
         })?;
-    answer.map_err(anyhow::Error::msg)
+    response.map_err(anyhow::Error::msg)
 }

@@ -1,4 +1,5 @@
-//! Trials as jobs of a cluster, whose queue decides how many train at once.
+//! Runs the trials of `convoy sweep --submit` as cluster jobs. The cluster's queue decides how many
+//! train at once.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -20,39 +21,43 @@ use tokio::sync::watch;
 
 use super::trial::Trial;
 use crate::commands::queue::{check_range, warn_if_too_large};
-use crate::commands::submit::has_data;
+use crate::commands::submit::has_local_data;
 
 const PAUSE_REASON: &str = "its sweep continues it if it is among the best";
-/// Before a job whose watch has ended is watched again.
+/// Delay before reopening a job watch that has ended.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) struct Queue {
+pub(super) struct ClusterQueue {
     jobs: JobsClient,
     workers: WorkerRange,
-    /// Those of this user that were there before.
-    earlier: Vec<JobSummary>,
-    /// Lines about inputs, which most trials repeat.
+    /// This user's jobs at the start of the sweep.
+    existing_jobs: Vec<JobSummary>,
+    /// Upload messages printed so far; most trials would repeat them.
     printed: RefCell<BTreeSet<String>>,
 }
 
-impl Queue {
+impl ClusterQueue {
     pub(super) async fn connect(jobs: JobsClient, workers: WorkerRange) -> anyhow::Result<Self> {
-        let mut earlier = Vec::from_iter(
+        let mut existing_jobs = Vec::from_iter(
             jobs.list_jobs(false)
                 .await?
                 .into_iter()
                 .map(JobSummary::from),
         );
-        if earlier.iter().any(|job| job.owner.is_some()) {
-            let me = AccountsClient::new(jobs.caller().clone())
+        if existing_jobs.iter().any(|job| job.owner.is_some()) {
+            let identity = AccountsClient::new(jobs.caller().clone())
                 .identify()
                 .await?;
-            earlier.retain(|job| job.owner.as_ref().is_none_or(|owner| *owner == me.user));
+            existing_jobs.retain(|job| {
+                job.owner
+                    .as_ref()
+                    .is_none_or(|owner| *owner == identity.user)
+            });
         }
         Ok(Self {
             jobs,
             workers,
-            earlier,
+            existing_jobs,
             printed: RefCell::default(),
         })
     }
@@ -67,12 +72,12 @@ impl Queue {
         check_range(&spec, self.workers)?;
         let mut resolved = spec.clone();
         resolved.resolve_paths(folder);
-        let workload = has_data(&spec, folder, true)
+        let workload = has_local_data(&spec, folder, true)
             .then(|| check_data(&resolved, true))
             .transpose()?;
-        // Named first: what is uploaded depends on the nodes of the moment.
+        // Name the trial before uploading, which changes the spec depending on the current nodes.
         let mut trial = Trial::new(settings, spec, folder, workload.as_ref())?;
-        let shipping = InputUploader {
+        let uploader = InputUploader {
             caller: self.jobs.caller(),
             folder,
             always_uploads: false,
@@ -83,12 +88,13 @@ impl Queue {
                 }
             },
         };
-        shipping.prepare_inputs(&mut trial.spec).await?;
+        uploader.prepare_inputs(&mut trial.spec).await?;
         check_message_size(&trial.spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
         Ok(trial)
     }
 
-    /// Has it trained to the end of its round. If `stop` changes before, it trains on.
+    /// Trains the trial to the end of its round, then pauses it. If `stop` is set first, returns
+    /// and leaves the job running.
     pub(super) async fn advance(
         &self,
         trial: &mut Trial,
@@ -97,7 +103,7 @@ impl Queue {
         if *stop.borrow_and_update() {
             return Ok(());
         }
-        let id = self.job_of(trial).await?;
+        let id = self.find_or_submit(trial).await?;
         trial.job = Some(self.jobs.describe(&id).await?.into());
         let state = |trial: &Trial| {
             trial
@@ -105,26 +111,27 @@ impl Queue {
                 .as_ref()
                 .map_or(JobState::Unknown, |job| job.state)
         };
-        // Also one that still saves its state, and so does not count as paused yet.
+        // Resume in any state: a job that is still saving its state does not show as paused yet.
         if !trial.has_finished_round() {
             let resumed = self.jobs.resume(&id, false).await;
-            self.unless_ended(resumed, &id, trial).await?;
+            self.refresh_after(resumed, &id, trial).await?;
         }
         tokio::select! {
-            followed = self.follow(&id, trial) => followed?,
+            result = self.follow(&id, trial) => result?,
             _ = stop.changed() => return Ok(()),
         }
         if !state(trial).has_ended() && state(trial) != JobState::Paused {
             let paused = self.jobs.pause(&id, PAUSE_REASON).await;
-            self.unless_ended(paused, &id, trial).await?;
+            self.refresh_after(paused, &id, trial).await?;
         }
         Ok(())
     }
 
-    /// Looks at the job again, and passes on an error unless the job has ended meanwhile.
-    async fn unless_ended(
+    /// Refreshes `trial.job` and returns `result`, ignoring an error if the job has ended
+    /// meanwhile.
+    async fn refresh_after(
         &self,
-        answer: Result<(), ClientError>,
+        result: Result<(), ClientError>,
         id: &JobId,
         trial: &mut Trial,
     ) -> anyhow::Result<()> {
@@ -132,18 +139,21 @@ impl Queue {
         Ok(if job.state.has_ended() {
             Ok(())
         } else {
-            answer
+            result
         }?)
     }
 
-    async fn job_of(&self, trial: &Trial) -> anyhow::Result<JobId> {
-        let earlier = self.earlier.iter().rfind(|job| job.name == trial.spec.name);
-        let known = trial
+    async fn find_or_submit(&self, trial: &Trial) -> anyhow::Result<JobId> {
+        let existing = self
+            .existing_jobs
+            .iter()
+            .rfind(|job| job.name == trial.spec.name);
+        let known_id = trial
             .job
             .as_ref()
             .map(|job| &job.job)
-            .or(earlier.map(|job| &job.job));
-        if let Some(id) = known {
+            .or(existing.map(|job| &job.job));
+        if let Some(id) = known_id {
             return Ok(JobId::try_from(id.clone())?);
         }
         let request = JobRequest {
@@ -167,7 +177,7 @@ impl Queue {
                 let was_paused = trial
                     .job
                     .as_ref()
-                    .is_some_and(|known| known.state == JobState::Paused);
+                    .is_some_and(|previous| previous.state == JobState::Paused);
                 if job.state == JobState::Paused && !was_paused {
                     eprint_line(printable(&format!("  waiting for {id}: {}", job.reason)));
                 }

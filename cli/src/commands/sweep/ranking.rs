@@ -1,4 +1,4 @@
-//! What a sweep prints of its trials.
+//! The output of `convoy sweep`: a progress line for each trial, and the final ranking.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use convoy_status::Metric;
 use serde::Serialize;
 
 use super::trial::Trial;
-use crate::arguments::OutputForm;
+use crate::arguments::OutputFormat;
 
 #[derive(Serialize)]
 struct Row<'a> {
@@ -31,32 +31,32 @@ impl<'a> Row<'a> {
             settings: trial
                 .settings
                 .iter()
-                .map(|one| (one.key(), one.value()))
+                .map(|item| (item.key(), item.value()))
                 .collect(),
             epochs: trial.epochs,
             steps: trial.steps(),
-            metric: trial.evaluation().and_then(|one| one.results.first()),
+            metric: trial.evaluation().and_then(|item| item.results.first()),
             failure: trial.failure.as_deref(),
         }
     }
 
-    /// On the validation split, and on the test split.
+    /// Formats the metric on the validation split and on the test split.
     fn results(&self) -> [String; 2] {
         let text = |value: fn(&Metric) -> Option<f64>| {
-            let known = self
+            let name_and_value = self
                 .metric
                 .and_then(|metric| Some((metric.name.as_str(), value(metric)?)));
-            known.map_or_else(
+            name_and_value.map_or_else(
                 || "-".to_owned(),
-                |known| printable(&metrics::format_metrics([known])),
+                |name_and_value| printable(&metrics::format_metrics([name_and_value])),
             )
         };
         [text(|metric| metric.validation), text(|metric| metric.test)]
     }
 }
 
-/// Of a trial that has ended its round.
-pub(super) fn progress(trial: &Trial) -> String {
+/// Formats the settings and result of a trial that has ended its round.
+pub(super) fn progress_line(trial: &Trial) -> String {
     let (row, settings) = (
         Row::new(trial),
         trial.settings.iter().map(Setting::to_string),
@@ -74,10 +74,10 @@ pub(super) fn progress(trial: &Trial) -> String {
     )
 }
 
-/// `trials` are ranked.
-pub(super) fn print(trials: &[Trial], form: OutputForm) -> anyhow::Result<()> {
+/// Prints the ranking. `trials` must be sorted best first.
+pub(super) fn print(trials: &[Trial], form: OutputFormat) -> anyhow::Result<()> {
     let rows = Vec::from_iter(trials.iter().map(Row::new));
-    if form == OutputForm::Json {
+    if form == OutputFormat::Json {
         print_line(serde_json::to_string_pretty(&BTreeMap::from([(
             "trials", rows,
         )]))?);
@@ -98,21 +98,26 @@ pub(super) fn print(trials: &[Trial], form: OutputForm) -> anyhow::Result<()> {
             row.failure
                 .map_or_else(|| format!("{rank}"), |_| "failed".to_owned()),
         ];
-        cells.extend(trial.settings.iter().map(|one| printable(one.value())));
+        cells.extend(
+            trial
+                .settings
+                .iter()
+                .map(|setting| printable(setting.value())),
+        );
         cells.push(row.epochs.to_string());
         cells.extend(row.results());
         cells.push(row.job.unwrap_or("-").to_owned());
         table.add_row(cells);
     }
     print_line(table);
-    let whole = trials
+    let progresses = trials
         .iter()
         .filter_map(|trial| trial.job.as_ref()?.progress.as_ref());
     print_line(format_args!(
         "{} trained {} of their {} steps",
         count(rows.len() as u64, "trial"),
         grouped(rows.iter().map(|row| row.steps).sum()),
-        grouped(whole.map(|progress| progress.steps).sum())
+        grouped(progresses.map(|read_state| read_state.steps).sum())
     ));
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! The values that a sweep tries. Pure.
+//! The search space of `convoy sweep`: parses `--over`, and generates trials by grid or random
+//! search. Does no I/O.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -7,13 +8,13 @@ use convoy_cli::failure::UsageError;
 use convoy_cli::settings::Setting;
 use convoy_common::order::SplitMix64;
 
-/// A larger grid is more likely a mistake than a plan.
+/// A larger grid is probably a mistake.
 pub(crate) const MAX_TRIALS: u32 = 1_000;
 
-/// Draws for each wanted trial, after which a small space counts as exhausted.
+/// Limits the random draws per requested trial, since a small space may have too few distinct ones.
 const DRAWS_PER_TRIAL: u32 = 100;
 
-/// One `--over`.
+/// One `--over KEY=VALUES` argument.
 #[derive(Clone, Debug)]
 pub(crate) struct Axis {
     key: Setting,
@@ -27,7 +28,7 @@ enum Values {
         low: f64,
         high: f64,
         is_logarithmic: bool,
-        is_whole: bool,
+        is_integer: bool,
     },
 }
 
@@ -36,33 +37,33 @@ impl FromStr for Axis {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let key: Setting = text.parse()?;
-        let values = match range(key.value())? {
+        let values = match parse_range(key.value())? {
             Some(range) => range,
-            None => Values::List(items(key.value())),
+            None => Values::List(split_list(key.value())),
         };
         Ok(Self { key, values })
     }
 }
 
-fn range(text: &str) -> Result<Option<Values>, String> {
-    let plain = text.strip_prefix("log:");
-    let is_logarithmic = plain.is_some();
-    let ends = plain.unwrap_or(text).split_once("..");
+fn parse_range(text: &str) -> Result<Option<Values>, String> {
+    let without_prefix = text.strip_prefix("log:");
+    let is_logarithmic = without_prefix.is_some();
+    let bounds = without_prefix.unwrap_or(text).split_once("..");
     let numbers =
-        ends.and_then(|(low, high)| low.parse::<f64>().ok().zip(high.parse::<f64>().ok()));
+        bounds.and_then(|(low, high)| low.parse::<f64>().ok().zip(high.parse::<f64>().ok()));
     match numbers {
         None if !is_logarithmic => Ok(None),
         Some((low, high))
             if low < high && (high - low).is_finite() && (low > 0.0 || !is_logarithmic) =>
         {
-            let is_whole = ends.is_some_and(|(low, high)| {
+            let is_integer = bounds.is_some_and(|(low, high)| {
                 low.parse::<i64>().is_ok() && high.parse::<i64>().is_ok()
             });
             Ok(Some(Values::Range {
                 low,
                 high,
                 is_logarithmic,
-                is_whole,
+                is_integer,
             }))
         }
         None | Some(_) => {
@@ -72,9 +73,9 @@ fn range(text: &str) -> Result<Option<Values>, String> {
 }
 
 /// Splits at the commas outside brackets and quotes.
-fn items(text: &str) -> Vec<String> {
+fn split_list(text: &str) -> Vec<String> {
     let (mut depth, mut is_quoted) = (0, false);
-    let separates = |character| {
+    let is_separator = |character| {
         match character {
             '"' => is_quoted = !is_quoted,
             '[' | '{' if !is_quoted => depth += 1,
@@ -83,7 +84,7 @@ fn items(text: &str) -> Vec<String> {
         }
         character == ',' && depth == 0 && !is_quoted
     };
-    text.split(separates).map(str::to_owned).collect()
+    text.split(is_separator).map(str::to_owned).collect()
 }
 
 impl Axis {
@@ -92,23 +93,23 @@ impl Axis {
     }
 
     fn draw(&self, random: &mut SplitMix64) -> Setting {
-        let share = (random.draw() >> 11) as f64 / (1_u64 << 53) as f64;
+        let uniform = (random.draw() >> 11) as f64 / (1_u64 << 53) as f64;
         self.key.with_value(&match self.values {
-            Values::List(ref values) => values[(share * values.len() as f64) as usize].clone(),
+            Values::List(ref values) => values[(uniform * values.len() as f64) as usize].clone(),
             Values::Range {
                 low,
                 high,
                 is_logarithmic,
-                is_whole,
+                is_integer,
             } => {
-                let end = if is_whole { high + 1.0 } else { high };
+                let end = if is_integer { high + 1.0 } else { high };
                 let value = match is_logarithmic {
-                    true => low * (end / low).powf(share),
-                    false => low + (end - low) * share,
+                    true => low * (end / low).powf(uniform),
+                    false => low + (end - low) * uniform,
                 };
-                // Three digits, so that people can type it.
+                // Round to three significant digits, so that the value is easy to type.
                 let rounded: f64 = format!("{value:.2e}").parse().unwrap_or(value);
-                match is_whole {
+                match is_integer {
                     true => format!("{}", value.floor()),
                     false => format!("{:?}", rounded.clamp(low, high)),
                 }
@@ -117,7 +118,7 @@ impl Axis {
     }
 }
 
-/// The settings of each trial: all combinations, or `draws` different ones.
+/// Returns the settings of each trial: the full grid, or up to `draws` distinct random samples.
 pub(super) fn trials(
     axes: &[Axis],
     draws: Option<u32>,
@@ -159,12 +160,12 @@ fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, UsageError> {
                 "the grid has more than {MAX_TRIALS} trials: draw some of them with --trials N"
             )));
         }
-        let longer = |trial: Vec<Setting>| {
+        let extend = |trial: Vec<Setting>| {
             values
                 .iter()
                 .map(move |value| [&trial[..], &[axis.key.with_value(value)]].concat())
         };
-        trials = trials.into_iter().flat_map(longer).collect();
+        trials = trials.into_iter().flat_map(extend).collect();
     }
     Ok(trials)
 }
@@ -181,26 +182,26 @@ mod tests {
     }
 
     #[test]
-    fn grid_has_each_combination_once_and_lists_stay_whole() {
-        let found = values(&["a=1, 2,1", "b=[0.5,1],../x"], None).unwrap();
-        assert_eq!(found, ["1 [0.5,1]", "1 ../x", "2 [0.5,1]", "2 ../x"]);
+    fn grid_has_each_combination_once_and_does_not_split_arrays() {
+        let actual = values(&["a=1, 2,1", "b=[0.5,1],../x"], None).unwrap();
+        assert_eq!(actual, ["1 [0.5,1]", "1 ../x", "2 [0.5,1]", "2 ../x"]);
     }
 
     #[test]
-    fn draws_differ_lie_in_their_range_and_repeat_with_the_seed() {
-        let found = values(&["a=log:1e-4..0.1"], Some(300)).unwrap();
-        assert_eq!(found[..5], values(&["a=log:1e-4..0.1"], Some(5)).unwrap());
-        let numbers = Vec::from_iter(found.iter().map(|text| text.parse::<f64>().unwrap()));
+    fn draws_are_distinct_in_range_and_reproducible() {
+        let actual = values(&["a=log:1e-4..0.1"], Some(300)).unwrap();
+        assert_eq!(actual[..5], values(&["a=log:1e-4..0.1"], Some(5)).unwrap());
+        let numbers = Vec::from_iter(actual.iter().map(|text| text.parse::<f64>().unwrap()));
         assert!(numbers.iter().all(|number| (1e-4..=0.1).contains(number)));
         let small = numbers.iter().filter(|number| **number < 1e-3).count();
         assert!((70..130).contains(&small), "a third of 300: {small}");
-        let mut whole = values(&["a=1..3"], Some(10)).unwrap();
-        whole.sort();
-        assert_eq!(whole, ["1", "2", "3"]);
+        let mut integers = values(&["a=1..3"], Some(10)).unwrap();
+        integers.sort();
+        assert_eq!(integers, ["1", "2", "3"]);
     }
 
     #[test]
-    fn range_without_a_count_a_key_twice_and_a_huge_grid_are_refused() {
+    fn invalid_search_spaces_are_rejected() {
         assert!(
             values(&["a=0..0.5"], None)
                 .unwrap_err()
@@ -215,8 +216,8 @@ mod tests {
         );
         let axes = ["a", "b", "c", "d"].map(|key| format!("{key}=1,2,3,4,5,6"));
         assert!(values(&axes.each_ref().map(String::as_str), None).is_err());
-        for wrong in ["a=log:0..1", "a=2..1", "a=0..inf"] {
-            assert!(wrong.parse::<Axis>().is_err(), "{wrong}");
+        for invalid in ["a=log:0..1", "a=2..1", "a=0..inf"] {
+            assert!(invalid.parse::<Axis>().is_err(), "{invalid}");
         }
     }
 }

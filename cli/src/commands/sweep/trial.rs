@@ -1,4 +1,4 @@
-//! One variant of a spec, and how far it got.
+//! A trial of `convoy sweep`: one variant of the spec, with its job's progress and score.
 
 use std::cmp::Ordering;
 use std::path::Path;
@@ -8,30 +8,30 @@ use convoy_cli::spec_file::{Workload, pin_network};
 use convoy_common::spec::{BestIs, JobSpec, WeightsSource};
 use convoy_status::{Evaluation, Job, JobState};
 
-/// What the longest name of a job leaves beside the digest.
+/// Leaves space for the digest suffix within the maximum length of a job name.
 const MAX_STEM_BYTES: usize = 55;
 const DIGEST_DIGITS: usize = 8;
 
 pub(super) struct Trial {
-    /// What may be a mistake in its data.
+    /// Warnings about the trial's data.
     pub(super) notes: Vec<String>,
-    /// Its values of the keys of `--over`.
+    /// This trial's values for the `--over` keys.
     pub(super) settings: Vec<Setting>,
-    /// With paths as they are written.
+    /// Relative paths are not resolved.
     pub(super) spec: JobSpec,
-    /// None until it has begun.
+    /// `None` until the job has started.
     pub(super) job: Option<Job>,
-    /// Why it does not train on.
+    /// The reason why the trial failed, if it did.
     pub(super) failure: Option<String>,
-    /// The rounds that it took part in.
+    /// The number of rounds that the trial has entered.
     pub(super) rounds: u32,
-    /// Up to which the last of them goes.
+    /// The epoch count at which its latest round ends.
     pub(super) epochs: u32,
 }
 
 impl Trial {
-    /// Names its job after all that decides its result, by which the sweep finds it again. `data` is
-    /// absent where only the nodes have them.
+    /// Appends a hash of spec, data and weights to the job name, so that a rerun of the sweep finds
+    /// the job. `data` is `None` if only the cluster's nodes have the dataset.
     pub(super) fn new(
         settings: Vec<Setting>,
         mut spec: JobSpec,
@@ -64,55 +64,59 @@ impl Trial {
         })
     }
 
-    /// Whether it has trained and evaluated the epochs of its round.
+    /// Whether the job has trained and evaluated all epochs of the current round.
     pub(super) fn has_finished_round(&self) -> bool {
         let Some(job) = &self.job else {
             return false;
         };
-        let evaluated = job.evaluations.last().map(|last| last.step);
-        let has_passed = self.goal_step().is_some() && evaluated >= self.goal_step();
+        let evaluated_step = job.evaluations.last().map(|last| last.step);
+        let has_passed = self.round_end_step().is_some() && evaluated_step >= self.round_end_step();
         job.state == JobState::Finished || has_passed && self.epochs < self.spec.training.epochs
     }
 
-    fn goal_step(&self) -> Option<u64> {
+    fn round_end_step(&self) -> Option<u64> {
         let steps = self.job.as_ref()?.progress.as_ref()?.steps;
         Some(steps / u64::from(self.spec.training.epochs) * u64::from(self.epochs))
             .filter(|step| *step > 0)
     }
 
-    /// At the end of its last round, however far the job went beyond that. With `training.patience`
-    /// it is the best one until then, which such a job keeps.
+    /// The evaluation at the end of the trial's latest round, even if the job trained further. With
+    /// early stopping, the best one up to then, since such a job keeps its best epoch.
     pub(super) fn evaluation(&self) -> Option<&Evaluation> {
-        let (job, goal) = (self.job.as_ref()?, self.goal_step()?);
-        let mut counted = job.evaluations.iter().filter(|one| one.step <= goal);
+        let (job, end_step) = (self.job.as_ref()?, self.round_end_step()?);
+        let mut candidates = job
+            .evaluations
+            .iter()
+            .filter(|evaluation| evaluation.step <= end_step);
         let chosen = match self.spec.training.patience {
-            Some(_) => counted.max_by(|one, other| {
-                score(one)
+            Some(_) => candidates.max_by(|evaluation, other| {
+                score(evaluation)
                     .partial_cmp(&score(other))
                     .unwrap_or(Ordering::Equal)
             }),
-            None => counted.next_back(),
+            None => candidates.next_back(),
         };
         chosen.or(job.evaluations.first())
     }
 
-    /// The steps that its job has trained.
+    /// The number of steps that the job has trained.
     pub(super) fn steps(&self) -> u64 {
         let Some(job) = &self.job else {
             return 0;
         };
-        let saved = job.checkpoints.last().map(|newest| newest.step);
-        saved
-            .max(job.progress.as_ref().map(|progress| progress.step))
+        let saved_step = job.checkpoints.last().map(|newest| newest.step);
+        saved_step
+            .max(job.progress.as_ref().map(|read_state| read_state.step))
             .unwrap_or(0)
     }
 
-    /// The better one first: by rounds, by score, and by loss where scores are equal.
+    /// Orders the better trial first: by rounds entered, then score, then loss. Unscored trials
+    /// come last.
     pub(super) fn rank(&self, other: &Self) -> Ordering {
         let key = |trial: &Self| {
             let loss = trial
                 .evaluation()
-                .map(|one| -one.validation_loss.unwrap_or(one.loss));
+                .map(|evaluation| -evaluation.validation_loss.unwrap_or(evaluation.loss));
             let score = trial
                 .evaluation()
                 .and_then(score)
@@ -130,18 +134,18 @@ impl Trial {
     }
 }
 
-/// The name of the spec that was swept, if `name` has the form of a trial's.
+/// Strips the digest from a trial's job name. Returns `None` for other names.
 pub(in crate::commands) fn swept_name(name: &str) -> Option<&str> {
     let (stem, digest) = name.rsplit_once('-')?;
     (digest.len() == DIGEST_DIGITS && u32::from_str_radix(digest, 16).is_ok()).then_some(stem)
 }
 
-/// The higher, the better.
+/// The ranking metric, negated if necessary so that higher is better.
 fn score(evaluation: &Evaluation) -> Option<f64> {
     let metric = evaluation.results.first()?;
     let value = metric
         .validation
         .or(metric.test.filter(|_| evaluation.validation_loss.is_none()))?;
-    let is_error = evaluation.best_is.as_deref() == Some(BestIs::Lowest.name());
-    Some(if is_error { -value } else { value })
+    let lower_is_better = evaluation.best_is.as_deref() == Some(BestIs::Lowest.name());
+    Some(if lower_is_better { -value } else { value })
 }

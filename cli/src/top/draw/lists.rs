@@ -1,4 +1,4 @@
-//! The four lists.
+//! Draws the four tables of `convoy top`: nodes, jobs, workers and events.
 
 use convoy_cli::formatting::{grouped, memory, one_line};
 use convoy_cli::queue;
@@ -10,42 +10,42 @@ use ratatui::style::Style;
 use ratatui::text::Line;
 use ratatui::widgets::{HighlightSpacing, Row, Table, TableState};
 
-use super::ink::Ink;
 use super::sparkline::bars;
-use crate::top::state::{Lines, Pane, Top};
+use super::theme::Theme;
+use crate::top::state::{CursorList, Pane, TopState};
 
-/// Longer names are cut.
-const MOST_NAME: usize = 20;
+/// Longer names are truncated.
+const MAX_NAME_WIDTH: usize = 20;
 
-/// What is left of a line for something with a width of its own.
+/// The last column takes the remaining width.
 const REST: Constraint = Constraint::Fill(1);
 
-pub(super) fn nodes(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
-    let rows = top.nodes.all().iter().map(|node| {
+pub(super) fn nodes(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area: Rect) {
+    let rows = top.nodes.items().iter().map(|node| {
         let load = node.load.as_ref();
         let cpu = load.map(|load| format!("{:.1}/{}", load.busy_processors, load.processors));
         let memory = load.map(|load| memory(load.memory_used_bytes, load.memory_bytes));
         let (state, style) = match node.state {
             NodeState::Alive => ("alive", Style::new()),
-            NodeState::Unusable => ("unusable", ink.bad()),
-            NodeState::Drains => ("drains", ink.doubtful()),
-            NodeState::Drained => ("drained", ink.doubtful()),
-            NodeState::Revoked => ("revoked", ink.doubtful()),
-            NodeState::Lost => ("lost", ink.bad()),
+            NodeState::Unusable => ("unusable", theme.error()),
+            NodeState::Drains => ("drains", theme.warning()),
+            NodeState::Drained => ("drained", theme.warning()),
+            NodeState::Revoked => ("revoked", theme.warning()),
+            NodeState::Lost => ("lost", theme.error()),
         };
         let cells = [
             node.node.clone(),
             state.to_owned(),
             format!("{}/{}", node.used.len(), node.slots),
-            known(cpu),
-            known(memory),
+            or_dash(cpu),
+            or_dash(memory),
             one_line(&node.reason),
         ];
         Row::new(cells).style(style)
     });
-    let names = top.nodes.all().iter().map(|node| node.node.as_str());
+    let names = top.nodes.items().iter().map(|node| node.node.as_str());
     let widths = [
-        name(names),
+        name_width(names),
         length(6),
         length(5),
         length(8),
@@ -58,14 +58,14 @@ pub(super) fn nodes(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) 
         table,
         &mut top.nodes,
         top.focus == Pane::Nodes,
-        ink,
+        theme,
         frame,
         area,
     );
 }
 
-pub(super) fn jobs(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
-    let rows = top.jobs.all().iter().map(|job| {
+pub(super) fn jobs(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area: Rect) {
+    let rows = top.jobs.items().iter().map(|job| {
         let step = match (job.step, job.steps) {
             (Some(step), Some(steps)) => Some(format!("{}/{}", grouped(step), grouped(steps))),
             (step, _) => step.map(grouped),
@@ -75,31 +75,35 @@ pub(super) fn jobs(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
             job.job.clone(),
             job.state.to_string(),
             queue::workers(job),
-            known(step),
-            known(since.map(|since| age(since, top.now_unix_ms))),
-            known(job.evaluation.as_ref().map(|one| one.test_text(1))),
+            or_dash(step),
+            or_dash(since.map(|since| age(since, top.now_unix_ms))),
+            or_dash(
+                job.evaluation
+                    .as_ref()
+                    .map(|evaluation| evaluation.test_text(1)),
+            ),
             details(job, top.now_unix_ms),
         ];
         Row::new(cells).style(match job.state {
-            JobState::Waiting | JobState::Forming | JobState::Paused => ink.doubtful(),
-            JobState::Training | JobState::Finished => ink.good(),
-            JobState::Failed => ink.bad(),
+            JobState::Waiting | JobState::Forming | JobState::Paused => theme.warning(),
+            JobState::Training | JobState::Finished => theme.success(),
+            JobState::Failed => theme.error(),
             JobState::Unknown | JobState::Cancelled => Style::new(),
         })
     });
-    let names = top.jobs.all().iter().map(|job| job.job.as_str());
-    // As wide as the last step will be, so that nothing moves meanwhile.
-    let all_steps = top.jobs.all().iter().filter_map(|job| job.steps);
+    let names = top.jobs.items().iter().map(|job| job.job.as_str());
+    // Size the column for the final step, so that the layout stays stable.
+    let all_steps = top.jobs.items().iter().filter_map(|job| job.steps);
     let step = 2 * grouped(all_steps.max().unwrap_or(10)).len() as u16 + 1;
-    let evaluations = top.jobs.all().iter().flat_map(|job| &job.evaluation);
-    let test = evaluations.map(|one| one.test_text(1).chars().count());
+    let evaluations = top.jobs.items().iter().flat_map(|job| &job.evaluation);
+    let metric_widths = evaluations.map(|evaluation| evaluation.test_text(1).chars().count());
     let widths = [
-        name(names),
+        name_width(names),
         length(8),
         length(7),
         length(step),
         length(7),
-        length(test.max().unwrap_or(0).clamp(4, 24) as u16),
+        length(metric_widths.max().unwrap_or(0).clamp(4, 24) as u16),
         REST,
     ];
     let header = ["JOB", "STATE", "WORKERS", "STEP", "AGE", "TEST", "REASON"];
@@ -108,13 +112,13 @@ pub(super) fn jobs(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
         table,
         &mut top.jobs,
         top.focus == Pane::Jobs,
-        ink,
+        theme,
         frame,
         area,
     );
 }
 
-/// `ada, #2, in 5 min: REASON`. Columns of their own would leave no room for the reason.
+/// Formats `ada, #2, in 5 min: REASON`. Separate columns would leave no space for the reason.
 fn details(job: &JobSummary, now_unix_ms: u64) -> String {
     let mut parts = Vec::from_iter(job.owner.clone());
     if let Some(scheduling) = &job.scheduling {
@@ -127,39 +131,43 @@ fn details(job: &JobSummary, now_unix_ms: u64) -> String {
     })
 }
 
-pub(super) fn workers(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
+pub(super) fn workers(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area: Rect) {
     let straggler = top.job.as_ref().and_then(|job| job.straggler.as_ref());
-    let all_times = top.times.values().flatten();
-    let most_ms = all_times.fold(0.0, |most: f64, time| most.max(*time));
-    let rows = top.workers.all().iter().map(|worker| {
-        let times = top.times.get(&(worker.worker, worker.incarnation));
+    let all_times = top.step_times.values().flatten();
+    let max_ms = all_times.fold(0.0, |max: f64, time| max.max(*time));
+    let rows = top.workers.items().iter().map(|worker| {
+        let times = top.step_times.get(&(worker.worker, worker.incarnation));
         let newest = times.and_then(|times| times.back());
         let slow = straggler.filter(|slow| slow.worker == worker.worker);
         let waiting = worker.step_times.as_ref().map(|times| times.waiting_ms);
-        let bars = times.map(|times| bars(times.iter(), most_ms, usize::from(area.width)));
+        let bars = times.map(|times| bars(times.iter(), max_ms, usize::from(area.width)));
         let cells = [
             worker.worker.to_string().into(),
             worker.node.clone().into(),
             one_line(&worker.state).into(),
-            known(newest.map(|ms| format!("{ms:.1}"))).into(),
-            known(waiting.map(|ms| format!("{ms:.1}"))).into(),
+            or_dash(newest.map(|ms| format!("{ms:.1}"))).into(),
+            or_dash(waiting.map(|ms| format!("{ms:.1}"))).into(),
             slow.map_or_else(String::new, |slow| {
                 format!("SLOW {:.1}x", slow.times_slower)
             })
             .into(),
-            // At the right end of the line the newest ones are seen, however many have room.
+            // Right-aligned, so that the newest bars stay visible at any width.
             Line::from(bars.unwrap_or_default()).right_aligned(),
         ];
         Row::new(cells).style(match (slow, &worker.gone) {
-            (Some(_), _) => ink.bad(),
-            (None, Some(_)) => ink.doubtful(),
+            (Some(_), _) => theme.error(),
+            (None, Some(_)) => theme.warning(),
             (None, None) => Style::new(),
         })
     });
-    let names = top.workers.all().iter().map(|worker| worker.node.as_str());
+    let names = top
+        .workers
+        .items()
+        .iter()
+        .map(|worker| worker.node.as_str());
     let widths = [
         length(6),
-        name(names),
+        name_width(names),
         length(8),
         length(7),
         length(10),
@@ -181,39 +189,43 @@ pub(super) fn workers(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect
         table,
         &mut top.workers,
         top.focus == Pane::Workers,
-        ink,
+        theme,
         frame,
         area,
     );
 }
 
-pub(super) fn events(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
-    let rows = top.events.all().iter().map(|event| {
-        let moment = utc(event.unix_ms);
+pub(super) fn events(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area: Rect) {
+    let rows = top.events.items().iter().map(|event| {
+        let timestamp = utc(event.unix_ms);
         let cells = [
-            // Of the moment only the time of day, without its zone.
-            moment.get(11..19).unwrap_or_default().to_owned(),
+            // Keep only the time of day, without the zone.
+            timestamp.get(11..19).unwrap_or_default().to_owned(),
             event.job.clone().unwrap_or_default(),
             one_line(&event.text),
         ];
-        let is_loss = ["-lost", "-failed", "-barred"]
+        let is_failure = ["-lost", "-failed", "-barred"]
             .iter()
-            .any(|end| event.kind.ends_with(end));
-        Row::new(cells).style(if is_loss { ink.bad() } else { Style::new() })
+            .any(|suffix| event.kind.ends_with(suffix));
+        Row::new(cells).style(if is_failure {
+            theme.error()
+        } else {
+            Style::new()
+        })
     });
     let names = top
         .events
-        .all()
+        .items()
         .iter()
         .filter_map(|event| event.job.as_deref());
-    let widths = [length(8), name(names), REST];
+    let widths = [length(8), name_width(names), REST];
     let header = ["TIME", "JOB", "WHAT HAPPENED"];
     let table = Table::new(rows.collect::<Vec<_>>(), widths).header(Row::new(header));
     render(
         table,
         &mut top.events,
         top.focus == Pane::Events,
-        ink,
+        theme,
         frame,
         area,
     );
@@ -221,33 +233,33 @@ pub(super) fn events(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect)
 
 fn render<T>(
     table: Table<'_>,
-    lines: &mut Lines<T>,
+    list: &mut CursorList<T>,
     has_focus: bool,
-    ink: Ink,
+    theme: Theme,
     frame: &mut Frame<'_>,
     area: Rect,
 ) {
-    let chosen = lines.chosen().map(|_| lines.at());
+    let selected = list.selected().map(|_| list.cursor());
     let mut state = TableState::new()
-        .with_offset(lines.offset)
-        .with_selected(chosen);
+        .with_offset(list.offset)
+        .with_selected(selected);
     let table = table
         .column_spacing(2)
         .highlight_spacing(HighlightSpacing::Always)
         .highlight_symbol(if has_focus { ">" } else { " " })
-        .row_highlight_style(ink.cursor(has_focus));
+        .row_highlight_style(theme.cursor(has_focus));
     frame.render_stateful_widget(table, area, &mut state);
     frame.buffer_mut().set_style(
         Rect {
             height: 1.min(area.height),
             ..area
         },
-        ink.header(has_focus),
+        theme.header(has_focus),
     );
-    lines.offset = state.offset();
+    list.offset = state.offset();
 }
 
-fn known(text: Option<String>) -> String {
+fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "-".to_owned())
 }
 
@@ -255,11 +267,11 @@ fn length(columns: u16) -> Constraint {
     Constraint::Length(columns)
 }
 
-/// As wide as the longest of these names, within limits.
-fn name<'a>(names: impl Iterator<Item = &'a str>) -> Constraint {
+/// The width of the longest name, clamped.
+fn name_width<'a>(names: impl Iterator<Item = &'a str>) -> Constraint {
     let longest = names
         .map(|name| name.chars().count())
         .max()
         .unwrap_or_default();
-    Constraint::Length(longest.clamp(4, MOST_NAME) as u16)
+    Constraint::Length(longest.clamp(4, MAX_NAME_WIDTH) as u16)
 }

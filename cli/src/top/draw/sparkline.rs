@@ -1,21 +1,22 @@
-//! Times as bars of one letter each.
+//! Sparklines of step times for `convoy top`, one character per value.
 
 const BARS: [char; 8] = [
     '\u{2581}', '\u{2582}', '\u{2583}', '\u{2584}', '\u{2585}', '\u{2586}', '\u{2587}', '\u{2588}',
 ];
 
-/// The newest of `times` that have room, from nothing to `most`: bars of all workers are compared with each other.
+/// Draws the newest `width` values on a scale from 0 to `max`. All workers share one scale, so that
+/// their bars are comparable.
 pub(super) fn bars<'a>(
     times: impl DoubleEndedIterator<Item = &'a f64>,
-    most: f64,
-    room: usize,
+    max: f64,
+    width: usize,
 ) -> String {
     let bar = |time: &f64| {
-        // Casts saturate, and what is no number becomes the lowest bar.
-        let height = (time / most * BARS.len() as f64).ceil() as usize;
+        // The cast saturates, and NaN becomes the lowest bar.
+        let height = (time / max * BARS.len() as f64).ceil() as usize;
         BARS[height.clamp(1, BARS.len()) - 1]
     };
-    let newest_first: Vec<char> = times.rev().take(room).map(bar).collect();
+    let newest_first: Vec<char> = times.rev().take(width).map(bar).collect();
     newest_first.into_iter().rev().collect()
 }
 

@@ -6,9 +6,9 @@ use ratatui::buffer::Buffer;
 use ratatui::style::{Color, Modifier};
 
 use super::*;
-use crate::top::news::News;
+use crate::top::updates::Update;
 
-fn drawn(top: &mut Top, width: u16, height: u16) -> Buffer {
+fn render(top: &mut TopState, width: u16, height: u16) -> Buffer {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| draw(top, frame)).unwrap();
     terminal.backend().buffer().clone()
@@ -63,9 +63,9 @@ fn job(id: &str, state: v1::JobState, reason: &str) -> JobSummary {
     })
 }
 
-/// Two nodes, a job that trains with a straggler, and one that waits.
-fn cluster(is_coloured: bool) -> Top {
-    let mut top = Top::new(is_coloured);
+/// Two nodes, a training job with a straggler, and a waiting job.
+fn example_state(is_coloured: bool) -> TopState {
+    let mut top = TopState::new(is_coloured);
     top.now_unix_ms = 1_795_452_594_321;
     let status = v1::StatusReply {
         id: 2,
@@ -73,15 +73,15 @@ fn cluster(is_coloured: bool) -> Top {
         members: vec![v1::CoordinatorMember::default(); 3],
         ..Default::default()
     };
-    top.hear(News::Cluster(status.into()));
-    top.hear(News::Lists {
+    top.on_update(Update::Cluster(status.into()));
+    top.on_update(Update::Lists {
         nodes: vec![node("n0"), node("n1")],
         jobs: vec![
             job("tiny-1", v1::JobState::Training, "generation 1 trains"),
             job("tiny-2", v1::JobState::Waiting, "waits for 2 slots"),
         ],
     });
-    let trains = v1::JobView {
+    let training_job = v1::JobView {
         job_id: "tiny-1".to_owned(),
         state: v1::JobState::Training.into(),
         workers: vec![worker(0, 10_000), worker(1, 40_000)],
@@ -92,7 +92,7 @@ fn cluster(is_coloured: bool) -> Top {
         }),
         ..Default::default()
     };
-    top.hear(News::Job(Box::new(Job::from(trains))));
+    top.on_update(Update::Job(Box::new(Job::from(training_job))));
     let lost = v1::Event {
         number: 7,
         unix_ms: 1_795_452_594_321,
@@ -101,13 +101,13 @@ fn cluster(is_coloured: bool) -> Top {
         job_id: "tiny-1".to_owned(),
         ..Default::default()
     };
-    top.hear(News::Events(vec![Event::from(lost)]));
+    top.on_update(Update::Events(vec![Event::from(lost)]));
     top
 }
 
 #[test]
-fn small_terminal_shows_everything_that_matters() {
-    let lines = lines(&drawn(&mut cluster(false), 80, 24));
+fn all_panes_fit_in_80_by_24() {
+    let lines = lines(&render(&mut example_state(false), 80, 24));
     let expected = [
         " convoy top   coordinator 2 leads, 3 in all   0 of 4 slots held       16:49:54Z",
         " NODE  STATE   SLOTS  CPU       MEMORY          REASON",
@@ -131,24 +131,24 @@ fn small_terminal_shows_everything_that_matters() {
 }
 
 #[test]
-fn straggler_is_red_where_colours_are_wanted_and_without_them_nothing_is() {
-    let red = |is_coloured| {
-        let buffer = drawn(&mut cluster(is_coloured), 80, 24);
+fn straggler_is_bold_and_red_only_with_colour() {
+    let red_and_bold = |is_coloured| {
+        let buffer = render(&mut example_state(is_coloured), 80, 24);
         let row = buffer.content.chunks(80).nth(10).unwrap();
         (
             row[1].fg == Color::Red,
             row[1].modifier.contains(Modifier::BOLD),
         )
     };
-    assert_eq!(red(true), (true, true));
-    assert_eq!(red(false), (false, true));
+    assert_eq!(red_and_bold(true), (true, true));
+    assert_eq!(red_and_bold(false), (false, true));
 }
 
 #[test]
-fn question_stands_in_front_of_everything() {
-    let mut top = cluster(false);
+fn cancel_dialog_is_drawn_on_top() {
+    let mut top = example_state(false);
     top.dialog = Some(Dialog::Cancel("tiny-1".to_owned()));
-    let text = lines(&drawn(&mut top, 80, 24)).join("\n");
+    let text = lines(&render(&mut top, 80, 24)).join("\n");
     assert!(
         text.contains("Cancel job tiny-1? It can't be taken back."),
         "{text}"
@@ -158,28 +158,28 @@ fn question_stands_in_front_of_everything() {
 
 #[test]
 fn help_fits_into_a_small_terminal() {
-    let mut top = cluster(false);
+    let mut top = example_state(false);
     top.dialog = Some(Dialog::Help);
-    let text = lines(&drawn(&mut top, 80, 24)).join("\n");
+    let text = lines(&render(&mut top, 80, 24)).join("\n");
     assert!(text.contains("marked as SLOW."), "{text}");
 }
 
 #[test]
-fn coordinators_that_do_not_answer_are_told_on_top() {
-    let mut top = cluster(false);
-    top.hear(News::Silence("no coordinator leads".to_owned()));
-    let lines = lines(&drawn(&mut top, 80, 24));
+fn connection_error_replaces_the_headline() {
+    let mut top = example_state(false);
+    top.on_update(Update::Unreachable("no coordinator leads".to_owned()));
+    let lines = lines(&render(&mut top, 80, 24));
     assert_eq!(lines[0], " NO ANSWER: no coordinator leads");
     assert!(lines[2].starts_with(" n0"), "what was known stays");
 }
 
 #[test]
-fn no_size_is_too_small_or_too_large() {
-    let mut top = cluster(true);
+fn any_terminal_size_renders_without_panic() {
+    let mut top = example_state(true);
     for dialog in [None, Some(Dialog::Help)] {
         top.dialog = dialog;
         for (width, height) in [(1, 1), (3, 2), (20, 5), (79, 8), (400, 200)] {
-            drawn(&mut top, width, height);
+            render(&mut top, width, height);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The text that people attach to a bug: versions, findings and logs.
+//! Builds the bug report file of `convoy doctor --gpus`: versions, findings and logs.
 //!
-//! **Invariant:** of the environment it has only what configures CUDA, NCCL and libtorch.
+//! **Invariant:** it includes only environment variables that configure CUDA, NCCL and libtorch.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 /// Logs by their path in the trial's folder.
 pub(super) type Logs = BTreeMap<PathBuf, String>;
 
-/// Of a longer log, so much of its beginning and of its end: how it started, and how it failed.
+/// Bytes kept from each end of a long log, to show how the process started and how it failed.
 const LOG_PART_BYTES: u64 = 16 << 10;
-/// Workers that keep failing leave a log each.
+/// Bounds the report when workers crash repeatedly, since each leaves a log.
 const MAX_LOGS: usize = 64;
 
-const SHOWN_VARIABLES: [&str; 8] = [
+const REPORTED_ENV_PREFIXES: [&str; 8] = [
     "CONVOY_LIBTORCH",
     "CUBLAS_",
     "CUDA_",
@@ -27,12 +27,12 @@ const SHOWN_VARIABLES: [&str; 8] = [
 ];
 const SECRET_WORDS: [&str; 5] = ["CREDENTIAL", "KEY", "PASSWORD", "SECRET", "TOKEN"];
 
-pub(super) fn text(findings: &str, logs: &str) -> String {
+pub(super) fn render(findings: &str, logs: &str) -> String {
     let system = rustix::system::uname();
     let system = [system.sysname(), system.release(), system.machine()];
     let system = system.map(|part| part.to_string_lossy()).join(" ");
     let variables = std::env::vars_os().filter_map(|(name, value)| {
-        let name = name.into_string().ok().filter(|name| is_shown(name))?;
+        let name = name.into_string().ok().filter(|name| is_reported(name))?;
         Some(format!("{name}={}\n", value.display()))
     });
     let mut variables = Vec::from_iter(variables);
@@ -44,17 +44,19 @@ pub(super) fn text(findings: &str, logs: &str) -> String {
     )
 }
 
-pub(super) fn logs(logs: &Logs) -> String {
+pub(super) fn render_logs(logs: &Logs) -> String {
     let section = |(path, text): (&PathBuf, &String)| format!("\n== {}\n{text}", path.display());
     Vec::from_iter(logs.iter().map(section)).concat()
 }
 
-fn is_shown(name: &str) -> bool {
-    SHOWN_VARIABLES.iter().any(|start| name.starts_with(start))
+fn is_reported(name: &str) -> bool {
+    REPORTED_ENV_PREFIXES
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
         && !SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
-/// Reads all `*.log` below `root`, or reads them again. What vanishes meanwhile is left out.
+/// Adds or refreshes every `*.log` under `root`. Files that disappear meanwhile are skipped.
 pub(super) fn collect_logs(root: &Path, logs: &mut Logs) {
     let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -62,10 +64,10 @@ pub(super) fn collect_logs(root: &Path, logs: &mut Logs) {
             let path = entry.path();
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 folders.push(path);
-            } else if path.extension().is_some_and(|ending| ending == "log")
+            } else if path.extension().is_some_and(|extension| extension == "log")
                 && let (Ok(name), Ok(text)) = (path.strip_prefix(root), excerpt(&path))
                 && (logs.len() < MAX_LOGS || logs.contains_key(name))
-                // Coordinators have binary files of this ending.
+                // Coordinators keep binary files with this extension.
                 && !text.contains('\0')
             {
                 logs.insert(name.to_owned(), text);
@@ -76,11 +78,11 @@ pub(super) fn collect_logs(root: &Path, logs: &mut Logs) {
 
 fn excerpt(path: &Path) -> io::Result<String> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
-    let left_out = file.metadata()?.len().saturating_sub(2 * LOG_PART_BYTES);
+    let omitted = file.metadata()?.len().saturating_sub(2 * LOG_PART_BYTES);
     (&file).take(LOG_PART_BYTES).read_to_end(&mut bytes)?;
-    if left_out > 0 {
-        bytes.extend(format!("\n[{left_out} bytes left out]\n").bytes());
-        file.seek(SeekFrom::Start(LOG_PART_BYTES + left_out))?;
+    if omitted > 0 {
+        bytes.extend(format!("\n[{omitted} bytes left out]\n").bytes());
+        file.seek(SeekFrom::Start(LOG_PART_BYTES + omitted))?;
     }
     file.take(LOG_PART_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -91,17 +93,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_log_keeps_its_beginning_and_its_end() {
+    fn long_log_keeps_its_head_and_tail() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("node")).unwrap();
         let long = format!("started\n{}failed\n", "step\n".repeat(100_000));
         fs::write(folder.path().join("node/worker.log"), long).unwrap();
         fs::write(folder.path().join("job.toml"), "no log").unwrap();
-        let mut found = Logs::new();
-        collect_logs(folder.path(), &mut found);
-        let text = logs(&found);
+        let mut collected = Logs::new();
+        collect_logs(folder.path(), &mut collected);
+        let text = render_logs(&collected);
         assert!(text.starts_with("\n== node/worker.log\nstarted\n"));
         assert!(text.ends_with("failed\n") && text.contains("[467247 bytes left out]"));
-        assert_eq!(found.len(), 1);
+        assert_eq!(collected.len(), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! The jobs of `convoy doctor --gpus`: commands of this program on synthetic images, in a temporary
-//! folder and under one deadline.
+//! Runs the test jobs of `convoy doctor --gpus` as `convoy` subprocesses. They train on synthetic
+//! images in a temporary folder and share one deadline.
 
 use std::env;
 use std::fs::{self, File};
@@ -18,10 +18,11 @@ use tokio::time::{interval, sleep_until, timeout};
 
 use super::report_file::{Logs, collect_logs};
 
-/// Each further worker loads CUDA's libraries, which must fit into the time limit.
+/// Every worker has to load the CUDA libraries within the time limit.
 const MAX_WORKERS: u32 = 8;
 
-/// The job outlasts the 50 ms in which `convoy chaos` notices its first step and kills a worker.
+/// Long enough to outlast the 50 ms that `convoy chaos` needs to see the first step and kill a
+/// worker.
 const EPOCHS: u32 = 6;
 const STEPS_PER_EPOCH: u32 = 20;
 const SAMPLES_PER_WORKER: u32 = 4;
@@ -31,10 +32,10 @@ const CLASSES: u32 = 4;
 const SEED: u64 = 7;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// From SIGTERM to SIGKILL.
+/// Grace period between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Has NCCL log its transports and what it fails at.
+/// The environment variable that makes NCCL log its transports and errors.
 const NCCL_DEBUG: &str = "NCCL_DEBUG";
 
 pub(super) struct Trial {
@@ -46,14 +47,14 @@ pub(super) struct Trial {
     logs: Logs,
 }
 
-/// A command that wrote its result, whether that is a success or not.
-pub(super) struct Ended {
+/// The JSON result of a command, which may describe a success or a failure.
+pub(super) struct TrialOutput {
     pub(super) result: Value,
-    pub(super) took: Duration,
+    pub(super) elapsed: Duration,
 }
 
 impl Trial {
-    /// Writes the dataset.
+    /// Creates the temporary folder and writes the dataset into it.
     pub(super) fn prepare(
         gpus: u32,
         deadline: Instant,
@@ -70,7 +71,7 @@ impl Trial {
             interrupt: None,
             logs: Logs::new(),
         };
-        let images = STEPS_PER_EPOCH * trial.batch();
+        let images = STEPS_PER_EPOCH * trial.global_batch();
         write_idx_dataset(&data, images, TEST_IMAGES, SIDE_PX, CLASSES, SEED)
             .with_context(|| format!("cannot write a dataset into {}", data.display()))?;
         Ok(trial)
@@ -88,22 +89,26 @@ impl Trial {
         &self.logs
     }
 
-    /// The signal that ended a command, if one did.
+    /// The signal that interrupted a command, if any.
     pub(super) fn interrupt(&self) -> Option<Interrupt> {
         self.interrupt
     }
 
-    /// Its result is the summary of `convoy run`.
-    pub(super) async fn run_one_worker(&mut self) -> anyhow::Result<Ended> {
+    /// Returns the summary of `convoy run`.
+    pub(super) async fn run_one_worker(&mut self) -> anyhow::Result<TrialOutput> {
         self.write("alone.toml", &self.spec(1))?;
-        let words = "run alone.toml --workers 1 --listen 127.0.0.1:0 --work-dir run --summary";
-        self.run("training with 1 worker", words, "run").await
+        let arguments = "run alone.toml --workers 1 --listen 127.0.0.1:0 --work-dir run --summary";
+        self.run("training with 1 worker", arguments, "run").await
     }
 
-    /// Its result is the JSON of `convoy chaos`. The job waits for the killed worker's replacement.
-    pub(super) async fn run_group_with_kill(&mut self, weights: &str) -> anyhow::Result<Ended> {
+    /// Returns the JSON report of `convoy chaos`. The job waits for the killed worker's
+    /// replacement.
+    pub(super) async fn run_group_with_kill(
+        &mut self,
+        weights: &str,
+    ) -> anyhow::Result<TrialOutput> {
         let workers = self.workers();
-        // NCCL lets two workers share a GPU only if it takes them for two hosts.
+        // NCCL lets two workers share a GPU only if they appear to be on different hosts.
         let (nodes, slots) = match self.shares_gpu() {
             true => (workers, 1),
             false => (1, workers),
@@ -119,16 +124,16 @@ checks = {{ weights_sha256 = "{weights}" }}
         self.write("group.toml", &self.spec(workers))?;
         self.write("scenario.toml", &scenario)?;
         let activity = format!("training with {workers} workers, of which one is killed");
-        let words = "chaos scenario.toml --data-dir chaos --json";
-        self.run(&activity, words, "chaos").await
+        let arguments = "chaos scenario.toml --data-dir chaos --json";
+        self.run(&activity, arguments, "chaos").await
     }
 
-    fn batch(&self) -> u32 {
+    fn global_batch(&self) -> u32 {
         SAMPLES_PER_WORKER * self.workers()
     }
 
     fn spec(&self, min_workers: u32) -> String {
-        let (workers, batch) = (self.workers(), self.batch());
+        let (workers, batch) = (self.workers(), self.global_batch());
         format!(
             r#"name = "doctor"
 model = {{ name = "small_cnn", classes = {CLASSES} }}
@@ -154,15 +159,20 @@ std = [0.25]
         fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Runs `convoy WORDS NAME.json` with its output in `NAME.log`.
-    async fn run(&mut self, activity: &str, words: &str, name: &str) -> anyhow::Result<Ended> {
-        let (began, folder) = (Instant::now(), self.folder.path());
+    /// Runs `convoy ARGUMENTS NAME.json`, redirecting its output to `NAME.log`.
+    async fn run(
+        &mut self,
+        activity: &str,
+        arguments: &str,
+        name: &str,
+    ) -> anyhow::Result<TrialOutput> {
+        let (started, folder) = (Instant::now(), self.folder.path());
         let result = folder.join(format!("{name}.json"));
         let log = folder.join(format!("{name}.log"));
         let output =
             File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
         let mut command = Command::new(env::current_exe().context("this program can't be found")?);
-        command.args(words.split(' ')).arg(&result);
+        command.args(arguments.split(' ')).arg(&result);
         command.args(["--gpus", "--plain"]).current_dir(folder);
         command.env(NCCL_DEBUG, env::var_os(NCCL_DEBUG).unwrap_or("INFO".into()));
         command
@@ -172,38 +182,38 @@ std = [0.25]
         // Ctrl-C reaches only this process, which reads the logs before they are removed.
         command.process_group(0).kill_on_drop(true);
         let mut child = command.spawn().context("cannot start convoy")?;
-        let waited = self.wait(&mut child, activity).await;
+        let wait_result = self.wait(&mut child, activity).await;
         collect_logs(self.folder.path(), &mut self.logs);
         if let Some(pid) = child.id() {
-            // If it can't be stopped in order, it is killed when it is dropped.
+            // If the child does not stop gracefully, it is killed on drop.
             let _ = signal_process(pid, Signal::TERM);
             let _ = timeout(STOP_TIMEOUT, child.wait()).await;
         }
-        waited?;
+        wait_result?;
         let Ok(result) = fs::read(result) else {
-            let said = fs::read_to_string(log).unwrap_or_default();
-            let error = said.lines().rfind(|line| line.starts_with("error"));
-            let error = error.or(said.lines().last()).unwrap_or("no output");
+            let log_text = fs::read_to_string(log).unwrap_or_default();
+            let error = log_text.lines().rfind(|line| line.starts_with("error"));
+            let error = error.or(log_text.lines().last()).unwrap_or("no output");
             return Err(anyhow!("convoy {name} failed: {error}"));
         };
-        Ok(Ended {
+        Ok(TrialOutput {
             result: serde_json::from_slice(&result)?,
-            took: began.elapsed(),
+            elapsed: started.elapsed(),
         })
     }
 
     async fn wait(&mut self, child: &mut Child, activity: &str) -> anyhow::Result<()> {
-        let (began, mut progress) = (Instant::now(), interval(PROGRESS_INTERVAL));
+        let (started, mut progress) = (Instant::now(), interval(PROGRESS_INTERVAL));
         loop {
             tokio::select! {
-                ended = child.wait() => return Ok(ended.map(drop)?),
+                status = child.wait() => return Ok(status.map(drop)?),
                 _ = progress.tick() => {
-                    eprint_line(format_args!("{activity}: {} s", began.elapsed().as_secs()));
-                    // `convoy chaos` removes them when it succeeds.
+                    eprint_line(format_args!("{activity}: {} s", started.elapsed().as_secs()));
+                    // Collect the logs now: `convoy chaos` deletes them on success.
                     collect_logs(self.folder.path(), &mut self.logs);
                 }
                 () = sleep_until(self.deadline.into()) => {
-                    let seconds = began.elapsed().as_secs();
+                    let seconds = started.elapsed().as_secs();
                     return Err(anyhow!(
                         "{activity} was stopped after {seconds} s, at the time limit; if CUDA or NCCL start slowly here, raise {}", convoy_process::STARTUP_TIMEOUT.name
                     ));

@@ -1,4 +1,5 @@
-//! The last words of a run: summary file, table, reason, exit code.
+//! Reports the result of `convoy run`: writes the `--summary` file, prints the final table and
+//! chooses the exit code.
 
 use std::env::current_dir;
 use std::path::Path;
@@ -15,71 +16,73 @@ use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
-use super::ending::Ending;
-use super::preflight::Checked;
+use super::preflight::PreparedRun;
+use super::run_result::RunResult;
 
-/// Writes and prints the outcome; an error that came before the job could start is passed on after that.
-pub(crate) fn close(
-    checked: &Checked,
-    ending: anyhow::Result<Ending>,
+/// Writes and prints the result. An error from before the job started is written to the summary
+/// file and returned.
+pub(crate) fn finish(
+    prepared: &PreparedRun,
+    result: anyhow::Result<RunResult>,
     summary_file: Option<&Path>,
-    wall: Duration,
+    elapsed: Duration,
 ) -> anyhow::Result<ExitCode> {
-    let job = checked.job().clone();
-    match ending {
-        Ok(ending) => conclude(job, ending, &checked.setup.folder, summary_file, wall),
+    let job = prepared.job().clone();
+    match result {
+        Ok(result) => report_result(job, result, &prepared.setup.folder, summary_file, elapsed),
         Err(error) => {
-            write_failure(Some(job), &error, summary_file, wall);
+            write_failure(Some(job), &error, summary_file, elapsed);
             Err(error)
         }
     }
 }
 
-/// The same for a task whose output is mixed with that of the one that prints.
-pub(super) fn close_silently(
-    checked: &Checked,
-    ending: &Ending,
+/// Like [`finish`] without printing, for a Slurm task that shares its output with the printing
+/// task.
+pub(super) fn finish_silently(
+    prepared: &PreparedRun,
+    result: &RunResult,
     summary_file: Option<&Path>,
-    wall: Duration,
+    elapsed: Duration,
 ) -> anyhow::Result<ExitCode> {
-    let summary = summary_of(checked.job().clone(), ending, wall);
+    let summary = build_summary(prepared.job().clone(), result, elapsed);
     summary_file.map_or(Ok(()), |file| result_file::write(file, &summary))?;
-    Ok(ExitCode::from(exit_code(ending)))
+    Ok(ExitCode::from(exit_code(result)))
 }
 
-/// Writes and prints how a job ended, to a reader who is in `folder`.
-pub(crate) fn conclude(
+/// Writes and prints a job's result, showing paths relative to `folder`.
+pub(crate) fn report_result(
     job: JobId,
-    ending: Ending,
+    result: RunResult,
     folder: &Path,
     summary_file: Option<&Path>,
-    wall: Duration,
+    elapsed: Duration,
 ) -> anyhow::Result<ExitCode> {
-    let summary = summary_of(job, &ending, wall);
-    let written = summary_file.map_or(Ok(()), |file| result_file::write(file, &summary));
+    let summary = build_summary(job, &result, elapsed);
+    let write_result = summary_file.map_or(Ok(()), |file| result_file::write(file, &summary));
     print_line(table(&summary_rows(&summary, folder)));
     if let Some(warning) = skipped_warning(&summary) {
         eprint_line(format_args!("warning: {warning}"));
     }
-    if ending.outcome == Outcome::Failed {
-        eprint_line(format_args!("error: {}", ending.reason));
+    if result.outcome == Outcome::Failed {
+        eprint_line(format_args!("error: {}", result.reason));
     }
-    written?;
-    Ok(ExitCode::from(exit_code(&ending)))
+    write_result?;
+    Ok(ExitCode::from(exit_code(&result)))
 }
 
-/// The outcome for scripts.
-pub(super) fn summary_of(job: JobId, ending: &Ending, wall: Duration) -> RunSummary {
-    let sentence = ending.reason.lines().next().unwrap_or_default().to_owned();
-    let summary = summary::summarise(Some(job), ending.outcome, sentence, &ending.view, wall);
+/// Builds the machine-readable summary.
+pub(super) fn build_summary(job: JobId, result: &RunResult, elapsed: Duration) -> RunSummary {
+    let message = result.reason.lines().next().unwrap_or_default().to_owned();
+    let summary = summary::summarise(Some(job), result.outcome, message, &result.view, elapsed);
     RunSummary {
-        audit: ending.audit.clone(),
+        audit: result.audit.clone(),
         ..summary
     }
 }
 
-/// Says how a run ended that finished before, for a command that has nothing left to do.
-pub(crate) fn repeat(
+/// Reports the stored summary of a run that had already finished.
+pub(crate) fn already_finished(
     finished: &RunSummary,
     summary_file: Option<&Path>,
 ) -> anyhow::Result<ExitCode> {
@@ -93,29 +96,34 @@ pub(crate) fn repeat(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes the outcome of a run that was refused before it had a job. The error itself is passed on by the caller.
-pub(crate) fn refuse(error: &anyhow::Error, summary_file: Option<&Path>, wall: Duration) {
-    write_failure(None, error, summary_file, wall);
+/// Writes the summary of a run that failed before it had a job. The caller returns the error.
+pub(crate) fn write_startup_failure(
+    error: &anyhow::Error,
+    summary_file: Option<&Path>,
+    elapsed: Duration,
+) {
+    write_failure(None, error, summary_file, elapsed);
 }
 
 fn write_failure(
     job: Option<JobId>,
     error: &anyhow::Error,
     summary_file: Option<&Path>,
-    wall: Duration,
+    elapsed: Duration,
 ) {
     let Some(file) = summary_file else {
         return;
     };
-    let nothing = v1::JobView::default();
-    let sentence = failure::error_line(error);
-    let summary = summary::summarise(job, Outcome::Failed, sentence, &nothing, wall);
+    let empty_view = v1::JobView::default();
+    let message = failure::error_line(error);
+    let summary = summary::summarise(job, Outcome::Failed, message, &empty_view, elapsed);
     if let Err(error) = result_file::write(file, &summary) {
         eprint_line(format_args!("error: {}", failure::error_text(&error)));
     }
 }
 
-/// What a reader must know of a job that may have learnt nothing: it ends well all the same.
+/// Warns of steps skipped for non-finite gradients: such a job succeeds but may have learned
+/// nothing.
 fn skipped_warning(summary: &RunSummary) -> Option<String> {
     let SkippedSteps { count, .. } = summary.skipped_steps;
     (count > 0).then(|| {
@@ -128,11 +136,11 @@ fn skipped_warning(summary: &RunSummary) -> Option<String> {
     })
 }
 
-fn exit_code(ending: &Ending) -> u8 {
-    if ending.outcome == Outcome::Finished {
+fn exit_code(result: &RunResult) -> u8 {
+    if result.outcome == Outcome::Finished {
         return 0;
     }
-    ending
+    result
         .interrupt
         .map_or(failure::EXIT_FAILURE, Interrupt::exit_code)
 }
@@ -141,19 +149,19 @@ fn exit_code(ending: &Ending) -> u8 {
 mod tests {
     use super::*;
 
-    fn ending(outcome: Outcome, interrupt: Option<Interrupt>) -> Ending {
-        Ending {
+    fn run_result(outcome: Outcome, interrupt: Option<Interrupt>) -> RunResult {
+        RunResult {
             view: v1::JobView::default(),
             outcome,
             reason: String::new(),
             audit: None,
             interrupt,
-            is_local: false,
+            is_node_only: false,
         }
     }
 
     #[test]
-    fn steps_that_were_skipped_are_a_warning() {
+    fn skipped_steps_cause_a_warning() {
         let view = v1::JobView {
             progress: Some(v1::Progress {
                 position: Some(v1::Position {
@@ -184,7 +192,7 @@ mod tests {
 
     #[test]
     fn only_a_finished_job_has_exit_code_0() {
-        let code = |outcome, interrupt| exit_code(&ending(outcome, interrupt));
+        let code = |outcome, interrupt| exit_code(&run_result(outcome, interrupt));
         assert_eq!(code(Outcome::Finished, None), 0);
         assert_eq!(
             code(Outcome::Finished, Some(Interrupt::Keyboard)),

@@ -1,4 +1,4 @@
-//! Trials as runs of this machine: each is a `convoy run` of its own.
+//! Runs the trials of `convoy sweep` on this machine, each as a `convoy run` subprocess.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::trial::Trial;
 use crate::arguments::SweepArguments;
-use crate::job_place::{FoundJob, with_run};
+use crate::job_locator::{LocatedJob, with_run};
 use crate::{archive, starting_weights};
 
 /// Checks a variant as `convoy run` would.
@@ -33,10 +33,10 @@ pub(super) fn prepare(
     Trial::new(settings, spec, folder, Some(&workload))
 }
 
-/// Trains it to the end of its round, or until `stop` changes. `common` are the settings of all trials.
+/// Trains the trial until its round ends or `stop` is set.
 pub(super) async fn advance(
     arguments: &SweepArguments,
-    common: &[Setting],
+    shared_settings: &[Setting],
     trial: &mut Trial,
     mut stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
@@ -46,21 +46,22 @@ pub(super) async fn advance(
     if trial.has_finished_round() || *stop.borrow_and_update() {
         return Ok(());
     }
-    if let Some(job) = crate::run::running(&trial.spec.name, &arguments.work_dir)? {
+    if let Some(job) = crate::run::find_running(&trial.spec.name, &arguments.work_dir)? {
         anyhow::bail!(
             "the trial {job} is running already: wait for its end, and run the sweep again"
         );
     }
-    let mut command = tokio::process::Command::from(command(arguments, common, trial)?);
+    let mut command =
+        tokio::process::Command::from(run_command(arguments, shared_settings, trial)?);
     let child = command.spawn().context("cannot start `convoy run`")?;
     let pid = child.id();
-    let mut ended = std::pin::pin!(child.wait_with_output());
+    let mut exit = std::pin::pin!(child.wait_with_output());
     let output = tokio::select! {
-        output = &mut ended => output,
+        output = &mut exit => output,
         _ = stop.changed() => {
-            // It may just have ended.
+            // The child may already have exited.
             let _ = pid.map(|pid| signal_process(pid, Signal::TERM));
-            ended.await
+            exit.await
         }
     }?;
     trial.job = newest_run(arguments, &trial.spec.name).await?;
@@ -75,13 +76,13 @@ pub(super) async fn advance(
     Ok(())
 }
 
-fn command(
+fn run_command(
     arguments: &SweepArguments,
-    common: &[Setting],
+    shared_settings: &[Setting],
     trial: &Trial,
 ) -> anyhow::Result<Command> {
     let mut command = Command::new(std::env::current_exe().context("this program is gone")?);
-    let settings = common.iter().chain(&trial.settings);
+    let settings = shared_settings.iter().chain(&trial.settings);
     command
         .args(["run", "--plain", "--resume-or-start", "--work-dir"])
         .arg(&arguments.work_dir)
@@ -95,7 +96,7 @@ fn command(
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
-        // A second signal would make it kill its workers, so Ctrl-C reaches it only through us.
+        // Only we forward Ctrl-C: a second signal would make the child kill its workers.
         .process_group(0);
     Ok(command)
 }
@@ -112,6 +113,6 @@ async fn newest_run(arguments: &SweepArguments, name: &str) -> anyhow::Result<Op
     let Some(job) = runs.filter(|job| number(job).is_some()).max_by_key(number) else {
         return Ok(None);
     };
-    let view = async |found: &FoundJob| Ok(Some(Job::from(found.view.clone())));
+    let view = async |run: &LocatedJob| Ok(Some(Job::from(run.view.clone())));
     with_run(&arguments.work_dir, &job, view).await
 }

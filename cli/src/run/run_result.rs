@@ -1,27 +1,25 @@
-//! How a run ended.
+//! The result of following a job in `convoy run` or `convoy submit --wait`.
 
 use convoy_cli::Interrupt;
 use convoy_common::summary::Outcome;
 use convoy_proto::v1;
 
-/// How a run ended.
-pub(crate) struct Ending {
-    /// The job as it was seen last.
+pub(crate) struct RunResult {
+    /// The last known state of the job.
     pub(crate) view: v1::JobView,
-    /// How.
     pub(crate) outcome: Outcome,
-    /// The first line is a sentence, the others are the last lines of a log.
+    /// A one-line message, optionally followed by the last lines of a log.
     pub(crate) reason: String,
-    /// What the audit of a finished job came to, in one sentence.
+    /// The one-sentence audit verdict of a finished job.
     pub(crate) audit: Option<String>,
-    /// Who asked for it, if someone did.
+    /// The interrupt that stopped the run, if any.
     pub(crate) interrupt: Option<Interrupt>,
-    /// It ended for this process, and may go on for others.
-    pub(crate) is_local: bool,
+    /// The run ended only for this process; the job may continue on other nodes.
+    pub(crate) is_node_only: bool,
 }
 
-impl Ending {
-    /// Of a node that leaves before it has seen the job.
+impl RunResult {
+    /// The result for a node that was interrupted before it saw the job.
     pub(super) fn before_start(interrupt: Interrupt) -> Self {
         Self {
             view: v1::JobView::default(),
@@ -29,11 +27,11 @@ impl Ending {
             reason: interrupt.reason().to_owned(),
             audit: None,
             interrupt: Some(interrupt),
-            is_local: true,
+            is_node_only: true,
         }
     }
 
-    /// Whether nothing more can come of the job. One that failed after it began to train has a state to go on from.
+    /// Whether the job can't be resumed. A job that failed after training started still can.
     pub(crate) fn is_final(&self) -> bool {
         match self.outcome {
             Outcome::Finished | Outcome::Cancelled => true,
@@ -43,8 +41,8 @@ impl Ending {
     }
 }
 
-/// What `--resume` does for a job that its run left.
-pub(super) fn how_it_goes_on(view: &v1::JobView) -> String {
+/// Describes where `--resume` would continue the job.
+pub(super) fn resume_hint(view: &v1::JobView) -> String {
     match view.checkpoints.last() {
         Some(newest) => format!(
             "the same command with --resume continues after step {}",

@@ -1,34 +1,34 @@
-//! Styles. What a colour says stands there in words as well.
+//! The text styles of `convoy top`. Colour is optional, since everything it conveys is also shown
+//! as text.
 
 use ratatui::style::{Color, Modifier, Style};
 
-/// With colours or without.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ink {
+pub(super) struct Theme {
     is_coloured: bool,
 }
 
-impl Ink {
+impl Theme {
     pub(super) fn new(is_coloured: bool) -> Self {
         Self { is_coloured }
     }
 
-    /// Names of lists and what matters most.
+    /// For the headline and the job's status line.
     pub(super) fn title(self) -> Style {
         Style::new().add_modifier(Modifier::BOLD)
     }
 
-    /// Names of columns.
+    /// For column headers.
     pub(super) fn header(self, has_focus: bool) -> Style {
         match has_focus {
             true => self
-                .in_colour(Color::Cyan)
+                .foreground(Color::Cyan)
                 .add_modifier(Modifier::BOLD | Modifier::UNDERLINED),
-            false => self.quiet().add_modifier(Modifier::UNDERLINED),
+            false => self.dim().add_modifier(Modifier::UNDERLINED),
         }
     }
 
-    /// Where the cursor is.
+    /// For the selected row.
     pub(super) fn cursor(self, has_focus: bool) -> Style {
         match has_focus {
             true => Style::new().add_modifier(Modifier::REVERSED),
@@ -36,23 +36,23 @@ impl Ink {
         }
     }
 
-    pub(super) fn quiet(self) -> Style {
+    pub(super) fn dim(self) -> Style {
         Style::new().add_modifier(Modifier::DIM)
     }
 
-    pub(super) fn good(self) -> Style {
-        self.in_colour(Color::Green)
+    pub(super) fn success(self) -> Style {
+        self.foreground(Color::Green)
     }
 
-    pub(super) fn doubtful(self) -> Style {
-        self.in_colour(Color::Yellow)
+    pub(super) fn warning(self) -> Style {
+        self.foreground(Color::Yellow)
     }
 
-    pub(super) fn bad(self) -> Style {
-        self.in_colour(Color::Red).add_modifier(Modifier::BOLD)
+    pub(super) fn error(self) -> Style {
+        self.foreground(Color::Red).add_modifier(Modifier::BOLD)
     }
 
-    fn in_colour(self, colour: Color) -> Style {
+    fn foreground(self, colour: Color) -> Style {
         match self.is_coloured {
             true => Style::new().fg(colour),
             false => Style::new(),

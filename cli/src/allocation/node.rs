@@ -1,4 +1,5 @@
-//! One node of an allocation: its agent, and perhaps a coordinator.
+//! Runs one node of an allocation (the temporary cluster of a multi-node command): its agent, and
+//! possibly a coordinator. The node with the first coordinator is the *founder*.
 
 mod founder;
 
@@ -14,88 +15,91 @@ use convoy_proto::v1;
 use convoy_telemetry::LogTarget;
 use tokio::time::{sleep, timeout};
 
-use super::launch::Launch;
-use super::rendezvous::Met;
-use super::replicas::Replicas;
+use super::launch::LaunchConfig;
+use super::rendezvous::Admission;
+use super::replicas::ReplicaFolders;
 use super::roster::Roster;
 use crate::run::{AgentCommand, AgentPeers, LocalAgent};
 
-/// For the founder to read an earlier log and start, and for the agents to attach.
+/// Time for the founder to read an earlier log and start, and for the agents to attach.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long coordinators stay for other members to learn of the end.
+/// How long coordinators keep serving so that other nodes learn that the run has ended.
 const LINGER: Duration = Duration::from_secs(15);
-/// For a question that is asked again, or whose answer is only a courtesy.
+/// For queries that are retried or optional.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that is silent for so long is about to count as lost.
-const GONE_MS: u64 = 2_500;
+/// A node that has been silent for longer is about to be declared lost.
+const MAX_SILENCE_MS: u64 = 2_500;
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
-/// Where a member keeps its files. All paths are absolute.
-pub(crate) struct Workplace<'a> {
+/// Where a node keeps its files. All paths are absolute.
+pub(crate) struct NodePaths<'a> {
     pub(crate) work_dir: &'a Path,
     pub(crate) specs_from: &'a Path,
     pub(crate) input_dir: Option<PathBuf>,
     pub(crate) logs: PathBuf,
-    pub(crate) replicas: Replicas,
+    pub(crate) replicas: ReplicaFolders,
 }
 
-/// A node whose processes run.
-pub(crate) struct Member {
-    pub(crate) launch: Launch,
+/// A running node of an allocation.
+pub(crate) struct AllocationNode {
+    pub(crate) launch: LaunchConfig,
     pub(crate) caller: Caller,
     pub(crate) agent: LocalAgent,
-    met: Box<Met>,
+    admission: Box<Admission>,
     coordinator: Option<Coordinator>,
-    replicas: Replicas,
-    /// Of the founder: whether its state is that of an earlier cluster, with the job in it.
-    pub(crate) is_continued: bool,
+    replicas: ReplicaFolders,
+    /// On the founder: whether it restored an earlier cluster's state, which includes the job.
+    pub(crate) is_resumed: bool,
 }
 
-impl Member {
-    /// The founder then calls [`Member::assemble`].
+impl AllocationNode {
+    /// Starts this node's processes. The founder must then call [`AllocationNode::assemble`].
     pub(crate) async fn start(
-        launch: Launch,
-        mut met: Box<Met>,
-        place: Workplace<'_>,
+        launch: LaunchConfig,
+        mut admission: Box<Admission>,
+        paths: NodePaths<'_>,
     ) -> anyhow::Result<Self> {
-        let mut replicas = place.replicas;
-        convoy_files::ensure_folder(&place.logs)?;
-        let (mut coordinator, mut is_continued) = (None, false);
-        if let Some(index) = coordinator_index(&met) {
-            let log = place
+        let mut replica_folders = paths.replicas;
+        convoy_files::ensure_folder(&paths.logs)?;
+        let (mut coordinator, mut is_resumed) = (None, false);
+        if let Some(index) = coordinator_index(&admission) {
+            let log = paths
                 .logs
-                .join(format!("coordinator-{}.log", met.seat.node));
+                .join(format!("coordinator-{}.log", admission.assignment.node));
             convoy_telemetry::init(&LogTarget::File(log), convoy_coordinator::LOG_FILTER)?;
-            let mut settings = settings(&launch, &met.roster, index, &replicas)?;
+            let mut settings =
+                coordinator_settings(&launch, &admission.roster, index, &replica_folders)?;
             if index == 0 {
-                is_continued = founder::prepare(&mut settings, &met.roster, &replicas)?;
+                is_resumed = founder::prepare(&mut settings, &admission.roster, &replica_folders)?;
             }
             coordinator = Some(Coordinator::start(settings).await?);
         }
-        let caller = connect(&launch, &met).await?;
+        let caller = connect(&launch, &admission).await?;
         if coordinator.is_some() {
-            replicas.lock()?;
+            replica_folders.lock()?;
         }
         let jobs = JobsClient::new(caller.clone());
-        if met.is_late {
-            met.seat.node = wait_for_room(&jobs, &launch, &met).await?;
+        if admission.is_late {
+            admission.assignment.node = wait_for_vacancy(&jobs, &launch, &admission).await?;
         }
         let agent = LocalAgent::start(AgentCommand {
             binary: &convoy_process::sibling_binary("convoy-agent")?,
             coordinator: caller.endpoints().current_list(),
             cluster_key: launch.key_file.as_deref(),
-            slots: met.seat.slots,
+            slots: admission.assignment.slots,
             gpus: launch.gpus,
-            work_dir: place.work_dir,
-            specs_from: place.specs_from,
-            input_dir: place.input_dir,
-            log: place.logs.join(format!("agent-{}.log", met.seat.node)),
+            work_dir: paths.work_dir,
+            spec_dir: paths.specs_from,
+            input_dir: paths.input_dir,
+            log: paths
+                .logs
+                .join(format!("agent-{}.log", admission.assignment.node)),
             peers: Some(AgentPeers {
-                node: &met.seat.node,
-                address: met.seat.address,
+                node: &admission.assignment.node,
+                address: admission.assignment.address,
                 is_insecure: launch.is_insecure,
-                gpus: met.gpus.as_deref(),
-                cpus_per_slot: met.seat.cpus_per_slot,
+                gpus: admission.gpus.as_deref(),
+                cpus_per_slot: admission.assignment.cpus_per_slot,
             }),
         })
         .context("cannot start the agent")?;
@@ -103,15 +107,15 @@ impl Member {
             launch,
             caller,
             agent,
-            met,
+            admission,
             coordinator,
-            replicas,
-            is_continued,
+            replicas: replica_folders,
+            is_resumed,
         })
     }
 
     pub(crate) fn roster(&self) -> &Roster {
-        &self.met.roster
+        &self.admission.roster
     }
 
     /// Differs between the launches of a run.
@@ -120,11 +124,11 @@ impl Member {
     }
 
     pub(crate) fn node(&self) -> &NodeId {
-        &self.met.seat.node
+        &self.admission.assignment.node
     }
 
     pub(crate) fn is_founder(&self) -> bool {
-        coordinator_index(&self.met) == Some(0)
+        coordinator_index(&self.admission) == Some(0)
     }
 
     pub(crate) fn has_coordinator(&self) -> bool {
@@ -135,17 +139,17 @@ impl Member {
         JobsClient::new(self.caller.clone())
     }
 
-    /// For the choice of the next founder.
-    pub(crate) fn note_step(&self, step: u64) {
-        if let Some(index) = coordinator_index(&self.met) {
+    /// Saves the job's progress, which determines the founder of the next launch.
+    pub(crate) fn record_step(&self, step: u64) {
+        if let Some(index) = coordinator_index(&self.admission) {
             // A full disk is reported by the coordinator.
             let _ = self
                 .replicas
-                .note_step(self.roster().launch, index as u64 + 1, step);
+                .record_step(self.roster().launch, index as u64 + 1, step);
         }
     }
 
-    /// None if the coordinators don't say at once.
+    /// `None` if the query fails or times out.
     async fn nodes(&self) -> Option<Vec<v1::NodeView>> {
         timeout(QUERY_TIMEOUT, self.jobs().list_nodes())
             .await
@@ -153,9 +157,9 @@ impl Member {
             .ok()
     }
 
-    /// Whether it has a coordinator, and all members with an earlier one are lost.
-    pub(crate) async fn is_first_left(&self) -> bool {
-        let Some(index) = coordinator_index(&self.met) else {
+    /// Whether this node has a coordinator and all those before it in the roster are lost.
+    pub(crate) async fn is_first_surviving_coordinator(&self) -> bool {
+        let Some(index) = coordinator_index(&self.admission) else {
             return false;
         };
         let Some(nodes) = self.nodes().await else {
@@ -164,7 +168,7 @@ impl Member {
         let is_lost = |name: &NodeId| {
             nodes.iter().any(|node| {
                 node.node_id == name.as_str()
-                    && (node.lost.is_some() || node.silent_ms > Some(GONE_MS))
+                    && (node.lost.is_some() || node.silent_ms > Some(MAX_SILENCE_MS))
             })
         };
         self.roster().coordinators[..index]
@@ -184,7 +188,7 @@ impl Member {
             .any(|node| Some(node.node_id.as_str()) == founder && node.lost.is_some()))
     }
 
-    /// Whether no job needs this node any more, after [`Member::try_to_leave`].
+    /// Whether no job needs this node any more, after [`AllocationNode::try_to_leave`].
     pub(crate) async fn is_drained(&self) -> bool {
         let nodes = self.nodes().await.unwrap_or_default();
         nodes
@@ -192,16 +196,16 @@ impl Member {
             .any(|node| node.node_id == self.node().as_str() && node.is_drained)
     }
 
-    /// Drains this node, and returns whether the others can go on without it. Each looks only
-    /// after its own drain is committed, so of several that leave at once, the last sees them all.
+    /// Drains this node and returns whether the others can continue without it. The check follows
+    /// the commit of the drain, so if several nodes leave at once, the last sees all their drains.
     pub(crate) async fn try_to_leave(&self, reason: &str) -> anyhow::Result<bool> {
-        // Slurm signals all tasks.
+        // Slurm signals all tasks at once, so none would remain.
         if self.launch.slurm.is_some() || self.launch.nodes.max == self.launch.nodes.min {
             return Ok(false);
         }
         self.jobs().drain_node(self.node(), Some(reason)).await?;
-        let mut staying = self.jobs().list_nodes().await?;
-        staying.retain(|node| node.lost.is_none() && node.drains.is_none());
+        let mut remaining = self.jobs().list_nodes().await?;
+        remaining.retain(|node| node.lost.is_none() && node.drains.is_none());
         let status = CoordinatorsClient::new(self.caller.clone())
             .status()
             .await?;
@@ -210,17 +214,17 @@ impl Member {
             let member = status.members.iter().find(|member| member.id == *id);
             let progress = member.and_then(|member| member.progress.as_ref());
             let is_active = *id == status.id || progress.is_some_and(|progress| progress.is_active);
-            is_active && staying.iter().any(|node| node.node_id == name.as_str())
+            is_active && remaining.iter().any(|node| node.node_id == name.as_str())
         });
         let has_majority = 2 * votes.count() > self.roster().coordinators.len();
-        Ok(has_majority && staying.len() >= self.launch.nodes.min as usize)
+        Ok(has_majority && remaining.len() >= self.launch.nodes.min as usize)
     }
 
-    /// Ends the coordinator, after the agent was stopped. With `ends_for_all` it first serves the
-    /// other members until they have left, and with `is_final` it removes the logs.
-    pub(crate) async fn stop(mut self, ends_for_all: bool, is_final: bool) {
-        self.met.tasks.abort_all();
-        if self.coordinator.is_some() && ends_for_all {
+    /// Stops the coordinator; call after stopping the agent. With `is_cluster_shutdown`, first
+    /// waits for the other nodes to leave. With `is_final`, also removes the Raft logs.
+    pub(crate) async fn stop(mut self, is_cluster_shutdown: bool, is_final: bool) {
+        self.admission.tasks.abort_all();
+        if self.coordinator.is_some() && is_cluster_shutdown {
             let others_left = async {
                 let is_alive = |node: &v1::NodeView| node.lost.is_none();
                 while self
@@ -233,11 +237,11 @@ impl Member {
             };
             let _ = timeout(LINGER, others_left).await;
         }
-        if ends_for_all {
+        if is_cluster_shutdown {
             self.launch.clean_up();
         }
         match self.coordinator {
-            Some(coordinator) if ends_for_all => coordinator.shutdown_with_cluster().await,
+            Some(coordinator) if is_cluster_shutdown => coordinator.shutdown_with_cluster().await,
             Some(coordinator) => coordinator.shutdown().await,
             None => {}
         }
@@ -247,9 +251,13 @@ impl Member {
     }
 }
 
-/// Members of the start wait for the founder, which until then reads and locks the earlier logs.
-async fn connect(launch: &Launch, met: &Met) -> anyhow::Result<Caller> {
-    let (coordinators, key) = (&met.roster.coordinators, launch.access()?.key().cloned());
+/// Connects to the coordinators. Initial nodes wait for the founder, which locks and reads the
+/// earlier logs until it is up.
+async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result<Caller> {
+    let (coordinators, key) = (
+        &admission.roster.coordinators,
+        launch.access()?.key().cloned(),
+    );
     let endpoints = |count| {
         let addresses = coordinators
             .iter()
@@ -257,8 +265,12 @@ async fn connect(launch: &Launch, met: &Met) -> anyhow::Result<Caller> {
             .map(|(_, address)| (*address).into());
         anyhow::Ok(Endpoints::new(addresses)?.with_key(key.clone()))
     };
-    let awaited = endpoints(if met.is_late { coordinators.len() } else { 1 })?;
-    Caller::connect(&awaited, START_TIMEOUT)
+    let initial_endpoints = endpoints(if admission.is_late {
+        coordinators.len()
+    } else {
+        1
+    })?;
+    Caller::connect(&initial_endpoints, START_TIMEOUT)
         .await
         .with_context(|| {
             let founder = coordinators.first().map(|(node, _)| node.as_str());
@@ -270,20 +282,20 @@ async fn connect(launch: &Launch, met: &Met) -> anyhow::Result<Caller> {
     Ok(Caller::new(endpoints(coordinators.len())?))
 }
 
-fn coordinator_index(met: &Met) -> Option<usize> {
-    let mut coordinators = met.roster.coordinators.iter();
-    coordinators.position(|(node, _)| *node == met.seat.node && !met.is_late)
+fn coordinator_index(admission: &Admission) -> Option<usize> {
+    let mut coordinators = admission.roster.coordinators.iter();
+    coordinators.position(|(node, _)| *node == admission.assignment.node && !admission.is_late)
 }
 
-/// Those of a coordinator that joins the founder.
-fn settings(
-    launch: &Launch,
+/// Settings for a coordinator that joins the founder's cluster.
+fn coordinator_settings(
+    launch: &LaunchConfig,
     roster: &Roster,
     index: usize,
-    replicas: &Replicas,
+    replica_folders: &ReplicaFolders,
 ) -> anyhow::Result<CoordinatorSettings> {
     let id = index as u64 + 1;
-    let mut settings = CoordinatorSettings::embedded(replicas.data_dir(roster.launch, id));
+    let mut settings = CoordinatorSettings::embedded(replica_folders.data_dir(roster.launch, id));
     settings.listen = roster.coordinators[index].1;
     settings.access = launch.access()?;
     settings.first_job = Some(roster.job_number);
@@ -298,25 +310,29 @@ fn settings(
     Ok(settings)
 }
 
-/// Waits until the cluster has fewer nodes than it may have, and returns a name that is free.
-async fn wait_for_room(jobs: &JobsClient, launch: &Launch, met: &Met) -> anyhow::Result<NodeId> {
-    let mut has_said = false;
+/// Waits until the cluster is below its maximum node count, and returns an unused node name.
+async fn wait_for_vacancy(
+    jobs: &JobsClient,
+    launch: &LaunchConfig,
+    admission: &Admission,
+) -> anyhow::Result<NodeId> {
+    let mut has_notified = false;
     loop {
         let Ok(mut nodes) = jobs.list_nodes().await else {
             bail!("the run that this node came for has ended without it");
         };
         nodes.retain(|node| node.lost.is_none());
         if nodes.len() < launch.nodes.max as usize {
-            let mut name = met.seat.node.clone();
+            let mut name = admission.assignment.node.clone();
             if nodes.iter().any(|node| node.node_id == name.as_str()) {
-                // Several nodes of one host may come at once.
-                name = format!("{name}-{}", met.port.local_addr()?.port()).try_into()?;
+                // Several nodes on one host may join at once, so use the port as a unique suffix.
+                name = format!("{name}-{}", admission.port.local_addr()?.port()).try_into()?;
             }
-            // It may have left in order before; a new one is unknown, and refused.
+            // Undo the drain from an earlier graceful exit. For a new node this fails harmlessly.
             let _ = jobs.drain_node(&name, None).await;
             return Ok(name);
         }
-        if !std::mem::replace(&mut has_said, true) {
+        if !std::mem::replace(&mut has_notified, true) {
             eprint_line(format_args!(
                 "the run has all its {} nodes: this one waits until one is lost",
                 nodes.len()

@@ -1,18 +1,17 @@
-//! Whose logs are wanted.
+//! Selects the workers whose logs `convoy logs` prints.
 
 use convoy_cli::formatting::one_line;
 use convoy_proto::v1;
 
-/// Which workers of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Choice {
+pub(super) enum WorkerSelector {
     All,
     Rank(u32),
     Worker(u32),
 }
 
-impl Choice {
-    pub(super) fn of(rank: Option<u32>, worker: Option<u32>) -> Self {
+impl WorkerSelector {
+    pub(super) fn from_flags(rank: Option<u32>, worker: Option<u32>) -> Self {
         match (rank, worker) {
             (Some(rank), _) => Self::Rank(rank),
             (None, Some(worker)) => Self::Worker(worker),
@@ -20,8 +19,8 @@ impl Choice {
         }
     }
 
-    /// The workers that are meant, or why there are none.
-    pub(super) fn among(self, view: &v1::JobView) -> Result<Vec<&v1::WorkerView>, String> {
+    /// Returns the matching workers, or a message that explains why there are none.
+    pub(super) fn select(self, view: &v1::JobView) -> Result<Vec<&v1::WorkerView>, String> {
         let job = &view.job_id;
         if view.workers.is_empty() {
             let reason = one_line(&view.reason);
@@ -30,7 +29,7 @@ impl Choice {
             ));
         }
         let workers = view.workers.iter();
-        let (chosen, name): (Vec<_>, String) = match self {
+        let (selected, name): (Vec<_>, String) = match self {
             Self::All => (workers.collect(), "worker".to_owned()),
             Self::Rank(_) if view.generation == 0 => {
                 return Err(format!(
@@ -46,14 +45,14 @@ impl Choice {
                 format!("worker {id}"),
             ),
         };
-        if chosen.is_empty() {
-            let has = match view.workers.len() {
+        if selected.is_empty() {
+            let available = match view.workers.len() {
                 1 => "worker 0".to_owned(),
                 workers => format!("workers 0 to {}", workers - 1),
             };
-            return Err(format!("job {job} has no {name}: it has {has}"));
+            return Err(format!("job {job} has no {name}: it has {available}"));
         }
-        Ok(chosen)
+        Ok(selected)
     }
 }
 
@@ -75,30 +74,42 @@ mod tests {
         }
     }
 
-    fn chosen(choice: Choice, view: &v1::JobView) -> Result<Vec<u32>, String> {
-        let workers = choice.among(view)?;
+    fn selected_ids(selector: WorkerSelector, view: &v1::JobView) -> Result<Vec<u32>, String> {
+        let workers = selector.select(view)?;
         Ok(workers.iter().map(|worker| worker.worker_id).collect())
     }
 
     #[test]
-    fn workers_are_chosen_by_rank_or_number() {
+    fn workers_are_selected_by_rank_or_id() {
         let view = view(1);
-        assert_eq!(chosen(Choice::of(None, None), &view), Ok(vec![0, 1]));
-        assert_eq!(chosen(Choice::of(Some(0), None), &view), Ok(vec![1]));
-        assert_eq!(chosen(Choice::of(None, Some(0)), &view), Ok(vec![0]));
+        assert_eq!(
+            selected_ids(WorkerSelector::from_flags(None, None), &view),
+            Ok(vec![0, 1])
+        );
+        assert_eq!(
+            selected_ids(WorkerSelector::from_flags(Some(0), None), &view),
+            Ok(vec![1])
+        );
+        assert_eq!(
+            selected_ids(WorkerSelector::from_flags(None, Some(0)), &view),
+            Ok(vec![0])
+        );
     }
 
     #[test]
-    fn what_is_not_there_is_told_with_what_is() {
-        let refused = |choice, view: &v1::JobView| chosen(choice, view).unwrap_err();
-        let none = refused(Choice::Worker(7), &view(1));
-        assert_eq!(none, "job tiny-1 has no worker 7: it has workers 0 to 1");
-        assert!(refused(Choice::Rank(0), &view(0)).contains("name one with --worker"));
+    fn error_explains_why_no_worker_matches() {
+        let select_error = |selector, view: &v1::JobView| selected_ids(selector, view).unwrap_err();
+        let error = select_error(WorkerSelector::Worker(7), &view(1));
+        assert_eq!(error, "job tiny-1 has no worker 7: it has workers 0 to 1");
+        assert!(select_error(WorkerSelector::Rank(0), &view(0)).contains("name one with --worker"));
         let waiting = v1::JobView {
             workers: Vec::new(),
             reason: "waits for 1 more worker slot".to_owned(),
             ..view(0)
         };
-        assert!(refused(Choice::All, &waiting).ends_with("it waits for 1 more worker slot"));
+        assert!(
+            select_error(WorkerSelector::All, &waiting)
+                .ends_with("it waits for 1 more worker slot")
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! A digest by which nodes find out that their copies of the data differ. The job would train on
-//! whichever copy is pinned first.
+//! Computes a digest with which the nodes of a multi-node run detect that their copies of the data
+//! differ. Otherwise the job would train on whichever copy is pinned first.
 
 use std::path::Path;
 
@@ -10,14 +10,14 @@ use convoy_common::task::Task;
 use convoy_data::{DataSource, Delivery};
 use convoy_inputs::{FileList, Store};
 
-use super::preflight::Setup;
+use super::preflight::RunSetup;
 
-/// Of the samples and their labels. With `contents` also of all bytes of local data and starting
-/// weights; the node's agent then need not read the data again.
-pub(super) fn digest(setup: &Setup, contents: bool) -> anyhow::Result<String> {
+/// Hashes the sample index and labels. With `hash_contents`, also hashes the local data files and
+/// starting weights; the agent then reuses the cached data hashes.
+pub(super) fn digest(setup: &RunSetup, hash_contents: bool) -> anyhow::Result<String> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&setup.workload.fingerprint.index_hash);
-    if !contents {
+    if !hash_contents {
         return Ok(hasher.finalize().to_string());
     }
     if let Some(WeightsSource::File(file)) = &setup.spec.model.init
@@ -34,8 +34,8 @@ pub(super) fn digest(setup: &Setup, contents: bool) -> anyhow::Result<String> {
     Ok(hasher.finalize().to_string())
 }
 
-/// Hashes the files of a spec with absolute paths, and caches the hashes for the runs in
-/// `work_dir`. None if any data are downloaded.
+/// Hashes the data files of `spec`, whose paths must be absolute, and caches the hashes for runs in
+/// `work_dir`. Returns `None` if any data are remote.
 pub(crate) fn hash_local_data(
     spec: &JobSpec,
     task: Option<&Task>,
@@ -48,7 +48,7 @@ pub(crate) fn hash_local_data(
     let folder = Store::folder_from_env().unwrap_or_else(|| work_dir.join(INPUTS_FOLDER));
     let (store, bar) = (Store::new(folder, None), TransferBar::start(true));
     let stamps = store.stamps(&data.origin().key());
-    let listed = data.list(task, Delivery::InPlace, &store, &stamps, bar.progress())?;
+    let listing = data.list(task, Delivery::InPlace, &store, &stamps, bar.progress())?;
     stamps.finish();
-    Ok(Some(listed.list))
+    Ok(Some(listing.list))
 }

@@ -13,22 +13,22 @@ use convoy_proto::v1;
 
 use super::Checkpoint;
 use super::download::download;
-use super::place::places;
+use super::sources::source_nodes;
 use crate::arguments::CheckpointChoice;
-use crate::job_place::FoundJob;
+use crate::job_locator::LocatedJob;
 
-/// The newest checkpoint of a job that trains may be deleted for a newer one while it is fetched.
-const TRIES: u32 = 5;
+/// A training job may delete its newest checkpoint during the download, once it has a newer one.
+const MAX_ATTEMPTS: u32 = 5;
 
-/// `check` sees the step before anything large is read.
+/// Reads the chosen checkpoint. `check` gets its step first, and can abort before the download.
 pub(crate) async fn read(
-    job: &FoundJob,
+    job: &LocatedJob,
     choice: CheckpointChoice,
     check: impl Fn(u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<Checkpoint> {
-    let (mut view, mut tries) = (job.view.clone(), 1);
+    let (mut view, mut attempts) = (job.view.clone(), 1);
     loop {
-        let committed = chosen(&view, (choice.step, choice.best))?;
+        let committed = select_checkpoint(&view, (choice.step, choice.best))?;
         let step = committed.step;
         check(step)?;
         let error = match read_committed(job, &view, committed).await {
@@ -38,34 +38,39 @@ pub(crate) async fn read(
             }
             Err(error) => error,
         };
-        (view, tries) = (job.jobs.describe(&job.id).await?, tries + 1);
-        if tries > TRIES || chosen(&view, (choice.step, choice.best))?.step == step {
+        (view, attempts) = (job.jobs.describe(&job.id).await?, attempts + 1);
+        if attempts > MAX_ATTEMPTS
+            || select_checkpoint(&view, (choice.step, choice.best))?.step == step
+        {
             return Err(error);
         }
     }
 }
 
 async fn read_committed(
-    job: &FoundJob,
+    job: &LocatedJob,
     view: &v1::JobView,
     committed: &v1::Manifest,
 ) -> anyhow::Result<Checkpoint> {
-    let (manifest, folder) = (manifest(committed)?, Path::new(&committed.folder));
+    let (manifest, folder) = (
+        manifest_from_proto(committed)?,
+        Path::new(&committed.folder),
+    );
     let stored = if let Some(spec) = job.local_spec().await? {
         // The run's folders may have been moved or copied since.
         let moved = checkpoint_folder(&spec.checkpoints.folder, &job.id, manifest.step);
         StoredCheckpoint::open(if moved.is_dir() { &moved } else { folder }, &manifest)?
     } else {
-        let places = places(view, committed, job.jobs.list_nodes().await?);
-        let slices = download(&job.jobs, &manifest, &places).await?;
+        let sources = source_nodes(view, committed, job.jobs.list_nodes().await?);
+        let slices = download(&job.jobs, &manifest, &sources).await?;
         StoredCheckpoint::from_fetched(folder, &manifest, slices)?
     };
     Ok(Checkpoint { manifest, stored })
 }
 
-/// The manifest of the best checkpoint, without reading that.
-pub(super) fn best(view: &v1::JobView) -> anyhow::Result<Manifest> {
-    let best = manifest(chosen(view, (None, true))?)?;
+/// The manifest of the best checkpoint; reads no slices.
+pub(super) fn best_manifest(view: &v1::JobView) -> anyhow::Result<Manifest> {
+    let best = manifest_from_proto(select_checkpoint(view, (None, true))?)?;
     warn_unless_best(
         view,
         CheckpointChoice {
@@ -93,8 +98,8 @@ fn warn_unless_best(view: &v1::JobView, choice: CheckpointChoice) {
     }
 }
 
-/// The checkpoint after this step, the best one if that is asked for, or the newest.
-fn chosen(
+/// Selects the best checkpoint if `wants_best`, else the one at `step`, else the newest.
+fn select_checkpoint(
     view: &v1::JobView,
     (step, wants_best): (Option<u64>, bool),
 ) -> anyhow::Result<&v1::Manifest> {
@@ -114,43 +119,42 @@ fn chosen(
     let Some(step) = step else {
         return Ok(newest);
     };
-    let found = checkpoints
+    let matching = checkpoints
         .clone()
         .find(|checkpoint| checkpoint.step == step);
-    found.with_context(|| {
-        let kept: Vec<String> = checkpoints.map(|one| grouped(one.step)).collect();
-        let kept = kept.join("; ");
-        format!("job {job} keeps no checkpoint after step {step}, only after {kept}")
+    matching.with_context(|| {
+        let retained: Vec<String> = checkpoints.map(|entry| grouped(entry.step)).collect();
+        let retained = retained.join("; ");
+        format!("job {job} keeps no checkpoint after step {step}, only after {retained}")
     })
 }
 
-/// Another checkpoint must not be taken for one that was lost.
+/// Fails if the requested checkpoint was lost, so that another is not silently used instead.
 fn check_not_lost(view: &v1::JobView, step: Option<u64>, wants_best: bool) -> anyhow::Result<()> {
-    let kept = view.checkpoints.iter().map(|kept| kept.step);
-    let newest = kept
+    let retained = view.checkpoints.iter().map(|retained| retained.step);
+    let newest = retained
         .clone()
         .chain(view.lost_checkpoints.keys().copied())
         .max();
-    let wanted = match wants_best && !view.checkpoints.is_empty() {
+    let requested_step = match wants_best && !view.checkpoints.is_empty() {
         true => view.best_step,
         false => step.or(newest),
     };
-    let Some(lost) = wanted.and_then(|step| view.lost_checkpoints.get(&step)) else {
+    let Some(lost) = requested_step.and_then(|step| view.lost_checkpoints.get(&step)) else {
         return Ok(());
     };
-    let other = kept.max().map_or_else(String::new, |step| {
+    let hint = retained.max().map_or_else(String::new, |step| {
         format!("; --step {step} takes the newest one that is left")
     });
     bail!(
-        "job {}: {}. It is found again if a node of that name returns with its files{other}",
+        "job {}: {}. It is found again if a node of that name returns with its files{hint}",
         view.job_id,
         one_line(lost)
     )
 }
 
-/// What the coordinators committed, as whoever reads checkpoints knows it.
-fn manifest(told: &v1::Manifest) -> anyhow::Result<Manifest> {
-    let attempt = told.attempt.unwrap_or_default();
+fn manifest_from_proto(proto: &v1::Manifest) -> anyhow::Result<Manifest> {
+    let attempt = proto.attempt.unwrap_or_default();
     let slice = |slice: &v1::Slice| -> anyhow::Result<SliceRecord> {
         Ok(SliceRecord {
             rank: Rank(slice.rank),
@@ -159,21 +163,21 @@ fn manifest(told: &v1::Manifest) -> anyhow::Result<Manifest> {
             blake3: Digest::try_from(slice.blake3.as_slice())?,
         })
     };
-    let slices = told.slices.iter().map(slice).collect::<Result<_, _>>();
+    let slices = proto.slices.iter().map(slice).collect::<Result<_, _>>();
     Ok(Manifest {
         format_version: FORMAT_VERSION,
-        job: JobId::try_from(told.job_id.clone())?,
-        step: StepIndex(told.step),
-        epoch: EpochIndex(told.epoch),
-        generation: Generation(told.generation),
+        job: JobId::try_from(proto.job_id.clone())?,
+        step: StepIndex(proto.step),
+        epoch: EpochIndex(proto.epoch),
+        generation: Generation(proto.generation),
         attempt: Attempt {
             term: attempt.term,
             counter: attempt.counter,
         },
         slices: slices?,
-        weights_sha256: Digest::try_from(told.weights_sha256.as_slice())?,
-        is_final: told.r#final,
-        // Where copies lie is no part of what is compared.
+        weights_sha256: Digest::try_from(proto.weights_sha256.as_slice())?,
+        is_final: proto.r#final,
+        // Copy locations play no part in verification.
         holders: Vec::new(),
     })
 }
@@ -193,20 +197,22 @@ mod tests {
             reason: "waits for 2 slots".to_owned(),
             ..Default::default()
         };
-        let told = |view: &v1::JobView, step| match chosen(view, (step, false)) {
-            Ok(found) => found.step.to_string(),
+        let selection = |view: &v1::JobView, step| match select_checkpoint(view, (step, false)) {
+            Ok(matching) => matching.step.to_string(),
             Err(error) => error.to_string(),
         };
-        let none = "job tiny-1 has no checkpoint yet: waits for 2 slots";
-        assert_eq!(told(&view, None), none);
+        let no_checkpoint = "job tiny-1 has no checkpoint yet: waits for 2 slots";
+        assert_eq!(selection(&view, None), no_checkpoint);
         view.checkpoints = vec![checkpoint(10), checkpoint(2_000)];
-        assert_eq!(told(&view, None), "2000");
-        assert_eq!(told(&view, Some(10)), "10");
-        let best = chosen(&view, (None, true)).unwrap_err().to_string();
+        assert_eq!(selection(&view, None), "2000");
+        assert_eq!(selection(&view, Some(10)), "10");
+        let best = select_checkpoint(&view, (None, true))
+            .unwrap_err()
+            .to_string();
         assert!(best.contains("was evaluated yet"), "{best}");
         view.checkpoints[0].best = true;
-        assert_eq!(chosen(&view, (None, true)).unwrap().step, 10);
-        let gone = "job tiny-1 keeps no checkpoint after step 7, only after 10; 2,000";
-        assert_eq!(told(&view, Some(7)), gone);
+        assert_eq!(select_checkpoint(&view, (None, true)).unwrap().step, 10);
+        let not_retained = "job tiny-1 keeps no checkpoint after step 7, only after 10; 2,000";
+        assert_eq!(selection(&view, Some(7)), not_retained);
     }
 }

@@ -1,4 +1,4 @@
-//! Where a command looks for a job: in a cluster, or among the ended runs of this machine.
+//! Finds a job by id, either in a cluster or among the ended local runs of `convoy run`.
 
 use std::path::{Path, PathBuf};
 
@@ -11,73 +11,75 @@ use convoy_output::eprint_line;
 use convoy_proto::v1;
 
 use crate::archive::{self, Archive};
-use crate::arguments::WORK_DIR;
-use crate::commands::explained;
+use crate::arguments::DEFAULT_WORK_DIR;
+use crate::commands::explain_job_error;
 
 #[derive(Clone, Debug, Default, Args)]
-pub(crate) struct JobPlace {
+pub(crate) struct JobLocator {
     /// Look among the runs in this --work-dir of `convoy run`, not in a cluster.
     ///
-    /// Without it, those in .convoy are taken where no cluster answers or has the job.
+    /// By default, the runs in .convoy are used if no cluster is reachable or it lacks the job.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["lists", "cluster-name"])]
     pub(crate) work_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) coordinators: ClusterFlags,
 }
 
-/// A job, and who answers for it.
-pub(crate) struct FoundJob {
+/// A job, with a client of the coordinator that knows it.
+pub(crate) struct LocatedJob {
     pub(crate) id: JobId,
     pub(crate) jobs: JobsClient,
     pub(crate) view: v1::JobView,
-    /// Of a run of this machine.
+    /// Set only for a local run.
     pub(crate) work_dir: Option<PathBuf>,
 }
 
-impl JobPlace {
-    pub(crate) fn cluster(coordinators: &ClusterFlags) -> Self {
+impl JobLocator {
+    pub(crate) fn cluster(cluster_flags: &ClusterFlags) -> Self {
         Self {
             work_dir: None,
-            coordinators: coordinators.clone(),
+            coordinators: cluster_flags.clone(),
         }
     }
 
     /// For a command that trains with this `--work-dir`.
-    pub(crate) fn beside(work_dir: &Path) -> Self {
-        let work_dir = (work_dir != Path::new(WORK_DIR)).then(|| work_dir.to_owned());
+    pub(crate) fn for_work_dir(work_dir: &Path) -> Self {
+        let work_dir = (work_dir != Path::new(DEFAULT_WORK_DIR)).then(|| work_dir.to_owned());
         Self {
             work_dir,
             ..Self::default()
         }
     }
 
-    /// The folder of runs that counts where no cluster does; none if a flag names a cluster.
-    pub(crate) fn runs(&self) -> Option<&Path> {
-        let usual = (!self.coordinators.is_named()).then_some(Path::new(WORK_DIR));
-        self.work_dir.as_deref().or(usual)
+    /// The folder to search for local runs, or `None` if a flag selects a cluster.
+    pub(crate) fn runs_dir(&self) -> Option<&Path> {
+        let default_dir = (!self.coordinators.is_named()).then_some(Path::new(DEFAULT_WORK_DIR));
+        self.work_dir.as_deref().or(default_dir)
     }
 
-    /// Finds the job and runs `ask` with it.
+    /// Finds the job and calls `action` with it.
     pub(crate) async fn with_job<T>(
         &self,
         id: &JobId,
-        ask: impl AsyncFnOnce(&FoundJob) -> anyhow::Result<T>,
+        action: impl AsyncFnOnce(&LocatedJob) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         if let Some(work_dir) = &self.work_dir {
-            return with_run(work_dir, id, ask).await;
+            return with_run(work_dir, id, action).await;
         }
         let jobs = JobsClient::new(self.coordinators.caller()?);
-        let local = self.runs().filter(|work_dir| archive::has(work_dir, id));
+        let local = self
+            .runs_dir()
+            .filter(|work_dir| archive::contains(work_dir, id));
         let is_absent = |error: &ClientError| error.is_not_found() || is_unreachable(error);
         match (jobs.describe(id).await, local) {
             (Ok(view), _) => {
                 if local.is_some() {
                     eprint_line(format_args!(
-                        "note: this is job {id} of the cluster; add --work-dir {WORK_DIR} for the run of this machine"
+                        "note: this is job {id} of the cluster; add --work-dir {DEFAULT_WORK_DIR} for the run of this machine"
                     ));
                 }
                 let (id, work_dir) = (id.clone(), None);
-                ask(&FoundJob {
+                action(&LocatedJob {
                     id,
                     jobs,
                     view,
@@ -85,35 +87,37 @@ impl JobPlace {
                 })
                 .await
             }
-            (Err(error), Some(work_dir)) if is_absent(&error) => with_run(work_dir, id, ask).await,
+            (Err(error), Some(work_dir)) if is_absent(&error) => {
+                with_run(work_dir, id, action).await
+            }
             (Err(error), None) if is_unreachable(&error) && self.has_runs() => {
                 let hint = format!(
-                    "{WORK_DIR} has no run {id} that has ended (`convoy runs` lists them), and no cluster answers"
+                    "{DEFAULT_WORK_DIR} has no run {id} that has ended (`convoy runs` lists them), and no cluster answers"
                 );
                 Err(anyhow::Error::from(error).context(hint))
             }
-            (Err(error), _) => Err(explained(&jobs, id, error).await),
+            (Err(error), _) => Err(explain_job_error(&jobs, id, error).await),
         }
     }
 
-    /// Whether [`JobPlace::runs`] has any.
+    /// Whether [`JobLocator::runs_dir`] contains any ended run.
     pub(crate) fn has_runs(&self) -> bool {
         let listed = self
-            .runs()
+            .runs_dir()
             .and_then(|work_dir| archive::list(work_dir).ok());
         listed.is_some_and(|runs| !runs.is_empty())
     }
 }
 
-impl FoundJob {
-    /// Where the relative paths of its spec start, if it is a run of this machine.
+impl LocatedJob {
+    /// For a local run, the folder against which the spec's relative paths are resolved.
     pub(crate) fn spec_folder(&self) -> anyhow::Result<Option<PathBuf>> {
         let folder = self.work_dir.as_ref();
         let folder = folder.map(|work_dir| archive::spec_folder(work_dir, &self.id));
         Ok(folder.transpose()?)
     }
 
-    /// Its spec with absolute paths, if it is a run of this machine.
+    /// For a local run, the spec with absolute paths.
     pub(crate) async fn local_spec(&self) -> anyhow::Result<Option<JobSpec>> {
         let Some(folder) = self.spec_folder()? else {
             return Ok(None);
@@ -128,15 +132,15 @@ pub(crate) fn is_unreachable(error: &ClientError) -> bool {
     matches!(error, ClientError::Unreachable(_))
 }
 
-/// Runs `ask` with a run in `work_dir`.
+/// Opens the archive of an ended run in `work_dir` and calls `action` with its job.
 pub(crate) async fn with_run<T>(
     work_dir: &Path,
     id: &JobId,
-    ask: impl AsyncFnOnce(&FoundJob) -> anyhow::Result<T>,
+    action: impl AsyncFnOnce(&LocatedJob) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let archive = Archive::open_run(work_dir, id).await?;
-    let asked = async {
-        ask(&FoundJob {
+    let query = async {
+        action(&LocatedJob {
             id: id.clone(),
             jobs: archive.jobs.clone(),
             view: archive.jobs.describe(id).await?,
@@ -144,7 +148,7 @@ pub(crate) async fn with_run<T>(
         })
         .await
     };
-    let answer = asked.await;
+    let result = query.await;
     archive.close().await;
-    answer
+    result
 }

@@ -1,19 +1,18 @@
-//! Results as CSV, for spreadsheets.
+//! CSV output of `convoy predict` and `convoy evaluate`, safe to open in a spreadsheet.
 
 use convoy_output::print_line;
 
-/// Lines of a table.
-pub(in crate::commands) struct Sheet(csv::Writer<Vec<u8>>);
+pub(in crate::commands) struct CsvTable(csv::Writer<Vec<u8>>);
 
-impl Sheet {
+impl CsvTable {
     pub(in crate::commands) fn new<const N: usize>(columns: [&str; N]) -> anyhow::Result<Self> {
         let mut writer = csv::Writer::from_writer(Vec::new());
         writer.write_record(columns)?;
         Ok(Self(writer))
     }
 
-    /// Numbers stay numbers, also negative ones.
-    pub(in crate::commands) fn line<const N: usize>(
+    /// Appends text cells, then numbers. Only text is escaped, so negative numbers stay numeric.
+    pub(in crate::commands) fn add_row<const N: usize>(
         &mut self,
         cells: [String; N],
         numbers: &[Option<f64>],
@@ -23,7 +22,7 @@ impl Sheet {
             .map(|number| number.map_or_else(String::new, |number| number.to_string()));
         Ok(self
             .0
-            .write_record(cells.map(text).into_iter().chain(numbers))?)
+            .write_record(cells.map(escape_formula).into_iter().chain(numbers))?)
     }
 
     pub(in crate::commands) fn print(self) -> anyhow::Result<()> {
@@ -33,8 +32,8 @@ impl Sheet {
     }
 }
 
-/// Spreadsheets would compute what begins so.
-fn text(cell: String) -> String {
+/// Escapes a cell that a spreadsheet would evaluate as a formula.
+fn escape_formula(cell: String) -> String {
     match cell.starts_with(['=', '+', '-', '@', '\t', '\r']) {
         true => format!("'{cell}"),
         false => cell,
@@ -46,11 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_files_and_classes_stay_text() {
-        let mut sheet = Sheet::new(["file_name", "label"]).unwrap();
+    fn formulas_and_quotes_in_names_are_escaped() {
+        let mut table = CsvTable::new(["file_name", "label"]).unwrap();
         let cells = ["=1+1.jpg", "a \"red, round\" one"].map(str::to_owned);
-        sheet.line(cells, &[]).unwrap();
-        let bytes = sheet.0.into_inner().unwrap();
+        table.add_row(cells, &[]).unwrap();
+        let bytes = table.0.into_inner().unwrap();
         let expected = "file_name,label\n'=1+1.jpg,\"a \"\"red, round\"\" one\"\n";
         assert_eq!(String::from_utf8(bytes).unwrap(), expected);
     }
