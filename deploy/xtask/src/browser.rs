@@ -1,4 +1,4 @@
-//! Tests of the dashboard, in the distribution's Chromium.
+//! Sets up and runs the dashboard's browser tests, using the distribution's Chromium.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,19 +9,19 @@ use crate::node;
 use crate::steps::Steps;
 use crate::workspace::Workspace;
 
-/// Where the packages of the tests are named.
+/// Holds the tests and their npm package list.
 const FOLDER: &str = "tests/browser";
 
-/// Installs the packages of the tests.
+/// Installs the npm packages that the tests need.
 pub(crate) fn ensure(workspace: &Workspace, node: &Path, steps: &mut Steps) -> Result<()> {
-    let what = "playwright-core and axe-core, into tests/browser";
-    node::install(workspace, node, FOLDER, what, steps)
+    let description = "playwright-core and axe-core, into tests/browser";
+    node::install(workspace, node, FOLDER, description, steps)
 }
 
-/// The tests against made-up coordinators.
+/// Returns the command that runs the tests against mock coordinators.
 pub(crate) fn test(workspace: &Workspace, node: &Path) -> Command {
     let mut test = Command::new(node);
-    // By itself it leaves a core free, which on two cores means one file after the other.
+    // By default Node leaves one core free, so on two cores it would run the files serially.
     test.args(["--test", "--test-reporter=spec", "--test-concurrency=2"])
         .current_dir(workspace.root.join(FOLDER));
     test

@@ -1,4 +1,4 @@
-//! Packages from conda-forge, for the programs that distributions lack in the required version.
+//! Installs tools from conda-forge when distributions lack the required version.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,12 +6,12 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use convoy_setup::commands;
 
-use crate::steps::Ending;
+use crate::steps::StepOutcome;
 
 /// Installs `packages` into `prefix`, unless it already contains all of `files`.
-pub(crate) fn install(prefix: &Path, packages: &[&str], files: &[&str]) -> Result<Ending> {
+pub(crate) fn install(prefix: &Path, packages: &[&str], files: &[&str]) -> Result<StepOutcome> {
     if files.iter().all(|file| prefix.join(file).exists()) {
-        return Ok(Ending::AlreadyRight("nothing is missing".to_owned()));
+        return Ok(StepOutcome::UpToDate("nothing is missing".to_owned()));
     }
     let mut create = Command::new("micromamba");
     create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);
@@ -23,5 +23,5 @@ pub(crate) fn install(prefix: &Path, packages: &[&str], files: &[&str]) -> Resul
             packages.join(" ")
         )
     })?;
-    Ok(Ending::Done)
+    Ok(StepOutcome::Done)
 }

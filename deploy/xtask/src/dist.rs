@@ -1,4 +1,5 @@
-//! `cargo xtask dist`: the packages. Wheel and .deb hold the same `bin` and `share`; only images hold libtorch.
+//! `cargo xtask dist`: builds the wheel, the .deb and the container images. The wheel and the .deb
+//! have the same `bin` and `share`; only the images include libtorch.
 
 mod deb;
 mod image;
@@ -14,7 +15,7 @@ use convoy_output::eprint_line;
 use convoy_setup::staging::Staging;
 use convoy_setup::{commands, libtorch};
 
-use crate::steps::{Ending, Steps};
+use crate::steps::{StepOutcome, Steps};
 use crate::workspace::{PROGRAMS, Workspace};
 use crate::{python, quickstart, setup};
 
@@ -23,29 +24,29 @@ pub(crate) use image::{Image, Variant};
 const NAME: &str = "convoy-train";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SUMMARY: &str = "Distributed training of convolutional networks that survives lost workers";
-/// Cargo's profile of the programs in packages.
+/// The Cargo profile of packaged binaries.
 const PROFILE: &str = "packaged";
-/// So that an installation takes seconds.
-const MAX_BYTES: u64 = 50_000_000;
+/// Keeps installation down to seconds.
+const MAX_PACKAGE_BYTES: u64 = 50_000_000;
 
-/// Where each shell looks, below `share`.
+/// Each shell's completion file, relative to `share`.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/convoy"),
     ("zsh", "zsh/vendor-completions/_convoy"),
     ("fish", "fish/vendor_completions.d/convoy.fish"),
 ];
 
-/// Which packages, and where.
+/// Selects the packages and their output folder.
 #[derive(clap::Args)]
-pub(crate) struct Wanted {
-    /// Folder for them; target/dist by default.
+pub(crate) struct DistArguments {
+    /// The output folder; target/dist by default.
     #[arg(long, value_name = "FOLDER")]
     out: Option<PathBuf>,
-    /// Leave out the images, and the .deb, which needs dpkg-deb.
+    /// Skip the images and the .deb, which needs dpkg-deb.
     #[arg(long)]
     wheel_only: bool,
-    /// Build with this system's compiler, for systems as new as this one, instead of with
-    /// conda-forge's for glibc 2.28.
+    /// Use this system's compiler instead of conda-forge's for glibc 2.28. The packages then need a
+    /// system as new as this one.
     #[arg(long)]
     system_compiler: bool,
     /// The images to write as OCI archives.
@@ -56,7 +57,8 @@ pub(crate) struct Wanted {
         conflicts_with = "wheel_only"
     )]
     images: Vec<Variant>,
-    /// Build with the libtorch that programs beside this Python would find, if the tree has none yet.
+    /// Use the libtorch that Convoy would find in this Python's environment, if the source tree has
+    /// none yet.
     #[arg(long, value_name = "FILE")]
     for_python: Option<PathBuf>,
 }
@@ -64,57 +66,61 @@ pub(crate) struct Wanted {
 /// Builds the programs and packs them.
 pub(crate) fn run(
     workspace: &Workspace,
-    named: Option<&Path>,
-    wanted: &Wanted,
+    libtorch_dir: Option<&Path>,
+    arguments: &DistArguments,
     steps: &mut Steps,
 ) -> Result<()> {
-    let python = wanted
+    let python = arguments
         .for_python
         .as_deref()
         .filter(|_| !workspace.libtorch_link().exists());
-    let found = python
+    let detected = python
         .and_then(libtorch::default_for)
-        .map(|found| found.folder);
-    setup::build_only(workspace, named.or(found.as_deref()), steps)?;
+        .map(|detected| detected.folder);
+    setup::install_build_dependencies(workspace, libtorch_dir.or(detected.as_deref()), steps)?;
     let tool = python::WHEEL.ensure(workspace, steps)?;
-    build_programs(workspace, wanted, steps)?;
-    let out = wanted
+    build_programs(workspace, arguments, steps)?;
+    let out = arguments
         .out
         .clone()
         .unwrap_or_else(|| workspace.target.join("dist"));
-    steps.run("packages", &workspace.shown(&out), || {
-        // Files of packages are for all users.
+    steps.run("packages", &workspace.display_path(&out), || {
+        // Packaged files must be readable by all users.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let staging = Staging::new(&out.join(NAME))?;
         let packed = staging.subfolder("packed")?;
         wheel::pack(workspace, &staging.subfolder("wheel")?, &tool, &packed)?;
-        if !wanted.wheel_only {
+        if !arguments.wheel_only {
             deb::pack(workspace, &staging.subfolder("deb")?, &packed)?;
         }
         for file in fs::read_dir(&packed)? {
             let file = file?;
-            let (bytes, place) = (file.metadata()?.len(), out.join(file.file_name()));
+            let (bytes, destination) = (file.metadata()?.len(), out.join(file.file_name()));
             ensure!(
-                bytes <= MAX_BYTES,
-                "{} has {bytes} bytes, more than the {MAX_BYTES} that it may have",
-                place.display()
+                bytes <= MAX_PACKAGE_BYTES,
+                "{} has {bytes} bytes, more than the {MAX_PACKAGE_BYTES} that it may have",
+                destination.display()
             );
-            fs::rename(file.path(), &place)?;
+            fs::rename(file.path(), &destination)?;
             eprint_line(format_args!(
                 "    {}: {:.1} MB",
-                workspace.shown(&place),
+                workspace.display_path(&destination),
                 bytes as f64 / 1e6
             ));
         }
-        Ok(Ending::Done)
+        Ok(StepOutcome::Done)
     })?;
-    let mut images = wanted.images.iter().filter(|_| !wanted.wheel_only);
+    let mut images = arguments.images.iter().filter(|_| !arguments.wheel_only);
     images.try_for_each(|variant| pack_image(workspace, *variant, &out, steps))
 }
 
-fn build_programs(workspace: &Workspace, wanted: &Wanted, steps: &mut Steps) -> Result<()> {
-    let mut build = build(workspace);
-    if !wanted.system_compiler {
+fn build_programs(
+    workspace: &Workspace,
+    arguments: &DistArguments,
+    steps: &mut Steps,
+) -> Result<()> {
+    let mut build = build_command(workspace);
+    if !arguments.system_compiler {
         steps.run(
             "toolchain",
             "GCC for manylinux, into .tools; 650 MB",
@@ -126,7 +132,7 @@ fn build_programs(workspace: &Workspace, wanted: &Wanted, steps: &mut Steps) -> 
     }
     steps.run("build", "the programs, fully optimised", || {
         commands::run(&mut build, "the build")?;
-        if !wanted.system_compiler {
+        if !arguments.system_compiler {
             for program in PROGRAMS {
                 manylinux::check(&workspace.target.join(PROFILE).join(program))?;
             }
@@ -134,7 +140,7 @@ fn build_programs(workspace: &Workspace, wanted: &Wanted, steps: &mut Steps) -> 
             worker.env("LD_LIBRARY_PATH", workspace.libtorch_link().join("lib"));
             commands::capture(worker.arg("--version"), "starting the worker")?;
         }
-        Ok(Ending::Done)
+        Ok(StepOutcome::Done)
     })
 }
 
@@ -158,24 +164,25 @@ fn pack_image(
         let megabytes = fs::metadata(&archive)?.len() / 1_000_000;
         eprint_line(format_args!(
             "    {}: {megabytes} MB",
-            workspace.shown(&archive)
+            workspace.display_path(&archive)
         ));
-        Ok(Ending::Done)
+        Ok(StepOutcome::Done)
     })
 }
 
-fn build(workspace: &Workspace) -> Command {
-    let mut build = quickstart::build(workspace, PROFILE);
+fn build_command(workspace: &Workspace) -> Command {
+    let mut build = quickstart::build_command(workspace, PROFILE);
     build.env("CONVOY_DIST", "1");
     build
 }
 
-/// The licence of libjpeg asks for this sentence beside programs that contain it.
+/// libjpeg's licence requires this notice with binaries that contain it.
 const JPEG_CREDIT: &str =
     "\nThis software is based in part on the work of the Independent JPEG Group.\n";
 
-/// Puts programs, completions, examples and licences in place. Returns the minor version of the oldest glibc 2 that runs them.
-fn fill(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
+/// Installs binaries, completions, examples and licences. Returns the minimum glibc 2.x minor
+/// version that the binaries need.
+fn install_files(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
     fs::create_dir_all(bin)?;
     for program in PROGRAMS {
         strip(
@@ -192,7 +199,7 @@ fn fill(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
             )?,
         )?;
     }
-    copy_sources(
+    copy_examples(
         &workspace.root.join("deploy/examples"),
         &share.join("convoy/examples"),
     )?;
@@ -203,7 +210,7 @@ fn fill(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
     manylinux::oldest_glibc(&PROGRAMS.map(|program| bin.join(program)))
 }
 
-/// Copies a program without its symbols, which are half of it.
+/// Copies a binary without its symbols, which halves its size.
 pub(crate) fn strip(from: &Path, to: &Path) -> Result<()> {
     commands::capture(
         Command::new("strip").arg("-o").arg(to).arg(from),
@@ -212,16 +219,16 @@ pub(crate) fn strip(from: &Path, to: &Path) -> Result<()> {
     .map(drop)
 }
 
-/// Without keys, data and checkpoints that somebody made among the examples.
-fn copy_sources(from: &Path, to: &Path) -> Result<()> {
+/// Copies only source files, skipping any keys, data and checkpoints created in that folder.
+fn copy_examples(from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
         let (from, to, name) = (from.join(&name), to.join(&name), name.to_string_lossy());
         if from.is_dir() && !name.starts_with('.') {
-            copy_sources(&from, &to)?;
+            copy_examples(&from, &to)?;
         } else if [".toml", ".py", ".md"]
             .iter()
-            .any(|ending| name.ends_with(ending))
+            .any(|extension| name.ends_with(extension))
         {
             write(&to, &fs::read_to_string(from)?)?;
         }
@@ -234,25 +241,25 @@ fn read(workspace: &Workspace, file: &str) -> Result<String> {
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {
-    let written = fs::create_dir_all(path.with_file_name("")).and_then(|()| fs::write(path, text));
-    written.with_context(|| format!("cannot write {}", path.display()))
+    let result = fs::create_dir_all(path.with_file_name("")).and_then(|()| fs::write(path, text));
+    result.with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// By cargo's own plan of the build, which compiles nothing.
+    /// Uses cargo's unit graph, so nothing is compiled.
     #[test]
     fn every_crate_in_the_packages_is_fully_optimised() {
-        let mut plan = build(&Workspace::locate().unwrap());
+        let mut plan = build_command(&Workspace::locate().unwrap());
         plan.args(["-Zunstable-options", "--unit-graph"])
             .env("RUSTC_BOOTSTRAP", "1");
         let plan = commands::capture(&mut plan, "the plan of the build").unwrap();
         let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
-        let mut open: Vec<_> = plan["roots"].as_array().unwrap().iter().collect();
+        let mut pending: Vec<_> = plan["roots"].as_array().unwrap().iter().collect();
         let mut seen = std::collections::BTreeSet::new();
-        while let Some(index) = open.pop() {
+        while let Some(index) = pending.pop() {
             let index = index.as_u64().unwrap();
             let unit = &plan["units"][usize::try_from(index).unwrap()];
             // Macros and build scripts are not shipped, but the C that the scripts compile is.
@@ -265,7 +272,7 @@ mod tests {
             assert_eq!(unit["profile"]["opt_level"], "3", "{}", unit["pkg_id"]);
             assert_eq!(unit["profile"]["debug_assertions"], false);
             let dependencies = unit["dependencies"].as_array().unwrap();
-            open.extend(dependencies.iter().map(|dependency| &dependency["index"]));
+            pending.extend(dependencies.iter().map(|dependency| &dependency["index"]));
         }
         assert!(seen.len() > 100, "{} units", seen.len());
     }
@@ -296,7 +303,7 @@ mod tests {
         for name in ["a/job.toml", "a/cluster.key"] {
             write(&from.path().join(name), "").unwrap();
         }
-        copy_sources(from.path(), to.path()).unwrap();
+        copy_examples(from.path(), to.path()).unwrap();
         assert!(to.path().join("a/job.toml").exists() && !to.path().join("a/cluster.key").exists());
     }
 }

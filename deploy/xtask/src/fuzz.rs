@@ -1,4 +1,5 @@
-//! `cargo xtask fuzz`: everything that parses bytes from outside under libFuzzer, one target on each core (`tests/fuzz`).
+//! `cargo xtask fuzz`: runs the parsers of untrusted input (`tests/fuzz`) under libFuzzer, one
+//! target per core.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,33 +11,35 @@ use anyhow::{Context, Result, bail};
 use convoy_output::eprint_line;
 use convoy_setup::commands;
 
-use crate::steps::{Ending, Steps};
+use crate::steps::{StepOutcome, Steps};
 use crate::workspace::Workspace;
 
 const PACKAGE: &str = "fuzz-targets";
 
-/// Counters of branches that were taken, and of what was compared with what: what `cargo fuzz` asks of the compiler, as far as
-/// stable Rust has it. Its sanitizers would look for errors of `unsafe` code, of which the targets' crates have next to none.
-const COVERAGE: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
+/// Instruments branches and comparisons: the flags of `cargo fuzz` that stable Rust supports.
+/// Sanitizers are left out; they find bugs in `unsafe` code, and the fuzzed crates have almost
+/// none.
+const COVERAGE_FLAGS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
      -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
      -Cllvm-args=-sanitizer-coverage-trace-compares";
 
-/// Said even though there is no other: only then are build scripts and macros compiled without the counters.
-const PLATFORM: &str = "x86_64-unknown-linux-gnu";
+/// Passed as `--target` although it is the only platform, so that cargo does not instrument build
+/// scripts and macros.
+const TARGET_TRIPLE: &str = "x86_64-unknown-linux-gnu";
 
-/// What parses so much more quickly than this is no hang on any machine.
+/// An input that takes this long counts as a hang. Normal parsing is far faster on any machine.
 const HANG_SECONDS: u32 = 20;
 
-/// Parsers have limits of megabytes; what they do with inputs shows in the first kilobytes.
-const MOST_INPUT_BYTES: u32 = 16 << 10;
+/// The parsers accept megabytes, but a few kilobytes are enough to exercise them.
+const MAX_INPUT_BYTES: u32 = 16 << 10;
 
-/// Far above what all targets keep; what one input may take is the targets' own rule.
-const MOST_MEMORY_MB: u32 = 4 << 10;
+/// Far above what any target retains. The targets enforce their own limit per input.
+const MAX_MEMORY_MB: u32 = 4 << 10;
 
-/// Which targets, and how long each.
+/// Which targets to fuzz, and for how long.
 #[derive(clap::Args)]
-pub(crate) struct Wanted {
-    /// Names of targets, as `tests/fuzz/src/lib.rs` has them; all if none is named.
+pub(crate) struct FuzzOptions {
+    /// Targets to fuzz, as named in `tests/fuzz/src/lib.rs`. Default: all.
     #[arg(value_name = "TARGET")]
     targets: Vec<String>,
     /// Seconds for each target.
@@ -44,9 +47,9 @@ pub(crate) struct Wanted {
     seconds: u32,
 }
 
-impl Wanted {
-    /// What `cargo xtask test --long` does.
-    pub(crate) fn everything() -> Self {
+impl FuzzOptions {
+    /// The options used by `cargo xtask test --long`.
+    pub(crate) fn all_targets() -> Self {
         Self {
             targets: Vec::new(),
             seconds: 60,
@@ -54,40 +57,40 @@ impl Wanted {
     }
 }
 
-/// Builds the fuzzer and lets it look for inputs that break a promise; the first ends it. What it learnt is kept for the next time.
-pub(crate) fn run(workspace: &Workspace, wanted: &Wanted, steps: &mut Steps) -> Result<()> {
+/// Builds the fuzzer and runs it, stopping at the first failure. The corpus is kept for later runs.
+pub(crate) fn run(workspace: &Workspace, options: &FuzzOptions, steps: &mut Steps) -> Result<()> {
     steps.run("fuzzer", "the targets with libFuzzer", || {
-        commands::run(&mut build(workspace), "building the fuzzer")?;
-        Ok(Ending::Done)
+        commands::run(&mut build_command(workspace), "building the fuzzer")?;
+        Ok(StepOutcome::Done)
     })?;
-    let known = names(workspace)?;
-    let unknown = |name: &&String| !known.contains(name);
-    if let Some(name) = wanted.targets.iter().find(unknown) {
+    let all_targets = list_targets(workspace)?;
+    let is_unknown = |name: &&String| !all_targets.contains(name);
+    if let Some(name) = options.targets.iter().find(is_unknown) {
         bail!(
             "there is no target {name:?}; there are {}",
-            known.join(", ")
+            all_targets.join(", ")
         );
     }
-    let targets = if wanted.targets.is_empty() {
-        &known
+    let targets = if options.targets.is_empty() {
+        &all_targets
     } else {
-        &wanted.targets
+        &options.targets
     };
-    let (count, seconds) = (targets.len(), wanted.seconds);
-    let what = format!("{count} targets for {seconds} s each");
-    steps.run("fuzzing", &what, || {
-        fuzz_all(workspace, targets, seconds).map(|()| Ending::Done)
+    let (count, seconds) = (targets.len(), options.seconds);
+    let description = format!("{count} targets for {seconds} s each");
+    steps.run("fuzzing", &description, || {
+        fuzz_all(workspace, targets, seconds).map(|()| StepOutcome::Done)
     })
 }
 
 fn fuzz_all(workspace: &Workspace, targets: &[String], seconds: u32) -> Result<()> {
-    let rest = Mutex::new(targets.iter());
-    let next = || rest.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let queue = Mutex::new(targets.iter());
+    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
     let work = || {
         while let Some(target) = next() {
             eprint_line(format_args!("    {target}"));
             if let Err(error) = fuzz(workspace, target, seconds) {
-                // The others begin no more.
+                // Drain the queue, so that the other threads start no more targets.
                 while next().is_some() {}
                 return Err(error);
             }
@@ -97,54 +100,68 @@ fn fuzz_all(workspace: &Workspace, targets: &[String], seconds: u32) -> Result<(
     let cores = thread::available_parallelism()?.get();
     thread::scope(|scope| {
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        let mut ends = workers.into_iter().map(|worker| {
-            let end = worker.join();
-            end.unwrap_or_else(|_| bail!("a thread that fuzzes panicked"))
+        let mut results = workers.into_iter().map(|worker| {
+            let result = worker.join();
+            result.unwrap_or_else(|_| bail!("a thread that fuzzes panicked"))
         });
-        ends.try_for_each(|end| end)
+        results.try_for_each(|result| result)
     })
 }
 
-fn build(workspace: &Workspace) -> Command {
+fn build_command(workspace: &Workspace) -> Command {
     let mut build = workspace.cargo(&["build", "--locked", "--profile", "ci"]);
     build
         .args(["--package", PACKAGE, "--features", "libfuzzer"])
-        .args(["--bin", "libfuzzer", "--target", PLATFORM, "--target-dir"])
-        .arg(folder(workspace))
-        .env("RUSTFLAGS", COVERAGE);
+        .args([
+            "--bin",
+            "libfuzzer",
+            "--target",
+            TARGET_TRIPLE,
+            "--target-dir",
+        ])
+        .arg(fuzz_folder(workspace))
+        .env("RUSTFLAGS", COVERAGE_FLAGS);
     build
 }
 
-/// What the fuzzer is built from, learns and finds.
-fn folder(workspace: &Workspace) -> PathBuf {
+/// Holds the fuzzer's build output, corpus and findings.
+fn fuzz_folder(workspace: &Workspace) -> PathBuf {
     workspace.target.join("fuzz")
 }
 
-fn fuzzer(workspace: &Workspace) -> Command {
-    Command::new(folder(workspace).join(PLATFORM).join("ci/libfuzzer"))
+fn fuzzer_command(workspace: &Workspace) -> Command {
+    Command::new(
+        fuzz_folder(workspace)
+            .join(TARGET_TRIPLE)
+            .join("ci/libfuzzer"),
+    )
 }
 
-fn names(workspace: &Workspace) -> Result<Vec<String>> {
-    // Without a target it prints them; libFuzzer's help, to stderr, keeps it from looking for more.
-    let list = commands::capture(fuzzer(workspace).arg("-help=1"), "listing the targets")?;
+fn list_targets(workspace: &Workspace) -> Result<Vec<String>> {
+    // Without a target, the binary prints all target names. `-help=1` makes libFuzzer print its
+    // help to stderr instead of fuzzing.
+    let list = commands::capture(
+        fuzzer_command(workspace).arg("-help=1"),
+        "listing the targets",
+    )?;
     Ok(list.lines().map(str::to_owned).collect())
 }
 
 fn fuzz(workspace: &Workspace, target: &str, seconds: u32) -> Result<()> {
-    let corpus = folder(workspace).join("corpus").join(target);
-    let findings = folder(workspace).join("findings").join(target);
+    let corpus = fuzz_folder(workspace).join("corpus").join(target);
+    let findings = fuzz_folder(workspace).join("findings").join(target);
     for folder in [&corpus, &findings] {
         fs::create_dir_all(folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
     }
-    let mut fuzzer = fuzzer(workspace);
+    let mut fuzzer = fuzzer_command(workspace);
     fuzzer
         .arg(&corpus)
         .arg(format!("-artifact_prefix={}/", findings.display()))
         .arg(format!("-max_total_time={seconds}"))
         .arg(format!("-timeout={HANG_SECONDS}"))
-        .arg(format!("-max_len={MOST_INPUT_BYTES}"))
-        .arg(format!("-rss_limit_mb={MOST_MEMORY_MB}"))
+        .arg(format!("-max_len={MAX_INPUT_BYTES}"))
+        .arg(format!("-rss_limit_mb={MAX_MEMORY_MB}"))
         .arg("-verbosity=0")
         .env("CONVOY_FUZZ_TARGET", target)
         .env("CONVOY_FUZZ_SEEDS", &corpus);
@@ -164,8 +181,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn build_scripts_and_macros_get_no_counters() {
-        let line = commands::command_line(&build(&Workspace::at("/tree".into())));
+    fn build_scripts_and_macros_are_not_instrumented() {
+        let line = commands::command_line(&build_command(&Workspace::at("/tree".into())));
         assert!(line.contains("--target x86_64-unknown-linux-gnu"), "{line}");
         assert!(line.contains("--target-dir /tree/target/fuzz"), "{line}");
     }

@@ -1,5 +1,5 @@
-//! The steps of `--long` on a real Slurm and a real Kubernetes, which the scripts in
-//! `tests/launchers` start in namespaces of their own.
+//! The steps of `cargo xtask test --long` that test against real Slurm and Kubernetes clusters. The
+//! scripts in `tests/launchers` start these in separate Linux namespaces.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,10 +8,11 @@ use anyhow::{Result, ensure};
 use convoy_setup::commands;
 
 use crate::dist::{Image, Variant};
-use crate::steps::{Ending, Steps};
+use crate::steps::{StepOutcome, Steps};
 use crate::workspace::Workspace;
 use crate::{conda, python, system_packages};
 
+/// Debian packages, each with a file whose presence shows that it is installed.
 const SLURM_PACKAGES: [(&str, &str); 2] = [
     ("slurm-wlm", "/usr/sbin/slurmctld"),
     ("munge", "/usr/sbin/munged"),
@@ -26,7 +27,7 @@ const KUBERNETES_PACKAGES: [(&str, &str); 6] = [
     ("openssl", "/usr/bin/openssl"),
 ];
 
-/// From conda-forge; Debian has none of these in a version that fits the others.
+/// Installed from conda-forge, because Debian has no mutually compatible versions of these.
 const KUBERNETES_TOOLS: [&str; 5] = [
     "kubernetes-server=1.34",
     "kubernetes-client=1.34",
@@ -35,26 +36,30 @@ const KUBERNETES_TOOLS: [&str; 5] = [
     "coredns",
 ];
 
-/// `torchvision` is the folder of PyTorch, for torchrun.
-pub(crate) fn slurm(workspace: &Workspace, torchvision: &Path, steps: &mut Steps) -> Result<()> {
+/// `torchvision` is the folder in which PyTorch is installed; the tests need its torchrun.
+pub(crate) fn test_slurm(
+    workspace: &Workspace,
+    torchvision: &Path,
+    steps: &mut Steps,
+) -> Result<()> {
     steps.run("packages of Slurm", "its daemons and munge", || {
-        system_packages::establish_files(&SLURM_PACKAGES)
+        system_packages::ensure_by_files(&SLURM_PACKAGES)
     })?;
-    let mut test = script(workspace, "slurm")?;
-    python::offer_torchvision(&mut test, torchvision);
+    let mut test = test_script_command(workspace, "slurm")?;
+    python::enable_torchvision(&mut test, torchvision);
     steps.run("Slurm", "lost nodes and requeues on three nodes", || {
-        commands::run(&mut test, "the tests on Slurm").map(|()| Ending::Done)
+        commands::run(&mut test, "the tests on Slurm").map(|()| StepOutcome::Done)
     })
 }
 
-pub(crate) fn kubernetes(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    let mut test = script(workspace, "kubernetes")?;
+pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+    let mut test = test_script_command(workspace, "kubernetes")?;
     let tools = workspace.tools().join("kubernetes");
     steps.run(
         "packages of Kubernetes",
         "containerd, the control plane and Helm: 1 GB",
         || {
-            system_packages::establish_files(&KUBERNETES_PACKAGES)?;
+            system_packages::ensure_by_files(&KUBERNETES_PACKAGES)?;
             let files = ["bin/kubelet", "bin/helm", "bin/etcd", "bin/coredns"];
             conda::install(&tools, &KUBERNETES_TOOLS, &files)
         },
@@ -65,21 +70,21 @@ pub(crate) fn kubernetes(workspace: &Workspace, steps: &mut Steps) -> Result<()>
         || {
             let image = Image {
                 variant: Variant::Cpu,
-                programs: &programs(workspace),
+                programs: &bin_folder(workspace),
                 torch: &workspace.libtorch_link(),
             };
             test.env("CONVOY_IMAGE", image.pack(image.programs)?);
             test.env("CONVOY_KUBERNETES_TOOLS", tools.join("bin"));
-            commands::run(&mut test, "the tests on Kubernetes").map(|()| Ending::Done)
+            commands::run(&mut test, "the tests on Kubernetes").map(|()| StepOutcome::Done)
         },
     )
 }
 
-fn programs(workspace: &Workspace) -> PathBuf {
+fn bin_folder(workspace: &Workspace) -> PathBuf {
     workspace.target.join("ci")
 }
 
-fn script(workspace: &Workspace, name: &str) -> Result<Command> {
+fn test_script_command(workspace: &Workspace, name: &str) -> Result<Command> {
     ensure!(
         rustix::process::geteuid().is_root(),
         "the step {name} needs root, for its namespaces and daemons"
@@ -92,7 +97,7 @@ fn script(workspace: &Workspace, name: &str) -> Result<Command> {
             "--verbose",
         ])
         .current_dir(&workspace.root)
-        .env("CONVOY_BIN_DIR", programs(workspace))
+        .env("CONVOY_BIN_DIR", bin_folder(workspace))
         .env("CONVOY_LIBTORCH", workspace.libtorch_link());
     Ok(script)
 }

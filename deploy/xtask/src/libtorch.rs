@@ -1,8 +1,9 @@
-//! Which libtorch builds link: the pinned slim set, or a torch 2.11.0 that the user names.
+//! Selects the libtorch that builds link against: the pinned slim distribution, or a torch 2.11.0
+//! supplied by the user.
 //!
-//! `.libtorch/torch` is always a link to the chosen one, so that the path every build sees never changes:
-//! another string in LIBTORCH would rebuild torch-sys for minutes. Libraries find each other by `$ORIGIN`, which
-//! the kernel resolves behind the link.
+//! `.libtorch/torch` is a symlink to the selected one, so builds always see the same path: changing
+//! LIBTORCH would rebuild torch-sys, which takes minutes. The libraries find each other through
+//! `$ORIGIN`, which resolves to the symlink's target.
 
 use std::env;
 use std::fs;
@@ -13,13 +14,13 @@ use convoy_setup::installed;
 use convoy_setup::libtorch::{VERSION, external, wheels};
 use convoy_setup::staging;
 
-use crate::steps::Ending;
+use crate::steps::StepOutcome;
 use crate::workspace::Workspace;
 
-/// The libtorch that the user asks for, by flag or by LIBTORCH.
+/// The libtorch that the user selected with `--libtorch` or LIBTORCH, if any.
 ///
-/// Cargo itself sets LIBTORCH to the default link when it starts this program: that value names nothing.
-pub(crate) fn named(flag: Option<&Path>, workspace: &Workspace) -> Option<PathBuf> {
+/// Cargo sets LIBTORCH to the default symlink when it runs this program, so that value is ignored.
+pub(crate) fn custom_path(flag: Option<&Path>, workspace: &Workspace) -> Option<PathBuf> {
     choose(
         flag,
         env::var_os("LIBTORCH").map(PathBuf::from),
@@ -28,27 +29,28 @@ pub(crate) fn named(flag: Option<&Path>, workspace: &Workspace) -> Option<PathBu
 }
 
 fn choose(flag: Option<&Path>, variable: Option<PathBuf>, default: &Path) -> Option<PathBuf> {
-    let meant = |path: &PathBuf| !path.as_os_str().is_empty() && path != default;
-    flag.map(Path::to_owned).or_else(|| variable.filter(meant))
+    let is_custom = |path: &PathBuf| !path.as_os_str().is_empty() && path != default;
+    flag.map(Path::to_owned)
+        .or_else(|| variable.filter(is_custom))
 }
 
-/// What set-up will do about libtorch.
-pub(crate) enum Plan {
+/// How set-up will obtain libtorch.
+pub(crate) enum LibtorchPlan {
     /// Link this folder, whose version was checked.
     Use {
-        /// The folder with `lib` and `include`, absolute.
+        /// The absolute path of the folder that contains `lib` and `include`.
         folder: PathBuf,
-        /// For the reader: which one and why.
+        /// Shown to the user: which libtorch was chosen and why.
         note: String,
     },
-    /// Download the slim set, because of this.
+    /// Download the slim distribution, for the given reason.
     Fetch(String),
 }
 
-/// Decides, and refuses a libtorch of another version.
-pub(crate) fn plan(workspace: &Workspace, named: Option<&Path>) -> Result<Plan> {
+/// Decides which libtorch to use. Fails if the user's libtorch has the wrong version.
+pub(crate) fn plan(workspace: &Workspace, custom_libtorch: Option<&Path>) -> Result<LibtorchPlan> {
     let link = workspace.libtorch_link();
-    if let Some(path) = named {
+    if let Some(path) = custom_libtorch {
         if is_real_folder(&link) {
             bail!(
                 "{} is a folder, so no link to {} can stand there: move it away, then run the command again",
@@ -56,61 +58,64 @@ pub(crate) fn plan(workspace: &Workspace, named: Option<&Path>) -> Result<Plan> 
                 path.display()
             );
         }
-        let found = external::inspect(path)?;
-        let note = format!("{} of {}", found.version, found.folder.display());
-        return Ok(Plan::Use {
-            folder: found.folder,
+        let installation = external::inspect(path)?;
+        let note = format!(
+            "{} of {}",
+            installation.version,
+            installation.folder.display()
+        );
+        return Ok(LibtorchPlan::Use {
+            folder: installation.folder,
             note,
         });
     }
-    // A choice made earlier stays: a link elsewhere, or a folder somebody put there.
+    // Keep an earlier choice: a symlink to another installation, or a real folder in its place.
     let slim = slim_folder(workspace);
     let target = fs::canonicalize(&link).ok();
     if let Some(target) = target
         && !target.starts_with(&slim)
     {
-        let found = external::inspect(&target)?;
-        let shown = workspace.shown(&link);
+        let installation = external::inspect(&target)?;
+        let display_path = workspace.display_path(&link);
         let note = format!(
-            "{} of {}; remove {shown} to go back to the pinned one",
-            found.version,
-            found.folder.display()
+            "{} of {}; remove {display_path} to go back to the pinned one",
+            installation.version,
+            installation.folder.display()
         );
-        return Ok(Plan::Use {
-            folder: found.folder,
+        return Ok(LibtorchPlan::Use {
+            folder: installation.folder,
             note,
         });
     }
     match installed::find_mismatch(&slim, &wheels::identity()) {
-        None => Ok(Plan::Use {
+        None => Ok(LibtorchPlan::Use {
             folder: slim.join("torch"),
             note: format!("pinned {VERSION}"),
         }),
-        Some(difference) => Ok(Plan::Fetch(difference)),
+        Some(difference) => Ok(LibtorchPlan::Fetch(difference)),
     }
 }
 
-/// Carries the plan out.
-pub(crate) fn establish(workspace: &Workspace, plan: &Plan) -> Result<Ending> {
+pub(crate) fn apply_plan(workspace: &Workspace, plan: &LibtorchPlan) -> Result<StepOutcome> {
     let slim = slim_folder(workspace);
     let _lock = staging::lock(&workspace.root.join(".libtorch"))?;
     match plan {
-        Plan::Use { folder, note } => {
-            point_to(workspace, folder)?;
-            Ok(Ending::AlreadyRight(note.clone()))
+        LibtorchPlan::Use { folder, note } => {
+            update_link(workspace, folder)?;
+            Ok(StepOutcome::UpToDate(note.clone()))
         }
-        Plan::Fetch(_) => {
+        LibtorchPlan::Fetch(_) => {
             // Another run may have fetched it while this one waited for the lock.
             if installed::find_mismatch(&slim, &wheels::identity()).is_some() {
                 wheels::fetch(&slim)?;
             }
-            point_to(workspace, &slim.join("torch"))?;
-            Ok(Ending::Done)
+            update_link(workspace, &slim.join("torch"))?;
+            Ok(StepOutcome::Done)
         }
     }
 }
 
-fn point_to(workspace: &Workspace, folder: &Path) -> Result<()> {
+fn update_link(workspace: &Workspace, folder: &Path) -> Result<()> {
     let link = workspace.libtorch_link();
     if fs::canonicalize(&link).ok() == Some(folder.to_owned()) {
         return Ok(());
@@ -134,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_that_cargo_itself_sets_names_no_libtorch() {
+    fn default_value_set_by_cargo_is_ignored() {
         let default = Path::new("/tree/.libtorch/torch");
         assert_eq!(choose(None, Some(default.into()), default), None);
         assert_eq!(choose(None, Some(PathBuf::new()), default), None);
@@ -142,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn flag_goes_before_the_variable() {
+    fn flag_overrides_environment_variable() {
         let default = Path::new("/tree/.libtorch/torch");
         let variable = Some(PathBuf::from("/by/variable"));
         assert_eq!(choose(None, variable.clone(), default), variable);
@@ -155,27 +160,27 @@ mod tests {
     }
 
     #[test]
-    fn named_libtorch_is_linked_and_the_choice_lasts() {
+    fn custom_libtorch_is_linked_and_remembered() {
         let tree = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
         let torch = external::create_fake_torch(other.path(), "2.11.0+cu130");
         let workspace = workspace_in(tree.path());
         let first = plan(&workspace, Some(other.path())).unwrap();
-        establish(&workspace, &first).unwrap();
+        apply_plan(&workspace, &first).unwrap();
         let link = workspace.libtorch_link();
         assert_eq!(
             fs::canonicalize(&link).unwrap(),
             torch.canonicalize().unwrap()
         );
         let later = plan(&workspace, None).unwrap();
-        let Plan::Use { note, .. } = later else {
+        let LibtorchPlan::Use { note, .. } = later else {
             panic!("the choice was forgotten")
         };
         assert!(note.contains("remove .libtorch/torch to go back"), "{note}");
     }
 
     #[test]
-    fn refused_libtorch_changes_nothing() {
+    fn rejected_libtorch_changes_nothing() {
         let tree = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
         external::create_fake_torch(other.path(), "2.12.1");
@@ -185,22 +190,22 @@ mod tests {
     }
 
     #[test]
-    fn recorded_slim_set_is_used_and_a_dangling_link_is_fetched_anew() {
+    fn installed_slim_libtorch_is_reused_and_refetched_if_deleted() {
         let tree = tempfile::tempdir().unwrap();
         let workspace = workspace_in(tree.path());
         let slim = slim_folder(&workspace);
         fs::create_dir_all(slim.join("torch/lib")).unwrap();
         fs::write(slim.join("torch/lib/libc10.so"), "x").unwrap();
         installed::write_manifest(&slim, &wheels::identity()).unwrap();
-        let right = plan(&workspace, None).unwrap();
-        establish(&workspace, &right).unwrap();
+        let reuse_plan = plan(&workspace, None).unwrap();
+        apply_plan(&workspace, &reuse_plan).unwrap();
         let link = workspace.libtorch_link();
         assert_eq!(fs::read_link(&link).unwrap(), Path::new("slim/torch"));
         fs::remove_dir_all(&slim).unwrap();
-        let Plan::Fetch(why) = plan(&workspace, None).unwrap() else {
+        let LibtorchPlan::Fetch(reason) = plan(&workspace, None).unwrap() else {
             panic!("nothing is there")
         };
-        assert_eq!(why, "not there yet");
+        assert_eq!(reason, "not there yet");
     }
 
     #[test]
@@ -215,6 +220,9 @@ mod tests {
             .unwrap()
             .to_string();
         assert!(text.contains("is a folder"), "{text}");
-        assert!(matches!(plan(&workspace, None).unwrap(), Plan::Use { .. }));
+        assert!(matches!(
+            plan(&workspace, None).unwrap(),
+            LibtorchPlan::Use { .. }
+        ));
     }
 }

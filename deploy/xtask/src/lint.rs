@@ -1,4 +1,4 @@
-//! Checks that run no test: formatting, the linters, and the rules for dependencies.
+//! Static checks for `cargo xtask lint`: formatting, linters and dependency rules.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,55 +7,54 @@ use anyhow::Result;
 use convoy_output::eprint_line;
 use convoy_setup::commands;
 
-use crate::steps::{Ending, Steps};
-use crate::system_packages::Needs;
+use crate::steps::{StepOutcome, Steps};
+use crate::system_packages::PythonRequirements;
 use crate::workspace::Workspace;
 use crate::{node, python, scripts, system_packages};
 
 const FETCH_ADVISORIES: &[&str] = &["fetch", "db"];
 const CHECK_ADVISORIES: &[&str] = &["--offline", "check", "advisories"];
 
-/// All checks; the first that fails ends it.
+/// Runs the checks, stopping at the first failure.
 pub(crate) fn run(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    format(workspace, steps)?;
-    scripts_only(workspace, steps)?;
+    check_format(workspace, steps)?;
+    check_scripts(workspace, steps)?;
     clippy(workspace, steps)?;
-    dependencies(workspace, steps)
+    check_dependencies(workspace, steps)
 }
 
-/// Python and JavaScript, for which nothing is built.
-pub(crate) fn scripts_only(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    let needs = Needs {
+/// Lints Python and JavaScript, which needs no build.
+pub(crate) fn check_scripts(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+    let python_requirements = PythonRequirements {
         pip: true,
         python: true,
     };
     steps.run("pip", "which brings the linters", || {
-        system_packages::establish(&needs)
+        system_packages::ensure(&python_requirements)
     })?;
     let node = node::ensure(workspace, steps)?;
     scripts::lint(workspace, &node, steps)
 }
 
-/// Formatting, in no time.
-pub(crate) fn format(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+pub(crate) fn check_format(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let mut fmt = workspace.cargo(&["fmt", "--all", "--", "--check"]);
     steps.run("format", "rustfmt, as `cargo fmt` does it", || {
         commands::run(&mut fmt, "the format check (`cargo fmt --all` mends it)")
-            .map(|()| Ending::Done)
+            .map(|()| StepOutcome::Done)
     })
 }
 
-/// Clippy in the profile of the tests, so that libtorch's bindings are built once for both.
+/// Runs clippy with the tests' profile, so that the libtorch bindings are built only once.
 pub(crate) fn clippy(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let mut clippy = workspace.cargo(&["clippy", "--locked", "--profile", "ci", "--workspace"]);
     clippy.args(["--all-targets", "--", "--deny", "warnings"]);
     steps.run("clippy", "no warning anywhere", || {
-        commands::run(&mut clippy, "clippy").map(|()| Ending::Done)
+        commands::run(&mut clippy, "clippy").map(|()| StepOutcome::Done)
     })
 }
 
-/// Licences, banned crates and sources, by the rules of `deny.toml`.
-pub(crate) fn dependencies(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+/// Checks licences, banned crates and sources against `deny.toml`.
+pub(crate) fn check_dependencies(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let folder = python::CARGO_DENY.ensure(workspace, steps)?;
     let mut deny = cargo_deny(
         workspace,
@@ -71,12 +70,12 @@ pub(crate) fn dependencies(workspace: &Workspace, steps: &mut Steps) -> Result<(
     steps.run(
         "dependencies",
         "licences, bans and sources by deny.toml",
-        || commands::run(&mut deny, "cargo-deny").map(|()| Ending::Done),
+        || commands::run(&mut deny, "cargo-deny").map(|()| StepOutcome::Done),
     )
 }
 
-/// Known vulnerabilities, where the advisory database can be reached.
-pub(crate) fn advisories(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+/// Checks for known vulnerabilities. Skipped if the advisory database is unreachable.
+pub(crate) fn check_advisories(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let folder = python::CARGO_DENY.ensure(workspace, steps)?;
     steps.run(
         "advisories",
@@ -87,12 +86,12 @@ pub(crate) fn advisories(workspace: &Workspace, steps: &mut Steps) -> Result<()>
                 "cargo-deny fetch",
             ) {
                 eprint_line(format_args!("    {error:#}"));
-                return Ok(Ending::NotRun(
+                return Ok(StepOutcome::NotRun(
                     "the advisory database cannot be reached".to_owned(),
                 ));
             }
             let mut check = cargo_deny(workspace, &folder, CHECK_ADVISORIES);
-            commands::run(&mut check, "cargo-deny").map(|()| Ending::Done)
+            commands::run(&mut check, "cargo-deny").map(|()| StepOutcome::Done)
         },
     )
 }
@@ -107,9 +106,9 @@ fn cargo_deny(workspace: &Workspace, folder: &Path, arguments: &[&str]) -> Comma
 mod tests {
     use super::*;
 
-    /// Without a network nothing else tries them.
+    /// On an offline machine, nothing else exercises these arguments.
     #[test]
-    fn cargo_deny_knows_the_arguments_that_check_advisories() {
+    fn cargo_deny_accepts_the_advisory_arguments() {
         let workspace = Workspace::locate().unwrap();
         let folder = python::CARGO_DENY.folder(&workspace);
         if !folder.exists() {

@@ -1,6 +1,7 @@
 //! Set-up, quickstart, lint and tests: `cargo xtask COMMAND`.
 //!
-//! Nothing here needs libtorch; whatever is fetched lands whole under `.libtorch`, `.data` or `.tools` or not at all.
+//! This crate does not link libtorch. Downloads are installed atomically under `.libtorch`, `.data`
+//! or `.tools`.
 
 mod browser;
 mod conda;
@@ -31,7 +32,7 @@ use convoy_setup::commands;
 use crate::steps::Steps;
 use crate::workspace::Workspace;
 
-/// Sets Convoy up, shows it, checks it.
+/// Set up, demonstrate and test Convoy.
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask", disable_help_subcommand = true)]
 struct Arguments {
@@ -42,63 +43,64 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Fetch what is missing: system packages, libtorch, Fashion-MNIST.
-    Setup(Common),
+    Setup(CommonOptions),
     /// Set up, build, and train the example job on two workers.
-    Quickstart(Common),
+    Quickstart(CommonOptions),
     /// Set up and run every check and test.
     Test {
         /// Add the slow steps. With names, run only those steps.
         #[arg(long, value_name = "STEP", num_args = 0.., value_delimiter = ',')]
         long: Option<Vec<test_run::LongStep>>,
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
     },
-    /// Formatting, clippy, ruff, mypy, ESLint, tsc, and the rules for dependencies.
+    /// Check formatting and dependency rules, and run clippy, ruff, mypy, ESLint and tsc.
     Lint {
         /// Check only Python and JavaScript, which takes seconds.
         #[arg(long)]
         scripts: bool,
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
     },
     /// Build the packages: a wheel for pip, a .deb for the hosts of a cluster, and an OCI image.
     Dist {
         #[command(flatten)]
-        wanted: dist::Wanted,
+        wanted: dist::DistArguments,
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
     },
-    /// Pack what tests and measures Convoy on a machine with a GPU, where there is neither a tree nor a network.
+    /// Pack the tests and benchmarks for a GPU machine that has no source tree or network access.
     GpuBundle {
-        /// Cargo's profile of the programs; `ci` is built already where tests ran, and slower.
+        /// Cargo profile of the programs. `ci` runs slower, but is already built if the tests have
+        /// run.
         #[arg(long, default_value = "release")]
         profile: String,
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
     },
-    /// Look for inputs that a parser of bytes from outside can't bear.
+    /// Fuzz the parsers of untrusted input.
     Fuzz {
         #[command(flatten)]
-        wanted: fuzz::Wanted,
+        wanted: fuzz::FuzzOptions,
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
     },
 }
 
-/// What all commands take.
+/// Options shared by all commands.
 #[derive(clap::Args)]
-struct Common {
-    /// Use this torch 2.11.0 (a `site-packages/torch` or an unpacked libtorch) instead of fetching one.
-    /// The environment variable LIBTORCH says the same.
+struct CommonOptions {
+    /// Use this torch 2.11.0 (a `site-packages/torch` or an unpacked libtorch) instead of fetching
+    /// one. Can also be set with the environment variable LIBTORCH.
     #[arg(long, value_name = "PATH")]
     libtorch: Option<PathBuf>,
-    /// Write the seconds of every step and of every test to this file, as JSON.
+    /// Write the duration of every step and test to this file, as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
 impl Command {
-    fn common(&self) -> &Common {
+    fn common(&self) -> &CommonOptions {
         match self {
             Self::Setup(common) | Self::Quickstart(common) => common,
             Self::Test { common, .. }
@@ -110,22 +112,27 @@ impl Command {
     }
 
     fn run(&self, workspace: &Workspace, steps: &mut Steps) -> anyhow::Result<()> {
-        let named = libtorch::named(self.common().libtorch.as_deref(), workspace);
+        let custom_libtorch = libtorch::custom_path(self.common().libtorch.as_deref(), workspace);
         match self {
-            Self::Setup(_) => setup::everything(workspace, named.as_deref(), steps),
-            Self::Quickstart(_) => quickstart::run(workspace, named.as_deref(), steps),
-            Self::Test { long, .. } => {
-                test_run::run(workspace, named.as_deref(), long.as_deref(), steps)
-            }
-            Self::Lint { scripts: true, .. } => lint::scripts_only(workspace, steps),
+            Self::Setup(_) => setup::install_all(workspace, custom_libtorch.as_deref(), steps),
+            Self::Quickstart(_) => quickstart::run(workspace, custom_libtorch.as_deref(), steps),
+            Self::Test { long, .. } => test_run::run(
+                workspace,
+                custom_libtorch.as_deref(),
+                long.as_deref(),
+                steps,
+            ),
+            Self::Lint { scripts: true, .. } => lint::check_scripts(workspace, steps),
             Self::Lint { scripts: false, .. } => {
-                setup::build_only(workspace, named.as_deref(), steps)?;
+                setup::install_build_dependencies(workspace, custom_libtorch.as_deref(), steps)?;
                 lint::run(workspace, steps)
             }
             Self::GpuBundle { profile, .. } => {
-                gpu_bundle::run(workspace, named.as_deref(), profile, steps)
+                gpu_bundle::run(workspace, custom_libtorch.as_deref(), profile, steps)
             }
-            Self::Dist { wanted, .. } => dist::run(workspace, named.as_deref(), wanted, steps),
+            Self::Dist { wanted, .. } => {
+                dist::run(workspace, custom_libtorch.as_deref(), wanted, steps)
+            }
             Self::Fuzz { wanted, .. } => fuzz::run(workspace, wanted, steps),
         }
     }
@@ -137,11 +144,11 @@ fn main() -> ExitCode {
     let result =
         Workspace::locate().and_then(|workspace| arguments.command.run(&workspace, &mut steps));
     steps.print_table();
-    let written = match &arguments.command.common().json {
+    let write_result = match &arguments.command.common().json {
         Some(path) => steps.write_json(path),
         None => Ok(()),
     };
-    match result.and(written) {
+    match result.and(write_result) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprint_line(format_args!("error: {error:#}"));

@@ -1,4 +1,4 @@
-//! `cargo xtask quickstart`: from a fresh clone to a trained network.
+//! `cargo xtask quickstart`: sets up a fresh clone, builds the programs and trains the demo job.
 
 use std::fs;
 use std::path::Path;
@@ -12,38 +12,48 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::setup;
-use crate::steps::{Ending, Steps};
+use crate::steps::{StepOutcome, Steps};
 use crate::workspace::{PROGRAMS, Workspace};
 
-/// How `convoy run` ends after SIGHUP, SIGINT and SIGTERM.
-const INTERRUPTED: [u8; 3] = [129, 130, 143];
+/// The exit codes of `convoy run` after SIGHUP, SIGINT and SIGTERM.
+const INTERRUPTED_EXIT_CODES: [u8; 3] = [129, 130, 143];
 
-/// Sets up, builds, trains; the exit code of the training is passed on.
-pub(crate) fn run(workspace: &Workspace, named: Option<&Path>, steps: &mut Steps) -> Result<()> {
-    setup::everything(workspace, named, steps)?;
-    let mut build = build(workspace, "release");
+/// Runs the quickstart. The training's exit code becomes this process's exit code.
+pub(crate) fn run(
+    workspace: &Workspace,
+    custom_libtorch: Option<&Path>,
+    steps: &mut Steps,
+) -> Result<()> {
+    setup::install_all(workspace, custom_libtorch, steps)?;
+    let mut build = build_command(workspace, "release");
     steps.run(
         "build",
         "the programs, optimised; takes some minutes the first time",
-        || commands::run(&mut build, "the build").map(|()| Ending::Done),
+        || commands::run(&mut build, "the build").map(|()| StepOutcome::Done),
     )?;
     let mut convoy = Command::new(workspace.target.join("release/convoy"));
     convoy
-        .args(["demo", "--data", &workspace.shown(&workspace.dataset())])
+        .args([
+            "demo",
+            "--data",
+            &workspace.display_path(&workspace.dataset()),
+        ])
         .current_dir(&workspace.root);
-    let what = shown(workspace, &convoy);
-    steps.run("training", &what, || train(&mut convoy, &what))
+    let description = display_command(workspace, &convoy);
+    steps.run("training", &description, || {
+        train(&mut convoy, &description)
+    })
 }
 
-/// The programs alone: with the rest of the workspace they would get what only tests need.
-pub(crate) fn build(workspace: &Workspace, profile: &str) -> Command {
-    of_programs(
+/// Builds only the shipped programs: a workspace build would enable test-only features in them.
+pub(crate) fn build_command(workspace: &Workspace, profile: &str) -> Command {
+    cargo_for_programs(
         workspace,
         &["build", "--locked", "--profile", profile, "--bins"],
     )
 }
 
-fn of_programs(workspace: &Workspace, arguments: &[&str]) -> Command {
+fn cargo_for_programs(workspace: &Workspace, arguments: &[&str]) -> Command {
     let mut command = workspace.cargo(arguments);
     for program in PROGRAMS {
         command.args(["--package", program]);
@@ -51,46 +61,50 @@ fn of_programs(workspace: &Workspace, arguments: &[&str]) -> Command {
     command
 }
 
-/// The command as a user in the root would type it.
-fn shown(workspace: &Workspace, convoy: &Command) -> String {
+/// The command as a user would type it in the repository root.
+fn display_command(workspace: &Workspace, convoy: &Command) -> String {
     let line = commands::command_line(convoy);
     let root = fs::canonicalize(&workspace.root).unwrap_or_else(|_| workspace.root.clone());
     line.replacen(&format!("{}/", root.display()), "", 1)
 }
 
-fn train(convoy: &mut Command, shown: &str) -> Result<Ending> {
-    let status = outlive(convoy).with_context(|| format!("cannot run {shown}"))?;
-    conclude(status, shown)
+fn train(convoy: &mut Command, command_line: &str) -> Result<StepOutcome> {
+    let status =
+        run_forwarding_sigterm(convoy).with_context(|| format!("cannot run {command_line}"))?;
+    check_exit_status(status, command_line)
 }
 
-fn conclude(status: ExitStatus, shown: &str) -> Result<Ending> {
+fn check_exit_status(status: ExitStatus, command_line: &str) -> Result<StepOutcome> {
     if status.success() {
-        return Ok(Ending::Done);
+        return Ok(StepOutcome::Done);
     }
-    let how = commands::describe_status(status);
+    let status_text = commands::describe_status(status);
     let code = commands::shell_exit_code(status);
-    let reason = if INTERRUPTED.contains(&code) {
-        format!("the training was interrupted ({how}); to go on with it:\n  {shown} --resume")
+    let reason = if INTERRUPTED_EXIT_CODES.contains(&code) {
+        format!(
+            "the training was interrupted ({status_text}); to go on with it:\n  {command_line} --resume"
+        )
     } else {
-        format!("the training failed ({how}); to repeat only this:\n  {shown}")
+        format!("the training failed ({status_text}); to repeat only this:\n  {command_line}")
     };
     Err(ChildExitError { reason, code }.into())
 }
 
-/// Runs a program and waits for it through Ctrl-C, which the terminal sends to it as well; passes a SIGTERM on to it.
-fn outlive(command: &mut Command) -> Result<ExitStatus> {
-    // Before the start, or a signal in between would end only this process.
+/// Runs `command` to completion. Forwards SIGTERM to it, and ignores Ctrl-C, which the terminal
+/// also sends to the child.
+fn run_forwarding_sigterm(command: &mut Command) -> Result<ExitStatus> {
+    // Register before spawning, or an early signal would terminate only this process.
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let handle = signals.handle();
     let mut child = command.spawn()?;
     let pid = Pid::from_child(&child);
-    // A handle of its own, so that a signal can never reach another process that got the same number.
+    // A pidfd ensures that the signal cannot reach another process that reuses the pid.
     let process = pidfd_open(pid, PidfdFlags::empty())?;
     thread::scope(|scope| {
         scope.spawn(move || {
             for signal in signals.forever() {
                 if signal == SIGTERM {
-                    // It can only have ended already, which the wait below sees.
+                    // Fails only if the child has already exited, which `wait` below notices.
                     let _ = pidfd_send_signal(&process, Signal::TERM);
                 }
             }
@@ -112,32 +126,32 @@ mod tests {
     }
 
     #[test]
-    fn programs_have_no_simulated_disk_and_no_errors_on_purpose() {
+    fn programs_are_built_without_the_simulation_feature() {
         let workspace = Workspace::locate().unwrap();
         let features = ["tree", "--locked", "--edges", "normal,build,features"];
-        let mut tree = of_programs(&workspace, &features);
-        let built = commands::capture(&mut tree, "the features of the programs").unwrap();
+        let mut tree = cargo_for_programs(&workspace, &features);
+        let output = commands::capture(&mut tree, "the features of the programs").unwrap();
         assert!(
-            built.contains("convoy-journal feature \"default\""),
-            "{built}"
+            output.contains("convoy-journal feature \"default\""),
+            "{output}"
         );
-        let of_tests = built.lines().find(|line| line.contains("\"simulation\""));
-        assert_eq!(of_tests, None);
+        let test_only_feature = output.lines().find(|line| line.contains("\"simulation\""));
+        assert_eq!(test_only_feature, None);
     }
 
     #[test]
-    fn exit_code_of_the_training_is_passed_on_with_how_to_repeat_it() {
+    fn failed_training_propagates_exit_code_and_prints_rerun_command() {
         let status = shell("exit 42").status().unwrap();
-        let error = conclude(status, "convoy run x").err().unwrap();
+        let error = check_exit_status(status, "convoy run x").err().unwrap();
         assert!(error.to_string().contains("exit code 42"), "{error}");
         assert!(error.to_string().ends_with("\n  convoy run x"), "{error}");
         assert_eq!(error.downcast_ref::<ChildExitError>().unwrap().code, 42);
     }
 
     #[test]
-    fn training_that_was_interrupted_can_go_on() {
+    fn interrupted_training_prints_resume_command() {
         let status = shell("exit 130").status().unwrap();
-        let error = conclude(status, "convoy run x").err().unwrap();
+        let error = check_exit_status(status, "convoy run x").err().unwrap();
         assert!(
             error.to_string().ends_with("\n  convoy run x --resume"),
             "{error}"
@@ -145,9 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn interrupt_is_left_to_the_child_and_a_termination_is_passed_on() {
-        // The child sends both to this very process once it can hear the answer.
+    fn sigint_is_ignored_and_sigterm_is_forwarded() {
+        // The child installs its trap, then sends both signals to this test process.
         let script = "trap 'exit 5' TERM; kill -INT $PPID; kill -TERM $PPID; while :; do :; done";
-        assert_eq!(outlive(&mut shell(script)).unwrap().code(), Some(5));
+        assert_eq!(
+            run_forwarding_sigterm(&mut shell(script)).unwrap().code(),
+            Some(5)
+        );
     }
 }

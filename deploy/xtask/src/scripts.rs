@@ -1,5 +1,5 @@
-//! Lints Python and JavaScript: ruff and ESLint on all of it, mypy and `tsc --checkJs` on what is
-//! no test. The files in `tests/lint/exempt.txt` are left alone.
+//! Lints Python and JavaScript. ruff and ESLint check all files; mypy and `tsc --checkJs` check all
+//! but tests. Files listed in `tests/lint/exempt.txt` are skipped.
 
 mod files;
 #[cfg(test)]
@@ -13,27 +13,27 @@ use anyhow::{Context, Result, ensure};
 use convoy_setup::commands;
 
 use self::files::{Language, Scripts};
-use crate::steps::{Ending, Steps};
+use crate::steps::{StepOutcome, Steps};
 use crate::workspace::Workspace;
 use crate::{node, python};
 
 /// Holds ESLint, its configuration, and the TypeScript compiler.
 const NPM_FOLDER: &str = "tests/lint";
 
-/// JavaScript sources are modules that a browser loads as they are.
+/// The JavaScript sources are modules that browsers load without a build step.
 const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --strict --pretty false --target es2023 \
      --module es2022 --moduleResolution bundler --lib es2023,dom,dom.iterable";
 
-/// Installs the linters and runs them; the first that finds something ends it.
+/// Installs the linters and runs them, stopping at the first one that reports a problem.
 pub(crate) fn lint(workspace: &Workspace, node: &Path, steps: &mut Steps) -> Result<()> {
     python::LINTERS.ensure(workspace, steps)?;
-    let what = "ESLint and TypeScript, into tests/lint";
-    node::install(workspace, node, NPM_FOLDER, what, steps)?;
+    let description = "ESLint and TypeScript, into tests/lint";
+    node::install(workspace, node, NPM_FOLDER, description, steps)?;
     let linters = Linters::new(workspace, node, &workspace.root);
     let scripts = Scripts::find(&workspace.root)?;
     for linter in Linter::ALL {
-        let (name, what) = linter.step();
-        steps.run(name, what, || linters.run(linter, &scripts))?;
+        let (name, description) = linter.name_and_description();
+        steps.run(name, description, || linters.run(linter, &scripts))?;
     }
     Ok(())
 }
@@ -49,7 +49,7 @@ enum Linter {
 impl Linter {
     const ALL: [Self; 4] = [Self::Ruff, Self::Mypy, Self::Eslint, Self::Tsc];
 
-    fn step(self) -> (&'static str, &'static str) {
+    fn name_and_description(self) -> (&'static str, &'static str) {
         match self {
             Self::Ruff => ("ruff", "Python, tests too"),
             Self::Mypy => ("mypy", "types of Python sources"),
@@ -72,7 +72,7 @@ impl Linter {
 struct Linters<'a> {
     workspace: &'a Workspace,
     node: &'a Path,
-    /// The folder that the paths of scripts start from.
+    /// The folder that script paths are relative to.
     tree: &'a Path,
 }
 
@@ -85,11 +85,11 @@ impl<'a> Linters<'a> {
         }
     }
 
-    /// Fails with the findings of `linter`.
-    fn run(&self, linter: Linter, scripts: &Scripts) -> Result<Ending> {
+    /// Runs `linter`. Any findings are returned as an error.
+    fn run(&self, linter: Linter, scripts: &Scripts) -> Result<StepOutcome> {
         let files = linter.files(scripts);
         if files.is_empty() {
-            return Ok(Ending::AlreadyRight("no such file is new".to_owned()));
+            return Ok(StepOutcome::UpToDate("no such file is new".to_owned()));
         }
         let findings = match linter {
             Linter::Ruff => findings(self.ruff().args(files))?,
@@ -100,10 +100,10 @@ impl<'a> Linters<'a> {
         ensure!(
             findings.is_empty(),
             "{} found:\n{}\nmend it, and check with `cargo xtask lint --scripts`",
-            linter.step().0,
+            linter.name_and_description().0,
             findings.trim_end()
         );
-        Ok(Ending::Done)
+        Ok(StepOutcome::Done)
     }
 
     fn python_folder(&self) -> PathBuf {
@@ -118,7 +118,7 @@ impl<'a> Linters<'a> {
         ruff
     }
 
-    /// One run for each folder, because mypy refuses two modules of one name.
+    /// Runs mypy once per folder, because it rejects two modules with the same name.
     fn mypy(&self, files: &[&str]) -> Result<String> {
         let mut folders: BTreeMap<_, Vec<&str>> = BTreeMap::new();
         for file in files {
@@ -161,7 +161,7 @@ impl<'a> Linters<'a> {
     }
 }
 
-/// What a linter printed if it failed, which is never empty; nothing if it succeeded.
+/// Runs `linter`. Returns its non-empty output if it failed, or an empty string if it succeeded.
 fn findings(linter: &mut Command) -> Result<String> {
     let output = linter.output();
     let output = output.with_context(|| commands::spawn_error_message(linter, "a linter"))?;
@@ -179,16 +179,16 @@ fn findings(linter: &mut Command) -> Result<String> {
     Ok(printed.into_owned())
 }
 
-/// tsc also checks the files that it follows imports into. A finding begins with
-/// `PATH(LINE,COLUMN)`, and continues in indented lines.
+/// Removes tsc's findings in exempt files, which it reaches by following imports. A finding starts
+/// with `PATH(LINE,COLUMN)` and continues on indented lines.
 fn without_exempt(findings: &str, scripts: &Scripts) -> String {
     let mut is_exempt = false;
-    let kept = findings.split_inclusive('\n').filter(|line| {
+    let remaining_lines = findings.split_inclusive('\n').filter(|line| {
         if !line.starts_with(' ') {
             let path = line.split_once('(').map(|(path, _)| path);
             is_exempt = path.is_some_and(|path| scripts.is_exempt(path));
         }
         !is_exempt
     });
-    kept.collect()
+    remaining_lines.collect()
 }

@@ -1,60 +1,62 @@
-//! The parts of set-up in their order: what is already right is left alone, so all of it works offline later.
+//! `cargo xtask setup`: installs system packages, libtorch and the example dataset. Anything
+//! already installed is skipped, so later runs work offline.
 
 use std::path::Path;
 
 use anyhow::Result;
 use convoy_setup::dataset;
 
-use crate::libtorch::Plan;
-use crate::steps::{Ending, Steps};
-use crate::system_packages::Needs;
+use crate::libtorch::LibtorchPlan;
+use crate::steps::{StepOutcome, Steps};
+use crate::system_packages::PythonRequirements;
 use crate::workspace::Workspace;
 use crate::{libtorch, system_packages};
 
-/// What building, testing and the example job need.
-pub(crate) fn everything(
+/// Installs everything needed to build, test and run the example job.
+pub(crate) fn install_all(
     workspace: &Workspace,
-    named: Option<&Path>,
+    custom_libtorch: Option<&Path>,
     steps: &mut Steps,
 ) -> Result<()> {
-    let place = workspace.dataset();
-    let is_missing = dataset::is_missing(&place);
-    prepare(workspace, named, is_missing, steps)?;
+    let dataset_folder = workspace.dataset();
+    let is_missing = dataset::is_missing(&dataset_folder);
+    prepare(workspace, custom_libtorch, is_missing, steps)?;
     steps.run("dataset", "Fashion-MNIST, 31 MB", || {
-        dataset::ensure_installed(&place)?;
+        dataset::ensure_installed(&dataset_folder)?;
         Ok(if is_missing {
-            Ending::Done
+            StepOutcome::Done
         } else {
-            Ending::AlreadyRight(workspace.shown(&place))
+            StepOutcome::UpToDate(workspace.display_path(&dataset_folder))
         })
     })
 }
 
-/// What building needs.
-pub(crate) fn build_only(
+pub(crate) fn install_build_dependencies(
     workspace: &Workspace,
-    named: Option<&Path>,
+    custom_libtorch: Option<&Path>,
     steps: &mut Steps,
 ) -> Result<()> {
-    prepare(workspace, named, false, steps)
+    prepare(workspace, custom_libtorch, false, steps)
 }
 
 fn prepare(
     workspace: &Workspace,
-    named: Option<&Path>,
+    custom_libtorch: Option<&Path>,
     python: bool,
     steps: &mut Steps,
 ) -> Result<()> {
-    let plan = libtorch::plan(workspace, named)?;
-    let (pip, what) = match &plan {
-        Plan::Use { .. } => (false, "linking the one that is there".to_owned()),
-        Plan::Fetch(why) => (
+    let plan = libtorch::plan(workspace, custom_libtorch)?;
+    let (pip, description) = match &plan {
+        LibtorchPlan::Use { .. } => (false, "linking the one that is there".to_owned()),
+        LibtorchPlan::Fetch(reason) => (
             true,
-            format!("{why}, so 544 MB are downloaded into .libtorch"),
+            format!("{reason}, so 544 MB are downloaded into .libtorch"),
         ),
     };
     steps.run("system packages", "C++ compiler, Python", || {
-        system_packages::establish(&Needs { pip, python })
+        system_packages::ensure(&PythonRequirements { pip, python })
     })?;
-    steps.run("libtorch", &what, || libtorch::establish(workspace, &plan))
+    steps.run("libtorch", &description, || {
+        libtorch::apply_plan(workspace, &plan)
+    })
 }

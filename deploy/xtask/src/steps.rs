@@ -1,4 +1,5 @@
-//! The steps of one run: announced when they begin, timed, and listed at the end.
+//! Runs the steps of an xtask command: announces and times each one, and prints a summary at the
+//! end.
 
 use std::cmp::Reverse;
 use std::fs;
@@ -12,15 +13,14 @@ use serde_json::json;
 use crate::timed_tests::{Outcome, TimedTest};
 
 /// How many of the slowest tests are shown.
-const SLOWEST: usize = 20;
+const SLOWEST_TEST_COUNT: usize = 20;
 
-/// How a step ended well.
-pub(crate) enum Ending {
-    /// Its work was done.
+/// The outcome of a step that did not fail.
+pub(crate) enum StepOutcome {
     Done,
-    /// There was nothing to do, because of this.
-    AlreadyRight(String),
-    /// It could not be done here and does not fail the run, because of this.
+    /// There was nothing to do, for the given reason.
+    UpToDate(String),
+    /// The step cannot run here, for the given reason. This does not fail the command.
     NotRun(String),
 }
 
@@ -28,61 +28,62 @@ struct Step {
     name: &'static str,
     outcome: &'static str,
     note: String,
-    took: Duration,
+    duration: Duration,
     tests: Vec<TimedTest>,
 }
 
 /// The steps so far, in order.
 #[derive(Default)]
 pub(crate) struct Steps {
-    done: Vec<Step>,
+    finished: Vec<Step>,
 }
 
 impl Steps {
-    /// Announces a step and does it; `what` is one line for the reader.
+    /// Announces and runs a step. `description` is one line shown to the user.
     pub(crate) fn run(
         &mut self,
         name: &'static str,
-        what: &str,
-        work: impl FnOnce() -> Result<Ending>,
+        description: &str,
+        work: impl FnOnce() -> Result<StepOutcome>,
     ) -> Result<()> {
-        self.run_tests(name, what, |_| work())
+        self.run_tests(name, description, |_| work())
     }
 
-    /// The same for a step that runs tests: it adds them to what it is handed, also where one fails.
+    /// Like [`Self::run`], for a step that runs tests. `work` appends their results to its
+    /// argument, even if one fails.
     pub(crate) fn run_tests(
         &mut self,
         name: &'static str,
-        what: &str,
-        work: impl FnOnce(&mut Vec<TimedTest>) -> Result<Ending>,
+        description: &str,
+        work: impl FnOnce(&mut Vec<TimedTest>) -> Result<StepOutcome>,
     ) -> Result<()> {
-        eprint_line(format_args!("==> {name}: {what}"));
-        let begun = Instant::now();
+        eprint_line(format_args!("==> {name}: {description}"));
+        let start = Instant::now();
         let mut tests = Vec::new();
         let result = work(&mut tests);
-        let took = begun.elapsed();
+        let duration = start.elapsed();
         let (outcome, note) = match &result {
-            Ok(Ending::Done) => ("done", String::new()),
-            Ok(Ending::AlreadyRight(why)) => ("already right", why.clone()),
-            Ok(Ending::NotRun(why)) => ("NOT RUN", why.clone()),
+            Ok(StepOutcome::Done) => ("done", String::new()),
+            Ok(StepOutcome::UpToDate(reason)) => ("already right", reason.clone()),
+            Ok(StepOutcome::NotRun(reason)) => ("NOT RUN", reason.clone()),
             Err(_) => ("FAILED", String::new()),
         };
         if !note.is_empty() {
             eprint_line(format_args!("    {outcome}: {note}"));
         }
-        self.done.push(Step {
+        self.finished.push(Step {
             name,
             outcome,
             note,
-            took,
+            duration,
             tests,
         });
         result.map(drop)
     }
 
-    /// Prints what was done, how long it took, and the slowest tests, to stderr; nothing where no step began.
+    /// Prints the steps, their durations and the slowest tests to stderr, if any step ran.
     pub(crate) fn print_table(&self) {
-        if self.done.is_empty() {
+        if self.finished.is_empty() {
             return;
         }
         eprint_line("");
@@ -93,41 +94,42 @@ impl Steps {
 
     fn table(&self) -> Vec<String> {
         let width = self
-            .done
+            .finished
             .iter()
             .map(|step| step.name.len())
             .max()
             .unwrap_or(0);
-        let row = |name: &str, took: Duration, outcome: &str, note: &str| {
-            let text = format!("{name:width$}  {:>8}  {outcome}", shown(took));
+        let row = |name: &str, duration: Duration, outcome: &str, note: &str| {
+            let text = format!("{name:width$}  {:>8}  {outcome}", format_duration(duration));
             if note.is_empty() {
                 text
             } else {
                 format!("{text} ({note})")
             }
         };
-        let steps = self.done.iter();
+        let steps = self.finished.iter();
         let mut lines: Vec<String> = steps
-            .map(|step| row(step.name, step.took, step.outcome, &step.note))
+            .map(|step| row(step.name, step.duration, step.outcome, &step.note))
             .collect();
         lines.extend(self.slowest_tests());
         lines.extend(self.test_counts());
-        lines.push(row("total", self.took(), "", ""));
+        lines.push(row("total", self.total_duration(), "", ""));
         lines
     }
 
     fn slowest_tests(&self) -> Vec<String> {
-        let mut tests: Vec<&TimedTest> = self.done.iter().flat_map(|step| &step.tests).collect();
+        let mut tests: Vec<&TimedTest> =
+            self.finished.iter().flat_map(|step| &step.tests).collect();
         if tests.is_empty() {
             return Vec::new();
         }
-        tests.sort_by_key(|test| Reverse(test.took));
+        tests.sort_by_key(|test| Reverse(test.duration));
         let count = tests.len();
-        let slowest = tests.into_iter().take(SLOWEST);
+        let slowest = tests.into_iter().take(SLOWEST_TEST_COUNT);
         let heading = format!("the slowest of {count} tests:");
         let lines = slowest.map(|test| {
-            let took = shown(test.took);
-            format!("  {took:>8}  {} {}", test.program, test.name)
+            let duration = format_duration(test.duration);
+            format!("  {duration:>8}  {} {}", test.program, test.name)
         });
         [String::new(), heading]
             .into_iter()
@@ -136,11 +138,13 @@ impl Steps {
             .collect()
     }
 
-    /// The skipped tests with their reasons, then how many tests ended in which way.
+    /// Lists the skipped tests with their reasons, then the number of tests per outcome.
     fn test_counts(&self) -> Vec<String> {
-        let tests = || self.done.iter().flat_map(|step| &step.tests);
+        let tests = || self.finished.iter().flat_map(|step| &step.tests);
         let skipped = tests().filter_map(|test| match &test.outcome {
-            Outcome::Skipped(why) => Some(format!("skipped {} {}: {why}", test.program, test.name)),
+            Outcome::Skipped(reason) => {
+                Some(format!("skipped {} {}: {reason}", test.program, test.name))
+            }
             Outcome::Passed | Outcome::Failed => None,
         });
         let mut lines: Vec<String> = skipped.collect();
@@ -155,14 +159,14 @@ impl Steps {
         lines
     }
 
-    fn took(&self) -> Duration {
-        self.done.iter().map(|step| step.took).sum()
+    fn total_duration(&self) -> Duration {
+        self.finished.iter().map(|step| step.duration).sum()
     }
 
     /// Writes the steps and their tests as one JSON object.
     pub(crate) fn write_json(&self, path: &Path) -> Result<()> {
         let steps: Vec<_> = self
-            .done
+            .finished
             .iter()
             .map(|step| {
                 let tests: Vec<_> = step
@@ -170,23 +174,23 @@ impl Steps {
                     .iter()
                     .map(|test| {
                         json!({"program": test.program, "name": test.name,
-                               "outcome": test.outcome.name(), "seconds": test.took.as_secs_f64()})
+                               "outcome": test.outcome.name(), "seconds": test.duration.as_secs_f64()})
                     })
                     .collect();
                 json!({"name": step.name, "outcome": step.outcome, "note": step.note,
-                       "seconds": step.took.as_secs_f64(), "tests": tests})
+                       "seconds": step.duration.as_secs_f64(), "tests": tests})
             })
             .collect();
-        let report = json!({"steps": steps, "seconds": self.took().as_secs_f64()});
+        let report = json!({"steps": steps, "seconds": self.total_duration().as_secs_f64()});
         fs::write(path, format!("{report:#}\n"))
             .with_context(|| format!("cannot write the step times to {}", path.display()))
     }
 }
 
-fn shown(took: Duration) -> String {
-    let seconds = (took + Duration::from_millis(500)).as_secs();
+fn format_duration(duration: Duration) -> String {
+    let seconds = (duration + Duration::from_millis(500)).as_secs();
     match seconds {
-        0..=9 => format!("{:.1} s", took.as_secs_f64()),
+        0..=9 => format!("{:.1} s", duration.as_secs_f64()),
         10..=59 => format!("{seconds} s"),
         60.. => format!("{} m {:02} s", seconds / 60, seconds % 60),
     }
@@ -197,11 +201,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_lists_every_step_also_the_failed_one() {
+    fn table_lists_all_steps_including_the_failed_one() {
         let mut steps = Steps::default();
         steps
             .run("libtorch", "a", || {
-                Ok(Ending::AlreadyRight("2.11.0".into()))
+                Ok(StepOutcome::UpToDate("2.11.0".into()))
             })
             .unwrap();
         let failed = steps.run("clippy", "b", || anyhow::bail!("3 warnings"));
@@ -213,12 +217,12 @@ mod tests {
         assert!(table.contains("total"), "{table}");
     }
 
-    /// A step with tests that took so many seconds each.
-    fn tested(steps: &mut Steps, seconds: impl Iterator<Item = u64>) {
+    /// Adds a step with one test per duration. The 1 s test is skipped and the 2 s test fails.
+    fn add_test_step(steps: &mut Steps, seconds: impl Iterator<Item = u64>) {
         let test = |seconds| TimedTest {
             program: "processes".into(),
             name: format!("test_{seconds}"),
-            took: Duration::from_secs(seconds),
+            duration: Duration::from_secs(seconds),
             outcome: match seconds {
                 1 => Outcome::Skipped("needs a GPU".into()),
                 2 => Outcome::Failed,
@@ -227,7 +231,7 @@ mod tests {
         };
         let work = |tests: &mut Vec<TimedTest>| {
             tests.extend(seconds.map(test));
-            Ok(Ending::Done)
+            Ok(StepOutcome::Done)
         };
         steps.run_tests("process tests", "a", work).unwrap();
     }
@@ -235,7 +239,7 @@ mod tests {
     #[test]
     fn slowest_tests_are_listed_and_the_total_is_the_last_line() {
         let mut steps = Steps::default();
-        tested(&mut steps, 1..=25);
+        add_test_step(&mut steps, 1..=25);
         let table = steps.table();
         assert!(table.contains(&"the slowest of 25 tests:".to_owned()));
         assert!(table.contains(&"      25 s  processes test_25".to_owned()));
@@ -246,7 +250,7 @@ mod tests {
     #[test]
     fn skipped_test_is_named_and_not_counted_as_passed() {
         let mut steps = Steps::default();
-        tested(&mut steps, 1..=5);
+        add_test_step(&mut steps, 1..=5);
         let expected =
             "skipped processes test_1: needs a GPU\ntests: 3 passed, 1 skipped, 1 failed\n";
         assert!(steps.table().join("\n").contains(expected));
@@ -258,9 +262,11 @@ mod tests {
         let path = folder.path().join("steps.json");
         let mut steps = Steps::default();
         steps
-            .run("advisories", "a", || Ok(Ending::NotRun("offline".into())))
+            .run("advisories", "a", || {
+                Ok(StepOutcome::NotRun("offline".into()))
+            })
             .unwrap();
-        tested(&mut steps, 3..=3);
+        add_test_step(&mut steps, 3..=3);
         steps.write_json(&path).unwrap();
         let report: serde_json::Value =
             serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
@@ -275,8 +281,8 @@ mod tests {
 
     #[test]
     fn durations_are_shown_in_the_unit_that_fits() {
-        assert_eq!(shown(Duration::from_millis(420)), "0.4 s");
-        assert_eq!(shown(Duration::from_secs(42)), "42 s");
-        assert_eq!(shown(Duration::from_secs(192)), "3 m 12 s");
+        assert_eq!(format_duration(Duration::from_millis(420)), "0.4 s");
+        assert_eq!(format_duration(Duration::from_secs(42)), "42 s");
+        assert_eq!(format_duration(Duration::from_secs(192)), "3 m 12 s");
     }
 }

@@ -1,4 +1,5 @@
-//! Programs that come from the distribution: a C++ compiler, nasm, Python, pip, and those that tests run.
+//! Checks for and installs system packages: a C++ compiler, nasm, Python, pip, and the programs
+//! that tests run.
 
 use std::env;
 use std::process::Command;
@@ -7,48 +8,48 @@ use anyhow::{Context, Result, bail};
 use convoy_output::eprint_line;
 use convoy_setup::commands;
 
-use crate::steps::Ending;
+use crate::steps::StepOutcome;
 
-/// What set-up is about to need.
-pub(crate) struct Needs {
+/// The Python tools that set-up needs in addition to the compilers.
+pub(crate) struct PythonRequirements {
     /// pip, to fetch libtorch.
     pub(crate) pip: bool,
-    /// Python alone, in case the dataset comes over HTTPS.
+    /// Python without pip, in case the dataset is downloaded over HTTPS.
     pub(crate) python: bool,
 }
 
 struct Program {
-    /// For messages.
+    /// The name used in messages.
     name: &'static str,
-    /// Debian's and Ubuntu's package of it.
+    /// The Debian or Ubuntu package that provides the program.
     package: &'static str,
-    is_there: bool,
+    is_installed: bool,
 }
 
-/// Installs what is missing as root, or names the one line that does.
-pub(crate) fn establish(needs: &Needs) -> Result<Ending> {
-    provide(&programs(needs))
+/// Installs missing packages if run as root. Otherwise fails with the command that installs them.
+pub(crate) fn ensure(requirements: &PythonRequirements) -> Result<StepOutcome> {
+    install_missing(&required_programs(requirements))
 }
 
-/// The same for what tests run beside our own programs.
-pub(crate) fn establish_for_tests() -> Result<Ending> {
-    provide(&programs_of_tests())
+/// Like [`ensure`], for the third-party programs that tests run.
+pub(crate) fn ensure_for_tests() -> Result<StepOutcome> {
+    install_missing(&programs_for_tests())
 }
 
-/// The same for packages that are known by one of their files.
-pub(crate) fn establish_files(packages: &[(&'static str, &str)]) -> Result<Ending> {
+/// Like [`ensure`], for `(package, file)` pairs. A package counts as installed if its file exists.
+pub(crate) fn ensure_by_files(packages: &[(&'static str, &str)]) -> Result<StepOutcome> {
     let programs = packages.iter().map(|(package, file)| Program {
         name: package,
         package,
-        is_there: std::path::Path::new(file).exists(),
+        is_installed: std::path::Path::new(file).exists(),
     });
-    provide(&Vec::from_iter(programs))
+    install_missing(&Vec::from_iter(programs))
 }
 
-fn provide(programs: &[Program]) -> Result<Ending> {
+fn install_missing(programs: &[Program]) -> Result<StepOutcome> {
     let missing = missing(programs);
     if missing.is_empty() {
-        return Ok(Ending::AlreadyRight("nothing is missing".to_owned()));
+        return Ok(StepOutcome::UpToDate("nothing is missing".to_owned()));
     }
     let names: Vec<&str> = missing.iter().map(|program| program.name).collect();
     let packages: Vec<&str> = missing.iter().map(|program| program.package).collect();
@@ -67,32 +68,32 @@ fn provide(programs: &[Program]) -> Result<Ending> {
     }
     eprint_line(format_args!("    installing {}", packages.join(" ")));
     install(&packages)?;
-    Ok(Ending::Done)
+    Ok(StepOutcome::Done)
 }
 
-fn programs(needs: &Needs) -> Vec<Program> {
+fn required_programs(requirements: &PythonRequirements) -> Vec<Program> {
     let compiler = env::var("CXX").unwrap_or_else(|_| "c++".to_owned());
     let mut programs = vec![Program {
         name: "a C++ compiler",
         package: "g++",
-        is_there: commands::succeeds(&compiler, &["--version"]),
+        is_installed: commands::succeeds(&compiler, &["--version"]),
     }];
     if cfg!(target_arch = "x86_64") {
         programs.push(Program {
             name: "nasm, for the JPEG decoder",
             package: "nasm",
-            is_there: commands::succeeds("nasm", &["-v"]),
+            is_installed: commands::succeeds("nasm", &["-v"]),
         });
     }
-    if needs.pip || needs.python {
-        let is_there = commands::succeeds("python3", &["--version"]);
+    if requirements.pip || requirements.python {
+        let is_installed = commands::succeeds("python3", &["--version"]);
         programs.push(Program {
             name: "Python 3",
             package: "python3",
-            is_there,
+            is_installed,
         });
     }
-    if needs.pip {
+    if requirements.pip {
         programs.push(pip());
     }
     programs
@@ -102,29 +103,30 @@ fn pip() -> Program {
     Program {
         name: "pip",
         package: "python3-pip",
-        is_there: commands::succeeds("python3", &["-m", "pip", "--version"]),
+        is_installed: commands::succeeds("python3", &["-m", "pip", "--version"]),
     }
 }
 
-/// They make hosts of their own on this machine, network namespaces and links between them, compare with programs in Python, and look at the dashboard.
-fn programs_of_tests() -> [Program; 4] {
+/// Tests simulate hosts with linked network namespaces, compare results with Python programs, and
+/// open the dashboard in a browser.
+fn programs_for_tests() -> [Program; 4] {
     [
         Program {
             name: "ip",
             package: "iproute2",
-            is_there: commands::succeeds("ip", &["-V"]),
+            is_installed: commands::succeeds("ip", &["-V"]),
         },
         Program {
             name: "unshare and nsenter",
             package: "util-linux",
-            is_there: commands::succeeds("unshare", &["--version"])
+            is_installed: commands::succeeds("unshare", &["--version"])
                 && commands::succeeds("nsenter", &["--version"]),
         },
         pip(),
         Program {
             name: "Chromium",
             package: "chromium",
-            is_there: env::var_os("CONVOY_CHROMIUM").is_some()
+            is_installed: env::var_os("CONVOY_CHROMIUM").is_some()
                 || commands::succeeds("chromium", &["--version"]),
         },
     ]
@@ -133,7 +135,7 @@ fn programs_of_tests() -> [Program; 4] {
 fn missing(programs: &[Program]) -> Vec<&Program> {
     programs
         .iter()
-        .filter(|program| !program.is_there)
+        .filter(|program| !program.is_installed)
         .collect()
 }
 
@@ -146,7 +148,7 @@ fn install(packages: &[&str]) -> Result<()> {
         commands::capture(&mut command, &format!("apt-get {}", arguments[0]))
     };
     let arguments = [&["install", "--yes", "--no-install-recommends"], packages].concat();
-    // Lists that were never fetched, or are out of date, are the usual reason to fail.
+    // The usual cause of failure is a missing or stale package index, so update it and retry.
     apt(&arguments)
         .or_else(|_| apt(&["update"]).and_then(|_| apt(&arguments)))
         .map(drop)
@@ -163,18 +165,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_there_is_missing() {
-        let there = Program {
+    fn installed_programs_are_not_reported_missing() {
+        let installed = Program {
             name: "a",
             package: "pa",
-            is_there: true,
+            is_installed: true,
         };
         let absent = Program {
             name: "b",
             package: "pb",
-            is_there: false,
+            is_installed: false,
         };
-        let programs = [there, absent];
+        let programs = [installed, absent];
         let missing: Vec<_> = missing(&programs)
             .iter()
             .map(|program| program.package)
@@ -185,7 +187,7 @@ mod tests {
     #[test]
     fn pip_is_needed_only_to_fetch_libtorch() {
         let packages = |pip: bool, python: bool| {
-            let programs = programs(&Needs { pip, python });
+            let programs = required_programs(&PythonRequirements { pip, python });
             Vec::from_iter(programs.iter().map(|program| program.package))
         };
         let compilers: &[&str] = if cfg!(target_arch = "x86_64") {

@@ -1,4 +1,5 @@
-//! `cargo xtask test`: set-up, then every check and test, quick ones first so that a failure shows early.
+//! `cargo xtask test`: runs set-up, then all checks and tests. Quick ones go first, so that
+//! failures show early.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +8,7 @@ use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use convoy_setup::commands;
 
-use crate::steps::{Ending, Steps};
+use crate::steps::{StepOutcome, Steps};
 use crate::workspace::Workspace;
 use crate::{
     browser, fuzz, launchers, lint, node, python, scripts, setup, system_packages, timed_tests,
@@ -16,97 +17,100 @@ use crate::{
 /// The package of tests that start real processes.
 const PROCESS_TESTS: &str = "cluster-tests";
 
-/// What that package asks of the others: without it they would be built once more where it is left out.
-const ITS_FEATURES: &str = "convoy-consensus/simulation,convoy-coordinator/otlp";
+/// Features that [`PROCESS_TESTS`] enables in other crates. They are passed explicitly when that
+/// package is excluded, to avoid a rebuild.
+const PROCESS_TEST_FEATURES: &str = "convoy-consensus/simulation,convoy-coordinator/otlp";
 
-/// Has a test program say how long each test took.
-const TIMED: [&str; 3] = ["-Z", "unstable-options", "--report-time"];
+/// Makes a test binary report each test's duration.
+const REPORT_TIME_FLAGS: [&str; 3] = ["-Z", "unstable-options", "--report-time"];
 
-/// Lets test programs, and nothing that is compiled, do what a stable toolchain keeps for later.
-const RUNNER: &str = "target.'cfg(all())'.runner = ['env', 'RUSTC_BOOTSTRAP=1']";
+/// Allows unstable options on a stable toolchain when running test binaries, but not when
+/// compiling.
+const RUNNER_CONFIG: &str = "target.'cfg(all())'.runner = ['env', 'RUSTC_BOOTSTRAP=1']";
 
 struct Suite {
     name: &'static str,
-    what: &'static str,
+    description: &'static str,
     /// The Cargo profile that it is built with.
     profile: &'static str,
-    /// After `cargo test --locked --workspace`. Never of a part of the workspace: that would resolve other
-    /// features of what it depends on, and build that once more.
-    programs: &'static [&'static str],
-    /// What these test programs are told.
-    options: &'static [&'static str],
+    /// Appended to `cargo test --locked --workspace`. Never select single packages: cargo would
+    /// resolve different features for their dependencies and rebuild them.
+    cargo_args: &'static [&'static str],
+    /// Arguments for the test binaries.
+    test_args: &'static [&'static str],
 }
 
 const TIDY: Suite = Suite {
     name: "tidy",
-    what: "the rules of the tree itself",
+    description: "the rules of the tree itself",
     profile: "ci",
-    programs: &["--test", "tidy"],
-    options: &[],
+    cargo_args: &["--test", "tidy"],
+    test_args: &[],
 };
 
-/// Of every crate but that of [`PROCESS_TESTS`].
+/// Selects the tests of every crate except [`PROCESS_TESTS`].
 const UNIT_TESTS: &[&str] = &[
     "--exclude",
     PROCESS_TESTS,
     "--features",
-    ITS_FEATURES,
+    PROCESS_TEST_FEATURES,
     "--lib",
     "--bins",
     "--tests",
 ];
 
-const USUAL: [Suite; 3] = [
+const DEFAULT_SUITES: [Suite; 3] = [
     Suite {
         name: "unit tests",
-        what: "every crate for itself",
+        description: "every crate for itself",
         profile: "ci",
-        programs: UNIT_TESTS,
-        options: &[],
+        cargo_args: UNIT_TESTS,
+        test_args: &[],
     },
     Suite {
         name: "simulation",
-        what: "the replicated coordinator under simulated faults, by seeds",
+        description: "the replicated coordinator under simulated faults, by seeds",
         profile: "ci",
-        programs: &["--test", "simulation"],
-        // One test at a time: each uses all cores. What it did is shown.
-        options: &["--test-threads=1", "--nocapture"],
+        cargo_args: &["--test", "simulation"],
+        // Run one test at a time, since each uses all cores, and show its output.
+        test_args: &["--test-threads=1", "--nocapture"],
     },
     Suite {
         name: "process tests",
-        what: "clusters of real processes, also on a stand-in for GPUs, two at a time",
+        description: "clusters of real processes, also on a stand-in for GPUs, two at a time",
         profile: "ci",
-        programs: &["--test", "processes", "--test", "gpu"],
-        // Each alone keeps one core busy: it waits for processes to start, and for silence to be noticed.
-        options: &["--test-threads=2"],
+        cargo_args: &["--test", "processes", "--test", "gpu"],
+        // Each test keeps only one core busy, since it waits for processes to start and for
+        // timeouts.
+        test_args: &["--test-threads=2"],
     },
 ];
 
 const LONG_UNIT_TESTS: Suite = Suite {
     name: "long unit tests",
-    what: "the slow ones of every crate",
+    description: "the slow ones of every crate",
     profile: "ci",
-    programs: UNIT_TESTS,
-    options: &["--ignored", "long_"],
+    cargo_args: UNIT_TESTS,
+    test_args: &["--ignored", "long_"],
 };
 
 const LONG_SIMULATION: Suite = Suite {
     name: "long simulation",
-    what: "a million schedules",
+    description: "a million schedules",
     profile: "simulation",
-    programs: &["--test", "simulation"],
-    options: &["--test-threads=1", "--nocapture", "--ignored", "long_"],
+    cargo_args: &["--test", "simulation"],
+    test_args: &["--test-threads=1", "--nocapture", "--ignored", "long_"],
 };
 
-/// The slow process tests that are a step of their own.
+/// Name filter for the slow process tests that run as a separate step.
 const ACCURACY_TESTS: &str = "examples::long_";
 
 const LONG_PROCESS_TESTS: Suite = Suite {
     name: "long process tests",
-    what: "the slow ones on real processes",
+    description: "the slow ones on real processes",
     profile: "ci",
-    programs: &["--test", "processes", "--test", "gpu"],
-    options: &[
+    cargo_args: &["--test", "processes", "--test", "gpu"],
+    test_args: &[
         "--test-threads=1",
         "--skip",
         ACCURACY_TESTS,
@@ -117,10 +121,10 @@ const LONG_PROCESS_TESTS: Suite = Suite {
 
 const ACCURACY: Suite = Suite {
     name: "accuracy",
-    what: "the examples reach what they promise, in \"bitwise\" as in \"fast\"",
+    description: "the examples reach what they promise, in \"bitwise\" as in \"fast\"",
     profile: "ci",
-    programs: &["--test", "processes"],
-    options: &[
+    cargo_args: &["--test", "processes"],
+    test_args: &[
         "--test-threads=1",
         "--nocapture",
         "--ignored",
@@ -133,11 +137,11 @@ const ACCURACY: Suite = Suite {
 pub(crate) enum LongStep {
     /// The slow tests of every crate.
     UnitTests,
-    /// A million schedules.
+    /// Simulate a million schedules.
     Simulation,
     /// The slow tests on real processes.
     ProcessTests,
-    /// Train the examples to their end.
+    /// Train the examples to completion.
     Accuracy,
     /// Jobs on a real Slurm; needs root.
     Slurm,
@@ -161,65 +165,70 @@ impl LongStep {
     }
 }
 
-/// Sets up, then runs every check and test; the first failure before the slow steps ends it.
+/// Runs set-up, then all checks and tests. Any failure before the slow steps stops the run.
 ///
-/// An empty `long` adds all slow steps. One that names steps runs only those.
+/// If `long` is an empty list, all slow steps are added. If it lists steps, only those run.
 pub(crate) fn run(
     workspace: &Workspace,
-    named: Option<&Path>,
+    custom_libtorch: Option<&Path>,
     long: Option<&[LongStep]>,
     steps: &mut Steps,
 ) -> Result<()> {
-    setup::everything(workspace, named, steps)?;
+    setup::install_all(workspace, custom_libtorch, steps)?;
     steps.run(
         "packages of tests",
         "ip and unshare, for tests on hosts of their own; pip; Chromium",
-        system_packages::establish_for_tests,
+        system_packages::ensure_for_tests,
     )?;
     python::TENSORBOARD.ensure(workspace, steps)?;
     python::SCHEMATHESIS.ensure(workspace, steps)?;
     let node = node::ensure(workspace, steps)?;
     browser::ensure(workspace, &node, steps)?;
-    let chosen = long.filter(|chosen| !chosen.is_empty());
-    if chosen.is_none() {
-        lint::format(workspace, steps)?;
+    let selected_steps = long.filter(|selected_steps| !selected_steps.is_empty());
+    if selected_steps.is_none() {
+        lint::check_format(workspace, steps)?;
         scripts::lint(workspace, &node, steps)?;
     }
-    let beside = Beside {
+    let environment = TestEnvironment {
         node,
         torchvision: python::TORCHVISION.ensure(workspace, steps)?,
         long: long.is_some(),
     };
-    if let Some(chosen) = chosen {
-        let mut suites = chosen.iter().filter_map(|step| step.suite());
-        let launches = chosen.contains(&LongStep::Slurm) || chosen.contains(&LongStep::Kubernetes);
-        if launches || suites.any(|suite| suite.profile == "ci") {
+    if let Some(selected_steps) = selected_steps {
+        let mut suites = selected_steps.iter().filter_map(|step| step.suite());
+        let tests_launchers = selected_steps.contains(&LongStep::Slurm)
+            || selected_steps.contains(&LongStep::Kubernetes);
+        if tests_launchers || suites.any(|suite| suite.profile == "ci") {
             build(workspace, steps)?;
         }
-        return run_long(workspace, chosen, &beside, steps);
+        return run_long(workspace, selected_steps, &environment, steps);
     }
-    run_usual(workspace, &beside, steps)?;
-    if beside.long {
-        run_long(workspace, LongStep::value_variants(), &beside, steps)?;
+    run_default(workspace, &environment, steps)?;
+    if environment.long {
+        run_long(workspace, LongStep::value_variants(), &environment, steps)?;
     }
     Ok(())
 }
 
-fn run_usual(workspace: &Workspace, beside: &Beside, steps: &mut Steps) -> Result<()> {
-    run_suite(workspace, &TIDY, beside, steps)?;
+fn run_default(
+    workspace: &Workspace,
+    environment: &TestEnvironment,
+    steps: &mut Steps,
+) -> Result<()> {
+    run_suite(workspace, &TIDY, environment, steps)?;
     lint::clippy(workspace, steps)?;
-    lint::dependencies(workspace, steps)?;
+    lint::check_dependencies(workspace, steps)?;
     build(workspace, steps)?;
-    for suite in &USUAL {
-        run_suite(workspace, suite, beside, steps)?;
+    for suite in &DEFAULT_SUITES {
+        run_suite(workspace, suite, environment, steps)?;
     }
-    let mut dashboard = browser::test(workspace, &beside.node);
+    let mut dashboard = browser::test(workspace, &environment.node);
     steps.run_tests(
         "dashboard",
         "in Chromium, against made-up coordinators",
         |tests| {
             timed_tests::run(&mut dashboard, "dashboard", tests)?;
-            Ok(Ending::Done)
+            Ok(StepOutcome::Done)
         },
     )
 }
@@ -227,28 +236,32 @@ fn run_usual(workspace: &Workspace, beside: &Beside, steps: &mut Steps) -> Resul
 /// The slow steps take hours, so one that fails does not keep the others from running.
 fn run_long(
     workspace: &Workspace,
-    chosen: &[LongStep],
-    beside: &Beside,
+    selected_steps: &[LongStep],
+    environment: &TestEnvironment,
     steps: &mut Steps,
 ) -> Result<()> {
     let run = |step: &LongStep| match step.suite() {
-        Some(suite) => run_suite(workspace, suite, beside, steps),
-        None if *step == LongStep::Slurm => launchers::slurm(workspace, &beside.torchvision, steps),
-        None if *step == LongStep::Kubernetes => launchers::kubernetes(workspace, steps),
-        None if *step == LongStep::Fuzz => fuzz::run(workspace, &fuzz::Wanted::everything(), steps),
-        None => lint::advisories(workspace, steps),
+        Some(suite) => run_suite(workspace, suite, environment, steps),
+        None if *step == LongStep::Slurm => {
+            launchers::test_slurm(workspace, &environment.torchvision, steps)
+        }
+        None if *step == LongStep::Kubernetes => launchers::test_kubernetes(workspace, steps),
+        None if *step == LongStep::Fuzz => {
+            fuzz::run(workspace, &fuzz::FuzzOptions::all_targets(), steps)
+        }
+        None => lint::check_advisories(workspace, steps),
     };
-    all_passed(chosen.iter().map(run).collect())
+    combine_errors(selected_steps.iter().map(run).collect())
 }
 
-fn all_passed(results: Vec<Result<()>>) -> Result<()> {
+fn combine_errors(results: Vec<Result<()>>) -> Result<()> {
     let errors = results.into_iter().filter_map(Result::err);
     let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
     ensure!(errors.is_empty(), "{}", errors.join("\n"));
     Ok(())
 }
 
-/// Everything in one go: programs for the process tests to start, and all tests.
+/// Builds all tests, and the programs that the process tests start, in one cargo invocation.
 fn build(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let mut build = workspace.cargo(&[
         "build",
@@ -263,12 +276,12 @@ fn build(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     steps.run(
         "build",
         "all programs and tests in the profile `ci`",
-        || commands::run(&mut build, "the build").map(|()| Ending::Done),
+        || commands::run(&mut build, "the build").map(|()| StepOutcome::Done),
     )
 }
 
-/// What tests run or compare with beside our own programs.
-struct Beside {
+/// The third-party tools that tests use, and whether this is a `--long` run.
+struct TestEnvironment {
     node: PathBuf,
     /// The folder of PyTorch, torchvision and timm.
     torchvision: PathBuf,
@@ -279,16 +292,16 @@ struct Beside {
 fn run_suite(
     workspace: &Workspace,
     suite: &Suite,
-    beside: &Beside,
+    environment: &TestEnvironment,
     steps: &mut Steps,
 ) -> Result<()> {
     let mut test = command(workspace, suite);
-    test.env("CONVOY_NODE", &beside.node);
-    if beside.long || suite.programs != UNIT_TESTS {
-        python::offer_torchvision(&mut test, &beside.torchvision);
+    test.env("CONVOY_NODE", &environment.node);
+    if environment.long || suite.cargo_args != UNIT_TESTS {
+        python::enable_torchvision(&mut test, &environment.torchvision);
     }
-    steps.run_tests(suite.name, suite.what, |tests| {
-        timed_tests::run(&mut test, suite.name, tests).map(|()| Ending::Done)
+    steps.run_tests(suite.name, suite.description, |tests| {
+        timed_tests::run(&mut test, suite.name, tests).map(|()| StepOutcome::Done)
     })
 }
 
@@ -296,14 +309,15 @@ fn command(workspace: &Workspace, suite: &Suite) -> Command {
     let mut command = workspace.cargo(&["test", "--locked", "--workspace"]);
     command
         .args(["--profile", suite.profile])
-        .args(suite.programs)
-        .args(["--config", RUNNER])
+        .args(suite.cargo_args)
+        .args(["--config", RUNNER_CONFIG])
         .arg("--")
-        .args(TIMED)
-        .args(suite.options)
-        // The names of programs are read from what cargo says.
+        .args(REPORT_TIME_FLAGS)
+        .args(suite.test_args)
+        // Test binary names are parsed from cargo's output.
         .env("CARGO_TERM_COLOR", "never")
-        // Tests run side by side already: more threads within one only wait for each other, and actively.
+        // Tests already run in parallel, so extra OpenMP threads would only busy-wait for each
+        // other.
         .env("OMP_NUM_THREADS", "1")
         .env("OMP_WAIT_POLICY", "passive")
         .env("CONVOY_BIN_DIR", workspace.target.join("ci"));
@@ -324,8 +338,8 @@ mod tests {
     }
 
     #[test]
-    fn tests_of_the_cluster_don_t_overload_the_machine_and_know_the_programs() {
-        for suite in USUAL[1..].iter().chain(long_suites().skip(1)) {
+    fn cluster_suites_limit_test_threads_and_set_the_bin_folder() {
+        for suite in DEFAULT_SUITES[1..].iter().chain(long_suites().skip(1)) {
             let line = line(suite);
             assert!(line.contains("--test-threads="), "{line}");
             assert!(line.contains("CONVOY_BIN_DIR=/tree/target/ci "), "{line}");
@@ -335,9 +349,9 @@ mod tests {
     #[test]
     fn long_run_fails_with_the_error_of_every_failed_step() {
         let failed = |step: &str| Err(anyhow::anyhow!("{step} failed"));
-        let error = all_passed(vec![failed("a"), Ok(()), failed("b"), Ok(())]).unwrap_err();
+        let error = combine_errors(vec![failed("a"), Ok(()), failed("b"), Ok(())]).unwrap_err();
         assert_eq!(error.to_string(), "a failed\nb failed");
-        assert!(all_passed(vec![Ok(()), Ok(())]).is_ok());
+        assert!(combine_errors(vec![Ok(()), Ok(())]).is_ok());
     }
 
     #[test]
@@ -349,7 +363,7 @@ mod tests {
                 "{line}"
             );
         }
-        for suite in USUAL.iter().chain([&TIDY]) {
+        for suite in DEFAULT_SUITES.iter().chain([&TIDY]) {
             assert!(!line(suite).contains("--ignored"), "{}", line(suite));
         }
     }

@@ -1,4 +1,4 @@
-//! Where the tree is, and how cargo is called in it.
+//! Locates the Cargo workspace and its well-known folders, and builds cargo commands for it.
 
 use std::env;
 use std::ffi::OsString;
@@ -8,7 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use convoy_setup::commands;
 
-/// What people run, each built by the package of its name. They look for each other in their own folder.
+/// The shipped executables, each built by the package of the same name. They expect to be installed
+/// in the same folder.
 pub(crate) const PROGRAMS: [&str; 4] = [
     "convoy",
     "convoy-agent",
@@ -26,7 +27,7 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    /// Finds the workspace around the current folder.
+    /// Finds the workspace that contains the current folder.
     pub(crate) fn locate() -> Result<Self> {
         let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut metadata = Command::new(&cargo);
@@ -47,7 +48,7 @@ impl Workspace {
         })
     }
 
-    /// A workspace at `root` for tests, whatever lies there.
+    /// A workspace for tests. `root` need not exist.
     #[cfg(test)]
     pub(crate) fn at(root: PathBuf) -> Self {
         Self {
@@ -57,25 +58,27 @@ impl Workspace {
         }
     }
 
-    /// The path every build links libtorch by; `.cargo/config.toml` names the same one.
+    /// The symlink through which all builds find libtorch. Must match `.cargo/config.toml`.
     pub(crate) fn libtorch_link(&self) -> PathBuf {
         self.root.join(".libtorch/torch")
     }
 
-    /// Where the example dataset lies.
+    /// The folder of the example dataset.
     pub(crate) fn dataset(&self) -> PathBuf {
         self.root.join(".data/fashion-mnist")
     }
 
-    /// Tools that only checks need, installed beside the tree instead of for the user.
+    /// The folder for lint and test tools, which are installed per checkout rather than per user.
     pub(crate) fn tools(&self) -> PathBuf {
         self.root.join(".tools")
     }
 
-    /// A cargo run in the root that sees the environment a user's own cargo would see.
+    /// A cargo command that runs in the workspace root, with the same environment as if the user
+    /// had run it.
     ///
-    /// LIBTORCH is taken away because another string there rebuilds torch-sys for minutes; the link carries the
-    /// choice. The `CARGO_PKG_` and `CARGO_MANIFEST_` variables of this very run would do the same to other crates.
+    /// LIBTORCH is removed because a different value rebuilds torch-sys, which takes minutes; the
+    /// symlink selects libtorch instead. This process's `CARGO_PKG_` and `CARGO_MANIFEST_`
+    /// variables would likewise rebuild other crates.
     pub(crate) fn cargo(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.cargo);
         command
@@ -91,8 +94,8 @@ impl Workspace {
         command
     }
 
-    /// `path` as a reader of messages would write it.
-    pub(crate) fn shown(&self, path: &Path) -> String {
+    /// Formats `path` for messages, relative to the root if possible.
+    pub(crate) fn display_path(&self, path: &Path) -> String {
         path.strip_prefix(&self.root)
             .unwrap_or(path)
             .display()

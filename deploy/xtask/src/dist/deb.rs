@@ -1,4 +1,4 @@
-//! The package for Debian and Ubuntu: programs, units of systemd, and their configuration.
+//! Builds the package for Debian and Ubuntu: binaries, systemd units and their configuration.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -8,14 +8,14 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use convoy_setup::commands;
 
-use super::{NAME, SUMMARY, VERSION, fill, read, write};
+use super::{NAME, SUMMARY, VERSION, install_files, read, write};
 use crate::workspace::Workspace;
 
 const SERVICES: [&str; 2] = ["agent", "coordinator"];
 
-/// Lays it out in `tree`, and packs it into `out`.
+/// Stages the package in `tree` and writes the .deb to the folder `out`.
 pub(super) fn pack(workspace: &Workspace, tree: &Path, out: &Path) -> Result<()> {
-    let glibc = fill(workspace, &tree.join("usr/bin"), &tree.join("usr/share"))?;
+    let glibc = install_files(workspace, &tree.join("usr/bin"), &tree.join("usr/share"))?;
     let source = |name: &str| read(workspace, &format!("deploy/debian/{name}"));
     let mut conffiles = String::new();
     for service in SERVICES {
@@ -50,7 +50,7 @@ pub(super) fn pack(workspace: &Workspace, tree: &Path, out: &Path) -> Result<()>
         .context("--wheel-only leaves the .deb out")
 }
 
-/// The example, with the folders of the unit.
+/// Returns the example configuration, with its paths changed to those of the systemd unit.
 fn configuration(workspace: &Workspace, service: &str) -> Result<String> {
     let state = format!("/var/lib/convoy-{service}");
     Ok(read(workspace, &format!("deploy/examples/{service}.toml"))?

@@ -1,5 +1,5 @@
-//! An image as an OCI archive, made without a container engine and without a base image: the
-//! programs, libtorch, and the few system libraries of this machine that they load.
+//! Builds a container image as an OCI archive, without a container engine or a base image. It holds
+//! the binaries, libtorch, and the system libraries of this machine that they load.
 //!
 //! <https://github.com/opencontainers/image-spec/blob/main/image-layout.md>
 
@@ -17,13 +17,13 @@ use serde_json::{Value, json};
 use super::{SUMMARY, VERSION, strip, write};
 use crate::workspace::PROGRAMS;
 
-/// As in `deploy/Containerfile`, and the `fsGroup` of the Helm chart.
+/// Must match `deploy/Containerfile` and the `fsGroup` of the Helm chart.
 const USER: u32 = 65_532;
-const MEDIA: &str = "application/vnd.oci.image";
-const PACKAGES: &str = "opt";
+const MEDIA_TYPE_PREFIX: &str = "application/vnd.oci.image";
+const PACKAGES_DIR: &str = "opt";
 const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// Loaded by name at run time, by glibc or by the NVIDIA driver that is mounted into the container.
-const GLIBC_PARTS: [&str; 4] = [
+const EXTRA_GLIBC_LIBRARIES: [&str; 4] = [
     "libdl.so.2",
     "libpthread.so.0",
     "librt.so.1",
@@ -37,12 +37,12 @@ pub(crate) enum Variant {
     Cuda,
 }
 
-/// What goes into an image.
+/// The contents of an image.
 pub(crate) struct Image<'a> {
     pub(crate) variant: Variant,
-    /// The folder of the four programs.
+    /// The folder that holds the four Convoy binaries.
     pub(crate) programs: &'a Path,
-    /// A folder `torch`, with the folder `nvidia` of its packages beside it.
+    /// The `torch` package folder. Its NVIDIA dependencies are in the sibling folder `nvidia`.
     pub(crate) torch: &'a Path,
 }
 
@@ -52,26 +52,26 @@ impl Image<'_> {
         let tag = format!("{VERSION}-{}", format!("{:?}", self.variant).to_lowercase());
         let archive = out.join(format!("convoy-{tag}.oci.tar"));
         let staging = Staging::new(&archive)?;
-        let (runtime, own) = (
+        let (runtime, programs_layer) = (
             staging.subfolder("runtime")?,
             staging.subfolder("programs")?,
         );
         let layout = staging.subfolder("layout")?;
-        fs::create_dir_all(own.join("usr/local/bin"))?;
+        fs::create_dir_all(programs_layer.join("usr/local/bin"))?;
         for program in PROGRAMS {
             strip(
                 &self.programs.join(program),
-                &own.join("usr/local/bin").join(program),
+                &programs_layer.join("usr/local/bin").join(program),
             )?;
         }
         self.lay_out_runtime(&runtime)?;
         // Two layers, so that an upgrade transfers only the small one.
-        let layer = |tree: &PathBuf| blob(&layout, "layer.v1.tar", |file| tar(tree, file));
-        let layers = [layer(&runtime)?, layer(&own)?];
+        let layer = |tree: &PathBuf| write_blob(&layout, "layer.v1.tar", |file| tar(tree, file));
+        let layers = [layer(&runtime)?, layer(&programs_layer)?];
         let json_blob =
-            |kind, value: Value| blob(&layout, kind, |file| write(file, &value.to_string()));
+            |kind, value: Value| write_blob(&layout, kind, |file| write(file, &value.to_string()));
         let config = json_blob("config.v1+json", configuration(&layers))?;
-        let media_type = format!("{MEDIA}.manifest.v1+json");
+        let media_type = format!("{MEDIA_TYPE_PREFIX}.manifest.v1+json");
         let manifest = json!({"schemaVersion": 2, "mediaType": media_type, "config": config, "layers": layers});
         let mut manifest = json_blob("manifest.v1+json", manifest)?;
         manifest["annotations"] = json!({
@@ -92,30 +92,33 @@ impl Image<'_> {
         Ok(archive)
     }
 
-    /// As links, which `tar` follows.
+    /// Stages libtorch and the system files in `tree` as symlinks, which `tar` follows.
     fn lay_out_runtime(&self, tree: &Path) -> Result<()> {
         let link = |from: &Path, to: &Path| {
             let to = tree.join(to.strip_prefix("/").unwrap_or(to));
-            let linked = fs::create_dir_all(to.with_file_name(""))
+            let result = fs::create_dir_all(to.with_file_name(""))
                 .and_then(|()| symlink(fs::canonicalize(from)?, to));
-            linked.with_context(|| format!("cannot put {} into the image", from.display()))
+            result.with_context(|| format!("cannot put {} into the image", from.display()))
         };
-        let (torch, packages) = (self.torch.canonicalize()?, Path::new(PACKAGES));
+        let (torch, packages) = (self.torch.canonicalize()?, Path::new(PACKAGES_DIR));
         for part in ["lib", "version.py"] {
             link(&torch.join(part), &packages.join("torch").join(part))?;
         }
-        let mut loaded = Vec::from(PROGRAMS.map(|program| self.programs.join(program)));
-        // The libtorch for CPUs needs two of these too, unless it was built without CUDA.
+        let mut binaries = Vec::from(PROGRAMS.map(|program| self.programs.join(program)));
+        // The CPU image needs two NVIDIA packages too, unless libtorch was built without CUDA.
         let nvidia = fs::read_dir(torch.with_file_name("nvidia"));
         for package in nvidia.into_iter().flatten().flatten() {
-            let (libraries, place) = (package.path().join("lib"), packages.join("nvidia"));
+            let (libraries, destination) = (package.path().join("lib"), packages.join("nvidia"));
             if libraries.is_dir() {
-                link(&libraries, &place.join(package.file_name()).join("lib"))?;
+                link(
+                    &libraries,
+                    &destination.join(package.file_name()).join("lib"),
+                )?;
                 let files = fs::read_dir(libraries)?.flatten().map(|file| file.path());
-                loaded.extend(files.filter(|file| file.to_string_lossy().contains(".so")));
+                binaries.extend(files.filter(|file| file.to_string_lossy().contains(".so")));
             }
         }
-        for file in system_libraries(&loaded, &torch)?
+        for file in system_libraries(&binaries, &torch)?
             .into_iter()
             .chain([CERTIFICATES.into()])
         {
@@ -129,7 +132,7 @@ impl Image<'_> {
             &tree.join("etc/group"),
             &format!("root:x:0:\nconvoy:x:{USER}:\n"),
         )?;
-        // All files are root's, so these are open to all, as /tmp is.
+        // Root owns all files, so make these folders world-writable, like /tmp.
         for folder in ["tmp", "work"].map(|folder| tree.join(folder)) {
             fs::create_dir_all(&folder)?;
             fs::set_permissions(folder, Permissions::from_mode(0o1777))?;
@@ -138,16 +141,18 @@ impl Image<'_> {
     }
 }
 
-/// What the dynamic linker finds for these files outside the packages around `torch`.
+/// Returns the shared libraries that `files` load from outside the parent folder of `torch`.
 fn system_libraries(files: &[PathBuf], torch: &Path) -> Result<BTreeSet<PathBuf>> {
     let mut ldd = Command::new("ldd");
     ldd.args(files).env("LD_LIBRARY_PATH", torch.join("lib"));
-    let listed = commands::capture(&mut ldd, "listing the libraries")?;
+    let output = commands::capture(&mut ldd, "listing the libraries")?;
     let packages = torch.with_file_name("");
-    let paths = listed.lines().filter_map(|line| {
-        let (found, _address) = line.strip_prefix('\t')?.rsplit_once(" (")?;
+    let paths = output.lines().filter_map(|line| {
+        let (resolved, _address) = line.strip_prefix('\t')?.rsplit_once(" (")?;
         Some(PathBuf::from(
-            found.split_once(" => ").map_or(found, |(_, path)| path),
+            resolved
+                .split_once(" => ")
+                .map_or(resolved, |(_, path)| path),
         ))
     });
     let is_system = |path: &PathBuf| {
@@ -156,14 +161,14 @@ fn system_libraries(files: &[PathBuf], torch: &Path) -> Result<BTreeSet<PathBuf>
                 .canonicalize()
                 .is_ok_and(|real| !real.starts_with(&packages))
     };
-    let mut found = BTreeSet::from_iter(paths.filter(is_system));
-    let libc = found
+    let mut resolved = BTreeSet::from_iter(paths.filter(is_system));
+    let libc = resolved
         .iter()
         .find(|path| path.ends_with("libc.so.6"))
         .cloned();
     let libc = libc.context("the programs load no libc.so.6")?;
-    found.extend(GLIBC_PARTS.map(|part| libc.with_file_name(part)));
-    Ok(found)
+    resolved.extend(EXTRA_GLIBC_LIBRARIES.map(|part| libc.with_file_name(part)));
+    Ok(resolved)
 }
 
 fn configuration(layers: &[Value]) -> Value {
@@ -176,7 +181,7 @@ fn configuration(layers: &[Value]) -> Value {
             "WorkingDir": "/work",
             "Env": [
                 "PATH=/usr/local/bin",
-                format!("CONVOY_LIBTORCH=/{PACKAGES}/torch"),
+                format!("CONVOY_LIBTORCH=/{PACKAGES_DIR}/torch"),
                 "NVIDIA_DRIVER_CAPABILITIES=compute,utility",
                 // GKE mounts the driver here, and leaves the search path to the image.
                 "LD_LIBRARY_PATH=/usr/local/nvidia/lib64",
@@ -186,13 +191,13 @@ fn configuration(layers: &[Value]) -> Value {
                 "org.opencontainers.image.version": VERSION,
             },
         },
-        // Layers are not compressed, so these are their digests.
+        // The layers are uncompressed, so their diff ids equal their digests.
         "rootfs": {"type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(|layer| &layer["digest"]))},
     })
 }
 
 /// Stores what `fill` writes under its hash, and returns its descriptor.
-fn blob(layout: &Path, kind: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<Value> {
+fn write_blob(layout: &Path, kind: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<Value> {
     let (blobs, file) = (layout.join("blobs/sha256"), layout.join("new"));
     fs::create_dir_all(&blobs)?;
     fill(&file)?;
@@ -206,11 +211,11 @@ fn blob(layout: &Path, kind: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Re
     );
     fs::rename(file, blobs.join(hash))?;
     Ok(
-        json!({"mediaType": format!("{MEDIA}.{kind}"), "digest": format!("sha256:{hash}"), "size": size}),
+        json!({"mediaType": format!("{MEDIA_TYPE_PREFIX}.{kind}"), "digest": format!("sha256:{hash}"), "size": size}),
     )
 }
 
-/// The same files give the same bytes.
+/// Creates a reproducible tar archive of `tree`.
 fn tar(tree: &Path, file: &Path) -> Result<()> {
     let mut names = Vec::from_iter(fs::read_dir(tree)?.flatten().map(|entry| entry.file_name()));
     names.sort();

@@ -10,25 +10,26 @@ use convoy_setup::commands;
 
 use super::write;
 use crate::conda;
-use crate::steps::Ending;
+use crate::steps::StepOutcome;
 
 /// The minor version of glibc 2 in RHEL 8.
 const BASELINE_GLIBC: u32 = 28;
 const CC: &str = "bin/x86_64-conda-linux-gnu-gcc";
 const CXX: &str = "bin/x86_64-conda-linux-gnu-g++";
 
-/// A linker script in place of the library. libtorch's headers need a newer GCC than the baseline
+/// A linker script that replaces libstdc++. libtorch's headers need a newer GCC than the baseline
 /// has, so the few functions that the baseline's libstdc++ lacks are linked statically.
 const LIBSTDCXX: &str = "INPUT(runtime/lib/libstdc++.so.6 -l:libstdc++.a)\n";
 
 /// Installs a GCC for the baseline into `folder`, and makes the cargo command `build` use it.
-pub(super) fn use_toolchain(folder: &Path, build: &mut Command) -> Result<Ending> {
+pub(super) fn use_toolchain(folder: &Path, build: &mut Command) -> Result<StepOutcome> {
     let (gcc, runtime) = (folder.join("gcc"), folder.join("runtime"));
     let sysroot = format!("sysroot_linux-64=2.{BASELINE_GLIBC}");
     conda::install(&runtime, &["libstdcxx-ng=7.5"], &["lib/libstdc++.so.6"])?;
-    let ending = conda::install(&gcc, &["gxx_impl_linux-64=12.4", &sysroot], &[CC, CXX])?;
+    let outcome = conda::install(&gcc, &["gxx_impl_linux-64=12.4", &sysroot], &[CC, CXX])?;
     write(&folder.join("libstdc++.so"), LIBSTDCXX)?;
-    // The real one exports parts of libstdc++, for which GNU ld would link it. It needs CUDA.
+    // Replace libtorch.so: it needs CUDA, and GNU ld would link it for the libstdc++ symbols it
+    // exports.
     write(&folder.join("libtorch.so"), "INPUT(-ltorch_cpu)\n")?;
     // conda's own specs would put this folder into the programs' library search path.
     let script = format!(
@@ -42,7 +43,7 @@ exec "$here/gcc/{CC}" -specs=builtin.specs -L"$here" -Wl,--exclude-libs,libstdc+
     fs::set_permissions(&linker, Permissions::from_mode(0o755))?;
     build.env("CC", gcc.join(CC)).env("CXX", gcc.join(CXX));
     build.env("CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER", linker);
-    Ok(ending)
+    Ok(outcome)
 }
 
 /// Fails if `program` needs a newer system than the baseline, and lists the reasons.
@@ -71,7 +72,8 @@ fn symbol_versions(programs: &[PathBuf]) -> Result<String> {
     commands::capture(objdump.args(programs), "objdump")
 }
 
-/// Versions of libstdc++ and libgcc count as the glibc that auditwheel's policies pair them with.
+/// Returns the glibc minor version that `symbols` require. Versions of libstdc++ and libgcc are
+/// mapped to glibc versions as in auditwheel's policies.
 fn required_glibc(symbols: &str) -> Option<u32> {
     let required = |word: &str| {
         let (library, version) = word.trim_matches(['(', ')']).split_once('_')?;

@@ -1,4 +1,4 @@
-//! The wheel: programs without any Python module, so that it fits every Python 3.
+//! Builds the Python wheel. It has binaries and no Python modules, so it works with any Python 3.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,14 +6,15 @@ use std::process::Command;
 use anyhow::Result;
 use convoy_setup::{commands, libtorch};
 
-use super::{NAME, SUMMARY, VERSION, fill, read, write};
+use super::{NAME, SUMMARY, VERSION, install_files, read, write};
 use crate::workspace::Workspace;
 
-/// Lays it out in `tree`, and has the `wheel` in the folder `tool` pack it into `out`.
+/// Stages the wheel in `tree` and packs it into `out`, using the `wheel` package installed in
+/// `tool`.
 pub(super) fn pack(workspace: &Workspace, tree: &Path, tool: &Path, out: &Path) -> Result<()> {
     let [data, info] = ["data", "dist-info"]
-        .map(|ending| tree.join(format!("{}-{VERSION}.{ending}", NAME.replace('-', "_"))));
-    let glibc = fill(workspace, &data.join("scripts"), &data.join("data/share"))?;
+        .map(|suffix| tree.join(format!("{}-{VERSION}.{suffix}", NAME.replace('-', "_"))));
+    let glibc = install_files(workspace, &data.join("scripts"), &data.join("data/share"))?;
     let (torch, licence, readme) = (
         libtorch::VERSION,
         env!("CARGO_PKG_LICENSE"),

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use convoy_setup::commands;
 
 /// One path on each line; `#` begins a comment.
-pub(super) const EXEMPT: &str = "tests/lint/exempt.txt";
+pub(super) const EXEMPT_LIST: &str = "tests/lint/exempt.txt";
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Language {
@@ -27,34 +27,34 @@ impl Language {
     }
 }
 
-/// Paths from the root of the tree.
+/// The repository's scripts, as paths relative to its root.
 #[derive(Debug)]
 pub(super) struct Scripts {
-    found: BTreeSet<String>,
+    paths: BTreeSet<String>,
     exempt: BTreeSet<String>,
 }
 
 impl Scripts {
-    /// Fails if the list of exempt files has grown, or names a file that is gone: a new file of
-    /// that name would be exempt.
+    /// Finds all scripts under `root`. Fails if the exempt list has grown, or if it lists a missing
+    /// file, since a new file with that name would be exempt too.
     pub(super) fn find(root: &Path) -> Result<Self> {
-        let mut found = BTreeSet::new();
-        collect(root, "", &mut found)?;
-        let list = fs::read_to_string(root.join(EXEMPT));
-        let exempt = entries(&list.with_context(|| format!("cannot read {EXEMPT}"))?);
-        let gone: Vec<_> = exempt.difference(&found).collect();
+        let mut paths = BTreeSet::new();
+        collect(root, "", &mut paths)?;
+        let list = fs::read_to_string(root.join(EXEMPT_LIST));
+        let exempt = parse_list(&list.with_context(|| format!("cannot read {EXEMPT_LIST}"))?);
+        let missing: Vec<_> = exempt.difference(&paths).collect();
         ensure!(
-            gone.is_empty(),
-            "{gone:?} are gone: remove them from {EXEMPT}"
+            missing.is_empty(),
+            "{missing:?} are gone: remove them from {EXEMPT_LIST}"
         );
-        for earlier in committed_lists(root) {
-            let added: Vec<_> = exempt.difference(&earlier).collect();
+        for earlier_list in committed_lists(root) {
+            let added: Vec<_> = exempt.difference(&earlier_list).collect();
             ensure!(
                 added.is_empty(),
-                "{EXEMPT} may only shrink: remove {added:?} from it, and mend what the linters find"
+                "{EXEMPT_LIST} may only shrink: remove {added:?} from it, and mend what the linters find"
             );
         }
-        Ok(Self { found, exempt })
+        Ok(Self { paths, exempt })
     }
 
     pub(super) fn is_exempt(&self, path: &str) -> bool {
@@ -63,11 +63,11 @@ impl Scripts {
 
     /// The files that are not exempt.
     pub(super) fn all(&self, language: Language) -> impl Iterator<Item = &str> {
-        let linted = self.found.difference(&self.exempt).map(String::as_str);
+        let linted = self.paths.difference(&self.exempt).map(String::as_str);
         linted.filter(move |path| Language::from_path(path) == Some(language))
     }
 
-    /// The same without tests and the scripts that they run.
+    /// Like [`Self::all`], but without tests and the scripts that they run.
     pub(super) fn sources(&self, language: Language) -> impl Iterator<Item = &str> {
         let is_for_tests = |part| matches!(part, "tests" | "testdata");
         self.all(language)
@@ -75,26 +75,26 @@ impl Scripts {
     }
 }
 
-fn entries(list: &str) -> BTreeSet<String> {
+fn parse_list(list: &str) -> BTreeSet<String> {
     let lines = list.lines().map(str::trim);
     let paths = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     paths.map(str::to_owned).collect()
 }
 
-/// Every version of the list in git's history; none in a tree without one.
+/// Every committed version of the exempt list. Empty if there is no git history.
 fn committed_lists(root: &Path) -> Vec<BTreeSet<String>> {
     let git = |arguments: &[&str]| {
         let mut git = Command::new("git");
         commands::capture(git.args(arguments).current_dir(root), "git").ok()
     };
-    let commits = git(&["log", "--format=%H", "--", EXEMPT]).unwrap_or_default();
+    let commits = git(&["log", "--format=%H", "--", EXEMPT_LIST]).unwrap_or_default();
     let lists = commits
         .lines()
-        .filter_map(|commit| git(&["show", &format!("{commit}:./{EXEMPT}")]));
-    lists.map(|list| entries(&list)).collect()
+        .filter_map(|commit| git(&["show", &format!("{commit}:./{EXEMPT_LIST}")]));
+    lists.map(|list| parse_list(&list)).collect()
 }
 
-fn collect(root: &Path, prefix: &str, found: &mut BTreeSet<String>) -> Result<()> {
+fn collect(root: &Path, prefix: &str, paths: &mut BTreeSet<String>) -> Result<()> {
     let folder = root.join(prefix);
     let entries = fs::read_dir(&folder);
     for entry in entries.with_context(|| format!("cannot list {}", folder.display()))? {
@@ -102,9 +102,9 @@ fn collect(root: &Path, prefix: &str, found: &mut BTreeSet<String>) -> Result<()
         let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let kind = entry.file_type()?;
         if kind.is_dir() && !is_installed_or_built(&path, &entry.path()) {
-            collect(root, &format!("{path}/"), found)?;
+            collect(root, &format!("{path}/"), paths)?;
         } else if kind.is_file() && Language::from_path(&path).is_some() {
-            found.insert(path);
+            paths.insert(path);
         }
     }
     Ok(())

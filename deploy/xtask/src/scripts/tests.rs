@@ -2,7 +2,7 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 
-use super::files::EXEMPT;
+use super::files::EXEMPT_LIST;
 use super::*;
 
 const UNUSED_IMPORT: &str = "import os\n";
@@ -16,10 +16,10 @@ fn write(tree: &TempDir, path: &str, text: &str) {
     fs::write(path, text).unwrap();
 }
 
-/// A tree whose exempt files have a fault for each linter.
+/// Creates a source tree with `files`, plus exempt files that would fail every linter.
 fn tree(files: &[(&str, &str)]) -> TempDir {
     let tree = tempfile::tempdir().unwrap();
-    write(&tree, EXEMPT, "# Old.\na/old.py\na/old.js\n");
+    write(&tree, EXEMPT_LIST, "# Old.\na/old.py\na/old.js\n");
     write(&tree, "a/old.py", &[UNUSED_IMPORT, UNTYPED_PYTHON].concat());
     let javascript = [UNDEFINED_NAME, UNTYPED_JAVASCRIPT].concat();
     write(&tree, "a/old.js", &javascript);
@@ -29,7 +29,8 @@ fn tree(files: &[(&str, &str)]) -> TempDir {
     tree
 }
 
-/// What the real linter finds in such a tree; `None` if it is not installed.
+/// Runs the real linter on `tree(files)` and returns its findings, or `None` if it is not
+/// installed.
 fn lint(linter: Linter, files: &[(&str, &str)]) -> Option<String> {
     let tree = tree(files);
     let mut workspace = Workspace::locate().unwrap();
@@ -51,15 +52,21 @@ fn lint(linter: Linter, files: &[(&str, &str)]) -> Option<String> {
 }
 
 fn assert_finds(linter: Linter, files: &[(&str, &str)], expected: &[&str], absent: &[&str]) {
-    let Some(found) = lint(linter, files) else {
+    let Some(findings) = lint(linter, files) else {
         return;
     };
-    assert!(expected.iter().all(|part| found.contains(part)), "{found}");
-    assert!(!absent.iter().any(|part| found.contains(part)), "{found}");
+    assert!(
+        expected.iter().all(|part| findings.contains(part)),
+        "{findings}"
+    );
+    assert!(
+        !absent.iter().any(|part| findings.contains(part)),
+        "{findings}"
+    );
 }
 
 #[test]
-fn ruff_finds_faults_in_new_sources_and_tests() {
+fn ruff_finds_errors_in_new_sources_and_tests() {
     let files = [("a/new.py", UNUSED_IMPORT), ("tests/t.py", UNUSED_IMPORT)];
     let expected = ["a/new.py:1:8: F401", "tests/t.py:1:8: F401"];
     assert_finds(Linter::Ruff, &files, &expected, &["old.py"]);
@@ -82,7 +89,7 @@ fn mypy_finds_wrong_and_missing_types_in_new_sources_only() {
 }
 
 #[test]
-fn eslint_finds_faults_in_new_sources_and_tests() {
+fn eslint_finds_errors_in_new_sources_and_tests() {
     let files = [("a/new.js", UNDEFINED_NAME), ("tests/t.js", UNDEFINED_NAME)];
     let expected = ["a/new.js", "tests/t.js", "no-undef"];
     assert_finds(Linter::Eslint, &files, &expected, &["old.js"]);
@@ -90,10 +97,10 @@ fn eslint_finds_faults_in_new_sources_and_tests() {
 
 #[test]
 fn tsc_finds_wrong_and_missing_types_in_new_sources_only() {
-    let wrong = "import { double } from './old.js';\n\
+    let mistyped = "import { double } from './old.js';\n\
                  /** @type {string} */\nexport const text = double(1);\n";
     let files = [
-        ("a/new.js", wrong),
+        ("a/new.js", mistyped),
         ("b/new.js", UNTYPED_JAVASCRIPT),
         ("tests/t.js", UNTYPED_JAVASCRIPT),
     ];
@@ -106,8 +113,8 @@ fn correct_files_pass_although_they_import_exempt_ones() {
     let python = "import old\n\n\ndef four() -> int:\n    return int(old.double(2))\n";
     let javascript = "import { double } from './old.js';\ndocument.title = `${double(2)}`;\n";
     for linter in Linter::ALL {
-        let found = lint(linter, &[("a/new.py", python), ("a/new.js", javascript)]);
-        assert_eq!(found.unwrap_or_default(), "", "{linter:?}");
+        let findings = lint(linter, &[("a/new.py", python), ("a/new.js", javascript)]);
+        assert_eq!(findings.unwrap_or_default(), "", "{linter:?}");
     }
 }
 
@@ -142,7 +149,7 @@ fn list_of_exempt_files_may_only_shrink() {
     }
     git("init");
     let commit = |list: &str| {
-        write(&tree, EXEMPT, list);
+        write(&tree, EXEMPT_LIST, list);
         git("add .");
         git("commit -m list");
         Scripts::find(tree.path()).map_err(|error| error.to_string())
