@@ -1,4 +1,5 @@
-//! Several tasks of a Slurm step, as its variables describe them, share the GPUs of one host.
+//! Tests of `convoy run`, `doctor` and `bench` when several tasks of a Slurm step share one host's
+//! GPUs. Slurm is simulated through its environment variables.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -7,12 +8,12 @@ use std::process::Command;
 use std::{fs, thread};
 
 use convoy_gpu_stand_in::StandIn;
-use harness::{Bench, Run, binary, files_below, say_skipped};
+use harness::{Run, TestBench, binary, files_below, say_skipped};
 
 use crate::gpus::Gpus;
 
-/// Two tasks, which see these GPUs.
-fn step(gpus: &Gpus, visible: [&str; 2], line: impl Fn(usize) -> String) -> [Command; 2] {
+/// Commands for the two tasks of a Slurm step. `visible` holds each task's `CUDA_VISIBLE_DEVICES`.
+fn slurm_tasks(gpus: &Gpus, visible: [&str; 2], line: impl Fn(usize) -> String) -> [Command; 2] {
     [0, 1].map(|task| {
         let mut command = gpus.convoy();
         command.args(line(task).split(' '));
@@ -30,9 +31,10 @@ fn step(gpus: &Gpus, visible: [&str; 2], line: impl Fn(usize) -> String) -> [Com
     })
 }
 
-/// As `--gpus-per-task=1` starts them where Slurm constrains devices.
-fn confined_step(gpus: &Gpus, line: &str) -> [Command; 2] {
-    let mut tasks = step(gpus, ["0"; 2], |_| line.to_owned());
+/// Two tasks that each see only their own GPU, as with `--gpus-per-task=1` when Slurm constrains
+/// devices.
+fn confined_slurm_tasks(gpus: &Gpus, line: &str) -> [Command; 2] {
+    let mut tasks = slurm_tasks(gpus, ["0"; 2], |_| line.to_owned());
     for (index, task) in (0..).zip(&mut tasks) {
         task.envs(StandIn::confined_to(index));
     }
@@ -40,7 +42,7 @@ fn confined_step(gpus: &Gpus, line: &str) -> [Command; 2] {
 }
 
 /// Returns the output of the first task, which must exit with `code`.
-fn run_step(tasks: [Command; 2], folder: &Path, code: i32) -> String {
+fn run_tasks(tasks: [Command; 2], folder: &Path, code: i32) -> String {
     let tasks = tasks.map(|mut task| {
         task.current_dir(folder);
         Run::start(task, folder)
@@ -58,7 +60,7 @@ fn run_step(tasks: [Command; 2], folder: &Path, code: i32) -> String {
 }
 
 #[track_caller]
-fn assert_once(text: &str, phrases: &[&str]) {
+fn assert_each_appears_once(text: &str, phrases: &[&str]) {
     for phrase in phrases {
         assert_eq!(text.matches(phrase).count(), 1, "{phrase}: {text}");
     }
@@ -80,11 +82,11 @@ fn tasks_of_a_step_get_one_worker_for_each_gpu_and_share_the_cpus() {
     let Some(gpus) = Gpus::at_least(2) else {
         return;
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let spec = bench.spec(1, with_cpu_augmentation);
-    let tasks = step(&gpus, ["0,1"; 2], |_| format!("run {}", spec.display()));
-    let text = run_step(tasks, bench.folder.path(), 0);
-    assert_once(&text, &["on 2 tasks with 2 GPUs and 1 coordinator"]);
+    let tasks = slurm_tasks(&gpus, ["0,1"; 2], |_| format!("run {}", spec.display()));
+    let text = run_tasks(tasks, bench.folder.path(), 0);
+    assert_each_appears_once(&text, &["on 2 tasks with 2 GPUs and 1 coordinator"]);
     assert!(text.contains("begins with 2 workers"), "{text}");
     assert!(!text.contains("--gpu-bind"), "{text}");
     let cpus = thread::available_parallelism().unwrap().get() / 2;
@@ -101,11 +103,11 @@ fn data_threads_take_all_but_one_of_the_cpus_of_a_slot() {
     let Some(gpus) = Gpus::at_least(1) else {
         return;
     };
-    let (bench, mut command) = (Bench::new(), gpus.convoy());
+    let (bench, mut command) = (TestBench::new(), gpus.convoy());
     command.env("CONVOY_SLOT_CPUS", "6");
     let spec = bench.spec(1, with_cpu_augmentation);
-    let ended = bench.run_by(command, &spec, 1, &["--gpus"]).wait();
-    assert!(!ended.text.contains("--cpus-per-gpu"), "{}", ended.text);
+    let outcome = bench.run_with(command, &spec, 1, &["--gpus"]).wait();
+    assert!(!outcome.text.contains("--cpus-per-gpu"), "{}", outcome.text);
     let logs = logs(bench.folder.path());
     assert!(logs.contains("data threads start threads=5\n"), "{logs}");
 }
@@ -115,20 +117,20 @@ fn run_warns_once_of_hidden_gpus_and_an_old_driver_and_still_tries() {
     let Some(gpus) = Gpus::stand_in(StandIn::new().cuda_version(11_080)) else {
         return;
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let line = format!("run {}", bench.spec(1, |spec| spec).display());
-    let text = run_step(confined_step(&gpus, &line), bench.folder.path(), 0);
-    assert_once(&text, &["--gpu-bind=none", "CUDA up to 11.8"]);
+    let text = run_tasks(confined_slurm_tasks(&gpus, &line), bench.folder.path(), 0);
+    assert_each_appears_once(&text, &["--gpu-bind=none", "CUDA up to 11.8"]);
 }
 
 #[test]
-fn doctor_prints_one_report_for_a_step_and_names_the_flags() {
+fn doctor_prints_one_report_per_slurm_step_and_suggests_flags() {
     let Some(gpus) = Gpus::stand_in(StandIn::new()) else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
     let hub = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut tasks = confined_step(&gpus, "doctor");
+    let mut tasks = confined_slurm_tasks(&gpus, "doctor");
     for task in &mut tasks {
         task.env_remove("HF_HUB_OFFLINE");
         task.env(
@@ -157,14 +159,14 @@ fn doctor_prints_one_report_for_a_step_and_names_the_flags() {
         "2 of 2 have reported",
         "1 problem",
     ];
-    assert_once(&run_step(tasks, folder.path(), 1), &phrases);
+    assert_each_appears_once(&run_tasks(tasks, folder.path(), 1), &phrases);
     assert_eq!(files_below(folder.path()).len(), 0);
 
-    let mut tasks = confined_step(&gpus, "doctor");
+    let mut tasks = confined_slurm_tasks(&gpus, "doctor");
     for task in &mut tasks {
         task.env("NCCL_P2P_DISABLE", "1");
     }
-    run_step(tasks, folder.path(), 0);
+    run_tasks(tasks, folder.path(), 0);
 }
 
 #[test]
@@ -173,12 +175,12 @@ fn doctor_accepts_an_allocation_without_gpus_on_a_node_that_has_some() {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
-    let tasks = step(&gpus, [""; 2], |_| "doctor".to_owned());
-    assert_once(&run_step(tasks, folder.path(), 0), &["Slurm granted none"]);
+    let tasks = slurm_tasks(&gpus, [""; 2], |_| "doctor".to_owned());
+    assert_each_appears_once(&run_tasks(tasks, folder.path(), 0), &["Slurm granted none"]);
 }
 
 #[test]
-fn doctor_names_the_build_of_torch_that_fits_the_driver() {
+fn doctor_suggests_the_torch_build_that_matches_the_driver() {
     for (cuda, build, expected) in [
         (
             12_080,
@@ -208,26 +210,26 @@ fn doctor_names_the_build_of_torch_that_fits_the_driver() {
             .args(["doctor", "--gpus"])
             .current_dir(torch)
             .env("CONVOY_LIBTORCH", torch);
-        assert_once(&Run::start(doctor, torch).wait().text, &[expected]);
+        assert_each_appears_once(&Run::start(doctor, torch).wait().text, &[expected]);
     }
 }
 
 #[test]
-fn run_and_its_agent_warn_if_rdma_can_lock_too_little_memory() {
+fn run_and_agent_warn_if_memlock_limit_is_too_low_for_rdma() {
     const WITH_RDMA: &str = r#"set -e; mkdir -p dev/infiniband dev/shm
 for name in null urandom; do touch dev/$name; mount --bind /dev/$name dev/$name; done
 mount --rbind dev /dev; ulimit -l 64; ulimit -Sl 32; exec "$@""#;
     let Some(gpus) = Gpus::stand_in(StandIn::new()) else {
         return;
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let with_rdma = |program: &Path| {
         let mut command = Command::new("unshare");
         command
             .args(["-rm", "sh", "-c", WITH_RDMA, "sh"])
             .arg(program)
             .current_dir(&bench.folder);
-        gpus.offer_to(&mut command);
+        gpus.expose_to(&mut command);
         command
     };
     if !with_rdma(Path::new("true"))
@@ -237,29 +239,29 @@ mount --rbind dev /dev; ulimit -l 64; ulimit -Sl 32; exec "$@""#;
         return say_skipped("needs `unshare -rm`, which this machine forbids");
     }
     let spec = bench.spec(1, |spec| spec);
-    let ended = bench
-        .run_by(with_rdma(&binary("convoy")), &spec, 1, &["--gpus"])
+    let outcome = bench
+        .run_with(with_rdma(&binary("convoy")), &spec, 1, &["--gpus"])
         .wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
-    for text in [ended.text, logs(bench.folder.path())] {
-        assert_once(&text, &["limited to 64 KiB", "LimitMEMLOCK=infinity"]);
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+    for text in [outcome.text, logs(bench.folder.path())] {
+        assert_each_appears_once(&text, &["limited to 64 KiB", "LimitMEMLOCK=infinity"]);
     }
 }
 
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
-fn long_allreduce_across_nodes_with_gpus_goes_over_nccl() {
+fn long_allreduce_across_gpu_nodes_uses_nccl() {
     let Some(gpus) = Gpus::at_least(2) else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
-    // An address and a GPU for each, so that they are a pair of hosts too.
+    // Give each task its own address and GPU, so that they count as two hosts.
     let line = |task| {
         format!(
             "bench allreduce --nodes 2 --sizes 4KiB --rounds 1 --local-addr 127.0.0.{}",
             task + 1
         )
     };
-    let text = run_step(step(&gpus, ["0", "1"], line), folder.path(), 0);
+    let text = run_tasks(slurm_tasks(&gpus, ["0", "1"], line), folder.path(), 0);
     assert!(text.contains("on 2 nodes, over NCCL"), "{text}");
 }

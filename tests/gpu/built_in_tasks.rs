@@ -1,22 +1,22 @@
-//! The built-in detector, U-Net and multi-label classifier.
+//! Trains the built-in detector, U-Net and multi-label classifier on GPUs.
 
 use std::fs;
 
 use convoy_common::spec::TaskName;
-use harness::Bench;
+use harness::TestBench;
 
 use crate::gpus::Gpus;
 
 #[test]
 #[ignore = "a minute"]
-fn long_detector_and_unet_have_the_same_bits_on_one_gpu_and_on_two_after_a_kill() {
+fn long_detector_and_unet_are_bit_identical_on_one_gpu_and_on_two_after_a_kill() {
     for task in [TaskName::Detection, TaskName::Segmentation] {
         let Some(gpus) = Gpus::at_least(2) else {
             return;
         };
-        let bench = Bench::new();
+        let bench = TestBench::new();
         let spec = bench.built_in_spec(task, [16, 24], 3);
-        bench.assert_same_bits_after_a_kill(|workers| gpus.start(&bench, &spec, workers));
+        bench.assert_bit_identical_after_kill(|workers| gpus.start(&bench, &spec, workers));
     }
 }
 
@@ -29,10 +29,10 @@ fn long_built_in_tasks_train_in_bf16() {
         TaskName::MultiLabel,
     ] {
         let (gpus, workers) = Gpus::up_to(1);
-        let bench = Bench::new();
+        let bench = TestBench::new();
         let spec = bench.built_in_spec(task, [16, 24], 1);
         let text = fs::read_to_string(&spec).unwrap();
-        // The smallest images, and no warm-up, which would be the whole epoch.
+        // Use the smallest image size, and remove the warm-up, which would span the whole epoch.
         let line = |line: &str| match line.split(' ').next() {
             Some("input_shape") => "input_shape = [3, 32, 32]\n".to_owned(),
             Some("warmup_epochs") => String::new(),
@@ -44,8 +44,8 @@ fn long_built_in_tasks_train_in_bf16() {
             text.replace("[training]", "[training]\nprecision = \"bf16\""),
         )
         .unwrap();
-        let ended = gpus.start(&bench, &spec, workers).wait_long();
-        assert_eq!(ended.code, Some(0), "{}", ended.text);
+        let outcome = gpus.start(&bench, &spec, workers).wait_long();
+        assert_eq!(outcome.code, Some(0), "{}", outcome.text);
         let summary = bench.summary();
         assert_eq!(summary["skipped_steps"]["count"], 0, "{summary:#}");
         assert!(summary["test_loss"].is_number(), "{summary:#}");

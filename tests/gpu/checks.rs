@@ -1,4 +1,4 @@
-//! What is checked before a job depends on a GPU: the node check, and `convoy doctor --gpus`.
+//! Tests of the GPU preflight checks: `convoy-worker --check` and `convoy doctor --gpus`.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ impl Doctor {
         let (folder, mut command) = (tempfile::tempdir().unwrap(), gpus.convoy());
         command.args(["doctor", "--gpus"]).current_dir(&folder);
         command.env("TMPDIR", folder.path());
-        // So that the test of a hang ends within three minutes.
+        // Keeps the hang test under three minutes.
         command.env("CONVOY_STARTUP_TIMEOUT_S", "60");
         command
             .env("HF_TOKEN", SECRET)
@@ -30,12 +30,13 @@ impl Doctor {
         Self { run, folder }
     }
 
-    /// Its report, which must be all that it leaves, and contain each of `lines`.
+    /// Waits for exit `code` and returns the report, which must contain each of `lines` and be the
+    /// only file left.
     fn expect(self, code: i32, lines: &[&str]) -> String {
-        let ended = self.run.wait_long();
+        let outcome = self.run.wait_long();
         let report = fs::read_to_string(self.folder.path().join("convoy-gpu-report.txt"));
-        let report = report.unwrap_or_else(|error| panic!("{error}: {}", ended.text));
-        assert_eq!(ended.code, Some(code), "{report}");
+        let report = report.unwrap_or_else(|error| panic!("{error}: {}", outcome.text));
+        assert_eq!(outcome.code, Some(code), "{report}");
         for line in lines {
             assert!(report.contains(line), "{line}: {report}");
         }
@@ -46,7 +47,7 @@ impl Doctor {
 }
 
 #[test]
-fn check_refuses_a_gpu_that_lacks_a_kernel_and_names_the_cure() {
+fn check_rejects_a_gpu_that_lacks_a_kernel_and_gives_a_hint() {
     for (operator, probe) in [
         ("convolution_backward", "a convolution"),
         ("prod", "(prod)"),
@@ -55,14 +56,14 @@ fn check_refuses_a_gpu_that_lacks_a_kernel_and_names_the_cure() {
             return;
         };
         let mut command = gpus.command("convoy-worker");
-        let checked = command.args(["--check", "--gpu"]).output().unwrap();
-        let said = String::from_utf8_lossy(&checked.stderr);
+        let output = command.args(["--check", "--gpu"]).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
-            !checked.status.success() && said.lines().count() == 1,
-            "{said}"
+            !output.status.success() && stderr.lines().count() == 1,
+            "{stderr}"
         );
-        for words in [probe, "no kernel image", "compute capability 7.5"] {
-            assert!(said.contains(words), "{said}");
+        for phrase in [probe, "no kernel image", "compute capability 7.5"] {
+            assert!(stderr.contains(phrase), "{stderr}");
         }
     }
 }
@@ -88,7 +89,7 @@ fn doctor_trains_on_each_gpu_kills_a_worker_and_compares_bits() {
 }
 
 #[test]
-fn doctor_without_a_usable_gpu_says_why_and_still_reports() {
+fn doctor_without_a_usable_gpu_reports_the_reason() {
     let cases = [
         (StandIn::new().devices(0), "finds no GPU"),
         (StandIn::new().without_kernel("*"), "compute capability 7.5"),

@@ -1,5 +1,5 @@
-//! What a step asks of a GPU, beside what PyTorch's asks. With `--nocapture` the tests print the
-//! rows of the table in `docs/figures.md`.
+//! Compares the GPU calls of one training step with PyTorch's, as counted by the stand-in (fake
+//! GPUs). With `--nocapture` the tests print the rows of the table in `docs/figures.md`.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -8,13 +8,13 @@ use std::{env, fs};
 
 use convoy_gpu_stand_in::{Counts, StandIn};
 use harness::random::Random;
-use harness::{Bench, convoy, say_skipped};
+use harness::{TestBench, convoy, say_skipped};
 use image::{GrayImage, Luma, Rgb, RgbImage};
 
-use crate::gpus::{Gpus, lacks_stand_in};
+use crate::gpus::{Gpus, skip_on_real_gpus};
 
-/// The calls that `deploy/benchmarks/pytorch_steps.py` makes, by case and micro-batches.
-const PYTORCH: [(&str, u32, u64); 6] = [
+/// `(case, micro-batches, calls)` for a step of `deploy/benchmarks/pytorch_steps.py`.
+const PYTORCH_CALLS: [(&str, u32, u64); 6] = [
     (RESNET, 1, 169),
     (RESNET, 8, 1_781),
     (FROZEN, 1, 81),
@@ -26,7 +26,7 @@ const RESNET: &str = "ResNet-18";
 const FROZEN: &str = "frozen ResNet-18";
 const UNET: &str = "U-Net";
 
-/// Of a ResNet-18 for 4 classes, and of its last layer.
+/// Parameter counts of a 4-class ResNet-18, and of its last layer.
 const PARAMETERS: u64 = 11_178_564;
 const HEAD_PARAMETERS: u64 = 2_052;
 
@@ -78,13 +78,13 @@ impl Job {
         )
     }
 
-    /// Its last step; none on real GPUs.
-    fn count(self, bench: &Bench) -> Option<Counts> {
+    /// Trains the job and returns the counts of its last step, or `None` on real GPUs.
+    fn count_last_step(self, bench: &TestBench) -> Option<Counts> {
         let gpus = Gpus::stand_in(StandIn::new().traced())?;
         let folder = bench.folder.path();
-        for earlier in ["checkpoints", "work"] {
-            // The first job finds none.
-            let _ = fs::remove_dir_all(folder.join(earlier));
+        for stale_folder in ["checkpoints", "work"] {
+            // These folders don't exist before the first job.
+            let _ = fs::remove_dir_all(folder.join(stale_folder));
         }
         fs::write(folder.join("job.toml"), self.spec()).unwrap();
         gpus.train(bench, &folder.join("job.toml"), self.workers);
@@ -93,14 +93,16 @@ impl Job {
         Some(step)
     }
 
-    /// Also checks it against PyTorch's.
-    fn check(self, bench: &Bench) -> Option<Counts> {
-        let step = self.count(bench)?;
+    /// Asserts that the last step makes at most 20% more calls than PyTorch's, and synchronises
+    /// once.
+    fn check_against_pytorch(self, bench: &TestBench) -> Option<Counts> {
+        let step = self.count_last_step(bench)?;
         let is_same = |(case, shards, _): &&(_, _, _)| (*case, *shards) == (self.case, self.shards);
-        let (.., pytorch) = PYTORCH.iter().find(is_same).unwrap();
+        let (.., pytorch) = PYTORCH_CALLS.iter().find(is_same).unwrap();
         assert!(step.calls * 10 <= pytorch * 12, "{pytorch}: {step:?}");
         assert_eq!(step.synchronisations, 1, "{step:?}");
-        // Cached features are gathered by the step.
+        // Later epochs use cached features, which the step gathers itself rather than in the
+        // background.
         if self.epochs == 1 {
             let uploads = step.by_operator.get("upload").copied();
             assert_eq!(step.background_uploads, uploads.unwrap_or(0), "{step:?}");
@@ -109,9 +111,9 @@ impl Job {
     }
 }
 
-fn print(what: &str, step: &Counts) {
+fn print(label: &str, step: &Counts) {
     println!(
-        "{what}: {} calls, {} synchronisations, {} MB moved, {} bytes in {} all-reduces\n  {:?}",
+        "{label}: {} calls, {} synchronisations, {} MB moved, {} bytes in {} all-reduces\n  {:?}",
         step.calls,
         step.synchronisations,
         (step.bytes_moved + 500_000) / 1_000_000,
@@ -126,12 +128,12 @@ fn python() -> Option<OsString> {
     if python.is_none() {
         say_skipped("set CONVOY_PYTHON=python3 where that has torch for CUDA and torchvision");
     }
-    python.filter(|_| !lacks_stand_in())
+    python.filter(|_| !skip_on_real_gpus())
 }
 
-/// With noise as images of 4 classes, and as images with masks.
-fn bench() -> Bench {
-    let (bench, mut random) = (Bench::new(), Random::new(1));
+/// Writes random images as a 4-class dataset and as a segmentation dataset.
+fn bench_with_images() -> TestBench {
+    let (bench, mut random) = (TestBench::new(), Random::new(1));
     let file = |name: String| {
         let path = bench.folder.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -155,42 +157,42 @@ fn bench() -> Bench {
     bench
 }
 
-fn output(command: &mut Command, folder: &Path) -> String {
+fn run_in(command: &mut Command, folder: &Path) -> String {
     let output = command.current_dir(folder).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Makes the weights of the latest job those that frozen jobs start from.
-fn export_weights(bench: &Bench) {
+/// Exports the latest job's weights as the starting weights of the frozen jobs.
+fn export_weights(bench: &TestBench) {
     let line = "checkpoint export checkpoints/counted-1 --out init.safetensors";
-    output(convoy().args(line.split(' ')), bench.folder.path());
+    run_in(convoy().args(line.split(' ')), bench.folder.path());
 }
 
-fn in_tree(path: &str) -> PathBuf {
+fn repo_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
 #[test]
-fn resnet_makes_few_more_calls_than_in_pytorch_and_waits_once() {
-    let bench = bench();
-    let Some(whole) = Job::new(RESNET, 1).check(&bench) else {
+fn resnet_call_count_is_close_to_pytorch_with_one_sync() {
+    let bench = bench_with_images();
+    let Some(unfrozen) = Job::new(RESNET, 1).check_against_pytorch(&bench) else {
         return;
     };
-    // Quantising moves 28 bytes for each parameter, the way back to floats 16, the update 24.
-    assert!(whole.bytes_moved < 92 * PARAMETERS, "{whole:?}");
+    // Bytes moved per parameter: 28 to quantise, 16 to dequantise, and 24 for the update.
+    assert!(unfrozen.bytes_moved < 92 * PARAMETERS, "{unfrozen:?}");
     export_weights(&bench);
-    let frozen = Job::new(FROZEN, 1).check(&bench).unwrap();
+    let frozen = Job::new(FROZEN, 1).check_against_pytorch(&bench).unwrap();
     assert!(frozen.bytes_moved < 9 * PARAMETERS, "{frozen:?}");
 }
 
 #[test]
 #[ignore = "trains a dozen jobs, and exports a network with PyTorch"]
-fn long_all_cases_make_few_more_calls_than_in_pytorch_and_wait_once() {
+fn long_all_call_counts_are_close_to_pytorch_with_one_sync() {
     if python().is_none() {
         return;
     }
-    let bench = bench();
+    let bench = bench_with_images();
     let folder = bench.folder.path();
     for shards in [1, 8] {
         for reproducibility in ["bitwise", "fast"] {
@@ -198,49 +200,49 @@ fn long_all_cases_make_few_more_calls_than_in_pytorch_and_wait_once() {
                 reproducibility,
                 ..Job::new(RESNET, shards)
             };
-            job.check(&bench);
+            job.check_against_pytorch(&bench);
         }
     }
     export_weights(&bench);
-    let tasks = in_tree("deploy/examples/tasks");
-    let known = env::var_os("PYTHONPATH").unwrap_or_default();
-    let path = env::join_paths(env::split_paths(&known).chain([tasks.clone()])).unwrap();
+    let tasks = repo_path("deploy/examples/tasks");
+    let inherited_path = env::var_os("PYTHONPATH").unwrap_or_default();
+    let path = env::join_paths(env::split_paths(&inherited_path).chain([tasks.clone()])).unwrap();
     let mut export = convoy();
     export
         .args(["model", "export"])
         .arg(tasks.join("segmentation/model.py"));
     export.args("-o net.graph --classes 4 --size 32".split(' '));
-    output(
+    run_in(
         export
             .env("PYTHONPATH", path)
             .env("PYTHONDONTWRITEBYTECODE", "1"),
         folder,
     );
     for shards in [1, 8] {
-        Job::new(UNET, shards).check(&bench);
+        Job::new(UNET, shards).check_against_pytorch(&bench);
         for epochs in [1, 2] {
             Job {
                 epochs,
                 ..Job::new(FROZEN, shards)
             }
-            .check(&bench);
+            .check_against_pytorch(&bench);
         }
     }
-    let pair = Job {
+    let two_workers = Job {
         workers: 2,
         ..Job::new(FROZEN, 2)
     };
-    let step = pair.count(&bench).unwrap();
+    let step = two_workers.count_last_step(&bench).unwrap();
     assert!(step.collective_bytes < 5 * HEAD_PARAMETERS, "{step:?}");
 }
 
 #[test]
 #[ignore = "imports PyTorch"]
-fn long_pytorch_makes_the_calls_that_jobs_are_compared_with() {
+fn long_recorded_pytorch_call_counts_are_up_to_date() {
     let Some(python) = python() else {
         return;
     };
-    for cases in PYTORCH.chunk_by(|one, next| one.0 == next.0) {
+    for cases in PYTORCH_CALLS.chunk_by(|previous, next| previous.0 == next.0) {
         let stand_in = StandIn::new().traced();
         let mut command = Command::new(&python);
         command
@@ -248,13 +250,13 @@ fn long_pytorch_makes_the_calls_that_jobs_are_compared_with() {
             .arg(cases[0].0)
             .args(cases.iter().map(|(_, shards, _)| shards.to_string()))
             .envs(stand_in.python_environment());
-        output(&mut command, &in_tree(""));
+        run_in(&mut command, &repo_path(""));
         let steps = stand_in.steps();
         for ((case, shards, _), step) in cases.iter().zip(&steps) {
             print(&format!("PyTorch, {case}, {shards} micro-batches"), step);
         }
-        let found = steps.iter().map(|step| (step.calls, step.synchronisations));
+        let actual = steps.iter().map(|step| (step.calls, step.synchronisations));
         let expected = cases.iter().map(|(.., calls)| (*calls, 1));
-        assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
+        assert_eq!(Vec::from_iter(actual), Vec::from_iter(expected));
     }
 }

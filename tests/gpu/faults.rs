@@ -1,28 +1,29 @@
-//! Jobs whose workers are killed, whose collectives fail, and whose GPUs are too small.
+//! Fault tolerance of GPU jobs: killed workers, failing collectives, and running out of GPU memory.
 
 use std::fs;
 use std::sync::LazyLock;
 
 use convoy_gpu_stand_in::{CollectiveFault, StandIn};
-use harness::{Bench, Run};
+use harness::{Run, TestBench};
 use serde_json::Value;
 
 use crate::gpus::Gpus;
-use crate::training::{result, with_all_in_play};
+use crate::training::{weights_and_loss, with_randomness_and_state};
 
 const WORKERS_KILLED: &str = include_str!("../scenarios/workers-killed.toml");
 
 #[test]
-fn workers_that_are_killed_cost_no_sample_and_no_bit() {
+fn killed_workers_lose_no_samples_and_do_not_change_the_result() {
     let Some(gpus) = Gpus::at_least(1) else {
         return;
     };
     let folder = tempfile::tempdir().unwrap();
     let scenario = folder.path().join("workers-killed.toml");
-    // The stand-in is slower than a CPU, and the first kill comes after one epoch.
-    let shorter = WORKERS_KILLED.replace("[short]\nepochs = 6", "[short]\nepochs = 3");
-    fs::write(&scenario, shorter).unwrap();
-    let figures = folder.path().join("figures.json");
+    // Use fewer epochs: the fake GPUs are slower than a CPU, and the first kill comes after one
+    // epoch.
+    let short_scenario = WORKERS_KILLED.replace("[short]\nepochs = 6", "[short]\nepochs = 3");
+    fs::write(&scenario, short_scenario).unwrap();
+    let report = folder.path().join("figures.json");
     let mut command = gpus.convoy();
     command
         .arg("chaos")
@@ -30,40 +31,41 @@ fn workers_that_are_killed_cost_no_sample_and_no_bit() {
         .args(["--short", "--gpus", "--plain", "--data-dir"])
         .arg(folder.path().join("clusters"))
         .arg("--json")
-        .arg(&figures);
-    let ended = Run::start(command, folder.path()).wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
-    let figures: Value = serde_json::from_slice(&fs::read(figures).unwrap()).unwrap();
-    assert_eq!(figures["passed"], true, "{:#}", figures["checks"]);
+        .arg(&report);
+    let outcome = Run::start(command, folder.path()).wait();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+    let report: Value = serde_json::from_slice(&fs::read(report).unwrap()).unwrap();
+    assert_eq!(report["passed"], true, "{:#}", report["checks"]);
 }
 
 /// Trains the small job. Returns its result, and the logs of all workers that it started.
 fn train(gpus: &Gpus, workers: u32, elastic: &str) -> ((String, f64), Vec<String>) {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let spec = bench.spec(2, |text| {
-        with_all_in_play(text).replace("[elastic]", &format!("[elastic]\n{elastic}"))
+        with_randomness_and_state(text).replace("[elastic]", &format!("[elastic]\n{elastic}"))
     });
     let summary = gpus.train(&bench, &spec, workers);
     let logs = summary["logs"].as_array().unwrap().iter();
     let logs = logs.filter_map(|path| fs::read_to_string(path.as_str()?).ok());
-    (result(&summary), logs.collect())
+    (weights_and_loss(&summary), logs.collect())
 }
 
-static UNDISTURBED: LazyLock<(String, f64)> = LazyLock::new(|| train(&Gpus::up_to(1).0, 1, "").0);
+static FAULT_FREE_RESULT: LazyLock<(String, f64)> =
+    LazyLock::new(|| train(&Gpus::up_to(1).0, 1, "").0);
 
-/// The gradients of a step early in the first epoch.
-const SOME_COLLECTIVE: u32 = 13;
+/// The index of a collective that reduces gradients early in the first epoch.
+const FAILING_COLLECTIVE: u32 = 13;
 
 #[test]
-fn collective_that_hangs_or_breaks_costs_no_bit() {
+fn hanging_or_failing_collective_does_not_change_the_result() {
     for fault in [CollectiveFault::Hangs, CollectiveFault::Breaks] {
-        let stand_in = StandIn::new().fail_collective_once(SOME_COLLECTIVE, fault);
+        let stand_in = StandIn::new().fail_collective_once(FAILING_COLLECTIVE, fault);
         let Some(gpus) = Gpus::stand_in(stand_in.aborts_corrupt_peers()) else {
             return;
         };
         assert_eq!(
             train(&gpus, 2, "step_timeout_s = 2").0,
-            *UNDISTURBED,
+            *FAULT_FREE_RESULT,
             "{fault:?}"
         );
         assert!(gpus.collective_has_failed());
@@ -71,16 +73,16 @@ fn collective_that_hangs_or_breaks_costs_no_bit() {
 }
 
 #[test]
-fn all_survivors_train_on_when_a_hanging_collective_holds_their_default_streams() {
+fn survivors_continue_when_a_hanging_collective_blocks_their_default_streams() {
     let stand_in = StandIn::new()
-        .fail_collective_once(SOME_COLLECTIVE, CollectiveFault::Kills)
+        .fail_collective_once(FAILING_COLLECTIVE, CollectiveFault::Kills)
         .collectives_hold_default_stream()
         .aborts_corrupt_peers();
     let Some(gpus) = Gpus::stand_in(stand_in) else {
         return;
     };
     let (result, logs) = train(&gpus, 3, "");
-    assert_eq!(result, *UNDISTURBED);
+    assert_eq!(result, *FAULT_FREE_RESULT);
     let survivors = logs
         .iter()
         .filter(|log| log.contains("the communicator was shrunk"));
@@ -89,28 +91,28 @@ fn all_survivors_train_on_when_a_hanging_collective_holds_their_default_streams(
 
 #[test]
 #[ignore = "long: the job tries for a minute"]
-fn long_collective_that_always_fails_ends_the_job_with_its_error_after_few_generations() {
-    let always = StandIn::new().fail_collective_always(1, CollectiveFault::Refused);
-    let Some(gpus) = Gpus::stand_in(always) else {
+fn long_persistent_collective_error_fails_the_job_within_a_few_generations() {
+    let stand_in = StandIn::new().fail_collective_always(1, CollectiveFault::Refused);
+    let Some(gpus) = Gpus::stand_in(stand_in) else {
         return;
     };
-    let bench = Bench::new();
-    let ended = gpus
+    let bench = TestBench::new();
+    let outcome = gpus
         .start(&bench, &bench.spec(1, |text| text), 2)
         .wait_long();
-    assert_eq!(ended.code, Some(1), "{}", ended.text);
-    for words in ["warning: the group broke", "error: the group broke", "NCCL"] {
-        assert!(ended.text.contains(words), "{}", ended.text);
+    assert_eq!(outcome.code, Some(1), "{}", outcome.text);
+    for phrase in ["warning: the group broke", "error: the group broke", "NCCL"] {
+        assert!(outcome.text.contains(phrase), "{}", outcome.text);
     }
-    assert!(!ended.text.contains("generation 30 "), "{}", ended.text);
+    assert!(!outcome.text.contains("generation 30 "), "{}", outcome.text);
 }
 
 #[test]
-fn job_that_is_out_of_gpu_memory_names_a_cure_with_which_it_fits() {
+fn out_of_gpu_memory_error_gives_a_hint_that_works() {
     let Some(gpus) = Gpus::stand_in(StandIn::new().memory_bytes(32 << 20)) else {
         return;
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let data = bench.folder.path().join("data");
     convoy_data::synthetic::write_idx_dataset(&data, 512, 8, 16, 4, 7).unwrap();
     let spec = |shards: u32| {
@@ -120,12 +122,12 @@ fn job_that_is_out_of_gpu_memory_names_a_cure_with_which_it_fits() {
                 .replace("max_workers = 2", "max_workers = 1")
         })
     };
-    let ended = gpus.start(&bench, &spec(1), 1).wait();
-    assert_eq!(ended.code, Some(1), "{}", ended.text);
+    let outcome = gpus.start(&bench, &spec(1), 1).wait();
+    assert_eq!(outcome.code, Some(1), "{}", outcome.text);
     let summary = bench.summary();
     let reason = summary["reason"].as_str().unwrap();
-    for words in ["out of memory on its GPU", "training.data_shards"] {
-        assert!(reason.contains(words), "{}", ended.text);
+    for phrase in ["out of memory on its GPU", "training.data_shards"] {
+        assert!(reason.contains(phrase), "{}", outcome.text);
     }
     assert!(gpus.train(&bench, &spec(16), 1)["test_accuracy"].is_number());
 }

@@ -1,20 +1,22 @@
-//! `convoy fork --gpus`.
+//! Tests `convoy fork --gpus`, which starts a new job from another job's checkpoint.
 
-use harness::{Bench, Run};
+use harness::{Run, TestBench};
 
 use crate::gpus::Gpus;
-use crate::training::with_all_in_play;
+use crate::training::with_randomness_and_state;
 
 #[test]
-fn fork_without_a_change_ends_with_its_parents_bytes() {
+fn unchanged_fork_ends_with_the_same_weights_as_its_parent() {
     let (gpus, workers) = Gpus::up_to(2);
-    let bench = Bench::new();
-    let _ = bench.spec(1, |spec| with_all_in_play(spec + "every_steps = 7\n"));
-    for words in ["run tiny.toml", "fork tiny-1 --step 7"] {
-        let mut command = bench.command(&format!("{words} --gpus --workers {workers}"));
-        gpus.offer_to(&mut command);
-        let ended = Run::start(command, bench.folder.path()).wait();
-        assert_eq!(ended.code, Some(0), "{}", ended.text);
+    let bench = TestBench::new();
+    let _ = bench.spec(1, |spec| {
+        with_randomness_and_state(spec + "every_steps = 7\n")
+    });
+    for args in ["run tiny.toml", "fork tiny-1 --step 7"] {
+        let mut command = bench.command(&format!("{args} --gpus --workers {workers}"));
+        gpus.expose_to(&mut command);
+        let outcome = Run::start(command, bench.folder.path()).wait();
+        assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     }
     assert_eq!(bench.weights("tiny-2"), bench.weights("tiny-1"));
 }

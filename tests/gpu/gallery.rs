@@ -1,15 +1,15 @@
-//! Networks that PyTorch exports: the examples in `deploy/examples/tasks`, and a transformer.
-//! `tests/processes/gallery.rs` shows that the examples learn; here they get little data.
+//! Trains networks exported from PyTorch on GPUs: the examples in `deploy/examples/tasks`, and a
+//! transformer. They get little data here; `tests/processes/gallery.rs` checks that they learn.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use harness::{Bench, Run, binary, say_skipped};
+use harness::{Run, TestBench, binary, say_skipped};
 use serde_json::Value;
 
 use crate::gpus::Gpus;
-use crate::training::result;
+use crate::training::weights_and_loss;
 
 const TRANSFORMER: &str = "\
 from torchvision.models import VisionTransformer
@@ -18,27 +18,27 @@ def model(classes: int) -> VisionTransformer:
     return VisionTransformer(32, 8, 2, 2, 32, 64, dropout=0.1, num_classes=classes)
 ";
 
-/// `deploy/gpu/run` names the bundle's copy.
-fn gallery() -> PathBuf {
+/// In the GPU test bundle, `deploy/gpu/run` points `CONVOY_GALLERY` at the bundled copy.
+fn examples_folder() -> PathBuf {
     let in_tree = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples/tasks");
     env::var_os("CONVOY_GALLERY").map_or_else(in_tree, PathBuf::from)
 }
 
 /// A copy of an example, ready for the `convoy run job.toml` of its README.
 struct Example {
-    bench: Bench,
+    bench: TestBench,
     folder: PathBuf,
 }
 
 impl Example {
-    /// None, and the test is skipped, without PyTorch.
+    /// Returns `None` and reports a skip if PyTorch is unavailable.
     fn copy(name: &str) -> Option<Self> {
         if env::var_os("CONVOY_PYTHON").is_none() {
             say_skipped("set CONVOY_PYTHON=python3 where that has torch 2.11.0 and Pillow");
             return None;
         }
-        let bench = Bench::new();
-        let (from, to) = (gallery(), bench.folder.path());
+        let bench = TestBench::new();
+        let (from, to) = (examples_folder(), bench.folder.path());
         let files = "*.py */*.py */*.toml */*.md";
         shell(to, &format!("cd {from:?}; cp --parents {files} {to:?}"));
         edit(
@@ -50,7 +50,7 @@ impl Example {
         Some(Self { bench, folder })
     }
 
-    /// Runs what its README has before the job.
+    /// Runs the commands in the example's README that precede `convoy run`.
     fn prepare(&self) {
         let readme = fs::read_to_string(self.folder.join("README.md")).unwrap();
         let commands: Vec<&str> = readme
@@ -61,7 +61,7 @@ impl Example {
         shell(&self.folder, &commands.join("\n"));
     }
 
-    /// One epoch of its job.
+    /// Trains the example for one epoch and returns the summary.
     fn train(&self, gpus: &Gpus, workers: u32, precision: &str) -> Value {
         let job = fs::read_to_string(self.folder.join("job.toml")).unwrap();
         let (before, rest) = job.split_once("training = { epochs = ").unwrap();
@@ -76,10 +76,10 @@ impl Example {
         summary
     }
 
-    fn assert_same_bits(&self, gpus: &Gpus, workers: u32) {
-        let [alone, together] = [1, workers].map(|workers| self.train(gpus, workers, "f32"));
-        assert_eq!(result(&together), result(&alone));
-        assert_eq!(together["metrics"], alone["metrics"]);
+    fn assert_bit_identical(&self, gpus: &Gpus, workers: u32) {
+        let [single_gpu, multi_gpu] = [1, workers].map(|workers| self.train(gpus, workers, "f32"));
+        assert_eq!(weights_and_loss(&multi_gpu), weights_and_loss(&single_gpu));
+        assert_eq!(multi_gpu["metrics"], single_gpu["metrics"]);
     }
 }
 
@@ -89,19 +89,19 @@ fn edit(file: &Path, old: &str, new: &str) {
     fs::write(file, text.replace(old, new)).unwrap();
 }
 
-/// Without the stand-in, whose libtorch is not that of PyTorch.
+/// Runs a bash script without the GPU stand-in, whose libtorch differs from PyTorch's.
 fn shell(folder: &Path, script: &str) {
     let programs = binary("convoy").with_file_name("");
     let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
-    // PyTorch itself may be found by that variable.
+    // Keep the inherited `PYTHONPATH`, which may be needed to find PyTorch.
     let script = script.replace("PYTHONPATH=..", "PYTHONPATH=..:$PYTHONPATH");
     let mut command = Command::new("bash");
     command
         .args(["-ec", &script])
         .env("PATH", path)
         .current_dir(folder);
-    let ended = Run::start(command, folder).wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    let outcome = Run::start(command, folder).wait();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
 }
 
 #[test]
@@ -109,14 +109,14 @@ fn detector_has_the_same_weights_and_metrics_on_one_and_two_gpus() {
     let (gpus, workers) = Gpus::up_to(2);
     if let Some(example) = Example::copy("detection") {
         example.prepare();
-        example.assert_same_bits(&gpus, workers);
+        example.assert_bit_identical(&gpus, workers);
     }
 }
 
 #[test]
 #[ignore = "some minutes"]
-fn long_every_example_has_the_same_bits_on_one_and_two_gpus_and_trains_in_bf16() {
-    let folders = fs::read_dir(gallery()).unwrap().map(Result::unwrap);
+fn long_every_example_is_bit_identical_on_one_and_two_gpus_and_trains_in_bf16() {
+    let folders = fs::read_dir(examples_folder()).unwrap().map(Result::unwrap);
     let mut names: Vec<String> = folders
         .filter(|folder| folder.path().join("job.toml").exists())
         .map(|folder| folder.file_name().into_string().unwrap())
@@ -130,21 +130,21 @@ fn long_every_example_has_the_same_bits_on_one_and_two_gpus_and_trains_in_bf16()
         println!("{name}");
         let (gpus, workers) = Gpus::up_to(2);
         example.prepare();
-        example.assert_same_bits(&gpus, workers);
+        example.assert_bit_identical(&gpus, workers);
         example.train(&gpus, workers, "bf16");
     }
 }
 
-/// It has no BatchNorm, so its workers have no buffers to reduce.
+/// The transformer has no BatchNorm, so workers have no buffers to reduce.
 #[test]
 #[ignore = "half a minute"]
-fn long_vision_transformer_has_the_same_bits_on_one_and_two_gpus_and_trains_in_bf16() {
+fn long_vision_transformer_is_bit_identical_on_one_and_two_gpus_and_trains_in_bf16() {
     let (gpus, workers) = Gpus::up_to(2);
-    // A classifier, whose data and job serve any network.
+    // This example is a classifier, so its data and spec work with any network.
     if let Some(example) = Example::copy("attention") {
         fs::write(example.folder.join("model.py"), TRANSFORMER).unwrap();
         example.prepare();
-        example.assert_same_bits(&gpus, workers);
+        example.assert_bit_identical(&gpus, workers);
         example.train(&gpus, workers, "bf16");
     }
 }

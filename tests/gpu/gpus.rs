@@ -1,26 +1,27 @@
-//! The GPUs that a test runs on: the stand-in, or in the bundle those of the machine.
+//! Provides the GPUs for a test: the stand-in (fake GPUs) by default, or the machine's real GPUs
+//! when run from the bundle of `cargo xtask gpu-bundle`.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
 use convoy_gpu_stand_in::{Counts, StandIn};
-use harness::{Bench, Run, binary, interruptible, say_skipped};
+use harness::{Run, TestBench, binary, interruptible, say_skipped};
 use serde_json::Value;
 
 /// Set by `deploy/gpu/run`, to the number of the machine's GPUs.
 const REAL_GPUS: &str = "CONVOY_REAL_GPUS";
 
-/// Dropping it fails the test if the stand-in has caught a fault. A job may succeed in spite of
-/// one, as its worker is replaced.
+/// The GPUs of one test. On drop, fails the test if the stand-in caught a fault; the job itself may
+/// have succeeded by replacing the worker.
 pub(crate) struct Gpus {
     stand_in: Option<StandIn>,
 }
 
 impl Gpus {
-    /// None, and the test is skipped, if the machine has real GPUs and fewer.
+    /// Returns `None` and reports a skip when running on fewer than `count` real GPUs.
     pub(crate) fn at_least(count: u32) -> Option<Self> {
-        let stand_in = match real_gpus() {
+        let stand_in = match real_gpu_count() {
             None => Some(StandIn::new().devices(count)),
             Some(real) if real >= count => None,
             Some(real) => {
@@ -31,23 +32,23 @@ impl Gpus {
         Some(Self { stand_in })
     }
 
-    /// `count` GPUs, or all that the machine has if it has real ones and fewer; and their number.
+    /// Returns the GPUs and their number: `count`, or fewer if there are not enough real ones.
     pub(crate) fn up_to(count: u32) -> (Self, u32) {
-        let count = real_gpus().map_or(count, |real| real.min(count));
+        let count = real_gpu_count().map_or(count, |real| real.min(count));
         (Self::at_least(count).unwrap(), count)
     }
 
-    /// For a test that injects faults or counts calls. None, and it is skipped, on real GPUs.
+    /// For tests that inject faults or count calls. Returns `None` and reports a skip on real GPUs.
     pub(crate) fn stand_in(stand_in: StandIn) -> Option<Self> {
-        if lacks_stand_in() {
+        if skip_on_real_gpus() {
             return None;
         }
         let stand_in = Some(stand_in);
         Some(Self { stand_in })
     }
 
-    /// Lets `command` and all that it starts find these GPUs.
-    pub(crate) fn offer_to(&self, command: &mut Command) {
+    /// Makes these GPUs visible to `command` and its children.
+    pub(crate) fn expose_to(&self, command: &mut Command) {
         if let Some(stand_in) = &self.stand_in {
             command
                 .env_remove("CUDA_VISIBLE_DEVICES")
@@ -55,10 +56,10 @@ impl Gpus {
         }
     }
 
-    /// One of our programs.
+    /// A command that runs a Convoy program with these GPUs.
     pub(crate) fn command(&self, program: &str) -> Command {
         let mut command = interruptible(binary(program));
-        self.offer_to(&mut command);
+        self.expose_to(&mut command);
         command
     }
 
@@ -67,28 +68,28 @@ impl Gpus {
     }
 
     /// Starts `convoy run --gpus`.
-    pub(crate) fn start(&self, bench: &Bench, spec: &Path, workers: u32) -> Run {
-        bench.run_by(self.convoy(), spec, workers, &["--gpus"])
+    pub(crate) fn start(&self, bench: &TestBench, spec: &Path, workers: u32) -> Run {
+        bench.run_with(self.convoy(), spec, workers, &["--gpus"])
     }
 
-    /// The summary of a job that must finish.
-    pub(crate) fn train(&self, bench: &Bench, spec: &Path, workers: u32) -> Value {
-        let ended = self.start(bench, spec, workers).wait();
-        assert_eq!(ended.code, Some(0), "{}", ended.text);
+    /// Runs a job, asserts that it succeeds, and returns its summary.
+    pub(crate) fn train(&self, bench: &TestBench, spec: &Path, workers: u32) -> Value {
+        let outcome = self.start(bench, spec, workers).wait();
+        assert_eq!(outcome.code, Some(0), "{}", outcome.text);
         bench.summary()
     }
 
-    /// As [`StandIn::lose_device`].
+    /// See [`StandIn::lose_device`].
     pub(crate) fn lose_device(&self, index: u32) {
         self.stand_in.as_ref().unwrap().lose_device(index);
     }
 
-    /// As [`StandIn::steps`].
+    /// See [`StandIn::steps`].
     pub(crate) fn steps(&self) -> Vec<Counts> {
         self.stand_in.as_ref().unwrap().steps()
     }
 
-    /// As [`StandIn::collective_has_failed`].
+    /// See [`StandIn::collective_has_failed`].
     pub(crate) fn collective_has_failed(&self) -> bool {
         self.stand_in.as_ref().unwrap().collective_has_failed()
     }
@@ -106,15 +107,15 @@ impl Drop for Gpus {
     }
 }
 
-/// True, and the test is skipped, on real GPUs.
-pub(crate) fn lacks_stand_in() -> bool {
-    let is_real = real_gpus().is_some();
+/// On real GPUs, reports the test as skipped and returns true.
+pub(crate) fn skip_on_real_gpus() -> bool {
+    let is_real = real_gpu_count().is_some();
     if is_real {
         say_skipped("needs the stand-in, to inject faults or count calls");
     }
     is_real
 }
 
-fn real_gpus() -> Option<u32> {
+fn real_gpu_count() -> Option<u32> {
     env::var(REAL_GPUS).ok().map(|count| count.parse().unwrap())
 }

@@ -1,5 +1,6 @@
-//! Whole jobs on GPUs: on the stand-in, or on real ones in the bundle of `cargo xtask gpu-bundle`.
-//! That has no source tree, so whatever a test needs of it is compiled in.
+//! End-to-end tests on GPUs. They run on the stand-in (fake GPUs), or on real GPUs from the bundle
+//! of `cargo xtask gpu-bundle`. The bundle has no source tree, so tests compile in the files they
+//! need.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod allocation;

@@ -1,10 +1,11 @@
-//! Keys of the job spec that make a step run other code on the device.
+//! Checks that job spec options with their own GPU code paths give identical results on one and two
+//! GPUs.
 
-use harness::Bench;
+use harness::TestBench;
 
-use crate::training::assert_same_bits;
+use crate::training::assert_bit_identical;
 
-/// Replacements in the usual spec.
+/// `(old, new)` text replacements in the default test spec.
 type Changes = &'static [(&'static str, &'static str)];
 
 const SGD: &str = "name = \"sgd\"\nlearning_rate = 0.05\nmomentum = 0.9\nnesterov = true";
@@ -14,7 +15,7 @@ const ADAMW: (&str, &str) = (
 );
 const LARS: (&str, &str) = (SGD, "name = \"lars\"\nlearning_rate = 1.0\nmomentum = 0.9");
 
-/// Unrelated keys share a job, as each job costs seconds.
+/// Independent options share a job, because each job takes seconds.
 const JOBS: [Changes; 6] = [
     &[
         ADAMW,
@@ -64,12 +65,12 @@ const JOBS: [Changes; 6] = [
 
 #[test]
 #[ignore = "a minute"]
-fn long_optimizers_losses_and_freezing_give_the_same_bits_on_one_and_two_gpus() {
-    let pretraining = Bench::new();
-    let ended = pretraining
+fn long_optimizers_losses_and_freezing_are_bit_identical_on_one_and_two_gpus() {
+    let pretraining = TestBench::new();
+    let outcome = pretraining
         .run(&pretraining.spec(1, |text| text), 1, &[])
         .wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     let weights = pretraining.folder.path().join("init.safetensors");
     let summary = pretraining.summary();
     let export = harness::convoy()
@@ -85,7 +86,7 @@ fn long_optimizers_losses_and_freezing_give_the_same_bits_on_one_and_two_gpus() 
     assert!(export.status.success(), "{export:?}");
     for changes in JOBS {
         println!("{changes:?}");
-        assert_same_bits(2, |bench| {
+        assert_bit_identical(2, |bench| {
             std::fs::copy(&weights, bench.folder.path().join("init.safetensors")).unwrap();
             bench.spec(2, |text| {
                 changes.iter().fold(text, |text, (old, new)| {

@@ -1,14 +1,14 @@
-//! Images with more than 8 bits and more than three bands, which reach the GPU as floats.
+//! Trains on images with more than 8 bits and more than three bands, which reach the GPU as floats.
 
 use std::fs;
 
 use convoy_data::synthetic::tiff;
-use harness::{Bench, SIDE};
+use harness::{SIDE, TestBench};
 use serde_json::Value;
 
 use crate::gpus::Gpus;
 
-const KEYS: &str = "format = \"images\"\ntrain = \"bands\"\ntest = \"bands\"\n\
+const DATA_SETTINGS: &str = "format = \"images\"\ntrain = \"bands\"\ntest = \"bands\"\n\
     pixels = { value_range = [1000, 1003], bands = [1, 2, 3, 4] }\naugment = { flip = true }\n";
 
 #[test]
@@ -16,7 +16,7 @@ fn classes_that_differ_by_one_level_of_the_fourth_band_are_learnt_and_evaluated(
     let Some(gpus) = Gpus::at_least(1) else {
         return;
     };
-    let (bench, side) = (Bench::new(), SIDE as u16);
+    let (bench, side) = (TestBench::new(), SIDE as u16);
     for number in 0..240 {
         let folder = bench.folder.path().join(format!("bands/{}", number % 4));
         let pixel = [1000, 1001, 1002, 1000 + number % 4].map(u16::to_le_bytes);
@@ -24,19 +24,20 @@ fn classes_that_differ_by_one_level_of_the_fourth_band_are_learnt_and_evaluated(
         let file = tiff(
             (side, side),
             &pixels,
+            // TIFF tags: BitsPerSample, SamplesPerPixel, ExtraSamples.
             &[(258, &[16]), (277, &[4]), (338, &[0])],
         );
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join(format!("{number}.tif")), file).unwrap();
     }
     let spec = bench.spec(6, |text| {
-        let (begin, end) = (
+        let (start, end) = (
             text.find("format").unwrap(),
             text.find("[training]").unwrap(),
         );
         format!(
-            "{}{KEYS}image_size = {side}\n{}",
-            &text[..begin],
+            "{}{DATA_SETTINGS}image_size = {side}\n{}",
+            &text[..start],
             &text[end..]
         )
     });

@@ -1,4 +1,5 @@
-//! PyTorch on the stand-in, which lets its steps be compared with Convoy's.
+//! Checks that PyTorch runs on the stand-in (fake GPUs), so that its GPU calls per step can be
+//! compared with Convoy's.
 
 use std::env;
 use std::process::Command;
@@ -26,7 +27,7 @@ fn long_steps_of_pytorch_are_counted() {
     let Some(python) = env::var_os("CONVOY_PYTHON") else {
         return say_skipped("set CONVOY_PYTHON=python3 where that has torch 2.11.0 for CUDA");
     };
-    if crate::gpus::lacks_stand_in() {
+    if crate::gpus::skip_on_real_gpus() {
         return;
     }
     let stand_in = StandIn::new().traced();
@@ -34,8 +35,8 @@ fn long_steps_of_pytorch_are_counted() {
     command
         .args(["-c", SCRIPT])
         .envs(stand_in.python_environment());
-    let ended = command.output().unwrap();
-    assert!(ended.status.success(), "{ended:?}");
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     let steps = stand_in.steps();
     assert_eq!(steps.len(), 2);
     for step in steps {

@@ -1,4 +1,5 @@
-//! A network that is too large for one GPU.
+//! Trains a network that is too large for one GPU by splitting it into stages, one per GPU of a
+//! worker.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,14 +7,14 @@ use std::path::Path;
 use convoy_checkpoint::{Dtype, NETWORK_KEY, TensorView, write_weights};
 use convoy_gpu_stand_in::StandIn;
 use harness::random::Random;
-use harness::{Bench, Ended, Run, SIDE, signal};
+use harness::{Run, RunOutcome, SIDE, TestBench, signal};
 use serde_json::json;
 
 use crate::gpus::Gpus;
 
 const WIDTH: usize = 512;
 const LAYERS: usize = 30;
-/// Its weights take 29.5 MB, and AdamW with an average three times as much.
+/// Too little for the network: its weights take 29.5 MB, and AdamW with an EMA three times as much.
 const DEVICE_BYTES: u64 = 116_000_000;
 
 /// Linear layers with residual connections and dropout.
@@ -21,13 +22,13 @@ fn write_network(path: &Path) {
     let mut shapes = vec![[WIDTH, WIDTH]; LAYERS];
     (shapes[0][1], shapes[LAYERS - 1][0]) = ((SIDE * SIDE) as usize, 4);
     let names = Vec::from_iter((0..LAYERS).map(|layer| format!("layer{layer}.weight")));
-    let computation = |learns: bool| {
+    let computation = |is_training: bool| {
         let mut calls = vec![json!(["aten::flatten.using_ints", {"at": 0}, 1, -1])];
         for layer in 0..LAYERS {
             let x = LAYERS + calls.len();
             calls.push(json!(["aten::linear", {"at": x}, {"at": 1 + layer}, null]));
             if (1..LAYERS - 1).contains(&layer) {
-                calls.push(json!(["aten::dropout", {"at": x + 1}, {"float": "0.1"}, learns]));
+                calls.push(json!(["aten::dropout", {"at": x + 1}, {"float": "0.1"}, is_training]));
                 calls.push(json!(["aten::add.Tensor", {"at": x}, {"at": x + 2}, 1]));
             }
         }
@@ -56,8 +57,8 @@ fn write_network(path: &Path) {
     write_weights(path, &metadata, &Vec::from_iter(tensors)).unwrap();
 }
 
-fn bench_with_network() -> Bench {
-    let bench = Bench::new();
+fn bench_with_network() -> TestBench {
+    let bench = TestBench::new();
     write_network(&bench.folder.path().join("net.graph"));
     let _ = bench.spec(2, |spec| {
         spec.replace("name = \"small_cnn\"", "file = \"net.graph\"")
@@ -70,41 +71,42 @@ fn bench_with_network() -> Bench {
     bench
 }
 
-fn start(gpus: &Gpus, bench: &Bench, words: &str) -> Run {
-    let mut command = bench.command(words);
-    gpus.offer_to(&mut command);
+fn start(gpus: &Gpus, bench: &TestBench, args: &str) -> Run {
+    let mut command = bench.command(args);
+    gpus.expose_to(&mut command);
     Run::start(command, bench.folder.path())
 }
 
-fn assert_says(ended: &Ended, code: i32, words: &str) {
+fn assert_output(outcome: &RunOutcome, code: i32, phrase: &str) {
     assert!(
-        ended.code == Some(code) && ended.text.contains(words),
+        outcome.code == Some(code) && outcome.text.contains(phrase),
         "{}",
-        ended.text
+        outcome.text
     );
 }
 
-/// Two workers of two stages report `words` after `fault`, and end with the bits of one large GPU.
-fn assert_staged_run_survives(gpus: &Gpus, bench: &Bench, words: &str, fault: impl Fn(&Run)) {
-    let mut staged = start(
+/// Runs two workers with two stages each and injects `fault`. The run must print `phrase` and
+/// produce the same weights as a single large GPU.
+fn assert_staged_run_survives(gpus: &Gpus, bench: &TestBench, phrase: &str, fault: impl Fn(&Run)) {
+    let mut staged_run = start(
         gpus,
         bench,
         "run tiny.toml --gpus --plain --workers 2 --set training.gpus_per_worker=2",
     );
-    staged.wait_for_line_with("evaluation after step");
-    fault(&staged);
-    let ended = staged.wait();
-    assert_says(&ended, 0, words);
-    let starts = |worker| {
-        ended
+    staged_run.wait_for_line_with("evaluation after step");
+    fault(&staged_run);
+    let outcome = staged_run.wait();
+    assert_output(&outcome, 0, phrase);
+    let start_count = |worker| {
+        outcome
             .text
             .matches(&format!("worker {worker} started"))
             .count()
     };
-    assert_eq!(starts(0).min(starts(1)), 1, "{}", ended.text);
-    let large = Gpus::at_least(1).unwrap();
-    assert_says(
-        &start(&large, bench, "run tiny.toml --gpus --workers 1").wait(),
+    assert_eq!(start_count(0).min(start_count(1)), 1, "{}", outcome.text);
+    let large_gpu = Gpus::at_least(1).unwrap();
+    assert_output(
+        &start(&large_gpu, bench, "run tiny.toml --gpus --workers 1").wait(),
         0,
         "finished",
     );
@@ -112,9 +114,8 @@ fn assert_staged_run_survives(gpus: &Gpus, bench: &Bench, words: &str, fault: im
 }
 
 #[test]
-fn network_beyond_one_gpu_is_refused_and_trains_on_two_with_the_bits_of_a_large_one_despite_a_kill()
-{
-    let Some(small) = Gpus::stand_in(StandIn::new().memory_bytes(DEVICE_BYTES)) else {
+fn oversized_network_is_rejected_on_one_gpu_and_trains_exactly_on_two_despite_a_kill() {
+    let Some(small_gpus) = Gpus::stand_in(StandIn::new().memory_bytes(DEVICE_BYTES)) else {
         return;
     };
     let bench = bench_with_network();
@@ -122,18 +123,18 @@ fn network_beyond_one_gpu_is_refused_and_trains_on_two_with_the_bits_of_a_large_
         "validate tiny.toml --gpus",
         "run tiny.toml --gpus --workers 1 --set name=refused",
     ] {
-        let ended = start(&small, &bench, command).wait();
-        assert_says(&ended, 1, "weights and optimizer state alone take");
-        assert_says(&ended, 1, "with training.gpus_per_worker = 2 it takes");
+        let outcome = start(&small_gpus, &bench, command).wait();
+        assert_output(&outcome, 1, "weights and optimizer state alone take");
+        assert_output(&outcome, 1, "with training.gpus_per_worker = 2 it takes");
     }
-    assert_staged_run_survives(&small, &bench, "SIGKILL", |run| {
+    assert_staged_run_survives(&small_gpus, &bench, "SIGKILL", |run| {
         signal(run.processes("convoy-worker")[0], "KILL");
     });
 }
 
 #[test]
 #[ignore = "four runs of a large network"]
-fn long_loss_of_the_gpu_of_either_stage_loses_one_worker() {
+fn long_losing_the_gpu_of_either_stage_costs_only_one_worker() {
     for device in [0, 3] {
         let Some(gpus) = Gpus::stand_in(StandIn::new()) else {
             return;

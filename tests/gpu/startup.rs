@@ -1,47 +1,58 @@
-//! Libraries and communicators that start slowly.
+//! Tests of the start-up timeout, with CUDA libraries that load slowly and NCCL communicators that
+//! connect slowly.
 
 use convoy_gpu_stand_in::StandIn;
-use harness::Bench;
+use harness::TestBench;
 
 use crate::gpus::Gpus;
 
-const TIMEOUT: &str = "CONVOY_STARTUP_TIMEOUT_S";
+const TIMEOUT_VARIABLE: &str = "CONVOY_STARTUP_TIMEOUT_S";
 
 fn check(stand_in: StandIn, timeout: &str, code: i32, phrases: &[&str]) {
     let Some(gpus) = Gpus::stand_in(stand_in) else {
         return;
     };
-    let (bench, mut convoy) = (Bench::new(), gpus.convoy());
-    convoy.env(TIMEOUT, timeout);
+    let (bench, mut convoy) = (TestBench::new(), gpus.convoy());
+    convoy.env(TIMEOUT_VARIABLE, timeout);
     let spec = bench.spec(1, |text| text);
-    let ended = bench.run_by(convoy, &spec, 2, &["--gpus"]).wait_long();
-    assert_eq!(ended.code, Some(code), "{}", ended.text);
+    let outcome = bench.run_with(convoy, &spec, 2, &["--gpus"]).wait_long();
+    assert_eq!(outcome.code, Some(code), "{}", outcome.text);
     for phrase in phrases {
-        assert!(ended.text.contains(phrase), "{phrase}: {}", ended.text);
+        assert!(outcome.text.contains(phrase), "{phrase}: {}", outcome.text);
     }
 }
 
 #[test]
-fn libraries_that_load_too_slowly_name_the_timeout_to_raise() {
+fn slow_library_load_fails_with_a_hint_to_raise_the_timeout() {
     check(
         StandIn::new().load_delay_s(3_600),
         "1",
         1,
-        &["within 1 s", TIMEOUT],
+        &["within 1 s", TIMEOUT_VARIABLE],
     );
 }
 
 #[test]
-fn timeout_that_is_no_number_of_seconds_is_refused() {
+fn invalid_timeout_is_rejected() {
     for value in ["10m", "0"] {
-        check(StandIn::new(), value, 1, &[TIMEOUT, "from 1 to 86400"]);
+        check(
+            StandIn::new(),
+            value,
+            1,
+            &[TIMEOUT_VARIABLE, "from 1 to 86400"],
+        );
     }
 }
 
 #[test]
 #[ignore = "long: the job tries for a minute"]
-fn long_nccl_that_connects_too_slowly_names_the_timeout_to_raise() {
-    check(StandIn::new().connect_delay_s(3_600), "10", 1, &[TIMEOUT]);
+fn long_slow_nccl_connect_fails_with_a_hint_to_raise_the_timeout() {
+    check(
+        StandIn::new().connect_delay_s(3_600),
+        "10",
+        1,
+        &[TIMEOUT_VARIABLE],
+    );
 }
 
 #[test]

@@ -1,17 +1,18 @@
-//! Steps of networks and optimizers that take other paths than the usual ones.
+//! GPU training steps on less common code paths: networks without buffers, frozen backbones,
+//! clipping, LARS and adversarial training.
 
 use std::path::PathBuf;
 
 use convoy_gpu_stand_in::{Counts, StandIn};
 use convoy_network::example;
-use harness::{Bench, SIDE};
+use harness::{SIDE, TestBench};
 use serde_json::{Value, json};
 
 use crate::gpus::Gpus;
-use crate::training::{assert_same_bits, result};
+use crate::training::{assert_bit_identical, weights_and_loss};
 
-/// The small job with the example network, after `change` to its description.
-fn spec_with(bench: &Bench, epochs: u32, model: &str, change: impl Fn(&mut Value)) -> PathBuf {
+/// A spec that uses the example network, with `change` applied to its JSON description.
+fn spec_with(bench: &TestBench, epochs: u32, model: &str, change: impl Fn(&mut Value)) -> PathBuf {
     let mut network = example::description([1, SIDE as usize, SIDE as usize], 4);
     change(&mut network);
     let file = bench.folder.path().join("net.graph");
@@ -24,21 +25,21 @@ fn spec_with(bench: &Bench, epochs: u32, model: &str, change: impl Fn(&mut Value
     })
 }
 
-/// Trains with one worker and with two, which must end alike. Returns the steps of both jobs.
-fn steps_of_one_and_two(spec: impl Fn(&Bench) -> PathBuf) -> Option<[Vec<Counts>; 2]> {
+/// Trains with one worker and with two, asserts equal results, and returns both jobs' step counts.
+fn trace_one_and_two_workers(spec: impl Fn(&TestBench) -> PathBuf) -> Option<[Vec<Counts>; 2]> {
     let train = |workers| {
-        let (gpus, bench) = (Gpus::stand_in(StandIn::new().traced())?, Bench::new());
+        let (gpus, bench) = (Gpus::stand_in(StandIn::new().traced())?, TestBench::new());
         let summary = gpus.train(&bench, &spec(&bench), workers);
-        Some((result(&summary), gpus.steps()))
+        Some((weights_and_loss(&summary), gpus.steps()))
     };
-    let (one, two) = (train(1)?, train(2)?);
-    assert_eq!(one.0, two.0);
-    Some([one.1, two.1])
+    let (one_worker, two_workers) = (train(1)?, train(2)?);
+    assert_eq!(one_worker.0, two_workers.0);
+    Some([one_worker.1, two_workers.1])
 }
 
 #[test]
 fn network_without_buffers_trains_on_two_gpus() {
-    assert_same_bits(2, |bench| {
+    assert_bit_identical(2, |bench| {
         spec_with(bench, 1, "", |network| {
             network["training"] = network["evaluation"].clone();
             let state = network["state"].as_array_mut().unwrap();
@@ -51,36 +52,44 @@ fn network_without_buffers_trains_on_two_gpus() {
 }
 
 #[test]
-fn frozen_backbone_is_computed_once_and_not_reduced_until_it_thaws() {
+fn frozen_backbone_is_computed_once_and_not_reduced_until_unfrozen() {
     let frozen = "freeze = \"backbone\"\nfreeze_epochs = 2";
-    let Some([one, two]) = steps_of_one_and_two(|bench| spec_with(bench, 3, frozen, |_| ())) else {
+    let Some([one_worker, two_workers]) =
+        trace_one_and_two_workers(|bench| spec_with(bench, 3, frozen, |_| ()))
+    else {
         return;
     };
-    // In the middle of each epoch of ten steps.
-    let [first, second, thawed] = [5, 15, 25];
-    let convolves = |step: usize| one[step].by_operator.contains_key("convolution");
-    assert_eq!([first, second, thawed].map(convolves), [true, false, true]);
+    // One step from the middle of each ten-step epoch.
+    let [first, second, unfrozen] = [5, 15, 25];
+    let convolves = |step: usize| one_worker[step].by_operator.contains_key("convolution");
+    assert_eq!(
+        [first, second, unfrozen].map(convolves),
+        [true, false, true]
+    );
     // The last layer has 32 weights and 4 biases, padded to 48 values.
     let (gradients, magnitudes, counts) = (48 * 4, 5 * 4, 9 * 8);
     assert_eq!(
-        (two[first].collectives, two[first].collective_bytes),
+        (
+            two_workers[first].collectives,
+            two_workers[first].collective_bytes
+        ),
         (3, gradients + magnitudes + counts)
     );
-    assert!(two[thawed].collective_bytes > two[first].collective_bytes);
-    for step in [first, second, thawed] {
+    assert!(two_workers[unfrozen].collective_bytes > two_workers[first].collective_bytes);
+    for step in [first, second, unfrozen] {
         assert_eq!(
-            [&one, &two].map(|steps| steps[step].synchronisations),
+            [&one_worker, &two_workers].map(|steps| steps[step].synchronisations),
             [1, 1]
         );
     }
 }
 
 #[test]
-fn clipping_lars_and_attacks_in_f16_wait_once_a_step() {
+fn clipping_lars_and_adversarial_training_in_f16_sync_once_per_step() {
     let Some(gpus) = Gpus::stand_in(StandIn::new().traced()) else {
         return;
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let training =
         "reproducibility = \"fast\"\nprecision = \"f16\"\nadversarial_epsilon = 0.01\n[optimizer]";
     let spec = bench.spec(1, |text| {

@@ -1,13 +1,14 @@
-//! What `convoy submit` says about data shards, which depends on the cluster's GPUs.
+//! Tests the warnings of `convoy submit` about small data shards (parts of a batch), which depend
+//! on whether the cluster has GPUs.
 
 use std::fs;
 
 use convoy_gpu_stand_in::StandIn;
 use harness::{SIDE, Site, eventually};
 
-use crate::gpus::lacks_stand_in;
+use crate::gpus::skip_on_real_gpus;
 
-/// Its job waits for a second slot, so nothing is trained.
+/// Submits a job and returns the command's stderr. The job never trains, as it needs a second slot.
 fn submit(site: &Site, model: &str, global_batch: u32) -> String {
     let text = format!(
         "name = \"photos\"\n[model]\n{model}\n[data]\nformat = \"images\"\ntrain = \"photos\"\n\
@@ -22,7 +23,7 @@ fn submit(site: &Site, model: &str, global_batch: u32) -> String {
 
 #[test]
 fn submit_warns_of_small_shards_for_batch_norm_and_once_a_node_has_a_gpu() {
-    if lacks_stand_in() {
+    if skip_on_real_gpus() {
         return;
     }
     let stand_in = StandIn::new().devices(1);
@@ -31,12 +32,12 @@ fn submit_warns_of_small_shards_for_batch_norm_and_once_a_node_has_a_gpu() {
     convoy_network::example::write(&file, [1, side, side], 4).unwrap();
     let built_in = "name = \"small_cnn\"";
     for model in [built_in, "file = \"net.graph\""] {
-        let said = submit(&site, model, 8);
+        let output = submit(&site, model, 8);
         let expected = "4 samples in each, too few for BatchNorm, which sees one shard";
-        assert!(said.contains(expected), "{said}");
+        assert!(output.contains(expected), "{output}");
     }
-    let said = submit(&site, built_in, 16);
-    assert!(!said.contains("too few"), "{said}");
+    let output = submit(&site, built_in, 16);
+    assert!(!output.contains("too few"), "{output}");
 
     let driver = stand_in.driver_environment();
     let variables = driver
@@ -46,7 +47,7 @@ fn submit_warns_of_small_shards_for_batch_norm_and_once_a_node_has_a_gpu() {
     eventually("the node reports its GPU", || {
         site.json("nodes").to_string().contains("Stand-in GPU")
     });
-    let said = submit(&site, built_in, 16);
+    let output = submit(&site, built_in, 16);
     let expected = "too few to keep a GPU busy; for up to 2 workers, write `global_batch = 32`";
-    assert!(said.contains(expected), "{said}");
+    assert!(output.contains(expected), "{output}");
 }

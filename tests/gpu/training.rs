@@ -1,9 +1,9 @@
-//! Jobs to which nothing happens.
+//! Accuracy and bitwise reproducibility of GPU jobs without faults.
 
 use std::path::PathBuf;
 
 use convoy_gpu_stand_in::StandIn;
-use harness::{Bench, SIDE};
+use harness::{SIDE, TestBench};
 use serde_json::Value;
 
 use crate::gpus::Gpus;
@@ -17,15 +17,15 @@ const MODES: [&str; 5] = [
     "reproducibility = \"fast\"",
 ];
 
-fn spec_in_mode(bench: &Bench, epochs: u32, mode: &str) -> PathBuf {
+fn spec_in_mode(bench: &TestBench, epochs: u32, mode: &str) -> PathBuf {
     bench.spec(epochs, |text| {
         text.replace("[optimizer]", &format!("{mode}\n[optimizer]"))
     })
 }
 
-/// With all that could tell workers apart: random draws in data and network, and state of every
-/// kind. Two workers don't have equally many of its three shards.
-pub(crate) fn with_all_in_play(spec: String) -> String {
+/// Enables everything that could make workers diverge: randomness in the data and network, every
+/// kind of state, and three shards, which two workers cannot split evenly.
+pub(crate) fn with_randomness_and_state(spec: String) -> String {
     spec.replace("data_shards = 2", "data_shards = 3")
         .replace("max_workers = 2", "max_workers = 3")
         .replace("classes = 4", "classes = 4\ndropout = 0.2")
@@ -37,8 +37,8 @@ pub(crate) fn with_all_in_play(spec: String) -> String {
            [data.augment]\ncrop_padding = 1\nflip = true\nerase = 0.2\nmixup = 0.2\ncutmix = 1.0\n"
 }
 
-/// What must be the same to the last bit.
-pub(crate) fn result(summary: &Value) -> (String, f64) {
+/// The weights' hash and the test loss, which must match exactly between runs.
+pub(crate) fn weights_and_loss(summary: &Value) -> (String, f64) {
     let weights = summary["weights_sha256"].as_str().unwrap().to_owned();
     (weights, summary["test_loss"].as_f64().unwrap())
 }
@@ -48,60 +48,61 @@ fn accuracy(summary: &Value) -> f64 {
 }
 
 #[test]
-fn gpu_learns_what_a_cpu_learns_in_every_precision() {
+fn gpu_accuracy_matches_cpu_in_every_precision() {
     let Some(gpus) = Gpus::at_least(1) else {
         return;
     };
-    let bench = Bench::new();
-    let ended = bench.run(&bench.spec(4, |text| text), 1, &[]).wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    let bench = TestBench::new();
+    let outcome = bench.run(&bench.spec(4, |text| text), 1, &[]).wait();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     let expected = accuracy(&bench.summary());
     for mode in MODES {
-        let bench = Bench::new();
-        let found = accuracy(&gpus.train(&bench, &spec_in_mode(&bench, 4, mode), 1));
-        // Two test images in forty, where rounding decides.
+        let bench = TestBench::new();
+        let actual = accuracy(&gpus.train(&bench, &spec_in_mode(&bench, 4, mode), 1));
+        // Allow rounding to change the result for two of the forty test images.
         assert!(
-            (found - expected).abs() < 0.06,
-            "{mode}: {found} instead of {expected}"
+            (actual - expected).abs() < 0.06,
+            "{mode}: {actual} instead of {expected}"
         );
     }
 }
 
 #[test]
-fn bf16_ends_with_the_same_bits_on_one_and_two_gpus() {
-    assert_same_bits(2, |bench| spec_in_mode(bench, 1, "precision = \"bf16\""));
+fn bf16_is_bit_identical_on_one_and_two_gpus() {
+    assert_bit_identical(2, |bench| spec_in_mode(bench, 1, "precision = \"bf16\""));
 }
 
-/// Trains with each number of workers up to `max_workers`; on a machine with one GPU, twice there.
-pub(crate) fn assert_same_bits(max_workers: u32, spec: impl Fn(&Bench) -> PathBuf) {
+/// Asserts that 1 to `max_workers` workers give identical results. With only one GPU, compares two
+/// runs on it.
+pub(crate) fn assert_bit_identical(max_workers: u32, spec: impl Fn(&TestBench) -> PathBuf) {
     let (gpus, count) = Gpus::up_to(max_workers);
     let train = |workers| {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         let spec = spec(&bench);
         let summary = gpus.train(&bench, &spec, workers);
         assert_eq!(summary["workers"], workers);
         // In f16 the loss scale is found by skipping steps.
-        let is_scaled = std::fs::read_to_string(&spec).unwrap().contains("\"f16\"");
+        let uses_loss_scaling = std::fs::read_to_string(&spec).unwrap().contains("\"f16\"");
         assert!(
-            is_scaled || summary["skipped_steps"]["count"] == 0,
+            uses_loss_scaling || summary["skipped_steps"]["count"] == 0,
             "{summary:#}"
         );
-        result(&summary)
+        weights_and_loss(&summary)
     };
-    let alone = train(1);
+    let single_gpu = train(1);
     for workers in count.min(2)..=count {
-        assert_eq!(train(workers), alone, "{workers} workers");
+        assert_eq!(train(workers), single_gpu, "{workers} workers");
     }
 }
 
 #[test]
-fn one_two_and_three_gpus_end_with_the_same_bits() {
-    assert_same_bits(3, |bench| bench.spec(2, with_all_in_play));
+fn one_two_and_three_gpus_are_bit_identical() {
+    assert_bit_identical(3, |bench| bench.spec(2, with_randomness_and_state));
 }
 
 #[test]
-fn network_from_a_file_in_f16_ends_with_the_same_bits_on_one_and_two_gpus() {
-    assert_same_bits(2, |bench| {
+fn network_file_in_f16_is_bit_identical_on_one_and_two_gpus() {
+    assert_bit_identical(2, |bench| {
         let (file, side) = (bench.folder.path().join("net.graph"), SIDE as usize);
         convoy_network::example::write(&file, [1, side, side], 4).unwrap();
         bench.spec(1, |text| {
@@ -116,7 +117,7 @@ fn every_step_of_a_group_computes_on_the_gpu_and_reduces_with_nccl() {
     let Some(gpus) = Gpus::stand_in(StandIn::new().traced()) else {
         return;
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     gpus.train(&bench, &bench.spec(1, |text| text), 2);
     let steps = gpus.steps();
     assert!(steps.len() >= 9, "{} steps", steps.len());
@@ -127,11 +128,11 @@ fn every_step_of_a_group_computes_on_the_gpu_and_reduces_with_nccl() {
 }
 
 #[test]
-fn each_mig_slice_gets_a_worker_without_being_named() {
+fn each_mig_slice_gets_a_worker_automatically() {
     let Some(gpus) = Gpus::stand_in(StandIn::new().devices(1).slices(2)) else {
         return;
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     assert_eq!(
         gpus.train(&bench, &bench.spec(1, |text| text), 2)["workers"],
         2

@@ -1,4 +1,5 @@
-//! Jobs of the built-in detector, U-Net and multi-label classifier, as `convoy new` writes them.
+//! Test helpers for jobs that `convoy new` generates for the built-in detector, U-Net and
+//! multi-label classifier.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,21 +8,21 @@ use convoy_common::spec::TaskName;
 use convoy_data::synthetic::write_shapes;
 use serde_json::Value;
 
-use crate::{Bench, Run, convoy, signal};
+use crate::{Run, TestBench, convoy, signal};
 
-impl Bench {
-    /// Writes so many training and test images into `shapes`, and returns their spec. It starts
-    /// from random weights, since tests download none.
+impl TestBench {
+    /// Writes a dataset of `[train, test]` images into `shapes`, and returns the path of its spec.
+    /// The job starts from random weights, to avoid downloads.
     #[must_use]
     pub fn built_in_spec(&self, task: TaskName, images: [u32; 2], epochs: u32) -> PathBuf {
         let folder = self.folder.path();
         write_shapes(&folder.join("shapes"), task, images).unwrap();
-        let made = convoy()
+        let output = convoy()
             .args(["new", "shapes"])
             .current_dir(folder)
             .output()
             .unwrap();
-        assert!(made.status.success(), "{made:?}");
+        assert!(output.status.success(), "{output:?}");
         let spec = folder.join("shapes.toml");
         let text = fs::read_to_string(&spec).unwrap();
         assert!(text.contains(&format!("task = \"{task}\"")), "{text}");
@@ -34,24 +35,24 @@ impl Bench {
         spec
     }
 
-    /// Trains on one worker, then on two of which one is killed after the first epoch, and returns
-    /// the summary if both end with the same weights and metrics.
-    pub fn assert_same_bits_after_a_kill(&self, start: impl Fn(u32) -> Run) -> Value {
-        let ended = start(1).wait();
-        assert_eq!(ended.code, Some(0), "{}", ended.text);
-        let alone = self.summary();
+    /// Trains with one worker, then with two, killing one after the first epoch. Asserts equal
+    /// weights and metrics, and returns the second summary.
+    pub fn assert_bit_identical_after_kill(&self, start: impl Fn(u32) -> Run) -> Value {
+        let outcome = start(1).wait();
+        assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+        let baseline = self.summary();
         let mut run = start(2);
         run.wait_for_line_with("evaluation after step");
         signal(run.processes("convoy-worker")[0], "KILL");
-        let ended = run.wait();
-        assert_eq!(ended.code, Some(0), "{}", ended.text);
-        assert!(ended.text.contains("SIGKILL"), "{}", ended.text);
-        let disturbed = self.summary();
-        assert!(alone["weights_sha256"].is_string(), "{alone:#}");
-        assert_eq!(disturbed["skipped_steps"]["count"], 0, "{disturbed:#}");
+        let outcome = run.wait();
+        assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+        assert!(outcome.text.contains("SIGKILL"), "{}", outcome.text);
+        let after_kill = self.summary();
+        assert!(baseline["weights_sha256"].is_string(), "{baseline:#}");
+        assert_eq!(after_kill["skipped_steps"]["count"], 0, "{after_kill:#}");
         for key in ["weights_sha256", "test_loss", "metrics"] {
-            assert_eq!(disturbed[key], alone[key], "{key}");
+            assert_eq!(after_kill[key], baseline[key], "{key}");
         }
-        disturbed
+        after_kill
     }
 }

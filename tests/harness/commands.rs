@@ -1,34 +1,34 @@
-//! Commands as people type them in the folder of their project.
+//! Runs `convoy` command lines in a test's folder, as a user would in a project folder.
 
 use std::process::Command;
 
 use serde_json::Value;
 
-use crate::{Bench, Run, convoy};
+use crate::{Run, TestBench, convoy};
 
-impl Bench {
-    /// Starts `convoy` with these words.
+impl TestBench {
+    /// Starts `convoy` with space-separated `args`.
     #[must_use]
-    pub fn start(&self, words: &str) -> Run {
-        Run::start(self.command(words), self.folder.path())
+    pub fn start(&self, args: &str) -> Run {
+        Run::start(self.command(args), self.folder.path())
     }
 
-    /// Runs it, and asserts its exit code and that it prints `expected`.
-    pub fn expect(&self, words: &str, code: i32, expected: &str) {
-        let ended = self.start(words).wait();
-        assert_eq!(ended.code, Some(code), "{words}: {}", ended.text);
-        assert!(ended.text.contains(expected), "{words}: {}", ended.text);
+    /// Runs `convoy`, and asserts that it exits with `code` and prints `expected`.
+    pub fn expect(&self, args: &str, code: i32, expected: &str) {
+        let outcome = self.start(args).wait();
+        assert_eq!(outcome.code, Some(code), "{args}: {}", outcome.text);
+        assert!(outcome.text.contains(expected), "{args}: {}", outcome.text);
     }
 
-    /// What it prints with `-o json`.
+    /// Runs `convoy` with `-o json` and parses its output.
     #[must_use]
-    pub fn json(&self, words: &str) -> Value {
-        let output = self.command(words).args(["-o", "json"]).output().unwrap();
-        assert!(output.status.success(), "{words}: {output:?}");
+    pub fn json(&self, args: &str) -> Value {
+        let output = self.command(args).args(["-o", "json"]).output().unwrap();
+        assert!(output.status.success(), "{args}: {output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// The digest of the newest weights of a job, which may be followed by flags.
+    /// The digest of a job's newest weights. `job` may include extra flags.
     #[must_use]
     pub fn weights(&self, job: &str) -> String {
         let job = self.json(&format!("describe {job}"));
@@ -36,13 +36,13 @@ impl Bench {
         newest["weights_sha256"].as_str().unwrap().to_owned()
     }
 
-    /// `convoy` with these words, not started yet.
+    /// Builds a `convoy` command with space-separated `args`.
     #[must_use]
-    pub fn command(&self, words: &str) -> Command {
+    pub fn command(&self, args: &str) -> Command {
         let (mut command, folder) = (convoy(), self.folder.path());
-        command.args(words.split(' ')).current_dir(folder);
+        command.args(args.split(' ')).current_dir(folder);
         command.env("XDG_DATA_HOME", folder.join("home"));
-        // A port of this machine that nobody listens on, in the place of the user's cluster.
+        // Use a closed local port, so that tests never reach the user's cluster.
         command.env("CONVOY_COORDINATORS", "http://127.0.0.1:1");
         command
     }

@@ -1,6 +1,7 @@
-//! Coordinators as processes of their own, with real sockets and real folders, to be killed and started again.
+//! Runs coordinators as real processes that tests can kill and restart.
 //!
-//! Not those of `cli/testbed`, which measure: here a test that fails shows the logs, and coordinators join, stand still and end by themselves.
+//! Unlike the benchmark coordinators in `cli/testbed`, these show their logs when a test fails, and
+//! can join, be paused, or exit on their own.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -13,38 +14,36 @@ use tempfile::TempDir;
 
 use crate::{binary, eventually, signal};
 
-/// The first port; each cluster of a process of tests takes the next one. What runs elsewhere has other addresses.
+/// Each cluster in a test process takes the next port. Other processes use different IP addresses.
 const FIRST_PORT: u16 = 7_710;
 
-/// How many there are at first.
-const COUNT: u64 = 3;
+const INITIAL_COUNT: u64 = 3;
 
-/// Three coordinators; dropped, they are killed, and their folders removed.
+/// A cluster's coordinators, three by default. On drop, they are killed and their folders removed.
 pub struct Coordinators {
     folder: TempDir,
     port: u16,
     running: BTreeMap<u64, Child>,
-    /// At first.
-    count: u64,
+    initial_count: u64,
     allows_chaos: bool,
     /// The `cluster` in configurations that are written from now on.
     name: String,
 }
 
 impl Coordinators {
-    /// A new cluster, whose coordinators are all started.
+    /// Creates a cluster and starts all its coordinators.
     #[must_use]
     pub fn start() -> Self {
-        Self::prepare(COUNT, false).started()
+        Self::prepare(INITIAL_COUNT, false).start_all()
     }
 
-    /// The same, with coordinators that cause faults when they are asked to.
+    /// Like [`Self::start`], with fault injection allowed.
     #[must_use]
-    pub fn that_allow_chaos() -> Self {
-        Self::prepare(COUNT, true).started()
+    pub fn start_with_chaos() -> Self {
+        Self::prepare(INITIAL_COUNT, true).start_all()
     }
 
-    fn started(self) -> Self {
+    fn start_all(self) -> Self {
         let mut cluster = self;
         for id in cluster.ids() {
             cluster.launch(id, &["--create-cluster"]);
@@ -52,37 +51,38 @@ impl Coordinators {
         cluster
     }
 
-    /// The files of a cluster of one, which is not started: its id is 1.
+    /// Configures a cluster with a single coordinator (id 1), without starting it.
     #[must_use]
-    pub fn alone() -> Self {
+    pub fn prepare_single() -> Self {
         Self::prepare(1, false)
     }
 
-    fn prepare(count: u64, allows_chaos: bool) -> Self {
+    fn prepare(initial_count: u64, allows_chaos: bool) -> Self {
         static CLUSTERS: AtomicU16 = AtomicU16::new(0);
         let cluster = Self {
             folder: tempfile::tempdir().unwrap(),
             port: FIRST_PORT + CLUSTERS.fetch_add(1, Ordering::Relaxed),
             running: BTreeMap::new(),
-            count,
+            initial_count,
             allows_chaos,
             name: "test".to_owned(),
         };
         for id in cluster.ids() {
-            fs::write(cluster.config(id), cluster.config_text(id)).unwrap();
+            fs::write(cluster.config_path(id), cluster.config_text(id)).unwrap();
         }
         cluster
     }
 
-    /// Removes the data of all, which have ended, and starts a new cluster at their addresses.
-    pub fn create_again(&mut self) {
+    /// Deletes all data and starts a new cluster at the same addresses. All coordinators must have
+    /// exited.
+    pub fn recreate(&mut self) {
         for id in self.ids() {
-            fs::remove_dir_all(self.data(id)).unwrap();
+            fs::remove_dir_all(self.data_folder(id)).unwrap();
             self.launch(id, &["--create-cluster"]);
         }
     }
 
-    /// Runs `--recover-from` with the configuration of one that is stopped.
+    /// Runs `--recover-from` for a stopped coordinator.
     #[must_use]
     pub fn try_recover(&self, id: u64, source: &Path) -> Output {
         let mut command = self.command(id);
@@ -90,56 +90,55 @@ impl Coordinators {
         command.stdout(Stdio::piped()).output().unwrap()
     }
 
-    /// Recovers one that has no data folder, renames its cluster as it asks, and starts it. Those
-    /// that join later have the new name; the other configurations stay as they are.
+    /// Recovers a coordinator without a data folder from `source`, and starts it under the cluster
+    /// name that recovery prints. Later joiners use the new name; other configurations are
+    /// unchanged.
     pub fn recover(&mut self, id: u64, source: &Path) {
-        let recovered = self.try_recover(id, source);
-        assert!(recovered.status.success(), "{recovered:?}");
-        let said = String::from_utf8(recovered.stdout).unwrap();
-        let name = said.lines().last().unwrap().strip_prefix("cluster = ");
+        let output = self.try_recover(id, source);
+        assert!(output.status.success(), "{output:?}");
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let name = stdout.lines().last().unwrap().strip_prefix("cluster = ");
         name.unwrap().trim_matches('"').clone_into(&mut self.name);
-        fs::write(self.config(id), self.config_text(id)).unwrap();
+        fs::write(self.config_path(id), self.config_text(id)).unwrap();
         self.restart(id);
     }
 
-    /// Starts one that joins; it is no part of the cluster yet.
+    /// Starts a coordinator with `join = true`. It is not a member yet.
     pub fn join(&mut self, id: u64) {
         let text = format!("join = true\n{}", self.config_text(id));
-        fs::write(self.config(id), text).unwrap();
+        fs::write(self.config_path(id), text).unwrap();
         self.launch(id, &[]);
     }
 
-    /// Ids of the first ones.
+    /// The ids of the initial coordinators.
     #[must_use]
     pub fn ids(&self) -> Vec<u64> {
-        (1..=self.count).collect()
+        (1..=self.initial_count).collect()
     }
 
-    /// Holds everything of the cluster.
+    /// The folder with all configurations, data and logs.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Whether they cause faults when they are asked to.
+    /// Whether fault injection is allowed.
     #[must_use]
     pub fn allows_chaos(&self) -> bool {
         self.allows_chaos
     }
 
-    /// The data folder of one.
     #[must_use]
-    pub fn data(&self, id: u64) -> PathBuf {
+    pub fn data_folder(&self, id: u64) -> PathBuf {
         self.folder().join(format!("data-{id}"))
     }
 
-    /// Its configuration.
     #[must_use]
-    pub fn config(&self, id: u64) -> PathBuf {
+    pub fn config_path(&self, id: u64) -> PathBuf {
         self.folder().join(format!("coordinator-{id}.toml"))
     }
 
-    /// What it wrote to standard error in all its lives.
+    /// A coordinator's stderr, across all restarts.
     #[must_use]
     pub fn log(&self, id: u64) -> String {
         fs::read_to_string(self.log_path(id)).unwrap_or_default()
@@ -149,13 +148,13 @@ impl Coordinators {
         self.folder().join(format!("coordinator-{id}.log"))
     }
 
-    /// `http://HOST:PORT`
+    /// The URL of a coordinator: `http://HOST:PORT`.
     #[must_use]
     pub fn endpoint(&self, id: u64) -> String {
         format!("http://{}", self.address(id))
     }
 
-    /// As clients are told of all: `http://HOST:PORT,http://HOST:PORT,...`
+    /// The initial coordinators' endpoints, comma-separated as clients expect them.
     #[must_use]
     pub fn endpoints(&self) -> String {
         let endpoints: Vec<_> = self.ids().iter().map(|id| self.endpoint(*id)).collect();
@@ -163,7 +162,8 @@ impl Coordinators {
     }
 
     fn address(&self, id: u64) -> SocketAddr {
-        // A configured port is fixed, so that no other process may have the address: it is made of this process's number.
+        // Ports are fixed in the configuration, so derive the loopback address from our pid to
+        // avoid collisions with other processes.
         let [low, high, ..] = std::process::id().to_le_bytes();
         let host = Ipv4Addr::new(127, 1 + low % 250, high, u8::try_from(id).unwrap());
         (host, self.port).into()
@@ -180,54 +180,53 @@ impl Coordinators {
         if !peers.contains(&id) {
             peers.push(id);
         }
-        // One that is alone has none.
-        for peer in peers.into_iter().filter(|_| self.count > 1) {
+        // A single coordinator lists no peers.
+        for peer in peers.into_iter().filter(|_| self.initial_count > 1) {
             let endpoint = self.endpoint(peer);
             text += &format!("[[peers]]\nid = {peer}\naddress = \"{endpoint}\"\n");
         }
         text
     }
 
-    /// The command that runs one, as it is after its first start.
+    /// The command that runs a coordinator, without the flags for a first start.
     #[must_use]
     pub fn command(&self, id: u64) -> Command {
         let mut command = Command::new(binary("convoy-coordinator"));
-        command.arg("--config").arg(self.config(id));
+        command.arg("--config").arg(self.config_path(id));
         command.stdin(Stdio::null()).stdout(Stdio::null());
         command
     }
 
-    /// Starts one again.
     pub fn restart(&mut self, id: u64) {
         self.launch(id, &[]);
     }
 
-    pub(crate) fn launch(&mut self, id: u64, more: &[&str]) {
+    pub(crate) fn launch(&mut self, id: u64, extra_args: &[&str]) {
         let mut command = self.command(id);
-        command.args(more).stderr(append(&self.log_path(id)));
-        let before = self.running.insert(id, command.spawn().unwrap());
-        assert!(before.is_none(), "coordinator {id} runs already");
+        command.args(extra_args).stderr(append(&self.log_path(id)));
+        let previous = self.running.insert(id, command.spawn().unwrap());
+        assert!(previous.is_none(), "coordinator {id} runs already");
     }
 
     fn child(&mut self, id: u64) -> &mut Child {
         self.running.get_mut(&id).unwrap()
     }
 
-    /// Starts one that should end by itself: how it ends, and what it says.
-    pub fn ends(&mut self, id: u64, more: &[&str]) -> (ExitStatus, String) {
-        let before = self.log(id).len();
-        self.launch(id, more);
+    /// Starts a coordinator that is expected to exit. Returns its status and new log output.
+    pub fn run_to_exit(&mut self, id: u64, extra_args: &[&str]) -> (ExitStatus, String) {
+        let log_offset = self.log(id).len();
+        self.launch(id, extra_args);
         let status = self.wait(id);
-        (status, self.log(id).split_off(before))
+        (status, self.log(id).split_off(log_offset))
     }
 
-    /// Kills these with SIGKILL, all before any is waited for.
+    /// Sends SIGKILL to all of `ids`, then waits for them.
     ///
     /// # Panics
-    /// If one of them had ended by itself.
+    /// If one of them has already exited.
     pub fn kill(&mut self, ids: &[u64]) {
         for id in ids {
-            self.assert_runs(*id);
+            self.assert_running(*id);
             self.child(*id).kill().unwrap();
         }
         for id in ids {
@@ -235,25 +234,25 @@ impl Coordinators {
         }
     }
 
-    /// Makes one stand still, with all its connections open.
+    /// Freezes a coordinator with SIGSTOP. Its connections stay open.
     pub fn pause(&mut self, id: u64) {
-        self.assert_runs(id);
+        self.assert_running(id);
         signal(self.pid(id), "STOP");
     }
 
-    /// Lets it go on.
+    /// Undoes [`Self::pause`].
     pub fn resume(&mut self, id: u64) {
         signal(self.pid(id), "CONT");
     }
 
-    /// Ends one with SIGTERM, as whoever restarts it does, and waits for its end.
+    /// Stops a coordinator gracefully with SIGTERM, and waits for it to exit.
     pub fn terminate(&mut self, id: u64) -> ExitStatus {
-        self.assert_runs(id);
+        self.assert_running(id);
         signal(self.pid(id), "TERM");
         self.wait(id)
     }
 
-    /// Waits for the end of one that ends by itself.
+    /// Waits for a coordinator to exit.
     pub fn wait(&mut self, id: u64) -> ExitStatus {
         let mut status = None;
         eventually("the coordinator ends", || {
@@ -264,22 +263,21 @@ impl Coordinators {
         status.unwrap()
     }
 
-    /// Process id of one that runs.
     pub fn pid(&mut self, id: u64) -> u32 {
         self.child(id).id()
     }
 
-    /// Those that were started and not ended, whether or not they ended by themselves.
+    /// The coordinators that were started and not yet killed or waited for. Some may have exited.
     #[must_use]
     pub fn running(&self) -> Vec<u64> {
         self.running.keys().copied().collect()
     }
 
     /// # Panics
-    /// If it has ended by itself; with the end of its log.
-    pub fn assert_runs(&mut self, id: u64) {
-        let ended = self.child(id).try_wait().unwrap();
-        if let Some(status) = ended {
+    /// If the coordinator has exited. The message includes its log.
+    pub fn assert_running(&mut self, id: u64) {
+        let exit_status = self.child(id).try_wait().unwrap();
+        if let Some(status) = exit_status {
             panic!(
                 "coordinator {id} ended by itself, {status}:\n{}",
                 self.log(id)
@@ -291,7 +289,7 @@ impl Coordinators {
 impl Drop for Coordinators {
     fn drop(&mut self) {
         for child in self.running.values_mut() {
-            // It may have ended already.
+            // The process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,20 +1,20 @@
-//! A process that runs until it is told not to, with its output in a file.
+//! A background process for tests, with its output redirected to a log file.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Lines of a log that say enough about a failed test.
+/// How many log lines to show when a test fails.
 const LAST_LINES: usize = 40;
 
-/// A running process; dropped, it is killed.
+/// A running process, killed on drop.
 pub struct Daemon {
     child: Child,
     log: PathBuf,
 }
 
 impl Daemon {
-    /// Starts `command`; what it prints goes to `log`, after what is there.
+    /// Starts `command`, appending its stdout and stderr to `log`.
     ///
     /// # Panics
     /// If it can't be started.
@@ -31,19 +31,18 @@ impl Daemon {
         }
     }
 
-    /// Its process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Everything that it printed.
+    /// All output so far.
     #[must_use]
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// The end of that.
+    /// The tail of the log.
     #[must_use]
     pub fn last_lines(&self) -> String {
         let log = self.log();
@@ -51,9 +50,9 @@ impl Daemon {
         lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
     }
 
-    /// Waits for its end by itself, and returns its exit code; none after a signal.
+    /// Waits for the process to exit. Returns its exit code, or `None` if a signal killed it.
     #[must_use]
-    pub fn ended(&mut self) -> Option<i32> {
+    pub fn wait(&mut self) -> Option<i32> {
         let mut code = None;
         crate::eventually("the process ends", || match self.child.try_wait() {
             Ok(Some(status)) => {
@@ -68,7 +67,7 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

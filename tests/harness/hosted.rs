@@ -1,5 +1,6 @@
-//! A cluster on four hosts, started from the example configurations as `docs/cluster.md` says: coordinators on the first three,
-//! agents on the last two.
+//! A test cluster on four simulated hosts (network namespaces), set up from the example
+//! configurations as described in `docs/cluster.md`. Hosts 1-3 run coordinators; hosts 3 and 4 run
+//! agents.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::daemon::Daemon;
 use crate::network::{Host, Network};
-use crate::{IMAGES, binary, dataset, eventually, spec};
+use crate::{IMAGES, binary, eventually, spec, write_dataset};
 
 /// Hosts with a coordinator.
 pub const COORDINATORS: [u8; 3] = [1, 2, 3];
@@ -20,25 +21,26 @@ pub const COORDINATORS: [u8; 3] = [1, 2, 3];
 /// Hosts with an agent.
 pub const AGENTS: [u8; 2] = [3, 4];
 
-/// Where a host has its configurations, from its own folder, as a clone of this tree has them.
-const CONFIGURATIONS: &str = "deploy/examples";
+/// Relative to a host's folder; the same path as in this repository.
+const CONFIG_FOLDER: &str = "deploy/examples";
 
-/// Where the example agent works, from its host's own folder: relative paths of a spec start there.
-const WORK: &str = ".convoy/agent";
+/// Relative to a host's folder. The agent resolves a spec's relative paths from here.
+const AGENT_WORK_FOLDER: &str = ".convoy/agent";
 
-/// Makes a key as `docs/cluster.md` says.
-const MAKE_KEY: &str = "umask 077; head -c 32 /dev/urandom > cluster.key";
+/// The command given in `docs/cluster.md`.
+const CREATE_KEY_SCRIPT: &str = "umask 077; head -c 32 /dev/urandom > cluster.key";
 
-/// The cluster, and all that belongs to it. Dropped, everything is gone.
+/// A running cluster. Its processes, hosts and files are removed on drop.
 pub struct HostedCluster {
-    // In this order: processes end before their hosts, and those before their folders.
+    // Drop order matters: processes, then their hosts, then the folder.
     daemons: BTreeMap<String, Daemon>,
     network: Network,
     folder: TempDir,
 }
 
 impl HostedCluster {
-    /// Starts it and waits for both agents. None, with a line that says why, where this machine permits no hosts of their own.
+    /// Starts the cluster and waits for both agents. Returns `None` and reports a skip if this
+    /// machine forbids namespaces.
     ///
     /// # Panics
     /// If it does not come up.
@@ -56,7 +58,7 @@ impl HostedCluster {
             cluster.start_coordinator(number);
         }
         for number in AGENTS {
-            dataset(&cluster.data(number), IMAGES);
+            write_dataset(&cluster.data_folder(number), IMAGES);
             cluster.start_agent(number);
         }
         cluster.eventually("both agents are there", |cluster| {
@@ -66,19 +68,22 @@ impl HostedCluster {
         Some(cluster)
     }
 
-    /// The hosts.
     #[must_use]
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// Where the agent on this host finds `data/...` of a spec, as the test sees it.
+    /// The `data` folder of this host's agent, as seen from outside the host.
     #[must_use]
-    pub fn data(&self, number: u8) -> PathBuf {
-        self.network.host(number).outside().join(WORK).join("data")
+    pub fn data_folder(&self, number: u8) -> PathBuf {
+        self.network
+            .host(number)
+            .outer_folder()
+            .join(AGENT_WORK_FOLDER)
+            .join("data")
     }
 
-    /// The name of the node that is this host.
+    /// The node id of this host's agent.
     #[must_use]
     pub fn node_name(number: u8) -> String {
         format!("gpu-0{number}")
@@ -86,23 +91,26 @@ impl HostedCluster {
 
     fn distribute_key(&self) {
         for number in 1..=4 {
-            let folder = configurations(self.network.host(number));
+            let folder = config_folder(self.network.host(number));
             fs::create_dir_all(&folder).expect("the test's own folder can be written");
         }
         let first = self.network.host(1);
-        let made = first
+        let result = first
             .command(Path::new("sh"))
-            .args(["-c", &format!("cd {CONFIGURATIONS}; {MAKE_KEY}")])
+            .args(["-c", &format!("cd {CONFIG_FOLDER}; {CREATE_KEY_SCRIPT}")])
             .status();
-        assert!(made.is_ok_and(|status| status.success()), "no key was made");
+        assert!(
+            result.is_ok_and(|status| status.success()),
+            "no key was made"
+        );
         for number in 2..=4 {
-            let to = configurations(self.network.host(number)).join("cluster.key");
+            let to = config_folder(self.network.host(number)).join("cluster.key");
             fs::copy(self.key_file(), to).expect("the test's own folder can be written");
         }
     }
 
     fn key_file(&self) -> PathBuf {
-        configurations(self.network.host(1)).join("cluster.key")
+        config_folder(self.network.host(1)).join("cluster.key")
     }
 
     /// The secret that all processes share.
@@ -113,11 +121,11 @@ impl HostedCluster {
 
     fn start_coordinator(&mut self, number: u8) {
         let host = self.network.host(number);
-        let own_id = format!("id = {number}\n");
-        let own_listen = format!("listen = \"{}:7700\"", host.address());
+        let id_line = format!("id = {number}\n");
+        let listen_line = format!("listen = \"{}:7700\"", host.address());
         let changes = [
-            ("id = 1\n", own_id.as_str()),
-            ("listen = \"10.0.0.1:7700\"", &own_listen),
+            ("id = 1\n", id_line.as_str()),
+            ("listen = \"10.0.0.1:7700\"", &listen_line),
         ];
         configure(host, "coordinator.toml", &changes);
         let mut command = host.command(&binary("convoy-coordinator"));
@@ -126,24 +134,24 @@ impl HostedCluster {
             "deploy/examples/coordinator.toml",
             "--create-cluster",
         ]);
-        self.run(&format!("coordinator-{number}"), command);
+        self.start_daemon(&format!("coordinator-{number}"), command);
     }
 
     fn start_agent(&mut self, number: u8) {
         let host = self.network.host(number);
-        let own_name = format!("node_id = \"{}\"", Self::node_name(number));
+        let name_line = format!("node_id = \"{}\"", Self::node_name(number));
         // One slot each, so that a job of two workers needs both hosts.
         let changes = [
-            ("node_id = \"gpu-01\"", own_name.as_str()),
+            ("node_id = \"gpu-01\"", name_line.as_str()),
             ("slots = 2", "slots = 1"),
         ];
         configure(host, "agent.toml", &changes);
         let mut command = host.command(&binary("convoy-agent"));
         command.args(["--config", "deploy/examples/agent.toml"]);
-        self.run(&format!("agent-{number}"), command);
+        self.start_daemon(&format!("agent-{number}"), command);
     }
 
-    fn run(&mut self, name: &str, command: std::process::Command) {
+    fn start_daemon(&mut self, name: &str, command: std::process::Command) {
         let logs = self.folder.path().join("logs");
         fs::create_dir_all(&logs).expect("the test's own folder can be written");
         let daemon = Daemon::start(command, &logs.join(format!("{name}.log")));
@@ -152,8 +160,8 @@ impl HostedCluster {
 
     /// Runs `convoy` on a host, with the addresses of all coordinators and the key.
     #[must_use]
-    pub fn convoy(&self, on: u8, arguments: &[&str]) -> Output {
-        let host = self.network.host(on);
+    pub fn convoy(&self, on_host: u8, arguments: &[&str]) -> Output {
+        let host = self.network.host(on_host);
         let addresses = COORDINATORS.map(|number| {
             let address = self.network.host(number).address();
             format!("http://{address}:7700")
@@ -164,84 +172,87 @@ impl HostedCluster {
             .env("CONVOY_COORDINATORS", addresses.join(","))
             .env(
                 "CONVOY_CLUSTER_KEY",
-                host.inside().join(CONFIGURATIONS).join("cluster.key"),
+                host.inner_folder().join(CONFIG_FOLDER).join("cluster.key"),
             );
-        let ran = command.output();
-        ran.unwrap_or_else(|error| panic!("{command:?}: {error}"))
+        let output = command.output();
+        output.unwrap_or_else(|error| panic!("{command:?}: {error}"))
     }
 
-    /// What a command prints as JSON; null if it fails, as while there is no leader.
+    /// A command's JSON output, or null if it fails (for example while there is no leader).
     #[must_use]
-    pub fn shown(&self, on: u8, arguments: &[&str]) -> Value {
-        let output = self.convoy(on, &[arguments, &["-o", "json"]].concat());
+    pub fn json(&self, on_host: u8, arguments: &[&str]) -> Value {
+        let output = self.convoy(on_host, &[arguments, &["-o", "json"]].concat());
         if !output.status.success() {
             return Value::Null;
         }
         serde_json::from_slice(&output.stdout).unwrap_or_default()
     }
 
-    /// `convoy nodes` on a host, about another.
+    /// The entry for host `number` in the output of `convoy nodes`.
     #[must_use]
-    pub fn node(&self, on: u8, number: u8) -> Value {
-        let list = self.shown(on, &["nodes"]);
+    pub fn node(&self, on_host: u8, number: u8) -> Value {
+        let list = self.json(on_host, &["nodes"]);
         let name = Self::node_name(number);
         let nodes = list["nodes"].as_array();
-        let found = nodes.and_then(|nodes| nodes.iter().find(|node| node["node"] == name.as_str()));
-        found.cloned().unwrap_or_default()
+        let entry = nodes.and_then(|nodes| nodes.iter().find(|node| node["node"] == name.as_str()));
+        entry.cloned().unwrap_or_default()
     }
 
     /// `convoy describe` on a host.
     #[must_use]
-    pub fn job(&self, on: u8, id: &str) -> Value {
-        self.shown(on, &["describe", id])
+    pub fn job(&self, on_host: u8, id: &str) -> Value {
+        self.json(on_host, &["describe", id])
     }
 
-    /// Steps that a job has done.
+    /// The number of steps that a job has completed.
     #[must_use]
-    pub fn step(&self, on: u8, id: &str) -> Option<u64> {
-        self.job(on, id)["progress"]["step"].as_u64()
+    pub fn step(&self, on_host: u8, id: &str) -> Option<u64> {
+        self.job(on_host, id)["progress"]["step"].as_u64()
     }
 
-    /// Writes a spec on a host: the small dataset, which each agent has in its work folder, and checkpoints in the folder that
-    /// all hosts share. Returns its path there.
+    /// Writes a spec on a host and returns its path there. The job reads the small dataset in each
+    /// agent's work folder, and writes checkpoints to the shared folder.
     ///
     /// # Panics
     /// If it can't be written.
     #[must_use]
-    pub fn spec(&self, on: u8, epochs: u32) -> String {
+    pub fn spec(&self, on_host: u8, epochs: u32) -> String {
         let shared = self.folder.path().join("shared/checkpoints");
-        let own = format!("folder = {shared:?}");
-        let text = spec(epochs).replace("folder = \"checkpoints\"", &own);
-        let path = self.network.host(on).outside().join("tiny.toml");
+        let folder_line = format!("folder = {shared:?}");
+        let text = spec(epochs).replace("folder = \"checkpoints\"", &folder_line);
+        let path = self.network.host(on_host).outer_folder().join("tiny.toml");
         fs::write(path, text).expect("the test's own folder can be written");
         "tiny.toml".to_owned()
     }
 
-    /// Submits such a job to two workers, and returns its id.
+    /// Submits the job of [`Self::spec`] with two workers, and returns its id.
     ///
     /// # Panics
-    /// If it is refused.
+    /// If the job is rejected.
     #[must_use]
-    pub fn submit(&self, on: u8, epochs: u32) -> String {
-        let spec = self.spec(on, epochs);
-        let output = self.convoy(on, &["submit", &spec, "--workers", "2"]);
+    pub fn submit(&self, on_host: u8, epochs: u32) -> String {
+        let spec = self.spec(on_host, epochs);
+        let output = self.convoy(on_host, &["submit", &spec, "--workers", "2"]);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{errors}");
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
-    /// Waits until `condition` holds of the cluster.
-    pub fn eventually(&self, what: &str, condition: impl Fn(&Self) -> bool) {
-        eventually(what, || condition(self));
+    /// Waits until `condition` is true.
+    pub fn eventually(&self, description: &str, condition: impl Fn(&Self) -> bool) {
+        eventually(description, || condition(self));
     }
 
-    /// Everything that anything on these hosts printed or logged, each with its file.
+    /// The path and content of every log file on these hosts.
     #[must_use]
     pub fn logs(&self) -> Vec<(PathBuf, Vec<u8>)> {
         let mut folders = vec![self.folder.path().join("logs")];
         for number in AGENTS {
-            let own = self.network.host(number).outside();
-            folders.extend([own.join(".convoy/logs"), own.join(WORK)]);
+            let host_folder = self.network.host(number).outer_folder();
+            folders.extend([
+                host_folder.join(".convoy/logs"),
+                host_folder.join(AGENT_WORK_FOLDER),
+            ]);
         }
         let files = folders.iter().flat_map(|folder| {
             crate::files_below(folder)
@@ -261,22 +272,22 @@ impl Drop for HostedCluster {
             return;
         }
         for (name, daemon) in &self.daemons {
-            // Of a test that fails anyway.
+            // Ignore write errors: the test is already failing.
             let _ = writeln!(std::io::stderr(), "--- {name}\n{}", daemon.last_lines());
         }
     }
 }
 
-/// Where a host has its configurations, as the test sees it.
-fn configurations(host: &Host) -> PathBuf {
-    host.outside().join(CONFIGURATIONS)
+/// A host's configuration folder, as seen from outside the host.
+fn config_folder(host: &Host) -> PathBuf {
+    host.outer_folder().join(CONFIG_FOLDER)
 }
 
-/// Puts an example configuration on a host, changed in these places.
+/// Copies an example configuration to a host, applying `(old, new)` replacements.
 fn configure(host: &Host, name: &str, changes: &[(&str, &str)]) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
     let example = root
-        .map(|root| root.join(CONFIGURATIONS).join(name))
+        .map(|root| root.join(CONFIG_FOLDER).join(name))
         .unwrap_or_default();
     let read = fs::read_to_string(&example);
     let mut text = read.unwrap_or_else(|error| panic!("{}: {error}", example.display()));
@@ -288,5 +299,5 @@ fn configure(host: &Host, name: &str, changes: &[(&str, &str)]) {
         );
         text = text.replacen(from, to, 1);
     }
-    fs::write(configurations(host).join(name), text).expect("the test's own folder can be written");
+    fs::write(config_folder(host).join(name), text).expect("the test's own folder can be written");
 }

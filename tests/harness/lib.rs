@@ -1,4 +1,5 @@
-//! Starts `convoy` with real agents and workers for tests, and looks after what they leave behind.
+//! The harness for end-to-end tests: runs `convoy` with real agents and workers, and tracks the
+//! processes and files that they leave behind.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod built_in;
@@ -30,33 +31,33 @@ pub use hosted::{AGENTS, COORDINATORS, HostedCluster};
 pub use network::{Host, Network};
 pub use site::Site;
 pub use team::Team;
-pub use thread::ThreadHolder;
+pub use thread::ThreadFreezer;
 
-/// Only a hang takes so long.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+/// Long enough that only a hang exceeds it.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The same for a run that trains an example to its end.
-const LONG_PATIENCE: Duration = Duration::from_secs(3 * 3600);
+/// The timeout for runs that train an example to completion.
+const LONG_WAIT_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
-/// A variable that every process of a run inherits.
-const MARK: &str = "CONVOY_TEST_RUN";
+/// An environment variable that identifies a run's processes, which all inherit it.
+const RUN_MARKER_VARIABLE: &str = "CONVOY_TEST_RUN";
 
-/// A folder with a small dataset and a spec for it.
-pub struct Bench {
-    /// Holds everything of the test.
+/// A test fixture: a temporary folder with a small dataset, in which jobs are run.
+pub struct TestBench {
+    /// Holds all the test's files.
     pub folder: TempDir,
 }
 
-impl Bench {
+impl TestBench {
     /// 240 training and 40 test images of 4 classes.
     #[must_use]
     pub fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        dataset(&folder.path().join("data"), IMAGES);
+        write_dataset(&folder.path().join("data"), IMAGES);
         Self { folder }
     }
 
-    /// Writes the spec after `change`, and returns its path.
+    /// Writes the default spec with `change` applied, and returns its path.
     #[must_use]
     pub fn spec(&self, epochs: u32, change: impl Fn(String) -> String) -> PathBuf {
         let text = spec(epochs);
@@ -67,13 +68,20 @@ impl Bench {
 
     /// Starts `convoy run` on `spec`.
     #[must_use]
-    pub fn run(&self, spec: &Path, workers: u32, more: &[&str]) -> Run {
-        self.run_by(convoy(), spec, workers, more)
+    pub fn run(&self, spec: &Path, workers: u32, extra_args: &[&str]) -> Run {
+        self.run_with(convoy(), spec, workers, extra_args)
     }
 
-    /// The same with a `convoy` of the test's own: other binaries, or a command that ends with its path.
+    /// Like [`Self::run`], with a custom command: another `convoy` binary, or a wrapper whose last
+    /// argument is `convoy`.
     #[must_use]
-    pub fn run_by(&self, mut command: Command, spec: &Path, workers: u32, more: &[&str]) -> Run {
+    pub fn run_with(
+        &self,
+        mut command: Command,
+        spec: &Path,
+        workers: u32,
+        extra_args: &[&str],
+    ) -> Run {
         command
             .arg("run")
             .arg(spec)
@@ -82,7 +90,10 @@ impl Bench {
         command
             .arg("--work-dir")
             .arg(self.folder.path().join("work"));
-        command.arg("--summary").arg(self.summary_path()).args(more);
+        command
+            .arg("--summary")
+            .arg(self.summary_path())
+            .args(extra_args);
         Run::start(command, self.folder.path())
     }
 
@@ -90,34 +101,34 @@ impl Bench {
         self.folder.path().join("summary.json")
     }
 
-    /// What `--summary` wrote.
+    /// The JSON that the last run wrote to its `--summary` file.
     #[must_use]
     pub fn summary(&self) -> serde_json::Value {
         serde_json::from_slice(&fs::read(self.summary_path()).unwrap()).unwrap()
     }
 }
 
-impl Default for Bench {
+impl Default for TestBench {
     fn default() -> Self {
         Self::new()
     }
 }
 
-/// Training images of the usual dataset.
+/// The number of training images in the default dataset.
 pub const IMAGES: u32 = 240;
 
-/// Width and height of images, in pixels: a step is to take little time.
+/// Image width and height in pixels. Small, to keep steps fast.
 pub const SIDE: u32 = 8;
 
-/// Writes so many training and 40 test images of 4 classes.
+/// Writes `images` training images and 40 test images, in 4 classes.
 ///
 /// # Panics
 /// If they can't be written.
-pub fn dataset(folder: &Path, images: u32) {
+pub fn write_dataset(folder: &Path, images: u32) {
     convoy_data::synthetic::write_idx_dataset(folder, images, 40, SIDE, 4, 7).unwrap();
 }
 
-/// A spec for it, with the data in `data` and checkpoints in `checkpoints`.
+/// The default test spec. It reads the dataset in `data` and writes checkpoints to `checkpoints`.
 #[must_use]
 pub fn spec(epochs: u32) -> String {
     format!(
@@ -129,7 +140,7 @@ pub fn spec(epochs: u32) -> String {
     )
 }
 
-/// The command `convoy`, as it was built beside this test or where `CONVOY_BIN_DIR` says.
+/// A command for the `convoy` in `CONVOY_BIN_DIR`, or else the one built with this test.
 #[must_use]
 pub fn convoy() -> Command {
     let mut command = interruptible(binary("convoy"));
@@ -137,7 +148,8 @@ pub fn convoy() -> Command {
     command
 }
 
-/// A program that hears Ctrl-C also where whoever runs the tests ignores it, as scripts do for what they run in the background.
+/// Runs `program` with SIGINT reset to its default. The test runner may ignore SIGINT, as
+/// background jobs of scripts do.
 #[must_use]
 pub fn interruptible(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("env");
@@ -151,11 +163,11 @@ pub fn interruptible(program: impl AsRef<OsStr>) -> Command {
 /// If it was not built.
 #[must_use]
 pub fn binary(name: &str) -> PathBuf {
-    let beside = || {
+    let build_folder = || {
         let test = std::env::current_exe().unwrap();
         test.parent().unwrap().parent().unwrap().to_owned()
     };
-    let folder = std::env::var_os("CONVOY_BIN_DIR").map_or_else(beside, PathBuf::from);
+    let folder = std::env::var_os("CONVOY_BIN_DIR").map_or_else(build_folder, PathBuf::from);
     let program = folder.join(name);
     assert!(
         program.exists(),
@@ -165,46 +177,47 @@ pub fn binary(name: &str) -> PathBuf {
     program
 }
 
-/// A running `convoy`; dropped, it is killed.
+/// A running `convoy` command, killed on drop.
 pub struct Run {
     child: Child,
-    mark: String,
+    marker: String,
     folder: PathBuf,
     files_before: BTreeSet<PathBuf>,
     lines: Receiver<String>,
-    seen: Vec<String>,
+    received_lines: Vec<String>,
 }
 
-/// How it ended.
-pub struct Ended {
-    /// Exit code; none after a signal.
+/// The result of a finished [`Run`].
+pub struct RunOutcome {
+    /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
-    /// Everything that it printed.
+    /// Stdout and stderr, interleaved.
     pub text: String,
-    /// Files in the folder of the run that were not there when it began, as paths from it.
+    /// Files that appeared in the run's folder, as relative paths.
     pub new_files: BTreeSet<PathBuf>,
 }
 
 impl Run {
-    /// Starts `command`; all processes below it are known by `folder`, which no other run may have.
+    /// Starts `command`. `folder` also identifies its descendant processes, so no other run may
+    /// share it.
     #[must_use]
     pub fn start(mut command: Command, folder: &Path) -> Self {
-        let mark = folder.display().to_string();
+        let marker = folder.display().to_string();
         let files_before = files_below(folder);
         command
-            .env(MARK, &mark)
+            .env(RUN_MARKER_VARIABLE, &marker)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let (sender, lines) = channel();
         let (out, err) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
-        let forward = sender.clone();
+        let stdout_sender = sender.clone();
         std::thread::spawn(move || {
             BufReader::new(out)
                 .lines()
                 .map_while(Result::ok)
-                .try_for_each(|line| forward.send(line))
+                .try_for_each(|line| stdout_sender.send(line))
         });
         std::thread::spawn(move || {
             BufReader::new(err)
@@ -214,11 +227,11 @@ impl Run {
         });
         Self {
             child,
-            mark,
+            marker,
             folder: folder.to_owned(),
             files_before,
             lines,
-            seen: Vec::new(),
+            received_lines: Vec::new(),
         }
     }
 
@@ -228,74 +241,76 @@ impl Run {
         self.child.id()
     }
 
-    /// Waits for a line that begins like this, and returns it.
-    pub fn wait_for_line(&mut self, beginning: &str) -> &str {
-        self.wait_for(beginning, |line| line.starts_with(beginning));
-        &self.seen[self.seen.len() - 1]
+    /// Waits for an output line that starts with `prefix`, and returns it.
+    pub fn wait_for_line(&mut self, prefix: &str) -> &str {
+        self.wait_for(prefix, |line| line.starts_with(prefix));
+        &self.received_lines[self.received_lines.len() - 1]
     }
 
-    /// Waits for a line that has these words.
-    pub fn wait_for_line_with(&mut self, words: &str) {
-        self.wait_for(words, |line| line.contains(words));
+    /// Waits for an output line that contains `phrase`.
+    pub fn wait_for_line_with(&mut self, phrase: &str) {
+        self.wait_for(phrase, |line| line.contains(phrase));
     }
 
-    fn wait_for(&mut self, words: &str, is_meant: impl Fn(&str) -> bool) {
-        let began = Instant::now();
+    fn wait_for(&mut self, phrase: &str, matches: impl Fn(&str) -> bool) {
+        let start = Instant::now();
         loop {
-            let left = PATIENCE.saturating_sub(began.elapsed());
-            let line = self.lines.recv_timeout(left);
-            let line = line.unwrap_or_else(|_| panic!("no line has {words:?} in {:#?}", self.seen));
-            self.seen.push(line);
-            if is_meant(&self.seen[self.seen.len() - 1]) {
+            let remaining = WAIT_TIMEOUT.saturating_sub(start.elapsed());
+            let line = self.lines.recv_timeout(remaining);
+            let line = line
+                .unwrap_or_else(|_| panic!("no line has {phrase:?} in {:#?}", self.received_lines));
+            self.received_lines.push(line);
+            if matches(&self.received_lines[self.received_lines.len() - 1]) {
                 return;
             }
         }
     }
 
-    /// The processes of this run whose program has this name.
+    /// The pids of this run's processes whose name starts with `program`.
     #[must_use]
     pub fn processes(&self, program: &str) -> Vec<u32> {
         let entries = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-        pids.filter(|pid| self.is_ours(*pid, program)).collect()
+        pids.filter(|pid| self.belongs_to_run(*pid, program))
+            .collect()
     }
 
-    fn is_ours(&self, pid: u32, program: &str) -> bool {
-        let read = |what: &str| fs::read(format!("/proc/{pid}/{what}")).unwrap_or_default();
-        let variable = format!("{MARK}={}", self.mark).into_bytes();
-        let marked = read("environ")
+    fn belongs_to_run(&self, pid: u32, program: &str) -> bool {
+        let read = |file: &str| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        let variable = format!("{RUN_MARKER_VARIABLE}={}", self.marker).into_bytes();
+        let has_marker = read("environ")
             .split(|byte| *byte == 0)
             .any(|entry| entry == variable);
         let name = read("cmdline");
         let name =
             String::from_utf8_lossy(name.split(|byte| *byte == 0).next().unwrap_or_default())
                 .into_owned();
-        marked
+        has_marker
             && Path::new(&name)
                 .file_name()
                 .is_some_and(|name| name.to_string_lossy().starts_with(program))
     }
 
-    /// Waits for the end of `convoy`, and then for that of every process it had started.
-    pub fn wait(self) -> Ended {
-        self.wait_within(PATIENCE)
+    /// Waits for `convoy` to exit, and then for all the processes that it started.
+    pub fn wait(self) -> RunOutcome {
+        self.wait_within(WAIT_TIMEOUT)
     }
 
-    /// The same for a run that takes hours.
-    pub fn wait_long(self) -> Ended {
-        self.wait_within(LONG_PATIENCE)
+    /// Like [`Self::wait`], for runs that take hours.
+    pub fn wait_long(self) -> RunOutcome {
+        self.wait_within(LONG_WAIT_TIMEOUT)
     }
 
-    fn wait_within(mut self, limit: Duration) -> Ended {
-        within(limit, "convoy ends", || {
+    fn wait_within(mut self, timeout: Duration) -> RunOutcome {
+        eventually_within(timeout, "convoy ends", || {
             self.child.try_wait().unwrap().is_some()
         });
         let code = self.child.wait().unwrap().code();
         eventually("no process is left", || self.processes("convoy").is_empty());
-        self.seen.extend(self.lines.iter());
-        Ended {
+        self.received_lines.extend(self.lines.iter());
+        RunOutcome {
             code,
-            text: self.seen.join("\n"),
+            text: self.received_lines.join("\n"),
             new_files: files_below(&self.folder)
                 .difference(&self.files_before)
                 .cloned()
@@ -306,23 +321,23 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // It may have ended, as it should.
+        // Normally the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// All files below `folder`, as paths from it.
+/// All files under `folder`, as relative paths.
 #[must_use]
 pub fn files_below(folder: &Path) -> BTreeSet<PathBuf> {
     let mut files = BTreeSet::new();
-    let mut open = vec![folder.to_owned()];
-    while let Some(inner) = open.pop() {
-        // A folder may go while others are looked at.
-        for entry in fs::read_dir(inner).into_iter().flatten() {
+    let mut pending = vec![folder.to_owned()];
+    while let Some(subfolder) = pending.pop() {
+        // A folder may be deleted during the walk.
+        for entry in fs::read_dir(subfolder).into_iter().flatten() {
             let entry = entry.unwrap();
             if entry.file_type().unwrap().is_dir() {
-                open.push(entry.path());
+                pending.push(entry.path());
             } else {
                 files.insert(entry.path().strip_prefix(folder).unwrap().to_owned());
             }
@@ -333,25 +348,28 @@ pub fn files_below(folder: &Path) -> BTreeSet<PathBuf> {
 
 /// Sends a signal by name.
 pub fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill")
+    let status = Command::new("kill")
         .args(["-s", name, &pid.to_string()])
         .status()
         .unwrap();
-    assert!(sent.success(), "kill -s {name} {pid}");
+    assert!(status.success(), "kill -s {name} {pid}");
 }
 
 /// Waits until `condition` holds.
 ///
 /// # Panics
-/// If it doesn't within [`PATIENCE`].
-pub fn eventually(what: &str, condition: impl FnMut() -> bool) {
-    within(PATIENCE, what, condition);
+/// If it doesn't within [`WAIT_TIMEOUT`].
+pub fn eventually(description: &str, condition: impl FnMut() -> bool) {
+    eventually_within(WAIT_TIMEOUT, description, condition);
 }
 
-fn within(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
+fn eventually_within(timeout: Duration, description: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < limit, "waited for this in vain: {what}");
+        assert!(
+            start.elapsed() < timeout,
+            "waited for this in vain: {description}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }

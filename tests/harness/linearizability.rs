@@ -1,99 +1,97 @@
-//! Whether what happened to a register could have come from one that does one thing at a time, each at a moment between
-//! its call and its answer. Pure.
+//! A linearizability checker for a single register: could each operation have taken effect
+//! atomically, at some point between its call and its response? Does no I/O.
 //!
-//! The search is Wing and Gong's ("Testing and verifying concurrent objects", 1993) with Lowe's memory of what was tried
-//! before ("Testing for linearizability", 2017): operations are put in order one by one, first those that were called
-//! first; one that does not fit, or leads to what was seen before, is taken back.
+//! Uses the search of Wing and Gong ("Testing and verifying concurrent objects", 1993) with Lowe's
+//! memoisation ("Testing for linearizability", 2017). Operations are linearized one at a time,
+//! earliest call first. The search backtracks on an inconsistent or already visited state.
 
 use std::collections::HashSet;
 use std::fmt;
 
-/// What a register holds, if anything. A history in which every write has a value of its own proves most.
+/// The register's content. The check is strongest when every write uses a unique value.
 pub type Value = Option<u64>;
 
-/// Operations that a violation shows: enough to see what went wrong.
-const SHOWN: usize = 24;
+/// How many operations a [`Violation`] shows on each side of the conflict.
+const MAX_SHOWN_OPERATIONS: usize = 24;
 
-/// What is done to a register.
+/// An access to the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Puts a value in the place of what was there; none deletes it.
+    /// Stores a value; `None` deletes.
     Write(Value),
-    /// Finds this.
+    /// A read that returned this value.
     Read(Value),
 }
 
-/// One operation of a history. Moments may be counted in anything that grows with time.
+/// One operation in a history. Timestamps can come from any monotonic counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked for it; only shown.
+    /// Used only in messages.
     pub client: u64,
-    /// What it does, or found.
     pub action: Action,
-    /// When it was asked for.
-    pub called: u64,
-    /// When its answer came. Without one: from when on it can have no effect any more, or [`NEVER`].
-    pub ended: u64,
-    /// Whether an answer came. Without one it may have happened, or not.
-    pub is_answered: bool,
+    pub called_at: u64,
+    /// When the response arrived. Without a response: the time after which the operation cannot
+    /// take effect, or [`NEVER`].
+    pub ended_at: u64,
+    /// If false, the operation may or may not have taken effect.
+    pub has_response: bool,
 }
 
-/// The end of an operation that may have its effect at any time to come.
+/// The end time of an operation that may take effect at any later time.
 pub const NEVER: u64 = u64::MAX;
 
-/// A history that no register could have had.
+/// Describes a history that is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What the register held at first.
     pub initial: Value,
-    /// How many operations there are.
+    /// The length of the history.
     pub operations: usize,
-    /// The longest order that fits, as indexes.
-    pub fits: Vec<usize>,
-    /// What the register holds after them.
-    pub holds: Value,
-    /// The next ones after them, none of which fits, ordered by their calls.
+    /// The longest valid order found, as operation indexes.
+    pub longest_order: Vec<usize>,
+    /// The register's value after `longest_order`.
+    pub current_value: Value,
+    /// The earliest remaining operations by call time. None of them can come next.
     pub next: Vec<Operation>,
-    /// The last ones of the order that fits.
+    /// The last operations of `longest_order`.
     pub last: Vec<Operation>,
 }
 
-/// Whether there is an order of the operations that explains all of them, if the register held `initial` at first.
+/// Checks that `operations` are linearizable on a register that starts as `initial`.
 ///
 /// # Errors
-/// If there is none: with the longest order that explains some of them.
+/// If they are not. The error holds the longest valid order found.
 pub fn check(initial: Value, operations: &[Operation]) -> Result<(), Violation> {
     Search::new(initial, operations).run()
 }
 
-/// What the register holds after `action`; none if it can't have happened.
-fn applied(action: Action, holds: Value) -> Option<Value> {
+/// The register's value after `action`, or `None` if a read contradicts the current value.
+fn apply(action: Action, current_value: Value) -> Option<Value> {
     match action {
         Action::Write(value) => Some(value),
-        Action::Read(found) => (found == holds).then_some(holds),
+        Action::Read(observed) => (observed == current_value).then_some(current_value),
     }
 }
 
-/// An operation that was put in order.
+/// A linearized operation on the search stack.
 struct Step {
     operation: usize,
-    /// What the register held before it.
+    /// The register's value before the operation.
     before: Value,
-    /// It was taken for one that did not happen.
-    is_left_out: bool,
+    /// The operation got no response and is assumed not to have happened.
+    had_no_effect: bool,
 }
 
 struct Search<'a> {
     initial: Value,
     operations: &'a [Operation],
-    open: Timeline,
-    ordered: Bits,
-    holds: Value,
+    pending: Timeline,
+    linearized: BitSet,
+    current_value: Value,
     steps: Vec<Step>,
-    /// Which operations were in order before, whatever the order, and what the register held then.
-    tried: HashSet<(Bits, Value)>,
-    /// The most that was ever in order, and what was held then.
-    most: (Vec<usize>, Value),
+    /// States already explored: the set of linearized operations, and the register's value.
+    visited: HashSet<(BitSet, Value)>,
+    /// The longest order found so far, and the value after it.
+    longest: (Vec<usize>, Value),
 }
 
 impl<'a> Search<'a> {
@@ -101,139 +99,142 @@ impl<'a> Search<'a> {
         Self {
             initial,
             operations,
-            open: Timeline::of(operations),
-            ordered: Bits::none_of(operations.len()),
-            holds: initial,
+            pending: Timeline::new(operations),
+            linearized: BitSet::empty(operations.len()),
+            current_value: initial,
             steps: Vec::new(),
-            tried: HashSet::new(),
-            most: (Vec::new(), initial),
+            visited: HashSet::new(),
+            longest: (Vec::new(), initial),
         }
     }
 
     fn run(mut self) -> Result<(), Violation> {
-        let mut at = self.open.first();
-        while let Some(Event { operation, is_call }) = self.open.event(at) {
+        let mut cursor = self.pending.first();
+        while let Some(Event { operation, is_call }) = self.pending.event(cursor) {
             let Operation {
                 action,
-                is_answered,
+                has_response,
                 ..
             } = self.operations[operation];
-            let next = match (is_call, is_answered) {
-                (true, _) => applied(action, self.holds),
-                // It can have no effect any more, so it had none.
-                (false, false) => Some(self.holds),
-                // It must have been put in order before its answer came.
+            let next = match (is_call, has_response) {
+                (true, _) => apply(action, self.current_value),
+                // No response, and too late to take effect: treat it as a no-op.
+                (false, false) => Some(self.current_value),
+                // An operation must be linearized before its response.
                 (false, true) => None,
             };
-            if let Some(next) = next.filter(|next| self.is_new(operation, *next)) {
-                self.put_in_order(operation, next, !is_call);
-                at = self.open.first();
+            if let Some(next) = next.filter(|next| self.mark_visited(operation, *next)) {
+                self.linearize(operation, next, !is_call);
+                cursor = self.pending.first();
             } else if is_call {
-                at = self.open.after(at);
+                cursor = self.pending.after(cursor);
             } else {
-                self.note_most();
-                at = self.take_back().ok_or_else(|| self.violation())?;
+                self.record_longest();
+                cursor = self.backtrack().ok_or_else(|| self.violation())?;
             }
         }
         Ok(())
     }
 
-    fn is_new(&mut self, operation: usize, next: Value) -> bool {
-        let mut ordered = self.ordered.clone();
-        ordered.set(operation, true);
-        self.tried.insert((ordered, next))
+    /// Returns true if the state after `operation` was not visited before.
+    fn mark_visited(&mut self, operation: usize, next: Value) -> bool {
+        let mut linearized = self.linearized.clone();
+        linearized.set(operation, true);
+        self.visited.insert((linearized, next))
     }
 
-    fn put_in_order(&mut self, operation: usize, next: Value, is_left_out: bool) {
+    fn linearize(&mut self, operation: usize, next: Value, had_no_effect: bool) {
         self.steps.push(Step {
             operation,
-            before: self.holds,
-            is_left_out,
+            before: self.current_value,
+            had_no_effect,
         });
-        self.ordered.set(operation, true);
-        self.open.lift(operation);
-        self.holds = next;
+        self.linearized.set(operation, true);
+        self.pending.remove(operation);
+        self.current_value = next;
     }
 
-    /// Takes the last operation back that could be followed by another choice; the place from which to look for it.
-    fn take_back(&mut self) -> Option<usize> {
+    /// Undoes steps back to the last one that has an alternative. Returns the timeline node to
+    /// resume from.
+    fn backtrack(&mut self) -> Option<usize> {
         loop {
             let Step {
                 operation,
                 before,
-                is_left_out,
+                had_no_effect,
             } = self.steps.pop()?;
-            self.ordered.set(operation, false);
-            self.open.put_back(operation);
-            self.holds = before;
-            // To leave it out was the last choice there was.
-            if !is_left_out {
-                return Some(self.open.after(Timeline::call_of(operation)));
+            self.linearized.set(operation, false);
+            self.pending.restore(operation);
+            self.current_value = before;
+            // Treating an operation as a no-op is the last alternative.
+            if !had_no_effect {
+                return Some(self.pending.after(Timeline::call_index(operation)));
             }
         }
     }
 
-    fn note_most(&mut self) {
-        if self.steps.len() >= self.most.0.len() {
+    fn record_longest(&mut self) {
+        if self.steps.len() >= self.longest.0.len() {
             let order = self.steps.iter().map(|step| step.operation).collect();
-            self.most = (order, self.holds);
+            self.longest = (order, self.current_value);
         }
     }
 
     fn violation(&mut self) -> Violation {
-        let (fits, holds) = std::mem::take(&mut self.most);
-        let mut ordered = Bits::none_of(self.operations.len());
-        fits.iter()
-            .for_each(|operation| ordered.set(*operation, true));
+        let (longest_order, current_value) = std::mem::take(&mut self.longest);
+        let mut linearized = BitSet::empty(self.operations.len());
+        longest_order
+            .iter()
+            .for_each(|operation| linearized.set(*operation, true));
         let mut next: Vec<Operation> = (0..self.operations.len())
-            .filter(|operation| !ordered.get(*operation))
+            .filter(|operation| !linearized.get(*operation))
             .map(|operation| self.operations[operation])
             .collect();
-        next.sort_by_key(|operation| operation.called);
-        next.truncate(SHOWN);
-        let last = fits.iter().rev().take(SHOWN).rev();
+        next.sort_by_key(|operation| operation.called_at);
+        next.truncate(MAX_SHOWN_OPERATIONS);
+        let last = longest_order.iter().rev().take(MAX_SHOWN_OPERATIONS).rev();
         Violation {
             initial: self.initial,
             operations: self.operations.len(),
-            holds,
+            current_value,
             next,
             last: last.map(|operation| self.operations[*operation]).collect(),
-            fits,
+            longest_order,
         }
     }
 }
 
-/// A call or an answer.
+/// A call or a response.
 #[derive(Clone, Copy)]
 struct Event {
     operation: usize,
     is_call: bool,
 }
 
-/// Calls and answers of what is not in order yet, by time: a list in a circle, whose place 0 is no event. The call of
-/// operation `i` has place `2 i + 1`, its answer the one after.
+/// The calls and responses of pending operations in time order, as a circular doubly linked list.
+/// Node 0 is the sentinel; operation `i` has its call at `2 i + 1` and its response at `2 i + 2`.
 struct Timeline {
     next: Vec<usize>,
     previous: Vec<usize>,
 }
 
 impl Timeline {
-    fn of(operations: &[Operation]) -> Self {
-        // At one moment calls come first: what may have been at the same time was.
-        let mut places: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * operations.len());
+    fn new(operations: &[Operation]) -> Self {
+        // On equal timestamps calls sort first, so such operations count as concurrent.
+        let mut events: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * operations.len());
         for (index, operation) in operations.iter().enumerate() {
-            places.push((operation.called, false, Self::call_of(index)));
-            places.push((operation.ended, true, Self::call_of(index) + 1));
+            events.push((operation.called_at, false, Self::call_index(index)));
+            events.push((operation.ended_at, true, Self::call_index(index) + 1));
         }
-        places.sort_unstable();
+        events.sort_unstable();
         let mut timeline = Self {
-            next: vec![0; places.len() + 1],
-            previous: vec![0; places.len() + 1],
+            next: vec![0; events.len() + 1],
+            previous: vec![0; events.len() + 1],
         };
         let mut before = 0;
-        for (_, _, place) in places {
-            timeline.link(before, place);
-            before = place;
+        for (_, _, node) in events {
+            timeline.link(before, node);
+            before = node;
         }
         timeline.link(before, 0);
         timeline
@@ -244,7 +245,7 @@ impl Timeline {
         self.previous[after] = before;
     }
 
-    fn call_of(operation: usize) -> usize {
+    fn call_index(operation: usize) -> usize {
         2 * operation + 1
     }
 
@@ -252,48 +253,49 @@ impl Timeline {
         self.next[0]
     }
 
-    fn after(&self, place: usize) -> usize {
-        self.next[place]
+    fn after(&self, node: usize) -> usize {
+        self.next[node]
     }
 
-    /// None at the end, which is reached only when everything is in order: whatever was called has an end.
-    fn event(&self, place: usize) -> Option<Event> {
-        let index = place.checked_sub(1)?;
+    /// `None` for the sentinel. Every call has an end event, so the search reaches it only once all
+    /// operations are linearized.
+    fn event(&self, node: usize) -> Option<Event> {
+        let index = node.checked_sub(1)?;
         Some(Event {
             operation: index / 2,
             is_call: index % 2 == 0,
         })
     }
 
-    fn lift(&mut self, operation: usize) {
-        let call = Self::call_of(operation);
-        for place in [call, call + 1] {
-            self.link_around(place);
+    fn remove(&mut self, operation: usize) {
+        let call = Self::call_index(operation);
+        for node in [call, call + 1] {
+            self.unlink(node);
         }
     }
 
-    fn link_around(&mut self, place: usize) {
-        let (before, after) = (self.previous[place], self.next[place]);
+    fn unlink(&mut self, node: usize) {
+        let (before, after) = (self.previous[node], self.next[node]);
         self.link(before, after);
     }
 
-    /// Undoes the last `lift` that was not undone.
-    fn put_back(&mut self, operation: usize) {
-        let call = Self::call_of(operation);
-        for place in [call + 1, call] {
-            let (before, after) = (self.previous[place], self.next[place]);
-            self.next[before] = place;
-            self.previous[after] = place;
+    /// Undoes a `remove`. Must be called in reverse order of removal.
+    fn restore(&mut self, operation: usize) {
+        let call = Self::call_index(operation);
+        for node in [call + 1, call] {
+            let (before, after) = (self.previous[node], self.next[node]);
+            self.next[before] = node;
+            self.previous[after] = node;
         }
     }
 }
 
-/// A set of operations.
+/// A set of operation indexes.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Bits(Vec<u64>);
+struct BitSet(Vec<u64>);
 
-impl Bits {
-    fn none_of(count: usize) -> Self {
+impl BitSet {
+    fn empty(count: usize) -> Self {
         Self(vec![0; count.div_ceil(64)])
     }
 
@@ -301,9 +303,9 @@ impl Bits {
         (self.0[index / 64] >> (index % 64)) & 1 == 1
     }
 
-    fn set(&mut self, index: usize, is_in: bool) {
+    fn set(&mut self, index: usize, is_set: bool) {
         let bit = 1 << (index % 64);
-        if is_in {
+        if is_set {
             self.0[index / 64] |= bit;
         } else {
             self.0[index / 64] &= !bit;
@@ -316,23 +318,23 @@ impl fmt::Display for Operation {
         let Self {
             client,
             action,
-            called,
-            ended,
-            is_answered,
+            called_at,
+            ended_at,
+            has_response,
         } = self;
-        let what = match action {
+        let description = match action {
             Action::Write(Some(value)) => format!("writes {value}"),
             Action::Write(None) => "deletes".to_owned(),
             Action::Read(Some(value)) => format!("reads {value}"),
             Action::Read(None) => "reads nothing".to_owned(),
         };
-        write!(f, "{called:>8} ")?;
-        match (is_answered, *ended) {
-            (true, ended) => write!(f, "to {ended:>8}")?,
+        write!(f, "{called_at:>8} ")?;
+        match (has_response, *ended_at) {
+            (true, ended_at) => write!(f, "to {ended_at:>8}")?,
             (false, NEVER) => write!(f, "no answer  ")?,
-            (false, ended) => write!(f, "lost {ended:>6}")?,
+            (false, ended_at) => write!(f, "lost {ended_at:>6}")?,
         }
-        write!(f, ": client {client} {what}")
+        write!(f, ": client {client} {description}")
     }
 }
 
@@ -344,7 +346,7 @@ impl fmt::Display for Violation {
              the last are",
             self.operations,
             self.initial,
-            self.fits.len()
+            self.longest_order.len()
         )?;
         for operation in &self.last {
             writeln!(f, "  {operation}")?;
@@ -352,7 +354,7 @@ impl fmt::Display for Violation {
         writeln!(
             f,
             "then it holds {:?}, and none of these can be next:",
-            self.holds
+            self.current_value
         )?;
         for operation in &self.next {
             writeln!(f, "  {operation}")?;

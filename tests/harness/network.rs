@@ -1,5 +1,6 @@
-//! Hosts of their own on this machine: network namespaces on one switch. Each host sees a folder of its own under the same
-//! path as all others see theirs, and one that all share, as from a file server.
+//! Simulates several hosts on this machine, as network namespaces attached to one bridge (the
+//! switch). Each host has a private folder, mounted at the same path on every host. Another folder
+//! is shared, like a file server.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -8,251 +9,260 @@ use std::process::{Child, Command, Output, Stdio};
 
 use super::say_skipped;
 
-/// Options of `unshare` for network and mounts: as root, or as whoever may call itself root in a namespace of users.
-const WAYS: [&[&str]; 2] = [
+/// Two ways to create network and mount namespaces: as real root, or as root in a user namespace.
+const UNSHARE_FLAG_SETS: [&[&str]; 2] = [
     &["--net", "--mount"],
     &["--user", "--map-root-user", "--net", "--mount"],
 ];
 
-/// Everything that a network needs; a machine that permits it permits the rest.
-const TRIAL: &str = "ip link add name trial type bridge && ip link add name one type veth peer name other && \
+/// Tries every kind of operation that a [`Network`] needs.
+const PROBE_SCRIPT: &str = "ip link add name trial type bridge && ip link add name one type veth peer name other && \
                      mount -t tmpfs none /mnt && nsenter --version && setpriv --version";
 
-/// Runs a program in a folder, and not longer than the test runs.
-const IN_FOLDER: &str = "cd \"$0\" && exec setpriv --pdeathsig KILL \"$@\"";
+/// Runs a program in the folder `$0`, and kills it when the test ends.
+const EXEC_IN_FOLDER: &str = "cd \"$0\" && exec setpriv --pdeathsig KILL \"$@\"";
 
-/// Keeps a namespace until nobody holds the other end of its standard input any more, which nobody does when the test has
-/// ended, however it ended.
-const HOLD: &str = "echo held && exec cat";
+/// Keeps a namespace alive until stdin is closed, which happens however the test process exits.
+const KEEP_ALIVE_SCRIPT: &str = "echo held && exec cat";
 
-/// What all hosts have their interface in.
-const NET: &str = "10.0.0";
+const SUBNET: &str = "10.0.0";
 
-/// Hosts that are joined by a switch. Dropped, or with the end of this process, all of it is gone.
+/// Hosts connected by a switch. They disappear on drop, or when this process exits.
 pub struct Network {
     switch: Namespace,
     hosts: Vec<Host>,
 }
 
-/// One of them.
+/// A simulated host.
 pub struct Host {
     number: u8,
     namespace: Namespace,
-    /// Its own folder as the test sees it.
-    outside: PathBuf,
-    /// The same as the host itself sees it.
-    inside: PathBuf,
+    /// The host's private folder, as the test process sees it.
+    outer_folder: PathBuf,
+    /// The private folder, as processes on the host see it.
+    inner_folder: PathBuf,
 }
 
 impl Network {
-    /// So many hosts, numbered from 1, whose folders are below `folder`. None, with a line that says why, where the machine
-    /// does not permit it.
+    /// Creates hosts numbered from 1, with their files under `folder`. Returns `None` and reports a
+    /// skip if this machine forbids namespaces.
     ///
     /// # Panics
-    /// If the machine permits it and yet a step fails.
+    /// If namespaces are permitted but a set-up step fails.
     #[must_use]
     pub fn new(hosts: u8, folder: &Path) -> Option<Self> {
-        let way = permitted_way()?;
-        let switch = Namespace::hold(way);
-        switch.root(&["ip", "link", "add", "name", "switch", "type", "bridge"]);
-        switch.root(&["ip", "link", "set", "dev", "switch", "up"]);
+        let flags = permitted_unshare_flags()?;
+        let switch = Namespace::new(flags);
+        switch.run(&["ip", "link", "add", "name", "switch", "type", "bridge"]);
+        switch.run(&["ip", "link", "set", "dev", "switch", "up"]);
         let mut network = Self {
             switch,
             hosts: Vec::new(),
         };
         for number in 1..=hosts {
-            let host = Host::new(number, network.switch.another(), folder);
-            network.join(&host);
+            let host = Host::new(number, network.switch.new_sibling(), folder);
+            network.attach(&host);
             network.hosts.push(host);
         }
         Some(network)
     }
 
-    /// The host of this number.
+    /// Looks up a host by number.
     ///
     /// # Panics
     /// If there is none.
     #[must_use]
     pub fn host(&self, number: u8) -> &Host {
-        let found = self.hosts.iter().find(|host| host.number == number);
-        found.unwrap_or_else(|| panic!("there is no host {number}"))
+        let matching = self.hosts.iter().find(|host| host.number == number);
+        matching.unwrap_or_else(|| panic!("there is no host {number}"))
     }
 
-    /// `program` where it sees all ports of the switch. It ends with the thread that starts it.
+    /// A command that runs `program` in the switch's namespace, where it sees all ports. It is
+    /// killed when the spawning thread exits.
     #[must_use]
     pub fn on_switch(&self, program: &Path) -> Command {
         let mut command = self.switch.enter();
-        command.args(["sh", "-c", IN_FOLDER, "/"]).arg(program);
+        command.args(["sh", "-c", EXEC_IN_FOLDER, "/"]).arg(program);
         command
     }
 
-    /// Pulls the host's cable: nothing comes through, either way, and nobody is told.
+    /// Disconnects a host: traffic in both directions is silently dropped.
     pub fn cut(&self, number: u8) {
         self.switch
-            .root(&["ip", "link", "set", "dev", &port(number), "down"]);
+            .run(&["ip", "link", "set", "dev", &port(number), "down"]);
     }
 
-    /// Puts it in again.
+    /// Reconnects a host after [`Self::cut`].
     pub fn heal(&self, number: u8) {
         self.switch
-            .root(&["ip", "link", "set", "dev", &port(number), "up"]);
+            .run(&["ip", "link", "set", "dev", &port(number), "up"]);
     }
 
-    fn join(&self, host: &Host) {
+    fn attach(&self, host: &Host) {
         let (port, holder) = (port(host.number), host.namespace.holder.id().to_string());
-        self.switch.root(&[
+        self.switch.run(&[
             "ip", "link", "add", "name", &port, "type", "veth", "peer", "name", "eth0", "netns",
             &holder,
         ]);
         self.switch
-            .root(&["ip", "link", "set", "dev", &port, "master", "switch", "up"]);
+            .run(&["ip", "link", "set", "dev", &port, "master", "switch", "up"]);
         let address = format!("{}/24", host.address());
         host.namespace
-            .root(&["ip", "address", "add", &address, "dev", "eth0"]);
+            .run(&["ip", "address", "add", &address, "dev", "eth0"]);
         host.namespace
-            .root(&["ip", "link", "set", "dev", "eth0", "up"]);
+            .run(&["ip", "link", "set", "dev", "eth0", "up"]);
         host.namespace
-            .root(&["ip", "link", "set", "dev", "lo", "up"]);
+            .run(&["ip", "link", "set", "dev", "lo", "up"]);
     }
 }
 
-/// The switch's end of a host's cable.
+/// The name of the switch's end of a host's veth pair.
 fn port(number: u8) -> String {
     format!("port{number}")
 }
 
 impl Host {
     fn new(number: u8, namespace: Namespace, folder: &Path) -> Self {
-        let inside = folder.join("host");
-        let outside = folder.join("hosts").join(number.to_string());
+        let inner_folder = folder.join("host");
+        let outer_folder = folder.join("hosts").join(number.to_string());
         let shared = folder.join("shared");
-        for made in [&inside, &outside, &shared] {
-            fs::create_dir_all(made).unwrap_or_else(|error| panic!("{}: {error}", made.display()));
+        for path in [&inner_folder, &outer_folder, &shared] {
+            fs::create_dir_all(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         }
-        let (own, seen) = (text(&outside), text(&inside));
-        namespace.root(&["mount", "--bind", own, seen]);
-        // Nobody finds the folder of another host.
-        namespace.root(&["mount", "-t", "tmpfs", "none", text(&folder.join("hosts"))]);
+        let (source, mount_point) = (path_str(&outer_folder), path_str(&inner_folder));
+        namespace.run(&["mount", "--bind", source, mount_point]);
+        // Hide the other hosts' private folders.
+        namespace.run(&[
+            "mount",
+            "-t",
+            "tmpfs",
+            "none",
+            path_str(&folder.join("hosts")),
+        ]);
         Self {
             number,
             namespace,
-            outside,
-            inside,
+            outer_folder,
+            inner_folder,
         }
     }
 
-    /// Its address at the interface `eth0`.
+    /// The IP address of the host's `eth0`.
     #[must_use]
     pub fn address(&self) -> String {
-        format!("{NET}.{}", self.number)
+        format!("{SUBNET}.{}", self.number)
     }
 
-    /// Its own folder as the test sees it.
+    /// The host's private folder, as the test process sees it.
     #[must_use]
-    pub fn outside(&self) -> &Path {
-        &self.outside
+    pub fn outer_folder(&self) -> &Path {
+        &self.outer_folder
     }
 
-    /// The same as the host itself sees it: every host has its own under this path.
+    /// The private folder, as processes on the host see it. The path is the same on every host.
     #[must_use]
-    pub fn inside(&self) -> &Path {
-        &self.inside
+    pub fn inner_folder(&self) -> &Path {
+        &self.inner_folder
     }
 
-    /// `program` on this host, in its own folder. It ends with the thread that starts it.
+    /// A command that runs `program` on this host, in its private folder. It is killed when the
+    /// spawning thread exits.
     #[must_use]
     pub fn command(&self, program: &Path) -> Command {
         let mut command = self.namespace.enter();
         command
-            .args(["sh", "-c", IN_FOLDER])
-            .arg(&self.inside)
+            .args(["sh", "-c", EXEC_IN_FOLDER])
+            .arg(&self.inner_folder)
             .arg(program);
         command
     }
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("temporary folders have plain names")
 }
 
-/// Options of `unshare` that this machine permits.
-fn permitted_way() -> Option<&'static [&'static str]> {
-    let way = WAYS.into_iter().find(|way| {
-        let mut trial = Command::new("unshare");
-        trial.args(*way).args(["sh", "-c", TRIAL]);
-        trial.output().is_ok_and(|tried| tried.status.success())
+/// The first flag set that works on this machine. Reports a skip if none does.
+fn permitted_unshare_flags() -> Option<&'static [&'static str]> {
+    let flags = UNSHARE_FLAG_SETS.into_iter().find(|flags| {
+        let mut probe = Command::new("unshare");
+        probe.args(*flags).args(["sh", "-c", PROBE_SCRIPT]);
+        probe.output().is_ok_and(|output| output.status.success())
     });
-    if way.is_none() {
+    if flags.is_none() {
         say_skipped(
             "hosts of their own need `ip`, `nsenter` and `setpriv`, and `unshare --net --mount` with links and mounts, which this \
              machine lacks or forbids",
         );
     }
-    way
+    flags
 }
 
-/// A network and mounts of their own, held by a process.
+/// A network and mount namespace, kept alive by the `holder` process.
 struct Namespace {
     holder: Child,
-    /// Whether it belongs to a namespace of users as well.
-    has_users: bool,
+    has_user_namespace: bool,
 }
 
 impl Namespace {
-    fn hold(way: &[&str]) -> Self {
+    fn new(flags: &[&str]) -> Self {
         let mut unshare = Command::new("unshare");
-        unshare.args(way);
-        Self::held_by(unshare, way.contains(&"--user"))
+        unshare.args(flags);
+        Self::spawn(unshare, flags.contains(&"--user"))
     }
 
-    /// Another one, with the same users.
-    fn another(&self) -> Self {
+    /// Creates another namespace within the same user namespace.
+    fn new_sibling(&self) -> Self {
         let mut unshare = self.enter();
         unshare.args(["unshare", "--net", "--mount"]);
-        Self::held_by(unshare, self.has_users)
+        Self::spawn(unshare, self.has_user_namespace)
     }
 
-    fn held_by(mut unshare: Command, has_users: bool) -> Self {
+    fn spawn(mut unshare: Command, has_user_namespace: bool) -> Self {
         let holder = unshare
-            .args(["sh", "-c", HOLD])
+            .args(["sh", "-c", KEEP_ALIVE_SCRIPT])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
         let mut holder = holder.unwrap_or_else(|error| panic!("{unshare:?}: {error}"));
         let mut line = String::new();
-        if let Some(said) = &mut holder.stdout {
-            let read = BufReader::new(said).read_line(&mut line);
+        if let Some(stdout) = &mut holder.stdout {
+            let read = BufReader::new(stdout).read_line(&mut line);
             assert!(
                 read.is_ok() && line == "held\n",
                 "{unshare:?} said {line:?}"
             );
         }
-        Self { holder, has_users }
+        Self {
+            holder,
+            has_user_namespace,
+        }
     }
 
-    /// Runs what is added in this namespace.
+    /// An `nsenter` command for this namespace. The caller appends the program to run.
     fn enter(&self) -> Command {
         let mut enter = Command::new("nsenter");
         enter.arg("--target").arg(self.holder.id().to_string());
-        if self.has_users {
+        if self.has_user_namespace {
             enter.args(["--user", "--preserve-credentials"]);
         }
         enter.args(["--net", "--mount"]);
         enter
     }
 
-    /// Runs a tool in it that must succeed.
-    fn root(&self, tool: &[&str]) {
-        let ran = self.enter().args(tool).output();
-        let Output { status, stderr, .. } = ran.unwrap_or_else(|error| panic!("{tool:?}: {error}"));
-        let said = String::from_utf8_lossy(&stderr);
-        assert!(status.success(), "{tool:?} ended with {status}: {said}");
+    /// Runs a command in this namespace and asserts that it succeeds.
+    fn run(&self, tool: &[&str]) {
+        let output = self.enter().args(tool).output();
+        let Output { status, stderr, .. } =
+            output.unwrap_or_else(|error| panic!("{tool:?}: {error}"));
+        let message = String::from_utf8_lossy(&stderr);
+        assert!(status.success(), "{tool:?} ended with {status}: {message}");
     }
 }
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        // It may have ended already; the namespace ends with it and with what runs in it.
+        // The holder may already have exited. The namespace disappears with its last process.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

@@ -1,5 +1,5 @@
-//! A coordinator, nodes with a folder each, and a laptop with another: relative paths that one of
-//! them has, the others lack.
+//! A test cluster with one coordinator, in which each node and the user's "laptop" have separate
+//! working folders. A relative path that exists for one of them does not exist for the others.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,9 +11,9 @@ use serde_json::Value;
 use crate::coordinators::Coordinators;
 use crate::{Daemon, binary, convoy, eventually};
 
-/// The cluster and its folders. Dropped, everything is gone.
+/// A running cluster. Its processes and folders are removed on drop.
 pub struct Site {
-    // In this order: processes end before their folders.
+    // Drop order matters: agents must exit before `coordinators` removes their folders.
     agents: BTreeMap<String, Daemon>,
     coordinators: Coordinators,
 }
@@ -22,7 +22,7 @@ impl Site {
     /// Starts a coordinator and these nodes with one slot each, and waits for them.
     #[must_use]
     pub fn start(nodes: &[&str]) -> Self {
-        let mut coordinators = Coordinators::alone();
+        let mut coordinators = Coordinators::prepare_single();
         coordinators.launch(1, &["--create-cluster"]);
         let mut site = Self {
             agents: BTreeMap::new(),
@@ -33,7 +33,7 @@ impl Site {
         site
     }
 
-    /// Starts agents with these variables, and waits until they have their slots.
+    /// Starts agents with these environment variables, and waits until their nodes are alive.
     pub fn add_nodes(&mut self, nodes: &[&str], variables: &[(&str, &str)]) {
         for node in nodes {
             let mut agent = Command::new(binary("convoy-agent"));
@@ -78,10 +78,10 @@ impl Site {
     /// The data folder of the coordinator.
     #[must_use]
     pub fn coordinator_data(&self) -> PathBuf {
-        self.coordinators.data(1)
+        self.coordinators.data_folder(1)
     }
 
-    /// `convoy` on the laptop, with the words of `line`.
+    /// A `convoy` command in the laptop folder, with the space-separated arguments in `line`.
     #[must_use]
     pub fn command(&self, line: &str) -> Command {
         let mut command = convoy();
@@ -93,10 +93,10 @@ impl Site {
         command
     }
 
-    /// Runs it, and returns its messages; as an error if it failed.
+    /// Runs `convoy` and returns its stderr.
     ///
     /// # Errors
-    /// If its exit code is not 0.
+    /// The stderr, if the exit code is not 0.
     pub fn convoy(&self, line: &str) -> Result<String, String> {
         let Output { status, stderr, .. } = self.command(line).output().unwrap();
         let text = String::from_utf8_lossy(&stderr).into_owned();
@@ -107,7 +107,7 @@ impl Site {
         }
     }
 
-    /// What it prints as JSON; null if it fails.
+    /// The command's JSON output, or null if it fails.
     #[must_use]
     pub fn json(&self, line: &str) -> Value {
         let output = self.command(line).args(["-o", "json"]).output().unwrap();
@@ -119,25 +119,30 @@ impl Site {
     pub fn node_state(&self, node: &str) -> Value {
         let nodes = self.json("nodes");
         let mut nodes = nodes["nodes"].as_array().into_iter().flatten();
-        let found = nodes.find(|known| known["node"] == node);
-        found
-            .map(|known| known["state"].clone())
+        let matching = nodes.find(|entry| entry["node"] == node);
+        matching
+            .map(|entry| entry["state"].clone())
             .unwrap_or_default()
     }
 
-    /// Waits until `condition` holds of a job's description, and returns that.
-    pub fn until(&self, job: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        let mut shown = Value::Null;
-        eventually(what, || {
-            shown = self.json(&format!("describe {job}"));
-            let holds = condition(&shown);
-            assert!(holds || shown["state"] != "failed", "{}", shown["reason"]);
-            holds
+    /// Polls `convoy describe` until `condition` is true of its JSON, and returns that JSON.
+    pub fn wait_for_job(
+        &self,
+        job: &str,
+        description: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Value {
+        let mut view = Value::Null;
+        eventually(description, || {
+            view = self.json(&format!("describe {job}"));
+            let is_met = condition(&view);
+            assert!(is_met || view["state"] != "failed", "{}", view["reason"]);
+            is_met
         });
-        shown
+        view
     }
 
-    /// The bytes of all files below a folder.
+    /// The total size of the files under `folder`.
     #[must_use]
     pub fn bytes_below(folder: &Path) -> u64 {
         let files = crate::files_below(folder).into_iter();

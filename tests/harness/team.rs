@@ -1,5 +1,5 @@
-//! Hosts on which a cluster is set up with `convoy cluster init` and `convoy join`, as
-//! `docs/cluster.md` says, and a capture of all that crosses their network.
+//! Simulated hosts on which a test sets up a team's cluster with `convoy cluster init` and
+//! `convoy join`, following `docs/cluster.md`. Can also capture all traffic between the hosts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,7 +14,7 @@ use crate::network::Network;
 use crate::{binary, eventually, signal};
 
 /// Writes every frame that arrives at a port of the switch to a file. 3 is `ETH_P_ALL`.
-const CAPTURE: &str = "
+const CAPTURE_SCRIPT: &str = "
 import socket, sys
 tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
 tap.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 26)
@@ -26,9 +26,9 @@ while True:
         frames.write(frame)
 ";
 
-/// Hosts with nothing on them. Each has its own folder as its home. Dropped, everything is gone.
+/// Initially empty hosts, each with its own home folder and at most one daemon. Removed on drop.
 pub struct Team {
-    // In this order: processes end before their hosts, and those before their folders.
+    // Drop order matters: processes, then their hosts, then the folder.
     daemons: BTreeMap<u8, Daemon>,
     capture: Option<Daemon>,
     network: Network,
@@ -36,7 +36,7 @@ pub struct Team {
 }
 
 impl Team {
-    /// None, with a line that says why, where this machine permits no hosts of their own.
+    /// Returns `None` and reports a skip if this machine forbids namespaces.
     ///
     /// # Panics
     /// If temporary files can't be written.
@@ -52,16 +52,15 @@ impl Team {
         })
     }
 
-    /// The hosts.
     #[must_use]
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// A line that begins with `convoy`, on a host.
+    /// A command that runs `line`, which starts with `convoy`, on a host.
     #[must_use]
-    pub fn command(&self, on: u8, line: &str) -> Command {
-        let host = self.network.host(on);
+    pub fn command(&self, on_host: u8, line: &str) -> Command {
+        let host = self.network.host(on_host);
         let mut words = line.split_whitespace();
         let mut command = host.command(&binary(words.next().unwrap_or_default()));
         command.args(words);
@@ -70,21 +69,21 @@ impl Team {
             ("XDG_STATE_HOME", "state"),
             ("XDG_CACHE_HOME", "cache"),
         ] {
-            command.env(variable, host.inside().join(folder));
+            command.env(variable, host.inner_folder().join(folder));
         }
         command
     }
 
-    /// What the line prints.
+    /// Runs `line` on a host and returns its stdout.
     ///
     /// # Errors
-    /// What it prints as its error.
+    /// The command's stderr, if it fails.
     ///
     /// # Panics
     /// If it can't be started.
-    pub fn try_run(&self, on: u8, line: &str) -> Result<String, String> {
+    pub fn try_run(&self, on_host: u8, line: &str) -> Result<String, String> {
         let output = self
-            .command(on, line)
+            .command(on_host, line)
             .output()
             .expect("the programs are built");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
@@ -94,73 +93,73 @@ impl Team {
         }
     }
 
-    /// The same for a line that must succeed.
+    /// Runs `line` on a host and returns its stdout.
     ///
     /// # Panics
-    /// If it does not.
-    pub fn run(&self, on: u8, line: &str) -> String {
-        self.try_run(on, line)
+    /// If the command fails.
+    pub fn run(&self, on_host: u8, line: &str) -> String {
+        self.try_run(on_host, line)
             .unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
-    /// What the line prints as JSON; null if it fails.
+    /// The command's JSON output, or null if it fails.
     #[must_use]
-    pub fn json(&self, on: u8, line: &str) -> Value {
+    pub fn json(&self, on_host: u8, line: &str) -> Value {
         let printed = self
-            .try_run(on, &format!("{line} -o json"))
+            .try_run(on_host, &format!("{line} -o json"))
             .unwrap_or_default();
         serde_json::from_str(&printed).unwrap_or_default()
     }
 
-    /// Leaves the line running, after a SIGTERM has ended what ran on that host.
-    pub fn start(&mut self, on: u8, line: &str) {
-        self.stop(on);
-        let log = self.folder.path().join(format!("host-{on}.log"));
+    /// Starts `line` as the host's daemon, after stopping the previous one.
+    pub fn start(&mut self, on_host: u8, line: &str) {
+        self.stop(on_host);
+        let log = self.folder.path().join(format!("host-{on_host}.log"));
         self.daemons
-            .insert(on, Daemon::start(self.command(on, line), &log));
+            .insert(on_host, Daemon::start(self.command(on_host, line), &log));
     }
 
-    /// Ends what runs on a host in order.
-    pub fn stop(&mut self, on: u8) {
-        if let Some(mut daemon) = self.daemons.remove(&on) {
+    /// Stops the host's daemon gracefully.
+    pub fn stop(&mut self, on_host: u8) {
+        if let Some(mut daemon) = self.daemons.remove(&on_host) {
             signal(daemon.pid(), "TERM");
-            let _ = daemon.ended();
+            let _ = daemon.wait();
         }
     }
 
-    /// The exit code of what runs on a host, once it has ended by itself, and all that it printed.
-    pub fn ended(&mut self, on: u8) -> (Option<i32>, String) {
-        let daemon = self.daemons.remove(&on);
+    /// Waits for the host's daemon to exit, and returns its exit code and output.
+    pub fn wait_for_exit(&mut self, on_host: u8) -> (Option<i32>, String) {
+        let daemon = self.daemons.remove(&on_host);
         daemon
-            .map(|mut daemon| (daemon.ended(), daemon.log()))
+            .map(|mut daemon| (daemon.wait(), daemon.log()))
             .unwrap_or_default()
     }
 
-    /// Waits for a line with these words in what runs on a host, and returns it.
+    /// Waits for the host's daemon to print a line containing `phrase`, and returns it.
     ///
     /// # Panics
-    /// If that ends with an error first.
-    pub fn printed(&self, on: u8, words: &str) -> String {
+    /// If the daemon prints an error first.
+    pub fn wait_for_line(&self, on_host: u8, phrase: &str) -> String {
         let find = || {
-            let log = self.daemons.get(&on)?.log();
-            let mut whole_lines = log
+            let log = self.daemons.get(&on_host)?.log();
+            let mut complete_lines = log
                 .split_inclusive('\n')
                 .filter(|line| line.ends_with('\n'));
-            let found = whole_lines.find(|line| line.contains(words));
-            assert!(found.is_some() || !log.contains("error: "), "{log}");
-            Some(found?.trim().to_owned())
+            let matching_line = complete_lines.find(|line| line.contains(phrase));
+            assert!(matching_line.is_some() || !log.contains("error: "), "{log}");
+            Some(matching_line?.trim().to_owned())
         };
-        eventually(&format!("host {on} to print {words:?}"), || {
+        eventually(&format!("host {on_host} to print {phrase:?}"), || {
             find().is_some()
         });
         find().unwrap_or_default()
     }
 
-    /// From now on everything between the hosts is recorded.
+    /// Starts recording all traffic between the hosts.
     pub fn start_capture(&mut self) {
         let mut command = self.network.on_switch(Path::new("python3"));
         command
-            .args(["-c", CAPTURE])
+            .args(["-c", CAPTURE_SCRIPT])
             .arg(self.folder.path().join("capture"));
         let capture = Daemon::start(command, &self.folder.path().join("capture.log"));
         eventually("the capture to begin", || {
@@ -169,7 +168,7 @@ impl Team {
         self.capture = Some(capture);
     }
 
-    /// All frames so far, one after the other.
+    /// All frames captured so far, concatenated.
     #[must_use]
     pub fn captured(&self) -> Vec<u8> {
         fs::read(self.folder.path().join("capture")).unwrap_or_default()

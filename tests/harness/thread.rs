@@ -1,4 +1,5 @@
-//! A thread of another process that stands still while all others of it go on: what a device or a file server that never answers does.
+//! Freezes one thread of another process while its other threads keep running. This simulates a
+//! hung device or file server.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -7,8 +8,9 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use super::say_skipped;
 
-/// Traces the thread it is told, stops it, and stays until it is gone: no signal stops one thread alone. Needs nothing but Python itself.
-const HOLD: &str = "
+/// Reads a thread id from stdin, stops that thread with ptrace (no signal stops a single thread),
+/// and waits until it exits. Uses only Python's standard library.
+const FREEZE_SCRIPT: &str = "
 import ctypes, os, sys
 SEIZE, INTERRUPT, WALL = 0x4206, 0x4207, 0x40000000
 ptrace = ctypes.CDLL(None, use_errno=True).ptrace
@@ -23,71 +25,72 @@ print('held', flush=True)
 os.waitpid(thread, WALL)
 ";
 
-/// Holds one thread, which goes on when this is dropped.
-pub struct ThreadHolder {
+/// Freezes one thread, and releases it on drop.
+pub struct ThreadFreezer {
     process: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl ThreadHolder {
-    /// Returns when it is ready, so that a thread is held in the very moment it is asked for.
+impl ThreadFreezer {
+    /// Starts the script and waits until it is ready, so that [`Self::freeze`] acts immediately.
     ///
     /// # Panics
     /// If Python can't be started.
     #[must_use]
     pub fn start() -> Self {
         let mut process = Command::new("python3")
-            .args(["-c", HOLD])
+            .args(["-c", FREEZE_SCRIPT])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         let (input, output) = (process.stdin.take(), process.stdout.take());
-        let mut holder = Self {
+        let mut freezer = Self {
             process,
             input: input.unwrap(),
             output: BufReader::new(output.unwrap()),
         };
-        assert_eq!(holder.answer(), "ready");
-        holder
+        assert_eq!(freezer.read_line(), "ready");
+        freezer
     }
 
-    /// Stops the thread of this name. False, with a line that says why, where the machine does not permit it.
+    /// Freezes the thread called `name`. Returns false and reports a skip if ptrace is not
+    /// permitted.
     ///
     /// # Panics
     /// If the process has no such thread.
     #[must_use]
-    pub fn hold(&mut self, pid: u32, name: &str) -> bool {
+    pub fn freeze(&mut self, pid: u32, name: &str) -> bool {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
         let mut threads = threads.map(|thread| thread.unwrap().path());
-        let is_it = |thread: &Path| {
-            let found = fs::read_to_string(thread.join("comm"));
-            found.is_ok_and(|found| found.trim_end() == name)
+        let has_name = |thread: &Path| {
+            let comm = fs::read_to_string(thread.join("comm"));
+            comm.is_ok_and(|comm| comm.trim_end() == name)
         };
-        let thread = threads.find(|thread| is_it(thread));
+        let thread = threads.find(|thread| has_name(thread));
         let thread = thread.unwrap_or_else(|| panic!("process {pid} has no thread {name}"));
         let id = thread.file_name().unwrap().to_str().unwrap();
         writeln!(self.input, "{id}").unwrap();
-        let is_held = self.answer() == "held";
-        if !is_held {
+        let is_frozen = self.read_line() == "held";
+        if !is_frozen {
             say_skipped(
                 "this machine does not permit to trace another process, so that no thread can be held",
             );
         }
-        is_held
+        is_frozen
     }
 
-    fn answer(&mut self) -> String {
+    fn read_line(&mut self) -> String {
         let mut line = String::new();
         self.output.read_line(&mut line).unwrap();
         line.trim_end().to_owned()
     }
 }
 
-impl Drop for ThreadHolder {
+impl Drop for ThreadFreezer {
     fn drop(&mut self) {
-        // It has ended with the thread, as a rule.
+        // Usually the script has already exited along with the thread.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

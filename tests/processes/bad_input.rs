@@ -1,17 +1,18 @@
-//! Input that is wrong: the run is refused with what, where and what to do.
+//! `convoy run` must reject invalid input with an error that states the problem, its location and
+//! the fix.
 
 use std::fs;
 use std::net::TcpListener;
 
-use harness::Bench;
+use harness::TestBench;
 
-use super::{refused, unchanged};
+use super::{assert_run_failed, unchanged};
 
 #[test]
-fn a_missing_data_file_is_named() {
-    let bench = Bench::new();
+fn missing_data_file_is_reported() {
+    let bench = TestBench::new();
     fs::remove_file(bench.folder.path().join("data/train-images-idx3-ubyte")).unwrap();
-    refused(
+    assert_run_failed(
         &bench,
         &bench.run(&bench.spec(1, unchanged), 2, &[]).wait(),
         &["train-images-idx3-ubyte"],
@@ -19,24 +20,24 @@ fn a_missing_data_file_is_named() {
 }
 
 #[test]
-fn a_truncated_data_file_is_named_with_both_lengths() {
-    let bench = Bench::new();
+fn truncated_data_file_is_reported_with_expected_and_actual_length() {
+    let bench = TestBench::new();
     let path = bench.folder.path().join("data/train-images-idx3-ubyte");
     let bytes = fs::read(&path).unwrap();
     fs::write(&path, &bytes[..bytes.len() - 5]).unwrap();
-    let (expected, found) = (bytes.len().to_string(), (bytes.len() - 5).to_string());
-    refused(
+    let (expected, actual) = (bytes.len().to_string(), (bytes.len() - 5).to_string());
+    assert_run_failed(
         &bench,
         &bench.run(&bench.spec(1, unchanged), 2, &[]).wait(),
-        &["train-images-idx3-ubyte", &expected, &found],
+        &["train-images-idx3-ubyte", &expected, &actual],
     );
 }
 
 #[test]
-fn labels_beyond_the_classes_are_told() {
-    let bench = Bench::new();
+fn out_of_range_labels_are_reported() {
+    let bench = TestBench::new();
     let spec = bench.spec(1, |text| text.replace("classes = 4", "classes = 3"));
-    refused(
+    assert_run_failed(
         &bench,
         &bench.run(&spec, 2, &[]).wait(),
         &["labels-idx1-ubyte", "3", "set model.classes"],
@@ -44,12 +45,12 @@ fn labels_beyond_the_classes_are_told() {
 }
 
 #[test]
-fn a_batch_too_small_for_the_shards_is_refused() {
-    let bench = Bench::new();
+fn batch_too_small_for_the_shards_is_rejected() {
+    let bench = TestBench::new();
     let spec = bench.spec(1, |text| {
         text.replace("global_batch = 24", "global_batch = 3")
     });
-    refused(
+    assert_run_failed(
         &bench,
         &bench.run(&spec, 2, &[]).wait(),
         &["global_batch", "data_shards"],
@@ -57,9 +58,9 @@ fn a_batch_too_small_for_the_shards_is_refused() {
 }
 
 #[test]
-fn more_workers_than_shards_are_refused() {
-    let bench = Bench::new();
-    refused(
+fn more_workers_than_shards_are_rejected() {
+    let bench = TestBench::new();
+    assert_run_failed(
         &bench,
         &bench.run(&bench.spec(1, unchanged), 3, &[]).wait(),
         &["3", "2"],
@@ -67,10 +68,10 @@ fn more_workers_than_shards_are_refused() {
 }
 
 #[test]
-fn an_unknown_model_is_refused_with_place_and_nearest_name() {
-    let bench = Bench::new();
+fn unknown_model_is_rejected_with_location_and_suggestion() {
+    let bench = TestBench::new();
     let spec = bench.spec(1, |text| text.replace("small_cnn", "small_cn"));
-    refused(
+    assert_run_failed(
         &bench,
         &bench.run(&spec, 2, &[]).wait(),
         &["tiny.toml:3:8", "small_cnn"],
@@ -78,11 +79,11 @@ fn an_unknown_model_is_refused_with_place_and_nearest_name() {
 }
 
 #[test]
-fn a_port_in_use_is_refused_with_what_to_do() {
-    let bench = Bench::new();
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = taken.local_addr().unwrap().to_string();
-    refused(
+fn port_in_use_is_reported_with_a_hint() {
+    let bench = TestBench::new();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    assert_run_failed(
         &bench,
         &bench
             .run(&bench.spec(1, unchanged), 2, &["--listen", &address])
@@ -92,13 +93,13 @@ fn a_port_in_use_is_refused_with_what_to_do() {
 }
 
 #[test]
-fn a_folder_that_takes_no_files_is_refused_before_anything_starts() {
-    let bench = Bench::new();
-    // For root too; `machine.rs` has a disk that is read-only.
+fn unwritable_checkpoint_folder_is_rejected_before_start() {
+    let bench = TestBench::new();
+    // Not even root can write here. `machine.rs` covers a read-only disk.
     let spec = bench.spec(1, |text| {
         text.replace("folder = \"checkpoints\"", "folder = \"/proc/checkpoints\"")
     });
-    refused(
+    assert_run_failed(
         &bench,
         &bench.run(&spec, 2, &[]).wait(),
         &["/proc/checkpoints", "choose another place"],
@@ -106,15 +107,15 @@ fn a_folder_that_takes_no_files_is_refused_before_anything_starts() {
 }
 
 #[test]
-fn padding_larger_than_the_images_is_refused() {
-    let bench = Bench::new();
+fn padding_larger_than_the_images_is_rejected() {
+    let bench = TestBench::new();
     let spec = bench.spec(1, |text| {
         text.replace(
             "std = [0.25]",
             "std = [0.25]\naugment = { crop_padding = 12 }",
         )
     });
-    refused(
+    assert_run_failed(
         &bench,
         &bench.run(&spec, 2, &[]).wait(),
         &["data.augment.crop_padding = 12", "lower it"],

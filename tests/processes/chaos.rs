@@ -1,95 +1,96 @@
-//! Coordinators that are killed at any moment while clients write and read: nothing that was acknowledged is lost, nothing
-//! is done twice, and what clients see could have come from one coordinator that does one thing at a time.
+//! Kills coordinators at random while clients read and write. No acknowledged write may be lost or
+//! applied twice, and the history must be linearizable.
 //!
-//! `CONVOY_CHAOS_SEED=N` draws the same rounds again, `CONVOY_CHAOS_ROUNDS=N` so many of them; what happens between processes
-//! is as it comes.
+//! `CONVOY_CHAOS_SEED=N` repeats a sequence of faults, and `CONVOY_CHAOS_ROUNDS=N` sets the number
+//! of rounds. Timing between processes is not reproducible.
 
 mod clients;
 
-mod ledger;
+mod history;
 mod rounds;
 
 use std::fs;
 
-use harness::random::{Random, new_seed, number_from};
+use harness::random::{Random, env_number, new_seed};
 
 use crate::cluster::Cluster;
-use clients::{Client, Shared};
+use clients::{Client, SharedState};
 use rounds::Rounds;
 
-const SEED: &str = "CONVOY_CHAOS_SEED";
-const ROUNDS: &str = "CONVOY_CHAOS_ROUNDS";
+const SEED_VARIABLE: &str = "CONVOY_CHAOS_SEED";
+const ROUNDS_VARIABLE: &str = "CONVOY_CHAOS_ROUNDS";
 
-/// Rounds that every change has to pass.
-const USUAL: u64 = 15;
-/// In the long run of the tests.
-const LONG: u64 = 1_000;
+const DEFAULT_ROUNDS: u64 = 15;
+const LONG_ROUNDS: u64 = 1_000;
 
-/// Commands of the test that a cluster is put back to an older state.
-const FEW: u64 = 20;
+/// Writes before and after the backup, in the test that rolls the cluster back.
+const ROLLBACK_WRITES: u64 = 20;
 
 #[test]
-fn coordinators_that_are_killed_lose_nothing_and_do_nothing_twice() {
-    survive(number_from(ROUNDS).unwrap_or(USUAL));
+fn killed_coordinators_neither_lose_nor_repeat_writes() {
+    run_rounds(env_number(ROUNDS_VARIABLE).unwrap_or(DEFAULT_ROUNDS));
 }
 
 #[test]
 #[ignore = "half an hour"]
 fn long_coordinators_that_are_killed_a_thousand_times_lose_nothing() {
-    survive(LONG);
+    run_rounds(LONG_ROUNDS);
 }
 
-fn survive(rounds: u64) {
-    let seed = number_from(SEED).unwrap_or_else(new_seed);
-    println!("{rounds} rounds of seed {seed}: {SEED}={seed} draws them again");
+fn run_rounds(rounds: u64) {
+    let seed = env_number(SEED_VARIABLE).unwrap_or_else(new_seed);
+    println!("{rounds} rounds of seed {seed}: {SEED_VARIABLE}={seed} draws them again");
     let mut cluster = Cluster::start();
-    let mut all = Rounds::new(&mut cluster, seed);
+    let mut runner = Rounds::new(&mut cluster, seed);
     for number in 0..rounds {
-        all.run(number);
+        runner.run(number);
     }
-    let seen = all.end();
-    println!("{seen:?}");
+    let stats = runner.finish();
+    println!("{stats:?}");
     assert!(
-        seen.answered >= rounds * rounds::LEAST_ANSWERED,
-        "{seen:?}: too few commands for {rounds} rounds"
+        stats.responses >= rounds * rounds::MIN_RESPONSES_PER_ROUND,
+        "{stats:?}: too few commands for {rounds} rounds"
     );
     assert!(
-        seen.lost > 0 && seen.reads > 0 && seen.submissions > 0,
-        "{seen:?}: something was not tried"
+        stats.unknown_outcomes > 0 && stats.reads > 0 && stats.submissions > 0,
+        "{stats:?}: something was not tried"
     );
 }
 
-/// Shows that the test above can fail: here all coordinators forget what they acknowledged.
+/// Proves that the checker can fail, by rolling all coordinators back past acknowledged writes.
 #[test]
-fn writes_that_all_coordinators_forget_are_found_out() {
+fn checker_detects_lost_writes() {
     let mut cluster = Cluster::start();
-    let shared = Shared::new(cluster.submit("notes"));
+    let shared = SharedState::new(cluster.submit("notes"));
     let mut client = Client::new(1, cluster.client(), Random::new(1), &shared);
-    cluster.wait_on(async { client.write_times(FEW).await });
+    cluster.block_on(async { client.write_times(ROLLBACK_WRITES).await });
     cluster.kill_all();
     for id in cluster.coordinators.ids() {
-        copy(&cluster.coordinators.data(id), &older(&cluster, id));
+        copy_folder(
+            &cluster.coordinators.data_folder(id),
+            &backup_folder(&cluster, id),
+        );
     }
     cluster.restart_all();
-    cluster.wait_on(async { client.write_times(FEW).await });
+    cluster.block_on(async { client.write_times(ROLLBACK_WRITES).await });
     cluster.kill_all();
     for id in cluster.coordinators.ids() {
-        let data = cluster.coordinators.data(id);
+        let data = cluster.coordinators.data_folder(id);
         fs::remove_dir_all(&data).unwrap();
-        fs::rename(older(&cluster, id), data).unwrap();
+        fs::rename(backup_folder(&cluster, id), data).unwrap();
     }
     cluster.restart_all();
-    cluster.wait_on(async { client.read().await });
-    let found = client.take_history().check(&Default::default());
-    let violation = found.unwrap_err();
+    cluster.block_on(async { client.read().await });
+    let result = client.take_history().check(&Default::default());
+    let violation = result.unwrap_err();
     assert!(violation.contains("no order explains"), "{violation}");
 }
 
-fn older(cluster: &Cluster, id: u64) -> std::path::PathBuf {
-    cluster.coordinators.data(id).with_extension("older")
+fn backup_folder(cluster: &Cluster, id: u64) -> std::path::PathBuf {
+    cluster.coordinators.data_folder(id).with_extension("older")
 }
 
-fn copy(from: &std::path::Path, to: &std::path::Path) {
+fn copy_folder(from: &std::path::Path, to: &std::path::Path) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();

@@ -1,4 +1,4 @@
-//! Three coordinators, and short ways to ask them.
+//! A test cluster of three coordinator processes, with blocking helpers to query and control them.
 
 use std::time::{Duration, Instant};
 
@@ -7,17 +7,16 @@ use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_client::CoordinatorsClient as CoordinatorsStub;
 use convoy_proto::v1::jobs_client::JobsClient as JobsStub;
-use harness::PATIENCE;
+use harness::WAIT_TIMEOUT;
 use harness::coordinators::Coordinators;
 use tokio::runtime::Runtime;
 
-/// One question to one coordinator; it is asked again.
-const ASK_LIMIT: Duration = Duration::from_secs(2);
+/// The timeout of one status request. Callers retry.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Between two looks at something that is waited for.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A job that waits for ever, as there are no nodes.
+/// A JSON job spec. The job stays queued, since the cluster has no nodes.
 pub(crate) fn spec(name: &str) -> String {
     format!(
         r#"{{"name": "{name}", "model": {{"name": "small_cnn", "classes": 4}},
@@ -36,10 +35,10 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn start() -> Self {
-        Self::of(Coordinators::start())
+        Self::new(Coordinators::start())
     }
 
-    pub(crate) fn of(coordinators: Coordinators) -> Self {
+    pub(crate) fn new(coordinators: Coordinators) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -50,15 +49,15 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn wait_on<T>(&self, what: impl Future<Output = T>) -> T {
-        self.runtime.block_on(what)
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
     }
 
     pub(crate) fn spawn<T: Send + 'static>(
         &self,
-        what: impl Future<Output = T> + Send + 'static,
+        future: impl Future<Output = T> + Send + 'static,
     ) -> tokio::task::JoinHandle<T> {
-        self.runtime.spawn(what)
+        self.runtime.spawn(future)
     }
 
     fn endpoints(&self) -> Endpoints {
@@ -66,7 +65,7 @@ impl Cluster {
         endpoints.expect("addresses of the harness are addresses")
     }
 
-    /// A client of its own, with connections of its own.
+    /// A new client that shares no connections with others.
     pub(crate) fn client(&self) -> JobsClient {
         JobsClient::new(self.caller())
     }
@@ -75,14 +74,14 @@ impl Cluster {
         Caller::new(self.endpoints())
     }
 
-    /// Submits a job as soon as someone leads.
+    /// Submits a job, waiting for a leader if necessary.
     pub(crate) fn submit(&self, name: &str) -> JobId {
         let jobs = self.client();
-        let submitted = self.wait_on(jobs.submit(spec(name), 1));
-        submitted.unwrap_or_else(|error| panic!("{error}"))
+        let result = self.block_on(jobs.submit(spec(name), 1));
+        result.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Names and ids of all jobs after the one with this number.
+    /// Lists all jobs with a number above `after_number`.
     pub(crate) fn jobs_after(&self, mut after_number: u64) -> Vec<v1::JobSummary> {
         let caller = self.caller();
         let mut jobs: Vec<v1::JobSummary> = Vec::new();
@@ -94,7 +93,7 @@ impl Cluster {
                 };
                 JobsStub::new(connection).list_jobs(request).await
             };
-            let page = self.wait_on(caller.query("list the jobs", PATIENCE, list));
+            let page = self.block_on(caller.query("list the jobs", WAIT_TIMEOUT, list));
             let page = page.unwrap_or_else(|error| panic!("{error}"));
             jobs.extend(page.jobs);
             if !page.more {
@@ -104,52 +103,53 @@ impl Cluster {
         }
     }
 
-    /// What one coordinator says of itself, if it answers.
+    /// A coordinator's own status, or `None` if it does not respond.
     pub(crate) fn status(&self, id: u64) -> Option<v1::StatusReply> {
         let address: Option<CoordinatorAddress> = self.coordinators.endpoint(id).parse().ok();
         let caller = Caller::new(Endpoints::from(address?));
-        let ask = |connection| async move {
+        let call = |connection| async move {
             let request = v1::StatusRequest { any: true };
             CoordinatorsStub::new(connection).status(request).await
         };
-        let asked = caller.query("tell how it is doing", ASK_LIMIT, ask);
-        self.wait_on(asked).ok()
+        let reply = caller.query("tell how it is doing", STATUS_TIMEOUT, call);
+        self.block_on(reply).ok()
     }
 
-    /// Who leads, as soon as someone does.
+    /// Waits for a leader and returns its id.
     pub(crate) fn leader(&self) -> u64 {
         self.eventually("a leader", || {
             let running = self.coordinators.running().into_iter();
             let statuses = running.filter_map(|id| self.status(id));
-            let leads = |status: &v1::StatusReply| status.role() == v1::CoordinatorRole::Leader;
-            let newest = statuses.filter(leads).max_by_key(|status| status.term);
+            let is_leader = |status: &v1::StatusReply| status.role() == v1::CoordinatorRole::Leader;
+            let newest = statuses.filter(is_leader).max_by_key(|status| status.term);
             newest.map(|status| status.id)
         })
     }
 
-    /// Makes this one lead.
-    pub(crate) fn lead(&self, id: u64) {
+    /// Retries until `id` is the leader.
+    pub(crate) fn transfer_leadership(&self, id: u64) {
         let client = CoordinatorsClient::new(self.caller());
         self.eventually(&format!("coordinator {id} to lead"), || {
-            // A transfer may come to nothing, as any election.
-            let _ = self.wait_on(client.transfer_leader(Some(id)));
+            // Like any election, a transfer can fail.
+            let _ = self.block_on(client.transfer_leader(Some(id)));
             (self.leader() == id).then_some(())
         });
     }
 
-    /// Waits until all have applied everything that any has; how many entries that are.
-    pub(crate) fn all_caught_up(&self) -> u64 {
+    /// Waits until every coordinator has applied the leader's whole log. Returns its last index.
+    pub(crate) fn wait_until_caught_up(&self) -> u64 {
         self.eventually("all coordinators to have caught up", || {
             let ids = self.coordinators.ids().into_iter();
             let statuses: Vec<_> = ids.filter_map(|id| self.status(id)).collect();
-            let leads = |status: &&v1::StatusReply| status.role() == v1::CoordinatorRole::Leader;
-            let all = statuses.len() == self.coordinators.ids().len();
-            let leader = statuses.iter().find(leads).filter(|_| all)?;
-            let (end, term) = (leader.last_index, leader.term);
-            let is_there = |status: &v1::StatusReply| {
-                (status.applied, status.last_index, status.term) == (end, end, term)
+            let is_leader =
+                |status: &&v1::StatusReply| status.role() == v1::CoordinatorRole::Leader;
+            let all_replied = statuses.len() == self.coordinators.ids().len();
+            let leader = statuses.iter().find(is_leader).filter(|_| all_replied)?;
+            let (last_index, term) = (leader.last_index, leader.term);
+            let is_caught_up = |status: &v1::StatusReply| {
+                (status.applied, status.last_index, status.term) == (last_index, last_index, term)
             };
-            statuses.iter().all(is_there).then_some(end)
+            statuses.iter().all(is_caught_up).then_some(last_index)
         })
     }
 
@@ -164,18 +164,25 @@ impl Cluster {
         }
     }
 
-    /// Looks again and again until there is something.
+    /// Calls `poll` until it returns a value.
     ///
     /// # Panics
-    /// If there is nothing for too long.
-    pub(crate) fn eventually<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-        let began = Instant::now();
+    /// On timeout.
+    pub(crate) fn eventually<T>(
+        &self,
+        description: &str,
+        mut poll: impl FnMut() -> Option<T>,
+    ) -> T {
+        let start = Instant::now();
         loop {
-            if let Some(found) = look() {
-                return found;
+            if let Some(value) = poll() {
+                return value;
             }
-            assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
-            std::thread::sleep(LOOK);
+            assert!(
+                start.elapsed() < WAIT_TIMEOUT,
+                "waited in vain for {description}"
+            );
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

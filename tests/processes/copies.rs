@@ -1,14 +1,15 @@
-//! Jobs whose state lies on one node: its checkpoints are copied to another one, so that the job outlives the node, and its drain costs no
-//! step. The weights in the end are the bytes of a run to which nothing happened.
+//! Tests of checkpoint replication. A single-node job's checkpoints are copied to a second node, so
+//! the job survives losing its node, and a drain loses no steps. The final weights must match a
+//! fault-free run.
 
 use convoy_status::{Checkpoint, JobState};
 use harness::signal;
 
-use crate::disturbed_job::{Shape, Training, is_gone};
-use crate::leaders::step;
+use crate::job_fixture::{JobShape, TrainingJob, assert_clean_exit};
+use crate::leaders::completed_steps;
 
-fn held_by_two_nodes(training: &Training) -> Checkpoint {
-    training.until("the checkpoint on the other node", |view| {
+fn wait_for_two_holders(training: &TrainingJob) -> Checkpoint {
+    training.wait_until("the checkpoint on the other node", |view| {
         let newest = view.checkpoints.last()?;
         (newest.holders.len() == 2).then(|| newest.clone().into())
     })
@@ -16,66 +17,69 @@ fn held_by_two_nodes(training: &Training) -> Checkpoint {
 
 #[test]
 fn folder_that_two_nodes_share_is_listed_as_one_copy() {
-    let mut training = Training::start_sharing(Shape::new(1, 5));
+    let mut training = TrainingJob::start_with_shared_folder(JobShape::new(1, 5));
     let _first = training.add_node();
-    assert_eq!(held_by_two_nodes(&training).copies.len(), 1);
+    assert_eq!(wait_for_two_holders(&training).copies.len(), 1);
 }
 
 #[test]
-fn job_on_one_node_outlives_that_node_and_leaves_the_next_one_without_a_lost_step() {
-    let mut training = Training::start_alone(Shape::new(1, 5));
-    let first = training.add_node();
+fn single_node_job_survives_node_loss_and_loses_no_step_in_a_drain() {
+    let mut training = TrainingJob::start_with_private_folders(JobShape::new(1, 5));
+    let first_agent = training.add_node();
     let Checkpoint {
-        step: saved,
+        step: checkpoint_step,
         copies,
         ..
-    } = held_by_two_nodes(&training);
+    } = wait_for_two_holders(&training);
     assert_eq!(copies.len(), 2);
-    let worker = training.lives()[0];
-    signal(first.pid(), "KILL");
-    assert_eq!(first.wait().code, None);
-    let next = training.next_life(worker);
-    let went_on = training.until("the way back to the copy", |_| {
-        let told = training.coordinators_say("continues from the checkpoint of step");
-        (!told.is_empty()).then_some(told)
+    let worker = training.worker_processes()[0];
+    signal(first_agent.pid(), "KILL");
+    assert_eq!(first_agent.wait().code, None);
+    let replacement = training.wait_for_replacement(worker);
+    let first_restore_log = training.wait_until("the way back to the copy", |_| {
+        let lines = training.grep_coordinator_logs("continues from the checkpoint of step");
+        (!lines.is_empty()).then_some(lines)
     });
-    training.until("the next generation", |view| {
-        (view.generation > 2 && step(view) > saved).then_some(())
+    training.wait_until("the next generation", |view| {
+        (view.generation > 2 && completed_steps(view) > checkpoint_step).then_some(())
     });
 
-    let second = training.add_node();
-    training.order(&["drain", "n2"]);
-    let left = step(&training.view());
-    signal(second.pid(), "TERM");
-    training.next_life(next);
-    training.wait_for_step(left);
-    is_gone(second);
-    let again = training.coordinators_say("continues from the checkpoint of step");
-    assert_eq!(again, went_on, "it went back a second time");
+    let second_agent = training.add_node();
+    training.run_cli(&["drain", "n2"]);
+    let last_step = completed_steps(&training.view());
+    signal(second_agent.pid(), "TERM");
+    training.wait_for_replacement(replacement);
+    training.wait_for_step(last_step);
+    assert_clean_exit(second_agent);
+    let final_restore_log = training.grep_coordinator_logs("continues from the checkpoint of step");
+    assert_eq!(
+        final_restore_log, first_restore_log,
+        "it went back a second time"
+    );
     training.finish(&[]);
 }
 
 #[test]
-fn job_is_paused_and_resumed_without_a_lost_step_and_goes_on_after_it_was_cancelled() {
-    let training = Training::start_alone(Shape::new(2, 5));
-    training.order(&["pause", "tiny-1", "--reason", "others are in a hurry"]);
-    let rests = |state| {
-        training.until("the job to rest", |view| {
+fn pause_loses_no_step_and_cancelled_job_can_be_resumed() {
+    let training = TrainingJob::start_with_private_folders(JobShape::new(2, 5));
+    training.run_cli(&["pause", "tiny-1", "--reason", "others are in a hurry"]);
+    let wait_for_state = |state| {
+        training.wait_until("the job to rest", |view| {
             (JobState::from(view.state()) == state).then(|| view.reason.clone())
         })
     };
-    let reason = rests(JobState::Paused);
+    let reason = wait_for_state(JobState::Paused);
     assert!(reason.contains("others are in a hurry"), "{reason}");
-    let left = step(&training.view());
-    training.order(&["resume", "tiny-1"]);
-    training.wait_for_step(left);
+    let last_step = completed_steps(&training.view());
+    training.run_cli(&["resume", "tiny-1"]);
+    training.wait_for_step(last_step);
     assert_eq!(
-        training.coordinators_say("goes back"),
+        training.grep_coordinator_logs("goes back"),
         "",
         "a pause costs no step"
     );
-    training.order(&["cancel", "tiny-1"]);
-    training.order(&["resume", "tiny-1"]);
-    training.wait_for_step(left);
+    training.run_cli(&["cancel", "tiny-1"]);
+    training.run_cli(&["resume", "tiny-1"]);
+    training.wait_for_step(last_step);
     training.finish(&[]);
 }

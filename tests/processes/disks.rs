@@ -1,4 +1,5 @@
-//! Coordinators whose folders were damaged, emptied, or are full: what the program says, and how it ends.
+//! Tests the errors and exit codes of coordinators whose data folder is corrupt, empty or on a full
+//! disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -19,62 +20,65 @@ const SEGMENT: &str = "log-00000000000000000001.wal";
 /// Length of a segment, as it is preallocated.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// What is done to a folder, and undone.
-struct Damage {
+/// A reversible corruption of a data folder.
+struct Corruption {
     name: &'static str,
-    act: fn(&Path),
+    apply: fn(&Path),
     undo: fn(&Path),
-    /// Of what is said after the folder's name: the beginning and the end.
+    /// The prefix and suffix of the error message that follows the folder's name.
     expected: (&'static str, &'static str),
 }
 
-const REPLACE: &str =
+const REPLACE_HINT: &str =
     "or replace this replica by a new one (its data folder emptied, under a new id)";
 
-const DAMAGES: &[Damage] = &[
-    Damage {
+const CORRUPTIONS: &[Corruption] = &[
+    Corruption {
         name: "the only segment is missing",
-        act: |folder| hide(folder, SEGMENT),
+        apply: |folder| hide(folder, SEGMENT),
         undo: |folder| unhide(folder, SEGMENT),
-        expected: ("the log (log-*.wal) is missing; put it back, ", REPLACE),
+        expected: (
+            "the log (log-*.wal) is missing; put it back, ",
+            REPLACE_HINT,
+        ),
     },
-    Damage {
+    Corruption {
         name: "a byte in the middle of a segment is flipped",
-        act: |folder| flip(folder, 160),
-        undo: |folder| flip(folder, 160),
+        apply: |folder| flip_bit(folder, 160),
+        undo: |folder| flip_bit(folder, 160),
         expected: (
             "log-00000000000000000001.wal is damaged at byte 128: the checksum of a record's payload is wrong, and what comes \
              after it shows that it was durable, entries 1 to ",
-            REPLACE,
+            REPLACE_HINT,
         ),
     },
-    Damage {
+    Corruption {
         name: "a segment is cut",
-        act: |folder| set_len(folder, SEGMENT_BYTES - 1),
+        apply: |folder| set_len(folder, SEGMENT_BYTES - 1),
         undo: |folder| set_len(folder, SEGMENT_BYTES),
         expected: (
             "log-00000000000000000001.wal is 67108863 bytes long and should be 67108864: it was cut or extended from outside; ",
-            REPLACE,
+            REPLACE_HINT,
         ),
     },
-    Damage {
+    Corruption {
         name: "the file with the folder's birth is missing",
-        act: |folder| hide(folder, "births.bin"),
+        apply: |folder| hide(folder, "births.bin"),
         undo: |folder| unhide(folder, "births.bin"),
         expected: (
             "this folder holds a log up to entry ",
             ", but births.bin is missing: put it back, or replace this replica by a new one",
         ),
     },
-    Damage {
+    Corruption {
         name: "a segment is none of ours",
-        act: |folder| flip(folder, 0),
-        undo: |folder| flip(folder, 0),
-        expected: ("log-00000000000000000001.wal begins with [", REPLACE),
+        apply: |folder| flip_bit(folder, 0),
+        undo: |folder| flip_bit(folder, 0),
+        expected: ("log-00000000000000000001.wal begins with [", REPLACE_HINT),
     },
-    Damage {
+    Corruption {
         name: "everything is gone",
-        act: |folder| fs::rename(folder, folder.with_extension("hidden")).unwrap(),
+        apply: |folder| fs::rename(folder, folder.with_extension("hidden")).unwrap(),
         undo: |folder| {
             fs::remove_dir_all(folder).unwrap();
             fs::rename(folder.with_extension("hidden"), folder).unwrap();
@@ -102,7 +106,7 @@ fn segment(folder: &Path) -> File {
     file.unwrap()
 }
 
-fn flip(folder: &Path, offset: u64) {
+fn flip_bit(folder: &Path, offset: u64) {
     let file = segment(folder);
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
@@ -113,98 +117,101 @@ fn set_len(folder: &Path, bytes: u64) {
     segment(folder).set_len(bytes).unwrap();
 }
 
-/// One that follows, after it has everything.
-fn follower(cluster: &Cluster) -> u64 {
-    cluster.all_caught_up();
+fn caught_up_follower(cluster: &Cluster) -> u64 {
+    cluster.wait_until_caught_up();
     let leader = cluster.leader();
     let ids = cluster.coordinators.ids();
     ids.into_iter().find(|id| *id != leader).unwrap()
 }
 
 #[test]
-fn damaged_folder_is_refused_with_file_place_and_advice_and_stays_as_it_is() {
+fn corrupt_folder_is_rejected_with_location_and_hint_and_left_unchanged() {
     let mut cluster = Cluster::start();
     cluster.submit("first");
-    let id = follower(&cluster);
+    let id = caught_up_follower(&cluster);
     cluster.coordinators.kill(&[id]);
-    let folder = cluster.coordinators.data(id);
-    for Damage {
+    let folder = cluster.coordinators.data_folder(id);
+    for Corruption {
         name,
-        act,
+        apply,
         undo,
-        expected: (beginning, end),
-    } in DAMAGES
+        expected: (prefix, suffix),
+    } in CORRUPTIONS
     {
-        act(&folder);
-        let (status, said) = cluster.coordinators.ends(id, &[]);
+        apply(&folder);
+        let (status, output) = cluster.coordinators.run_to_exit(id, &[]);
         undo(&folder);
-        assert_eq!(status.code(), Some(1), "{name}: {said}");
-        let place = folder.display().to_string();
-        let last = said.lines().last().unwrap_or_default();
-        let words = last.strip_prefix("error: ").unwrap_or(last);
-        let words = words.strip_prefix(place.as_str()).unwrap_or(words);
-        let words = words.trim_start_matches([':', ' ']);
-        assert!(words.starts_with(beginning), "{name}: {last}");
-        assert!(words.ends_with(end), "{name}: {last}");
-        assert!(!said.contains("panicked"), "{name}: {said}");
+        assert_eq!(status.code(), Some(1), "{name}: {output}");
+        let folder_name = folder.display().to_string();
+        let last_line = output.lines().last().unwrap_or_default();
+        let message = last_line.strip_prefix("error: ").unwrap_or(last_line);
+        let message = message
+            .strip_prefix(folder_name.as_str())
+            .unwrap_or(message);
+        let message = message.trim_start_matches([':', ' ']);
+        assert!(message.starts_with(prefix), "{name}: {last_line}");
+        assert!(message.ends_with(suffix), "{name}: {last_line}");
+        assert!(!output.contains("panicked"), "{name}: {output}");
     }
-    // Whole again, it goes on.
+    // With all corruptions undone, the coordinator starts again.
     cluster.coordinators.restart(id);
-    cluster.all_caught_up();
+    cluster.wait_until_caught_up();
 }
 
 #[test]
-fn garbage_behind_the_log_is_cut_and_the_coordinator_goes_on() {
+fn garbage_after_the_log_is_truncated_on_restart() {
     let mut cluster = Cluster::start();
     cluster.submit("first");
-    let id = follower(&cluster);
+    let id = caught_up_follower(&cluster);
     cluster.coordinators.kill(&[id]);
-    let file = segment(&cluster.coordinators.data(id));
+    let file = segment(&cluster.coordinators.data_folder(id));
     file.write_all_at(&[7; 300], SEGMENT_BYTES / 2).unwrap();
     cluster.coordinators.restart(id);
     cluster.submit("second");
-    cluster.all_caught_up();
+    cluster.wait_until_caught_up();
     let log = cluster.coordinators.log(id);
     assert!(log.contains("the log's torn end was cut"), "{log}");
 }
 
 #[test]
-fn coordinator_that_lost_its_folder_is_sent_away_and_comes_back_under_a_new_id() {
+fn coordinator_that_lost_its_folder_is_rejected_and_rejoins_under_a_new_id() {
     let mut cluster = Cluster::start();
     cluster.submit("first");
-    let old = follower(&cluster);
-    cluster.coordinators.kill(&[old]);
-    fs::remove_dir_all(cluster.coordinators.data(old)).unwrap();
-    // Whoever takes the advice for new clusters is stopped by the others.
-    let (status, said) = cluster.coordinators.ends(old, &["--create-cluster"]);
-    let known = said.lines().last().unwrap_or_default();
-    assert!(known.starts_with("error: replica "), "{said}");
-    // What another noticed first: that its entries are gone, or that its folder is another one.
+    let old_id = caught_up_follower(&cluster);
+    cluster.coordinators.kill(&[old_id]);
+    fs::remove_dir_all(cluster.coordinators.data_folder(old_id)).unwrap();
+    // If the operator wrongly uses `--create-cluster`, the peers reject this coordinator.
+    let (status, output) = cluster
+        .coordinators
+        .run_to_exit(old_id, &["--create-cluster"]);
+    let last_line = output.lines().last().unwrap_or_default();
+    assert!(last_line.starts_with("error: replica "), "{output}");
+    // The error depends on what a peer notices first: the missing entries or the new storage id.
     let reasons = [
         "the disk lost synced writes; it must come back empty, under a new id",
         "a replica whose disk was lost must come back under a new id, added as a learner",
     ];
     assert!(
-        reasons.iter().any(|reason| known.ends_with(reason)),
-        "{said}"
+        reasons.iter().any(|reason| last_line.ends_with(reason)),
+        "{output}"
     );
-    assert_eq!(status.signal(), Some(6), "it aborts: {said}");
-    let new = 4;
-    cluster.coordinators.join(new);
-    let address = cluster.coordinators.endpoint(new).parse().unwrap();
+    assert_eq!(status.signal(), Some(6), "it aborts: {output}");
+    let new_id = 4;
+    cluster.coordinators.join(new_id);
+    let address = cluster.coordinators.endpoint(new_id).parse().unwrap();
     let client = CoordinatorsClient::new(cluster.caller());
     cluster.eventually("the replacement", || {
-        let step = cluster.wait_on(client.replace(old, new, &address));
+        let step = cluster.block_on(client.replace(old_id, new_id, &address));
         step.is_ok_and(|waits_for| waits_for.is_none())
             .then_some(())
     });
-    let members = cluster.wait_on(client.status()).unwrap().members;
+    let members = cluster.block_on(client.status()).unwrap().members;
     let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
     let mut expected = cluster.coordinators.ids();
-    expected.retain(|id| *id != old);
-    expected.push(new);
+    expected.retain(|id| *id != old_id);
+    expected.push(new_id);
     assert_eq!(ids, expected);
-    cluster.lead(new);
+    cluster.transfer_leadership(new_id);
     cluster.submit("second");
     let names: Vec<String> = cluster
         .jobs_after(0)
@@ -214,62 +221,61 @@ fn coordinator_that_lost_its_folder_is_sent_away_and_comes_back_under_a_new_id()
     assert_eq!(names, ["first", "second"]);
 }
 
-/// Room for the log, its reserve and the next segment, and enough beside.
-const DISK: &str = "size=600m";
+/// Enough for the log, its reserve and the next segment, with space to spare.
+const DISK_OPTIONS: &str = "size=600m";
 
-/// Leaves less than a coordinator wants to have free.
+/// Brings free space below the coordinator's threshold for writes.
 const FILLER_BYTES: u64 = 300 << 20;
 
-/// Runs what follows it with an own disk on a folder.
-pub(crate) const ON_DISK: &str = r#"folder=$1 options=$2; shift 2
+/// Takes `FOLDER OPTIONS COMMAND...`: mounts a tmpfs on the folder, then runs the command.
+pub(crate) const ON_TMPFS_SCRIPT: &str = r#"folder=$1 options=$2; shift 2
 mkdir "$folder" && mount -t tmpfs -o "$options" test "$folder" || exit 99
 exec "$@""#;
 
-/// A coordinator on a disk of its own; dropped, it is killed.
-struct Alone(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Alone {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
 #[test]
-fn coordinator_on_a_full_disk_refuses_writes_with_the_numbers_and_serves_reads() {
+fn coordinator_on_a_full_disk_rejects_writes_and_serves_reads() {
     let Some(namespace) = mount_namespace() else {
         return;
     };
-    let coordinators = Coordinators::alone();
-    let data = coordinators.data(1);
+    let coordinators = Coordinators::prepare_single();
+    let data = coordinators.data_folder(1);
     let log = File::create(coordinators.folder().join("log")).unwrap();
     let child = Command::new("unshare")
-        .args([namespace, "sh", "-c", ON_DISK, "sh"])
+        .args([namespace, "sh", "-c", ON_TMPFS_SCRIPT, "sh"])
         .arg(&data)
-        .arg(DISK)
+        .arg(DISK_OPTIONS)
         .arg(binary("convoy-coordinator"))
         .arg("--config")
-        .arg(coordinators.config(1))
+        .arg(coordinators.config_path(1))
         .arg("--create-cluster")
         .stdin(Stdio::null())
         .stderr(log)
         .spawn();
-    let mut alone = Alone(child.unwrap());
-    let cluster = Cluster::of(coordinators);
+    let mut process = KillOnDrop(child.unwrap());
+    let cluster = Cluster::new(coordinators);
     let job = cluster.submit("first");
-    // What is mounted there is seen through the process only.
-    let seen = format!("/proc/{}/root{}", alone.0.id(), data.display());
-    let filler = Path::new(&seen).join("filler");
+    // The tmpfs is visible only through the process's mount namespace.
+    let mounted_folder = format!("/proc/{}/root{}", process.0.id(), data.display());
+    let filler = Path::new(&mounted_folder).join("filler");
     let mut file = File::create(&filler).unwrap();
     let zeroes = vec![0; 1 << 20];
     for _ in 0..FILLER_BYTES >> 20 {
         file.write_all(&zeroes).unwrap();
     }
-    // Held open, it would keep its room after it was removed.
+    // Close the file, or deleting it would not free its space.
     drop(file);
     let jobs = cluster.client();
-    let submit = || cluster.wait_on(jobs.submit(spec("more"), 1));
+    let submit = || cluster.block_on(jobs.submit(spec("more"), 1));
     let message = cluster.eventually("a refusal", || match submit() {
         Ok(_) => None,
         Err(ClientError::Rejected { message, .. }) => Some(message),
@@ -280,16 +286,17 @@ fn coordinator_on_a_full_disk_refuses_writes_with_the_numbers_and_serves_reads()
             | ClientError::Malformed { .. }),
         ) => panic!("{error}"),
     });
-    let beginning = "nothing is written down at the moment: ";
-    let end = " bytes are free on the disk of the data folder, writes are refused below 268435456";
+    let prefix = "nothing is written down at the moment: ";
+    let suffix =
+        " bytes are free on the disk of the data folder, writes are refused below 268435456";
     assert!(
-        message.starts_with(beginning) && message.ends_with(end),
+        message.starts_with(prefix) && message.ends_with(suffix),
         "{message}"
     );
-    let view = cluster.wait_on(jobs.describe(&job)).unwrap();
+    let view = cluster.block_on(jobs.describe(&job)).unwrap();
     assert_eq!(view.name, "first");
     fs::remove_file(&filler).unwrap();
     cluster.eventually("writes to be taken again", || submit().ok());
-    signal(alone.0.id(), "TERM");
-    assert_eq!(alone.0.wait().unwrap().code(), Some(0));
+    signal(process.0.id(), "TERM");
+    assert_eq!(process.0.wait().unwrap().code(), Some(0));
 }

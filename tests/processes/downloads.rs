@@ -1,4 +1,5 @@
-//! Data on a web server and in a bucket.
+//! Tests downloading and caching datasets from a web server and an S3 bucket, using local mock
+//! servers.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -6,21 +7,21 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::mpsc::{self, Receiver};
 
-use harness::{Bench, files_below};
+use harness::{TestBench, files_below};
 
-use crate::inputs::assert_says;
+use crate::inputs::assert_contains_all;
 
 /// A Parquet file with three images.
-const TABLE: &str = include_str!("../../worker/data/testdata/images.hex");
+const PARQUET_HEX: &str = include_str!("../../worker/data/testdata/images.hex");
 
-fn table() -> Vec<u8> {
-    let digits = Vec::from_iter(TABLE.chars().filter_map(|digit| digit.to_digit(16)));
+fn parquet_bytes() -> Vec<u8> {
+    let digits = Vec::from_iter(PARQUET_HEX.chars().filter_map(|digit| digit.to_digit(16)));
     Vec::from_iter(digits.chunks(2).map(|pair| (16 * pair[0] + pair[1]) as u8))
 }
 
-/// Serves it, and reports each request for all of it.
-fn serve() -> (SocketAddr, Receiver<()>) {
-    let table = table();
+/// Serves the Parquet file over HTTP. The channel gets a message for each full download.
+fn serve_parquet() -> (SocketAddr, Receiver<()>) {
+    let table = parquet_bytes();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, (sender, downloads)) = (listener.local_addr().unwrap(), mpsc::channel());
     std::thread::spawn(move || {
@@ -48,7 +49,7 @@ fn serve() -> (SocketAddr, Receiver<()>) {
 
 #[test]
 fn unchanged_parquet_file_is_downloaded_once_and_unpacked_once() {
-    let (bench, (address, downloads)) = (Bench::new(), serve());
+    let (bench, (address, downloads)) = (TestBench::new(), serve_parquet());
     let spec = format!(
         r#"name = "table"
 model = {{ name = "small_cnn" }}
@@ -80,14 +81,15 @@ checkpoints = {{ folder = "checkpoints" }}"#
     );
 }
 
-/// A bucket with that file as `all/train/rows.parquet`; reports each request for it.
+/// Serves a bucket with the Parquet file at `all/train/rows.parquet`. The channel gets a message
+/// for each request for the file.
 fn serve_bucket() -> (SocketAddr, Receiver<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, (sender, downloads)) = (listener.local_addr().unwrap(), mpsc::channel());
     let listing = format!(
         "<ListBucketResult><IsTruncated>false</IsTruncated><Contents><Key>all/train/rows.parquet</Key>\
          <ETag>\"1\"</ETag><Size>{}</Size></Contents></ListBucketResult>",
-        table().len()
+        parquet_bytes().len()
     );
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
@@ -97,7 +99,7 @@ fn serve_bucket() -> (SocketAddr, Receiver<()>) {
                 (200, listing.clone().into_bytes())
             } else if lines[0].contains(".parquet") {
                 let _ = sender.send(());
-                (200, table())
+                (200, parquet_bytes())
             } else {
                 (404, Vec::new())
             };
@@ -111,7 +113,7 @@ fn serve_bucket() -> (SocketAddr, Receiver<()>) {
     (address, downloads)
 }
 
-fn check_bucket(bench: &Bench, address: SocketAddr, folder: &str) -> Command {
+fn check_bucket(bench: &TestBench, address: SocketAddr, folder: &str) -> Command {
     let mut command = bench.command(&format!("data check s3://photos/{folder}"));
     command
         .env("CONVOY_CACHE", bench.folder.path().join("store"))
@@ -122,8 +124,8 @@ fn check_bucket(bench: &Bench, address: SocketAddr, folder: &str) -> Command {
 }
 
 #[test]
-fn folder_of_a_bucket_is_not_downloaded_again_after_the_one_above_it() {
-    let (bench, (address, downloads)) = (Bench::new(), serve_bucket());
+fn bucket_subfolder_is_not_downloaded_again_after_its_parent() {
+    let (bench, (address, downloads)) = (TestBench::new(), serve_bucket());
     for (folder, requests) in [("all", 1), ("all/train", 0)] {
         let output = check_bucket(&bench, address, folder).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -131,7 +133,8 @@ fn folder_of_a_bucket_is_not_downloaded_again_after_the_one_above_it() {
     }
 }
 
-/// Answers each request with what `reply` makes of its first line, and returns the server's URL.
+/// Starts an HTTP server that calls `reply` with each request line and its connection. Returns the
+/// URL.
 pub(crate) fn serve_with(reply: impl Fn(&str, TcpStream) + Clone + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -147,11 +150,11 @@ pub(crate) fn serve_with(reply: impl Fn(&str, TcpStream) + Clone + Send + 'stati
 }
 
 #[test]
-fn proxy_of_the_scheme_is_used_and_its_refusal_names_no_proxy() {
+fn https_proxy_takes_precedence_and_its_error_suggests_no_proxy() {
     let proxy = |status: u16| {
         serve_with(move |_, mut stream| write!(stream, "HTTP/1.1 {status} -\r\n\r\n").unwrap())
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let output = bench
         .command("data check https://store.invalid/train.tar")
         .env("ALL_PROXY", proxy(407))
@@ -159,15 +162,15 @@ fn proxy_of_the_scheme_is_used_and_its_refusal_names_no_proxy() {
         .env("no_proxy", "other.invalid")
         .output()
         .unwrap();
-    assert_says(
+    assert_contains_all(
         &String::from_utf8_lossy(&output.stderr),
         &["403", "no_proxy"],
     );
 }
 
 #[test]
-fn tasks_download_a_bucket_once_where_flock_does_nothing() {
-    let (bench, (address, downloads)) = (Bench::new(), serve_bucket());
+fn concurrent_tasks_download_a_bucket_once_even_if_flock_is_a_no_op() {
+    let (bench, (address, downloads)) = (TestBench::new(), serve_bucket());
     let folder = bench.folder.path();
     fs::write(
         folder.join("flock.c"),

@@ -1,10 +1,10 @@
-//! `convoy export`, which keeps a file only if it computes what a worker does.
+//! Tests of `convoy export`, which keeps an exported model only if its outputs match a worker's.
 
 use convoy_common::spec::TaskName;
 use convoy_skip::say_skipped;
-use harness::Bench;
+use harness::TestBench;
 
-const COMPARED: &str = "its outputs differ from Convoy's by";
+const COMPARISON_MESSAGE: &str = "its outputs differ from Convoy's by";
 
 fn python() -> Option<String> {
     let python = std::env::var("CONVOY_PYTHON").ok();
@@ -17,9 +17,9 @@ fn python() -> Option<String> {
 }
 
 #[test]
-fn classifier_becomes_an_onnx_file_and_flags_that_do_not_suit_are_refused() {
+fn classifier_exports_to_onnx_and_incompatible_flags_are_rejected() {
     let Some(python) = python() else { return };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let _ = bench.spec(1, |spec| spec);
     bench.expect("run tiny.toml --workers 1", 0, "finished");
     bench.expect("export tiny-1 -o a.pt", 2, ".onnx, .pt2 or .safetensors");
@@ -34,7 +34,7 @@ fn classifier_becomes_an_onnx_file_and_flags_that_do_not_suit_are_refused() {
     bench.expect(
         &format!("export tiny-1 -o a.onnx --python {python}"),
         0,
-        COMPARED,
+        COMPARISON_MESSAGE,
     );
     bench.expect("export tiny-1 -o a.onnx", 1, "exists already");
 }
@@ -48,7 +48,7 @@ fn long_built_in_tasks_are_exported_in_every_format_and_quantised() {
         (TaskName::Segmentation, "", "mask", "miou:"),
         (TaskName::MultiLabel, "", "labels", "f1:"),
     ] {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         let _ = bench.built_in_spec(task, [16, 24], 2);
         bench.expect("run shapes.toml --workers 1", 0, "finished");
         let export = format!("export shapes-1 --python {python}{flags}");

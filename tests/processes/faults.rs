@@ -1,4 +1,5 @@
-//! Faults that agents and coordinators cause when they are asked to: each really happens, and a job makes the same of its data.
+//! Tests the fault injection built into agents and coordinators: each requested fault must really
+//! occur, without changing the job's result.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -14,14 +15,14 @@ use convoy_proto::v1::node_fault::Fault;
 use harness::coordinators::Coordinators;
 
 use crate::cluster::Cluster;
-use crate::disturbed_job::{Shape, Training};
+use crate::job_fixture::{JobShape, TrainingJob};
 
-const SHAPE: Shape = Shape::new(2, 5);
+const SHAPE: JobShape = JobShape::new(2, 5);
 
-/// Epochs of jobs that go on for as long as a node is away.
-const LONGER: u32 = 30;
+/// Enough epochs for a job to outlast a node's outage.
+const OUTAGE_EPOCHS: u32 = 30;
 
-/// Longer than a node may be silent, which is 3 s, and than a new leader waits for it.
+/// Longer than both the node timeout (3 s) and a new leader's grace period.
 const OUTAGE_MS: u64 = 7_000;
 
 impl Cluster {
@@ -29,36 +30,35 @@ impl Cluster {
         ChaosClient::new(self.caller())
     }
 
-    fn disturb(&self, id: u64, fault: CoordinatorFault) -> String {
+    fn inject_on_coordinator(&self, id: u64, fault: CoordinatorFault) -> String {
         let address = self.coordinators.endpoint(id).parse().unwrap();
-        let disturbed = self.wait_on(self.chaos().inject_coordinator_fault(&address, fault));
-        disturbed.unwrap_or_else(|error| panic!("{error}"))
+        let result = self.block_on(self.chaos().inject_coordinator_fault(&address, fault));
+        result.unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Waits until the kernel has stopped a process.
-    fn stands_still(&self, pid: u32) {
+    fn wait_until_stopped(&self, pid: u32) {
         self.eventually("it to stand still", || {
             let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
             stat.contains(") T ").then_some(())
         });
     }
 
-    /// Waits until another coordinator leads.
-    fn other_leader(&self, than: u64) {
+    fn wait_for_new_leader(&self, old_leader: u64) {
         self.eventually("another leader", || {
-            Some(self.leader()).filter(|leader| *leader != than)
+            Some(self.leader()).filter(|leader| *leader != old_leader)
         });
     }
 }
 
-impl Training {
-    fn disturb(&self, node: &str, fault: Fault) -> String {
+impl TrainingJob {
+    fn inject_on_node(&self, node: &str, fault: Fault) -> String {
         let node = NodeId::try_from(node.to_owned()).unwrap();
-        let disturbed = self.cluster.chaos();
-        let disturbed = self
+        let injection = self.cluster.chaos();
+        let injection = self
             .cluster
-            .wait_on(disturbed.inject_node_fault(&node, fault));
-        disturbed.unwrap_or_else(|error| panic!("{error}"))
+            .block_on(injection.inject_node_fault(&node, fault));
+        injection.unwrap_or_else(|error| panic!("{error}"))
     }
 
     fn worker_on(&self, node: &str) -> v1::WorkerRef {
@@ -78,13 +78,13 @@ impl Training {
         workers.find(|worker| worker.node_id == node).unwrap().pid
     }
 
-    fn next_steps(&self) {
-        let done = crate::leaders::step(&self.view());
-        self.wait_for_step(done);
+    fn wait_for_progress(&self) {
+        let current_step = crate::leaders::completed_steps(&self.view());
+        self.wait_for_step(current_step);
     }
 }
 
-fn links(peers: v1::LinkPeers, for_ms: u64, condition: Condition) -> Fault {
+fn link_fault(peers: v1::LinkPeers, for_ms: u64, condition: Condition) -> Fault {
     Fault::Links(v1::Links {
         peers: peers.into(),
         for_ms,
@@ -93,39 +93,39 @@ fn links(peers: v1::LinkPeers, for_ms: u64, condition: Condition) -> Fault {
 }
 
 #[test]
-fn job_bears_what_its_nodes_are_told_to_do_to_it() {
-    let cluster = Cluster::of(Coordinators::that_allow_chaos());
-    let training = Training::start_apart_in(cluster, SHAPE);
-    let lives = training.lives();
+fn job_survives_injected_node_faults() {
+    let cluster = Cluster::new(Coordinators::start_with_chaos());
+    let training = TrainingJob::start_on_separate_nodes_in(cluster, SHAPE);
+    let processes = training.worker_processes();
 
-    // What ends soon enough costs time and nothing else.
+    // Brief faults only delay the job.
     let slow = Condition::Slow(v1::Slow {
         delay_ms: 5,
         bytes_per_s: 10_000_000,
     });
-    training.disturb("n2", links(v1::LinkPeers::All, 500, slow));
+    training.inject_on_node("n2", link_fault(v1::LinkPeers::All, 500, slow));
     let cut = Condition::Cut(v1::Cut {});
-    training.disturb("n2", links(v1::LinkPeers::Workers, 1_000, cut));
-    training.next_steps();
+    training.inject_on_node("n2", link_fault(v1::LinkPeers::Workers, 1_000, cut));
+    training.wait_for_progress();
     let pause = v1::PauseWorker {
         worker: Some(training.worker_on("n2")),
         for_ms: 1_500,
     };
-    training.disturb("n2", Fault::PauseWorker(pause));
-    training.cluster.stands_still(training.pid_on("n2"));
-    training.next_steps();
-    assert_eq!(training.lives(), lives);
+    training.inject_on_node("n2", Fault::PauseWorker(pause));
+    training.cluster.wait_until_stopped(training.pid_on("n2"));
+    training.wait_for_progress();
+    assert_eq!(training.worker_processes(), processes);
     assert_eq!(training.view().generation, 1);
 
-    let (survivor, killed) = (lives[0], lives[1]);
+    let (survivor, killed) = (processes[0], processes[1]);
     let killed_on = &training.view().workers[1].node_id;
-    training.disturb(killed_on, Fault::KillWorker(training.worker_on(killed_on)));
-    training.next_life(killed);
+    training.inject_on_node(killed_on, Fault::KillWorker(training.worker_on(killed_on)));
+    training.wait_for_replacement(killed);
 
     let job_id = training.view().job_id;
-    let newest = Fault::DamageCheckpoint(v1::DamageCheckpoint { job_id, step: 0 });
-    let said = training.disturb("n1", newest);
-    let slice = Path::new(said.strip_prefix("damaged ").unwrap());
+    let corrupt_newest = Fault::DamageCheckpoint(v1::DamageCheckpoint { job_id, step: 0 });
+    let output = training.inject_on_node("n1", corrupt_newest);
+    let slice = Path::new(output.strip_prefix("damaged ").unwrap());
     let folder = slice.parent().unwrap();
     verify(folder, &read_manifest(folder).unwrap()).unwrap_err();
     training.finish(&[survivor]);
@@ -133,87 +133,87 @@ fn job_bears_what_its_nodes_are_told_to_do_to_it() {
 
 #[test]
 #[ignore = "half a minute"]
-fn long_others_go_on_without_a_node_that_is_cut_off_and_with_it_once_it_is_back() {
-    let cluster = Cluster::of(Coordinators::that_allow_chaos());
-    let shape = Shape {
-        epochs: LONGER,
+fn long_job_continues_without_a_partitioned_node_and_uses_it_again_later() {
+    let cluster = Cluster::new(Coordinators::start_with_chaos());
+    let shape = JobShape {
+        epochs: OUTAGE_EPOCHS,
         ..SHAPE
     };
-    let training = Training::start_apart_in(cluster, shape);
-    let lives = training.lives();
-    let (stays, leaves) = match training.view().workers[0].node_id.as_str() {
-        "n1" => (lives[0], lives[1]),
-        _ => (lives[1], lives[0]),
+    let training = TrainingJob::start_on_separate_nodes_in(cluster, shape);
+    let processes = training.worker_processes();
+    let (survivor, isolated) = match training.view().workers[0].node_id.as_str() {
+        "n1" => (processes[0], processes[1]),
+        _ => (processes[1], processes[0]),
     };
     let cut = Condition::Cut(v1::Cut {});
-    training.disturb("n2", links(v1::LinkPeers::All, OUTAGE_MS, cut));
-    training.until("a generation without it", |view| {
+    training.inject_on_node("n2", link_fault(v1::LinkPeers::All, OUTAGE_MS, cut));
+    training.wait_until("a generation without it", |view| {
         let gone = view.workers.iter().any(|worker| {
-            worker.worker_id == leaves.worker && (worker.gone.is_some() || worker.pid == 0)
+            worker.worker_id == isolated.worker && (worker.gone.is_some() || worker.pid == 0)
         });
         (gone && view.generation > 1).then_some(())
     });
-    training.next_steps();
-    training.next_life(leaves);
-    training.finish(&[stays]);
+    training.wait_for_progress();
+    training.wait_for_replacement(isolated);
+    training.finish(&[survivor]);
 }
 
 #[test]
 #[ignore = "minutes: ring after ring has to fail before it is clear who is to blame"]
-fn long_worker_that_others_do_not_reach_is_left_out_although_it_is_heard() {
-    let cluster = Cluster::of(Coordinators::that_allow_chaos());
-    let training = Training::start_apart_in(
+fn long_worker_unreachable_by_peers_is_evicted_despite_its_heartbeats() {
+    let cluster = Cluster::new(Coordinators::start_with_chaos());
+    let training = TrainingJob::start_on_separate_nodes_in(
         cluster,
-        Shape {
+        JobShape {
             workers: 3,
-            epochs: LONGER,
+            epochs: OUTAGE_EPOCHS,
             ..SHAPE
         },
     );
     let cut_off = training.worker_on("n3");
     let cut = Condition::Cut(v1::Cut {});
-    training.disturb("n3", links(v1::LinkPeers::Workers, 3_600_000, cut));
-    training.until("a generation without it", |view| {
+    training.inject_on_node("n3", link_fault(v1::LinkPeers::Workers, 3_600_000, cut));
+    training.wait_until("a generation without it", |view| {
         let mut workers = view.workers.iter();
         let worker = workers.find(|worker| worker.worker_id == cut_off.worker_id);
-        let is_out = worker.is_none_or(|worker| worker.incarnation > cut_off.incarnation);
-        (is_out && view.state() == v1::JobState::Training).then_some(())
+        let is_evicted = worker.is_none_or(|worker| worker.incarnation > cut_off.incarnation);
+        (is_evicted && view.state() == v1::JobState::Training).then_some(())
     });
-    training.next_steps();
-    let survivors = training.lives();
+    training.wait_for_progress();
+    let survivors = training.worker_processes();
     let survivors = survivors.into_iter();
     let survivors: Vec<_> = survivors
-        .filter(|life| life.worker != cut_off.worker_id)
+        .filter(|process| process.worker != cut_off.worker_id)
         .collect();
     assert_eq!(survivors.len(), 2);
-    training.disturb("n3", Fault::Mend(v1::Mend {}));
+    training.inject_on_node("n3", Fault::Mend(v1::Mend {}));
     training.finish(&survivors);
 }
 
 #[test]
-fn coordinators_are_killed_stand_still_and_are_cut_off_as_they_are_told() {
-    let mut cluster = Cluster::of(Coordinators::that_allow_chaos());
+fn coordinators_can_be_killed_paused_and_partitioned_on_request() {
+    let mut cluster = Cluster::new(Coordinators::start_with_chaos());
     let killed = cluster.leader();
-    cluster.disturb(killed, CoordinatorFault::Kill(v1::KillCoordinator {}));
+    cluster.inject_on_coordinator(killed, CoordinatorFault::Kill(v1::KillCoordinator {}));
     assert_eq!(cluster.coordinators.wait(killed).signal(), Some(9));
     cluster.submit("first");
     cluster.coordinators.restart(killed);
-    cluster.all_caught_up();
+    cluster.wait_until_caught_up();
 
     let paused = cluster.leader();
     let pid = cluster.coordinators.pid(paused);
     let pause = v1::PauseCoordinator { for_ms: 2_000 };
-    cluster.disturb(paused, CoordinatorFault::Pause(pause));
-    cluster.stands_still(pid);
-    cluster.other_leader(paused);
+    cluster.inject_on_coordinator(paused, CoordinatorFault::Pause(pause));
+    cluster.wait_until_stopped(pid);
+    cluster.wait_for_new_leader(paused);
     cluster.submit("second");
-    cluster.all_caught_up();
+    cluster.wait_until_caught_up();
 
     let cut_off = cluster.leader();
     let cut = v1::CutCoordinator { for_ms: 2_000 };
-    cluster.disturb(cut_off, CoordinatorFault::Cut(cut));
-    cluster.other_leader(cut_off);
+    cluster.inject_on_coordinator(cut_off, CoordinatorFault::Cut(cut));
+    cluster.wait_for_new_leader(cut_off);
     cluster.submit("third");
-    cluster.all_caught_up();
+    cluster.wait_until_caught_up();
     assert_eq!(cluster.jobs_after(0).len(), 3);
 }

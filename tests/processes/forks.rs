@@ -1,22 +1,24 @@
-//! `convoy fork`, on this machine and in a cluster.
+//! Tests of `convoy fork`, which starts a job from another job's checkpoint, locally and in a
+//! cluster.
 
 use std::fs;
 
-use harness::{Bench, signal};
+use harness::{TestBench, signal};
 
 use crate::cluster::Cluster;
 use crate::leaders::start_node;
 
-/// Ten steps an epoch, with all checkpoints kept, also within epochs.
-fn keeping(spec: String) -> String {
+/// Also checkpoints in the middle of the ten-step epochs, and prunes nothing.
+fn keep_all_checkpoints(spec: String) -> String {
     spec + "every_steps = 7\nkeep_last = 16\n"
 }
 
 #[test]
-fn fork_without_a_change_ends_with_its_parents_bytes_and_shares_its_audit() {
-    let bench = Bench::new();
-    let _ = bench.spec(3, keeping);
-    // A checkpoint is left out while the one before is written, so the test forks at the first.
+fn unchanged_fork_matches_its_parents_weights_and_shares_its_audit() {
+    let bench = TestBench::new();
+    let _ = bench.spec(3, keep_all_checkpoints);
+    // Fork at the first checkpoint: later ones are skipped if the previous one is still being
+    // written.
     bench.expect(
         "run tiny.toml --workers 2 --set optimizer.ema_decay=0.9",
         0,
@@ -53,8 +55,8 @@ fn fork_without_a_change_ends_with_its_parents_bytes_and_shares_its_audit() {
 }
 
 #[test]
-fn longer_fork_that_loses_its_only_worker_ends_as_a_job_that_was_so_long_from_the_start() {
-    let bench = Bench::new();
+fn extended_fork_that_loses_its_worker_matches_a_full_length_job() {
+    let bench = TestBench::new();
     let _ = bench.spec(2, |spec| {
         spec + "every_epochs = 100\n[schedule]\nname = 'constant'\n"
     });
@@ -67,16 +69,16 @@ fn longer_fork_that_loses_its_only_worker_ends_as_a_job_that_was_so_long_from_th
     let mut fork = bench.start("fork tiny-1 --plain --set training.epochs=30");
     fork.wait_for_line_with("evaluation after step");
     signal(fork.processes("convoy-worker")[0], "KILL");
-    let ended = fork.wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
-    assert!(ended.text.contains("SIGKILL"), "{}", ended.text);
+    let outcome = fork.wait();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+    assert!(outcome.text.contains("SIGKILL"), "{}", outcome.text);
     assert_eq!(bench.weights("tiny-3"), bench.weights("tiny-2"));
     bench.expect("audit tiny-3", 0, "30 of 30 proven");
 }
 
 #[test]
 fn cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
-    let (cluster, bench) = (Cluster::start(), Bench::new());
+    let (cluster, bench) = (Cluster::start(), TestBench::new());
     let (root, side) = (bench.folder.path(), harness::SIDE as usize);
     convoy_network::example::write(&root.join("net.graph"), [1, side, side], 4).unwrap();
     let _ = bench.spec(6, |spec| {
@@ -86,14 +88,14 @@ fn cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
     let _node = start_node("n1", &cluster, &root.join("n1"), 3);
     cluster.eventually("the node", || {
         cluster
-            .wait_on(cluster.client().list_nodes())
+            .block_on(cluster.client().list_nodes())
             .ok()?
             .pop()
             .filter(|node| node.takes_uploads)
     });
-    let there = format!("--coordinators {}", cluster.coordinators.endpoints());
+    let cluster_flag = format!("--coordinators {}", cluster.coordinators.endpoints());
     let sweep = format!(
-        "sweep tiny.toml --over optimizer.learning_rate=1e-9,0.05,1e-8 --halving --submit {there}"
+        "sweep tiny.toml --over optimizer.learning_rate=1e-9,0.05,1e-8 --halving --submit {cluster_flag}"
     );
     let trials = bench.json(&sweep)["trials"].take();
     assert_eq!(
@@ -108,12 +110,13 @@ fn cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
         "run again, it submits nothing"
     );
     let best = trials[0]["job"].as_str().unwrap();
-    let step = bench.json(&format!("describe {best} {there}"))["checkpoints"][0]["step"].take();
+    let step =
+        bench.json(&format!("describe {best} {cluster_flag}"))["checkpoints"][0]["step"].take();
     bench.expect(
-        &format!("fork {best} --step {step} --set name=fork --wait --plain {there}"),
+        &format!("fork {best} --step {step} --set name=fork --wait --plain {cluster_flag}"),
         0,
         "shares its first",
     );
-    let weights = ["fork-4", best].map(|job| bench.weights(&format!("{job} {there}")));
+    let weights = ["fork-4", best].map(|job| bench.weights(&format!("{job} {cluster_flag}")));
     assert_eq!(weights[0], weights[1]);
 }

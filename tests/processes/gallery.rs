@@ -1,4 +1,5 @@
-//! The examples in `deploy/examples/tasks`, each by the commands of its README.
+//! Runs the commands in the README of each example in `deploy/examples/tasks` (the gallery), and
+//! checks that the example learns.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,12 +11,13 @@ use tempfile::TempDir;
 /// A copy of the gallery, in which an example has run.
 struct Example {
     folder: PathBuf,
-    printed: String,
+    output: String,
     _gallery: TempDir,
 }
 
-/// Runs an example, whose last evaluation must have `metric` within a range. None without PyTorch.
-fn trained(name: &str, metric: &str, range: std::ops::RangeInclusive<f64>) -> Option<Example> {
+/// Runs an example and asserts that its final `metric` is in `range`. Returns `None` and reports a
+/// skip if PyTorch is unavailable.
+fn run_example(name: &str, metric: &str, range: std::ops::RangeInclusive<f64>) -> Option<Example> {
     if env::var_os("CONVOY_PYTHON").is_none() {
         say_skipped(
             "the gallery; set CONVOY_PYTHON=python3 where that has torch 2.11.0 and Pillow",
@@ -34,23 +36,23 @@ fn trained(name: &str, metric: &str, range: std::ops::RangeInclusive<f64>) -> Op
         .lines()
         .filter(|line| line.starts_with("    "))
         .collect();
-    let printed = shell(&folder, &commands.join("\n"));
-    let last = printed
+    let output = shell(&folder, &commands.join("\n"));
+    let last_evaluation = output
         .lines()
         .rfind(|line| line.contains("evaluation after step"))
         .unwrap();
-    let value = last
+    let value = last_evaluation
         .split_once(&format!(" {metric} "))
         .unwrap()
         .1
         .split([',', ' '])
         .next()
         .unwrap();
-    assert!(range.contains(&value.parse().unwrap()), "{printed}");
-    println!("{name}: {last}");
+    assert!(range.contains(&value.parse().unwrap()), "{output}");
+    println!("{name}: {last_evaluation}");
     Some(Example {
         folder,
-        printed,
+        output,
         _gallery: gallery,
     })
 }
@@ -62,34 +64,40 @@ fn shell(folder: &Path, script: &str) -> String {
         binary("convoy").parent().unwrap().display(),
         env::var("PATH").unwrap()
     );
-    // PyTorch itself may be found by that variable.
+    // Keep the inherited `PYTHONPATH`, which may be needed to find PyTorch.
     let script = script.replace("PYTHONPATH=..", "PYTHONPATH=..:$PYTHONPATH");
     command
         .args(["-eo", "pipefail", "-c", &script])
         .env("PATH", path)
         .current_dir(folder);
-    let ended = Run::start(command, folder).wait_long();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
-    ended.text
+    let outcome = Run::start(command, folder).wait_long();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+    outcome.text
 }
 
 #[test]
 fn detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers() {
     let Some(Example {
         folder,
-        printed,
+        output,
         _gallery,
-    }) = trained("detection", "map50", 0.9..=1.0)
+    }) = run_example("detection", "map50", 0.9..=1.0)
     else {
         return;
     };
     assert!(folder.join("drawn/0000.objects.png").is_file());
-    assert!(!printed.contains("accuracy"), "{printed}");
+    assert!(!output.contains("accuracy"), "{output}");
     let evaluate = "convoy evaluate checkpoints/detection-1 --data data";
-    let whole = shell(&folder, evaluate);
-    let test = shell(&folder, &format!("{evaluate}/test 2>/dev/null"));
-    assert!(whole.contains("measuring data/test;"), "{whole}");
-    assert!(whole.contains(test.trim()), "{whole}\n{test}");
+    let dataset_output = shell(&folder, evaluate);
+    let test_split_output = shell(&folder, &format!("{evaluate}/test 2>/dev/null"));
+    assert!(
+        dataset_output.contains("measuring data/test;"),
+        "{dataset_output}"
+    );
+    assert!(
+        dataset_output.contains(test_split_output.trim()),
+        "{dataset_output}\n{test_split_output}"
+    );
     let results = |text: &str| -> Vec<String> {
         let lines = text.lines().filter_map(|line| {
             line.split_once("evaluation after")
@@ -101,40 +109,40 @@ fn detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers()
     };
     assert_eq!(
         results(&shell(&folder, "convoy run job.toml --workers 1")),
-        results(&printed)
+        results(&output)
     );
 }
 
 #[test]
 fn text_is_recognised() {
-    trained("text-recognition", "cer", 0.0..=0.05);
+    run_example("text-recognition", "cer", 0.0..=0.05);
 }
 
 #[test]
 fn texts_without_images_are_classified() {
-    if let Some(example) = trained("text-classification", "top1", 0.95..=1.0) {
+    if let Some(example) = run_example("text-classification", "top1", 0.95..=1.0) {
         assert!(
-            example.printed.contains("over 200 samples"),
+            example.output.contains("over 200 samples"),
             "{}",
-            example.printed
+            example.output
         );
     }
 }
 
 #[test]
 #[ignore = "a minute or two"]
-fn long_segmentation_under_chaos_ends_with_the_same_bits() {
-    if let Some(example) = trained("segmentation", "miou", 0.8..=1.0) {
+fn long_segmentation_is_bit_identical_under_chaos() {
+    if let Some(example) = run_example("segmentation", "miou", 0.8..=1.0) {
         shell(
             &example.folder,
             "convoy chaos chaos.toml --plain --json chaos.json",
         );
-        let figures: serde_json::Value =
+        let report: serde_json::Value =
             serde_json::from_slice(&fs::read(example.folder.join("chaos.json")).unwrap()).unwrap();
-        let mut checks = figures["checks"].as_array().unwrap().iter();
+        let mut checks = report["checks"].as_array().unwrap().iter();
         assert!(
             checks.any(|check| check["name"] == "weights" && check["passed"] == true),
-            "{figures:#}"
+            "{report:#}"
         );
     }
 }
@@ -142,16 +150,16 @@ fn long_segmentation_under_chaos_ends_with_the_same_bits() {
 #[test]
 #[ignore = "half a minute"]
 fn long_two_shapes_in_a_video_are_two_tracks() {
-    if let Some(example) = trained("tracking", "map50", 0.9..=1.0) {
+    if let Some(example) = run_example("tracking", "map50", 0.9..=1.0) {
         let lines = example
-            .printed
+            .output
             .lines()
             .filter(|line| line.ends_with(",-1,-1,-1"));
         let tracks: Vec<&str> = lines.filter_map(|line| line.split(',').nth(1)).collect();
         assert!(
             tracks.len() > 30 && tracks.iter().all(|track| ["1", "2"].contains(track)),
             "{}",
-            example.printed
+            example.output
         );
     }
 }
@@ -159,14 +167,14 @@ fn long_two_shapes_in_a_video_are_two_tracks() {
 #[test]
 #[ignore = "some minutes"]
 fn long_all_other_examples_learn() {
-    trained("multi-label", "f1", 0.9..=1.0);
-    trained("instances", "pq", 0.8..=1.0);
-    trained("image-text", "top1", 0.85..=1.0);
-    trained("arcface", "recall@1", 0.9..=1.0);
-    trained("triplets", "recall@1", 0.9..=1.0);
-    trained("masked-images", "error", 0.0..=0.2);
-    trained("simclr", "recall@1", 0.7..=1.0);
-    trained("distillation", "top1", 0.9..=1.0);
-    trained("attention", "accuracy", 90.0..=100.0);
-    trained("ensemble", "top1", 0.9..=1.0);
+    run_example("multi-label", "f1", 0.9..=1.0);
+    run_example("instances", "pq", 0.8..=1.0);
+    run_example("image-text", "top1", 0.85..=1.0);
+    run_example("arcface", "recall@1", 0.9..=1.0);
+    run_example("triplets", "recall@1", 0.9..=1.0);
+    run_example("masked-images", "error", 0.0..=0.2);
+    run_example("simclr", "recall@1", 0.7..=1.0);
+    run_example("distillation", "top1", 0.9..=1.0);
+    run_example("attention", "accuracy", 90.0..=100.0);
+    run_example("ensemble", "top1", 0.9..=1.0);
 }

@@ -1,5 +1,6 @@
-//! Jobs whose data, network and weights the nodes lack, or have otherwise. The weights in the end
-//! are the bytes of `convoy run` on the pinned files.
+//! Tests the distribution of job inputs (data, network and weights) to nodes that lack them or have
+//! different versions. A job pins its input files by hash; its final weights must match a local
+//! `convoy run` on those files.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,7 @@ use harness::{Run, SIDE, Site, eventually, files_below, signal};
 use image::{GrayImage, Luma};
 use serde_json::Value;
 
-use super::ENDLESS;
+use super::ENDLESS_EPOCHS;
 
 const JOB: &str = "photos-1";
 const SUBMIT: &str = "submit photos.toml --workers 2";
@@ -22,7 +23,7 @@ pub(crate) fn write_image(path: &Path, seed: u32) {
 }
 
 /// 24 images of 4 classes below `photos`.
-fn write_photos(folder: &Path) {
+fn write_images(folder: &Path) {
     for seed in 0..24 {
         write_image(
             &folder.join(format!("photos/{}/{seed}.png", seed % 4)),
@@ -31,7 +32,7 @@ fn write_photos(folder: &Path) {
     }
 }
 
-/// Makes an image longer without changing its pixels.
+/// Pads an image file to `bytes` without changing its pixels.
 fn pad(image: &Path, bytes: u64) {
     fs::File::options()
         .write(true)
@@ -51,15 +52,15 @@ fn write_spec(site: &Site, epochs: u32, model: &str) {
     fs::write(site.laptop().join("photos.toml"), text).unwrap();
 }
 
-/// With the photos on the laptop only.
-pub(crate) fn site(nodes: &[&str], epochs: u32) -> Site {
+/// Starts a cluster in which only the user's laptop has the images.
+pub(crate) fn start_site(nodes: &[&str], epochs: u32) -> Site {
     let site = Site::start(nodes);
-    write_photos(&site.laptop());
+    write_images(&site.laptop());
     write_spec(&site, epochs, "name = \"small_cnn\"");
     site
 }
 
-fn weights_of_a_run(site: &Site) -> Value {
+fn local_run_weights(site: &Site) -> Value {
     site.convoy("run photos.toml --workers 1 --summary run.json")
         .unwrap();
     let summary = fs::read(site.laptop().join("run.json")).unwrap();
@@ -67,7 +68,7 @@ fn weights_of_a_run(site: &Site) -> Value {
 }
 
 fn final_weights(site: &Site, job: &str) -> Value {
-    let job = site.until(job, "the end", |job| job["state"] == "finished");
+    let job = site.wait_for_job(job, "the end", |job| job["state"] == "finished");
     let weights = &job["checkpoints"].as_array().unwrap().last().unwrap()["weights_sha256"];
     assert!(weights.is_string(), "{job}");
     weights.clone()
@@ -78,31 +79,31 @@ fn holders(job: &Value) -> Vec<String> {
     let inputs = job["inputs"].as_array().unwrap();
     let nodes =
         |input: &Value| serde_json::from_value::<Vec<String>>(input["nodes"].clone()).unwrap();
-    let mut all = inputs.first().map(nodes).unwrap_or_default();
-    all.retain(|node| inputs.iter().all(|input| nodes(input).contains(node)));
-    all
+    let mut common_nodes = inputs.first().map(nodes).unwrap_or_default();
+    common_nodes.retain(|node| inputs.iter().all(|input| nodes(input).contains(node)));
+    common_nodes
 }
 
-fn trains_with(site: &Site, workers: u32, after_generation: u64) -> Value {
-    site.until(JOB, "training", |job| {
+fn wait_for_training(site: &Site, workers: u32, after_generation: u64) -> Value {
+    site.wait_for_job(JOB, "training", |job| {
         job["workers_training"] == workers && job["generation"].as_u64() > Some(after_generation)
     })
 }
 
 #[track_caller]
-pub(crate) fn assert_says(text: &str, parts: &[&str]) {
+pub(crate) fn assert_contains_all(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in\n{text}");
     }
 }
 
 #[test]
-fn network_weights_and_data_of_the_laptop_are_uploaded_once_and_train_as_they_do_there() {
-    let site = site(&["a", "b", "c"], 2);
+fn laptop_inputs_are_uploaded_once_and_match_a_local_run() {
+    let site = start_site(&["a", "b", "c"], 2);
     let (laptop, side) = (site.laptop(), SIDE as usize);
     convoy_network::example::write(&laptop.join("net.graph"), [1, side, side], 4).unwrap();
     write_spec(&site, 1, "file = \"net.graph\"");
-    weights_of_a_run(&site);
+    local_run_weights(&site);
     site.convoy("checkpoint export checkpoints/photos-1 --out start.safetensors")
         .unwrap();
     write_spec(
@@ -111,26 +112,30 @@ fn network_weights_and_data_of_the_laptop_are_uploaded_once_and_train_as_they_do
         "file = \"net.graph\"\ninit = \"start.safetensors\"",
     );
 
-    let told = site.convoy(SUBMIT).unwrap();
-    let uses = ["network", "weights", "data"]
+    let output = site.convoy(SUBMIT).unwrap();
+    let source_messages = ["network", "weights", "data"]
         .map(|kind| format!("{kind}: uses the files of this machine"));
-    assert_says(
-        &told,
+    assert_contains_all(
+        &output,
         &[
-            &uses[0],
-            &uses[1],
-            &uses[2],
+            &source_messages[0],
+            &source_messages[1],
+            &source_messages[2],
             "24 files of ",
             " sent), kept on nodes ",
         ],
     );
-    let expected = weights_of_a_run(&site);
+    let expected = local_run_weights(&site);
     assert_eq!(final_weights(&site, JOB), expected);
     site.convoy("predict photos-1 photos/0/0.png").unwrap();
     assert!(!site.coordinator_data().join("networks").exists());
 
-    let again = site.convoy(SUBMIT).unwrap();
-    assert_eq!(again.matches("(already there)").count(), 3, "{again}");
+    let second_output = site.convoy(SUBMIT).unwrap();
+    assert_eq!(
+        second_output.matches("(already there)").count(),
+        3,
+        "{second_output}"
+    );
     fs::remove_dir_all(laptop.join("photos")).unwrap();
     site.convoy("resubmit photos-1").unwrap();
     assert_eq!(final_weights(&site, "photos-3"), expected);
@@ -147,15 +152,15 @@ fn masks_of_a_built_in_segmenter_are_uploaded_with_their_images() {
     let lines = Vec::from_iter(text.lines().filter(is_kept));
     fs::write(laptop.join("shapes.toml"), lines.join("\n")).unwrap();
     // More workers than there are slots, so that the job waits.
-    let told = site.convoy("submit shapes.toml --workers 2").unwrap();
-    assert_says(&told, &["80 files of "]);
+    let output = site.convoy("submit shapes.toml --workers 2").unwrap();
+    assert_contains_all(&output, &["80 files of "]);
 }
 
 #[test]
-fn upload_goes_on_without_a_node_that_is_killed_and_lost_copies_are_repaired() {
-    let mut site = site(&["a", "b", "c"], 1);
+fn upload_survives_a_killed_node_and_lost_copies_are_repaired() {
+    let mut site = start_site(&["a", "b", "c"], 1);
     pad(&site.laptop().join("photos/0/0.png"), 48 << 20);
-    // More than there will be slots, so that the job waits.
+    // Allow more workers than there are slots, so that the job stays queued.
     fs::write(
         site.laptop().join("photos.toml"),
         fs::read_to_string(site.laptop().join("photos.toml"))
@@ -176,30 +181,31 @@ fn upload_goes_on_without_a_node_that_is_killed_and_lost_copies_are_repaired() {
     });
     site.kill(receiver.unwrap());
     assert!(submit.wait().unwrap().success());
-    let mut left = Vec::from(["a", "b", "c"]);
-    left.retain(|node| Some(*node) != receiver);
-    site.until(JOB, "two copies", |job| holders(job) == left);
+    let mut survivors = Vec::from(["a", "b", "c"]);
+    survivors.retain(|node| Some(*node) != receiver);
+    site.wait_for_job(JOB, "two copies", |job| holders(job) == survivors);
 
     site.add_nodes(&["d"], &[]);
-    site.kill(left[0]);
-    site.until(JOB, "a repair", |job| holders(job) == [left[1], "d"]);
+    site.kill(survivors[0]);
+    site.wait_for_job(JOB, "a repair", |job| holders(job) == [survivors[1], "d"]);
     site.kill("d");
     site.add_nodes(&["e"], &[]);
-    site.convoy(&format!("drain {} --wait", left[1])).unwrap();
+    site.convoy(&format!("drain {} --wait", survivors[1]))
+        .unwrap();
     assert!(Site::bytes_below(&site.node("e").join(".inputs/objects")) > 48 << 20);
 }
 
 #[test]
-fn too_little_room_is_refused_before_the_transfer_and_ended_jobs_give_theirs_up() {
-    let mut site = site(&[], 1);
+fn upload_over_the_cache_limit_is_rejected_early_and_ended_jobs_are_evicted() {
+    let mut site = start_site(&[], 1);
     site.add_nodes(&["a"], &[("CONVOY_CACHE_MB", "3")]);
     let large = site.laptop().join("photos/0/0.png");
     pad(&large, 2_000_000);
     site.convoy(SUBMIT).unwrap();
     pad(&large, 2_000_001);
-    let refused = site.convoy(SUBMIT).unwrap_err();
-    assert_says(
-        &refused,
+    let error = site.convoy(SUBMIT).unwrap_err();
+    assert_contains_all(
+        &error,
         &[
             "node a: 2.1 MB don't fit",
             "its limit is 3.0 MB",
@@ -210,22 +216,22 @@ fn too_little_room_is_refused_before_the_transfer_and_ended_jobs_give_theirs_up(
     site.convoy("cancel photos-1").unwrap();
     eventually("the room is given up", || site.convoy(SUBMIT).is_ok());
     assert!(Site::bytes_below(&site.node("a")) < 2_100_000);
-    site.until(JOB, "the eviction", |job| holders(job).is_empty());
-    let refused = site.convoy("resubmit photos-1").unwrap_err();
-    assert_says(&refused, &["no live node has", "run `convoy submit`"]);
+    site.wait_for_job(JOB, "the eviction", |job| holders(job).is_empty());
+    let error = site.convoy("resubmit photos-1").unwrap_err();
+    assert_contains_all(&error, &["no live node has", "run `convoy submit`"]);
 }
 
 #[test]
-fn files_of_the_nodes_are_used_and_a_node_with_other_pixels_gets_the_pinned_ones() {
-    let mut site = site(&["a"], 2);
-    write_photos(&site.node("a"));
-    let expected = weights_of_a_run(&site);
+fn node_files_are_used_and_differing_node_receives_the_pinned_ones() {
+    let mut site = start_site(&["a"], 2);
+    write_images(&site.node("a"));
+    let expected = local_run_weights(&site);
     write_image(&site.laptop().join("photos/1/1.png"), 99);
-    write_spec(&site, ENDLESS, "name = \"small_cnn\"");
-    let told = site.convoy("submit photos.toml --workers 1").unwrap();
+    write_spec(&site, ENDLESS_EPOCHS, "name = \"small_cnn\"");
+    let output = site.convoy("submit photos.toml --workers 1").unwrap();
     let warning = "warning: the data on this machine differ from those of node a: ";
-    assert_says(
-        &told,
+    assert_contains_all(
+        &output,
         &[
             "data: uses the files of the nodes",
             warning,
@@ -234,16 +240,17 @@ fn files_of_the_nodes_are_used_and_a_node_with_other_pixels_gets_the_pinned_ones
     );
     site.convoy("cancel photos-1").unwrap();
 
-    // Whichever node pins, both train on its files: one changed, one missing, one added.
+    // Node b's copy has one file changed, one missing and one added. Both nodes must train on
+    // whichever copy gets pinned.
     write_spec(&site, 2, "name = \"small_cnn\"");
     fs::remove_file(site.laptop().join("photos/2/2.png")).unwrap();
     write_image(&site.laptop().join("photos/3/new.png"), 77);
-    let other = weights_of_a_run(&site);
+    let other_weights = local_run_weights(&site);
     site.add_nodes(&["b"], &[]);
     fs::rename(site.laptop().join("photos"), site.node("b").join("photos")).unwrap();
     site.convoy(SUBMIT).unwrap();
     let weights = final_weights(&site, "photos-2");
-    assert!(weights == expected || weights == other);
+    assert!(weights == expected || weights == other_weights);
     let objects = |node| files_below(&site.node(node).join(".inputs/objects")).len();
     assert!(
         objects("a") + objects("b") < 10,
@@ -252,9 +259,9 @@ fn files_of_the_nodes_are_used_and_a_node_with_other_pixels_gets_the_pinned_ones
 }
 
 #[test]
-fn added_file_is_ignored_and_a_changed_one_is_named_until_it_is_put_back() {
-    let site = site(&["a"], ENDLESS);
-    // Or the worker would keep the pinned pixels, and never read the changed file.
+fn added_file_is_ignored_and_changed_file_fails_the_job_until_restored() {
+    let site = start_site(&["a"], ENDLESS_EPOCHS);
+    // Disable the image cache, or the worker would never read the changed file.
     let spec = site.laptop().join("photos.toml");
     let text = fs::read_to_string(&spec).unwrap();
     fs::write(
@@ -264,62 +271,63 @@ fn added_file_is_ignored_and_a_changed_one_is_named_until_it_is_put_back() {
     .unwrap();
     fs::rename(site.laptop().join("photos"), site.node("a").join("photos")).unwrap();
     site.convoy("submit photos.toml --workers 1").unwrap();
-    let job = trains_with(&site, 1, 0);
+    let job = wait_for_training(&site, 1, 0);
     write_image(&site.node("a").join("photos/0/new.png"), 77);
     harness::signal(job["workers"][0]["pid"].as_u64().unwrap() as u32, "KILL");
-    let job = trains_with(&site, 1, job["generation"].as_u64().unwrap());
+    let job = wait_for_training(&site, 1, job["generation"].as_u64().unwrap());
 
     let changed = site.node("a").join("photos/1/1.png");
     write_image(&changed, 99);
-    let failed = site.until(JOB, "the failure", |job| job["state"] == "failed");
-    assert_says(
+    let failed = site.wait_for_job(JOB, "the failure", |job| job["state"] == "failed");
+    assert_contains_all(
         failed["reason"].as_str().unwrap(),
         &["photos/1/1.png", "has changed"],
     );
     write_image(&changed, 1);
     site.convoy("resume photos-1").unwrap();
-    trains_with(&site, 1, job["generation"].as_u64().unwrap());
+    wait_for_training(&site, 1, job["generation"].as_u64().unwrap());
 }
 
 #[test]
 fn network_that_was_submitted_before_any_node_joined_moves_into_the_stores() {
-    let mut site = site(&[], 1);
+    let mut site = start_site(&[], 1);
     let side = SIDE as usize;
     convoy_network::example::write(&site.laptop().join("net.graph"), [1, side, side], 4).unwrap();
     write_spec(&site, 1, "file = \"net.graph\"");
-    let told = site.convoy(SUBMIT).unwrap();
-    assert_says(
-        &told,
+    let output = site.convoy(SUBMIT).unwrap();
+    assert_contains_all(
+        &output,
         &["warning: the data are not uploaded", "no live node"],
     );
     site.convoy("pause photos-1").unwrap();
     site.add_nodes(&["a", "b"], &[]);
-    site.until(JOB, "two copies", |job| holders(job).len() == 2);
-    // As after all coordinators were replaced. Node a, which has no data, gets them from b.
+    site.wait_for_job(JOB, "two copies", |job| holders(job).len() == 2);
+    // Drop the coordinator's copy of the network, as if all coordinators had been replaced. Node a
+    // gets the data from node b.
     fs::remove_dir_all(site.coordinator_data().join("networks")).unwrap();
-    write_photos(&site.node("b"));
+    write_images(&site.node("b"));
     site.convoy("resume photos-1").unwrap();
-    assert_eq!(final_weights(&site, JOB), weights_of_a_run(&site));
+    assert_eq!(final_weights(&site, JOB), local_run_weights(&site));
 }
 
 #[test]
-fn interrupted_upload_says_how_it_continues_and_is_pruned_only_once_it_is_abandoned() {
-    let site = site(&["a"], 1);
+fn interrupted_upload_prints_a_resume_hint_and_is_pruned_only_once_abandoned() {
+    let site = start_site(&["a"], 1);
     pad(&site.laptop().join("photos/0/0.png"), 200 << 20);
-    let stored = || Site::bytes_below(&site.node("a").join(".inputs"));
+    let stored_bytes = || Site::bytes_below(&site.node("a").join(".inputs"));
     let submit = Run::start(site.command(SUBMIT), &site.laptop());
-    eventually("the node receives", || stored() > 1 << 20);
+    eventually("the node receives", || stored_bytes() > 1 << 20);
     signal(submit.pid(), "STOP");
-    let kept = site.convoy("prune --older-than 0s --forgotten").unwrap();
-    assert_says(&kept, &["may be in use"]);
+    let output = site.convoy("prune --older-than 0s --forgotten").unwrap();
+    assert_contains_all(&output, &["may be in use"]);
     signal(submit.pid(), "INT");
     signal(submit.pid(), "CONT");
-    assert_says(&submit.wait().text, &["the same command continues"]);
+    assert_contains_all(&submit.wait().text, &["the same command continues"]);
     site.convoy("prune --older-than 1h").unwrap();
     site.convoy("prune --older-than 0s --dry-run").unwrap();
-    assert!(stored() > 1 << 20);
+    assert!(stored_bytes() > 1 << 20);
     eventually("the upload is freed", || {
         site.convoy("prune --older-than 0s").unwrap();
-        stored() == 0
+        stored_bytes() == 0
     });
 }

@@ -1,4 +1,4 @@
-//! What an installation is checked with: `convoy doctor`, `--check` and `--version`.
+//! Tests of the commands that verify an installation: `convoy doctor`, `--check` and `--version`.
 
 use std::fs;
 use std::process::Command;
@@ -6,19 +6,19 @@ use std::process::Command;
 use harness::{binary, convoy, signal};
 
 use crate::cluster::Cluster;
-use crate::disturbed_job::is_gone;
+use crate::job_fixture::assert_clean_exit;
 use crate::leaders::start_node;
 
-fn said(command: &mut Command) -> (Option<i32>, String) {
-    let ran = command.output().unwrap();
+fn code_and_output(command: &mut Command) -> (Option<i32>, String) {
+    let output = command.output().unwrap();
     (
-        ran.status.code(),
-        String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned(),
+        output.status.code(),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
     )
 }
 
 #[test]
-fn doctor_measures_every_link_and_names_the_cure_for_a_lost_node_and_a_wrong_libtorch() {
+fn doctor_measures_every_link_and_gives_hints_for_a_lost_node_and_wrong_libtorch() {
     let (cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
     let agents = ["n1", "n2"].map(|name| {
         fs::create_dir(folder.path().join(name)).unwrap();
@@ -35,24 +35,24 @@ fn doctor_measures_every_link_and_names_the_cure_for_a_lost_node_and_a_wrong_lib
         ])
         .current_dir(folder.path());
     let text = cluster.eventually("two nodes without a problem", || {
-        let (code, text) = said(&mut doctor);
+        let (code, text) = code_and_output(&mut doctor);
         (code == Some(0) && text.contains("2 nodes")).then_some(text)
     });
-    for words in [
+    for phrase in [
         "libtorch  2.11.0",
         "fsync takes",
         "n1 to n2: ",
         "n2 to n1: ",
     ] {
-        assert!(text.contains(words), "{text}");
+        assert!(text.contains(phrase), "{text}");
     }
     for agent in agents {
         signal(agent.pid(), "TERM");
-        is_gone(agent);
+        assert_clean_exit(agent);
     }
     doctor.env("CONVOY_LIBTORCH", folder.path());
     let (code, text) = cluster.eventually("the loss", || {
-        Some(said(&mut doctor)).filter(|(_, text)| text.contains("`convoy forget n2`"))
+        Some(code_and_output(&mut doctor)).filter(|(_, text)| text.contains("`convoy forget n2`"))
     });
     assert!(
         code == Some(1) && text.contains("CONVOY_LIBTORCH: no libtorch at"),
@@ -74,9 +74,13 @@ fn configuration_is_checked_without_starting_anything() {
         ),
     ];
     for (program, text) in files {
-        let check = |more: &str| {
-            fs::write(folder.path().join("config.toml"), format!("{text}{more}")).unwrap();
-            said(
+        let check = |extra_config: &str| {
+            fs::write(
+                folder.path().join("config.toml"),
+                format!("{text}{extra_config}"),
+            )
+            .unwrap();
+            code_and_output(
                 Command::new(binary(program))
                     .args(["--config", "config.toml", "--check"])
                     .current_dir(folder.path()),
@@ -93,10 +97,10 @@ fn configuration_is_checked_without_starting_anything() {
 }
 
 #[test]
-fn version_names_commit_protocol_and_formats_after_its_usual_line() {
+fn version_flag_also_prints_commit_protocol_and_formats() {
     let (short, long) = (
-        said(convoy().arg("-V")).1,
-        said(convoy().arg("--version")).1,
+        code_and_output(convoy().arg("-V")).1,
+        code_and_output(convoy().arg("--version")).1,
     );
     assert!(long.starts_with(&format!("{short}commit ")), "{long}");
     assert!(

@@ -1,20 +1,21 @@
-//! What commands on a login node prepare for a run on compute nodes.
+//! Tests that commands run on a cluster's login node fill the caches (Hugging Face Hub weights,
+//! file hashes) that a later run on compute nodes uses.
 
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 
-use harness::{Bench, eventually, files_below};
+use harness::{TestBench, eventually, files_below};
 
 use crate::downloads::serve_with;
-use crate::inputs::{assert_says, write_image};
+use crate::inputs::{assert_contains_all, write_image};
 
 /// Makes the job of `convoy new` quick.
-const SMALL: &str = "--set training.epochs=1 --set data.image_size=32";
+const QUICK_SETTINGS: &str = "--set training.epochs=1 --set data.image_size=32";
 
-fn with_photos() -> Bench {
-    let bench = Bench::new();
+fn bench_with_images() -> TestBench {
+    let bench = TestBench::new();
     for seed in 0..40 {
         let name = format!("photos/{}/{seed}.png", seed % 2);
         write_image(&bench.folder.path().join(name), seed);
@@ -23,7 +24,7 @@ fn with_photos() -> Bench {
 }
 
 /// Runs a command that must succeed, with the Hub at `hub`, and returns its standard error.
-fn convoy(bench: &Bench, hub: &str, line: &str) -> String {
+fn convoy(bench: &TestBench, hub: &str, line: &str) -> String {
     let output = bench
         .command(line)
         .env_remove("HF_HUB_OFFLINE")
@@ -37,30 +38,30 @@ fn convoy(bench: &Bench, hub: &str, line: &str) -> String {
 
 #[test]
 #[ignore = "waits three times for a Hub that never answers"]
-fn long_new_job_trains_from_the_cache_where_the_hub_never_answers() {
-    let bench = with_photos();
+fn long_new_job_trains_from_the_cache_if_the_hub_is_unresponsive() {
+    let bench = bench_with_images();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let silent = format!("http://{}", listener.local_addr().unwrap());
-    let warning = convoy(&bench, &silent, "new photos --out first.toml");
-    assert_says(&warning, &["warning: model.init", "convoy validate"]);
-    let run = format!("run --workers 1 {SMALL}");
+    let unresponsive_hub = format!("http://{}", listener.local_addr().unwrap());
+    let warning = convoy(&bench, &unresponsive_hub, "new photos --out first.toml");
+    assert_contains_all(&warning, &["warning: model.init", "convoy validate"]);
+    let run = format!("run --workers 1 {QUICK_SETTINGS}");
     convoy(
         &bench,
-        &silent,
+        &unresponsive_hub,
         &format!("{run} first.toml --set model.init= --set model.freeze="),
     );
     convoy(
         &bench,
-        &silent,
+        &unresponsive_hub,
         "checkpoint export checkpoints/first-1 --out hub.safetensors",
     );
     convoy(&bench, &serve_hub(&bench), "new photos");
-    convoy(&bench, &silent, &format!("{run} photos.toml"));
+    convoy(&bench, &unresponsive_hub, &format!("{run} photos.toml"));
 }
 
 #[test]
 fn new_downloads_the_starting_weights() {
-    let bench = with_photos();
+    let bench = bench_with_images();
     let folder = bench.folder.path();
     fs::write(folder.join("hub.safetensors"), "weights").unwrap();
     convoy(&bench, &serve_hub(&bench), "new photos");
@@ -70,8 +71,8 @@ fn new_downloads_the_starting_weights() {
     assert_eq!(fs::read(file).unwrap(), b"weights");
 }
 
-/// A Hub on which every model is the file `hub.safetensors`.
-fn serve_hub(bench: &Bench) -> String {
+/// Starts a mock Hub that serves `hub.safetensors` for every model.
+fn serve_hub(bench: &TestBench) -> String {
     let file = bench.folder.path().join("hub.safetensors");
     let head = format!(
         "HTTP/1.0 200 OK\r\nx-repo-commit: {}\r\netag: {}\r\ncontent-length: {}\r\n\r\n",
@@ -89,7 +90,7 @@ fn serve_hub(bench: &Bench) -> String {
 
 #[test]
 fn run_after_validate_hashes_no_file() {
-    let bench = with_photos();
+    let bench = bench_with_images();
     let spec = bench.folder.path().join("job.toml");
     let text = r#"name = "photos"
 model = { name = "small_cnn" }
@@ -98,11 +99,12 @@ training = { epochs = 1, global_batch = 40, data_shards = 1 }
 optimizer = { name = "sgd", learning_rate = 0.01 }
 checkpoints = { folder = "checkpoints" }"#;
     fs::write(&spec, text).unwrap();
-    let written = spec.metadata().unwrap().modified().unwrap();
+    let modified_at = spec.metadata().unwrap().modified().unwrap();
     eventually("the files are old enough to be stamped", || {
-        written.elapsed().is_ok_and(|age| age.as_millis() > 50)
+        modified_at.elapsed().is_ok_and(|age| age.as_millis() > 50)
     });
-    // Hashing a file adds its stamp, which extends or replaces the file of stamps.
+    // Hashing a file caches the result as a "stamp", which changes the stamp file's length or
+    // inode.
     let stamps_after = |line| {
         let output = bench
             .command(line)
@@ -115,7 +117,7 @@ checkpoints = { folder = "checkpoints" }"#;
         let files = files.map(|name| folder.join(name).metadata().unwrap());
         Vec::from_iter(files.map(|file| (file.ino(), file.len())))
     };
-    let validated = stamps_after("validate job.toml");
-    assert_eq!(validated.len(), 1);
-    assert_eq!(stamps_after("run job.toml --workers 1"), validated);
+    let stamps = stamps_after("validate job.toml");
+    assert_eq!(stamps.len(), 1);
+    assert_eq!(stamps_after("run job.toml --workers 1"), stamps);
 }

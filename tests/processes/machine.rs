@@ -1,32 +1,33 @@
-//! What a machine lacks: a disk for checkpoints, and libtorch.
+//! Tests the errors of `convoy run` on a misconfigured machine: a full or read-only checkpoint
+//! disk, a missing or wrong libtorch, or no file locking.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use harness::{Bench, Ended, binary, convoy, say_skipped};
+use harness::{RunOutcome, TestBench, binary, convoy, say_skipped};
 
-use super::{refused, unchanged};
+use super::{assert_run_failed, unchanged};
 use crate::training::free_address;
 
-/// Runs what follows it with an own disk on a folder, then lists what is left in it: outside of the namespace nothing of it
-/// can be seen.
-const ON_DISK: &str = r#"folder=$1 options=$2 left=$3; shift 3
+/// Takes `FOLDER OPTIONS LISTING COMMAND...`. Runs the command with a tmpfs on the folder, then
+/// writes a listing of the tmpfs, which is invisible outside the namespace.
+const RUN_ON_TMPFS: &str = r#"folder=$1 options=$2 left=$3; shift 3
 mount -t tmpfs -o "$options" test "$folder" || exit 99
 "$@"; code=$?
 find "$folder" -mindepth 1 > "$left"; exit $code"#;
 
-/// Options of `unshare` with which this user may mount; none where the machine forbids it.
+/// The `unshare` flags that let this user mount. Returns `None` and reports a skip if none do.
 pub(crate) fn mount_namespace() -> Option<&'static str> {
     let namespace = ["-rm", "-m"].into_iter().find(|options| {
         let mount = ["sh", "-c", "mount -t tmpfs none /mnt"];
-        let tried = Command::new("unshare")
+        let result = Command::new("unshare")
             .arg(options)
             .args(mount)
             .stderr(Stdio::null())
             .status();
-        tried.is_ok_and(|status| status.success())
+        result.is_ok_and(|status| status.success())
     });
     if namespace.is_none() {
         say_skipped(
@@ -36,129 +37,131 @@ pub(crate) fn mount_namespace() -> Option<&'static str> {
     namespace
 }
 
-/// How a run ended whose checkpoints go to a disk mounted with `options`, and what is left there.
-fn run_with_disk(bench: &Bench, namespace: &str, options: &str) -> (Ended, Vec<String>) {
+/// Runs a job with its checkpoints on a tmpfs mounted with `options`. Also returns the paths left
+/// there.
+fn run_with_disk(bench: &TestBench, namespace: &str, options: &str) -> (RunOutcome, Vec<String>) {
     let checkpoints = bench.folder.path().join("checkpoints");
-    let left = bench.folder.path().join("left");
+    let leftovers = bench.folder.path().join("left");
     fs::create_dir(&checkpoints).unwrap();
-    fs::write(&left, "").unwrap();
+    fs::write(&leftovers, "").unwrap();
     let mut command = Command::new("unshare");
     command
-        .args([namespace, "sh", "-c", ON_DISK, "sh"])
+        .args([namespace, "sh", "-c", RUN_ON_TMPFS, "sh"])
         .arg(&checkpoints)
         .arg(options)
-        .arg(&left)
+        .arg(&leftovers)
         .arg(binary("convoy"));
     let spec = bench.spec(2, unchanged);
-    let ended = bench.run_by(command, &spec, 2, &[]).wait();
-    let left = fs::read_to_string(left).unwrap();
-    (ended, left.lines().map(str::to_owned).collect())
+    let outcome = bench.run_with(command, &spec, 2, &[]).wait();
+    let leftovers = fs::read_to_string(leftovers).unwrap();
+    (outcome, leftovers.lines().map(str::to_owned).collect())
 }
 
-/// Has a disk of its own for checkpoints, with less room than one rank's slice of the smallest model takes until `filler` is removed.
-const FILL_DISK: &str = r#"folder=$1; shift
+/// Runs a command with a checkpoint disk that is too full for even the smallest checkpoint slice,
+/// until the file `filler` is removed.
+const RUN_ON_FULL_TMPFS: &str = r#"folder=$1; shift
 mount -t tmpfs -o size=64m test "$folder" || exit 99
 head -c $((64 * 1024 * 1024 - 32 * 1024)) /dev/zero > "$folder/filler" || exit 98
 exec "$@""#;
 
 #[test]
-fn a_full_disk_is_told_and_once_there_is_room_the_job_finishes() {
+fn full_disk_is_reported_and_job_finishes_once_space_is_freed() {
     let Some(namespace) = mount_namespace() else {
         return;
     };
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let checkpoints = bench.folder.path().join("checkpoints");
     fs::create_dir(&checkpoints).unwrap();
     let mut command = Command::new("unshare");
     command
-        .args([namespace, "sh", "-c", FILL_DISK, "sh"])
+        .args([namespace, "sh", "-c", RUN_ON_FULL_TMPFS, "sh"])
         .arg(&checkpoints)
         .arg(binary("convoy"));
     let address = free_address();
-    let mut run = bench.run_by(
+    let mut run = bench.run_with(
         command,
         &bench.spec(2, unchanged),
         2,
         &["--listen", &address],
     );
     run.wait_for_line("warning: worker ");
-    let described = || -> serde_json::Value {
-        let described = convoy()
+    let describe = || -> serde_json::Value {
+        let describe = convoy()
             .args(["describe", "tiny-1", "-o", "json", "--coordinators"])
             .arg(format!("http://{address}"))
             .output()
             .unwrap();
-        serde_json::from_slice(&described.stdout).unwrap()
+        serde_json::from_slice(&describe.stdout).unwrap()
     };
-    // Training goes on to the end, of which the evaluation is the last part.
+    // Despite the full disk, training continues through the final evaluation.
     harness::eventually("the last evaluation", || {
-        described()["evaluations"][1]["step"] == 20
+        describe()["evaluations"][1]["step"] == 20
     });
-    harness::eventually("a warning", || described()["warnings"][0].is_string());
-    let job = described();
+    harness::eventually("a warning", || describe()["warnings"][0].is_string());
+    let job = describe();
     let reason = job["reason"].as_str().unwrap();
-    let short = "; a checkpoint can't be written at the moment";
-    assert!(reason.ends_with(short), "{job:#}");
+    let suffix = "; a checkpoint can't be written at the moment";
+    assert!(reason.ends_with(suffix), "{job:#}");
     let warning = job["warnings"][0].as_str().unwrap();
-    for words in [
+    for expected in [
         "is not written yet: cannot write",
         "No space left on device",
         "make room or choose another folder",
     ] {
-        assert!(warning.contains(words), "{warning}");
+        assert!(warning.contains(expected), "{warning}");
     }
-    // What is mounted there is seen through the process only.
-    let seen = format!("/proc/{}/root{}", run.pid(), checkpoints.display());
-    fs::remove_file(Path::new(&seen).join("filler")).unwrap();
+    // The tmpfs is visible only through the process's mount namespace.
+    let mounted_folder = format!("/proc/{}/root{}", run.pid(), checkpoints.display());
+    fs::remove_file(Path::new(&mounted_folder).join("filler")).unwrap();
     run.wait_for_line("checkpoint after step 20");
-    let ended = run.wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    let outcome = run.wait();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
 }
 
 #[test]
-fn a_read_only_disk_is_refused_before_anything_starts() {
+fn read_only_disk_is_rejected_before_start() {
     let Some(namespace) = mount_namespace() else {
         return;
     };
-    let bench = Bench::new();
-    let (ended, left) = run_with_disk(&bench, namespace, "ro");
-    assert_eq!(ended.code, Some(1), "{}", ended.text);
+    let bench = TestBench::new();
+    let (outcome, leftovers) = run_with_disk(&bench, namespace, "ro");
+    assert_eq!(outcome.code, Some(1), "{}", outcome.text);
     let folder = bench.folder.path().join("checkpoints");
-    let words = [
+    let expected = [
         "checkpoints.folder can't be written to",
         "Read-only file system",
         folder.to_str().unwrap(),
         "choose another folder",
     ];
-    refused(&bench, &ended, &words);
-    assert!(!ended.text.contains("agent started"), "{}", ended.text);
-    assert!(left.is_empty(), "{left:?}");
+    assert_run_failed(&bench, &outcome, &expected);
+    assert!(!outcome.text.contains("agent started"), "{}", outcome.text);
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 }
 
 #[test]
-fn a_check_of_the_worker_ends_with_whoever_asked_for_it() {
+fn worker_check_exits_if_its_parent_is_gone() {
     let check = Command::new(binary("convoy-worker"))
         .args(["--check", "--parent-pid", &u32::MAX.to_string()])
         .output()
         .unwrap();
-    let words = String::from_utf8_lossy(&check.stderr).into_owned();
-    assert_eq!(check.status.code(), Some(1), "{words}");
+    let stderr = String::from_utf8_lossy(&check.stderr).into_owned();
+    assert_eq!(check.status.code(), Some(1), "{stderr}");
     assert!(
-        words.starts_with("error: the process that started this one (pid 4294967295) is gone"),
-        "{words}"
+        stderr.starts_with("error: the process that started this one (pid 4294967295) is gone"),
+        "{stderr}"
     );
 }
 
-/// `convoy` in a folder of its own, with an agent and `worker` beside it.
-fn convoy_with_worker(bench: &Bench, worker: &[u8]) -> Command {
+/// Copies `convoy` and the agent to a new folder, with `worker` as the content of `convoy-worker`.
+fn convoy_with_worker(bench: &TestBench, worker: &[u8]) -> Command {
     let folder = bench.folder.path().join("bin");
     fs::create_dir(&folder).unwrap();
-    let place = |name: &str| -> PathBuf { folder.join(name) };
+    let bin_path = |name: &str| -> PathBuf { folder.join(name) };
     for name in ["convoy", "convoy-agent"] {
-        fs::copy(binary(name), place(name)).unwrap();
+        fs::copy(binary(name), bin_path(name)).unwrap();
     }
-    write_program(&place("convoy-worker"), worker);
-    let mut command = Command::new(place("convoy"));
+    write_program(&bin_path("convoy-worker"), worker);
+    let mut command = Command::new(bin_path("convoy"));
     command.env_remove("LD_LIBRARY_PATH");
     command
 }
@@ -169,62 +172,67 @@ fn write_program(path: &Path, bytes: &[u8]) {
 }
 
 #[test]
-fn a_missing_libtorch_is_told_with_what_to_run() {
-    let bench = Bench::new();
-    // The real worker, but the name of the library it needs is one that is nowhere.
+fn missing_libtorch_is_reported_with_a_hint() {
+    let bench = TestBench::new();
+    // Patch the real worker binary to depend on a library that does not exist.
     let mut worker = fs::read(binary("convoy-worker")).unwrap();
-    let (name, nowhere) = (b"libtorch_cpu.so\0", b"libtorch_xyz.so\0");
-    let places: Vec<usize> = (0..worker.len() - name.len())
-        .filter(|at| worker[*at..].starts_with(name))
+    let (name, missing_name) = (b"libtorch_cpu.so\0", b"libtorch_xyz.so\0");
+    let offsets: Vec<usize> = (0..worker.len() - name.len())
+        .filter(|offset| worker[*offset..].starts_with(name))
         .collect();
-    assert!(!places.is_empty(), "convoy-worker needs no libtorch_cpu.so");
-    for at in places {
-        worker[at..at + nowhere.len()].copy_from_slice(nowhere);
+    assert!(
+        !offsets.is_empty(),
+        "convoy-worker needs no libtorch_cpu.so"
+    );
+    for offset in offsets {
+        worker[offset..offset + missing_name.len()].copy_from_slice(missing_name);
     }
     let command = convoy_with_worker(&bench, &worker);
-    let ended = bench
-        .run_by(command, &bench.spec(1, unchanged), 2, &[])
+    let outcome = bench
+        .run_with(command, &bench.spec(1, unchanged), 2, &[])
         .wait();
-    let words = [
+    let expected = [
         "libtorch 2.11.0 was not found",
         "libtorch_xyz.so",
         "convoy setup",
     ];
-    refused(&bench, &ended, &words);
+    assert_run_failed(&bench, &outcome, &expected);
 }
 
 #[test]
-fn a_libtorch_of_another_version_is_told_with_what_to_run() {
-    let bench = Bench::new();
-    // What the worker prints when another libtorch was loaded; that it notices has tests in `worker/torch`.
+fn wrong_libtorch_version_is_reported_with_a_hint() {
+    let bench = TestBench::new();
+    // Imitates the worker's error for a version mismatch. The detection is tested in
+    // `worker/torch`.
     let worker = "#!/bin/sh\necho 'error: the loaded libtorch is version 2.10.0, this convoy-worker was built for \
                   2.11.0: run `convoy setup`, or name the folder of a libtorch 2.11.0 in CONVOY_LIBTORCH' >&2\nexit 1\n";
     let command = convoy_with_worker(&bench, worker.as_bytes());
-    let ended = bench
-        .run_by(command, &bench.spec(1, unchanged), 2, &[])
+    let outcome = bench
+        .run_with(command, &bench.spec(1, unchanged), 2, &[])
         .wait();
-    let words = [
+    let expected = [
         "could not be started: the loaded libtorch is version 2.10.0",
         "2.11.0",
         "convoy setup",
     ];
-    refused(&bench, &ended, &words);
+    assert_run_failed(&bench, &outcome, &expected);
 }
 
 #[test]
-fn libraries_that_lack_a_symbol_are_told_with_what_to_run() {
-    let bench = Bench::new();
-    // What the dynamic linker says of a libtorch that is older or newer than its version shows.
+fn undefined_symbol_is_reported_with_a_hint() {
+    let bench = TestBench::new();
+    // Imitates the dynamic linker's error for a libtorch that does not match its declared version.
     let worker = "#!/bin/sh\necho \"$0: symbol lookup error: $0: undefined symbol: _ZN2at4sumE\" >&2\nexit 127\n";
     let command = convoy_with_worker(&bench, worker.as_bytes());
-    let ended = bench
-        .run_by(command, &bench.spec(1, unchanged), 2, &[])
+    let outcome = bench
+        .run_with(command, &bench.spec(1, unchanged), 2, &[])
         .wait();
-    let words = ["lack _ZN2at4sumE", "2.11.0", "convoy setup"];
-    refused(&bench, &ended, &words);
+    let expected = ["lack _ZN2at4sumE", "2.11.0", "convoy setup"];
+    assert_run_failed(&bench, &outcome, &expected);
 }
 
-/// Fails the system call as Lustre's `noflock` does. The journal bypasses libc's `flock`.
+/// Makes `flock` fail as under Lustre's `noflock`. Uses seccomp because the journal bypasses libc's
+/// wrapper.
 const NO_FLOCK: &str = "#include <errno.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
@@ -242,8 +250,8 @@ __attribute__((constructor)) static void fail_flock(void) {
 }";
 
 #[test]
-fn work_folder_without_locks_is_refused_with_the_flag_to_change() {
-    let bench = Bench::new();
+fn work_folder_without_flock_is_rejected_with_a_hint() {
+    let bench = TestBench::new();
     let folder = bench.folder.path();
     fs::write(folder.join("noflock.c"), NO_FLOCK).unwrap();
     let mut compile = Command::new("cc");
@@ -262,12 +270,12 @@ fn work_folder_without_locks_is_refused_with_the_flag_to_change() {
             .current_dir(folder)
             .env("HF_HUB_OFFLINE", "1");
         command.env("LD_PRELOAD", folder.join("noflock.so"));
-        let ended = harness::Run::start(command, folder).wait();
-        assert_eq!(ended.code, Some(1), "{}", ended.text);
+        let outcome = harness::Run::start(command, folder).wait();
+        assert_eq!(outcome.code, Some(1), "{}", outcome.text);
         assert!(
-            ended.text.contains("flock with --work-dir"),
+            outcome.text.contains("flock with --work-dir"),
             "{}",
-            ended.text
+            outcome.text
         );
     }
 }

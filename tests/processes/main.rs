@@ -1,4 +1,5 @@
-//! Tests on real processes: `convoy run` with its agent and its workers, and clusters of coordinators and agents.
+//! Tests on real processes: `convoy run` with its agent and its workers, and clusters of
+//! coordinators and agents.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod bad_input;
@@ -8,7 +9,6 @@ mod chaos;
 mod cluster;
 mod copies;
 mod disks;
-mod disturbed_job;
 mod downloads;
 mod elastic;
 mod examples;
@@ -20,7 +20,9 @@ mod hardware;
 mod hosts;
 mod images;
 mod inputs;
+mod insecure_listening;
 mod installed;
+mod job_fixture;
 mod leaders;
 mod linearizability;
 mod login_node;
@@ -42,7 +44,6 @@ mod secrets;
 mod several_hosts;
 mod skipped_samples;
 mod status_api;
-mod strangers;
 mod sweeps;
 mod team;
 mod tensorboard;
@@ -55,50 +56,56 @@ mod weights;
 
 use std::path::Path;
 
-use harness::{Bench, Ended};
+use harness::{RunOutcome, TestBench};
 
-/// Far more than any test lets pass before it ends the run.
-const ENDLESS: u32 = 100_000;
+/// Enough epochs that a job runs until the test stops it.
+const ENDLESS_EPOCHS: u32 = 100_000;
 
 fn unchanged(spec: String) -> String {
     spec
 }
 
-/// A run that must fail with these words, say so in its summary, and leave nothing but that and logs.
-fn refused(bench: &Bench, ended: &Ended, words: &[&str]) {
-    assert!(!matches!(ended.code, Some(0) | None), "{}", ended.text);
-    assert!(!ended.text.contains("panicked"), "{}", ended.text);
-    for word in words {
+/// Asserts that a run failed with all `phrases` in its output, recorded the failure in its summary,
+/// and left no unexpected files.
+fn assert_run_failed(bench: &TestBench, outcome: &RunOutcome, phrases: &[&str]) {
+    assert!(!matches!(outcome.code, Some(0) | None), "{}", outcome.text);
+    assert!(!outcome.text.contains("panicked"), "{}", outcome.text);
+    for phrase in phrases {
         assert!(
-            ended.text.contains(word),
-            "{word:?} is not in:\n{}",
-            ended.text
+            outcome.text.contains(phrase),
+            "{phrase:?} is not in:\n{}",
+            outcome.text
         );
     }
     let summary = bench.summary();
     assert_eq!(summary["outcome"], "failed");
     assert_ne!(summary["reason"], "");
-    let left: Vec<_> = ended
+    let unexpected_files: Vec<_> = outcome
         .new_files
         .iter()
-        .filter(|file| !may_be_left(file))
+        .filter(|file| !is_allowed_leftover(file))
         .collect();
-    assert!(left.is_empty(), "{left:?} are left:\n{}", ended.text);
+    assert!(
+        unexpected_files.is_empty(),
+        "{unexpected_files:?} are left:\n{}",
+        outcome.text
+    );
 }
 
-/// The summary, and below `--work-dir` logs, curves, their owner, the spec that workers read, the archived state and the input store.
-fn may_be_left(file: &Path) -> bool {
+/// A failed run may leave its summary and, under `--work-dir`: logs, TensorBoard events, the owner
+/// file, the workers' spec, the archived state and the input store.
+fn is_allowed_leftover(file: &Path) -> bool {
     let is_log = || file.extension().is_some_and(|extension| extension == "log");
     let name = file.file_name().unwrap_or_default();
-    let is_curve = name.to_string_lossy().contains("tfevents");
-    let own = [
+    let is_event_file = name.to_string_lossy().contains("tfevents");
+    let metadata = [
         "spec.json",
         "state.backup",
         "spec-folder",
         convoy_checkpoint::OWNER_FILE,
     ];
-    let is_own = own.iter().any(|own| name == *own);
+    let is_metadata = metadata.iter().any(|metadata| name == *metadata);
     file == Path::new("summary.json")
         || file.starts_with("work/.inputs")
-        || (file.starts_with("work") && (is_log() || is_curve || is_own))
+        || (file.starts_with("work") && (is_log() || is_event_file || is_metadata))
 }

@@ -1,15 +1,15 @@
-//! Runs under a limit of memory.
+//! Tests `convoy run` under a memory limit.
 
 use std::process::Command;
 
-use harness::{Bench, Ended, binary};
+use harness::{RunOutcome, TestBench, binary};
 
-/// Of each process. A micro-batch of 96 images in training needs more, and so does one of 250 in
-/// evaluation; one of 4 needs less than half.
+/// The limit per process. It is too low for a micro-batch of 96 images in training or 250 in
+/// evaluation, and over twice what 4 images need.
 const LIMIT_KIB: u32 = 2_000 << 10;
 const SIDE: u32 = 192;
 
-fn run_with_batch(bench: &Bench, global_batch: u32) -> Ended {
+fn run_with_batch(bench: &TestBench, global_batch: u32) -> RunOutcome {
     let spec = bench.spec(1, |spec| {
         spec.replace(
             "global_batch = 24",
@@ -21,23 +21,23 @@ fn run_with_batch(bench: &Bench, global_batch: u32) -> Ended {
     let mut limited = Command::new("sh");
     let script = format!("ulimit -d {LIMIT_KIB} && exec \"$@\"");
     limited.args(["-c", &script, "sh"]).arg(binary("convoy"));
-    bench.run_by(limited, &spec, 1, &[]).wait()
+    bench.run_with(limited, &spec, 1, &[]).wait()
 }
 
 #[test]
 #[ignore = "half a minute, and the GPU tests follow the same advice"]
-fn long_run_that_is_out_of_memory_names_a_cure_with_which_training_and_evaluation_fit() {
-    let bench = Bench::new();
+fn long_out_of_memory_hint_makes_both_training_and_evaluation_fit() {
+    let bench = TestBench::new();
     let data = bench.folder.path().join("data");
     convoy_data::synthetic::write_idx_dataset(&data, 96, 250, SIDE, 4, 7).unwrap();
-    let ended = run_with_batch(&bench, 96);
-    assert_eq!(ended.code, Some(1), "{}", ended.text);
+    let outcome = run_with_batch(&bench, 96);
+    assert_eq!(outcome.code, Some(1), "{}", outcome.text);
     let summary = bench.summary();
     let reason = summary["reason"].as_str().unwrap();
-    for words in ["out of memory", "a lower training.global_batch"] {
-        assert!(reason.contains(words), "{}", ended.text);
+    for phrase in ["out of memory", "a lower training.global_batch"] {
+        assert!(reason.contains(phrase), "{}", outcome.text);
     }
-    let ended = run_with_batch(&bench, 4);
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    let outcome = run_with_batch(&bench, 4);
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     assert!(bench.summary()["test_accuracy"].is_number());
 }

@@ -1,14 +1,15 @@
-//! `convoy run` and `convoy bench` with `--nnodes`, on hosts of their own that share no folder.
+//! Tests multi-node `convoy run` and `convoy bench` (`--nnodes`), in which nodes find each other at
+//! a rendezvous endpoint. The hosts are network namespaces with separate folders.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use harness::{IMAGES, Network, Run, binary, dataset, signal};
+use harness::{IMAGES, Network, Run, binary, signal, write_dataset};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::ENDLESS;
+use super::ENDLESS_EPOCHS;
 
 const RUN: &str = "run job.toml --summary summary.json --plain";
 
@@ -18,15 +19,15 @@ struct Hosts {
 }
 
 impl Hosts {
-    /// Each with the secret, the data, and a spec for up to three workers.
+    /// Creates hosts that each have the cluster key, the data, and a spec for up to three workers.
     fn new(count: u8, epochs: u32) -> Option<Self> {
         let folder = tempfile::tempdir().unwrap();
         let network = Network::new(count, folder.path())?;
         let spec = harness::spec(epochs)
             .replace("shards = 2", "shards = 3")
             .replace("max_workers = 2", "max_workers = 3");
-        for host in (1..=count).map(|number| network.host(number).outside()) {
-            dataset(&host.join("data"), IMAGES);
+        for host in (1..=count).map(|number| network.host(number).outer_folder()) {
+            write_dataset(&host.join("data"), IMAGES);
             fs::write(host.join("job.toml"), &spec).unwrap();
             write_key(host, 0);
         }
@@ -36,7 +37,7 @@ impl Hosts {
         })
     }
 
-    fn alone(&self, number: u8, line: &str) -> Run {
+    fn start_standalone(&self, number: u8, line: &str) -> Run {
         let host = self.network.host(number);
         let mut command = host.command(Path::new("unshare"));
         command.args(["--uts", "sh", "-c", "hostname \"$0\" && exec \"$@\""]);
@@ -44,57 +45,57 @@ impl Hosts {
             .arg(format!("n{number}"))
             .arg(binary("convoy"))
             .args(line.split(' '));
-        Run::start(command, host.outside())
+        Run::start(command, host.outer_folder())
     }
 
-    /// The nodes meet at host `at`.
-    fn start(&self, number: u8, at: u8, line: &str) -> Run {
-        let endpoint = self.network.host(at).address();
-        self.alone(
+    /// Runs `convoy` on host `number` as part of a multi-node launch.
+    fn start(&self, number: u8, rendezvous_host: u8, line: &str) -> Run {
+        let endpoint = self.network.host(rendezvous_host).address();
+        self.start_standalone(
             number,
             &format!("{line} --rdzv-endpoint {endpoint} --cluster-key key"),
         )
     }
 
     fn json(&self, number: u8, file: &str) -> Value {
-        let file = self.network.host(number).outside().join(file);
+        let file = self.network.host(number).outer_folder().join(file);
         serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
     }
 }
 
-fn write_key(folder: &Path, first: u8) {
+fn write_key(folder: &Path, first_byte: u8) {
     let file = folder.join("key");
     let _ = fs::remove_file(&file);
-    fs::write(&file, Vec::from_iter(first..first + 32)).unwrap();
+    fs::write(&file, Vec::from_iter(first_byte..first_byte + 32)).unwrap();
     fs::set_permissions(file, fs::Permissions::from_mode(0o400)).unwrap();
 }
 
-fn ends_with(run: Run, code: i32) -> String {
-    let ended = run.wait();
-    assert_eq!(ended.code, Some(code), "{}", ended.text);
-    ended.text
+fn expect_exit(run: Run, code: i32) -> String {
+    let outcome = run.wait();
+    assert_eq!(outcome.code, Some(code), "{}", outcome.text);
+    outcome.text
 }
 
 #[test]
-fn nodes_that_meet_train_one_job_with_the_weights_of_one_machine_and_turn_strangers_away() {
+fn multi_node_run_matches_a_single_machine_and_rejects_mismatched_nodes() {
     let Some(hosts) = Hosts::new(3, 2) else {
         return;
     };
     let line = format!("{RUN} --nnodes 2 --nproc-per-node 2");
     let first = hosts.start(1, 1, &line);
-    let stranger = hosts.network.host(3).outside();
-    let images = stranger.join("data/train-images-idx3-ubyte");
+    let mismatched_host = hosts.network.host(3).outer_folder();
+    let images = mismatched_host.join("data/train-images-idx3-ubyte");
     let mut pixels = fs::read(&images).unwrap();
     pixels[1_000] ^= 1;
     fs::write(images, pixels).unwrap();
-    assert!(ends_with(hosts.start(3, 1, &line), 1).contains("n3 has other data"));
-    fs::write(stranger.join("job.toml"), harness::spec(1)).unwrap();
-    assert!(ends_with(hosts.start(3, 1, &line), 1).contains("another spec"));
-    write_key(stranger, 1);
-    assert!(ends_with(hosts.start(3, 1, &line), 1).contains("another secret"));
+    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("n3 has other data"));
+    fs::write(mismatched_host.join("job.toml"), harness::spec(1)).unwrap();
+    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("another spec"));
+    write_key(mismatched_host, 1);
+    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("another secret"));
 
-    let second = ends_with(hosts.start(2, 1, &line), 0);
-    let first = ends_with(first, 0);
+    let second = expect_exit(hosts.start(2, 1, &line), 0);
+    let first = expect_exit(first, 0);
     assert!(
         first.contains("only 3 of 4 slots are used, as training.data_shards = 3"),
         "{first}"
@@ -102,22 +103,22 @@ fn nodes_that_meet_train_one_job_with_the_weights_of_one_machine_and_turn_strang
     assert!(
         first.contains("generation 1 begins with 3 workers") && !second.contains("generation 1")
     );
-    let together = hosts.json(2, "summary.json");
-    ends_with(hosts.alone(1, &format!("{RUN} --workers 1")), 0);
-    let alone = hosts.json(1, "summary.json");
+    let multi_node = hosts.json(2, "summary.json");
+    expect_exit(hosts.start_standalone(1, &format!("{RUN} --workers 1")), 0);
+    let single_node = hosts.json(1, "summary.json");
     assert_eq!(
-        (&together["job"], &alone["job"]),
+        (&multi_node["job"], &single_node["job"]),
         (&"tiny-1".into(), &"tiny-2".into())
     );
     assert_eq!(
-        together["weights_sha256"].as_str().unwrap(),
-        alone["weights_sha256"]
+        multi_node["weights_sha256"].as_str().unwrap(),
+        single_node["weights_sha256"]
     );
 }
 
 #[test]
-fn run_outlives_its_first_node_takes_it_back_and_continues_on_fewer_from_the_step_that_it_saved() {
-    let Some(hosts) = Hosts::new(3, ENDLESS) else {
+fn run_survives_losing_its_first_node_readmits_it_and_resumes_on_fewer_nodes() {
+    let Some(hosts) = Hosts::new(3, ENDLESS_EPOCHS) else {
         return;
     };
     let line = format!("{RUN} --nnodes 2:3 --resume-or-start");
@@ -130,36 +131,40 @@ fn run_outlives_its_first_node_takes_it_back_and_continues_on_fewer_from_the_ste
 
     let first = hosts.start(1, 1, &line);
     second.wait_for_line_with("with 3 workers");
-    // Without its coordinator no majority would be left, so all stop.
+    // Losing the third node's coordinator would leave no majority, so all nodes stop.
     signal(third.pid(), "TERM");
-    ends_with(third, 143);
-    ends_with(first, 1);
-    assert!(ends_with(second, 1).contains("--resume continues after step"));
-    let saved = hosts.json(2, "summary.json")["steps"].as_u64().unwrap();
+    expect_exit(third, 143);
+    expect_exit(first, 1);
+    assert!(expect_exit(second, 1).contains("--resume continues after step"));
+    let saved_step = hosts.json(2, "summary.json")["steps"].as_u64().unwrap();
 
-    // The host of the rendezvous has the oldest log.
+    // The rendezvous host (1) now has the most outdated Raft log.
     let line = format!("{RUN} --nnodes 2 --resume");
     let [first, mut second] = [1, 2].map(|number| hosts.start(number, 1, &line));
     second.wait_for_line("resumed from");
     second.wait_for_line_with("with 2 workers");
     second.wait_for_line("evaluation after step");
     signal(second.pid(), "TERM");
-    ends_with(second, 143);
-    ends_with(first, 1);
+    expect_exit(second, 143);
+    expect_exit(first, 1);
     let summary = hosts.json(2, "summary.json");
     assert_eq!(summary["job"], "tiny-1");
-    assert!(summary["steps"].as_u64().unwrap() > saved);
+    assert!(summary["steps"].as_u64().unwrap() > saved_step);
 }
 
 #[test]
 #[ignore = "the test before it shows a resume"]
 fn long_run_moves_from_one_machine_to_three_nodes_and_back() {
-    let Some(hosts) = Hosts::new(3, ENDLESS) else {
+    let Some(hosts) = Hosts::new(3, ENDLESS_EPOCHS) else {
         return;
     };
-    let shared = hosts.network.host(1).inside().with_file_name("shared");
+    let shared = hosts
+        .network
+        .host(1)
+        .inner_folder()
+        .with_file_name("shared");
     let line = format!("{RUN} --resume-or-start --work-dir {}", shared.display());
-    for spec in [1, 2, 3].map(|number| hosts.network.host(number).outside().join("job.toml")) {
+    for spec in [1, 2, 3].map(|number| hosts.network.host(number).outer_folder().join("job.toml")) {
         let text = fs::read_to_string(&spec).unwrap();
         fs::write(
             spec,
@@ -171,26 +176,27 @@ fn long_run_moves_from_one_machine_to_three_nodes_and_back() {
         run.wait_for_line_with("training: generation");
         run.wait_for_line("evaluation after step");
         signal(run.pid(), "TERM");
-        ends_with(run, 143);
+        expect_exit(run, 143);
         let summary = hosts.json(1, "summary.json");
         assert_eq!(summary["job"], "tiny-1");
         summary["steps"].as_u64().unwrap()
     };
-    let alone = || hosts.alone(1, &format!("{line} --workers 2"));
-    let before = stop(alone());
+    let single_node = || hosts.start_standalone(1, &format!("{line} --workers 2"));
+    let before = stop(single_node());
     let [first, others @ ..] =
         [1, 2, 3].map(|number| hosts.start(number, 1, &format!("{line} --nnodes 3")));
     let between = stop(first);
-    drop(others.map(|run| ends_with(run, 1)));
-    assert!(before < between && between < stop(alone()));
+    drop(others.map(|run| expect_exit(run, 1)));
+    assert!(before < between && between < stop(single_node()));
 }
 
 #[test]
-fn allreduce_across_four_hosts_names_the_one_with_a_slow_link() {
+fn allreduce_across_four_hosts_identifies_the_slow_link() {
     let Some(hosts) = Hosts::new(4, 1) else {
         return;
     };
-    // A hundredth of what loopback carries, so that no load on this machine changes the verdict.
+    // Limit host 3 to a hundredth of loopback's bandwidth, so that machine load cannot affect the
+    // result.
     let mut limit = hosts.network.host(3).command(Path::new("tc"));
     limit.args("qdisc add dev eth0 root tbf rate 20mbit burst 16kb latency 100ms".split(' '));
     if !limit.status().is_ok_and(|status| status.success()) {
@@ -198,15 +204,15 @@ fn allreduce_across_four_hosts_names_the_one_with_a_slow_link() {
     }
     let line = "bench allreduce --nodes 4 --nnodes 4 --sizes 256KiB --rounds 1 --json out.json";
     let runs = [1, 2, 3, 4].map(|number| hosts.start(number, 1, line));
-    let [text, ..] = runs.map(|run| ends_with(run, 0));
+    let [text, ..] = runs.map(|run| expect_exit(run, 0));
     assert!(
         text.contains("slow node: n3 ") && text.contains("busbw"),
         "{text}"
     );
-    let figures = hosts.json(1, "out.json");
-    assert_eq!(figures["slow_nodes"], serde_json::json!(["n3"]), "{text}");
-    assert_eq!(figures["links"].as_array().unwrap().len(), 6);
-    assert_eq!(figures["rows"][0]["contenders"][0]["wrong"], 0);
+    let report = hosts.json(1, "out.json");
+    assert_eq!(report["slow_nodes"], serde_json::json!(["n3"]), "{text}");
+    assert_eq!(report["links"].as_array().unwrap().len(), 6);
+    assert_eq!(report["rows"][0]["contenders"][0]["wrong"], 0);
 }
 
 #[test]
@@ -217,7 +223,7 @@ fn long_scaling_is_measured_for_each_number_of_workers_and_leaves_no_checkpoints
     };
     let line = "bench scaling job.toml --workers 2,1 --nnodes 2 --seconds 1 --json out.json --plot out.svg";
     let runs = [1, 2].map(|number| hosts.start(number, 1, line));
-    let [text, _] = runs.map(|run| ends_with(run, 0));
+    let [text, _] = runs.map(|run| expect_exit(run, 0));
     assert!(
         text.contains("efficiency") && !text.contains("warning"),
         "{text}"
@@ -233,7 +239,7 @@ fn long_scaling_is_measured_for_each_number_of_workers_and_leaves_no_checkpoints
         (sum - rows[1]["step_ms"].as_f64().unwrap()).abs() < 1e-6,
         "{rows}"
     );
-    let host = hosts.network.host(1).outside();
+    let host = hosts.network.host(1).outer_folder();
     assert!(
         fs::read_to_string(host.join("out.svg"))
             .unwrap()

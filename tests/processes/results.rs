@@ -1,8 +1,9 @@
-//! Results that would mislead are corrected, counted or refused.
+//! Tests the safeguards against misleading results: evaluating on training images, reusing a head
+//! with changed classes, and using a diverged model.
 
 use std::fs;
 
-use harness::Bench;
+use harness::TestBench;
 use image::{Rgb, RgbImage};
 
 const RUN: &str = "run job.toml --workers 1";
@@ -14,9 +15,9 @@ optimizer = { name = "sgd", learning_rate = 0.02, momentum = 0.9 }
 checkpoints = { folder = "checkpoints" }
 "#;
 
-/// With 20 photos of each fruit, which has a colour of its own.
-fn bench() -> Bench {
-    let bench = Bench::new();
+/// Writes 20 images for each of three classes, which differ in colour.
+fn bench() -> TestBench {
+    let bench = TestBench::new();
     fs::write(bench.folder.path().join("job.toml"), SPEC).unwrap();
     for (channel, class) in ["apple", "lime", "plum"].into_iter().enumerate() {
         let folder = bench.folder.path().join("photos").join(class);
@@ -32,20 +33,23 @@ fn bench() -> Bench {
 }
 
 #[test]
-fn evaluation_counts_training_images_and_a_reused_head_follows_its_classes() {
+fn evaluation_warns_of_training_images_and_reused_head_matches_classes_by_name() {
     let bench = bench();
     bench.expect(RUN, 0, "finished");
     bench.expect("export fruit-1 -o a.safetensors", 0, "a.safetensors");
     let test = bench.json("evaluate fruit-1 --data job.toml");
     assert!(test["training_samples"].is_null(), "{test}");
-    let trained = 60 - test["images"].as_u64().unwrap();
-    let warning = format!("training split has {trained} of these 60 samples");
+    let training_images = 60 - test["images"].as_u64().unwrap();
+    let warning = format!("training split has {training_images} of these 60 samples");
     bench.expect("evaluate a.safetensors --data photos", 0, &warning);
 
     let photos = bench.folder.path().join("photos");
     fs::write(photos.join("lime/lost.part"), "").unwrap();
-    let all = bench.json("evaluate a.safetensors --data photos");
-    assert!(all["warnings"].to_string().contains("lost.part"), "{all}");
+    let evaluation = bench.json("evaluate a.safetensors --data photos");
+    assert!(
+        evaluation["warnings"].to_string().contains("lost.part"),
+        "{evaluation}"
+    );
     bench.expect("data pack photos --out packed", 0, "lost.part");
     bench.expect(
         "evaluate a.safetensors --data packed/train-000000.tar",
@@ -53,10 +57,14 @@ fn evaluation_counts_training_images_and_a_reused_head_follows_its_classes() {
         &warning,
     );
     fs::rename(photos.join("apple"), photos.join("zebra")).unwrap();
-    let onward = "--set model.init=a.safetensors --set optimizer.learning_rate=1e-9";
-    bench.expect(&format!("{RUN} {onward}"), 0, "starts anew for zebra");
-    let answer = bench.json("predict fruit-2 photos/lime/0.png");
-    assert_eq!(answer["predictions"][0]["classes"][0]["name"], "lime");
+    let fine_tune_flags = "--set model.init=a.safetensors --set optimizer.learning_rate=1e-9";
+    bench.expect(
+        &format!("{RUN} {fine_tune_flags}"),
+        0,
+        "starts anew for zebra",
+    );
+    let prediction = bench.json("predict fruit-2 photos/lime/0.png");
+    assert_eq!(prediction["predictions"][0]["classes"][0]["name"], "lime");
 }
 
 #[test]

@@ -1,24 +1,24 @@
-//! Runs of `convoy run` after their end: listed, audited, compared, and used as models.
+//! Tests that finished local runs can be listed, audited, compared, and used as models.
 
 use std::fs;
 
-use harness::{Bench, signal};
+use harness::{TestBench, signal};
 use image::{GrayImage, Luma};
 
 use crate::status_api::{assert_passes, browser_test};
 
-/// The name of a class, which must stay text.
+/// A class name that the browser must show as text, not interpret as HTML.
 const MARKUP: &str = "<img src=x onerror=alert(1)>&amp;";
 
 #[test]
-fn ended_runs_are_listed_audited_and_found_as_models_also_after_their_folder_was_moved() {
-    let (first, bench) = (Bench::new(), Bench::new());
-    let _ = first.spec(2, |text| text);
-    first.expect("run tiny.toml --workers 1", 0, "finished");
+fn finished_runs_remain_usable_after_their_folder_is_moved() {
+    let (original, bench) = (TestBench::new(), TestBench::new());
+    let _ = original.spec(2, |text| text);
+    original.expect("run tiny.toml --workers 1", 0, "finished");
     fs::remove_dir_all(bench.folder.path()).unwrap();
-    fs::rename(first.folder.path(), bench.folder.path()).unwrap();
-    let onward = "run tiny.toml --workers 1 --set model.init=tiny-1 --set training.epochs=1";
-    bench.expect(onward, 0, "model.init: job tiny-1 after 20 steps");
+    fs::rename(original.folder.path(), bench.folder.path()).unwrap();
+    let fine_tune = "run tiny.toml --workers 1 --set model.init=tiny-1 --set training.epochs=1";
+    bench.expect(fine_tune, 0, "model.init: job tiny-1 after 20 steps");
     bench.expect("runs", 0, "training.epochs=1");
     assert_eq!(bench.json("runs")["jobs"][1]["job"], "tiny-2");
     bench.expect(
@@ -36,11 +36,11 @@ fn ended_runs_are_listed_audited_and_found_as_models_also_after_their_folder_was
     let checkpoints = job["checkpoints"].as_array().unwrap();
     let best = &checkpoints
         .iter()
-        .find(|one| one["is_best"] == true)
+        .find(|checkpoint| checkpoint["is_best"] == true)
         .unwrap()["step"];
     for model in ["tiny-1", "checkpoints/tiny-1"] {
-        let words = format!("export {model} --best --force -o b.safetensors");
-        bench.expect(&words, 0, &format!("model: job tiny-1 after {best} steps"));
+        let args = format!("export {model} --best --force -o b.safetensors");
+        bench.expect(&args, 0, &format!("model: job tiny-1 after {best} steps"));
     }
     bench.expect(
         "export b.safetensors --best -o c.safetensors",
@@ -52,10 +52,10 @@ fn ended_runs_are_listed_audited_and_found_as_models_also_after_their_folder_was
 }
 
 #[test]
-fn browser_shows_ended_runs_side_by_side_and_a_report_whose_names_stay_text() {
-    let bench = Bench::new();
+fn dashboard_compares_finished_runs_and_report_escapes_class_names() {
+    let bench = TestBench::new();
     let folder = bench.folder.path();
-    // All look the same, so half of them are mistakes.
+    // All images are identical, so half of them are misclassified.
     for (class, index) in ["plain", MARKUP]
         .into_iter()
         .flat_map(|class| (0..12).map(move |index| (class, index)))

@@ -1,13 +1,14 @@
-//! A job that makes room for urgent ones, on nodes that share no folder.
+//! Tests that a job is shrunk and preempted for high-priority jobs without changing its result, on
+//! nodes that share no folder.
 
 use std::fs;
 
-use crate::disturbed_job::{SPEC, Shape, Training};
-use crate::leaders::step;
+use crate::job_fixture::{JobShape, SPEC_FILE, TrainingJob};
+use crate::leaders::completed_steps;
 
-/// Waits until so many workers train, and no others hold a slot.
-fn until_size(training: &Training, size: usize) {
-    training.until("another size", |view| {
+/// Waits until the job has exactly `size` workers, all training.
+fn wait_for_size(training: &TrainingJob, size: usize) {
+    training.wait_until("another size", |view| {
         let states = view.workers.iter().filter(|worker| worker.gone.is_none());
         let states = Vec::from_iter(states.map(|worker| worker.state.as_str()));
         (states == vec!["training"; size]).then_some(())
@@ -16,10 +17,10 @@ fn until_size(training: &Training, size: usize) {
 
 #[test]
 fn job_that_is_shrunk_paused_and_grown_for_others_ends_with_the_same_weights() {
-    let training = Training::start_apart(Shape::new(2, 5));
+    let training = TrainingJob::start_on_separate_nodes(JobShape::new(2, 5));
     let id = training.view().job_id;
-    // The bench's own folder, with a job that never ends by itself.
-    let spec = training.node_folder(SPEC);
+    // Write an endless copy of the spec. `node_folder` just resolves a name in the test's folder.
+    let spec = training.node_folder(SPEC_FILE);
     let urgent = training.node_folder("urgent.toml");
     let text = fs::read_to_string(spec)
         .unwrap()
@@ -34,11 +35,11 @@ fn job_that_is_shrunk_paused_and_grown_for_others_ends_with_the_same_weights() {
         "high",
     ];
 
-    training.order(&["scale", &id, "1:2"]);
-    training.order(&submit);
-    until_size(&training, 1);
-    training.order(&submit);
-    let paused = training.until("both urgent jobs have its slots", |view| {
+    training.run_cli(&["scale", &id, "1:2"]);
+    training.run_cli(&submit);
+    wait_for_size(&training, 1);
+    training.run_cli(&submit);
+    let paused = training.wait_until("both urgent jobs have its slots", |view| {
         let is_next = view.scheduling.as_ref()?.position == Some(1);
         (is_next && view.reason.contains("queued after step")).then(|| view.clone())
     });
@@ -47,14 +48,14 @@ fn job_that_is_shrunk_paused_and_grown_for_others_ends_with_the_same_weights() {
         "{}",
         paused.reason
     );
-    let saved = paused.checkpoints.last().unwrap().step;
-    assert_eq!(saved, step(&paused), "no step is lost");
+    let checkpoint_step = paused.checkpoints.last().unwrap().step;
+    assert_eq!(checkpoint_step, completed_steps(&paused), "no step is lost");
 
-    // The node that alone has its state may be the one that stays busy.
-    training.order(&["pause", "tiny-2"]);
-    until_size(&training, 1);
-    training.order(&["cancel", "tiny-2", "tiny-3"]);
-    training.order(&["scale", &id, "2"]);
-    until_size(&training, 2);
+    // The only node that holds the job's state may be the one that stays busy.
+    training.run_cli(&["pause", "tiny-2"]);
+    wait_for_size(&training, 1);
+    training.run_cli(&["cancel", "tiny-2", "tiny-3"]);
+    training.run_cli(&["scale", &id, "2"]);
+    wait_for_size(&training, 2);
     assert_eq!(training.finish(&[]).rework_seconds, 0.0);
 }

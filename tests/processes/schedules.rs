@@ -1,66 +1,74 @@
-//! Schedules of trouble, drawn from a seed: workers and leading coordinators are killed and stand still, alone and several at once,
-//! also while the group forms anew, and each job ends with the bytes of one that was left alone.
+//! Seeded fault schedules on real processes. Workers and leading coordinators are killed or paused,
+//! singly or together, even while the group is re-forming. Every job must end bit-identical to a
+//! fault-free run.
 //!
-//! `CONVOY_SCHEDULE_SEED=N` begins with another seed, `CONVOY_SCHEDULES=N` runs so many. Trouble comes when the job has reached
-//! something, never after a time; what happens between processes is as it comes.
+//! `CONVOY_SCHEDULE_SEED=N` sets the first seed and `CONVOY_SCHEDULES=N` the number of schedules.
+//! Faults are triggered by job progress, never by time; process interleaving is not controlled.
 
-mod trouble;
+mod faults;
 
-use harness::random::{Random, number_from};
+use harness::random::{Random, env_number};
 
-use crate::disturbed_job::{Shape, Training};
-use trouble::ALL;
+use crate::job_fixture::{JobShape, TrainingJob};
+use faults::ALL_FAULTS;
 
-const SEED: &str = "CONVOY_SCHEDULE_SEED";
-const SCHEDULES: &str = "CONVOY_SCHEDULES";
+const SEED_VAR: &str = "CONVOY_SCHEDULE_SEED";
+const SCHEDULES_VAR: &str = "CONVOY_SCHEDULES";
 
-/// Schedules that every change has to pass: seeds from 0.
-const USUAL: u64 = 1;
-/// Those after them, in the long run of the tests.
-const LONG: u64 = 6;
+/// Number of schedules in a normal test run. Seeds start at 0.
+const DEFAULT_SCHEDULES: u64 = 1;
+/// Number of additional schedules in the long test run.
+const LONG_SCHEDULES: u64 = 6;
 
-/// Data shards of a schedule's jobs: seeds in a row take turns.
+/// Data shard counts; consecutive seeds alternate between them.
 const SHARDS: [u32; 2] = [5, 7];
-/// Steps from the end of one trouble to the next, at most.
-const MOST_STEPS_BETWEEN: u64 = 40;
+const MAX_STEPS_BETWEEN_FAULTS: u64 = 40;
 
-/// Has each kind of trouble befall a job once. One job after the other takes as many as come before its end.
-fn survive(seed: u64) {
+/// Injects each kind of fault once, in random order. If the job ends first, a new job gets the
+/// remaining faults.
+fn run_schedule(seed: u64) {
     println!(
-        "seed {seed}; again: {SEED}={seed} {SCHEDULES}=1 cargo test --profile ci --workspace --test processes -- \
+        "seed {seed}; again: {SEED_VAR}={seed} {SCHEDULES_VAR}=1 cargo test --profile ci --workspace --test processes -- \
          --test-threads=1 --nocapture jobs_survive_every_kind"
     );
     let mut random = Random::new(seed);
-    let mut open = ALL.to_vec();
-    while !open.is_empty() {
-        let shape = Shape::new(random.pick(&[2, 3, 3, 4]), SHARDS[(seed % 2) as usize]);
+    let mut pending = ALL_FAULTS.to_vec();
+    while !pending.is_empty() {
+        let shape = JobShape::new(random.pick(&[2, 3, 3, 4]), SHARDS[(seed % 2) as usize]);
         println!("{shape:?}");
-        let mut training = Training::start(shape);
-        let before = open.len();
-        while !open.is_empty() && training.advance(random.below(MOST_STEPS_BETWEEN)).is_some() {
-            let place = random.below(open.len() as u64) as usize;
-            println!("  {:?} at step {}", open[place], training.step());
-            open[place].befall(&mut training, &mut random);
+        let mut training = TrainingJob::start(shape);
+        let pending_before = pending.len();
+        while !pending.is_empty()
+            && training
+                .wait_for_steps(random.below(MAX_STEPS_BETWEEN_FAULTS))
+                .is_some()
+        {
+            let index = random.below(pending.len() as u64) as usize;
+            println!("  {:?} at step {}", pending[index], training.step());
+            pending[index].inject(&mut training, &mut random);
             if training.is_over() {
-                // Perhaps before all of it had happened.
+                // The fault may not have been fully injected, so it stays pending.
                 break;
             }
-            open.swap_remove(place);
+            pending.swap_remove(index);
         }
         println!("  {:?}", training.finish(&[]));
-        assert!(open.len() < before, "the job ended before any trouble came");
+        assert!(
+            pending.len() < pending_before,
+            "the job ended before any trouble came"
+        );
     }
 }
 
 #[test]
-fn jobs_survive_every_kind_of_trouble_with_the_bytes_of_an_undisturbed_run() {
-    let first = number_from(SEED).unwrap_or(0);
-    let count = number_from(SCHEDULES).unwrap_or(USUAL);
-    (first..first + count).for_each(survive);
+fn jobs_survive_every_kind_of_fault_and_match_a_fault_free_run() {
+    let first = env_number(SEED_VAR).unwrap_or(0);
+    let count = env_number(SCHEDULES_VAR).unwrap_or(DEFAULT_SCHEDULES);
+    (first..first + count).for_each(run_schedule);
 }
 
 #[test]
 #[ignore = "ten minutes"]
 fn long_jobs_survive_six_more_schedules() {
-    (USUAL..USUAL + LONG).for_each(survive);
+    (DEFAULT_SCHEDULES..DEFAULT_SCHEDULES + LONG_SCHEDULES).for_each(run_schedule);
 }

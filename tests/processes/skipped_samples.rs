@@ -4,12 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 
 use convoy_checkpoint::find_manifest;
-use harness::{Bench, SIDE, signal};
+use harness::{SIDE, TestBench, signal};
 use image::{GrayImage, Luma};
 use serde_json::json;
 
-/// A spec of one epoch. Each split lists two sound files and a broken one, which is every `nth` row.
-fn spec(bench: &Bench, splits: [(&str, u32, u32); 2]) -> PathBuf {
+/// Writes a dataset and a one-epoch spec. Each split is `(name, rows, nth)`: every `nth` row refers
+/// to a broken image, and the other rows to two valid ones.
+fn spec(bench: &TestBench, splits: [(&str, u32, u32); 2]) -> PathBuf {
     for (split, rows, nth) in splits {
         let folder = bench.folder.path().join(split);
         fs::create_dir_all(&folder).unwrap();
@@ -40,36 +41,36 @@ fn spec(bench: &Bench, splits: [(&str, u32, u32); 2]) -> PathBuf {
 
 #[test]
 fn skipped_samples_are_counted_once_though_a_worker_is_killed() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let spec = spec(&bench, [("train", 4_200, 7), ("test", 40, 8)]);
     let run = bench.run(&spec, 2, &[]);
-    let saved = bench.folder.path().join("checkpoints/tiny-1");
-    harness::eventually("a checkpoint", || find_manifest(&saved).is_ok());
+    let checkpoint_folder = bench.folder.path().join("checkpoints/tiny-1");
+    harness::eventually("a checkpoint", || find_manifest(&checkpoint_folder).is_ok());
     signal(run.processes("convoy-worker")[0], "KILL");
-    let ended = run.wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    let result = run.wait();
+    assert_eq!(result.code, Some(0), "{}", result.text);
     let expected = json!({
         "train": 600, "train_samples": 4_200, "test": 5, "test_samples": 40,
         "validation": 0, "validation_samples": 0, "is_lower_bound": false,
     });
     assert_eq!(bench.summary()["skipped_samples"], expected);
-    for words in [
+    for fragment in [
         "600 of 4200 training and 5 of 40 test",
         "600 of them skipped",
     ] {
-        assert!(ended.text.contains(words), "{}", ended.text);
+        assert!(result.text.contains(fragment), "{}", result.text);
     }
 }
 
 #[test]
 fn job_that_would_skip_a_whole_split_fails_and_names_a_file() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let spec = spec(&bench, [("train", 48, 7), ("test", 12, 1)]);
-    let ended = bench.run(&spec, 1, &[]).wait();
-    let words = [
+    let result = bench.run(&spec, 1, &[]).wait();
+    let fragments = [
         "nothing of the test split",
         "test/broken.png",
         "the file is empty",
     ];
-    super::refused(&bench, &ended, &words);
+    super::assert_run_failed(&bench, &result, &fragments);
 }

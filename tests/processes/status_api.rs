@@ -1,4 +1,4 @@
-//! The status API and the dashboard of a job that trains, as others' tools see them.
+//! Tests the status API, dashboard and metrics of a running job with external tools.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -10,21 +10,21 @@ use std::process::Command;
 
 use harness::eventually;
 
-use crate::leaders::Training;
+use crate::leaders::EndlessJob;
 
-/// The root of the tree, where `cargo xtask test` puts tools.
+/// The workspace root, under which `cargo xtask test` installs tools.
 pub(crate) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
 pub(crate) fn assert_passes(command: &mut Command) {
     let output = command.output().unwrap();
-    let (told, complaints) = (output.stdout, output.stderr);
+    let (stdout, stderr) = (output.stdout, output.stderr);
     assert!(
         output.status.success(),
         "{}\n{}",
-        String::from_utf8_lossy(&told),
-        String::from_utf8_lossy(&complaints)
+        String::from_utf8_lossy(&stdout),
+        String::from_utf8_lossy(&stderr)
     );
 }
 
@@ -39,16 +39,16 @@ pub(crate) fn browser_test(file: &str) -> Command {
 #[test]
 #[ignore = "half a minute, and the dashboard has tests of its own"]
 fn long_dashboard_follows_a_job_also_when_the_leader_is_killed() {
-    let mut training = Training::start();
-    let coordinators = &mut training.cluster.coordinators;
+    let mut endless_job = EndlessJob::start();
+    let coordinators = &mut endless_job.cluster.coordinators;
     let ids = coordinators.ids();
-    let leader = training.cluster.leader();
+    let leader = endless_job.cluster.leader();
     let follower = ids.iter().find(|id| **id != leader).unwrap();
-    let coordinators = &mut training.cluster.coordinators;
+    let coordinators = &mut endless_job.cluster.coordinators;
     let kill = format!("kill -9 {}", coordinators.pid(leader));
     let mut test = browser_test("coordinator.js");
     test.env("CONVOY_DASHBOARD_URL", coordinators.endpoint(*follower))
-        .env("CONVOY_DASHBOARD_JOB", training.job.as_str())
+        .env("CONVOY_DASHBOARD_JOB", endless_job.job.as_str())
         .env("CONVOY_DASHBOARD_DISTURB", kill);
     assert_passes(&mut test);
 }
@@ -57,14 +57,15 @@ fn get(endpoint: &str, path: &str) -> String {
     let address = endpoint.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
-/// The description of the API without the way to wait for the end of a job: each of many requests would take its 20 seconds.
-fn without_waiting(description: &str) -> String {
-    let mut api: serde_json::Value = serde_json::from_str(description).unwrap();
+/// Removes the `wait` parameter from the OpenAPI document: each request using it would block for 20
+/// seconds.
+fn without_wait_parameter(openapi: &str) -> String {
+    let mut api: serde_json::Value = serde_json::from_str(openapi).unwrap();
     let parameters = &mut api["paths"]["/v1/jobs/{job}"]["get"]["parameters"];
     let parameters = parameters.as_array_mut().unwrap();
     let before = parameters.len();
@@ -74,29 +75,29 @@ fn without_waiting(description: &str) -> String {
 }
 
 #[test]
-fn every_answer_of_the_status_api_is_as_its_description_says() {
-    check_against_description("5");
+fn status_api_responses_conform_to_openapi() {
+    check_against_openapi("5");
 }
 
 #[test]
 #[ignore = "a minute and more"]
-fn long_answers_to_many_random_requests_are_as_the_description_says() {
-    check_against_description("100");
+fn long_responses_to_many_random_requests_conform_to_openapi() {
+    check_against_openapi("100");
 }
 
-/// With so many random requests for each route, beside those that cover its description.
-fn check_against_description(examples: &str) {
-    let training = Training::start();
-    let endpoint = training.cluster.coordinators.endpoint(1);
-    // It leaves a cache where it runs.
+/// Runs Schemathesis with `examples` random requests per route, plus its coverage cases.
+fn check_against_openapi(examples: &str) {
+    let endless_job = EndlessJob::start();
+    let endpoint = endless_job.cluster.coordinators.endpoint(1);
+    // Schemathesis leaves a cache in its working directory.
     let folder = tempfile::tempdir().unwrap();
-    let description = without_waiting(&get(&endpoint, "/openapi.json"));
-    fs::write(folder.path().join("openapi.json"), description).unwrap();
+    let openapi = without_wait_parameter(&get(&endpoint, "/openapi.json"));
+    fs::write(folder.path().join("openapi.json"), openapi).unwrap();
     let mut schemathesis = Command::new("python3");
     schemathesis
         .current_dir(folder.path())
         .args(["-m", "schemathesis.cli", "run", "openapi.json", "--url", &endpoint])
-        // A stream does not end.
+        // This route streams forever.
         .args(["--exclude-path", "/v1/jobs/{job}/live"])
         .args(["--phases", "examples,coverage,fuzzing"])
         .args(["--checks", "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"])
@@ -105,43 +106,43 @@ fn check_against_description(examples: &str) {
     assert_passes(&mut schemathesis);
 }
 
-/// Whatever asks Prometheus for figures.
-fn questions() -> String {
+/// The text of the Grafana dashboard and the alert rules.
+fn prometheus_queries() -> String {
     let files = ["convoy.json", "alerts.yml"].map(|name| root().join("deploy/grafana").join(name));
     files.map(|file| fs::read_to_string(file).unwrap()).concat()
 }
 
-/// The names of figures that stand in a text.
-fn figures(text: &str) -> BTreeSet<&str> {
-    let words = text.split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
+/// The Convoy metric names that occur in `text`.
+fn metric_names(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|ch: char| !ch.is_ascii_lowercase() && ch != '_');
     words.filter(|word| word.starts_with("convoy_")).collect()
 }
 
-/// Where a gauge falls, they see a counter that begins anew at 0, and a jump.
+/// `rate` and `increase` would mistake a falling gauge for a counter reset and show a spike.
 #[test]
-fn grafana_and_alerts_ask_for_the_increase_of_counters_alone() {
-    let questions = questions();
+fn grafana_and_alerts_apply_rate_and_increase_only_to_counters() {
+    let queries = prometheus_queries();
     for function in ["rate(", "increase("] {
-        for asked in questions.split(function).skip(1) {
-            let asked = &asked[asked.find("convoy_").unwrap()..];
-            let is_end = |letter: char| !letter.is_ascii_lowercase() && letter != '_';
-            let name = asked.split(is_end).next().unwrap();
+        for argument in queries.split(function).skip(1) {
+            let argument = &argument[argument.find("convoy_").unwrap()..];
+            let is_end = |ch: char| !ch.is_ascii_lowercase() && ch != '_';
+            let name = argument.split(is_end).next().unwrap();
             assert!(name.ends_with("_total"), "{function} of {name}");
         }
     }
 }
 
 #[test]
-fn grafana_and_alerts_ask_only_for_figures_that_there_are() {
-    let training = Training::start();
-    let leader = training.cluster.leader();
-    let endpoint = training.cluster.coordinators.endpoint(leader);
-    let questions = questions();
-    let asked = figures(&questions);
-    assert!(asked.len() > 10, "{asked:?}");
-    // Some come with the first steps.
+fn grafana_and_alerts_query_only_existing_metrics() {
+    let endless_job = EndlessJob::start();
+    let leader = endless_job.cluster.leader();
+    let endpoint = endless_job.cluster.coordinators.endpoint(leader);
+    let queries = prometheus_queries();
+    let queried_metrics = metric_names(&queries);
+    assert!(queried_metrics.len() > 10, "{queried_metrics:?}");
+    // Some metrics appear only after the first steps.
     eventually("all figures that are asked for", || {
-        let told = get(&endpoint, "/metrics");
-        asked.is_subset(&figures(&told))
+        let metrics = get(&endpoint, "/metrics");
+        queried_metrics.is_subset(&metric_names(&metrics))
     });
 }

@@ -1,12 +1,12 @@
-//! `convoy sweep` on this machine; `forks` has one in a cluster.
+//! Tests of a local `convoy sweep`. See `forks` for a sweep on a cluster.
 
-use harness::{Bench, signal};
+use harness::{TestBench, signal};
 
 const SWEEP: &str = "sweep tiny.toml --over optimizer.learning_rate=1e-9,0.05,1e-8 --halving";
 
 #[test]
-fn interrupted_sweep_continues_and_its_best_trial_ends_as_a_plain_run_does() {
-    let bench = Bench::new();
+fn interrupted_sweep_resumes_and_its_best_trial_matches_a_plain_run() {
+    let bench = TestBench::new();
     let _ = bench.spec(30, |spec| spec + "every_epochs = 100\n");
     let mut sweep = bench.start(SWEEP);
     sweep.wait_for_line_with("optimizer.learning_rate=1e-9: test");
@@ -38,23 +38,23 @@ fn interrupted_sweep_continues_and_its_best_trial_ends_as_a_plain_run_does() {
 }
 
 #[test]
-fn trials_that_pause_within_an_instant_are_ranked_and_listed_with_their_values() {
-    let bench = Bench::new();
+fn trials_that_pause_almost_immediately_are_ranked_and_listed_with_their_values() {
+    let bench = TestBench::new();
     let _ = bench.spec(3, |spec| spec);
     let sweep = format!("{SWEEP} --set training.global_batch=120");
     let trials = bench.json(&sweep)["trials"].take();
     let mut ranked = trials.as_array().unwrap().iter();
-    assert!(ranked.all(|one| one["failure"].is_null()), "{trials:#}");
-    let listed = bench.start("runs").wait().text;
+    assert!(ranked.all(|trial| trial["failure"].is_null()), "{trials:#}");
+    let listing = bench.start("runs").wait().text;
     for value in ["1e-9", "0.05", "1e-8"] {
         let setting = format!("optimizer.learning_rate={value}");
-        assert_eq!(listed.matches(&setting).count(), 1, "{listed}");
+        assert_eq!(listing.matches(&setting).count(), 1, "{listing}");
     }
 }
 
 #[test]
-fn wrong_value_is_refused_before_any_trial_trains() {
-    let bench = Bench::new();
+fn invalid_value_is_rejected_before_any_trial_trains() {
+    let bench = TestBench::new();
     let _ = bench.spec(1, |spec| spec);
     let sweep = "sweep tiny.toml --over optimizer.momentum=0.5,7";
     bench.expect(sweep, 2, "the trial optimizer.momentum=7 can't be trained");

@@ -1,64 +1,65 @@
-//! A cluster for a team: joining with one line, users, encryption, renewal, and the move from a key.
+//! Tests of a multi-user cluster: one-command joins, users, encryption, certificate renewal, and
+//! migration from a shared key to certificates. Hosts are identified by number.
 
 use std::fs;
 use std::path::Path;
 
-use harness::{IMAGES, Team, dataset, eventually, spec};
+use harness::{IMAGES, Team, eventually, spec, write_dataset};
 use serde_json::Value;
 
-use super::ENDLESS;
+use super::ENDLESS_EPOCHS;
 
 const INIT: &str = "convoy cluster init";
 const COORDINATOR_FILE: &str = "state/convoy/coordinator/coordinator.toml";
 const NODE_CERTIFICATE: &str = "state/convoy/node/.credentials/node.pem";
 
-/// The value of a variable in the spec.
+/// A secret passed in the spec's `[env]` table.
 const SECRET: &str = "hf_nobody_may_read_this";
 
-fn holds(bytes: &[u8], part: &[u8]) -> bool {
+fn contains_bytes(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 
-/// Data and a spec in the home of a host.
-fn write_job(team: &Team, on: u8, epochs: u32) {
-    let home = team.network().host(on).outside();
-    dataset(&home.join("data"), IMAGES);
+/// Writes a dataset and a spec to a host's home folder.
+fn write_job(team: &Team, host: u8, epochs: u32) {
+    let home = team.network().host(host).outer_folder();
+    write_dataset(&home.join("data"), IMAGES);
     let text = format!("{}[env]\nHF_TOKEN = \"{SECRET}\"\n", spec(epochs));
     fs::write(home.join("tiny.toml"), text).unwrap();
 }
 
-fn count(list: &Value, key: &str, value: &str) -> usize {
+fn count_where(list: &Value, key: &str, value: &str) -> usize {
     list.as_array()
         .into_iter()
         .flatten()
-        .filter(|one| one[key] == value)
+        .filter(|item| item[key] == value)
         .count()
 }
 
-fn events(team: &Team, kind: &str) -> usize {
+fn count_events(team: &Team, kind: &str) -> usize {
     let lines = team.run(1, "convoy events --job tiny-1 --since-event 0 -o json");
     lines.matches(&format!(r#""kind":"{kind}""#)).count()
 }
 
-fn await_members(team: &Team, on: u8, coordinators: usize, nodes: usize) {
+fn await_members(team: &Team, host: u8, coordinators: usize, nodes: usize) {
     eventually("all coordinators to vote and all nodes to live", || {
-        count(
-            &team.json(on, "convoy cluster status")["coordinators"],
+        count_where(
+            &team.json(host, "convoy cluster status")["coordinators"],
             "standing",
             "voter",
         ) == coordinators
-            && count(&team.json(on, "convoy nodes")["nodes"], "state", "alive") == nodes
+            && count_where(&team.json(host, "convoy nodes")["nodes"], "state", "alive") == nodes
     });
 }
 
-/// Waits until so many workers have done another step.
-fn goes_on(team: &Team, on: u8, workers: usize) {
+/// Waits until the job completes another step with the given number of workers.
+fn wait_for_progress(team: &Team, host: u8, workers: usize) {
     let step = || {
-        let job = team.json(on, "convoy describe tiny-1");
-        let is_whole = job["reason"]
+        let job = team.json(host, "convoy describe tiny-1");
+        let has_all_workers = job["reason"]
             .as_str()?
             .contains(&format!(" trains with {workers} worker"));
-        job["progress"]["step"].as_u64().filter(|_| is_whole)
+        job["progress"]["step"].as_u64().filter(|_| has_all_workers)
     };
     let mut first = None;
     eventually("the job to go on", || {
@@ -70,7 +71,7 @@ fn edit(file: &Path, change: impl Fn(String) -> String) {
     fs::write(file, change(fs::read_to_string(file).unwrap())).unwrap();
 }
 
-fn middle(file: &Path) -> Vec<u8> {
+fn middle_bytes(file: &Path) -> Vec<u8> {
     let bytes = fs::read(file).unwrap();
     bytes[bytes.len() / 2..][..32].to_vec()
 }
@@ -87,7 +88,7 @@ fn log_in_through_a_follower(team: &Team, login: &str) {
         &team
             .network()
             .host(LAPTOP)
-            .outside()
+            .outer_folder()
             .join("config/convoy/config.toml"),
         |text| {
             text.replace("\"http://10.0.0.1:7700\", ", "")
@@ -96,15 +97,16 @@ fn log_in_through_a_follower(team: &Team, login: &str) {
     );
 }
 
-/// With the member's `tiny-1` finished. The admin's job of the same spec stays.
-fn remove_as_a_member(team: &Team) {
-    let refusal = |host, line| team.try_run(host, line).unwrap_err();
-    assert!(refusal(LAPTOP, "convoy drain gpu-4").contains("it needs the role admin"));
-    assert!(refusal(1, "convoy user revoke admin").contains("lock yourself out"));
-    assert!(refusal(1, "convoy resubmit tiny-1").contains("--as-admin"));
+/// Checks what members and admins may do, and that a member can't remove the admin's job. Requires
+/// the member's job `tiny-1` to be finished.
+fn check_job_permissions(team: &Team) {
+    let expect_error = |host, line| team.try_run(host, line).unwrap_err();
+    assert!(expect_error(LAPTOP, "convoy drain gpu-4").contains("it needs the role admin"));
+    assert!(expect_error(1, "convoy user revoke admin").contains("lock yourself out"));
+    assert!(expect_error(1, "convoy resubmit tiny-1").contains("--as-admin"));
     team.run(1, "convoy resubmit tiny-1 --as-admin");
     team.run(1, "convoy cancel tiny-2");
-    assert!(refusal(LAPTOP, "convoy rm tiny-1 tiny-2").contains("nothing was removed"));
+    assert!(expect_error(LAPTOP, "convoy rm tiny-1 tiny-2").contains("nothing was removed"));
     let pruned = team.run(LAPTOP, "convoy prune --older-than 0s");
     assert!(
         pruned.contains("tiny-1") && !pruned.contains("tiny-2"),
@@ -112,12 +114,12 @@ fn remove_as_a_member(team: &Team) {
     );
 }
 
-fn forget_a_coordinator(team: &Team, login: &str) {
+fn remove_coordinator(team: &Team, login: &str) {
     team.run(1, "convoy cluster remove 3");
     let file = team
         .network()
         .host(1)
-        .outside()
+        .outer_folder()
         .join("config/convoy/config.toml");
     eventually("a login to store the two that are left", || {
         team.run(1, login);
@@ -130,18 +132,19 @@ fn forget_a_coordinator(team: &Team, login: &str) {
 }
 
 #[test]
-fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosses_in_plaintext() {
+fn hosts_join_with_one_command_each_and_all_traffic_is_encrypted() {
     let Some(mut team) = Team::new(LAPTOP) else {
         return;
     };
     team.start_capture();
     team.start(1, INIT);
-    let lines = [".coordinator.", ".node.", "convoy login"].map(|words| team.printed(1, words));
-    team.printed(1, "coordinator listens");
+    let lines =
+        [".coordinator.", ".node.", "convoy login"].map(|pattern| team.wait_for_line(1, pattern));
+    team.wait_for_line(1, "coordinator listens");
     for host in 2..=6 {
         match host {
             2 | 3 => team.start(host, &lines[0]),
-            // All hosts of a test have one name.
+            // All test hosts share a hostname, so nodes need explicit names.
             _ => team.start(host, &format!("{} --name gpu-{host} --slots 1", lines[1])),
         }
     }
@@ -161,19 +164,19 @@ fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosse
         team.run(LAPTOP, "convoy logs tiny-1")
             .contains("training begins")
     );
-    remove_as_a_member(&team);
-    forget_a_coordinator(&team, &lines[2]);
+    check_job_permissions(&team);
+    remove_coordinator(&team, &lines[2]);
 
-    // A call in plaintext is found, and marks the end of the capture.
-    let refused = team.try_run(
+    // Send a plaintext request to prove that the capture works and to mark its end.
+    let result = team.try_run(
         4,
         "convoy describe plain-marker --coordinator http://10.0.0.1:7700",
     );
-    assert!(refused.unwrap_err().contains("convoy login"));
+    assert!(result.unwrap_err().contains("convoy login"));
     eventually("the capture to hold the plaintext call", || {
-        holds(&team.captured(), b"plain-marker")
+        contains_bytes(&team.captured(), b"plain-marker")
     });
-    let home = team.network().host(LAPTOP).outside();
+    let home = team.network().host(LAPTOP).outer_folder();
     let tokens = lines
         .iter()
         .chain([&login])
@@ -182,12 +185,12 @@ fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosse
     secrets.extend([SECRET, "small_cnn", "PRIVATE KEY"].map(Vec::from));
     secrets.extend(
         ["data/train-images-idx3-ubyte", "tiny-1-step-20.safetensors"]
-            .map(|file| middle(&home.join(file))),
+            .map(|file| middle_bytes(&home.join(file))),
     );
     let captured = team.captured();
     for secret in secrets {
         assert!(
-            !holds(&captured, &secret),
+            !contains_bytes(&captured, &secret),
             "{}",
             String::from_utf8_lossy(&secret)
         );
@@ -198,20 +201,20 @@ fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosse
 fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
     let Some(mut team) = Team::new(2) else { return };
     team.start(1, INIT);
-    let join = format!("{} --name gpu", team.printed(1, ".node."));
-    team.printed(1, "coordinator listens");
+    let join = format!("{} --name gpu", team.wait_for_line(1, ".node."));
+    team.wait_for_line(1, "coordinator listens");
     team.stop(1);
     edit(
-        &team.network().host(1).outside().join(COORDINATOR_FILE),
+        &team.network().host(1).outer_folder().join(COORDINATOR_FILE),
         |text| text + "certificate_lifetime_s = 8\n",
     );
     team.start(1, INIT);
     await_members(&team, 1, 1, 0);
     team.start(2, &join);
     await_members(&team, 1, 1, 1);
-    let file = team.network().host(2).outside().join(NODE_CERTIFICATE);
+    let file = team.network().host(2).outer_folder().join(NODE_CERTIFICATE);
     let mut certificates = std::collections::BTreeSet::new();
-    write_job(&team, 1, ENDLESS);
+    write_job(&team, 1, ENDLESS_EPOCHS);
     team.run(1, "convoy submit tiny.toml --workers 1");
     eventually(
         "two renewals, by which the first certificates have expired",
@@ -220,13 +223,13 @@ fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
             certificates.len() > 2
         },
     );
-    goes_on(&team, 1, 1);
+    wait_for_progress(&team, 1, 1);
     team.start(1, INIT);
-    goes_on(&team, 1, 1);
-    assert_eq!(events(&team, "worker-started"), 1);
+    wait_for_progress(&team, 1, 1);
+    assert_eq!(count_events(&team, "worker-started"), 1);
 
     team.run(1, "convoy cluster revoke-node gpu");
-    let (code, log) = team.ended(2);
+    let (code, log) = team.wait_for_exit(2);
     assert_eq!(code, Some(1));
     assert!(log.contains("node gpu was revoked"), "{log}");
     let nodes = team.run(1, "convoy nodes -o json");
@@ -236,9 +239,9 @@ fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
             .unwrap_err()
             .contains("unknown or was revoked")
     );
-    let again = team.run(1, "convoy cluster token node");
-    team.start(2, &again);
-    goes_on(&team, 1, 1);
+    let new_join = team.run(1, "convoy cluster token node");
+    team.start(2, &new_join);
+    wait_for_progress(&team, 1, 1);
     assert!(!team.run(1, "convoy nodes").contains("revoked"));
 }
 
@@ -246,25 +249,25 @@ fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
 fn jobs_of_a_revoked_user_are_listed_and_cancelled_without_starting_the_queued_ones() {
     let Some(mut team) = Team::new(2) else { return };
     team.start(1, INIT);
-    let join = format!("{} --name gpu --slots 1", team.printed(1, ".node."));
-    team.printed(1, "coordinator listens");
+    let join = format!("{} --name gpu --slots 1", team.wait_for_line(1, ".node."));
+    team.wait_for_line(1, "coordinator listens");
     team.start(2, &join);
     await_members(&team, 1, 1, 1);
     team.run(2, &team.run(1, "convoy user add ada"));
-    write_job(&team, 2, ENDLESS);
+    write_job(&team, 2, ENDLESS_EPOCHS);
     for _ in 0..3 {
         team.run(2, "convoy submit tiny.toml --workers 1");
     }
-    goes_on(&team, 1, 1);
+    wait_for_progress(&team, 1, 1);
     team.run(1, "convoy resubmit tiny-1 --as-admin --priority low");
-    let listed = |line| team.json(1, line)["jobs"].as_array().unwrap().len();
-    assert_eq!(listed("convoy ps --owner ada"), 3);
+    let count_jobs = |line| team.json(1, line)["jobs"].as_array().unwrap().len();
+    assert_eq!(count_jobs("convoy ps --owner ada"), 3);
     let denied = team.try_run(2, "convoy cancel --owner admin").unwrap_err();
     assert!(denied.contains("tiny-4"), "{denied}");
-    let mixed = team
+    let usage_error = team
         .try_run(1, "convoy cancel tiny-4 --owner ada")
         .unwrap_err();
-    assert!(mixed.contains("cannot be used with"), "{mixed}");
+    assert!(usage_error.contains("cannot be used with"), "{usage_error}");
 
     let revoked = team.run(1, "convoy user revoke ada");
     let jobs = "  tiny-1 (training)\n  tiny-2 (waiting)\n  tiny-3 (waiting)\n`";
@@ -273,9 +276,9 @@ fn jobs_of_a_revoked_user_are_listed_and_cancelled_without_starting_the_queued_o
     let cancelled = team.run(1, command);
     let order = Vec::from_iter(cancelled.lines().filter_map(|line| line.split(' ').nth(1)));
     assert_eq!(order, ["tiny-3", "tiny-2", "tiny-1"]);
-    assert_eq!(listed("convoy ps --owner ada"), 0);
-    assert_eq!(listed("convoy ps --owner ada --all"), 3);
-    assert_eq!(listed("convoy ps"), 1);
+    assert_eq!(count_jobs("convoy ps --owner ada"), 0);
+    assert_eq!(count_jobs("convoy ps --owner ada --all"), 3);
+    assert_eq!(count_jobs("convoy ps"), 1);
     assert!(team.run(1, command).contains("no open job belongs to ada"));
 }
 
@@ -283,27 +286,28 @@ fn jobs_of_a_revoked_user_are_listed_and_cancelled_without_starting_the_queued_o
 fn cluster_is_recovered_with_its_authority_and_its_users_from_a_backup() {
     let Some(mut team) = Team::new(1) else { return };
     team.start(1, INIT);
-    team.printed(1, "coordinator listens");
+    team.wait_for_line(1, "coordinator listens");
     team.run(1, "convoy cluster backup cluster.backup");
     team.stop(1);
-    let file = team.network().host(1).outside().join(COORDINATOR_FILE);
+    let file = team.network().host(1).outer_folder().join(COORDINATOR_FILE);
     for lost in ["data", ".credentials"] {
         fs::remove_dir_all(file.with_file_name(lost)).unwrap();
     }
-    let printed = team.run(
+    let output = team.run(
         1,
         &format!("convoy-coordinator --config {COORDINATOR_FILE} --recover-from cluster.backup"),
     );
     edit(&file, |text| {
-        text.replace("cluster = \"convoy\"", printed.lines().last().unwrap())
+        text.replace("cluster = \"convoy\"", output.lines().last().unwrap())
     });
     team.start(1, INIT);
     eventually("the old token to work", || {
-        count(&team.json(1, "convoy user ls")["users"], "name", "admin") == 1
+        count_where(&team.json(1, "convoy user ls")["users"], "name", "admin") == 1
     });
 }
 
-/// Coordinators on hosts 1 to 3 and nodes on 4 and 5, with a key; the program of each host.
+/// Starts coordinators on hosts 1 to 3 and agents on 4 and 5 with a shared key. Returns a function
+/// that gives each host's command line.
 fn start_with_a_key(team: &mut Team) -> impl Fn(u8) -> String + use<> {
     let program = |host| {
         format!(
@@ -315,8 +319,8 @@ fn start_with_a_key(team: &mut Team) -> impl Fn(u8) -> String + use<> {
         .map(|id| format!("[[peers]]\nid = {id}\naddress = \"http://10.0.0.{id}:7700\"\n"))
         .collect();
     for host in 1..=5 {
-        let home = team.network().host(host).outside();
-        let own = match host {
+        let home = team.network().host(host).outer_folder();
+        let config = match host {
             1..=3 => format!(
                 "id = {host}\nlisten = \"10.0.0.{host}:7700\"\ndata_dir = \"state\"\n{peers}"
             ),
@@ -326,7 +330,7 @@ fn start_with_a_key(team: &mut Team) -> impl Fn(u8) -> String + use<> {
         };
         fs::write(
             home.join("own.toml"),
-            format!("# Ours.\ncluster_key = \"key\"\n{own}"),
+            format!("# Ours.\ncluster_key = \"key\"\n{config}"),
         )
         .unwrap();
         convoy_files::replace_private(&home.join("key"), |file| {
@@ -351,55 +355,56 @@ fn cluster_moves_from_a_key_to_certificates_host_by_host_without_losing_a_step()
     let Some(mut team) = Team::new(5) else { return };
     let program = start_with_a_key(&mut team);
     eventually("both nodes", || {
-        count(
+        count_where(
             &team.json(1, &format!("convoy nodes {WITH_KEY}"))["nodes"],
             "state",
             "alive",
         ) == 2
     });
-    write_job(&team, 1, ENDLESS);
+    write_job(&team, 1, ENDLESS_EPOCHS);
     team.run(
         1,
         &format!("convoy submit tiny.toml --workers 2 {WITH_KEY}"),
     );
 
-    let printed = team.run(1, "convoy cluster init --config own.toml");
-    goes_on(&team, 1, 2);
+    let output = team.run(1, "convoy cluster init --config own.toml");
+    wait_for_progress(&team, 1, 2);
     for host in 1..=5 {
         if host > 1 {
             let kind = if host <= 3 { ".coordinator." } else { ".node." };
-            let line = printed.lines().find(|line| line.contains(kind)).unwrap();
+            let line = output.lines().find(|line| line.contains(kind)).unwrap();
             team.run(host, &line.replace("FILE", "own.toml"));
         }
         team.start(host, &program(host));
-        goes_on(&team, 1, 2);
+        wait_for_progress(&team, 1, 2);
     }
     team.run(1, &format!("convoy ps {WITH_KEY}"));
     for host in 1..=5 {
-        let file = team.network().host(host).outside().join("own.toml");
+        let file = team.network().host(host).outer_folder().join("own.toml");
         edit(&file, |text| text.replace("cluster_key = \"key\"\n", ""));
         assert!(fs::read_to_string(file).unwrap().starts_with("# Ours."));
         team.start(host, &program(host));
-        goes_on(&team, 1, 2);
+        wait_for_progress(&team, 1, 2);
     }
     assert!(
         team.try_run(1, &format!("convoy ps {WITH_KEY}"))
             .unwrap_err()
             .contains("no longer accepts")
     );
-    assert_eq!(events(&team, "worker-started"), 6);
+    assert_eq!(count_events(&team, "worker-started"), 6);
     for kind in ["job-restored", "worker-lost", "attempt-failed"] {
-        assert_eq!(events(&team, kind), 0, "{kind}");
+        assert_eq!(count_events(&team, kind), 0, "{kind}");
     }
 }
 
 #[test]
-fn only_coordinator_moves_and_flags_that_cannot_be_applied_are_refused() {
+fn sole_coordinator_changes_address_and_inapplicable_flags_are_rejected() {
     let Some(mut team) = Team::new(2) else { return };
     let init = format!("{INIT} --name lab --admin ann");
     team.start(1, &init);
-    let [node, coordinator] = [".node.", ".coordinator."].map(|words| team.printed(1, words));
-    team.printed(1, "coordinator listens");
+    let [node, coordinator] =
+        [".node.", ".coordinator."].map(|pattern| team.wait_for_line(1, pattern));
+    team.wait_for_line(1, "coordinator listens");
     team.start(2, &node);
     await_members(&team, 1, 1, 1);
     for (line, flag) in [
@@ -427,8 +432,8 @@ fn only_coordinator_moves_and_flags_that_cannot_be_applied_are_refused() {
 fn coordinator_learns_the_new_address_of_another_from_its_join_line() {
     let Some(mut team) = Team::new(2) else { return };
     team.start(1, INIT);
-    let join = team.printed(1, ".coordinator.");
-    team.printed(1, "coordinator listens");
+    let join = team.wait_for_line(1, ".coordinator.");
+    team.wait_for_line(1, "coordinator listens");
     team.start(2, &join);
     await_members(&team, 1, 2, 0);
     team.start(1, &format!("{INIT} --listen 10.0.0.1:7701"));
@@ -436,7 +441,7 @@ fn coordinator_learns_the_new_address_of_another_from_its_join_line() {
         !team.json(1, "convoy cluster status").is_null()
     });
     team.start(2, &join.replace(":7700", ":7701"));
-    // It takes both to commit this.
+    // Committing this command needs both coordinators.
     eventually("a leader", || {
         team.try_run(1, "convoy cluster revoke-tokens").is_ok()
     });

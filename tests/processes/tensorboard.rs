@@ -1,4 +1,4 @@
-//! What TensorBoard shows of a job, read by its own loaders.
+//! Checks a job's event files by reading them with TensorBoard's own loaders.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,13 +7,13 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use convoy_tensorboard::{EventWriter, Scalars, SessionStart};
-use harness::{Bench, eventually, signal};
+use harness::{TestBench, eventually, signal};
 
 use super::unchanged;
-use crate::disturbed_job::{SPEC, STEPS_PER_EPOCH, bench};
+use crate::job_fixture::{SPEC_FILE, STEPS_PER_EPOCH, bench};
 
-/// Prints all points of all curves in a folder: as the default loader reads them, and as the one of `--load_fast=false` does.
-const READ: &str = "
+/// Prints all curves in a folder, read by the default loader and by the `--load_fast=false` one.
+const READ_SCRIPT: &str = "
 import json, sys, time
 from tensorboard.backend.event_processing.data_provider import MultiplexerDataProvider
 from tensorboard.backend.event_processing.plugin_event_multiplexer import EventMultiplexer
@@ -40,17 +40,17 @@ def curves(provider):
 print(json.dumps([curves(default.data_provider), curves(MultiplexerDataProvider(other, folder))]))
 ";
 
-/// Only a hang takes so long.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Exceeded only if the writer hangs.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Enough for one to be evaluated, and for the job to be killed after it.
+/// Enough epochs to kill the job after its first evaluation.
 const EPOCHS: u32 = 4;
 
-/// By name; the points with their steps.
+/// The `(step, value)` points of each tag.
 type Curves = BTreeMap<String, Vec<(u64, f64)>>;
 
-/// What TensorBoard makes of the event files in `folder`.
-fn curves(folder: &Path) -> Curves {
+/// Loads the event files in `folder` and asserts that both loaders agree.
+fn read_curves(folder: &Path) -> Curves {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let tensorboard = root.join(".tools/tensorboard");
     assert!(
@@ -59,20 +59,20 @@ fn curves(folder: &Path) -> Curves {
         tensorboard.display()
     );
     let output = Command::new("python3")
-        .args(["-c", READ])
+        .args(["-c", READ_SCRIPT])
         .arg(folder)
         .env("PYTHONPATH", tensorboard)
         .output()
         .unwrap();
-    let complaints = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{complaints}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     let [default, other]: [Curves; 2] = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(default, other);
     default
 }
 
-/// Where `convoy run` leaves those of its first job.
-fn folder(bench: &Bench) -> PathBuf {
+/// The folder where `convoy run` writes the event files of its first job.
+fn events_folder(bench: &TestBench) -> PathBuf {
     bench.folder.path().join("work/tiny-1")
 }
 
@@ -83,10 +83,10 @@ fn steps(curves: &Curves, tag: &str) -> Vec<u64> {
 
 #[test]
 fn tensorboard_shows_the_curves_of_a_run() {
-    let bench = Bench::new();
-    let ended = bench.run(&bench.spec(2, unchanged), 2, &[]).wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
-    let curves = curves(&folder(&bench));
+    let bench = TestBench::new();
+    let result = bench.run(&bench.spec(2, unchanged), 2, &[]).wait();
+    assert_eq!(result.code, Some(0), "{}", result.text);
+    let curves = read_curves(&events_folder(&bench));
     let names: Vec<_> = curves.keys().map(String::as_str).collect();
     assert_eq!(
         names,
@@ -110,13 +110,16 @@ fn tensorboard_shows_the_curves_of_a_run() {
         ("test/accuracy", "test_accuracy"),
         ("test/loss", "test_loss"),
     ] {
-        let (shown, told) = (curves[tag][1].1, summary[key].as_f64().unwrap());
-        assert!((shown - told).abs() < 1e-6, "{tag}: {shown}, not {told}");
+        let (actual, expected) = (curves[tag][1].1, summary[key].as_f64().unwrap());
+        assert!(
+            (actual - expected).abs() < 1e-6,
+            "{tag}: {actual}, not {expected}"
+        );
     }
 }
 
 #[test]
-fn tensorboard_forgets_every_curve_behind_the_step_to_which_a_job_goes_back() {
+fn tensorboard_drops_points_after_the_step_that_a_job_rolls_back_to() {
     let folder = tempfile::tempdir().unwrap();
     let writer = EventWriter::start(folder.path().to_owned()).unwrap();
     let begin = |generation, first_step| {
@@ -141,44 +144,51 @@ fn tensorboard_forgets_every_curve_behind_the_step_to_which_a_job_goes_back() {
             add(step, "test/loss", 1.0);
         }
     }
-    // To a checkpoint after 15 steps, in another worker's file; then once more, and nothing follows yet.
+    // Roll back to step 15 in another worker's file, then to step 16 with no further points.
     begin(2, 16);
     add(16, "train/loss", 0.5);
     add(17, "train/loss", 0.5);
     begin(2, 17);
-    assert!(writer.finish(PATIENCE));
-    let curves = curves(folder.path());
+    assert!(writer.finish(TIMEOUT));
+    let curves = read_curves(folder.path());
     assert_eq!(steps(&curves, "train/loss"), Vec::from_iter(1..=16));
     assert!((curves["train/loss"][15].1 - 0.5).abs() < f64::EPSILON);
     assert_eq!(steps(&curves, "test/loss"), [10]);
 }
 
 #[test]
-fn tensorboard_shows_one_history_of_a_job_that_began_anew() {
+fn tensorboard_shows_one_history_for_a_job_restarted_from_scratch() {
     let (bench, _) = bench(5, EPOCHS);
-    let spec = bench.folder.path().join(SPEC);
-    // No checkpoint to go back to before the end.
+    let spec = bench.folder.path().join(SPEC_FILE);
+    // Write no checkpoint before the end, so that resuming starts from scratch.
     let text = fs::read_to_string(&spec).unwrap();
-    let seldom = "folder = \"checkpoints\"\nevery_epochs = 1000";
-    fs::write(&spec, text.replace("folder = \"checkpoints\"", seldom)).unwrap();
+    let rare_checkpoints = "folder = \"checkpoints\"\nevery_epochs = 1000";
+    fs::write(
+        &spec,
+        text.replace("folder = \"checkpoints\"", rare_checkpoints),
+    )
+    .unwrap();
     let run = bench.run(&spec, 2, &[]);
     let is_evaluated = |file: &fs::DirEntry| {
         let bytes = fs::read(file.path()).unwrap_or_default();
-        // With a number behind it.
+        // The byte 0x15 means that a value follows the tag.
         bytes.windows(10).any(|part| part == b"test/loss\x15")
     };
     eventually("the first evaluation on disk", || {
-        let files = fs::read_dir(folder(&bench)).into_iter().flatten().flatten();
+        let files = fs::read_dir(events_folder(&bench))
+            .into_iter()
+            .flatten()
+            .flatten();
         files.into_iter().any(|file| is_evaluated(&file))
     });
     signal(run.pid(), "KILL");
     run.wait();
-    let before = curves(&folder(&bench));
+    let before = read_curves(&events_folder(&bench));
     assert!(steps(&before, "train/loss").contains(&STEPS_PER_EPOCH));
 
     let resumed = bench.run(&spec, 1, &["--resume"]).wait();
     assert_eq!(resumed.code, Some(0), "{}", resumed.text);
-    let curves = curves(&folder(&bench));
+    let curves = read_curves(&events_folder(&bench));
     let last = bench.summary()["steps"].as_u64().unwrap();
     assert_eq!(steps(&curves, "train/loss"), Vec::from_iter(1..=last));
     let evaluated: Vec<_> = (1..=last)

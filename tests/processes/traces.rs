@@ -1,4 +1,4 @@
-//! Jobs as OpenTelemetry traces, as a collector receives them.
+//! Tests the export of jobs as OpenTelemetry traces to mock collectors.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -6,7 +6,7 @@ use std::net::{TcpListener as Listener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use harness::coordinators::Coordinators;
-use harness::{Bench, Run, convoy, eventually, signal};
+use harness::{Run, TestBench, convoy, eventually, signal};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::unchanged;
 use crate::leaders::spec;
 
-/// Keeps what it is sent.
+/// A gRPC collector that stores the spans it receives.
 #[derive(Clone, Default)]
 struct Collector(Arc<Mutex<Vec<Span>>>);
 
@@ -46,15 +46,15 @@ fn spans(request: ExportTraceServiceRequest) -> Vec<Span> {
     scopes.flat_map(|scope| scope.spans).collect()
 }
 
-/// A coordinator whose environment names a collector, with a job that was cancelled before it had workers.
-struct Cancelled {
+/// Fixture: a coordinator that exports traces, with a job cancelled before it got workers.
+struct CancelledJob {
     run: Run,
     _coordinators: Coordinators,
 }
 
-impl Cancelled {
+impl CancelledJob {
     fn start(collector: &str, protocol: &str) -> Self {
-        let (bench, coordinators) = (Bench::new(), Coordinators::alone());
+        let (bench, coordinators) = (TestBench::new(), Coordinators::prepare_single());
         let mut command = coordinators.command(1);
         command
             .arg("--create-cluster")
@@ -63,11 +63,11 @@ impl Cancelled {
         let run = Run::start(command, coordinators.folder());
         let endpoint = coordinators.endpoint(1);
         let address = endpoint.strip_prefix("http://").unwrap();
-        // In the first cluster version, with which it begins, nothing that happens is an event.
+        // A new cluster starts at version 1, which records no events.
         eventually("the coordinator keeps events", || {
-            let cluster = ask(address, "GET", "/v1/cluster", "");
-            cluster.is_some_and(|told| {
-                told.contains("cluster_version") && !told.contains("\"cluster_version\":1,")
+            let cluster = http_request(address, "GET", "/v1/cluster", "");
+            cluster.is_some_and(|response| {
+                response.contains("cluster_version") && !response.contains("\"cluster_version\":1,")
             })
         });
         let job = format!("{{\"spec\": {}, \"workers\": 1}}", spec(&bench, 1));
@@ -80,21 +80,21 @@ impl Cancelled {
     }
 }
 
-/// The answer, if the coordinator listens.
-fn ask(address: &str, method: &str, path: &str, body: &str) -> Option<String> {
+/// Returns the raw response, or `None` if the coordinator is not listening.
+fn http_request(address: &str, method: &str, path: &str, body: &str) -> Option<String> {
     let length = body.len();
     let mut stream = TcpStream::connect(address).ok()?;
     write!(stream, "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    Some(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    Some(response)
 }
 
 fn post(address: &str, path: &str, body: &str) {
-    let answer = ask(address, "POST", path, body).unwrap();
+    let response = http_request(address, "POST", path, body).unwrap();
     assert!(
-        answer.split(' ').nth(1).unwrap().starts_with('2'),
-        "{answer}"
+        response.split(' ').nth(1).unwrap().starts_with('2'),
+        "{response}"
     );
 }
 
@@ -110,8 +110,9 @@ fn accept(listener: &Listener) -> TcpStream {
     stream
 }
 
-/// Reads one request, and says that one span of it was refused.
-fn take(mut stream: TcpStream) -> (String, Vec<Span>) {
+/// Reads one export request and replies that one span was rejected. Returns the request's head and
+/// spans.
+fn serve_export(mut stream: TcpStream) -> (String, Vec<Span>) {
     let mut request = BufReader::new(&stream);
     let (mut head, mut length) = (String::new(), 0);
     while !head.ends_with("\r\n\r\n") {
@@ -123,80 +124,80 @@ fn take(mut stream: TcpStream) -> (String, Vec<Span>) {
     }
     let mut body = vec![0; length];
     request.read_exact(&mut body).unwrap();
-    let answer = ExportTraceServiceResponse {
+    let response = ExportTraceServiceResponse {
         partial_success: Some(ExportTracePartialSuccess {
             rejected_spans: 1,
             error_message: "too old".to_owned(),
         }),
     };
-    let answer = answer.encode_to_vec();
-    let length = answer.len();
+    let response = response.encode_to_vec();
+    let length = response.len();
     write!(
         stream,
         "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
     )
     .unwrap();
-    stream.write_all(&answer).unwrap();
+    stream.write_all(&response).unwrap();
     let sent = ExportTraceServiceRequest::decode(body.as_slice()).unwrap();
     (head, spans(sent))
 }
 
 #[test]
-fn spans_go_to_a_collector_that_speaks_http_and_what_it_refuses_is_logged() {
+fn spans_are_exported_over_http_and_rejections_are_logged() {
     let listener = Listener::bind("127.0.0.1:0").unwrap();
     let collector = format!("http://{}", listener.local_addr().unwrap());
-    let cancelled = Cancelled::start(&collector, "http/protobuf");
+    let fixture = CancelledJob::start(&collector, "http/protobuf");
     let mut names = Vec::new();
     while names.len() < 2 {
-        let (head, spans) = take(accept(&listener));
+        let (head, spans) = serve_export(accept(&listener));
         assert!(head.starts_with("POST /v1/traces HTTP/1.1\r\n"), "{head}");
         names.extend(spans.into_iter().map(|span| span.name));
     }
     assert_eq!(names, ["waiting", "job"]);
-    signal(cancelled.run.pid(), "TERM");
-    let log = cancelled.run.wait().text;
+    signal(fixture.run.pid(), "TERM");
+    let log = fixture.run.wait().text;
     assert!(log.contains("rejected_spans=1"), "{log}");
 }
 
 #[test]
-fn connections_to_a_collector_are_encrypted_where_its_address_says_so() {
+fn https_collector_address_uses_tls() {
     for protocol in ["grpc", "http/protobuf"] {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let collector = format!("https://{}", listener.local_addr().unwrap());
-        let _cancelled = Cancelled::start(&collector, protocol);
+        let _fixture = CancelledJob::start(&collector, protocol);
         let mut first = [0];
         accept(&listener).read_exact(&mut first).unwrap();
-        // A handshake (RFC 8446, 5.1).
+        // 22 is the content type of a TLS handshake record (RFC 8446, 5.1).
         assert_eq!(first, [22], "{protocol}");
     }
 }
 
 #[test]
-fn a_run_is_one_trace_with_all_that_it_did_one_after_the_other() {
+fn run_is_one_trace_with_contiguous_phase_spans() {
     let runtime = Runtime::new().unwrap();
     let collector = Collector::default();
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let service = TraceServiceServer::new(collector.clone());
-    let serving = Server::builder().add_service(service);
-    runtime.spawn(serving.serve_with_incoming(TcpIncoming::from(listener)));
+    let server = Server::builder().add_service(service);
+    runtime.spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
 
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let mut command = convoy();
     command.env("OTEL_EXPORTER_OTLP_ENDPOINT", address);
-    let run = bench.run_by(command, &bench.spec(2, unchanged), 2, &[]);
-    let ended = run.wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    let run = bench.run_with(command, &bench.spec(2, unchanged), 2, &[]);
+    let result = run.wait();
+    assert_eq!(result.code, Some(0), "{}", result.text);
 
     let spans = collector.0.lock().unwrap().clone();
     let names: Vec<_> = spans.iter().map(|span| span.name.as_str()).collect();
     assert_eq!(names, ["waiting", "forming", "training", "job"]);
     let traces: BTreeSet<_> = spans.iter().map(|span| &span.trace_id).collect();
     assert_eq!(traces.len(), 1);
-    let (whole, parts) = spans.split_last().unwrap();
-    for two in parts.windows(2) {
-        assert_eq!(two[0].end_time_unix_nano, two[1].start_time_unix_nano);
+    let (job_span, phases) = spans.split_last().unwrap();
+    for pair in phases.windows(2) {
+        assert_eq!(pair[0].end_time_unix_nano, pair[1].start_time_unix_nano);
     }
-    let last = parts.last().unwrap();
-    assert_eq!(last.end_time_unix_nano, whole.end_time_unix_nano);
+    let last = phases.last().unwrap();
+    assert_eq!(last.end_time_unix_nano, job_span.end_time_unix_nano);
 }

@@ -1,58 +1,58 @@
-//! A job on two nodes that share nothing: one of them loses its disk, or a worker stands still inside a step although it is heard. The
-//! weights in the end are the bytes of a run to which nothing happened.
+//! A job on two nodes without shared storage: one node loses its disk, or a worker hangs mid-step
+//! while still sending heartbeats. The final weights must be bit-identical to a fault-free run.
 
 use std::fs;
 
-use harness::{ThreadHolder, signal};
+use harness::{ThreadFreezer, signal};
 
-use crate::disturbed_job::{Shape, Training};
-use crate::leaders::step;
+use crate::job_fixture::{JobShape, TrainingJob};
+use crate::leaders::completed_steps;
 
-fn start() -> Training {
-    Training::start_apart(Shape::new(2, 5))
+fn start() -> TrainingJob {
+    TrainingJob::start_on_separate_nodes(JobShape::new(2, 5))
 }
 
 #[test]
 fn checkpoint_survives_the_loss_of_a_nodes_disk() {
     let training = start();
-    let saved = training.until("a checkpoint", |view| view.checkpoints.last().cloned());
+    let checkpoint = training.wait_until("a checkpoint", |view| view.checkpoints.last().cloned());
     let view = training.view();
-    let holders = saved.holders.iter();
+    let holders = checkpoint.holders.iter();
     let holders: Vec<&str> = holders.map(|holder| holder.node_id.as_str()).collect();
-    assert_eq!(holders, ["n1", "n2"], "{saved:?}");
-    // Nobody writes another one meanwhile.
+    assert_eq!(holders, ["n1", "n2"], "{checkpoint:?}");
+    // Pause the workers so that they write no newer checkpoint.
     for worker in &view.workers {
         signal(worker.pid, "STOP");
     }
-    // The one that is asked first.
+    // Rank 0 is the first to try reading the checkpoint.
     let first = view.workers.iter().find(|worker| worker.rank == 0).unwrap();
-    let lost = training.node_folder(&first.node_id);
-    fs::remove_dir_all(lost.join("work/checkpoints")).unwrap();
+    let lost_folder = training.node_folder(&first.node_id);
+    fs::remove_dir_all(lost_folder.join("work/checkpoints")).unwrap();
     for worker in &view.workers {
         signal(worker.pid, "KILL");
     }
-    training.until("the next lives to train", |view| {
-        (view.generation > 2 && step(view) > 0).then_some(())
+    training.wait_until("the next lives to train", |view| {
+        (view.generation > 2 && completed_steps(view) > 0).then_some(())
     });
-    let went_on = training.coordinators_say("continues from the checkpoint of step");
-    assert!(!went_on.is_empty());
-    let damaged = training.coordinators_say("could not read the checkpoint");
-    assert!(damaged.is_empty(), "{damaged}");
+    let restore_lines = training.grep_coordinator_logs("continues from the checkpoint of step");
+    assert!(!restore_lines.is_empty());
+    let read_errors = training.grep_coordinator_logs("could not read the checkpoint");
+    assert!(read_errors.is_empty(), "{read_errors}");
     training.finish(&[]);
 }
 
 #[test]
-fn worker_that_stands_still_inside_a_step_is_ended_and_the_others_go_on() {
-    let mut holder = ThreadHolder::start();
+fn worker_that_hangs_mid_step_is_terminated_and_the_others_continue() {
+    let mut holder = ThreadFreezer::start();
     let training = start();
-    let lives = training.lives();
-    if !holder.hold(lives[1].pid, "replica") {
+    let workers = training.worker_processes();
+    if !holder.freeze(workers[1].pid, "replica") {
         return;
     }
-    training.until("it to be given up on", |_| {
-        let noticed = training.coordinators_say("it stood still after step");
-        (!noticed.is_empty()).then_some(())
+    training.wait_until("it to be given up on", |_| {
+        let stall_lines = training.grep_coordinator_logs("it stood still after step");
+        (!stall_lines.is_empty()).then_some(())
     });
-    // Which waits for the end of every process.
-    training.finish(&lives[..1]);
+    // `finish` waits for every process to exit, including the hung worker.
+    training.finish(&workers[..1]);
 }

@@ -1,4 +1,4 @@
-//! What people see and fetch from a cluster by `convoy`, also while it loses leaders and disks.
+//! Tests `convoy events` and `convoy fetch` against a cluster that loses leaders and disks.
 
 use std::fs;
 use std::path::Path;
@@ -9,9 +9,9 @@ use harness::{Run, convoy, signal};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::disturbed_job::{Shape, Training};
+use crate::job_fixture::{JobShape, TrainingJob};
 
-/// Runs `convoy` in front of a cluster, in a folder of its own.
+/// Starts `convoy` in `folder`, pointed at the cluster.
 fn start(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> Run {
     let mut command = convoy();
     command
@@ -21,14 +21,14 @@ fn start(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> Run {
     Run::start(command, folder)
 }
 
-/// The same for one that ends by itself; what it printed.
-pub(crate) fn says(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> String {
-    let ended = start(cluster, folder, arguments).wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
-    ended.text
+/// Runs `convoy` to completion, asserts success and returns its output.
+pub(crate) fn run_convoy(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> String {
+    let result = start(cluster, folder, arguments).wait();
+    assert_eq!(result.code, Some(0), "{}", result.text);
+    result.text
 }
 
-fn events(text: &str) -> Vec<Value> {
+fn parse_events(text: &str) -> Vec<Value> {
     let lines = text.lines();
     lines
         .map(|line| serde_json::from_str(line).unwrap())
@@ -36,33 +36,33 @@ fn events(text: &str) -> Vec<Value> {
 }
 
 #[test]
-fn events_go_on_when_leaders_are_killed_and_none_is_missed_or_comes_twice() {
+fn event_stream_survives_leader_kills_without_gaps_or_duplicates() {
     let mut cluster = Cluster::start();
-    let (follower, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    // Events are written down from the version on that all coordinators know.
+    let (watcher_folder, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    // Events are recorded only after the cluster has upgraded from its initial version.
     cluster.eventually("the newest cluster version", || {
         let status = cluster.status(cluster.leader())?;
-        let is_known = |member: &v1::CoordinatorMember| member.supports == status.version;
-        status.members.iter().all(is_known).then_some(())
+        let is_current = |member: &v1::CoordinatorMember| member.supports == status.version;
+        status.members.iter().all(is_current).then_some(())
     });
     cluster.submit("first");
     let follow = ["events", "-f", "-o", "json", "--since-event", "0"];
-    let mut following = start(&cluster, follower.path(), &follow);
-    following.wait_for_line("{\"number\":");
+    let mut watcher = start(&cluster, watcher_folder.path(), &follow);
+    watcher.wait_for_line("{\"number\":");
     for name in ["second", "third"] {
         let leader = cluster.leader();
         cluster.coordinators.kill(&[leader]);
         cluster.submit(name);
         cluster.coordinators.restart(leader);
     }
-    cluster.all_caught_up();
+    cluster.wait_until_caught_up();
     let all = ["events", "-o", "json", "--since-event", "0"];
-    let all = events(&says(&cluster, folder.path(), &all));
+    let all = parse_events(&run_convoy(&cluster, folder.path(), &all));
     let last = all.last().unwrap()["number"].as_u64().unwrap();
-    following.wait_for_line(&format!("{{\"number\":{last},"));
-    signal(following.pid(), "TERM");
-    let followed = events(&following.wait().text);
-    assert_eq!(followed[..all.len()], all);
+    watcher.wait_for_line(&format!("{{\"number\":{last},"));
+    signal(watcher.pid(), "TERM");
+    let streamed_events = parse_events(&watcher.wait().text);
+    assert_eq!(streamed_events[..all.len()], all);
     let numbers = all.iter().map(|event| event["number"].as_u64().unwrap());
     assert!(numbers.eq(1..=last));
     let submitted = all.iter().filter(|event| event["kind"] == "job-submitted");
@@ -74,22 +74,22 @@ fn events_go_on_when_leaders_are_killed_and_none_is_missed_or_comes_twice() {
 
 #[test]
 fn model_is_fetched_from_whichever_node_still_has_it() {
-    let training = Training::start_apart(Shape::new(2, 4));
-    let saved = training.until("a checkpoint", |view| view.checkpoints.last().cloned());
-    let folders: Vec<&Path> = saved
+    let training = TrainingJob::start_on_separate_nodes(JobShape::new(2, 4));
+    let checkpoint = training.wait_until("a checkpoint", |view| view.checkpoints.last().cloned());
+    let folders: Vec<&Path> = checkpoint
         .holders
         .iter()
-        .map(|one| Path::new(&one.folder))
+        .map(|holder| Path::new(&holder.folder))
         .collect();
-    let here = tempfile::tempdir().unwrap();
-    let expected = here.path().join("expected");
+    let output_folder = tempfile::tempdir().unwrap();
+    let expected = output_folder.path().join("expected");
     export(folders[0], &expected, Overwrite::Refuse).unwrap();
-    let step = saved.step.to_string();
+    let step = checkpoint.step.to_string();
     let fetch = |out: &str| {
-        let arguments = ["fetch", &saved.job_id, "--step", &step, "--out", out];
-        let said = says(&training.cluster, here.path(), &arguments);
-        assert!(said.starts_with(out), "{said}");
-        fs::read(here.path().join(out)).unwrap()
+        let arguments = ["fetch", &checkpoint.job_id, "--step", &step, "--out", out];
+        let output = run_convoy(&training.cluster, output_folder.path(), &arguments);
+        assert!(output.starts_with(out), "{output}");
+        fs::read(output_folder.path().join(out)).unwrap()
     };
     let expected = fs::read(&expected).unwrap();
     assert!(fetch("both.safetensors") == expected);

@@ -1,17 +1,18 @@
-//! Seeded schedules of what goes wrong, under simulated time, in one [`world`]: coordinators with their disks, network and clients, and a
-//! job with all who work on it. Nothing here waits, and a seed gives the same course of events every time.
+//! Deterministic simulation tests. A *schedule* is one seeded run of a [`world`] (coordinators,
+//! disks, network, clients, agents, workers and a job) with injected faults. Time is simulated, and
+//! a seed always produces the same events.
 //!
-//! `CONVOY_SIMULATION_SEED=N` runs one schedule and shows what happened, `CONVOY_SIMULATION_SCHEDULES=N` runs so many of
-//! each kind, `CONVOY_SIMULATION_BASE=N` other ones.
+//! `CONVOY_SIMULATION_SEED=N` replays one schedule. `CONVOY_SIMULATION_SCHEDULES=N` sets the number
+//! of schedules per suite, and `CONVOY_SIMULATION_BASE=N` selects different seeds.
 
-mod many;
 mod mutations;
 mod queue;
 mod record;
+mod runner;
 mod scheduler;
 mod schedules;
 mod world;
 
-/// That of the coordinators whose code runs here.
+/// The same allocator as in production coordinators.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,76 +1,75 @@
-//! Errors that are put in on purpose: the schedules find each of them.
+//! Mutation tests: each enables a deliberate bug and checks that the simulation detects it.
 
 use convoy_consensus::Mutation as LogMutation;
 
-use crate::many;
+use crate::runner;
 use crate::world;
 use crate::world::plan::{Mutation, Plan};
 
-/// Each error in the log is found among so many schedules,
-const SCHEDULES_OF_COORDINATORS: u64 = 2_000;
-/// and each in a job.
-const SCHEDULES_OF_JOBS: u64 = 20_000;
+/// A Raft bug must be found within this many schedules.
+const MAX_RAFT_SCHEDULES: u64 = 2_000;
+/// A bug in job handling must be found within this many schedules.
+const MAX_JOB_SCHEDULES: u64 = 20_000;
 
-fn is_found_in_the_log(mutation: LogMutation) {
-    is_found_in(mutation, |plan| plan);
+fn assert_raft_bug_found(mutation: LogMutation) {
+    assert_raft_bug_found_with(mutation, |plan| plan);
 }
 
-fn is_found_in(mutation: LogMutation, adapt: impl Fn(Plan) -> Plan + Sync) {
+fn assert_raft_bug_found_with(mutation: LogMutation, adapt: impl Fn(Plan) -> Plan + Sync) {
     let run = |seed| {
         let plan = Plan {
             mutation: Some(Mutation::Log(mutation)),
-            ..adapt(Plan::of_coordinators(seed, 3))
+            ..adapt(Plan::coordinators_only(seed, 3))
         };
         world::run(plan, false)
     };
-    let base = mutation as u64;
-    many::is_found(
-        &format!("{mutation:?}"),
-        base,
-        SCHEDULES_OF_COORDINATORS,
-        run,
-    );
+    let base_seed = mutation as u64;
+    runner::assert_mutation_detected(&format!("{mutation:?}"), base_seed, MAX_RAFT_SCHEDULES, run);
 }
 
-fn is_found(mutation: Mutation, base: u64) {
-    is_found_in_jobs(mutation, base, |plan| plan);
+fn assert_job_bug_found(mutation: Mutation, base_seed: u64) {
+    assert_job_bug_found_with(mutation, base_seed, |plan| plan);
 }
 
-fn is_found_in_jobs(mutation: Mutation, base: u64, adapt: impl Fn(Plan) -> Plan + Sync) {
+fn assert_job_bug_found_with(
+    mutation: Mutation,
+    base_seed: u64,
+    adapt: impl Fn(Plan) -> Plan + Sync,
+) {
     let run = |seed| {
         let plan = Plan {
             mutation: Some(mutation),
-            ..adapt(Plan::draw(seed))
+            ..adapt(Plan::generate(seed))
         };
         world::run(plan, false)
     };
-    many::is_found(&format!("{mutation:?}"), base, SCHEDULES_OF_JOBS, run);
+    runner::assert_mutation_detected(&format!("{mutation:?}"), base_seed, MAX_JOB_SCHEDULES, run);
 }
 
 #[test]
 fn acknowledging_before_the_sync_is_found() {
-    is_found_in_the_log(LogMutation::AcknowledgeBeforeSync);
+    assert_raft_bug_found(LogMutation::AcknowledgeBeforeSync);
 }
 
 #[test]
-fn sending_promises_before_the_sync_is_found() {
-    is_found_in_the_log(LogMutation::SendBeforeSync);
+fn sending_messages_before_the_sync_is_found() {
+    assert_raft_bug_found(LogMutation::SendBeforeSync);
 }
 
 #[test]
-fn reading_without_asking_the_others_is_found() {
-    is_found_in_the_log(LogMutation::SkipReadQuorum);
+fn reading_without_a_quorum_check_is_found() {
+    assert_raft_bug_found(LogMutation::SkipReadQuorum);
 }
 
 #[test]
-fn batching_into_messages_that_were_made_before_is_found() {
-    is_found_in_the_log(LogMutation::BatchAppend);
+fn batching_into_earlier_messages_is_found() {
+    assert_raft_bug_found(LogMutation::BatchAppend);
 }
 
 #[test]
 fn trusting_a_wiped_replica_is_found() {
-    // Harm takes a rare company: one replica that lost its disk, one that is behind, and nobody else.
-    is_found_in(LogMutation::TrustWipedReplicas, |mut plan| {
+    // The bug needs a rare quorum: only a wiped replica and a lagging one.
+    assert_raft_bug_found_with(LogMutation::TrustWipedReplicas, |mut plan| {
         plan.coordinators.loses_a_disk = true;
         plan.coordinators.members_every_us = None;
         plan
@@ -80,108 +79,109 @@ fn trusting_a_wiped_replica_is_found() {
 #[test]
 fn step_that_is_applied_after_stop_is_found() {
     // Rare: this seed is known to find it.
-    is_found(Mutation::StepAfterStop, 0xd5cd_80a8_42e7_7fa5);
+    assert_job_bug_found(Mutation::StepAfterStop, 0xd5cd_80a8_42e7_7fa5);
 }
 
 #[test]
 fn positions_that_are_compared_by_step_alone_are_found() {
-    is_found(Mutation::PositionsByStepAlone, 1);
+    assert_job_bug_found(Mutation::PositionsByStepAlone, 1);
 }
 
 #[test]
 fn slice_that_replaces_another_is_found() {
-    is_found(Mutation::SlicesAreReplaced, 2);
+    assert_job_bug_found(Mutation::SlicesAreReplaced, 2);
 }
 
 #[test]
-fn generation_of_those_who_are_ready_in_time_is_found() {
-    is_found(Mutation::SubsetAtDeadline, 3);
+fn generation_formed_from_a_subset_at_the_deadline_is_found() {
+    assert_job_bug_found(Mutation::SubsetAtDeadline, 3);
 }
 
 #[test]
 fn sum_of_floats_is_found() {
-    is_found(Mutation::FloatSums, 4);
+    assert_job_bug_found(Mutation::FloatSums, 4);
 }
 
 #[test]
-fn newcomer_with_a_state_of_its_own_is_found() {
-    is_found(Mutation::StateIsNotHandedOver, 5);
+fn joiner_that_keeps_its_own_state_is_found() {
+    assert_job_bug_found(Mutation::StateIsNotHandedOver, 5);
 }
 
 #[test]
 fn position_behind_the_state_is_found() {
-    is_found(Mutation::PositionBehindState, 6);
+    assert_job_bug_found(Mutation::PositionBehindState, 6);
 }
 
 #[test]
-fn accounting_that_goes_on_into_the_next_epoch_is_found() {
-    is_found(Mutation::AccountingGoesOn, 7);
+fn sample_count_carried_into_the_next_epoch_is_found() {
+    assert_job_bug_found(Mutation::SampleCountIsNotReset, 7);
 }
 
 #[test]
-fn evaluation_that_is_left_out_after_a_return_is_found() {
-    is_found(Mutation::EvaluationIsLeftOut, 8);
+fn evaluation_skipped_after_a_restore_is_found() {
+    assert_job_bug_found(Mutation::EvaluationIsSkipped, 8);
 }
 
 #[test]
 fn damaged_slice_that_is_read_is_found() {
-    is_found(Mutation::DamagedSlicesAreRead, 9);
+    assert_job_bug_found(Mutation::DamagedSlicesAreRead, 9);
 }
 
 #[test]
-fn evaluation_that_is_said_into_a_broken_session_alone_is_found() {
-    is_found(Mutation::EvaluationsAreSaidOnce, 10);
+fn evaluation_not_resent_after_a_broken_session_is_found() {
+    assert_job_bug_found(Mutation::EvaluationsAreNotResent, 10);
 }
 
 #[test]
-fn answer_to_an_attempt_that_was_given_up_is_found() {
-    // It has to be on its way when the next attempt begins, which is rare: this seed is known to find it.
-    let base = 0x365f_ae56_35e4_e72f;
-    is_found_in_jobs(Mutation::AttemptsAreNotCompared, base, |mut plan| {
+fn accepting_a_reply_to_an_abandoned_attempt_is_found() {
+    // The reply must be in flight when the next attempt starts, which is rare. This seed triggers
+    // it.
+    let base_seed = 0x365f_ae56_35e4_e72f;
+    assert_job_bug_found_with(Mutation::AttemptsAreNotCompared, base_seed, |mut plan| {
         plan.message_us = 40_000;
-        plan.ambush_permille = 300;
+        plan.targeted_fault_permille = 300;
         plan
     });
 }
 
 #[test]
-fn copy_that_is_reported_before_it_is_there_is_found() {
-    is_found(Mutation::CopiesAreReportedEarly, 13);
+fn copy_reported_before_it_exists_is_found() {
+    assert_job_bug_found(Mutation::CopiesAreReportedEarly, 13);
 }
 
 #[test]
-fn leader_that_gives_nobody_time_to_come_to_it_is_found() {
+fn new_leader_without_a_grace_period_is_found() {
     // Rare: this seed is known to find it.
-    is_found(Mutation::NoGrace, 0xa36f_3e21_077b_aa15);
+    assert_job_bug_found(Mutation::NoGrace, 0xa36f_3e21_077b_aa15);
 }
 
-fn is_found_in_transfers(mutation: Mutation, base: u64) {
-    is_found_in_jobs(mutation, base, |plan| Plan::of_transfers(plan.seed));
+fn assert_transfer_bug_found(mutation: Mutation, base_seed: u64) {
+    assert_job_bug_found_with(mutation, base_seed, |plan| Plan::with_transfers(plan.seed));
 }
 
 #[test]
 fn worker_on_an_unpinned_input_is_found() {
-    is_found_in_transfers(Mutation::PinsAreNotAwaited, 14);
+    assert_transfer_bug_found(Mutation::PinsAreNotAwaited, 14);
 }
 
 #[test]
-fn timeout_of_an_input_that_moves_is_found() {
-    is_found_in_transfers(Mutation::MovesAreNotReported, 15);
+fn timeout_of_a_progressing_transfer_is_found() {
+    assert_transfer_bug_found(Mutation::ProgressIsNotReported, 15);
 }
 
 #[test]
-fn stalled_input_that_is_never_given_up_is_found() {
-    is_found_in_transfers(Mutation::StalledTransfersReportMoves, 16);
+fn stalled_transfer_that_never_times_out_is_found() {
+    assert_transfer_bug_found(Mutation::StalledTransfersReportProgress, 16);
 }
 
 #[test]
 fn eviction_of_a_pinned_input_is_found() {
-    is_found_in_transfers(Mutation::PinnedInputsAreEvicted, 17);
+    assert_transfer_bug_found(Mutation::PinnedInputsAreEvicted, 17);
 }
 
 #[test]
 fn emptied_node_that_still_counts_as_a_holder_is_found() {
-    is_found_in_jobs(Mutation::CopiesAreNotVerified, 18, |plan| {
+    assert_job_bug_found_with(Mutation::CopiesAreNotVerified, 18, |plan| {
         Plan::with_replaced_disks(plan.seed)
     });
 }

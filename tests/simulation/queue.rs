@@ -1,50 +1,49 @@
-//! What is going to happen, in the order of time.
+//! The simulation's event queue.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Events by their moments; those of one moment happen in the order of their making.
-pub(crate) struct Queue<E> {
-    /// Moment, number and place of each event.
-    due: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    /// Events don't move while others come and go.
-    places: Vec<Option<E>>,
-    free: Vec<usize>,
-    made: u64,
+/// Events ordered by time, then by insertion order.
+pub(crate) struct EventQueue<E> {
+    /// `(time_us, sequence number, index into slots)` of each event.
+    heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
+    /// Events are stored outside the heap so that sifting does not move them.
+    slots: Vec<Option<E>>,
+    free_slots: Vec<usize>,
+    total_pushed: u64,
 }
 
-impl<E> Default for Queue<E> {
+impl<E> Default for EventQueue<E> {
     fn default() -> Self {
         Self {
-            due: BinaryHeap::new(),
-            places: Vec::new(),
-            free: Vec::new(),
-            made: 0,
+            heap: BinaryHeap::new(),
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            total_pushed: 0,
         }
     }
 }
 
-impl<E> Queue<E> {
+impl<E> EventQueue<E> {
     pub(crate) fn push(&mut self, at_us: u64, event: E) {
-        self.made += 1;
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.places.push(None);
-            self.places.len() - 1
+        self.total_pushed += 1;
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
         });
-        self.places[place] = Some(event);
-        self.due.push(Reverse((at_us, self.made, place)));
+        self.slots[slot] = Some(event);
+        self.heap.push(Reverse((at_us, self.total_pushed, slot)));
     }
 
-    /// The next event and its moment.
+    /// Removes the earliest event and returns it with its time.
     pub(crate) fn pop(&mut self) -> Option<(u64, E)> {
-        let Reverse((at_us, _, place)) = self.due.pop()?;
-        self.free.push(place);
-        let event = self.places[place].take();
+        let Reverse((at_us, _, slot)) = self.heap.pop()?;
+        self.free_slots.push(slot);
+        let event = self.slots[slot].take();
         Some((at_us, event.expect("each is taken once")))
     }
 
-    /// How many there were so far.
-    pub(crate) fn made(&self) -> u64 {
-        self.made
+    pub(crate) fn total_pushed(&self) -> u64 {
+        self.total_pushed
     }
 }

@@ -1,11 +1,12 @@
-//! Many jobs of several users under the real state machine and scheduler, while workers and nodes
-//! are lost, users change their minds, and leaders change with commands on their way.
+//! Randomized simulation of the real state machine and scheduler with many jobs and users. Workers
+//! and nodes are lost, users modify jobs, and leaders change with commands in flight.
 //!
-//! Workers here only take time. That resizing loses no step is shown in [`crate::world`].
+//! Workers are modelled only by the time they take. [`crate::world`] checks that resizing loses no
+//! step.
 #![expect(clippy::unwrap_used, reason = "a panic fails the schedule")]
 
 mod checks;
-mod stories;
+mod scenarios;
 
 use std::collections::BTreeMap;
 
@@ -16,27 +17,27 @@ use convoy_state_machine::command::Resize;
 use convoy_testbed::{ModelCluster, ModelJob};
 use harness::random::Random;
 
-use crate::many::{Kind, Ran, keep_every_promise_and_see_all};
-use crate::record::{Checked, Record, Violation, caught, violated};
+use crate::record::{CheckResult, Recorder, Violation, catch_panic, violated};
+use crate::runner::{RunResult, Suite, run_suite_with_coverage};
 
-const USUAL: u64 = 600;
-const LONG: u64 = 100_000;
+const DEFAULT_RUNS: u64 = 600;
+const LONG_RUNS: u64 = 100_000;
 
 const TICK_MS: u64 = 5_000;
 const RESIZE_MS: u64 = 30_000;
-/// Ticks in which jobs come and things go wrong.
-const DISTURBED_TICKS: u64 = 120;
-/// Rounds of [`RESIZE_MS`] without any progress, after which nothing may change any more. In the
-/// first ten, rates are still being reported.
+/// Number of ticks during which jobs are submitted and faults injected.
+const FAULT_TICKS: u64 = 120;
+/// Rounds of [`RESIZE_MS`] with training frozen, after which the plan must be stable. Rates are
+/// still being reported in the first ten.
 const SETTLING_ROUNDS: u64 = 20;
-/// All jobs on one slot, one after the other, take less.
+/// More than enough to run all jobs sequentially on one slot.
 const MAX_TICKS: u64 = 50_000;
 
-const SCHEDULER: Kind<u64> = Kind {
-    what: "the scheduler",
-    test: "scheduler_keeps",
-    base: 0x0071_7565_7565,
-    has_to_be_seen: &[
+const SCHEDULER: Suite<u64> = Suite {
+    name: "the scheduler",
+    test_filter: "scheduler_keeps",
+    base_seed: 0x0071_7565_7565,
+    required_coverage: &[
         "commands of an old leader refused",
         "jobs grown",
         "jobs paused",
@@ -45,18 +46,19 @@ const SCHEDULER: Kind<u64> = Kind {
         "jobs that never fit",
         "quotas checked with a job waiting",
     ],
-    draw: |seed| seed,
+    generate: |seed| seed,
     run,
-    simpler: |_| Vec::new(),
+    shrink_candidates: |_| Vec::new(),
 };
 
-struct Schedule {
+struct Simulation {
     cluster: ModelCluster,
     random: Random,
-    record: Record,
+    recorder: Recorder,
+    /// Id, slot count and labels of each node.
     nodes: Vec<(NodeId, u32, BTreeMap<String, String>)>,
     users: Vec<UserName>,
-    has_kinds: bool,
+    has_mixed_gpus: bool,
     /// Whether some workers take several slots.
     has_stages: bool,
     /// Proposed by a leader that is gone; the next one may commit them.
@@ -65,39 +67,39 @@ struct Schedule {
 }
 
 #[test]
-fn scheduler_keeps_every_promise() {
-    keep_every_promise_and_see_all(&SCHEDULER, USUAL, USUAL);
+fn scheduler_keeps_all_invariants() {
+    run_suite_with_coverage(&SCHEDULER, DEFAULT_RUNS, DEFAULT_RUNS);
 }
 
 #[test]
 #[ignore = "ten minutes"]
-fn long_run_of_the_scheduler_keeps_every_promise() {
-    keep_every_promise_and_see_all(&SCHEDULER, LONG, USUAL);
+fn long_scheduler_keeps_all_invariants() {
+    run_suite_with_coverage(&SCHEDULER, LONG_RUNS, DEFAULT_RUNS);
 }
 
-fn run(seed: u64, is_told: bool) -> Ran {
-    let mut schedule = Schedule::draw(seed, is_told);
-    let ended = caught(|| schedule.play());
-    let now_ms = schedule.cluster.now_ms;
-    schedule
-        .record
-        .close(ended, now_ms * 1_000, now_ms / TICK_MS)
+fn run(seed: u64, keep_trace: bool) -> RunResult {
+    let mut simulation = Simulation::from_seed(seed, keep_trace);
+    let result = catch_panic(|| simulation.simulate());
+    let now_ms = simulation.cluster.now_ms;
+    simulation
+        .recorder
+        .finish(result, now_ms * 1_000, now_ms / TICK_MS)
 }
 
-fn label(kind: &str) -> BTreeMap<String, String> {
+fn gpu_label(kind: &str) -> BTreeMap<String, String> {
     BTreeMap::from([("gpu".to_owned(), kind.to_owned())])
 }
 
-fn broken(error: impl std::fmt::Display) -> Violation {
+fn to_violation(error: impl std::fmt::Display) -> Violation {
     Violation(error.to_string())
 }
 
-impl Schedule {
-    fn draw(seed: u64, is_told: bool) -> Self {
+impl Simulation {
+    fn from_seed(seed: u64, keep_trace: bool) -> Self {
         let mut random = Random::new(seed);
-        let has_kinds = random.chance(400);
+        let has_mixed_gpus = random.chance(400);
         let nodes = (0..random.between(1, 5)).map(|number| {
-            let kind = if has_kinds {
+            let kind = if has_mixed_gpus {
                 random.pick(&["a", "b"])
             } else {
                 "a"
@@ -105,7 +107,7 @@ impl Schedule {
             (
                 NodeId::try_from(format!("n{number}")).unwrap(),
                 random.between(1, 4) as u32,
-                label(kind),
+                gpu_label(kind),
             )
         });
         let nodes = nodes.collect();
@@ -115,44 +117,44 @@ impl Schedule {
             cluster: ModelCluster::new(random.pick(&[0, TICK_MS, 2 * RESIZE_MS]), RESIZE_MS),
             users: users.collect(),
             random,
-            record: Record::new(seed, is_told),
+            recorder: Recorder::new(seed, keep_trace),
             nodes,
-            has_kinds,
+            has_mixed_gpus,
             has_stages: seed.is_multiple_of(4),
             in_flight: Vec::new(),
             skew_ms: 0,
         }
     }
 
-    fn play(&mut self) -> Checked {
-        self.mend();
+    fn simulate(&mut self) -> CheckResult {
+        self.heal();
         for user in self.users.clone() {
             self.cluster.add_user(&user);
         }
-        for _ in 0..DISTURBED_TICKS {
+        for _ in 0..FAULT_TICKS {
             if self.random.chance(200) {
                 self.submit()?;
             }
             if self.random.chance(250) {
-                self.disturb()?;
+                self.inject_fault()?;
             }
             self.tick(TICK_MS)?;
         }
-        self.mend();
+        self.heal();
         for _ in 0..SETTLING_ROUNDS {
             self.cluster.now_ms += RESIZE_MS;
             self.tick(0)?;
         }
-        checks::settled(
+        checks::check_steady_state(
             &self.cluster,
-            !self.has_kinds && !self.has_stages,
-            &mut self.record,
+            !self.has_mixed_gpus && !self.has_stages,
+            &mut self.recorder,
         )?;
         for _ in 0..MAX_TICKS {
             let (state, plan) = (&self.cluster.state, self.cluster.plan(0));
             if state.open_jobs().all(|job| checks::cannot_fit(state, job)) {
-                self.record
-                    .see("jobs that never fit", state.open_job_count() as u64);
+                self.recorder
+                    .cover("jobs that never fit", state.open_job_count() as u64);
                 return match state
                     .open_jobs()
                     .find(|job| job.is_queued() && !plan.never_fits(state, job))
@@ -166,35 +168,38 @@ impl Schedule {
         violated("a job that fits has not ended")
     }
 
-    /// A leader plans and commits, and time passes.
-    fn tick(&mut self, elapsed_ms: u64) -> Checked {
+    /// Plans and commits as the leader would, then advances time.
+    fn tick(&mut self, elapsed_ms: u64) -> CheckResult {
         for command in std::mem::take(&mut self.in_flight) {
             if !self.commit(command) {
-                self.record.see("commands of an old leader refused", 1);
+                self.recorder.cover("commands of an old leader refused", 1);
             }
         }
         let plan = self.cluster.plan(self.skew_ms);
         for command in &plan.commands {
-            checks::proposed(&self.cluster.state, command)?;
+            checks::check_proposal(&self.cluster.state, command)?;
             if !self.commit(command.clone()) {
                 return violated(format!("{command:?} of a current plan was refused"));
             }
         }
-        // A slot that is kept only loosely may have gone to a job that started.
+        // These may be rejected: a loosely reserved slot may have gone to a job that just started.
         for command in self.cluster.commands(&plan).split_off(plan.commands.len()) {
             self.commit(command);
         }
-        checks::always(&self.cluster.state)?;
-        self.cluster.advance(elapsed_ms).map(drop).map_err(broken)
+        checks::check_placement(&self.cluster.state)?;
+        self.cluster
+            .advance(elapsed_ms)
+            .map(drop)
+            .map_err(to_violation)
     }
 
     fn commit(&mut self, command: Command) -> bool {
-        let answer = self.cluster.apply(command.clone());
-        self.record.tell(self.cluster.now_ms * 1_000, || {
-            format!("{command:?}: {answer:?}")
+        let result = self.cluster.apply(command.clone());
+        self.recorder.trace(self.cluster.now_ms * 1_000, || {
+            format!("{command:?}: {result:?}")
         });
-        if let (Command::ResizeJob { job, resize }, Ok(_)) = (&command, &answer) {
-            let what = match resize {
+        if let (Command::ResizeJob { job, resize }, Ok(_)) = (&command, &result) {
+            let situation = match resize {
                 Resize::Shrink { .. } if self.cluster.state.job(job).unwrap().size() == 0 => {
                     "jobs paused"
                 }
@@ -202,12 +207,12 @@ impl Schedule {
                 Resize::Grow { .. } => "jobs grown",
                 Resize::Readmit { .. } => "jobs readmitted",
             };
-            self.record.see(what, 1);
+            self.recorder.cover(situation, 1);
         }
-        answer.is_ok()
+        result.is_ok()
     }
 
-    fn range(&mut self, max: u32) -> WorkerRange {
+    fn random_range(&mut self, max: u32) -> WorkerRange {
         let min = self.random.between(1, max.into()) as u32;
         WorkerRange {
             min: self.random.chance(600).then_some(min),
@@ -215,15 +220,15 @@ impl Schedule {
         }
     }
 
-    fn user(&mut self) -> UserName {
+    fn random_user(&mut self) -> UserName {
         self.users[self.random.below(self.users.len() as u64) as usize].clone()
     }
 
-    fn submit(&mut self) -> Checked {
+    fn submit(&mut self) -> CheckResult {
         let max = self.random.pick(&[1, 1, 2, 3, 4, 6, 8]);
         let kind = self.random.pick(&["a", "b"]);
         let job = ModelJob {
-            owner: Some(self.user()),
+            owner: Some(self.random_user()),
             workers: max,
             slots: if self.has_stages {
                 self.random.pick(&[1, 2, 2, 3])
@@ -231,15 +236,15 @@ impl Schedule {
                 1
             },
             request: JobRequest {
-                min_workers: self.range(max).min,
+                min_workers: self.random_range(max).min,
                 priority: self.random.pick(&[
                     Priority::Low,
                     Priority::Normal,
                     Priority::Normal,
                     Priority::High,
                 ]),
-                required_labels: if self.has_kinds && self.random.chance(300) {
-                    label(kind)
+                required_labels: if self.has_mixed_gpus && self.random.chance(300) {
+                    gpu_label(kind)
                 } else {
                     BTreeMap::new()
                 },
@@ -247,37 +252,37 @@ impl Schedule {
             steps: self.random.pick(&[10, 100, 300, 1_000]),
             shard_ms: self.random.between(100, 1_500) as f64,
         };
-        self.record
-            .tell(self.cluster.now_ms * 1_000, || format!("{job:?}"));
-        self.cluster.submit(job).map(drop).map_err(broken)
+        self.recorder
+            .trace(self.cluster.now_ms * 1_000, || format!("{job:?}"));
+        self.cluster.submit(job).map(drop).map_err(to_violation)
     }
 
-    fn disturb(&mut self) -> Checked {
+    fn inject_fault(&mut self) -> CheckResult {
         let node = self.nodes[self.random.below(self.nodes.len() as u64) as usize]
             .0
             .clone();
         let reason = "the schedule has it so".to_owned();
-        let open = Vec::from_iter(
+        let open_jobs = Vec::from_iter(
             self.cluster
                 .state
                 .open_jobs()
                 .map(|job| (job.id.clone(), job.spec.bounds().max_workers)),
         );
-        let Some((job, shards)) = open
-            .get(self.random.below(open.len().max(1) as u64) as usize)
+        let Some((job, shards)) = open_jobs
+            .get(self.random.below(open_jobs.len().max(1) as u64) as usize)
             .cloned()
         else {
             return Ok(());
         };
         let command = match self.random.below(10) {
-            0 => return self.kill(&job),
-            1 => return self.lose(node),
+            0 => return self.kill_worker(&job),
+            1 => return self.lose_node(node),
             2 => Command::DrainNode {
                 node,
                 reason: Some(reason),
             },
             3 => {
-                self.mend();
+                self.heal();
                 return Ok(());
             }
             4 => Command::PauseJob { job, reason },
@@ -285,7 +290,7 @@ impl Schedule {
                 let max = self.random.between(1, shards.into()) as u32;
                 Command::ChangeJob {
                     job,
-                    workers: Some(self.range(max)),
+                    workers: Some(self.random_range(max)),
                     priority: None,
                 }
             }
@@ -301,7 +306,7 @@ impl Schedule {
                     .between(0, u64::from(slots) / self.users.len() as u64)
                     as u32;
                 Command::SetQuota {
-                    user: self.user(),
+                    user: self.random_user(),
                     slots,
                 }
             }
@@ -311,29 +316,33 @@ impl Schedule {
         Ok(())
     }
 
-    /// The old leader's last commands come after a change that it did not see, or never.
-    fn change_leader(&mut self) -> Checked {
+    /// Drops some of the old leader's commands and delays the rest until after another fault.
+    fn change_leader(&mut self) -> CheckResult {
         let mut commands = self.cluster.commands(&self.cluster.plan(self.skew_ms));
         commands.retain(|_| self.random.chance(700));
         self.in_flight.extend(commands);
         self.skew_ms = self.random.below(10_000);
-        self.disturb()
+        self.inject_fault()
     }
 
-    fn kill(&mut self, job: &JobId) -> Checked {
+    fn kill_worker(&mut self, job: &JobId) -> CheckResult {
         let job = self
             .cluster
             .state
             .job(job)
             .filter(|job| !job.generations.is_empty());
         match job.and_then(|job| job.live_workers().next()) {
-            Some(worker) => self.cluster.report_worker_exit(worker).map_err(broken),
+            Some(worker) => self
+                .cluster
+                .report_worker_exit(worker)
+                .map_err(to_violation),
             None => Ok(()),
         }
     }
 
-    /// Not while a job forms there: the leader would try other nodes for it, or fail it.
-    fn lose(&mut self, node: NodeId) -> Checked {
+    /// Marks a node lost and evicts its workers. Skipped while a job forms its first generation
+    /// there, since a real leader would move or fail that job.
+    fn lose_node(&mut self, node: NodeId) -> CheckResult {
         let workers = Vec::from_iter(
             self.cluster
                 .state
@@ -364,9 +373,9 @@ impl Schedule {
         Ok(())
     }
 
-    /// All nodes take workers, and no job is paused.
-    fn mend(&mut self) {
-        self.record.tell(self.cluster.now_ms * 1_000, || {
+    /// Restores and undrains all nodes, and resumes all paused jobs.
+    fn heal(&mut self) {
+        self.recorder.trace(self.cluster.now_ms * 1_000, || {
             format!("mended: {:?}", self.nodes)
         });
         for (node, slots, labels) in self.nodes.clone() {

@@ -1,56 +1,48 @@
-//! Schedules that every change has to pass.
+//! The simulation suites: which schedules (seeded runs with faults) are run, how many, and which
+//! situations they must cover.
 
-use crate::many::{Kind, keep_every_promise, keep_every_promise_and_see_all, simplest};
+use crate::runner::{Suite, run_suite, run_suite_with_coverage, shrink};
 use crate::world::plan::{Mutation, Plan};
 use crate::world::run;
 
-/// Schedules of three coordinators that every change has to pass. All of this takes two minutes on two slow cores.
-const USUAL_OF_THREE: u64 = 5_000;
-/// And of five.
-const USUAL_OF_FIVE: u64 = 2_000;
-/// And of a job.
-const USUAL_OF_JOBS: u64 = 3_000;
-/// And of a job of which one worker after the other is killed.
-const USUAL_OF_KILLS: u64 = 100;
-/// And of a job whose nodes change their kind.
-const USUAL_OF_HARDWARE: u64 = 200;
-/// And of a job whose data are transferred.
-const USUAL_OF_TRANSFERS: u64 = 200;
-/// And of a job that is resized.
-const USUAL_OF_RESIZES: u64 = 300;
-/// And of a job whose nodes get empty disks.
-const USUAL_OF_DISKS: u64 = 150;
-/// In the long run of the tests: a million in all.
-const LONG_OF_THREE: u64 = 600_000;
-/// See [`LONG_OF_THREE`].
-const LONG_OF_FIVE: u64 = 50_000;
-/// See [`LONG_OF_THREE`].
-const LONG_OF_JOBS: u64 = 350_000;
-/// Beside these.
-const LONG_OF_HARDWARE: u64 = 20_000;
-/// See [`LONG_OF_HARDWARE`].
-const LONG_OF_TRANSFERS: u64 = 10_000;
-/// See [`LONG_OF_HARDWARE`].
-const LONG_OF_RESIZES: u64 = 30_000;
-/// See [`LONG_OF_HARDWARE`].
-const LONG_OF_DISKS: u64 = 10_000;
+/// Schedules per suite in a normal test run. Together they take two minutes on two slow cores.
+const THREE_COORDINATOR_RUNS: u64 = 5_000;
+const FIVE_COORDINATOR_RUNS: u64 = 2_000;
+const JOB_RUNS: u64 = 3_000;
+const KILL_RUNS: u64 = 100;
+const HARDWARE_RUNS: u64 = 200;
+const TRANSFER_RUNS: u64 = 200;
+const RESIZE_RUNS: u64 = 300;
+const DISK_RUNS: u64 = 150;
+/// Schedules per suite in the long test run. The first three suites add up to a million.
+const LONG_THREE_COORDINATOR_RUNS: u64 = 600_000;
+const LONG_FIVE_COORDINATOR_RUNS: u64 = 50_000;
+const LONG_JOB_RUNS: u64 = 350_000;
+const LONG_HARDWARE_RUNS: u64 = 20_000;
+const LONG_TRANSFER_RUNS: u64 = 10_000;
+const LONG_RESIZE_RUNS: u64 = 30_000;
+const LONG_DISK_RUNS: u64 = 10_000;
 
-/// Jobs that the long run found errors with.
-const ONCE_FAILED: [u64; 6] = [
-    // The newest checkpoint was damaged where it lay, and all workers were elsewhere: they waited for a copy for ever.
+/// Seeds of job schedules that exposed bugs in the long run.
+const REGRESSION_SEEDS: [u64; 6] = [
+    // The newest checkpoint was corrupt and all workers were on other nodes: they waited forever
+    // for a copy.
     5_997_335_572_339_466_320,
     5_069_596_101_159_688_655,
-    // An epoch ended in a generation of whose beginning no coordinator heard: its evaluation was lost.
+    // An epoch ended in a generation whose start no coordinator knew of: its evaluation was lost.
     3_329_703_239_737_801_839,
-    // Whoever had written the final checkpoint was killed before its manifest: nobody else wrote that.
+    // The writer of the final checkpoint was killed before writing the manifest, and no other
+    // worker wrote it.
     15_411_518_498_946_201_659,
-    // Members had been stopped for an attempt that broke; the next leader took that for a planned one, and waited for ever.
+    // Members were stopped for an attempt that failed. The next leader mistook it for a planned
+    // attempt and waited forever.
     12_041_645_893_731_297_883,
-    // A manifest was on its way to the state when the leader chose the checkpoint before it: the newer one was abandoned.
+    // A manifest was still being committed when the leader chose the previous checkpoint,
+    // abandoning the newer one.
     7_029_837_583_290_179_481,
 ];
 
-const COORDINATORS_HAVE_TO_SEE: [&str; 27] = [
+const COORDINATOR_COVERAGE: [&str; 27] = [
     "changes of members answered",
     "clocks that jumped",
     "commands acknowledged",
@@ -80,31 +72,31 @@ const COORDINATORS_HAVE_TO_SEE: [&str; 27] = [
     "transfers begun",
 ];
 
-const OF_THREE: Kind<Plan> = Kind {
-    what: "three coordinators",
-    test: "three_coordinators",
-    base: 0x0063_6f6e_766f_7921 ^ 3,
-    has_to_be_seen: &COORDINATORS_HAVE_TO_SEE,
-    draw: |seed| Plan::of_coordinators(seed, 3),
+const THREE_COORDINATORS: Suite<Plan> = Suite {
+    name: "three coordinators",
+    test_filter: "three_coordinators",
+    base_seed: 0x0063_6f6e_766f_7921 ^ 3,
+    required_coverage: &COORDINATOR_COVERAGE,
+    generate: |seed| Plan::coordinators_only(seed, 3),
     run,
-    simpler: Plan::simpler,
+    shrink_candidates: Plan::shrink_candidates,
 };
 
-const OF_FIVE: Kind<Plan> = Kind {
-    what: "five coordinators",
-    test: "five_coordinators",
-    base: 0x0063_6f6e_766f_7921 ^ 5,
-    has_to_be_seen: &COORDINATORS_HAVE_TO_SEE,
-    draw: |seed| Plan::of_coordinators(seed, 5),
+const FIVE_COORDINATORS: Suite<Plan> = Suite {
+    name: "five coordinators",
+    test_filter: "five_coordinators",
+    base_seed: 0x0063_6f6e_766f_7921 ^ 5,
+    required_coverage: &COORDINATOR_COVERAGE,
+    generate: |seed| Plan::coordinators_only(seed, 5),
     run,
-    simpler: Plan::simpler,
+    shrink_candidates: Plan::shrink_candidates,
 };
 
-const JOBS: Kind<Plan> = Kind {
-    what: "a job",
-    test: "training_keeps",
-    base: 0x7472_6169_6e69_6e67,
-    has_to_be_seen: &[
+const JOBS: Suite<Plan> = Suite {
+    name: "a job",
+    test_filter: "training_keeps",
+    base_seed: 0x7472_6169_6e69_6e67,
+    required_coverage: &[
         "agents killed",
         "all workers killed at once",
         "changes of members answered",
@@ -154,49 +146,49 @@ const JOBS: Kind<Plan> = Kind {
         "workers killed while a state is handed over",
         "workers that got no further",
     ],
-    draw: Plan::draw,
+    generate: Plan::generate,
     run,
-    simpler: Plan::simpler,
+    shrink_candidates: Plan::shrink_candidates,
 };
 
-const KILLS: Kind<Plan> = Kind {
-    what: "kills",
-    test: "killed_worker",
-    base: 0x006b_696c_6c73,
-    has_to_be_seen: &[],
-    draw: Plan::of_kills,
+const KILLS: Suite<Plan> = Suite {
+    name: "kills",
+    test_filter: "killed_worker",
+    base_seed: 0x006b_696c_6c73,
+    required_coverage: &[],
+    generate: Plan::with_kills,
     run,
-    simpler: |_| Vec::new(),
+    shrink_candidates: |_| Vec::new(),
 };
 
-const HARDWARE: Kind<Plan> = Kind {
-    what: "a job on two kinds of hardware",
-    test: "other_hardware",
-    base: 0x6861_7264_7761_7265,
-    has_to_be_seen: &[
+const HARDWARE: Suite<Plan> = Suite {
+    name: "a job on two kinds of hardware",
+    test_filter: "other_hardware",
+    base_seed: 0x6861_7264_7761_7265,
+    required_coverage: &[
         "histories on two kinds of hardware",
         "moves to other hardware",
     ],
-    draw: Plan::of_other_hardware,
+    generate: Plan::with_mixed_hardware,
     run,
-    simpler: Plan::simpler,
+    shrink_candidates: Plan::shrink_candidates,
 };
 
-const RESIZES: Kind<Plan> = Kind {
-    what: "a job that is resized",
-    test: "resized_job",
-    base: 0x0072_6573_697a_6573,
-    has_to_be_seen: &["jobs preempted", "jobs scaled", "jobs shrunk"],
-    draw: Plan::of_resizes,
+const RESIZES: Suite<Plan> = Suite {
+    name: "a job that is resized",
+    test_filter: "resized_job",
+    base_seed: 0x0072_6573_697a_6573,
+    required_coverage: &["jobs preempted", "jobs scaled", "jobs shrunk"],
+    generate: Plan::with_resizes,
     run,
-    simpler: Plan::simpler,
+    shrink_candidates: Plan::shrink_candidates,
 };
 
-const TRANSFERS: Kind<Plan> = Kind {
-    what: "a job whose data are transferred",
-    test: "transfers_keep",
-    base: 0x7472_616e_7366_6572,
-    has_to_be_seen: &[
+const TRANSFERS: Suite<Plan> = Suite {
+    name: "a job whose data are transferred",
+    test_filter: "transfers_keep",
+    base_seed: 0x7472_616e_7366_6572,
+    required_coverage: &[
         "agents killed during a transfer",
         "agents that left their inputs to others",
         "connections lost during a transfer",
@@ -213,119 +205,127 @@ const TRANSFERS: Kind<Plan> = Kind {
         "ticks of transfers without a source",
         "workers given up for a timeout",
     ],
-    draw: Plan::of_transfers,
+    generate: Plan::with_transfers,
     run,
-    simpler: Plan::simpler,
+    shrink_candidates: Plan::shrink_candidates,
 };
 
-const DISKS: Kind<Plan> = Kind {
-    what: "a job whose nodes get empty disks",
-    test: "kept_checkpoints",
-    base: 0x0064_6973_6b73,
-    has_to_be_seen: &[
+const DISKS: Suite<Plan> = Suite {
+    name: "a job whose nodes get empty disks",
+    test_filter: "kept_checkpoints",
+    base_seed: 0x0064_6973_6b73,
+    required_coverage: &[
         "disks of nodes lost without a drain",
         "disks replaced after a drain",
         "disks replaced under an ended job",
         "disks replaced under an open job",
     ],
-    draw: Plan::with_replaced_disks,
+    generate: Plan::with_replaced_disks,
     run,
-    simpler: Plan::simpler,
+    shrink_candidates: Plan::shrink_candidates,
 };
 
 #[test]
 fn kept_checkpoints_survive_drains_and_single_losses() {
-    keep_every_promise_and_see_all(&DISKS, USUAL_OF_DISKS, USUAL_OF_DISKS);
+    run_suite_with_coverage(&DISKS, DISK_RUNS, DISK_RUNS);
 }
 
 #[test]
-fn transfers_keep_every_promise() {
-    keep_every_promise_and_see_all(&TRANSFERS, USUAL_OF_TRANSFERS, USUAL_OF_TRANSFERS);
+fn transfers_keep_all_invariants() {
+    run_suite_with_coverage(&TRANSFERS, TRANSFER_RUNS, TRANSFER_RUNS);
 }
 
 #[test]
-fn job_that_moves_to_other_hardware_keeps_every_promise() {
-    keep_every_promise(&HARDWARE, USUAL_OF_HARDWARE);
+fn job_that_moves_to_other_hardware_keeps_all_invariants() {
+    run_suite(&HARDWARE, HARDWARE_RUNS);
 }
 
 #[test]
-fn resized_job_keeps_every_promise() {
-    keep_every_promise_and_see_all(&RESIZES, USUAL_OF_RESIZES, USUAL_OF_RESIZES);
+fn resized_job_keeps_all_invariants() {
+    run_suite_with_coverage(&RESIZES, RESIZE_RUNS, RESIZE_RUNS);
 }
 
 #[test]
-fn killed_worker_stops_the_others_for_a_moment_whatever_it_did() {
-    keep_every_promise(&KILLS, USUAL_OF_KILLS);
+fn killed_worker_stalls_the_others_only_briefly() {
+    run_suite(&KILLS, KILL_RUNS);
 }
 
 #[test]
-fn three_coordinators_keep_every_promise() {
-    keep_every_promise(&OF_THREE, USUAL_OF_THREE);
+fn three_coordinators_keep_all_invariants() {
+    run_suite(&THREE_COORDINATORS, THREE_COORDINATOR_RUNS);
 }
 
 #[test]
-fn five_coordinators_keep_every_promise() {
-    keep_every_promise(&OF_FIVE, USUAL_OF_FIVE);
+fn five_coordinators_keep_all_invariants() {
+    run_suite(&FIVE_COORDINATORS, FIVE_COORDINATOR_RUNS);
 }
 
 #[test]
-fn training_keeps_every_promise() {
-    keep_every_promise(&JOBS, USUAL_OF_JOBS);
+fn training_keeps_all_invariants() {
+    run_suite(&JOBS, JOB_RUNS);
 }
 
 #[test]
 #[ignore = "a quarter of an hour on two cores"]
-fn long_three_and_five_coordinators_keep_every_promise() {
-    keep_every_promise(&OF_THREE, LONG_OF_THREE);
-    keep_every_promise(&OF_FIVE, LONG_OF_FIVE);
+fn long_three_and_five_coordinators_keep_all_invariants() {
+    run_suite(&THREE_COORDINATORS, LONG_THREE_COORDINATOR_RUNS);
+    run_suite(&FIVE_COORDINATORS, LONG_FIVE_COORDINATOR_RUNS);
 }
 
 #[test]
 #[ignore = "half an hour on two cores"]
-fn long_training_keeps_every_promise() {
-    keep_every_promise(&JOBS, LONG_OF_JOBS);
-    keep_every_promise(&HARDWARE, LONG_OF_HARDWARE);
-    keep_every_promise(&TRANSFERS, LONG_OF_TRANSFERS);
-    keep_every_promise(&RESIZES, LONG_OF_RESIZES);
-    keep_every_promise(&DISKS, LONG_OF_DISKS);
+fn long_training_keeps_all_invariants() {
+    run_suite(&JOBS, LONG_JOB_RUNS);
+    run_suite(&HARDWARE, LONG_HARDWARE_RUNS);
+    run_suite(&TRANSFERS, LONG_TRANSFER_RUNS);
+    run_suite(&RESIZES, LONG_RESIZE_RUNS);
+    run_suite(&DISKS, LONG_DISK_RUNS);
 }
 
 #[test]
-fn jobs_that_once_failed_keep_every_promise() {
-    for seed in ONCE_FAILED {
-        if let Err(failure) = run(Plan::draw(seed), false) {
-            panic!("schedule {seed} failed {}", failure.what);
+fn regression_seeds_keep_all_invariants() {
+    for seed in REGRESSION_SEEDS {
+        if let Err(failure) = run(Plan::generate(seed), false) {
+            panic!("schedule {seed} failed {}", failure.message);
         }
     }
 }
 
 #[test]
-fn stalled_pinner_is_given_up_and_not_those_who_wait_for_it() {
-    let ran = run(Plan::of_transfers(5_474_995_669_239_049_114), false);
-    assert!(ran.is_ok(), "{:?}", ran.map_err(|failure| failure.what));
+fn stalled_pinning_node_times_out_instead_of_the_nodes_waiting_for_it() {
+    let result = run(Plan::with_transfers(5_474_995_669_239_049_114), false);
+    assert!(
+        result.is_ok(),
+        "{:?}",
+        result.map_err(|failure| failure.message)
+    );
 }
 
 #[test]
 fn a_seed_replays_exactly() {
-    for draw in [OF_THREE.draw, JOBS.draw, TRANSFERS.draw] {
+    for generate in [
+        THREE_COORDINATORS.generate,
+        JOBS.generate,
+        TRANSFERS.generate,
+    ] {
         for seed in 0..20 {
-            let first = run(draw(seed), false).expect("promises are kept");
-            let second = run(draw(seed), true).expect("promises are kept");
+            let first = run(generate(seed), false).expect("promises are kept");
+            let second = run(generate(seed), true).expect("promises are kept");
             assert_eq!(first, second, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn schedule_that_fails_is_shown_with_no_more_than_it_takes() {
+fn failing_schedule_is_shrunk() {
     let failing = |seed| Plan {
         mutation: Some(Mutation::StateIsNotHandedOver),
-        ..Plan::draw(seed)
+        ..Plan::generate(seed)
     };
     let mut plans = (0..).map(failing);
     let plan = plans.find(|plan| plan.faults.len() > 3 && run(plan.clone(), false).is_err());
     let plan = plan.unwrap();
-    let simplest = simplest(&JOBS, plan.clone());
+    let simplest = shrink(&JOBS, plan.clone());
     let faults = |plan: &Plan| plan.faults.iter().flatten().count();
     assert!(faults(&simplest) < faults(&plan), "{simplest:?}");
     assert!(run(simplest, false).is_err());

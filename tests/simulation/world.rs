@@ -1,8 +1,9 @@
-//! Everything of a cluster under one seeded clock: coordinators with their disks and network, clients, agents, workers and a job.
+//! The simulated cluster and its event loop: coordinators, clients, agents, workers and a job under
+//! one seeded clock. Faults are injected for a while; then the cluster must recover in time.
 //!
-//! Replicas, leader loop, calls, state machine and the worker's side of membership are those of production. What stands between them is
-//! a model: disks, messages and sessions, processes, rings whose members complete or lose a reduction each at its own time, a folder of
-//! checkpoints, and a job that trains with integers.
+//! Raft replicas, the leader loop, RPC handlers, the state machine and worker membership are
+//! production code. Disks, messages, sessions, processes, all-reduce rings, checkpoint storage and
+//! the job (which trains on integers) are models.
 
 mod coordinators;
 pub(crate) mod plan;
@@ -16,66 +17,67 @@ use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::worker_set::startup_failure;
 use harness::random::Random;
 
-use crate::many::Ran;
-use crate::queue::Queue;
-use crate::record::{Checked, Record, caught, violated};
+use crate::queue::EventQueue;
+use crate::record::{CheckResult, Recorder, catch_panic, violated};
+use crate::runner::RunResult;
 
-use coordinators::{Coordinators, Step};
+use coordinators::{CoordinatorEvent, Coordinators};
 use plan::{Mutation, Plan};
 use training::{
-    Agent, Checks, Committed, Kinds, Local, Loss, Maintenance, Mending, Process, Ring, Session,
-    Storage, Stores, Toy, Up, Worker,
+    Agent, CommittedCheckpoints, HardwareKinds, InputStores, JobChecker, Maintenance, Outage,
+    Process, ProcessEvent, Ring, Session, Storage, ToCoordinator, ToyJob, Worker, WorkerLoss,
 };
 
-/// Once faults are over, the job has so long to be finished and its workers to end: the longest patience of a leader, a few times.
-const CALM_US: u64 = 120_000_000;
-/// Coordinators that are left alone have so long to do what their clients want: elections of several rounds and a snapshot fit in.
-const CALM_COORDINATORS_US: u64 = 8_000_000;
-/// Most time from the last fault to the end of a job that can't go on because of those before.
-const AFTERMATH_US: u64 = 45_000_000;
-/// Whoever answers each other without an end does not wait for time to pass. The longest schedules have a tenth of it.
-const MOST_EVENTS: u64 = 1_000_000;
-/// Most time until a peer notices that a coordinator vanished without a word.
-const VANISHED_US: u64 = 4_000_000;
+/// Time allowed after faults stop for the job to finish and its workers to exit: a few times the
+/// leader's longest timeout.
+const JOB_RECOVERY_US: u64 = 120_000_000;
+/// Time allowed after faults stop to serve all clients: enough for several election rounds and a
+/// snapshot.
+const COORDINATOR_RECOVERY_US: u64 = 8_000_000;
+/// A job that fails within this time after faults stop may still have failed because of them.
+const MAX_FAILURE_DELAY_US: u64 = 45_000_000;
+/// Catches message loops that don't advance time. The longest schedules need a tenth of this.
+const MAX_EVENTS: u64 = 1_000_000;
+/// Maximum time for a peer to notice that a coordinator has silently disappeared.
+const DEAD_PEER_TIMEOUT_US: u64 = 4_000_000;
 
-/// What happens at a moment.
 enum Event {
-    Coordinators(Step),
-    /// A report comes to the coordinator of a session.
-    Arrives {
+    Coordinators(CoordinatorEvent),
+    /// A message from an agent or worker reaches its session's coordinator.
+    ReportArrives {
         session: u64,
-        up: Up,
+        message: ToCoordinator,
     },
-    /// Something happens in a process, or to it: later if it stands still, never if it has ended.
-    In {
+    /// An event for an agent or worker: delayed if the process is paused, dropped if it has exited.
+    Process {
         process: u64,
-        event: Local,
+        event: ProcessEvent,
     },
     AgentStarts {
         node: u64,
     },
     Fault,
-    /// A fault comes at a bad moment.
-    Ambush,
-    Mend(Mending),
-    CalmDown,
-    /// The administrator goes on replacing disks.
+    /// A fault timed to hit a critical point in the protocol.
+    TargetedFault,
+    Heal(Outage),
+    StopFaults,
+    /// The simulated administrator takes the next step in replacing disks.
     Maintain,
-    /// The owner checks whether the job waits for a state that is lost.
+    /// The job's owner checks whether the job is waiting for a lost checkpoint.
     GiveUpLostState,
 }
 
-/// One schedule.
+/// The complete state of one simulation run.
 pub(crate) struct World {
     plan: Plan,
     random: Random,
     now_us: u64,
-    queue: Queue<Event>,
-    /// Names processes and sessions.
-    named: u64,
-    /// As soon as it is committed.
+    queue: EventQueue<Event>,
+    /// The last id assigned to a process or session.
+    last_id: u64,
+    /// Set once the job's submission is committed.
     job: Option<JobId>,
-    toy: Toy,
+    toy: ToyJob,
     coordinators: Coordinators,
     sessions: BTreeMap<u64, Session>,
     processes: BTreeMap<u64, Process>,
@@ -83,38 +85,39 @@ pub(crate) struct World {
     workers: BTreeMap<u64, Worker>,
     rings: BTreeMap<Attempt, Ring>,
     storage: Storage,
-    stores: Stores,
-    /// Nodes that can't reach each other.
+    stores: InputStores,
+    /// Pairs of nodes that can't reach each other.
     cut_nodes: BTreeSet<(u64, u64)>,
-    /// Nodes and coordinators that can't.
+    /// `(node, coordinator)` pairs that can't reach each other.
     cut_coordinators: BTreeSet<(u64, u64)>,
-    checks: Checks,
-    committed: Committed,
-    kinds: Kinds,
+    checks: JobChecker,
+    committed: CommittedCheckpoints,
+    hardware: HardwareKinds,
     maintenance: Maintenance,
-    loss: Option<Loss>,
-    /// Set when faults are over.
-    calm_since_us: Option<u64>,
-    record: Record,
+    loss: Option<WorkerLoss>,
+    faults_stopped_at_us: Option<u64>,
+    recorder: Recorder,
 }
 
-/// Runs a schedule to its end. `is_told`: keep what happens, to show it.
-pub(crate) fn run(plan: Plan, is_told: bool) -> Ran {
-    let mut world = World::new(plan, is_told);
-    let ended = caught(|| world.run());
+/// Runs the simulation described by `plan` to completion.
+pub(crate) fn run(plan: Plan, keep_trace: bool) -> RunResult {
+    let mut world = World::new(plan, keep_trace);
+    let result = catch_panic(|| world.run());
     let terms = world.coordinators.terms();
-    world.record.see("terms with a leader", terms);
-    world.record.close(ended, world.now_us, world.queue.made())
+    world.recorder.cover("terms with a leader", terms);
+    world
+        .recorder
+        .finish(result, world.now_us, world.queue.total_pushed())
 }
 
 impl World {
-    fn new(plan: Plan, is_told: bool) -> Self {
-        let toy = Toy::new(&plan);
+    fn new(plan: Plan, keep_trace: bool) -> Self {
+        let toy = ToyJob::new(&plan);
         Self {
             random: Random::new(plan.seed),
             now_us: 0,
-            queue: Queue::default(),
-            named: 0,
+            queue: EventQueue::default(),
+            last_id: 0,
             job: None,
             coordinators: Coordinators::new(&plan),
             sessions: BTreeMap::new(),
@@ -123,176 +126,180 @@ impl World {
             workers: BTreeMap::new(),
             rings: BTreeMap::new(),
             storage: Storage::new(&plan),
-            stores: Stores::new(&plan),
+            stores: InputStores::new(&plan),
             cut_nodes: BTreeSet::new(),
             cut_coordinators: BTreeSet::new(),
-            checks: Checks::new(toy.clone()),
-            committed: Committed::default(),
-            kinds: Kinds::default(),
+            checks: JobChecker::new(toy.clone()),
+            committed: CommittedCheckpoints::default(),
+            hardware: HardwareKinds::default(),
             maintenance: Maintenance::default(),
             toy,
             loss: None,
-            calm_since_us: None,
-            record: Record::new(plan.seed, is_told),
+            faults_stopped_at_us: None,
+            recorder: Recorder::new(plan.seed, keep_trace),
             plan,
         }
     }
 
-    fn run(&mut self) -> Checked {
+    fn run(&mut self) -> CheckResult {
         let plan = format!("{:?}", self.plan);
-        self.tell(|| plan);
-        self.begin()?;
+        self.trace(|| plan);
+        self.initialize()?;
         while let Some((at_us, event)) = self.queue.pop() {
             self.now_us = at_us;
-            self.record.mix(at_us);
-            self.happen(event)?;
+            self.recorder.update_fingerprint(at_us);
+            self.handle_event(event)?;
             if self.is_over()? {
                 return self.check_coordinators();
             }
-            if self.queue.made() > MOST_EVENTS {
-                return violated(format!("{MOST_EVENTS} events bring no end"));
+            if self.queue.total_pushed() > MAX_EVENTS {
+                return violated(format!("{MAX_EVENTS} events bring no end"));
             }
         }
         violated("nothing is left to happen")
     }
 
-    fn begin(&mut self) -> Checked {
-        self.begin_coordinators()?;
+    fn initialize(&mut self) -> CheckResult {
+        self.start_coordinators()?;
         if !self.plan.has_job {
-            self.after(self.plan.coordinators.disturbed_us, Event::CalmDown);
+            self.schedule(self.plan.coordinators.fault_period_us, Event::StopFaults);
             return Ok(());
         }
         for node in 0..self.plan.nodes {
             let after_us = self.random.below(100_000);
-            self.after(after_us, Event::AgentStarts { node });
+            self.schedule(after_us, Event::AgentStarts { node });
         }
-        self.after(0, Event::Fault);
+        self.schedule(0, Event::Fault);
         if self.plan.replaced_disks > 0 {
-            self.after(0, Event::Maintain);
+            self.schedule(0, Event::Maintain);
         }
         Ok(())
     }
 
-    /// Whether the job has ended as it should, all clients have what they want, and all coordinators are equal.
+    /// Whether the job has ended correctly, all clients are done, and the coordinators have
+    /// converged.
     fn is_over(&mut self) -> Result<bool, crate::record::Violation> {
         if self.plan.has_job {
-            let is_job_over = self.known_job().is_some_and(|job| job.phase.is_over());
+            let is_job_over = self.try_job().is_some_and(|job| job.phase.is_over());
             if !is_job_over || !self.workers.is_empty() {
-                return self.check_patience().map(|()| false);
+                return self.check_liveness().map(|()| false);
             }
-            self.calm_down()?;
+            self.stop_faults()?;
         }
-        if self.is_calm()
-            && self.coordinators.are_clients_content()
-            && self.coordinators.are_level()
+        if self.faults_stopped()
+            && self.coordinators.are_clients_done()
+            && self.coordinators.have_converged()
             && self.is_maintenance_done()
-            && self.are_inputs_safe()?
+            && self.are_inputs_replicated()?
         {
             return self.check_end().map(|()| true);
         }
-        self.check_patience().map(|()| false)
+        self.check_liveness().map(|()| false)
     }
 
-    fn check_end(&mut self) -> Checked {
+    fn check_end(&mut self) -> CheckResult {
         if !self.plan.has_job {
             return Ok(());
         }
         if let JobPhase::Cancelled { .. } = self.job().phase {
-            self.see("jobs cancelled while they ran");
+            self.cover("jobs cancelled while they ran");
             return Ok(());
         }
         if self.has_failed_to_start() {
-            self.see("jobs that faults kept from starting");
+            self.cover("jobs that faults kept from starting");
             return Ok(());
         }
-        if self.is_given_up() {
-            self.see("jobs given up on, as faults let no worker come far enough");
+        if self.has_exhausted_restarts() {
+            self.cover("jobs given up on, as faults let no worker come far enough");
             return Ok(());
         }
         if self.job().epochs() < self.plan.epochs {
-            self.see("jobs that ended early");
+            self.cover("jobs that ended early");
         }
         self.check_comparability()?;
-        self.checks.finished(self.job(), &self.plan)
+        self.checks.check_finished(self.job(), &self.plan)
     }
 
-    /// Nothing takes longer than it may once faults are over.
-    fn check_patience(&self) -> Checked {
-        let Some(since_us) = self.calm_since_us else {
+    /// Checks that the cluster recovers in time once faults have stopped.
+    fn check_liveness(&self) -> CheckResult {
+        let Some(since_us) = self.faults_stopped_at_us else {
             return Ok(());
         };
-        let calm_us = self.now_us - since_us;
-        if calm_us > CALM_COORDINATORS_US && !self.coordinators.are_clients_content() {
+        let elapsed_us = self.now_us - since_us;
+        if elapsed_us > COORDINATOR_RECOVERY_US && !self.coordinators.are_clients_done() {
             return violated(format!(
                 "{} s after the faults ended {}",
-                CALM_COORDINATORS_US / 1_000_000,
-                self.coordinators.what_is_missing()
+                COORDINATOR_RECOVERY_US / 1_000_000,
+                self.coordinators.describe_progress()
             ));
         }
-        if calm_us > CALM_US {
-            let job = self.known_job();
+        if elapsed_us > JOB_RECOVERY_US {
+            let job = self.try_job();
             let job = job.map_or_else(|| "unknown".to_owned(), describe_outcome);
             return violated(format!(
                 "{} s after the faults ended {} workers run; of the job: {job}; {}",
-                CALM_US / 1_000_000,
+                JOB_RECOVERY_US / 1_000_000,
                 self.workers.len(),
-                self.coordinators.what_is_missing()
+                self.coordinators.describe_progress()
             ));
         }
         Ok(())
     }
 
-    fn happen(&mut self, event: Event) -> Checked {
+    fn handle_event(&mut self, event: Event) -> CheckResult {
         match event {
-            Event::Coordinators(step) => self.coordinators_step(step),
-            Event::Arrives { session, up } => self.arrives(session, up),
-            Event::In { process, event } => self.happen_in(process, event),
+            Event::Coordinators(coordinator_event) => {
+                self.handle_coordinator_event(coordinator_event)
+            }
+            Event::ReportArrives { session, message } => self.on_report(session, message),
+            Event::Process { process, event } => self.handle_process_event(process, event),
             Event::AgentStarts { node } => {
-                self.agent_starts(node);
+                self.start_agent(node);
                 Ok(())
             }
             Event::GiveUpLostState => self.give_up_lost_state(),
             Event::Maintain => self.maintain(),
-            Event::Fault => self.fault(),
-            Event::Ambush => self.strike(),
-            Event::Mend(mending) => self.mend(mending),
-            Event::CalmDown => self.calm_down(),
+            Event::Fault => self.on_fault_timer(),
+            Event::TargetedFault => self.inject_fault(),
+            Event::Heal(outage) => self.heal(outage),
+            Event::StopFaults => self.stop_faults(),
         }
     }
 
-    fn after(&mut self, us: u64, event: Event) {
-        self.queue.push(self.now_us + us, event);
+    fn schedule(&mut self, delay_us: u64, event: Event) {
+        self.queue.push(self.now_us + delay_us, event);
     }
 
-    fn name(&mut self) -> u64 {
-        self.named += 1;
-        self.named
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    fn known_job(&self) -> Option<&Job> {
+    fn try_job(&self) -> Option<&Job> {
         self.coordinators.state().job(self.job.as_ref()?)
     }
 
-    /// The job as it is committed, once it is.
+    /// The job's committed state. Panics if the job has not been submitted yet.
     fn job(&self) -> &Job {
-        self.known_job().expect("the state remembers the job")
+        self.try_job().expect("the state remembers the job")
     }
 
     fn is_training(&self) -> bool {
-        let job = self.known_job();
+        let job = self.try_job();
         job.is_some_and(|job| job.phase == JobPhase::Training)
     }
 
-    fn is_calm(&self) -> bool {
-        self.calm_since_us.is_some()
+    fn faults_stopped(&self) -> bool {
+        self.faults_stopped_at_us.is_some()
     }
 
-    /// Whether each worker ended again and again before it was a member, and faults can have done that.
-    fn is_given_up(&self) -> bool {
-        let is_disturbed = self
-            .calm_since_us
-            .is_none_or(|calm_us| self.now_us < calm_us + AFTERMATH_US);
-        is_disturbed && !self.is_finished() && startup_failure(self.job()).is_some()
+    /// Whether every worker repeatedly exited before becoming a member, and faults can explain
+    /// that.
+    fn has_exhausted_restarts(&self) -> bool {
+        let had_recent_faults = self
+            .faults_stopped_at_us
+            .is_none_or(|stopped_us| self.now_us < stopped_us + MAX_FAILURE_DELAY_US);
+        had_recent_faults && !self.is_finished() && startup_failure(self.job()).is_some()
     }
 
     fn is_finished(&self) -> bool {
@@ -303,11 +310,12 @@ impl World {
         self.plan.mutation == Some(mutation)
     }
 
-    fn tell(&mut self, line: impl FnOnce() -> String) {
-        self.record.tell(self.now_us, line);
+    fn trace(&mut self, line: impl FnOnce() -> String) {
+        self.recorder.trace(self.now_us, line);
     }
 
-    fn see(&mut self, what: &'static str) {
-        self.record.see(what, 1);
+    /// Increments the coverage counter of `situation`.
+    fn cover(&mut self, situation: &'static str) {
+        self.recorder.cover(situation, 1);
     }
 }

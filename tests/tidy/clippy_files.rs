@@ -1,11 +1,13 @@
-//! Clippy reads only the nearest `clippy.toml`, so every one below the root repeats the root's rules.
+//! Clippy reads only the nearest `clippy.toml`, so every one below the root repeats the root's
+//! rules.
 
 use crate::dependencies::PURE;
 use crate::tree::{File, Finding};
 
-const NAME: &str = "clippy.toml";
+const CONFIG_NAME: &str = "clippy.toml";
 
-/// What keeps a pure crate from clocks, threads, the environment, files and unstable order.
+/// Bans that keep pure crates from using clocks, threads, the environment, files and unordered
+/// collections.
 const BANNED_IN_PURE: [&str; 7] = [
     "std::time::Instant::now",
     "std::time::SystemTime::now",
@@ -16,19 +18,24 @@ const BANNED_IN_PURE: [&str; 7] = [
     "std::collections::HashSet",
 ];
 
-/// Files that lack lines of the root's, pure crates without their bans, other crates that inherit those bans.
+/// Finds configs that lack a root rule, pure crates without their bans, and other crates that
+/// inherit those bans.
 pub(crate) fn findings(files: &[File]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let root = files
         .iter()
-        .find(|file| file.path == NAME)
+        .find(|file| file.path == CONFIG_NAME)
         .map_or("", |file| file.text.as_str());
     for file in files
         .iter()
-        .filter(|file| file.path.ends_with(&format!("/{NAME}")))
+        .filter(|file| file.path.ends_with(&format!("/{CONFIG_NAME}")))
     {
-        let has = |line: &str| file.text.lines().any(|own| own.trim() == line.trim());
-        for line in root.lines().filter(|line| is_rule(line) && !has(line)) {
+        let has_line = |line: &str| {
+            file.text
+                .lines()
+                .any(|candidate| candidate.trim() == line.trim())
+        };
+        for line in root.lines().filter(|line| is_rule(line) && !has_line(line)) {
             findings.push(Finding::new(
                 &file.path,
                 0,
@@ -44,25 +51,26 @@ pub(crate) fn findings(files: &[File]) -> Vec<Finding> {
             continue;
         };
         let folder = manifest.path.trim_end_matches("/Cargo.toml");
-        let (path, rules) = nearest(files, folder);
+        let (path, rules) = nearest_config(files, folder);
         let is_banned = |item: &&str| rules.contains(&format!("\"{item}\""));
         if PURE.contains(&name) {
-            let lacking: Vec<_> = BANNED_IN_PURE
+            let missing: Vec<_> = BANNED_IN_PURE
                 .iter()
                 .copied()
                 .filter(|item| !is_banned(item))
                 .collect();
-            if !lacking.is_empty() {
-                let what = format!(
+            if !missing.is_empty() {
+                let message = format!(
                     "{name} is pure, but {path} does not ban {}",
-                    lacking.join(", ")
+                    missing.join(", ")
                 );
-                findings.push(Finding::new(folder, 0, what));
+                findings.push(Finding::new(folder, 0, message));
             }
         } else if BANNED_IN_PURE.iter().any(is_banned) {
-            let what =
-                format!("{name} is not pure, but {path} treats it so: give it a {NAME} of its own");
-            findings.push(Finding::new(folder, 0, what));
+            let message = format!(
+                "{name} is not pure, but {path} treats it so: give it a {CONFIG_NAME} of its own"
+            );
+            findings.push(Finding::new(folder, 0, message));
         }
     }
     findings
@@ -81,13 +89,13 @@ fn package_name(manifest: &str) -> Option<&str> {
 }
 
 /// Path and text of the file that clippy would read for a crate in `folder`.
-fn nearest<'a>(files: &'a [File], folder: &str) -> (String, &'a str) {
+fn nearest_config<'a>(files: &'a [File], folder: &str) -> (String, &'a str) {
     let mut folder = folder;
     loop {
         let path = if folder.is_empty() {
-            NAME.to_owned()
+            CONFIG_NAME.to_owned()
         } else {
-            format!("{folder}/{NAME}")
+            format!("{folder}/{CONFIG_NAME}")
         };
         if let Some(file) = files.iter().find(|file| file.path == path) {
             return (path, &file.text);
@@ -131,9 +139,9 @@ mod tests {
     }
 
     #[test]
-    fn forgotten_line_of_the_root_is_found() {
+    fn missing_root_rule_is_found() {
         check(
-            &[(NAME, ROOT), ("cli/clippy.toml", "# nothing\n")],
+            &[(CONFIG_NAME, ROOT), ("cli/clippy.toml", "# nothing\n")],
             &["lacks the root's line `too-many"],
         );
     }
@@ -142,12 +150,12 @@ mod tests {
     fn pure_crate_without_bans_is_found_and_one_with_them_is_fine() {
         let manifest = ("common/Cargo.toml", "[package]\nname = \"convoy-common\"\n");
         check(
-            &[(NAME, ROOT), manifest],
+            &[(CONFIG_NAME, ROOT), manifest],
             &["convoy-common is pure, but clippy.toml does not ban std::time"],
         );
         check(
             &[
-                (NAME, ROOT),
+                (CONFIG_NAME, ROOT),
                 manifest,
                 ("common/clippy.toml", &pure_rules()),
             ],
@@ -159,7 +167,7 @@ mod tests {
     fn crate_below_a_pure_one_needs_a_file_of_its_own() {
         let rules = pure_rules();
         let files = [
-            (NAME, ROOT),
+            (CONFIG_NAME, ROOT),
             ("common/clippy.toml", rules.as_str()),
             (
                 "common/client/Cargo.toml",

@@ -1,9 +1,10 @@
-//! Rules for Rust source.
+//! Checks on Rust source files: use of `unsafe`, file length, names of ignored tests, and sleeps in
+//! tests.
 
 use crate::rust_source::{code_only, has_word};
 use crate::tree::{File, Finding};
 
-/// The only crates that talk to foreign code.
+/// The only crates that use FFI.
 const UNSAFE_CRATES: [&str; 4] = [
     "worker/collective/",
     "worker/jpeg/",
@@ -11,14 +12,14 @@ const UNSAFE_CRATES: [&str; 4] = [
     "tests/gpu-stand-in/",
 ];
 
-/// Lines of a file without its inline tests: one that needs more holds two ideas.
+/// Line limit per file, excluding inline tests. A longer file covers more than one topic.
 const MAX_LINES: usize = 400;
-/// Lines of a file of tests; a story takes room.
+/// Line limit for test files, whose scenarios need more space.
 const MAX_TEST_LINES: usize = 650;
-/// Files that were longer when the limit came, and how long they may be. Entries only shrink and go.
-const LONGER: [(&str, usize); 0] = [];
+/// Files that predate the limit, with their allowed lengths. Entries may only shrink or be removed.
+const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 
-/// `unsafe`, or a permission for it, outside those crates.
+/// Finds `unsafe` or `unsafe_code` outside [`UNSAFE_CRATES`].
 pub(crate) fn misplaced_unsafe(file: &File) -> Vec<Finding> {
     let allowed = UNSAFE_CRATES
         .iter()
@@ -31,43 +32,43 @@ pub(crate) fn misplaced_unsafe(file: &File) -> Vec<Finding> {
         .enumerate()
         .filter(|(_, line)| has_word(line, "unsafe") || has_word(line, "unsafe_code"))
         .map(|(index, _)| {
-            let what = format!("unsafe belongs to {} only", UNSAFE_CRATES.join(" and "));
-            Finding::new(&file.path, index + 1, what)
+            let message = format!("unsafe belongs to {} only", UNSAFE_CRATES.join(" and "));
+            Finding::new(&file.path, index + 1, message)
         })
         .collect()
 }
 
-/// Files above the limit, and entries of the list of exceptions that are no longer needed.
+/// Finds files over the limit, and exceptions that are no longer needed.
 pub(crate) fn too_long(file: &File) -> Vec<Finding> {
-    too_long_with(file, &LONGER)
+    too_long_with(file, &LENGTH_EXCEPTIONS)
 }
 
-fn too_long_with(file: &File, longer: &[(&str, usize)]) -> Vec<Finding> {
+fn too_long_with(file: &File, exceptions: &[(&str, usize)]) -> Vec<Finding> {
     if !file.is_rust() {
         return Vec::new();
     }
-    let usual = if is_test_file(file) {
+    let default_limit = if is_test_file(file) {
         MAX_TEST_LINES
     } else {
         MAX_LINES
     };
-    let exception = longer
+    let exception = exceptions
         .iter()
         .find(|(path, _)| *path == file.path)
         .map(|(_, lines)| *lines);
     let lines = first_test_line(file).unwrap_or_else(|| file.text.lines().count());
-    let most = exception.unwrap_or(usual);
-    let what = if lines > most {
-        format!("{lines} lines, {most} are allowed: split it by meaning")
-    } else if exception.is_some() && lines <= usual {
+    let limit = exception.unwrap_or(default_limit);
+    let message = if lines > limit {
+        format!("{lines} lines, {limit} are allowed: split it by meaning")
+    } else if exception.is_some() && lines <= default_limit {
         format!("{lines} lines: no longer an exception, take it off the list in tests/tidy/code.rs")
     } else {
         return Vec::new();
     };
-    vec![Finding::new(&file.path, 0, what)]
+    vec![Finding::new(&file.path, 0, message)]
 }
 
-/// Tests that are ignored under another name than `long_...`: `cargo xtask test --long` runs that name only.
+/// Finds ignored tests not named `long_...`, which `cargo xtask test --long` would never run.
 pub(crate) fn misnamed_ignored_tests(file: &File) -> Vec<Finding> {
     if !file.is_rust() {
         return Vec::new();
@@ -80,16 +81,16 @@ pub(crate) fn misnamed_ignored_tests(file: &File) -> Vec<Finding> {
             continue;
         };
         if is_ignored && !name.starts_with("long_") {
-            let what = format!("{name} is ignored, so nothing runs it: name it long_{name}");
-            findings.push(Finding::new(&file.path, index + 1, what));
+            let message = format!("{name} is ignored, so nothing runs it: name it long_{name}");
+            findings.push(Finding::new(&file.path, index + 1, message));
         }
         is_ignored = false;
     }
     findings
 }
 
-/// Pauses in tests: they make tests slow where they are right and flaky where they are wrong. What cannot be waited
-/// for, such as another's child process, is polled by a function named `eventually`, or in the harness.
+/// Finds sleeps in tests, which make them slow or flaky. Conditions that can't be awaited must be
+/// polled in the harness or in a function named `eventually`.
 pub(crate) fn sleeps_in_tests(file: &File) -> Vec<Finding> {
     if !file.is_rust() || file.path.starts_with("tests/harness/") {
         return Vec::new();
@@ -107,8 +108,8 @@ pub(crate) fn sleeps_in_tests(file: &File) -> Vec<Finding> {
         let is_test = tests_begin.is_some_and(|begin| index >= begin);
         if is_test && function != "eventually" && has_word(line, "sleep") && line.contains("sleep(")
         {
-            let what = "a test waits for an event, or polls in a function named eventually";
-            findings.push(Finding::new(&file.path, index + 1, what));
+            let message = "a test waits for an event, or polls in a function named eventually";
+            findings.push(Finding::new(&file.path, index + 1, message));
         }
     }
     findings
@@ -119,7 +120,7 @@ fn is_test_file(file: &File) -> bool {
     in_folder || file.path.ends_with("/tests.rs")
 }
 
-/// How many lines stand before the inline tests, if there are any.
+/// The number of lines before the inline test module, if there is one.
 fn first_test_line(file: &File) -> Option<usize> {
     let lines: Vec<&str> = file.text.lines().collect();
     lines.windows(2).position(|pair| {
@@ -129,7 +130,7 @@ fn first_test_line(file: &File) -> Option<usize> {
 
 fn function_name(line: &str) -> Option<&str> {
     let rest = line.trim_start().split_once("fn ")?;
-    // Nothing but qualifiers stands before the fn of an item.
+    // In a function item, only qualifiers precede `fn`.
     let is_item = rest
         .0
         .split_whitespace()
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_outside_its_crates_is_found_and_words_about_it_are_not() {
+    fn misplaced_unsafe_is_found_except_in_comments_and_strings() {
         let source = "// unsafe\nlet text = \"unsafe\";\nunsafe { f() }\n#![allow(unsafe_code)]\n";
         let found = misplaced_unsafe(&File::new("cli/src/main.rs", source));
         assert_eq!(lines(&found), [3, 4]);
@@ -165,29 +166,29 @@ mod tests {
     }
 
     #[test]
-    fn exception_may_not_grow_and_goes_when_it_is_no_longer_one() {
+    fn exempt_file_may_not_grow_and_obsolete_exception_is_found() {
         let allowed = [("cli/src/a.rs", MAX_LINES + 10)];
-        let of = |lines: usize| File::new("cli/src/a.rs", &"x\n".repeat(lines));
-        assert!(too_long_with(&of(MAX_LINES + 10), &allowed).is_empty());
+        let file_with_lines = |lines: usize| File::new("cli/src/a.rs", &"x\n".repeat(lines));
+        assert!(too_long_with(&file_with_lines(MAX_LINES + 10), &allowed).is_empty());
         assert!(
-            too_long_with(&of(MAX_LINES + 11), &allowed)[0]
-                .what
+            too_long_with(&file_with_lines(MAX_LINES + 11), &allowed)[0]
+                .message
                 .contains("split it")
         );
         assert!(
-            too_long_with(&of(MAX_LINES), &allowed)[0]
-                .what
+            too_long_with(&file_with_lines(MAX_LINES), &allowed)[0]
+                .message
                 .contains("take it off")
         );
     }
 
     #[test]
-    fn ignored_test_of_another_name_is_found() {
+    fn ignored_test_without_the_long_prefix_is_found() {
         let source = "#[test]\n#[ignore = \"slow\"]\nfn accuracy() {}\n\n#[test]\nfn short() {}\n\n\
                       #[test]\n#[ignore]\nasync fn long_chaos() {}\n";
         let found = misnamed_ignored_tests(&File::new("cli/src/a.rs", source));
         assert_eq!(lines(&found), [3]);
-        assert!(found[0].what.contains("long_accuracy"), "{}", found[0]);
+        assert!(found[0].message.contains("long_accuracy"), "{}", found[0]);
     }
 
     #[test]

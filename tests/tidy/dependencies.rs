@@ -1,4 +1,5 @@
-//! Who may depend on whom. Dependencies point one way: from programs to rooms to leaves.
+//! Checks the workspace's dependency graph. Dependencies point one way: from binaries to libraries
+//! to leaf crates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -8,7 +9,7 @@ use serde_json::Value;
 
 use crate::tree::{self, Finding};
 
-/// Every crate of the workspace and the ones of the workspace it may name in its manifest.
+/// Each workspace crate, with the workspace crates that it may depend on directly.
 const ALLOWED: [(&str, &[&str]); 41] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
@@ -34,7 +35,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
         "convoy-status",
         &["convoy-common", "convoy-proto", "convoy-wire"],
     ),
-    // Its tests make calls; itself it knows no message.
+    // Only its tests use `convoy-proto`.
     (
         "convoy-access",
         &["convoy-common", "convoy-files", "convoy-proto"],
@@ -59,7 +60,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
         "convoy-coordinator",
         &[
             "convoy-access",
-            // Its tests play agents and workers; itself it calls nobody (`APART`).
+            // Only for tests, which act as agents and workers (see `INDEPENDENT_PAIRS`).
             "convoy-client",
             "convoy-common",
             "convoy-consensus",
@@ -131,7 +132,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
         "convoy-agent",
         &[
             "convoy-access",
-            // Chaos tests damage them.
+            // Chaos tests corrupt checkpoints.
             "convoy-checkpoint",
             "convoy-cleanup",
             "convoy-client",
@@ -254,7 +255,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-client",
             "convoy-common",
             "convoy-consensus",
-            // The simulation runs the leader loop and the worker's side of sessions and membership as they are.
+            // The simulation runs the production leader loop, session and membership code.
             "convoy-coordinator",
             "convoy-data",
             "convoy-files",
@@ -299,8 +300,8 @@ const ALLOWED: [(&str, &[&str]); 41] = [
 
 /// Crates without clock, randomness, I/O and runtime: time and ids come in as data.
 pub(crate) const PURE: [&str; 3] = ["convoy-common", "convoy-membership", "convoy-state-machine"];
-/// What a pure crate never reaches, however indirectly.
-const NOT_IN_PURE: [&str; 9] = [
+/// Crates that a pure crate must not depend on, even transitively.
+const FORBIDDEN_IN_PURE: [&str; 9] = [
     "convoy-proto",
     "getrandom",
     "mio",
@@ -313,13 +314,13 @@ const NOT_IN_PURE: [&str; 9] = [
 ];
 
 /// Crates that the tests of any crate may use.
-const FOR_TESTS: [&str; 2] = ["convoy-gpu-stand-in", "convoy-skip"];
+const TEST_SUPPORT: [&str; 2] = ["convoy-gpu-stand-in", "convoy-skip"];
 
 /// The crates that link libtorch; everything else builds without it.
 const WITH_LIBTORCH: [&str; 3] = ["convoy-torch", "convoy-training", "convoy-worker"];
 
-/// Pairs that know nothing of each other.
-const APART: [(&str, &str); 5] = [
+/// Pairs of crates that must not depend on each other, even transitively.
+const INDEPENDENT_PAIRS: [(&str, &str); 5] = [
     ("convoy-training", "convoy-collective"),
     ("convoy-coordinator", "convoy-client"),
     ("convoy-coordinator", "convoy-worker"),
@@ -331,23 +332,23 @@ const APART: [(&str, &str); 5] = [
 #[derive(Default)]
 struct Node {
     name: String,
-    is_ours: bool,
+    is_member: bool,
     /// Built and tested by a plain `cargo test`.
     is_default: bool,
-    /// Ids of what it is built from; tests of its own included only where it is ours.
-    built_from: BTreeSet<String>,
-    tested_with: BTreeSet<String>,
+    /// Package ids of the normal and build dependencies.
+    dependencies: BTreeSet<String>,
+    dev_dependencies: BTreeSet<String>,
 }
 
-/// All crates, ours and others', by package id.
+/// All workspace and third-party crates, by package id.
 #[derive(Default)]
 pub(crate) struct Graph {
     nodes: BTreeMap<String, Node>,
 }
 
 impl Graph {
-    /// As cargo resolves this workspace for the platform we build on.
-    pub(crate) fn of_this_workspace() -> Self {
+    /// Loads the graph from `cargo metadata` for the platform that we build on.
+    pub(crate) fn from_workspace() -> Self {
         let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let output = Command::new(cargo)
             .args(["metadata", "--locked", "--format-version", "1"])
@@ -372,7 +373,7 @@ impl Graph {
             node.name = text(&package["name"]);
         }
         for id in array(&metadata["workspace_members"]) {
-            graph.nodes.entry(text(id)).or_default().is_ours = true;
+            graph.nodes.entry(text(id)).or_default().is_member = true;
         }
         for id in array(&metadata["workspace_default_members"]) {
             graph.nodes.entry(text(id)).or_default().is_default = true;
@@ -381,41 +382,41 @@ impl Graph {
             let node = graph.nodes.entry(text(&resolved["id"])).or_default();
             for dependency in array(&resolved["deps"]) {
                 let id = text(&dependency["pkg"]);
-                let for_tests = |kind: &Value| kind["kind"] == "dev";
-                if array(&dependency["dep_kinds"]).iter().all(for_tests) {
-                    node.tested_with.insert(id);
+                let is_dev = |kind: &Value| kind["kind"] == "dev";
+                if array(&dependency["dep_kinds"]).iter().all(is_dev) {
+                    node.dev_dependencies.insert(id);
                 } else {
-                    node.built_from.insert(id);
+                    node.dependencies.insert(id);
                 }
             }
         }
         graph
     }
 
-    fn ours(&self) -> impl Iterator<Item = (&String, &Node)> {
-        self.nodes.iter().filter(|(_, node)| node.is_ours)
+    fn members(&self) -> impl Iterator<Item = (&String, &Node)> {
+        self.nodes.iter().filter(|(_, node)| node.is_member)
     }
 
-    /// Names of everything `id` is built from, directly or not.
-    fn reached_from(&self, id: &str) -> BTreeSet<&str> {
+    /// Names of all direct and indirect dependencies of `id`, excluding dev-dependencies.
+    fn transitive_dependencies(&self, id: &str) -> BTreeSet<&str> {
         let mut names = BTreeSet::new();
         let mut seen = BTreeSet::new();
-        let mut open = vec![id];
-        while let Some(id) = open.pop() {
+        let mut stack = vec![id];
+        while let Some(id) = stack.pop() {
             let Some(node) = self.nodes.get(id) else {
                 continue;
             };
             for next in node
-                .built_from
+                .dependencies
                 .iter()
                 .filter(|next| seen.insert(next.as_str()))
             {
                 names.insert(
                     self.nodes
                         .get(next)
-                        .map_or(next.as_str(), |found| found.name.as_str()),
+                        .map_or(next.as_str(), |dependency| dependency.name.as_str()),
                 );
-                open.push(next);
+                stack.push(next);
             }
         }
         names
@@ -430,46 +431,51 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Crates of ours that name one of ours they may not, tests included, or are not on the list at all.
-pub(crate) fn directions(graph: &Graph) -> Vec<Finding> {
+/// Finds workspace crates and dependencies, including dev-dependencies, that are not in
+/// [`ALLOWED`].
+pub(crate) fn check_allowed(graph: &Graph) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (_, node) in graph.ours() {
+    for (_, node) in graph.members() {
         let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == node.name) else {
-            let what =
+            let message =
                 "is not on the list in tests/tidy/dependencies.rs: say there what it may know";
-            findings.push(Finding::new(&node.name, 0, what));
+            findings.push(Finding::new(&node.name, 0, message));
             continue;
         };
-        for id in node.built_from.union(&node.tested_with) {
-            // A crate may name itself, with the features that only its tests need.
-            let others = |known: &&Node| known.is_ours && known.name != node.name;
-            let Some(known) = graph.nodes.get(id).filter(others) else {
+        for id in node.dependencies.union(&node.dev_dependencies) {
+            // A crate may depend on itself to enable test-only features.
+            let is_other_member =
+                |dependency: &&Node| dependency.is_member && dependency.name != node.name;
+            let Some(dependency) = graph.nodes.get(id).filter(is_other_member) else {
                 continue;
             };
             let only_for_tests =
-                FOR_TESTS.contains(&known.name.as_str()) && !node.built_from.contains(id);
-            if !allowed.contains(&known.name.as_str()) && !only_for_tests {
-                let what = format!("may not know {} (tests/tidy/dependencies.rs)", known.name);
-                findings.push(Finding::new(&node.name, 0, what));
+                TEST_SUPPORT.contains(&dependency.name.as_str()) && !node.dependencies.contains(id);
+            if !allowed.contains(&dependency.name.as_str()) && !only_for_tests {
+                let message = format!(
+                    "may not know {} (tests/tidy/dependencies.rs)",
+                    dependency.name
+                );
+                findings.push(Finding::new(&node.name, 0, message));
             }
         }
     }
     findings
 }
 
-/// Pairs that should know nothing of each other and do.
-pub(crate) fn apart(graph: &Graph) -> Vec<Finding> {
+/// Finds violations of [`INDEPENDENT_PAIRS`].
+pub(crate) fn check_independence(graph: &Graph) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (one, other) in APART
+    for (from, to) in INDEPENDENT_PAIRS
         .into_iter()
-        .flat_map(|(one, other)| [(one, other), (other, one)])
+        .flat_map(|(from, to)| [(from, to), (to, from)])
     {
-        for (id, _) in graph.ours().filter(|(_, node)| node.name == one) {
-            if graph.reached_from(id).contains(other) {
+        for (id, _) in graph.members().filter(|(_, node)| node.name == from) {
+            if graph.transitive_dependencies(id).contains(to) {
                 findings.push(Finding::new(
-                    one,
+                    from,
                     0,
-                    format!("reaches {other}, and the two stay apart"),
+                    format!("reaches {to}, and the two stay apart"),
                 ));
             }
         }
@@ -477,17 +483,17 @@ pub(crate) fn apart(graph: &Graph) -> Vec<Finding> {
     findings
 }
 
-/// Pure crates that reach a runtime, the network, randomness or libtorch.
-pub(crate) fn purity(graph: &Graph) -> Vec<Finding> {
+/// Finds pure crates that depend on a runtime, the network, randomness or libtorch.
+pub(crate) fn check_purity(graph: &Graph) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (id, node) in graph
-        .ours()
+        .members()
         .filter(|(_, node)| PURE.contains(&node.name.as_str()))
     {
         for name in graph
-            .reached_from(id)
+            .transitive_dependencies(id)
             .into_iter()
-            .filter(|name| NOT_IN_PURE.contains(name))
+            .filter(|name| FORBIDDEN_IN_PURE.contains(name))
         {
             findings.push(Finding::new(
                 &node.name,
@@ -499,23 +505,24 @@ pub(crate) fn purity(graph: &Graph) -> Vec<Finding> {
     findings
 }
 
-/// Crates that link libtorch and should not, or that a plain `cargo test` on a fresh clone would build.
-pub(crate) fn libtorch(graph: &Graph) -> Vec<Finding> {
+/// Finds crates that link libtorch without permission, or that link it and are built by a plain
+/// `cargo test`.
+pub(crate) fn check_libtorch(graph: &Graph) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (id, node) in graph
-        .ours()
-        .filter(|(id, _)| graph.reached_from(id).contains("torch-sys"))
+        .members()
+        .filter(|(id, _)| graph.transitive_dependencies(id).contains("torch-sys"))
     {
         if !WITH_LIBTORCH.contains(&node.name.as_str()) {
-            let what = format!(
+            let message = format!(
                 "links libtorch, which only {} may",
                 WITH_LIBTORCH.join(", ")
             );
-            findings.push(Finding::new(&node.name, 0, what));
+            findings.push(Finding::new(&node.name, 0, message));
         }
         if node.is_default {
-            let what = format!("{id} links libtorch, so it cannot be a default member");
-            findings.push(Finding::new(&node.name, 0, what));
+            let message = format!("{id} links libtorch, so it cannot be a default member");
+            findings.push(Finding::new(&node.name, 0, message));
         }
     }
     findings

@@ -1,14 +1,15 @@
-//! Documents name only paths that exist, written from the root.
+//! Checks that the paths mentioned in Markdown files exist. Except in links, paths are relative to
+//! the repository root.
 
 use std::path::Path;
 
 use crate::tree::{File, Finding};
 
-/// Made by set-up, builds and runs, so absent from a fresh clone.
-const MADE_LATER: [&str; 5] = [".convoy", ".data", ".libtorch", ".tools", "target"];
+/// Created by setup, builds and runs, so absent from a fresh clone.
+const GENERATED_FOLDERS: [&str; 5] = [".convoy", ".data", ".libtorch", ".tools", "target"];
 
-/// Paths in a document that are not in the tree: code spans that are one path, words of commands that begin with a
-/// folder of the root, and relative links.
+/// Finds nonexistent paths in a document. Checks code spans that are a single path, command
+/// arguments that start with a top-level folder, and relative links.
 pub(crate) fn missing_paths(file: &File, root: &Path) -> Vec<Finding> {
     if !file.path.ends_with(".md") {
         return Vec::new();
@@ -21,22 +22,22 @@ pub(crate) fn missing_paths(file: &File, root: &Path) -> Vec<Finding> {
             in_block = !in_block;
             continue;
         }
-        let mut named: Vec<&str> = Vec::new();
+        let mut paths: Vec<&str> = Vec::new();
         if in_block {
-            named.extend(
+            paths.extend(
                 line.split_whitespace()
-                    .filter(|word| begins_in_tree(word, root)),
+                    .filter(|word| starts_with_root_folder(word, root)),
             );
         } else {
-            named.extend(code_spans(line).flat_map(|span| paths_in_span(span, root)));
+            paths.extend(code_spans(line).flat_map(|span| paths_in_span(span, root)));
         }
-        let here = root.join(folder);
-        let gone = |path: &&str| !root.join(trimmed(path)).exists();
-        let gone_link = |path: &&str| !here.join(trimmed(path)).exists();
-        let missing = named
+        let document_folder = root.join(folder);
+        let is_missing = |path: &&str| !root.join(trim_path(path)).exists();
+        let is_broken_link = |path: &&str| !document_folder.join(trim_path(path)).exists();
+        let missing = paths
             .into_iter()
-            .filter(gone)
-            .chain(links(line).filter(gone_link));
+            .filter(is_missing)
+            .chain(links(line).filter(is_broken_link));
         findings.extend(missing.map(|path| {
             Finding::new(
                 &file.path,
@@ -64,31 +65,31 @@ fn paths_in_span<'a>(span: &'a str, root: &Path) -> Vec<&'a str> {
         }
         _ => words
             .into_iter()
-            .filter(|word| begins_in_tree(word, root))
+            .filter(|word| starts_with_root_folder(word, root))
             .collect(),
     }
 }
 
-/// One word that can only be meant as a path of the tree.
+/// Whether `word` is unambiguously a path in the repository.
 fn is_path(word: &str) -> bool {
-    let plain = word
+    let has_path_chars = word
         .chars()
-        .all(|letter| letter.is_ascii_alphanumeric() || "_-./".contains(letter));
-    let looks = word.contains('/') || word.ends_with(".md");
-    let outside = word.starts_with(['/', '-']) || word.starts_with("..") || is_made_later(word);
-    plain && looks && !outside
+        .all(|ch| ch.is_ascii_alphanumeric() || "_-./".contains(ch));
+    let is_path_like = word.contains('/') || word.ends_with(".md");
+    let is_external = word.starts_with(['/', '-']) || word.starts_with("..") || is_generated(word);
+    has_path_chars && is_path_like && !is_external
 }
 
-fn begins_in_tree(word: &str, root: &Path) -> bool {
+fn starts_with_root_folder(word: &str, root: &Path) -> bool {
     let Some((first, _)) = word.split_once('/') else {
         return false;
     };
     is_path(word) && !first.is_empty() && root.join(first).is_dir()
 }
 
-fn is_made_later(word: &str) -> bool {
+fn is_generated(word: &str) -> bool {
     let first = word.split('/').next().unwrap_or(word);
-    MADE_LATER.contains(&first)
+    GENERATED_FOLDERS.contains(&first)
 }
 
 fn links(line: &str) -> impl Iterator<Item = &str> {
@@ -100,7 +101,7 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
         })
 }
 
-fn trimmed(path: &str) -> &str {
+fn trim_path(path: &str) -> &str {
     let path = path.split('#').next().unwrap_or(path);
     path.trim_end_matches(['/', '.', ','])
 }
@@ -111,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    /// The words found missing in `text` of a document of a tree that has `common/src/lib.rs` and `README.md`.
+    /// The missing paths in `text`, given a tree with only `common/src/lib.rs` and `README.md`.
     fn missing(text: &str) -> Vec<String> {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("common/src")).unwrap();
@@ -120,7 +121,7 @@ mod tests {
         let found = missing_paths(&File::new("README.md", text), root.path());
         found
             .iter()
-            .map(|finding| finding.what.split(' ').next().unwrap().to_owned())
+            .map(|finding| finding.message.split(' ').next().unwrap().to_owned())
             .collect()
     }
 
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_commands_are_paths_where_they_begin_in_the_tree() {
+    fn command_arguments_are_checked_if_they_start_with_a_top_level_folder() {
         assert_eq!(
             missing("`convoy run common/gone.toml --workers 2/2`"),
             ["common/gone.toml"]
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_later_and_what_is_no_path_is_left_alone() {
+    fn generated_paths_and_non_paths_are_ignored() {
         assert_eq!(
             missing("`target/release/convoy`, `.libtorch/torch`, `/healthz`, `a/{b}`, `f(x) / 2`"),
             [""; 0]

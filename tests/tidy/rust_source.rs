@@ -1,65 +1,67 @@
-//! Rust source without what is no code: comments and literals blanked, everything else where it was.
+//! A minimal Rust lexer that blanks out comments and literals, so that the tidy checks see only
+//! code.
 
-/// `text` with comments, strings and characters replaced by spaces; line breaks stay, so line numbers hold.
+/// Replaces comments and string and character literals with spaces, preserving line numbers.
 pub(crate) fn code_only(text: &str) -> String {
-    let letters: Vec<char> = text.chars().collect();
+    let chars: Vec<char> = text.chars().collect();
     let mut code = String::with_capacity(text.len());
-    let mut at = 0;
-    while at < letters.len() {
-        let end = end_of_token(&letters, at);
+    let mut offset = 0;
+    while offset < chars.len() {
+        let end = end_of_token(&chars, offset);
         match end {
             Some(end) => {
-                let blank = |letter: &char| if *letter == '\n' { '\n' } else { ' ' };
-                code.extend(letters[at..end].iter().map(blank));
-                at = end;
+                let blank = |ch: &char| if *ch == '\n' { '\n' } else { ' ' };
+                code.extend(chars[offset..end].iter().map(blank));
+                offset = end;
             }
             None => {
-                code.push(letters[at]);
-                at += 1;
+                code.push(chars[offset]);
+                offset += 1;
             }
         }
     }
     code
 }
 
-/// Where the comment or literal that begins at `at` ends, if one begins there.
-fn end_of_token(letters: &[char], at: usize) -> Option<usize> {
-    let next = letters.get(at + 1).copied();
-    match (letters[at], next) {
-        ('/', Some('/')) => Some(find(letters, at, |rest| rest[0] == '\n')),
-        ('/', Some('*')) => Some(end_of_block_comment(letters, at)),
-        ('"', _) => Some(end_of_quoted(letters, at, '"')),
-        ('r', Some('"' | '#')) if !is_inside_word(letters, at) => end_of_raw(letters, at),
-        ('\'', Some('\\')) => Some(end_of_quoted(letters, at, '\'')),
+/// The end of the comment or literal that starts at `offset`, if there is one.
+fn end_of_token(chars: &[char], offset: usize) -> Option<usize> {
+    let next = chars.get(offset + 1).copied();
+    match (chars[offset], next) {
+        ('/', Some('/')) => Some(find(chars, offset, |rest| rest[0] == '\n')),
+        ('/', Some('*')) => Some(end_of_block_comment(chars, offset)),
+        ('"', _) => Some(end_of_quoted(chars, offset, '"')),
+        ('r', Some('"' | '#')) if !is_inside_word(chars, offset) => end_of_raw(chars, offset),
+        ('\'', Some('\\')) => Some(end_of_quoted(chars, offset, '\'')),
         // 'x' is a character, 'x without a closing quote a lifetime.
-        ('\'', Some(_)) if letters.get(at + 2) == Some(&'\'') => Some(at + 3),
+        ('\'', Some(_)) if chars.get(offset + 2) == Some(&'\'') => Some(offset + 3),
         _ => None,
     }
 }
 
-/// A prefix as in `br"` is no part of a longer word.
-fn is_inside_word(letters: &[char], at: usize) -> bool {
-    let Some(before) = at.checked_sub(1).map(|index| letters[index]) else {
+/// Whether the `r` at `offset` continues an identifier. The prefixes in `br"` and `cr"` don't
+/// count.
+fn is_inside_word(chars: &[char], offset: usize) -> bool {
+    let Some(before) = offset.checked_sub(1).map(|index| chars[index]) else {
         return false;
     };
     let prefixed = matches!(before, 'b' | 'c')
-        && at
+        && offset
             .checked_sub(2)
-            .is_none_or(|index| !is_word(letters[index]));
-    is_word(before) && !prefixed
+            .is_none_or(|index| !is_word_char(chars[index]));
+    is_word_char(before) && !prefixed
 }
 
-fn find(letters: &[char], from: usize, ends: impl Fn(&[char]) -> bool) -> usize {
-    (from..letters.len())
-        .find(|&at| ends(&letters[at..]))
-        .unwrap_or(letters.len())
+fn find(chars: &[char], from: usize, is_end: impl Fn(&[char]) -> bool) -> usize {
+    (from..chars.len())
+        .find(|&offset| is_end(&chars[offset..]))
+        .unwrap_or(chars.len())
 }
 
-fn end_of_block_comment(letters: &[char], from: usize) -> usize {
+fn end_of_block_comment(chars: &[char], from: usize) -> usize {
     let mut depth = 0_usize;
-    let mut at = from;
-    while at < letters.len() {
-        let step = match &letters[at..letters.len().min(at + 2)] {
+    let mut offset = from;
+    while offset < chars.len() {
+        let step = match &chars[offset..chars.len().min(offset + 2)] {
             ['/', '*'] => {
                 depth += 1;
                 2
@@ -70,52 +72,52 @@ fn end_of_block_comment(letters: &[char], from: usize) -> usize {
             }
             _ => 1,
         };
-        at += step;
+        offset += step;
         if depth == 0 {
             break;
         }
     }
-    at.min(letters.len())
+    offset.min(chars.len())
 }
 
-fn end_of_quoted(letters: &[char], from: usize, quote: char) -> usize {
-    let mut at = from + 1;
-    while at < letters.len() {
-        match letters[at] {
-            '\\' => at += 2,
-            letter if letter == quote => return at + 1,
-            _ => at += 1,
+fn end_of_quoted(chars: &[char], from: usize, quote: char) -> usize {
+    let mut offset = from + 1;
+    while offset < chars.len() {
+        match chars[offset] {
+            '\\' => offset += 2,
+            ch if ch == quote => return offset + 1,
+            _ => offset += 1,
         }
     }
-    letters.len()
+    chars.len()
 }
 
-/// None for a raw identifier such as `r#type`.
-fn end_of_raw(letters: &[char], from: usize) -> Option<usize> {
-    let hashes = letters[from + 1..]
+/// The end of a raw string, or `None` for a raw identifier such as `r#type`.
+fn end_of_raw(chars: &[char], from: usize) -> Option<usize> {
+    let hashes = chars[from + 1..]
         .iter()
-        .take_while(|letter| **letter == '#')
+        .take_while(|ch| **ch == '#')
         .count();
     let open = from + 1 + hashes;
-    if letters.get(open) != Some(&'"') {
+    if chars.get(open) != Some(&'"') {
         return None;
     }
     let mut close = vec!['"'];
     close.resize(1 + hashes, '#');
-    let end = find(letters, open + 1, |rest| rest.starts_with(&close));
-    Some((end + close.len()).min(letters.len()))
+    let end = find(chars, open + 1, |rest| rest.starts_with(&close));
+    Some((end + close.len()).min(chars.len()))
 }
 
-pub(crate) fn is_word(letter: char) -> bool {
-    letter.is_alphanumeric() || letter == '_'
+pub(crate) fn is_word_char(ch: char) -> bool {
+    ch.is_alphanumeric() || ch == '_'
 }
 
-/// Whether `line` has `word` standing alone.
+/// Whether `line` contains `word` as a whole word.
 pub(crate) fn has_word(line: &str, word: &str) -> bool {
-    line.match_indices(word).any(|(at, _)| {
-        let before = line[..at].chars().next_back();
-        let after = line[at + word.len()..].chars().next();
-        !before.is_some_and(is_word) && !after.is_some_and(is_word)
+    line.match_indices(word).any(|(offset, _)| {
+        let before = line[..offset].chars().next_back();
+        let after = line[offset + word.len()..].chars().next();
+        !before.is_some_and(is_word_char) && !after.is_some_and(is_word_char)
     })
 }
 
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn literals_are_blanked_whatever_they_hold() {
+    fn literals_are_blanked_regardless_of_content() {
         check(r#"f("a // \" b") g"#, "f(           ) g");
         check(r##"f(r#"a " b"#) g"##, "f(          ) g");
         check(r#"f(br"\") g"#, "f(b    ) g");
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn word_stands_alone() {
+    fn has_word_matches_only_whole_words() {
         assert!(has_word("pub unsafe fn", "unsafe"));
         assert!(!has_word("unsafe_code", "unsafe"));
         assert!(!has_word("not_unsafe", "unsafe"));

@@ -1,4 +1,4 @@
-//! The files of the tree, as the checks see them.
+//! Loads the repository's text files for the tidy checks, and defines their findings.
 
 use std::fmt;
 use std::fs;
@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 /// One text file.
 pub(crate) struct File {
-    /// From the root, with `/`.
+    /// Relative to the repository root, with `/` separators.
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
 impl File {
-    /// A made-up file.
+    /// Creates an in-memory file for tests.
     #[cfg(test)]
     pub(crate) fn new(path: &str, text: &str) -> Self {
         Self {
@@ -26,22 +26,22 @@ impl File {
     }
 }
 
-/// One offence.
+/// A violation of a rule.
 pub(crate) struct Finding {
-    /// A path from the root, or a crate.
-    pub(crate) place: String,
-    /// Line from 1, or 0 for the whole.
+    /// A path relative to the root, or a crate name.
+    pub(crate) location: String,
+    /// The 1-based line, or 0 for the whole file or crate.
     pub(crate) line: usize,
     /// What is wrong and what to do instead.
-    pub(crate) what: String,
+    pub(crate) message: String,
 }
 
 impl Finding {
-    pub(crate) fn new(place: &str, line: usize, what: impl Into<String>) -> Self {
+    pub(crate) fn new(location: &str, line: usize, message: impl Into<String>) -> Self {
         Self {
-            place: place.to_owned(),
+            location: location.to_owned(),
             line,
-            what: what.into(),
+            message: message.into(),
         }
     }
 }
@@ -49,17 +49,18 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.line == 0 {
-            write!(out, "  {}: {}", self.place, self.what)
+            write!(out, "  {}: {}", self.location, self.message)
         } else {
-            write!(out, "  {}:{}: {}", self.place, self.line, self.what)
+            write!(out, "  {}:{}: {}", self.location, self.line, self.message)
         }
     }
 }
 
 /// The root of the workspace.
 pub(crate) fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.parent()
+    let manifest_folder = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest_folder
+        .parent()
         .expect("this crate lies in a folder of the root")
         .to_owned()
 }
@@ -84,7 +85,7 @@ fn collect(folder: &Path, prefix: &str, skipped: &[&str], found: &mut Vec<File>)
         let entry = entry.expect("a folder of the tree can be read");
         let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let kind = entry.file_type().expect("a file of the tree has a type");
-        // Also files and links: `.git` is a file in a worktree.
+        // Skip files and links as well as folders: `.git` is a file in a worktree.
         if skipped.contains(&path.as_str()) {
             continue;
         }
@@ -97,7 +98,7 @@ fn collect(folder: &Path, prefix: &str, skipped: &[&str], found: &mut Vec<File>)
 }
 
 #[test]
-fn ignored_folders_and_binary_files_are_no_part_of_the_tree() {
+fn ignored_folders_and_binary_files_are_skipped() {
     let root = tempfile::tempdir().expect("a temporary folder");
     let write = |path: &str, bytes: &[u8]| {
         let path = root.path().join(path);
@@ -118,7 +119,7 @@ fn ignored_folders_and_binary_files_are_no_part_of_the_tree() {
 }
 
 #[test]
-fn git_file_of_a_worktree_is_no_part_of_the_tree() {
+fn git_file_of_a_worktree_is_skipped() {
     let root = tempfile::tempdir().expect("a temporary folder");
     fs::write(root.path().join(".git"), "gitdir: elsewhere").expect("a file");
     assert!(files(root.path()).is_empty());

@@ -1,4 +1,5 @@
-//! Clients that write, read and submit, and note down what they were told.
+//! The clients of the chaos test. They randomly read and write a job's annotations and submit jobs,
+//! recording every call for the linearizability check.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,36 +13,36 @@ use harness::random::Random;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::ledger::{History, KEYS, Place, Submissions, Values};
+use super::history::{History, KEYS, OperationId, Submissions, Values};
 use crate::cluster::spec;
 
-/// Before a client gives a call up: in that time it may have been sent, written down, answered, or nothing.
-const MOST_PATIENCE_US: u64 = 4_000;
+/// So short that an abandoned call may be at any stage: unsent, sent, logged or completed.
+const MAX_CALL_TIMEOUT_US: u64 = 4_000;
 
-/// Commands that a client tries in vain before it takes the cluster for dead; each has ten seconds.
-const MOST_IN_VAIN: u32 = 6;
+/// Attempts, of ten seconds each, before a client considers the cluster dead.
+const MAX_SETTLE_ATTEMPTS: u32 = 6;
 
-/// What all clients share.
-pub(crate) struct Shared {
-    /// The job whose notes are the registers.
+/// State shared by all clients.
+pub(crate) struct SharedState {
+    /// The job whose annotations serve as registers.
     pub(crate) job: JobId,
-    /// Counts moments. One number for each call and each answer, so that their order is known.
+    /// A logical clock that orders all calls and responses.
     clock: AtomicU64,
-    /// Counts values: each is written once.
-    values: AtomicU64,
-    /// Counts answers.
-    answered: watch::Sender<u64>,
-    stops: watch::Sender<bool>,
+    /// Makes every written value unique.
+    next_value: AtomicU64,
+    /// The number of responses so far.
+    responses: watch::Sender<u64>,
+    stopping: watch::Sender<bool>,
 }
 
-impl Shared {
+impl SharedState {
     pub(crate) fn new(job: JobId) -> Arc<Self> {
         Arc::new(Self {
             job,
             clock: AtomicU64::new(0),
-            values: AtomicU64::new(0),
-            answered: watch::Sender::new(0),
-            stops: watch::Sender::new(false),
+            next_value: AtomicU64::new(0),
+            responses: watch::Sender::new(0),
+            stopping: watch::Sender::new(false),
         })
     }
 
@@ -49,76 +50,79 @@ impl Shared {
         self.clock.fetch_add(1, Ordering::SeqCst)
     }
 
-    pub(crate) fn answered(&self) -> u64 {
-        *self.answered.borrow()
+    pub(crate) fn responses(&self) -> u64 {
+        *self.responses.borrow()
     }
 
-    /// Waits until so many more calls were answered.
-    pub(crate) async fn wait_for_answers(&self, more: u64) {
-        let expected = self.answered() + more;
-        let mut answered = self.answered.subscribe();
-        // It never closes: the sender is here.
-        let _ = answered.wait_for(|answered| *answered >= expected).await;
+    /// Waits for `count` more responses.
+    pub(crate) async fn wait_for_responses(&self, count: u64) {
+        let expected = self.responses() + count;
+        let mut responses = self.responses.subscribe();
+        // Cannot fail, because `self` owns the sender.
+        let _ = responses.wait_for(|responses| *responses >= expected).await;
     }
 
-    /// Tells the clients to go on, or to end what they are at.
-    pub(crate) fn stop(&self, stops: bool) {
-        self.stops.send_replace(stops);
+    /// While this is set, clients finish their current operation and return.
+    pub(crate) fn set_stopping(&self, stopping: bool) {
+        self.stopping.send_replace(stopping);
     }
 }
 
-/// What a client was told of a command.
-enum Told<T> {
-    Answer(T),
-    /// Nothing: it may have happened.
-    Nothing,
-    /// That it did not happen.
-    No,
+enum CallOutcome<T> {
+    Success(T),
+    /// No response: the command may or may not have been applied.
+    Unknown,
+    /// The command was definitely not applied.
+    NotApplied,
 }
 
-/// What clients did, and how often.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seen {
-    pub(crate) answered: u64,
-    pub(crate) lost: u64,
+pub(crate) struct ClientStats {
+    pub(crate) responses: u64,
+    pub(crate) unknown_outcomes: u64,
     pub(crate) reads: u64,
     pub(crate) submissions: u64,
 }
 
-/// One client, which does one thing after the other.
+/// A client that issues one call at a time.
 pub(crate) struct Client {
     number: u64,
     jobs: JobsClient,
     random: Random,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     history: History,
-    /// Writes without an answer that may still have their effect: until a later command is answered.
-    open: Vec<Place>,
-    has_open_submission: bool,
+    /// Writes without a response. They may still take effect until a later command is acknowledged.
+    unresolved_writes: Vec<OperationId>,
+    has_unresolved_submission: bool,
     submissions: Submissions,
     submitted: u64,
-    pub(crate) seen: Seen,
+    pub(crate) stats: ClientStats,
 }
 
 impl Client {
-    pub(crate) fn new(number: u64, jobs: JobsClient, random: Random, shared: &Arc<Shared>) -> Self {
+    pub(crate) fn new(
+        number: u64,
+        jobs: JobsClient,
+        random: Random,
+        shared: &Arc<SharedState>,
+    ) -> Self {
         Self {
             number,
             jobs,
             random,
             shared: Arc::clone(shared),
             history: History::default(),
-            open: Vec::new(),
-            has_open_submission: false,
+            unresolved_writes: Vec::new(),
+            has_unresolved_submission: false,
             submissions: Submissions::default(),
             submitted: 0,
-            seen: Seen::default(),
+            stats: ClientStats::default(),
         }
     }
 
-    /// Goes on until told to stop, and then until everything it did has happened or never will.
-    pub(crate) async fn work(mut self) -> Self {
-        while !*self.shared.stops.borrow() {
+    /// Issues random operations until stopped, then waits until none can still take effect.
+    pub(crate) async fn run(mut self) -> Self {
+        while !*self.shared.stopping.borrow() {
             self.step().await;
         }
         self.settle().await;
@@ -133,19 +137,19 @@ impl Client {
             45..78 => self.write(true, None).await,
             78..86 => self.write(false, None).await,
             86..94 => {
-                let patience = self.patience();
-                self.write(true, Some(patience)).await;
+                let call_timeout = self.random_timeout();
+                self.write(true, Some(call_timeout)).await;
             }
             94..98 => self.submit(None).await,
             _ => {
-                let patience = self.patience();
-                self.submit(Some(patience)).await;
+                let call_timeout = self.random_timeout();
+                self.submit(Some(call_timeout)).await;
             }
         }
     }
 
-    fn patience(&mut self) -> Duration {
-        Duration::from_micros(self.random.below(MOST_PATIENCE_US))
+    fn random_timeout(&mut self) -> Duration {
+        Duration::from_micros(self.random.below(MAX_CALL_TIMEOUT_US))
     }
 
     pub(crate) async fn write_times(&mut self, times: u64) {
@@ -154,109 +158,111 @@ impl Client {
         }
     }
 
-    /// Writes a value of its own, or deletes, and gives up after `patience`.
-    async fn write(&mut self, is_value: bool, patience: Option<Duration>) {
+    /// Writes a unique value to a random register, or deletes it if `has_value` is false.
+    async fn write(&mut self, has_value: bool, call_timeout: Option<Duration>) {
         let key = self.random.pick(&KEYS);
-        let value: Value = is_value.then(|| self.shared.values.fetch_add(1, Ordering::SeqCst));
+        let value: Value = has_value.then(|| self.shared.next_value.fetch_add(1, Ordering::SeqCst));
         let text = value.map(|value| value.to_string());
-        let called = self.shared.now();
+        let called_at = self.shared.now();
         let call = self.jobs.annotate(&self.shared.job, key, text.as_deref());
-        let told = told(patience, call).await;
-        let (ended, is_answered) = match told {
-            Told::Answer(()) => (self.shared.now(), true),
-            Told::Nothing => (NEVER, false),
-            Told::No => return,
+        let outcome = await_outcome(call_timeout, call).await;
+        let (ended_at, has_response) = match outcome {
+            CallOutcome::Success(()) => (self.shared.now(), true),
+            CallOutcome::Unknown => (NEVER, false),
+            CallOutcome::NotApplied => return,
         };
         let operation = Operation {
             client: self.number,
             action: Action::Write(value),
-            called,
-            ended,
-            is_answered,
+            called_at,
+            ended_at,
+            has_response,
         };
-        let place = self.history.push(key, operation);
-        if is_answered {
-            self.command_answered(ended);
+        let id = self.history.push(key, operation);
+        if has_response {
+            self.on_command_acknowledged(ended_at);
         } else {
-            self.open.push(place);
-            self.seen.lost += 1;
+            self.unresolved_writes.push(id);
+            self.stats.unknown_outcomes += 1;
         }
     }
 
-    /// Earlier commands of a client have no effect after a later one.
-    fn command_answered(&mut self, moment: u64) {
-        for place in self.open.drain(..) {
-            self.history.seal(place, moment);
+    /// Once a command is acknowledged, the client's earlier commands can no longer take effect.
+    fn on_command_acknowledged(&mut self, now: u64) {
+        for id in self.unresolved_writes.drain(..) {
+            self.history.seal(id, now);
         }
-        self.has_open_submission = false;
-        self.note_answer();
+        self.has_unresolved_submission = false;
+        self.count_response();
     }
 
-    fn note_answer(&mut self) {
-        self.seen.answered += 1;
-        self.shared.answered.send_modify(|answered| *answered += 1);
+    fn count_response(&mut self) {
+        self.stats.responses += 1;
+        self.shared
+            .responses
+            .send_modify(|responses| *responses += 1);
     }
 
-    /// Reads all registers; what they hold, if the answer came.
+    /// Reads all registers. Returns `None` if there is no response.
     pub(crate) async fn read(&mut self) -> Option<Values> {
-        let called = self.shared.now();
-        let described = self.jobs.describe(&self.shared.job).await;
-        let view = match expected(described) {
-            Told::Answer(view) => view,
-            Told::Nothing | Told::No => return None,
+        let called_at = self.shared.now();
+        let result = self.jobs.describe(&self.shared.job).await;
+        let view = match classify(result) {
+            CallOutcome::Success(view) => view,
+            CallOutcome::Unknown | CallOutcome::NotApplied => return None,
         };
-        let ended = self.shared.now();
-        let values = values(&view);
+        let ended_at = self.shared.now();
+        let values = register_values(&view);
         for key in KEYS {
             let operation = Operation {
                 client: self.number,
                 action: Action::Read(values.get(key).copied()),
-                called,
-                ended,
-                is_answered: true,
+                called_at,
+                ended_at,
+                has_response: true,
             };
             self.history.push(key, operation);
         }
-        self.seen.reads += 1;
-        self.note_answer();
+        self.stats.reads += 1;
+        self.count_response();
         Some(values)
     }
 
-    /// Submits a job under a name of its own, and cancels it.
-    async fn submit(&mut self, patience: Option<Duration>) {
+    /// Submits a job with a unique name, and cancels it.
+    async fn submit(&mut self, call_timeout: Option<Duration>) {
         self.submitted += 1;
         let name = format!("of-{}-{}", self.number, self.submitted);
-        let told = told(patience, self.jobs.submit(spec(&name), 1)).await;
-        let job = match told {
-            Told::Answer(job) => job,
-            Told::Nothing => {
-                self.seen.lost += 1;
-                self.has_open_submission = true;
+        let outcome = await_outcome(call_timeout, self.jobs.submit(spec(&name), 1)).await;
+        let job = match outcome {
+            CallOutcome::Success(job) => job,
+            CallOutcome::Unknown => {
+                self.stats.unknown_outcomes += 1;
+                self.has_unresolved_submission = true;
                 self.submissions.by_name.insert(name, None);
                 return;
             }
-            Told::No => return,
+            CallOutcome::NotApplied => return,
         };
         self.submissions.by_name.insert(name, Some(job.to_string()));
-        self.seen.submissions += 1;
+        self.stats.submissions += 1;
         let now = self.shared.now();
-        self.command_answered(now);
+        self.on_command_acknowledged(now);
         let cancelled = self.jobs.cancel(&job, "it was only a test").await;
-        if let Told::Answer(()) = expected(cancelled) {
-            self.note_answer();
+        if let CallOutcome::Success(()) = classify(cancelled) {
+            self.count_response();
         }
     }
 
-    /// Makes sure that nothing of this client has an effect from now on.
+    /// Writes until a command is acknowledged, so that no earlier one can still take effect.
     async fn settle(&mut self) {
-        let mut in_vain = 0;
-        while self.has_open_submission || !self.open.is_empty() {
+        let mut attempts = 0;
+        while self.has_unresolved_submission || !self.unresolved_writes.is_empty() {
             assert!(
-                in_vain < MOST_IN_VAIN,
+                attempts < MAX_SETTLE_ATTEMPTS,
                 "client {} was not answered any more",
                 self.number
             );
-            in_vain += 1;
+            attempts += 1;
             self.write(true, None).await;
         }
     }
@@ -270,8 +276,8 @@ impl Client {
     }
 }
 
-/// What the notes of a job say.
-pub(crate) fn values(view: &v1::JobView) -> Values {
+/// Parses the registers from a job's annotations.
+pub(crate) fn register_values(view: &v1::JobView) -> Values {
     let value = |key: &'static str| {
         let text = view.annotations.get(key)?;
         let value = text.parse();
@@ -283,27 +289,28 @@ pub(crate) fn values(view: &v1::JobView) -> Values {
     KEYS.into_iter().filter_map(value).collect()
 }
 
-/// Waits for the answer of a call, if there is a limit only so long.
-async fn told<T>(
-    patience: Option<Duration>,
+async fn await_outcome<T>(
+    call_timeout: Option<Duration>,
     call: impl Future<Output = Result<T, ClientError>>,
-) -> Told<T> {
-    match patience {
-        None => expected(call.await),
-        Some(patience) => match timeout(patience, call).await {
-            Ok(answer) => expected(answer),
-            Err(_) => Told::Nothing,
+) -> CallOutcome<T> {
+    match call_timeout {
+        None => classify(call.await),
+        Some(call_timeout) => match timeout(call_timeout, call).await {
+            Ok(response) => classify(response),
+            Err(_) => CallOutcome::Unknown,
         },
     }
 }
 
 /// # Panics
-/// If a call was refused: nothing that clients ask for here may be.
-fn expected<T>(answer: Result<T, ClientError>) -> Told<T> {
-    match answer {
-        Ok(answer) => Told::Answer(answer),
-        Err(ClientError::Unreachable(unreachable)) if unreachable.may_have_run => Told::Nothing,
-        Err(ClientError::Unreachable(_)) => Told::No,
+/// On any error other than an unreachable cluster: all requests in this test are valid.
+fn classify<T>(response: Result<T, ClientError>) -> CallOutcome<T> {
+    match response {
+        Ok(response) => CallOutcome::Success(response),
+        Err(ClientError::Unreachable(unreachable)) if unreachable.may_have_run => {
+            CallOutcome::Unknown
+        }
+        Err(ClientError::Unreachable(_)) => CallOutcome::NotApplied,
         Err(
             error @ (ClientError::Rejected { .. }
             | ClientError::ConnectionLost { .. }

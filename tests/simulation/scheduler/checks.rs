@@ -1,4 +1,4 @@
-//! The promises of the scheduler, worked out from the state without its help.
+//! Scheduler invariants, computed from the cluster state independently of the scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +7,17 @@ use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::{Cluster, Command};
 use convoy_testbed::ModelCluster;
 
-use crate::record::{Checked, Record, violated};
+use crate::record::{CheckResult, Recorder, violated};
 
-/// No slot is given twice, and each worker is on a node that its job asked for.
-pub(super) fn always(state: &Cluster) -> Checked {
+/// Checks that no slot is assigned twice and that each worker's node has its job's required labels.
+pub(super) fn check_placement(state: &Cluster) -> CheckResult {
     let (mut held, mut taken) = (BTreeSet::new(), BTreeMap::new());
     for job in state.jobs() {
         let workers = job.workers.values().filter(|worker| worker.holds_slot());
-        let departing = job.departing.iter().map(|life| (&life.node, life.slot));
+        let departing = job
+            .departing
+            .iter()
+            .map(|worker_process| (&worker_process.node, worker_process.slot));
         for (node, slot) in workers
             .map(|worker| (&worker.node, worker.slot))
             .chain(departing)
@@ -35,10 +38,10 @@ pub(super) fn always(state: &Cluster) -> Checked {
     Ok(())
 }
 
-/// A job starts on one kind of hardware, and is never shrunk below its minimum.
-pub(super) fn proposed(state: &Cluster, command: &Command) -> Checked {
+/// Checks that a job starts on one kind of hardware and is never shrunk below its minimum.
+pub(super) fn check_proposal(state: &Cluster, command: &Command) -> CheckResult {
     let job = state.job(command.job().unwrap()).unwrap();
-    let is_wrong = if let Command::PlaceWorkers { slots, .. } = command {
+    let is_invalid = if let Command::PlaceWorkers { slots, .. } = command {
         let kinds = slots
             .iter()
             .map(|(node, _)| &state.node(node).unwrap().offer.labels);
@@ -48,18 +51,18 @@ pub(super) fn proposed(state: &Cluster, command: &Command) -> Checked {
         ..
     } = command
     {
-        let is_whole = job.current_workers().all(|(_, worker)| {
+        let is_healthy = job.current_workers().all(|(_, worker)| {
             worker.is_live() && state.node(&worker.node).unwrap().accepts_workers()
         });
-        let left = job.size() - workers.len() as u32;
-        is_whole
+        let remaining = job.size() - workers.len() as u32;
+        is_healthy
             && job.phase == JobPhase::Training
-            && left > 0
-            && left < job.worker_range().min_workers()
+            && remaining > 0
+            && remaining < job.worker_range().min_workers()
     } else {
         false
     };
-    match is_wrong {
+    match is_invalid {
         true => violated(format!(
             "{command:?} for a job of {} workers",
             job.worker_range()
@@ -84,13 +87,17 @@ pub(super) fn cannot_fit(state: &Cluster, job: &Job) -> bool {
             .all(|slots| *slots < job.worker_range().min_workers())
 }
 
-/// After a long time in which nothing happened: there is no preemption loop. Where all nodes are
-/// alike, also no job waits that idle slots, its owner's quota or its priority would let in.
-pub(super) fn settled(cluster: &ModelCluster, is_uniform: bool, record: &mut Record) -> Checked {
+/// Checks that there is no preemption loop after a long quiet period. On uniform nodes, also checks
+/// that no queued job is entitled to start by idle slots, quota or priority.
+pub(super) fn check_steady_state(
+    cluster: &ModelCluster,
+    is_uniform: bool,
+    recorder: &mut Recorder,
+) -> CheckResult {
     let (state, plan) = (&cluster.state, cluster.plan(0));
     for job in state.open_jobs() {
         let (owner, live) = (job.owner_name().unwrap(), job.live_workers().count());
-        record.tell(cluster.now_ms * 1_000, || {
+        recorder.trace(cluster.now_ms * 1_000, || {
             let (quota, range, priority) =
                 (state.quota(owner), job.worker_range(), job.request.priority);
             format!(
@@ -107,17 +114,17 @@ pub(super) fn settled(cluster: &ModelCluster, is_uniform: bool, record: &mut Rec
         return violated(format!("job {} has more workers than it may", job.id));
     }
     let slots: u32 = state.nodes().map(|(_, node)| node.offer.slots).sum();
-    let held = |is_meant: &dyn Fn(&Job) -> bool| {
-        let jobs = state.open_jobs().filter(|job| is_meant(job));
+    let slots_held = |predicate: &dyn Fn(&Job) -> bool| {
+        let jobs = state.open_jobs().filter(|job| predicate(job));
         jobs.map(|job| job.live_workers().count() as u32)
             .sum::<u32>()
     };
-    // Those are left alone, and here they don't get on.
+    // Nearly finished jobs are not preempted, and with training frozen they never finish.
     let is_ending = |job: &Job| {
         job.size() > 0
             && job
                 .remaining_ms(job.size())
-                .is_some_and(|left| left < super::RESIZE_MS)
+                .is_some_and(|remaining| remaining < super::RESIZE_MS)
     };
     let is_uniform = is_uniform && !state.open_jobs().any(is_ending);
     let quota = |job: &Job| state.quota(job.owner_name().unwrap());
@@ -126,11 +133,11 @@ pub(super) fn settled(cluster: &ModelCluster, is_uniform: bool, record: &mut Rec
         .filter(|job| is_uniform && job.is_queued())
     {
         let needed = job.worker_range().min_workers();
-        record.see("quotas checked with a job waiting", (quota(job) > 0).into());
-        if held(&|other| other.owner == job.owner) + needed <= quota(job) {
+        recorder.cover("quotas checked with a job waiting", (quota(job) > 0).into());
+        if slots_held(&|other| other.owner == job.owner) + needed <= quota(job) {
             return violated(format!("job {} waits within its owner's quota", job.id));
         }
-        if held(&|other| quota(other) > 0 || other.request.priority >= job.request.priority)
+        if slots_held(&|other| quota(other) > 0 || other.request.priority >= job.request.priority)
             + needed
             <= slots
         {

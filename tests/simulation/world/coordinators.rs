@@ -1,7 +1,8 @@
-//! Coordinators as they are, but for clock, disk and network: each machine runs leader loop, calls, Raft and journal of production.
+//! Simulated coordinators. Each runs the production leader loop, RPC handlers, Raft and journal on
+//! a simulated clock, disk and network.
 
 mod clients;
-mod ending;
+mod convergence;
 mod faults;
 mod history;
 mod machine;
@@ -22,135 +23,132 @@ use convoy_state_machine::time::MonotonicTime;
 
 use super::plan::Plan;
 use super::{Event, World};
-use crate::record::Checked;
+use crate::record::CheckResult;
 
 pub(crate) use clients::OWNER;
-use clients::{Answer, Client, Wish};
+use clients::{Client, ClientResponse, Operation};
 use history::History;
-use machine::{Machine, Running};
+use machine::{CoordinatorProcess, Machine};
 use network::Network;
-use snapshots::Transfer;
+use snapshots::SnapshotTransfer;
 
-/// What happens to coordinators and their clients.
-pub(crate) enum Step {
-    /// Time passes for the replica.
-    Tick {
+/// An event for a coordinator or a client.
+pub(crate) enum CoordinatorEvent {
+    RaftTick {
         id: u64,
-        life: u64,
+        incarnation: u64,
     },
-    /// The leader loop looks at the time.
-    Look {
+    LeaderTick {
         id: u64,
-        life: u64,
+        incarnation: u64,
     },
     Advance {
         id: u64,
-        life: u64,
+        incarnation: u64,
     },
     Deliver(Box<v1::RaftMessage>),
-    SnapshotArrives(Box<Transfer>),
+    SnapshotArrives(Box<SnapshotTransfer>),
     SnapshotReported {
         id: u64,
-        life: u64,
+        incarnation: u64,
         to: u64,
-        is_in_place: bool,
+        is_installed: bool,
     },
     SnapshotSaved {
         id: u64,
-        life: u64,
+        incarnation: u64,
     },
     Start {
         id: u64,
     },
-    /// A client begins something, or tries again.
-    Ask {
+    /// A client sends a new command or retries its pending one.
+    SendRequest {
         client: u64,
     },
     Request {
         client: u64,
         sequence: u64,
         id: u64,
-        wish: Wish,
+        operation: Operation,
     },
     Read {
         id: u64,
     },
-    /// Whoever submitted the schedule's job looks at it, again and again.
+    /// The owner polls the simulated job.
     Watch,
-    /// And does not want it any more.
+    /// The owner cancels the simulated job.
     Cancel,
-    Answer {
+    Response {
         client: u64,
         sequence: u64,
-        answer: Answer,
+        response: ClientResponse,
     },
-    LosePatience {
+    ClientTimeout {
         client: u64,
         attempt: u64,
     },
-    Trouble(Trouble),
+    Fault(CoordinatorFault),
 }
 
-/// What goes wrong with coordinators, or is done to them.
+/// A fault or administrative action that affects coordinators.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum CoordinatorFault {
     Crash,
-    /// A crash that waits for an operation on the disk comes anyway.
-    CrashAnyway {
+    /// Forces a crash that was armed on a disk operation and has not triggered yet.
+    ForceCrash {
         id: u64,
-        life: u64,
+        incarnation: u64,
     },
     Partition,
-    Mend,
+    HealPartition,
     ChangeMembers,
     TransferLeadership,
     FillDisk,
-    EmptyDisk {
+    FreeDisk {
         id: u64,
     },
     LoseDisk,
-    /// A process stands still, as when its machine is busy with something else.
+    /// Pauses a process, as on an overloaded machine.
     Pause,
-    /// A clock is suddenly ahead.
+    /// Moves a coordinator's clock forward.
     JumpClock,
-    /// The next one gets the new build.
+    /// Upgrades the next coordinator to the new build.
     Upgrade,
-    /// No more of all this.
-    CalmDown,
+    StopFaults,
 }
 
-/// All coordinators, and what they came to.
+/// All coordinators, with their network, clients and committed history.
 pub(crate) struct Coordinators {
     machines: BTreeMap<u64, Machine>,
     network: Network,
     clients: BTreeMap<u64, Client>,
     history: History,
-    /// Who has heard from whom, and so knows the other's folder.
-    acquainted: BTreeSet<(u64, u64)>,
-    /// By client: the value that it knows to be written.
+    /// `(a, b)` means that coordinator `a` knows the storage id of `b`.
+    known_peers: BTreeSet<(u64, u64)>,
+    /// The latest value known to be written, by client id.
     written: BTreeMap<u64, u64>,
-    is_calm: bool,
+    faults_stopped: bool,
 }
 
 impl Coordinators {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let own = &plan.coordinators;
-        let founders: Vec<_> = (1..=own.replicas).map(ReplicaId).collect();
-        let machine = |id| (id, Machine::new(id, founders.clone(), plan));
+        let settings = &plan.coordinators;
+        let initial_members: Vec<_> = (1..=settings.replicas).map(ReplicaId).collect();
+        let machine = |id| (id, Machine::new(id, initial_members.clone(), plan));
         Self {
-            machines: (1..=own.replicas).map(machine).collect(),
-            network: Network::new(own.network.clone()),
-            clients: (OWNER..=own.clients)
+            machines: (1..=settings.replicas).map(machine).collect(),
+            network: Network::new(settings.network.clone()),
+            clients: (OWNER..=settings.clients)
                 .map(|id| (id, Client::new(id)))
                 .collect(),
             history: History::default(),
-            acquainted: BTreeSet::new(),
+            known_peers: BTreeSet::new(),
             written: BTreeMap::new(),
-            is_calm: false,
+            faults_stopped: false,
         }
     }
 
-    /// After everything that is known to be committed.
+    /// The cluster state after all entries known to be committed.
     pub(crate) fn state(&self) -> &Cluster {
         self.history.state()
     }
@@ -165,101 +163,116 @@ impl Coordinators {
 
     fn running_ids(&self) -> Vec<u64> {
         let running = self.machines.values();
-        let running = running.filter(|machine| machine.running.is_some());
+        let running = running.filter(|machine| machine.process.is_some());
         running.map(|machine| machine.id).collect()
     }
 
-    /// Who leads with the greatest term.
+    /// The leader with the highest term.
     pub(crate) fn leader(&self) -> Option<u64> {
         let leaders = self.machines.values().filter_map(|machine| {
-            let role = machine.running.as_ref()?.coordinator.role();
+            let role = machine.process.as_ref()?.coordinator.role();
             matches!(role, Role::Leader { .. }).then_some((role.term(), machine.id))
         });
         leaders.max().map(|(_, id)| id)
     }
 
-    /// The life of a coordinator that runs.
-    pub(crate) fn life(&self, id: u64) -> Option<u64> {
+    /// The coordinator's incarnation, if it is running.
+    pub(crate) fn incarnation(&self, id: u64) -> Option<u64> {
         let machine = self.machines.get(&id)?;
-        machine.running.as_ref().map(|_| machine.life)
+        machine.process.as_ref().map(|_| machine.incarnation)
     }
 
-    /// The coordinator in this life, with what it takes for the time.
+    /// The coordinator and its local time, if this incarnation is still running.
     pub(crate) fn running(
         &mut self,
         id: u64,
-        life: u64,
+        incarnation: u64,
         now_us: u64,
     ) -> Option<(&mut Coordinator<SimulatedDisk>, MonotonicTime)> {
         let machine = self.machines.get_mut(&id)?;
-        let now = machine.moment(now_us);
-        let running = machine.running.as_mut().filter(|_| machine.life == life)?;
-        Some((&mut running.coordinator, now))
+        let now = machine.local_time(now_us);
+        let process = machine
+            .process
+            .as_mut()
+            .filter(|_| machine.incarnation == incarnation)?;
+        Some((&mut process.coordinator, now))
     }
 
-    /// The process of a coordinator, if it runs, with what it takes for the time.
-    fn process(&mut self, id: u64, now_us: u64) -> Option<(&mut Running, MonotonicTime)> {
+    /// The coordinator's process and its local time, if it is running.
+    fn process(
+        &mut self,
+        id: u64,
+        now_us: u64,
+    ) -> Option<(&mut CoordinatorProcess, MonotonicTime)> {
         let machine = self.machines.get_mut(&id)?;
-        let now = machine.moment(now_us);
-        Some((machine.running.as_mut()?, now))
+        let now = machine.local_time(now_us);
+        Some((machine.process.as_mut()?, now))
     }
 
-    /// Whether its whole process does nothing at this moment.
-    pub(crate) fn stands_still(&self, id: u64, now_us: u64) -> bool {
+    pub(crate) fn is_paused(&self, id: u64, now_us: u64) -> bool {
         let machine = self.machines.get(&id);
-        machine.is_some_and(|machine| machine.stands_until > now_us)
+        machine.is_some_and(|machine| machine.paused_until > now_us)
     }
 }
 
 impl World {
-    pub(crate) fn begin_coordinators(&mut self) -> Checked {
+    pub(crate) fn start_coordinators(&mut self) -> CheckResult {
         for id in self.coordinators.ids() {
-            self.start(id)?;
+            self.start_coordinator(id)?;
         }
         for client in OWNER..=self.plan.coordinators.clients {
             let after_us = self.random.below(200_000);
-            self.after(after_us, Event::Coordinators(Step::Ask { client }));
+            self.schedule(
+                after_us,
+                Event::Coordinators(CoordinatorEvent::SendRequest { client }),
+            );
         }
-        self.begin_troubles();
+        self.start_coordinator_faults();
         Ok(())
     }
 
-    pub(crate) fn coordinators_step(&mut self, step: Step) -> Checked {
-        match step {
-            Step::Tick { id, life } => self.tick(id, life),
-            Step::Look { id, life } => self.look(id, life),
-            Step::Advance { id, life } => self.advance(id, life),
-            Step::Deliver(message) => self.deliver(*message),
-            Step::SnapshotArrives(transfer) => self.snapshot_arrives(*transfer),
-            Step::SnapshotReported {
+    pub(crate) fn handle_coordinator_event(&mut self, event: CoordinatorEvent) -> CheckResult {
+        match event {
+            CoordinatorEvent::RaftTick { id, incarnation } => self.on_raft_tick(id, incarnation),
+            CoordinatorEvent::LeaderTick { id, incarnation } => {
+                self.on_leader_tick(id, incarnation)
+            }
+            CoordinatorEvent::Advance { id, incarnation } => self.advance(id, incarnation),
+            CoordinatorEvent::Deliver(message) => self.deliver(*message),
+            CoordinatorEvent::SnapshotArrives(transfer) => self.on_snapshot_received(*transfer),
+            CoordinatorEvent::SnapshotReported {
                 id,
-                life,
+                incarnation,
                 to,
-                is_in_place,
-            } => self.snapshot_reported(id, life, to, is_in_place),
-            Step::SnapshotSaved { id, life } => self.snapshot_saved(id, life),
-            Step::Start { id } => self.restart(id),
-            Step::Ask { client } => self.ask(client),
-            Step::Request {
+                is_installed,
+            } => self.on_snapshot_reported(id, incarnation, to, is_installed),
+            CoordinatorEvent::SnapshotSaved { id, incarnation } => {
+                self.on_snapshot_saved(id, incarnation)
+            }
+            CoordinatorEvent::Start { id } => self.restart_coordinator(id),
+            CoordinatorEvent::SendRequest { client } => self.send_request(client),
+            CoordinatorEvent::Request {
                 client,
                 sequence,
                 id,
-                wish,
-            } => self.request(client, sequence, id, wish),
-            Step::Read { id } => self.begin_read(id),
-            Step::Watch => self.watch(),
-            Step::Cancel => self.cancel_job(),
-            Step::Answer {
+                operation,
+            } => self.on_request(client, sequence, id, operation),
+            CoordinatorEvent::Read { id } => self.begin_read(id),
+            CoordinatorEvent::Watch => self.watch(),
+            CoordinatorEvent::Cancel => self.cancel_job(),
+            CoordinatorEvent::Response {
                 client,
                 sequence,
-                answer,
-            } => self.answered(client, sequence, answer),
-            Step::LosePatience { client, attempt } => self.lose_patience(client, attempt),
-            Step::Trouble(trouble) => self.trouble(trouble),
+                response,
+            } => self.on_response(client, sequence, response),
+            CoordinatorEvent::ClientTimeout { client, attempt } => {
+                self.on_client_timeout(client, attempt)
+            }
+            CoordinatorEvent::Fault(fault) => self.inject_coordinator_fault(fault),
         }
     }
 
-    fn step_after(&mut self, us: u64, step: Step) {
-        self.after(us, Event::Coordinators(step));
+    fn enqueue(&mut self, delay_us: u64, event: CoordinatorEvent) {
+        self.schedule(delay_us, Event::Coordinators(event));
     }
 }

@@ -1,4 +1,5 @@
-//! What a schedule is like, and what may go wrong: drawn first, so that schedules differ in kind.
+//! The plan of a simulation run: cluster shape, job, latencies and enabled faults. It is generated
+//! from the seed up front, so that runs differ in character.
 
 use std::time::Duration;
 
@@ -6,55 +7,55 @@ use convoy_common::inputs::Digest;
 use convoy_coordinator::Timings;
 use harness::random::Random;
 
-use super::coordinators::plan::{CoordinatorsPlan, LEAST_DISTURBED_US, changed};
+use super::coordinators::plan::{CoordinatorsPlan, MIN_FAULT_PERIOD_US, plan_variants};
 
-/// An error that is put in on purpose.
+/// A deliberate bug that the simulation must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutation {
-    /// In a coordinator's replica of the log.
+    /// A bug in the Raft replica.
     Log(convoy_consensus::Mutation),
-    /// A worker that said where it stands still applies the step that was in flight.
+    /// A worker applies the in-flight step after reporting its position.
     StepAfterStop,
-    /// Who is ahead is told by the step alone, whatever the generation.
+    /// Positions are compared by step, ignoring the generation.
     PositionsByStepAlone,
     /// Slices are named by step and rank, and replace each other.
     SlicesAreReplaced,
-    /// A generation is formed of those who are ready in time.
+    /// A generation is formed from only the workers that are ready by a deadline.
     SubsetAtDeadline,
     /// Gradients are added as floats.
     FloatSums,
-    /// A newcomer trains with the state that it was loaded with.
+    /// A joining worker keeps its initial state.
     StateIsNotHandedOver,
-    /// A worker says that it stands a step before its state.
+    /// A worker reports a position one step behind its state.
     PositionBehindState,
-    /// An epoch's samples are counted on into the next.
-    AccountingGoesOn,
-    /// A job that went back to an epoch's end trains on at once.
-    EvaluationIsLeftOut,
-    /// Whoever reads a checkpoint does not compare it with its hashes.
+    /// An epoch's sample count carries over into the next epoch.
+    SampleCountIsNotReset,
+    /// A job restored to the end of an epoch skips that epoch's evaluation.
+    EvaluationIsSkipped,
+    /// Checkpoint hashes are not verified on reading.
     DamagedSlicesAreRead,
-    /// What was said into a session that broke is not said again.
-    EvaluationsAreSaidOnce,
-    /// An answer to an attempt that was given up is taken for one to the newest.
+    /// An evaluation lost with a session is not retransmitted.
+    EvaluationsAreNotResent,
+    /// A reply to an abandoned attempt is accepted for the newest attempt.
     AttemptsAreNotCompared,
-    /// An agent says that it keeps a copy before it has one.
+    /// An agent reports a checkpoint copy before making it.
     CopiesAreReportedEarly,
-    /// A node counts as a holder whatever became of its disk.
+    /// A node still counts as a holder after losing its disk.
     CopiesAreNotVerified,
-    /// A new leader bears no more silence than the one before, whom it takes time to leave.
+    /// A new leader gives peers no extra time to reconnect.
     NoGrace,
-    /// A node that is to await a pin starts on what it finds.
+    /// A node starts on its local data instead of waiting for the input to be pinned.
     PinsAreNotAwaited,
-    /// An agent does not report that its transfer moves.
-    MovesAreNotReported,
-    /// An agent reports moves of a transfer that stalls.
-    StalledTransfersReportMoves,
-    /// A store evicts what its orders pin.
+    /// An agent does not report transfer progress.
+    ProgressIsNotReported,
+    /// An agent reports progress for a stalled transfer.
+    StalledTransfersReportProgress,
+    /// An input store evicts pinned inputs.
     PinnedInputsAreEvicted,
 }
 
 impl Mutation {
-    pub(crate) fn of_the_log(self) -> Option<convoy_consensus::Mutation> {
+    pub(crate) fn as_raft(self) -> Option<convoy_consensus::Mutation> {
         if let Self::Log(mutation) = self {
             Some(mutation)
         } else {
@@ -63,14 +64,14 @@ impl Mutation {
     }
 }
 
-/// Something that goes wrong.
+/// A fault injected while the job runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     KillWorker,
     KillSeveral,
-    KillEveryone,
-    KillNewcomer,
-    /// A worker stands still for a while, or longer than it may.
+    KillAllWorkers,
+    KillJoiner,
+    /// A worker is paused, possibly beyond its timeout.
     Pause,
     DropSession,
     KillAgent,
@@ -79,32 +80,32 @@ pub(crate) enum Fault {
     /// A node and some coordinators can't reach each other.
     CutCoordinators,
     CrashLeader,
-    /// The other coordinators can't reach the leader, which does not know.
+    /// The leader is isolated from the other coordinators without knowing it.
     CutLeader,
-    /// Another one is elected while the leader lives.
+    /// Leadership is transferred while the leader is alive.
     ReplaceLeader,
     DamageCheckpoint,
-    /// All workers are to leave a node, for some time.
+    /// A node is drained temporarily.
     DrainNode,
-    /// An agent ends when the jobs of its workers go on without them.
-    EndAgent,
-    /// The thread of a worker that is heard gets no further.
+    /// An agent shuts down gracefully, once its jobs can continue without its workers.
+    ShutDownAgent,
+    /// A worker's training thread hangs while its heartbeats continue.
     Hang,
     /// Its owner scales the job, or it shrinks or pauses for another job that then goes away.
     Resize,
 }
 
-/// A tenth of a second for the loss, and a step.
-const BORNE_US: u64 = 120_000;
+/// 100 ms to recover from a lost worker, plus one step.
+const MAX_RECOVERY_US: u64 = 120_000;
 
-/// So many jobs of a thousand have a disk on each node, where their cluster knows of that.
+/// Share of jobs that use per-node disks, if the cluster version supports them.
 const OWN_DISKS_PERMILLE: u64 = 500;
 
 const FAULTS: [Fault; 16] = [
     Fault::KillWorker,
     Fault::KillSeveral,
-    Fault::KillEveryone,
-    Fault::KillNewcomer,
+    Fault::KillAllWorkers,
+    Fault::KillJoiner,
     Fault::Pause,
     Fault::DropSession,
     Fault::KillAgent,
@@ -115,103 +116,106 @@ const FAULTS: [Fault; 16] = [
     Fault::ReplaceLeader,
     Fault::DamageCheckpoint,
     Fault::DrainNode,
-    Fault::EndAgent,
+    Fault::ShutDownAgent,
     Fault::Hang,
 ];
 
-/// The data of the job, where they are uploaded.
+/// Digest of the main job's uploaded data.
 pub(crate) const UPLOAD: Digest = Digest([0xaa; 32]);
-/// The data of the job that waits.
+/// Digest of the waiting job's uploaded data.
 pub(crate) const WAITING_UPLOAD: Digest = Digest([0xbb; 32]);
 
 /// How the job's data get to its nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InputsPlan {
-    /// Otherwise a node pins what it finds.
+    /// If false, a node pins the data that it finds locally.
     pub(crate) is_uploaded: bool,
-    /// Half seconds that an input takes to be read or fetched.
+    /// Half-second ticks needed to read or fetch an input.
     pub(crate) ticks: u64,
-    /// Of the ticks, after which staging hangs.
+    /// Probability per tick that staging stalls.
     pub(crate) stall_permille: u64,
-    /// For how long after the submission faults come although the job does not train yet.
-    pub(crate) exposed_us: u64,
-    /// A second job with an upload waits for ever.
+    /// How long after submission faults are injected even though the job is not training yet.
+    pub(crate) staging_faults_us: u64,
+    /// Whether a second job with uploaded data stays queued forever.
     pub(crate) has_waiting_job: bool,
 }
 
-/// Everything about a schedule that does not depend on its course.
+/// All parameters of a run that are fixed before it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) coordinators: CoordinatorsPlan,
-    /// Without one, all is about coordinators and their clients.
+    /// If false, only coordinators and clients are simulated.
     pub(crate) has_job: bool,
     pub(crate) workers: u32,
     pub(crate) nodes: u64,
-    /// Of each node.
+    /// Slots per node.
     pub(crate) slots: u32,
     /// Each node keeps checkpoints on a disk of its own; else they share a folder.
     pub(crate) has_own_disks: bool,
-    /// So many times the disk of a node is replaced by an empty one.
+    /// How many times a node's disk is replaced by an empty one.
     pub(crate) replaced_disks: u64,
-    /// A node whose agent ends may come back as a machine that computes other bits.
-    pub(crate) has_kinds: bool,
-    /// None: agents have no input store, as those of earlier releases.
+    /// A node whose agent exits may return as a machine with different numerics.
+    pub(crate) has_mixed_hardware: bool,
+    /// If `None`, agents have no input store, as in earlier releases.
     pub(crate) inputs: Option<InputsPlan>,
     pub(crate) data_shards: u32,
-    /// Of the training split.
+    /// Size of the training split.
     pub(crate) samples: u64,
     pub(crate) global_batch: u64,
     pub(crate) epochs: u32,
-    /// Evaluations that are no better, after which the job ends early.
+    /// Evaluations without improvement before early stopping.
     pub(crate) patience: Option<u32>,
     pub(crate) checkpoint_every_steps: Option<u32>,
     pub(crate) checkpoint_every_epochs: u32,
-    /// Results depend on who computes them, as with floats: each try at a step comes to another state.
-    pub(crate) is_fast: bool,
+    /// Models float rounding: results depend on attempt and rank, so repeating a step gives a
+    /// different state.
+    pub(crate) has_rounding: bool,
     /// Some workers are much slower than others, and own fewer data shards.
-    pub(crate) is_uneven: bool,
-    /// Most time that a step takes.
+    pub(crate) has_stragglers: bool,
+    /// Maximum duration of a step.
     pub(crate) step_us: u64,
-    /// Most time between members that complete the same reduction, and between those that see it broken.
+    /// Maximum skew between members in completing a reduction or noticing its failure.
     pub(crate) reduce_us: u64,
-    /// Most time that a slice takes to be written, a checkpoint to be read, a state to be handed over.
+    /// Maximum time to write a slice, read a checkpoint or hand over a state.
     pub(crate) transfer_us: u64,
-    /// Most time that a message takes.
+    /// Maximum message delay.
     pub(crate) message_us: u64,
     /// How long faults happen.
-    pub(crate) disturbed_us: u64,
-    /// These, again and again. One that is left out keeps its place, so that the others happen when they did.
+    pub(crate) fault_period_us: u64,
+    /// The faults to pick from. Shrinking sets entries to `None`, so that the others keep their
+    /// timing.
     pub(crate) faults: Vec<Option<Fault>>,
-    /// Mean time between two.
+    /// Mean time between faults.
     pub(crate) fault_every_us: u64,
-    /// How often one happens just when a generation is being formed, or a state handed over.
-    pub(crate) ambush_permille: u64,
-    /// With fewer the job waits.
+    /// Probability of an extra fault while a generation forms or a state is handed over.
+    pub(crate) targeted_fault_permille: u64,
+    /// The job waits while it has fewer workers than this.
     pub(crate) min_workers: u32,
-    /// Time from its submission until its owner has the job cancelled; None: never.
+    /// Time from submission until the owner cancels the job, if ever.
     pub(crate) cancelled_after_us: Option<u64>,
-    /// Most time from the death of one member to the next step of the others; None where other things hold them up too.
-    pub(crate) bears_us: Option<u64>,
+    /// Time allowed from a member's death to the survivors' next step. `None` if other faults can
+    /// delay them too.
+    pub(crate) max_recovery_us: Option<u64>,
 }
 
 impl Plan {
-    pub(crate) fn draw(seed: u64) -> Self {
+    pub(crate) fn generate(seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x706c_616e);
         let random = &mut random;
         let workers = random.between(1, 4) as u32;
         let nodes = random.between(1, 3);
-        // Sometimes there is room for a replacement elsewhere.
+        // Sometimes leave a spare slot for a replacement worker.
         let slots = u64::from(workers).div_ceil(nodes) + random.below(2);
         let data_shards = workers + random.below(3) as u32;
         let steps = random.between(2, 8);
         let global_batch = u64::from(data_shards) * random.between(3, 5);
         let faults = FAULTS.into_iter().filter(|_| random.chance(350));
         let faults = faults.map(Some).collect();
-        let coordinators =
-            CoordinatorsPlan::draw_beside_a_job(&mut Random::new(seed ^ 0x006c_6f67));
-        // Clusters of older versions know only folders that all share, and who comes or is upgraded late keeps a version down.
+        let coordinators = CoordinatorsPlan::generate_for_job(&mut Random::new(seed ^ 0x006c_6f67));
+        // Old cluster versions support only shared folders, and late joins or upgrades hold the
+        // version back.
         let may_have_own_disks =
             coordinators.upgrade_every_us.is_none() && coordinators.members_every_us.is_none();
         Self {
@@ -225,7 +229,7 @@ impl Plan {
             has_own_disks: may_have_own_disks
                 && Random::new(seed ^ 0x6469_736b).chance(OWN_DISKS_PERMILLE),
             replaced_disks: 0,
-            has_kinds: false,
+            has_mixed_hardware: false,
             inputs: None,
             data_shards,
             samples: steps * global_batch - random.below(steps),
@@ -236,29 +240,29 @@ impl Plan {
                 random.chance(300).then(|| random.between(1, 2) as u32)
             },
             checkpoint_every_steps: random.chance(600).then_some(random.between(1, 5) as u32),
-            is_fast: random.chance(400),
-            is_uneven: random.chance(300),
+            has_rounding: random.chance(400),
+            has_stragglers: random.chance(300),
             step_us: random.pick(&[2_000, 20_000, 150_000, 500_000]),
             reduce_us: random.pick(&[100, 2_000, 10_000]),
             transfer_us: random.pick(&[500, 20_000, 200_000]),
             message_us: random.pick(&[300, 3_000, 40_000]),
-            disturbed_us: random.between(500_000, 12_000_000),
+            fault_period_us: random.between(500_000, 12_000_000),
             faults,
             fault_every_us: random.pick(&[50_000, 300_000, 1_500_000]),
-            ambush_permille: random.pick(&[0, 20, 150]),
+            targeted_fault_permille: random.pick(&[0, 20, 150]),
             min_workers: random.between(1, u64::from(workers.min(2))) as u32,
             checkpoint_every_epochs: random.pick(&[1, 1, 2, 3]),
             cancelled_after_us: random.chance(50).then_some(random.below(5_000_000)),
-            bears_us: None,
+            max_recovery_us: None,
         }
     }
 
-    /// About a long job on a fast network, of whose workers one after the other is killed, and nothing else goes wrong.
-    pub(crate) fn of_kills(seed: u64) -> Self {
+    /// A long job on a fast network, where the only fault is killing workers one at a time.
+    pub(crate) fn with_kills(seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x6b69_6c6c);
         let steps = random.between(5, 40);
         Self {
-            coordinators: CoordinatorsPlan::draw_undisturbed(&mut random),
+            coordinators: CoordinatorsPlan::generate_fault_free(&mut random),
             workers: 4,
             nodes: 4,
             slots: 1,
@@ -269,139 +273,148 @@ impl Plan {
             epochs: (600 / steps) as u32,
             patience: None,
             checkpoint_every_steps: Some(random.between(3, 30) as u32),
-            is_uneven: random.chance(300),
+            has_stragglers: random.chance(300),
             step_us: 20_000,
             reduce_us: 500,
             transfer_us: 10_000,
             message_us: 1_000,
-            disturbed_us: 12_000_000,
+            fault_period_us: 12_000_000,
             faults: vec![Some(Fault::KillWorker)],
             fault_every_us: 2_000_000,
-            ambush_permille: 40,
+            targeted_fault_permille: 40,
             min_workers: 1,
             cancelled_after_us: None,
-            bears_us: Some(BORNE_US),
-            ..Self::draw(seed)
+            max_recovery_us: Some(MAX_RECOVERY_US),
+            ..Self::generate(seed)
         }
     }
 
-    /// About a job whose nodes are replaced by machines of two kinds, beside all other faults.
-    pub(crate) fn of_other_hardware(seed: u64) -> Self {
-        let mut plan = Self::draw(seed);
-        plan.has_kinds = true;
+    /// The usual faults, plus replacement of nodes by two kinds of hardware.
+    pub(crate) fn with_mixed_hardware(seed: u64) -> Self {
+        let mut plan = Self::generate(seed);
+        plan.has_mixed_hardware = true;
         plan.faults
-            .extend([Some(Fault::KillAgent), Some(Fault::EndAgent)]);
+            .extend([Some(Fault::KillAgent), Some(Fault::ShutDownAgent)]);
         if plan.nodes < 3 || plan.has_own_disks {
-            // Else no kind may have enough slots, or not the one that keeps the checkpoint.
+            // Otherwise neither kind of hardware, or not the kind with the checkpoint, might have
+            // enough slots.
             plan.min_workers = plan.min_workers.min(plan.slots);
         }
         plan
     }
 
-    /// About a job that shrinks, pauses and grows, beside all other faults.
-    pub(crate) fn of_resizes(seed: u64) -> Self {
-        let mut plan = Self::draw(seed);
-        let as_many = plan.faults.len().max(1);
-        plan.faults.extend(vec![Some(Fault::Resize); as_many]);
+    /// The usual faults, plus shrinking, pausing and growing the job.
+    pub(crate) fn with_resizes(seed: u64) -> Self {
+        let mut plan = Self::generate(seed);
+        let resizes = plan.faults.len().max(1);
+        plan.faults.extend(vec![Some(Fault::Resize); resizes]);
         plan
     }
 
-    /// About a job whose nodes get empty disks, while it trains, is preempted, and after its end.
+    /// Nodes get empty disks while the job trains, while it is preempted, and after it ends.
     pub(crate) fn with_replaced_disks(seed: u64) -> Self {
-        let mut plan = Self::of_resizes(seed);
+        let mut plan = Self::with_resizes(seed);
         plan.coordinators.upgrade_every_us = None;
         plan.coordinators.members_every_us = None;
         plan.has_own_disks = true;
         plan.nodes += 1;
         plan.replaced_disks = plan.nodes + 1;
-        // A second loss leaves no time to repair, and a second administrator would undo drains.
+        // Corruption would be a second loss with no time to repair, and drain faults would undo the
+        // maintenance drains.
         plan.faults
             .retain(|fault| !matches!(fault, Some(Fault::DamageCheckpoint | Fault::DrainNode)));
         plan
     }
 
-    /// About a job whose data go from node to node, beside all other faults.
-    pub(crate) fn of_transfers(seed: u64) -> Self {
-        let mut plan = Self::draw(seed);
+    /// The usual faults, for a job whose data is transferred between nodes.
+    pub(crate) fn with_transfers(seed: u64) -> Self {
+        let mut plan = Self::generate(seed);
         let mut random = Random::new(seed ^ 0x696e_7075);
-        // Either keeps the cluster's version below the one that pins inputs.
+        // Upgrades and membership changes keep the cluster version too low for pinned inputs.
         plan.coordinators.upgrade_every_us = None;
         plan.coordinators.members_every_us = None;
         plan.nodes += 1;
-        let more = [Fault::KillAgent, Fault::EndAgent, Fault::ReplaceLeader];
-        plan.faults
-            .extend(more.into_iter().filter(|_| random.chance(600)).map(Some));
+        let extra_faults = [Fault::KillAgent, Fault::ShutDownAgent, Fault::ReplaceLeader];
+        plan.faults.extend(
+            extra_faults
+                .into_iter()
+                .filter(|_| random.chance(600))
+                .map(Some),
+        );
         plan.fault_every_us = random.pick(&[300_000, 1_500_000]);
         plan.inputs = Some(InputsPlan {
             is_uploaded: random.chance(500),
             ticks: random.pick(&[1, 1, 3, 3, 8, 36]),
             stall_permille: random.pick(&[0, 0, 0, 100]),
-            exposed_us: random.pick(&[0, 0, 3_000_000, 12_000_000]),
+            staging_faults_us: random.pick(&[0, 0, 3_000_000, 12_000_000]),
             has_waiting_job: random.chance(500),
         });
         plan
     }
 
-    /// About so many coordinators, and no job.
-    pub(crate) fn of_coordinators(seed: u64, replicas: u64) -> Self {
+    /// A run with `replicas` coordinators and no training job.
+    pub(crate) fn coordinators_only(seed: u64, replicas: u64) -> Self {
         Self {
-            coordinators: CoordinatorsPlan::draw(&mut Random::new(seed ^ 0x706c_616e), replicas),
+            coordinators: CoordinatorsPlan::generate(
+                &mut Random::new(seed ^ 0x706c_616e),
+                replicas,
+            ),
             has_job: false,
             has_own_disks: false,
-            ..Self::draw(seed)
+            ..Self::generate(seed)
         }
     }
 
-    /// With one thing less that goes wrong, each.
-    pub(crate) fn simpler(&self) -> Vec<Self> {
+    /// Variants of this plan, each with one simplification.
+    pub(crate) fn shrink_candidates(&self) -> Vec<Self> {
         let changes: [fn(&mut Self); 11] = [
             |plan| (plan.has_own_disks, plan.replaced_disks) = (false, 0),
             |plan| plan.cancelled_after_us = None,
-            |plan| plan.disturbed_us = (plan.disturbed_us / 2).max(LEAST_DISTURBED_US),
-            |plan| plan.ambush_permille = 0,
-            |plan| plan.is_uneven = false,
-            |plan| plan.is_fast = false,
+            |plan| plan.fault_period_us = (plan.fault_period_us / 2).max(MIN_FAULT_PERIOD_US),
+            |plan| plan.targeted_fault_permille = 0,
+            |plan| plan.has_stragglers = false,
+            |plan| plan.has_rounding = false,
             |plan| plan.checkpoint_every_steps = None,
             |plan| plan.checkpoint_every_epochs = 1,
             |plan| plan.patience = None,
             |plan| plan.epochs = 1,
             |plan| plan.min_workers = 1,
         ];
-        let happening = (0..self.faults.len()).filter(|fault| self.faults[*fault].is_some());
-        let without = happening.map(|fault| {
+        let enabled = (0..self.faults.len()).filter(|fault| self.faults[*fault].is_some());
+        let fault_variants = enabled.map(|fault| {
             let mut plan = self.clone();
             plan.faults[fault] = None;
             plan
         });
-        let coordinators = self.coordinators.simpler().into_iter();
-        let alone = coordinators.map(|coordinators| Self {
+        let coordinators = self.coordinators.shrink_candidates().into_iter();
+        let coordinator_variants = coordinators.map(|coordinators| Self {
             coordinators,
             ..self.clone()
         });
         if !self.has_job {
-            return alone.collect();
+            return coordinator_variants.collect();
         }
-        without
-            .chain(changed(self, &changes))
-            .chain(alone)
+        fault_variants
+            .chain(plan_variants(self, &changes))
+            .chain(coordinator_variants)
             .collect()
     }
 
-    /// As usual, but where nothing would come of it but a longer schedule.
+    /// The default timings, shortened where waiting would only lengthen the run.
     pub(crate) fn timings(&self) -> Timings {
-        let usual = Timings::default();
-        let grace = match self.mutation {
+        let defaults = Timings::default();
+        let failover_grace = match self.mutation {
             Some(Mutation::NoGrace) => Duration::ZERO,
-            Some(_) | None => usual.failover_grace,
+            Some(_) | None => defaults.failover_grace,
         };
         Timings {
-            failover_grace: grace,
+            failover_grace,
             attach_timeout: Duration::from_secs(15),
             forming_timeout: Duration::from_secs(15),
             final_checkpoint_timeout: Duration::from_secs(60),
             hardware_wait: Duration::from_secs(4),
             resize_cooldown: Duration::from_millis(500),
-            ..usual
+            ..defaults
         }
     }
 
@@ -449,14 +462,14 @@ impl Plan {
     }
 }
 
-/// Of a job that no schedule has room for.
+/// More workers than any simulated cluster has slots for.
 pub(crate) const LARGE_WORKERS: u32 = 64;
 
 fn with_upload(spec_json: &str, data: Digest) -> String {
     spec_json.replacen('{', &format!(r#"{{"inputs": {{"data": "{data}"}},"#), 1)
 }
 
-fn spec(name: &str, training: &str, least: u32, most: u32, checkpoints: &str) -> String {
+fn spec(name: &str, training: &str, min: u32, max: u32, checkpoints: &str) -> String {
     format!(
         r#"{{
           "name": "{name}", "model": {{"name": "small_cnn", "classes": 4}},
@@ -464,7 +477,7 @@ fn spec(name: &str, training: &str, least: u32, most: u32, checkpoints: &str) ->
                     "mean": [0.3], "std": [0.3]}},
           "training": {training},
           "optimizer": {{"name": "sgd", "learning_rate": 0.1}},
-          "elastic": {{"min_workers": {least}, "max_workers": {most}, "step_timeout_s": 5}},
+          "elastic": {{"min_workers": {min}, "max_workers": {max}, "step_timeout_s": 5}},
           "checkpoints": {{"folder": "/checkpoints", "keep_last": 2{checkpoints}}}
         }}"#
     )

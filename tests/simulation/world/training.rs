@@ -1,4 +1,5 @@
-//! A job with all who work on it: agents, workers, their rings, and where they keep their checkpoints.
+//! The training side of the simulation: agents, workers, all-reduce rings and checkpoint storage.
+//! This file dispatches events to agent and worker processes.
 
 mod agents;
 mod checks;
@@ -25,92 +26,102 @@ mod workers;
 use convoy_common::ids::WorkerRef;
 
 pub(crate) use agents::Agent;
-pub(crate) use checks::Checks;
-pub(crate) use disks::Committed;
-pub(crate) use faults::Mending;
-pub(crate) use hardware::Kinds;
-pub(crate) use losses::Loss;
+pub(crate) use checks::JobChecker;
+pub(crate) use disks::CommittedCheckpoints;
+pub(crate) use faults::Outage;
+pub(crate) use hardware::HardwareKinds;
+pub(crate) use losses::WorkerLoss;
 pub(crate) use maintenance::Maintenance;
 pub(crate) use rings::Ring;
-pub(crate) use sessions::{Process, Session, Up};
+pub(crate) use sessions::{Process, Session, ToCoordinator};
 pub(crate) use storage::Storage;
-pub(crate) use stores::Stores;
-pub(crate) use toy::Toy;
+pub(crate) use stores::InputStores;
+pub(crate) use toy::ToyJob;
 pub(crate) use workers::Worker;
 
 use super::{Event, World, plan};
-use crate::record::Checked;
-use faults::Fate;
+use crate::record::CheckResult;
+use faults::ExitKind;
 use replicas::Wake;
-use sessions::Down;
-use workers::{Told, Writing};
+use sessions::FromCoordinator;
+use workers::{ReplicaMessage, SliceWrite};
 
-/// What happens in one process.
-pub(crate) enum Local {
-    /// It looks for a coordinator that leads.
-    Search,
+/// An event for one agent or worker process.
+pub(crate) enum ProcessEvent {
+    /// The process tries to connect to the leader.
+    Connect,
     Heartbeat {
         session: u64,
     },
-    Hears {
+    Receive {
         session: u64,
-        down: Down,
+        message: FromCoordinator,
     },
     /// An agent has started a worker.
-    Started(WorkerRef),
-    /// A worker of an agent has ended.
-    Buried {
+    WorkerStarted(WorkerRef),
+    /// An agent notices that one of its workers has exited.
+    WorkerExited {
         worker: WorkerRef,
-        fate: Fate,
+        exit: ExitKind,
     },
-    /// A worker looks at its progress.
-    Progress,
-    /// The replica's thread has told something.
-    Told(Told),
-    /// What a replica waits for has come.
-    Wakes(Wake),
-    /// An agent has made a copy, or deleted one.
-    Copies,
-    /// Time has passed for the transfers of an agent.
-    Transfers,
-    /// The thread that writes a slice has done so.
-    Wrote(Box<Writing>),
-    Terminates,
-    /// An agent may have waited long enough for its workers to leave.
-    LosesPatience,
+    /// A worker's periodic progress report is due.
+    ProgressTick,
+    /// A message from the worker's replica (training) thread.
+    ReplicaMessage(ReplicaMessage),
+    /// The replica thread wakes from a wait.
+    Wake(Wake),
+    /// An agent has finished copying or deleting a checkpoint.
+    CopyDone,
+    /// An agent's input transfers advance by one tick.
+    TransferTick,
+    /// The background writer has finished a checkpoint slice.
+    SliceWritten(Box<SliceWrite>),
+    Terminate,
+    /// An agent's drain deadline may have passed.
+    DrainTimeout,
 }
 
 impl World {
-    pub(crate) fn happen_in(&mut self, process: u64, event: Local) -> Checked {
-        let Some(known) = self.processes.get(&process) else {
+    pub(crate) fn handle_process_event(
+        &mut self,
+        process: u64,
+        event: ProcessEvent,
+    ) -> CheckResult {
+        let Some(state) = self.processes.get(&process) else {
             return Ok(());
         };
-        if known.stands_until_us > self.now_us {
-            let event = Event::In { process, event };
-            self.queue.push(known.stands_until_us, event);
+        if state.paused_until_us > self.now_us {
+            let event = Event::Process { process, event };
+            self.queue.push(state.paused_until_us, event);
             return Ok(());
         }
         match event {
-            Local::Search => self.search(process),
-            Local::Heartbeat { session } => self.heartbeat(process, session),
-            Local::Hears { session, down } => return self.hears(process, session, down),
-            Local::Started(worker) => self.worker_started(process, &worker),
-            Local::Buried { worker, fate } => self.worker_buried(process, &worker, fate),
-            Local::Progress => self.progress_is_due(process),
-            Local::Told(told) => return self.replica_told(process, told),
-            Local::Wakes(wake) => return self.replica_wakes(process, wake),
-            Local::Copies => self.order_done(process),
-            Local::Transfers => return self.store_ticks(process),
-            Local::Wrote(writing) => return self.slice_written(process, *writing),
-            Local::LosesPatience => self.patience_may_end(process),
-            Local::Terminates => self.process_ends(process, Fate::Exit),
+            ProcessEvent::Connect => self.connect(process),
+            ProcessEvent::Heartbeat { session } => self.send_heartbeat(process, session),
+            ProcessEvent::Receive { session, message } => {
+                return self.on_directive(process, session, message);
+            }
+            ProcessEvent::WorkerStarted(worker) => self.on_worker_started(process, &worker),
+            ProcessEvent::WorkerExited { worker, exit } => {
+                self.on_worker_exited(process, &worker, exit)
+            }
+            ProcessEvent::ProgressTick => self.on_progress_tick(process),
+            ProcessEvent::ReplicaMessage(update) => {
+                return self.on_replica_message(process, update);
+            }
+            ProcessEvent::Wake(wake) => return self.on_replica_wake(process, wake),
+            ProcessEvent::CopyDone => self.finish_copy_task(process),
+            ProcessEvent::TransferTick => return self.on_transfer_tick(process),
+            ProcessEvent::SliceWritten(slice) => return self.on_slice_written(process, *slice),
+            ProcessEvent::DrainTimeout => self.on_drain_timeout(process),
+            ProcessEvent::Terminate => self.exit_process(process, ExitKind::Graceful),
         }
         Ok(())
     }
 
-    /// Something happens in a process, `most_us` from now at the latest.
-    fn soon_in(&mut self, most_us: u64, process: u64, event: Local) {
-        let after_us = self.random.between(1, most_us.max(1));
-        self.after(after_us, Event::In { process, event });
+    /// Schedules an event for `process` after a random delay of at most `max_us`.
+    fn schedule_within(&mut self, max_us: u64, process: u64, event: ProcessEvent) {
+        let after_us = self.random.between(1, max_us.max(1));
+        self.schedule(after_us, Event::Process { process, event });
     }
 }

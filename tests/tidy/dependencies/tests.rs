@@ -1,33 +1,33 @@
-//! Each rule on a made-up workspace that breaks it.
+//! Tests each dependency rule on a synthetic workspace that violates it.
 
 use super::*;
 
-/// A workspace of ours where `lines` say "crate: dependency dependency"; `#` before a name means another's crate,
-/// `?` a dependency of tests only.
+/// Builds a graph from lines of the form `crate: dependency dependency`. The prefix `#` marks a
+/// third-party crate, and `?` a dev-dependency.
 fn graph(lines: &[&str]) -> Graph {
     let mut graph = Graph::default();
     for line in lines {
         let (name, dependencies) = line.split_once(':').unwrap();
-        let node = graph.nodes.entry(id_of(name)).or_default();
+        let node = graph.nodes.entry(package_id(name)).or_default();
         for dependency in dependencies.split_whitespace() {
             let set = if dependency.starts_with('?') {
-                &mut node.tested_with
+                &mut node.dev_dependencies
             } else {
-                &mut node.built_from
+                &mut node.dependencies
             };
-            set.insert(id_of(dependency));
+            set.insert(package_id(dependency));
         }
         let all = dependencies.split_whitespace().chain([name]);
         for word in all {
-            let node = graph.nodes.entry(id_of(word)).or_default();
-            node.name = id_of(word);
-            node.is_ours = !word.starts_with('#');
+            let node = graph.nodes.entry(package_id(word)).or_default();
+            node.name = package_id(word);
+            node.is_member = !word.starts_with('#');
         }
     }
     graph
 }
 
-fn id_of(word: &str) -> String {
+fn package_id(word: &str) -> String {
     word.trim_start_matches(['#', '?']).to_owned()
 }
 
@@ -40,17 +40,17 @@ fn check(findings: &[Finding], expected: &[&str]) {
 }
 
 #[test]
-fn dependency_against_the_direction_is_found_also_in_tests() {
+fn disallowed_dependency_or_dev_dependency_is_found() {
     check(
-        &directions(&graph(&["convoy-agent: convoy-client #serde"])),
+        &check_allowed(&graph(&["convoy-agent: convoy-client #serde"])),
         &["convoy-client: may not know"; 0],
     );
     check(
-        &directions(&graph(&["convoy-proto: convoy-common"])),
+        &check_allowed(&graph(&["convoy-proto: convoy-common"])),
         &["convoy-proto: may not know convoy-common"],
     );
     check(
-        &directions(&graph(&["convoy-data: ?convoy-proto"])),
+        &check_allowed(&graph(&["convoy-data: ?convoy-proto"])),
         &["convoy-data: may not know convoy-proto"],
     );
 }
@@ -58,23 +58,23 @@ fn dependency_against_the_direction_is_found_also_in_tests() {
 #[test]
 fn new_crate_must_be_put_on_the_list() {
     check(
-        &directions(&graph(&["convoy-dashboard: #axum"])),
+        &check_allowed(&graph(&["convoy-dashboard: #axum"])),
         &["convoy-dashboard: is not on the list"],
     );
 }
 
 #[test]
-fn crates_that_stay_apart_are_found_through_others() {
-    let meeting = graph(&[
+fn transitive_dependency_between_independent_crates_is_found() {
+    let coupled = graph(&[
         "convoy-training: convoy-data",
         "convoy-data: convoy-collective",
     ]);
     check(
-        &apart(&meeting),
+        &check_independence(&coupled),
         &["convoy-training: reaches convoy-collective"],
     );
     check(
-        &apart(&graph(&[
+        &check_independence(&graph(&[
             "convoy-worker: convoy-training convoy-collective",
         ])),
         &[],
@@ -82,18 +82,18 @@ fn crates_that_stay_apart_are_found_through_others() {
 }
 
 #[test]
-fn pure_crate_that_reaches_a_runtime_through_others_is_found() {
+fn transitive_runtime_dependency_of_a_pure_crate_is_found() {
     let impure = graph(&[
         "convoy-membership: #backoff",
         "#backoff: #tokio",
         "convoy-client: #tokio",
     ]);
     check(
-        &purity(&impure),
+        &check_purity(&impure),
         &["convoy-membership: is pure, but reaches tokio"],
     );
     check(
-        &purity(&graph(&[
+        &check_purity(&graph(&[
             "convoy-membership: ?#proptest",
             "#proptest: #getrandom",
         ])),
@@ -102,9 +102,9 @@ fn pure_crate_that_reaches_a_runtime_through_others_is_found() {
 }
 
 #[test]
-fn libtorch_beyond_the_worker_side_and_in_a_plain_build_is_found() {
+fn libtorch_outside_worker_crates_or_in_a_default_member_is_found() {
     check(
-        &libtorch(&graph(&[
+        &check_libtorch(&graph(&[
             "convoy-worker: convoy-torch",
             "convoy-torch: #tch",
             "#tch: #torch-sys",
@@ -118,7 +118,7 @@ fn libtorch_beyond_the_worker_side_and_in_a_plain_build_is_found() {
     ]);
     leaking.nodes.get_mut("convoy").unwrap().is_default = true;
     check(
-        &libtorch(&leaking),
+        &check_libtorch(&leaking),
         &["convoy: links libtorch", "cannot be a default member"],
     );
 }
@@ -136,7 +136,7 @@ fn metadata_of_cargo_is_read_with_kinds_and_members() {
     });
     let graph = Graph::from_metadata(&metadata);
     let node = &graph.nodes["a#1"];
-    assert!(node.is_ours && node.is_default);
-    assert!(node.built_from.contains("b#1") && node.tested_with.contains("c#1"));
-    assert_eq!(graph.reached_from("a#1"), BTreeSet::from(["b"]));
+    assert!(node.is_member && node.is_default);
+    assert!(node.dependencies.contains("b#1") && node.dev_dependencies.contains("c#1"));
+    assert_eq!(graph.transitive_dependencies("a#1"), BTreeSet::from(["b"]));
 }

@@ -1,4 +1,5 @@
-//! Clients: one command at a time each, repeated until it is acknowledged; and reads, which see all that was acknowledged before.
+//! Simulated clients. Each sends one command at a time and retries until it is acknowledged. Reads
+//! must observe every write acknowledged before they started.
 
 use std::collections::BTreeMap;
 
@@ -11,116 +12,111 @@ use convoy_state_machine::Command;
 use convoy_state_machine::version::ClusterVersion;
 use tonic::{Code, Status};
 
-use super::history::Applied;
-use super::{Step, World};
-use crate::record::{Checked, violated};
+use super::history::AppliedCommand;
+use super::{CoordinatorEvent, World};
+use crate::record::{CheckResult, violated};
 use crate::world::plan::{LARGE_WORKERS, Plan};
 
-/// The client that submits the schedule's job. All others write and read about that.
+/// The client that submits the simulated job. The others write and read its annotations.
 pub(crate) const OWNER: u64 = 0;
 
-/// A client asks another coordinator when it has waited so long.
-const PATIENCE_US: u64 = 400_000;
-/// And so long after a rejection.
+/// After this timeout a client tries another coordinator.
+const REQUEST_TIMEOUT_US: u64 = 400_000;
+/// Maximum delay before retrying a rejected request.
 const BACKOFF_US: u64 = 60_000;
-/// Between two looks of the owner at its job.
+/// Interval at which the owner polls its job.
 const WATCH_US: u64 = 500_000;
-/// Commands that a client begins when faults are over, before it rests.
-const CALM_COMMANDS: u64 = 2;
+/// Commands that each client must complete after faults stop.
+const FINAL_COMMANDS: u64 = 2;
 
-/// Somebody who writes.
 pub(crate) struct Client {
     id: u64,
     sequence: u64,
-    /// What it wants done, until it was.
-    wanted: Option<Wish>,
-    /// Whom it asks next.
-    asks: u64,
+    /// The operation awaiting acknowledgement.
+    pending: Option<Operation>,
+    /// The coordinator that gets the next request.
+    target: u64,
     attempt: u64,
-    /// A job of its own that nobody has room for.
+    /// The client's own job, which is too large to be scheduled.
     job: Option<JobId>,
-    /// Commands that it began and finished in the calm.
-    finished_in_calm: u64,
-    began_in_calm: bool,
+    /// Commands both started and completed after faults stopped.
+    completed_after_faults: u64,
+    started_after_faults: bool,
 }
 
-/// What a client wants done.
 #[derive(Clone, Debug)]
-pub(crate) enum Wish {
-    /// The schedule's job, or one of its own.
+pub(crate) enum Operation {
+    /// Submits the simulated job (the owner) or an oversized job (other clients).
     Submit,
     Cancel(JobId),
-    /// Writes its sequence beside its name into the schedule's job.
+    /// Annotates the simulated job with the client's name and sequence number.
     Write,
 }
 
-/// What a coordinator tells a client.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum ClientResponse {
     Done(Option<JobId>),
-    /// It is not done, and that is final.
-    Refused(Code),
-    /// Ask this one.
-    Elsewhere(u64),
-    /// Ask somebody.
+    /// The operation failed permanently.
+    Rejected(Code),
+    /// Retry at this coordinator.
+    Redirect(u64),
+    /// Retry at any coordinator.
     Retry,
 }
 
-/// A call that was not answered yet.
-pub(crate) enum Open {
-    /// Of a client; with what it wants, and its number.
-    Wish {
+/// An RPC awaiting its response.
+pub(crate) enum PendingCall {
+    Operation {
         client: u64,
         sequence: u64,
-        call: WishCall,
+        call: OperationCall,
     },
-    /// With what each client knew to be written when it came.
+    /// A read, with each client's last known write at the time it arrived.
     Read {
-        known: BTreeMap<u64, u64>,
+        known_writes: BTreeMap<u64, u64>,
         call: Call<v1::JobView>,
     },
-    /// Nobody waits for the answer.
-    Heard(Box<dyn FnMut() -> bool + Send>),
+    /// A call whose response is ignored. The closure returns whether it has completed.
+    Detached(Box<dyn FnMut() -> bool + Send>),
 }
 
-pub(crate) enum WishCall {
+pub(crate) enum OperationCall {
     Submit(Call<v1::SubmitReply>),
     Cancel(Call<v1::CancelReply>),
     Write(Call<v1::AnnotateReply>),
 }
 
-/// What became of a call.
-enum Closed {
-    Wish(u64, u64, Result<Option<JobId>, Status>),
+enum CompletedCall {
+    Operation(u64, u64, Result<Option<JobId>, Status>),
     Read(BTreeMap<u64, u64>, Box<Result<v1::JobView, Status>>),
-    Heard,
+    Detached,
 }
 
-impl<T: 'static> From<Call<T>> for Open {
+impl<T: 'static> From<Call<T>> for PendingCall {
     fn from(mut call: Call<T>) -> Self {
-        Self::Heard(Box::new(move || call.poll_response().is_some()))
+        Self::Detached(Box::new(move || call.poll_response().is_some()))
     }
 }
 
-impl Open {
-    fn close(&mut self) -> Option<Closed> {
+impl PendingCall {
+    fn poll(&mut self) -> Option<CompletedCall> {
         match self {
-            Self::Wish {
+            Self::Operation {
                 client,
                 sequence,
                 call,
-            } => Some(Closed::Wish(*client, *sequence, call.answer()?)),
-            Self::Read { known, call } => {
-                let answer = Box::new(call.poll_response()?);
-                Some(Closed::Read(std::mem::take(known), answer))
+            } => Some(CompletedCall::Operation(*client, *sequence, call.poll()?)),
+            Self::Read { known_writes, call } => {
+                let response = Box::new(call.poll_response()?);
+                Some(CompletedCall::Read(std::mem::take(known_writes), response))
             }
-            Self::Heard(is_answered) => is_answered().then_some(Closed::Heard),
+            Self::Detached(is_answered) => is_answered().then_some(CompletedCall::Detached),
         }
     }
 }
 
-impl WishCall {
-    fn answer(&mut self) -> Option<Result<Option<JobId>, Status>> {
+impl OperationCall {
+    fn poll(&mut self) -> Option<Result<Option<JobId>, Status>> {
         Some(match self {
             Self::Submit(call) => call.poll_response()?.map(|reply| {
                 let job = JobId::try_from(reply.job_id);
@@ -132,17 +128,17 @@ impl WishCall {
     }
 }
 
-impl Answer {
-    fn of(answer: Result<Option<JobId>, Status>) -> Self {
-        let status = match answer {
+impl ClientResponse {
+    fn from_result(response: Result<Option<JobId>, Status>) -> Self {
+        let status = match response {
             Ok(job) => return Self::Done(job),
             Err(status) => status,
         };
         let leader = Redirect::from_status(&status).and_then(|redirect| redirect.leader);
         match leader.as_ref().and_then(coordinator_at) {
-            Some(ReplicaId(leader)) => Self::Elsewhere(leader),
+            Some(ReplicaId(leader)) => Self::Redirect(leader),
             None if is_connection_loss(&status) => Self::Retry,
-            None => Self::Refused(status.code()),
+            None => Self::Rejected(status.code()),
         }
     }
 }
@@ -152,120 +148,129 @@ impl Client {
         Self {
             id,
             sequence: 0,
-            wanted: None,
-            asks: 1,
+            pending: None,
+            target: 1,
             attempt: 0,
             job: None,
-            finished_in_calm: 0,
-            began_in_calm: false,
+            completed_after_faults: 0,
+            started_after_faults: false,
         }
     }
 
-    /// As it calls itself.
     fn name(id: u64) -> String {
         format!("client-{id}")
     }
 
-    pub(crate) fn is_content(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         match self.id {
-            OWNER => self.sequence > 0 && self.wanted.is_none(),
-            _ => self.finished_in_calm >= CALM_COMMANDS,
+            OWNER => self.sequence > 0 && self.pending.is_none(),
+            _ => self.completed_after_faults >= FINAL_COMMANDS,
         }
     }
 
-    /// What it wanted, which was done.
-    fn has_got(&mut self, job: Option<JobId>, is_calm: bool) -> Option<Wish> {
-        if is_calm && self.began_in_calm {
-            self.finished_in_calm += 1;
+    /// Marks the pending operation as done and returns it.
+    fn complete(&mut self, job: Option<JobId>, faults_stopped: bool) -> Option<Operation> {
+        if faults_stopped && self.started_after_faults {
+            self.completed_after_faults += 1;
         }
-        let wish = self.wanted.take();
-        match wish {
-            Some(Wish::Submit) => self.job = job,
-            Some(Wish::Cancel(_)) => self.job = None,
-            Some(Wish::Write) | None => {}
+        let operation = self.pending.take();
+        match operation {
+            Some(Operation::Submit) => self.job = job,
+            Some(Operation::Cancel(_)) => self.job = None,
+            Some(Operation::Write) | None => {}
         }
-        wish
+        operation
     }
 
-    /// It is told that a disk is full, and does something else later. The schedule's job is wanted even so, and there must not be two.
+    /// Abandons the pending operation after a disk-full error. The owner keeps retrying, because
+    /// its job must be submitted exactly once.
     fn give_up(&mut self) {
         if self.id != OWNER
-            && let Some(Wish::Cancel(_)) = self.wanted.take()
+            && let Some(Operation::Cancel(_)) = self.pending.take()
         {
-            // An earlier try may have been carried out.
+            // An earlier attempt may have succeeded.
             self.job = None;
         }
     }
 
-    fn next_wish(&self, kind: u64) -> Wish {
+    fn next_operation(&self, kind: u64) -> Operation {
         match (&self.job, kind) {
-            _ if self.id == OWNER => Wish::Submit,
-            (None, 0 | 1) => Wish::Submit,
-            (Some(job), 0 | 1) => Wish::Cancel(job.clone()),
-            (Some(_) | None, _) => Wish::Write,
+            _ if self.id == OWNER => Operation::Submit,
+            (None, 0 | 1) => Operation::Submit,
+            (Some(job), 0 | 1) => Operation::Cancel(job.clone()),
+            (Some(_) | None, _) => Operation::Write,
         }
     }
 }
 
 impl World {
-    /// A client begins a command, or repeats the one it has.
-    pub(crate) fn ask(&mut self, id: u64) -> Checked {
+    /// Sends a client's next command, or retries its pending one.
+    pub(crate) fn send_request(&mut self, id: u64) -> CheckResult {
         let is_too_old = self.coordinators.state().version() < ClusterVersion::RESUMABLE;
         let is_early = (self.plan.has_own_disks && is_too_old) || !self.prepare_submission();
         if is_early || (self.job.is_none() && id != OWNER) {
-            // There is nothing to write about yet.
-            self.step_after(BACKOFF_US, Step::Ask { client: id });
+            // The cluster is not ready, or there is no job to annotate yet.
+            self.enqueue(BACKOFF_US, CoordinatorEvent::SendRequest { client: id });
             return Ok(());
         }
-        let is_calm = self.coordinators.is_calm;
+        let faults_stopped = self.coordinators.faults_stopped;
         let kind = self.random.below(12);
         let Some(client) = self.coordinators.clients.get_mut(&id) else {
             return Ok(());
         };
-        if client.wanted.is_none() {
-            if client.is_content() {
+        if client.pending.is_none() {
+            if client.is_done() {
                 return Ok(());
             }
             client.sequence += 1;
-            client.began_in_calm = is_calm;
-            client.wanted = Some(client.next_wish(kind));
+            client.started_after_faults = faults_stopped;
+            client.pending = Some(client.next_operation(kind));
         }
         client.attempt += 1;
-        let (attempt, sequence, asked) = (client.attempt, client.sequence, client.asks);
-        let wish = client.wanted.clone().expect("it was set above");
+        let (attempt, sequence, target) = (client.attempt, client.sequence, client.target);
+        let operation = client.pending.clone().expect("it was set above");
         let delay_us = self.coordinators.network.delay(&mut self.random);
-        let request = Step::Request {
+        let request = CoordinatorEvent::Request {
             client: id,
             sequence,
-            id: asked,
-            wish,
+            id: target,
+            operation,
         };
-        self.step_after(delay_us, request);
+        self.enqueue(delay_us, request);
         let client = id;
-        self.step_after(PATIENCE_US, Step::LosePatience { client, attempt });
+        self.enqueue(
+            REQUEST_TIMEOUT_US,
+            CoordinatorEvent::ClientTimeout { client, attempt },
+        );
         if id != OWNER && self.random.chance(400) {
-            let id = self.somebody();
+            let id = self.random_coordinator();
             let delay_us = self.coordinators.network.delay(&mut self.random);
-            self.step_after(delay_us, Step::Read { id });
+            self.enqueue(delay_us, CoordinatorEvent::Read { id });
         }
         Ok(())
     }
 
-    /// The request reaches a coordinator; it may be an old one, of a command that is done.
-    pub(crate) fn request(&mut self, client: u64, sequence: u64, id: u64, wish: Wish) -> Checked {
-        let is_jobs = client == OWNER && self.plan.has_job;
-        let (spec_json, workers) = if is_jobs {
+    /// Delivers a request to coordinator `id`. It may be a stale retry of a completed command.
+    pub(crate) fn on_request(
+        &mut self,
+        client: u64,
+        sequence: u64,
+        id: u64,
+        operation: Operation,
+    ) -> CheckResult {
+        let is_main_job = client == OWNER && self.plan.has_job;
+        let (spec_json, workers) = if is_main_job {
             (self.plan.spec_json(), self.plan.workers)
         } else {
             (Plan::large_spec_json(), LARGE_WORKERS)
         };
         let (job, client_id) = (self.job.clone(), Client::name(client));
-        let Some((running, now)) = self.coordinators.process(id, self.now_us) else {
+        let Some((process, now)) = self.coordinators.process(id, self.now_us) else {
             return Ok(());
         };
-        let coordinator = &mut running.coordinator;
-        let call = match wish {
-            Wish::Submit => {
+        let coordinator = &mut process.coordinator;
+        let call = match operation {
+            Operation::Submit => {
                 let request = v1::SubmitRequest {
                     request: None,
                     client_id,
@@ -273,18 +278,18 @@ impl World {
                     spec_json,
                     workers,
                 };
-                WishCall::Submit(coordinator.submit(request, now))
+                OperationCall::Submit(coordinator.submit(request, now))
             }
-            Wish::Cancel(job) => {
+            Operation::Cancel(job) => {
                 let request = v1::CancelRequest {
                     job_id: job.to_string(),
                     reason: "nobody has room for it".to_owned(),
                     client_id,
                     sequence,
                 };
-                WishCall::Cancel(coordinator.cancel(request, now))
+                OperationCall::Cancel(coordinator.cancel(request, now))
             }
-            Wish::Write => {
+            Operation::Write => {
                 let request = v1::AnnotateRequest {
                     job_id: job.expect("clients wait for it").to_string(),
                     key: client_id.clone(),
@@ -292,19 +297,19 @@ impl World {
                     client_id,
                     sequence,
                 };
-                WishCall::Write(coordinator.annotate(request, now))
+                OperationCall::Write(coordinator.annotate(request, now))
             }
         };
-        running.open.push(Open::Wish {
+        process.pending_calls.push(PendingCall::Operation {
             client,
             sequence,
             call,
         });
-        self.after_turn(id)
+        self.flush_outputs(id)
     }
 
-    /// Submits a job that nobody has room for, which happens once however often it is asked for.
-    pub(crate) fn submit_large_job(&mut self, spec_json: String) -> Checked {
+    /// Submits a job that is too large to be scheduled. Idempotent.
+    pub(crate) fn submit_large_job(&mut self, spec_json: String) -> CheckResult {
         let Some(leader) = self.coordinators.leader() else {
             return Ok(());
         };
@@ -315,80 +320,82 @@ impl World {
             spec_json,
             workers: LARGE_WORKERS,
         };
-        if let Some((running, now)) = self.coordinators.process(leader, self.now_us) {
-            let call = running.coordinator.submit(request, now);
-            running.open.push(call.into());
+        if let Some((process, now)) = self.coordinators.process(leader, self.now_us) {
+            let call = process.coordinator.submit(request, now);
+            process.pending_calls.push(call.into());
         }
-        self.after_turn(leader)
+        self.flush_outputs(leader)
     }
 
-    pub(crate) fn watch(&mut self) -> Checked {
-        self.step_after(WATCH_US, Step::Watch);
+    pub(crate) fn watch(&mut self) -> CheckResult {
+        self.enqueue(WATCH_US, CoordinatorEvent::Watch);
         match self.coordinators.leader() {
             Some(leader) => self.begin_read(leader),
             None => Ok(()),
         }
     }
 
-    /// The owner has its job cancelled, which may be over by then.
-    pub(crate) fn cancel_job(&mut self) -> Checked {
+    /// Makes the owner cancel its job, which may have ended already.
+    pub(crate) fn cancel_job(&mut self) -> CheckResult {
         let owner = self.coordinators.clients.get_mut(&OWNER);
         let (Some(owner), Some(job)) = (owner, self.job.clone()) else {
             return Ok(());
         };
-        if owner.wanted.is_some() {
-            self.step_after(BACKOFF_US, Step::Cancel);
+        if owner.pending.is_some() {
+            self.enqueue(BACKOFF_US, CoordinatorEvent::Cancel);
             return Ok(());
         }
         owner.sequence += 1;
-        owner.wanted = Some(Wish::Cancel(job));
-        self.ask(OWNER)
+        owner.pending = Some(Operation::Cancel(job));
+        self.send_request(OWNER)
     }
 
-    pub(crate) fn begin_read(&mut self, id: u64) -> Checked {
-        let known = self.coordinators.written.clone();
+    pub(crate) fn begin_read(&mut self, id: u64) -> CheckResult {
+        let known_writes = self.coordinators.written.clone();
         let Some(job) = self.job.clone() else {
             return Ok(());
         };
-        let Some((running, now)) = self.coordinators.process(id, self.now_us) else {
+        let Some((process, now)) = self.coordinators.process(id, self.now_us) else {
             return Ok(());
         };
         let job_id = job.to_string();
-        let call = running
+        let call = process
             .coordinator
             .describe(v1::DescribeRequest { job_id }, now);
-        running.open.push(Open::Read { known, call });
-        self.after_turn(id)
+        process
+            .pending_calls
+            .push(PendingCall::Read { known_writes, call });
+        self.flush_outputs(id)
     }
 
-    /// Passes on what a coordinator has answered.
-    pub(crate) fn answer_calls(&mut self, id: u64) -> Checked {
-        let Some((running, now)) = self.coordinators.process(id, self.now_us) else {
+    /// Handles the calls that coordinator `id` has completed.
+    pub(crate) fn poll_calls(&mut self, id: u64) -> CheckResult {
+        let Some((process, now)) = self.coordinators.process(id, self.now_us) else {
             return Ok(());
         };
-        if running.open.is_empty() {
+        if process.pending_calls.is_empty() {
             return Ok(());
         }
-        let mut closed = Vec::new();
-        running.open.retain_mut(|open| {
-            let answer = open.close();
-            let is_open = answer.is_none();
-            closed.extend(answer);
-            is_open
+        let mut completed = Vec::new();
+        process.pending_calls.retain_mut(|call| {
+            let response = call.poll();
+            let is_pending = response.is_none();
+            completed.extend(response);
+            is_pending
         });
-        // Some ask for one thing after another.
-        running.coordinator.process_calls(now);
-        for closed in closed {
-            match closed {
-                Closed::Wish(client, sequence, answer) => {
-                    self.reply(id, client, sequence, answer)?;
+        // Polling a call may have queued a follow-up request.
+        process.coordinator.process_calls(now);
+        for completed in completed {
+            match completed {
+                CompletedCall::Operation(client, sequence, response) => {
+                    self.reply(id, client, sequence, response)?;
                 }
-                Closed::Read(known, view) => {
+                CompletedCall::Read(known_writes, view) => {
                     if let Ok(view) = *view {
-                        self.check_read(id, &known, &view)?;
+                        self.check_read(id, &known_writes, &view)?;
                     }
                 }
-                Closed::Heard => {}
+                CompletedCall::Detached => {}
             }
         }
         Ok(())
@@ -399,162 +406,175 @@ impl World {
         from: u64,
         client: u64,
         sequence: u64,
-        answer: Result<Option<JobId>, Status>,
-    ) -> Checked {
-        if let Err(status) = &answer
+        response: Result<Option<JobId>, Status>,
+    ) -> CheckResult {
+        if let Err(status) = &response
             && matches!(status.code(), Code::Internal | Code::Unknown)
         {
             return violated(format!("coordinator {from} answers {status}"));
         }
-        self.tell(|| match &answer {
+        self.trace(|| match &response {
             Ok(_) => format!("coordinator {from} has done {sequence} of client {client}"),
             Err(status) => {
-                let why = status.message();
-                format!("coordinator {from} refuses {sequence} of client {client}: {why}")
+                let error = status.message();
+                format!("coordinator {from} refuses {sequence} of client {client}: {error}")
             }
         });
-        let answer = Answer::of(answer);
-        if self.coordinators.network.loses(&mut self.random) {
+        let response = ClientResponse::from_result(response);
+        if self.coordinators.network.drops_message(&mut self.random) {
             return Ok(());
         }
         let delay_us = self.coordinators.network.delay(&mut self.random);
-        let answer = Step::Answer {
+        let response = CoordinatorEvent::Response {
             client,
             sequence,
-            answer,
+            response,
         };
-        self.step_after(delay_us, answer);
+        self.enqueue(delay_us, response);
         Ok(())
     }
 
-    /// A read sees everything that was known to be written when it began, and a reason for whatever the job does or waits for.
-    fn check_read(&mut self, from: u64, known: &BTreeMap<u64, u64>, view: &v1::JobView) -> Checked {
-        self.see("reads served");
+    /// Checks that a read observes all earlier writes and gives a reason for the job's state.
+    fn check_read(
+        &mut self,
+        from: u64,
+        known_writes: &BTreeMap<u64, u64>,
+        view: &v1::JobView,
+    ) -> CheckResult {
+        self.cover("reads served");
         if view.reason.is_empty() {
             return violated(format!(
                 "coordinator {from} gives no reason for a job that is {:?}",
                 view.state()
             ));
         }
-        for (client, written) in known {
-            let seen = view.annotations.get(&Client::name(*client));
-            let seen = seen.map_or(0, |seen| seen.parse().expect("clients write numbers"));
-            // Who reads later sees no less.
-            let shown = self.coordinators.written.entry(*client).or_default();
-            *shown = seen.max(*shown);
-            if seen < *written {
+        for (client, written) in known_writes {
+            let observed = view.annotations.get(&Client::name(*client));
+            let observed = observed.map_or(0, |observed| {
+                observed.parse().expect("clients write numbers")
+            });
+            // Later reads must not observe an older value.
+            let latest = self.coordinators.written.entry(*client).or_default();
+            *latest = observed.max(*latest);
+            if observed < *written {
                 return violated(format!(
-                    "coordinator {from} shows {seen} for client {client}, who knew before the read that {written} was written"
+                    "coordinator {from} shows {observed} for client {client}, who knew before the read that {written} was written"
                 ));
             }
         }
         Ok(())
     }
 
-    pub(crate) fn answered(&mut self, id: u64, sequence: u64, answer: Answer) -> Checked {
+    pub(crate) fn on_response(
+        &mut self,
+        id: u64,
+        sequence: u64,
+        response: ClientResponse,
+    ) -> CheckResult {
         let think_us = self.random.below(self.plan.coordinators.think_us + 1);
         let backoff_us = 1 + self.random.below(BACKOFF_US);
-        let somebody = self.somebody();
-        let is_job_over = self.known_job().is_some_and(|job| job.phase.is_over());
+        let fallback = self.random_coordinator();
+        let is_job_over = self.try_job().is_some_and(|job| job.phase.is_over());
         let coordinators = &mut self.coordinators;
-        let is_calm = coordinators.is_calm;
+        let faults_stopped = coordinators.faults_stopped;
         let Some(client) = coordinators.clients.get_mut(&id) else {
             return Ok(());
         };
-        if client.sequence != sequence || client.wanted.is_none() {
+        if client.sequence != sequence || client.pending.is_none() {
             return Ok(());
         }
-        let wait_us = match answer {
-            Answer::Refused(Code::ResourceExhausted) => {
+        let wait_us = match response {
+            ClientResponse::Rejected(Code::ResourceExhausted) => {
                 client.give_up();
-                self.see("commands refused on full disks");
+                self.cover("commands refused on full disks");
                 backoff_us
             }
-            Answer::Refused(_) if id == OWNER && is_job_over => {
-                client.wanted = None;
-                self.see("jobs that were over before they were cancelled");
+            ClientResponse::Rejected(_) if id == OWNER && is_job_over => {
+                client.pending = None;
+                self.cover("jobs that were over before they were cancelled");
                 think_us
             }
-            Answer::Refused(_) => {
+            ClientResponse::Rejected(_) => {
                 return violated(format!(
                     "what client {id} may well ask for in {sequence} is refused for good"
                 ));
             }
-            Answer::Done(job) => {
-                if let Some(Wish::Write) = client.has_got(job, is_calm) {
+            ClientResponse::Done(job) => {
+                if let Some(Operation::Write) = client.complete(job, faults_stopped) {
                     coordinators.written.insert(id, sequence);
                 }
                 let name = Client::name(id);
-                coordinators.history.acknowledges(&name, sequence)?;
-                self.see("commands acknowledged");
+                coordinators.history.check_acknowledged(&name, sequence)?;
+                self.cover("commands acknowledged");
                 think_us
             }
-            Answer::Elsewhere(leader) => {
-                client.asks = leader;
+            ClientResponse::Redirect(leader) => {
+                client.target = leader;
                 backoff_us / 10
             }
-            Answer::Retry => {
-                client.asks = somebody;
+            ClientResponse::Retry => {
+                client.target = fallback;
                 backoff_us
             }
         };
-        // It waits for no other answer.
+        // Invalidate the pending timeout.
         if let Some(client) = self.coordinators.clients.get_mut(&id) {
             client.attempt += 1;
         }
-        self.step_after(wait_us, Step::Ask { client: id });
+        self.enqueue(wait_us, CoordinatorEvent::SendRequest { client: id });
         Ok(())
     }
 
-    pub(crate) fn lose_patience(&mut self, id: u64, attempt: u64) -> Checked {
-        let somebody = self.somebody();
+    pub(crate) fn on_client_timeout(&mut self, id: u64, attempt: u64) -> CheckResult {
+        let fallback = self.random_coordinator();
         match self.coordinators.clients.get_mut(&id) {
-            Some(client) if client.attempt == attempt && client.wanted.is_some() => {
-                client.asks = somebody;
-                self.ask(id)
+            Some(client) if client.attempt == attempt && client.pending.is_some() => {
+                client.target = fallback;
+                self.send_request(id)
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    fn somebody(&mut self) -> u64 {
+    fn random_coordinator(&mut self) -> u64 {
         let ids = self.coordinators.ids();
         self.random.pick(&ids)
     }
 
-    /// A command was committed, for the first time in a coordinator's eyes.
-    pub(crate) fn committed(&mut self, applied: Applied) -> Checked {
-        let Applied {
+    /// Handles a command the first time that any coordinator sees it committed.
+    pub(crate) fn on_committed(&mut self, applied: AppliedCommand) -> CheckResult {
+        let AppliedCommand {
             envelope,
-            answer,
-            is_repeated,
+            result,
+            is_duplicate,
         } = applied;
         let command = envelope.command;
-        if is_repeated {
-            self.see("repeated commands");
+        if is_duplicate {
+            self.cover("repeated commands");
         }
         let is_owner = |name: &str| name == Client::name(OWNER);
-        let is_owners = envelope
+        let is_from_owner = envelope
             .origin
-            .is_some_and(|origin| is_owner(&origin.client_id));
-        if is_owners && let Ok(convoy_state_machine::Outcome::Submitted(job)) = &answer {
+            .is_some_and(|checkpoint_version| is_owner(&checkpoint_version.client_id));
+        if is_from_owner && let Ok(convoy_state_machine::Outcome::Submitted(job)) = &result {
             self.job = Some(job.clone());
             if self.plan.has_job {
-                self.step_after(WATCH_US, Step::Watch);
+                self.enqueue(WATCH_US, CoordinatorEvent::Watch);
                 if let Some(after_us) = self.plan.cancelled_after_us {
-                    self.step_after(after_us, Step::Cancel);
+                    self.enqueue(after_us, CoordinatorEvent::Cancel);
                 }
             }
         }
-        self.tell(|| match &answer {
+        self.trace(|| match &result {
             Ok(outcome) => format!("committed: {command:?} -> {outcome:?}"),
-            Err(refusal) => format!("refused: {command:?}: {refusal}"),
+            Err(rejection) => format!("refused: {command:?}: {rejection}"),
         });
-        self.job_command(&command, &answer)
+        self.on_job_command(&command, &result)
     }
 
-    /// Tells the leader to let all workers leave a node, or to end that. It may be lost with the leader.
-    pub(crate) fn ask_to_drain(&mut self, node: u64, reason: Option<String>) -> Checked {
+    /// Asks the leader to drain a node, or to undrain it if `reason` is `None`. The request may be
+    /// lost if the leader fails.
+    pub(crate) fn request_drain(&mut self, node: u64, reason: Option<String>) -> CheckResult {
         let Some(leader) = self.coordinators.leader() else {
             return Ok(());
         };
@@ -563,14 +583,14 @@ impl World {
             reason,
             ..v1::DrainNodeRequest::default()
         };
-        if let Some((running, now)) = self.coordinators.process(leader, self.now_us) {
-            let call = running.coordinator.drain_node(request, now);
-            running.open.push(call.into());
+        if let Some((process, now)) = self.coordinators.process(leader, self.now_us) {
+            let call = process.coordinator.drain_node(request, now);
+            process.pending_calls.push(call.into());
         }
-        self.after_turn(leader)
+        self.flush_outputs(leader)
     }
 
-    pub(crate) fn ask_for_nodes(
+    pub(crate) fn request_nodes(
         &mut self,
     ) -> Result<Option<Call<v1::ListNodesReply>>, crate::record::Violation> {
         let Some(leader) = self.coordinators.leader() else {
@@ -578,11 +598,11 @@ impl World {
         };
         let process = self.coordinators.process(leader, self.now_us);
         let call = process.map(|(running, now)| running.coordinator.list_nodes(now));
-        self.after_turn(leader).map(|()| call)
+        self.flush_outputs(leader).map(|()| call)
     }
 
-    /// As `convoy resume --from-start`.
-    pub(crate) fn ask_to_start_again(&mut self) -> Checked {
+    /// Equivalent to `convoy resume --from-start`.
+    pub(crate) fn request_restart(&mut self) -> CheckResult {
         let Some(leader) = self.coordinators.leader() else {
             return Ok(());
         };
@@ -591,22 +611,22 @@ impl World {
             from_start: true,
             ..v1::ResumeRequest::default()
         };
-        if let Some((running, now)) = self.coordinators.process(leader, self.now_us) {
-            let call = running.coordinator.resume(request, now);
-            running.open.push(call.into());
+        if let Some((process, now)) = self.coordinators.process(leader, self.now_us) {
+            let call = process.coordinator.resume(request, now);
+            process.pending_calls.push(call.into());
         }
-        self.after_turn(leader)
+        self.flush_outputs(leader)
     }
 
-    /// Proposes something that no coordinator decided.
-    pub(crate) fn propose_by_nobody(&mut self, command: Command) {
+    /// Proposes a command on the leader, bypassing its decision logic.
+    pub(crate) fn propose_directly(&mut self, command: Command) {
         let Some(leader) = self.coordinators.leader() else {
             return;
         };
         let machine = self.coordinators.machines.get_mut(&leader);
-        if let Some(running) = machine.and_then(|machine| machine.running.as_mut()) {
-            running.coordinator.propose(command);
-            self.due(leader);
+        if let Some(process) = machine.and_then(|machine| machine.process.as_mut()) {
+            process.coordinator.propose(command);
+            self.schedule_advance(leader);
         }
     }
 }

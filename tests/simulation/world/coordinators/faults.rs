@@ -1,101 +1,102 @@
-//! What goes wrong with coordinators, until it doesn't any more.
+//! Fault injection for simulated coordinators: crashes, pauses, partitions, clock jumps and disk
+//! failures.
 
 use convoy_consensus::ReplicaId;
 use convoy_state_machine::version::ClusterVersion;
 
-use super::{OWNER, Step, Trouble, World};
-use crate::record::Checked;
-use crate::world::VANISHED_US;
+use super::{CoordinatorEvent, CoordinatorFault, OWNER, World};
+use crate::record::CheckResult;
+use crate::world::DEAD_PEER_TIMEOUT_US;
 
-/// A crash that waits for an operation on the disk comes anyway after so long.
-const CRASH_ANYWAY_US: u64 = 150_000;
-/// A disk that can't be lost yet is lost so much later.
-const LOSE_LATER_US: u64 = 100_000;
+/// A crash armed on a disk operation is forced after this time.
+const FORCE_CRASH_US: u64 = 150_000;
+/// Delay before retrying a disk loss that can't be injected yet.
+const DISK_LOSS_RETRY_US: u64 = 100_000;
 
 impl World {
-    pub(crate) fn begin_troubles(&mut self) {
+    pub(crate) fn start_coordinator_faults(&mut self) {
         let plan = self.plan.coordinators.clone();
-        self.again(plan.crash.every_us, Trouble::Crash);
-        self.again(plan.network.partition_every_us, Trouble::Partition);
-        self.again(plan.members_every_us, Trouble::ChangeMembers);
-        self.again(plan.transfer_every_us, Trouble::TransferLeadership);
-        self.again(plan.full_disk_every_us, Trouble::FillDisk);
-        self.again(plan.pause_every_us, Trouble::Pause);
-        self.again(plan.jump_every_us, Trouble::JumpClock);
-        self.again(plan.upgrade_every_us, Trouble::Upgrade);
+        self.repeat_fault(plan.crash.every_us, CoordinatorFault::Crash);
+        self.repeat_fault(plan.network.partition_every_us, CoordinatorFault::Partition);
+        self.repeat_fault(plan.members_every_us, CoordinatorFault::ChangeMembers);
+        self.repeat_fault(plan.transfer_every_us, CoordinatorFault::TransferLeadership);
+        self.repeat_fault(plan.full_disk_every_us, CoordinatorFault::FillDisk);
+        self.repeat_fault(plan.pause_every_us, CoordinatorFault::Pause);
+        self.repeat_fault(plan.jump_every_us, CoordinatorFault::JumpClock);
+        self.repeat_fault(plan.upgrade_every_us, CoordinatorFault::Upgrade);
         if plan.loses_a_disk {
-            let when_us = self.random.below(plan.disturbed_us);
-            self.trouble_after(when_us, Trouble::LoseDisk);
+            let when_us = self.random.below(plan.fault_period_us);
+            self.schedule_fault(when_us, CoordinatorFault::LoseDisk);
         }
-        self.trouble_after(plan.disturbed_us, Trouble::CalmDown);
+        self.schedule_fault(plan.fault_period_us, CoordinatorFault::StopFaults);
     }
 
-    fn trouble_after(&mut self, us: u64, trouble: Trouble) {
-        self.step_after(us, Step::Trouble(trouble));
+    fn schedule_fault(&mut self, delay_us: u64, fault: CoordinatorFault) {
+        self.enqueue(delay_us, CoordinatorEvent::Fault(fault));
     }
 
-    /// The trouble comes again, at some distance.
-    pub(crate) fn again(&mut self, every_us: Option<u64>, trouble: Trouble) {
+    /// Schedules the next occurrence of a periodic fault, with jitter.
+    pub(crate) fn repeat_fault(&mut self, every_us: Option<u64>, fault: CoordinatorFault) {
         if let Some(every_us) = every_us {
             let wait_us = self.random.between(every_us / 4, every_us * 7 / 4);
-            self.trouble_after(wait_us, trouble);
+            self.schedule_fault(wait_us, fault);
         }
     }
 
-    pub(crate) fn trouble(&mut self, trouble: Trouble) -> Checked {
-        match trouble {
-            Trouble::Mend => {
-                self.tell(|| "the network is mended".to_owned());
-                self.coordinators.network.mend();
+    pub(crate) fn inject_coordinator_fault(&mut self, fault: CoordinatorFault) -> CheckResult {
+        match fault {
+            CoordinatorFault::HealPartition => {
+                self.trace(|| "the network is mended".to_owned());
+                self.coordinators.network.heal_partition();
                 return Ok(());
             }
-            Trouble::EmptyDisk { id } => {
-                self.empty_disk(id);
+            CoordinatorFault::FreeDisk { id } => {
+                self.free_disk(id);
                 return Ok(());
             }
-            _ if self.coordinators.is_calm => return Ok(()),
-            Trouble::Crash => {
-                self.again(self.plan.coordinators.crash.every_us, trouble);
-                self.crash_somebody();
+            _ if self.coordinators.faults_stopped => return Ok(()),
+            CoordinatorFault::Crash => {
+                self.repeat_fault(self.plan.coordinators.crash.every_us, fault);
+                self.crash_random_coordinator();
             }
-            Trouble::CrashAnyway { id, life } => {
-                if self.coordinators.life(id) == Some(life) {
+            CoordinatorFault::ForceCrash { id, incarnation } => {
+                if self.coordinators.incarnation(id) == Some(incarnation) {
                     self.crash(id, true);
                 }
             }
-            Trouble::Partition => {
+            CoordinatorFault::Partition => {
                 let every_us = self.plan.coordinators.network.partition_every_us;
-                self.again(every_us, trouble);
+                self.repeat_fault(every_us, fault);
                 self.partition();
             }
-            Trouble::ChangeMembers => {
-                self.again(self.plan.coordinators.members_every_us, trouble);
+            CoordinatorFault::ChangeMembers => {
+                self.repeat_fault(self.plan.coordinators.members_every_us, fault);
                 return self.change_members();
             }
-            Trouble::TransferLeadership => {
-                self.again(self.plan.coordinators.transfer_every_us, trouble);
+            CoordinatorFault::TransferLeadership => {
+                self.repeat_fault(self.plan.coordinators.transfer_every_us, fault);
                 self.transfer_leadership();
             }
-            Trouble::FillDisk => {
-                self.again(self.plan.coordinators.full_disk_every_us, trouble);
+            CoordinatorFault::FillDisk => {
+                self.repeat_fault(self.plan.coordinators.full_disk_every_us, fault);
                 self.fill_disk();
             }
-            Trouble::LoseDisk => self.lose_disk(),
-            Trouble::Pause => {
-                self.again(self.plan.coordinators.pause_every_us, trouble);
-                self.pause_somebody();
+            CoordinatorFault::LoseDisk => self.lose_disk(),
+            CoordinatorFault::Pause => {
+                self.repeat_fault(self.plan.coordinators.pause_every_us, fault);
+                self.pause_random_coordinator();
             }
-            Trouble::JumpClock => {
-                self.again(self.plan.coordinators.jump_every_us, trouble);
+            CoordinatorFault::JumpClock => {
+                self.repeat_fault(self.plan.coordinators.jump_every_us, fault);
                 self.jump_clock();
             }
-            Trouble::Upgrade => self.upgrade(),
-            Trouble::CalmDown => return self.calm_coordinators(),
+            CoordinatorFault::Upgrade => self.upgrade(),
+            CoordinatorFault::StopFaults => return self.stop_coordinator_faults(),
         }
         Ok(())
     }
 
-    fn pause_somebody(&mut self) {
+    fn pause_random_coordinator(&mut self) {
         let ids = self.coordinators.ids();
         let id = match self.coordinators.leader() {
             Some(leader) if self.random.chance(500) => leader,
@@ -104,40 +105,40 @@ impl World {
         let pause_us = self.random.between(10_000, 3_000_000);
         let until_us = self.now_us + pause_us;
         if let Some(machine) = self.coordinators.machines.get_mut(&id) {
-            machine.stands_until = machine.stands_until.max(until_us);
-            self.see("coordinators paused");
-            self.tell(|| format!("coordinator {id} stands still for {pause_us} us"));
+            machine.paused_until = machine.paused_until.max(until_us);
+            self.cover("coordinators paused");
+            self.trace(|| format!("coordinator {id} stands still for {pause_us} us"));
         }
     }
 
     fn jump_clock(&mut self) {
         let ids = self.coordinators.ids();
-        let (id, us) = (
+        let (id, jump_us) = (
             self.random.pick(&ids),
             self.random.between(1_000, 20_000_000),
         );
         if let Some(machine) = self.coordinators.machines.get_mut(&id) {
-            machine.jump(us);
-            self.see("clocks that jumped");
-            self.tell(|| format!("the clock of coordinator {id} is ahead by {us} us"));
+            machine.jump_clock(jump_us);
+            self.cover("clocks that jumped");
+            self.trace(|| format!("the clock of coordinator {id} is ahead by {jump_us} us"));
         }
     }
 
     fn partition(&mut self) {
         let (ids, leader) = (self.coordinators.ids(), self.coordinators.leader());
         let network = &mut self.coordinators.network;
-        let what = network.partition(&mut self.random, &ids, leader);
+        let description = network.partition(&mut self.random, &ids, leader);
         if let Some(leader) = leader {
-            // Also without a reason: a connection may break while both of its ends live on.
+            // Connections can also break while both ends stay up.
             self.lose_connections(leader, 200);
         }
-        self.see("partitions");
-        self.tell(|| what);
-        let lasts_us = self.random.between(20_000, 900_000);
-        self.trouble_after(lasts_us, Trouble::Mend);
+        self.cover("partitions");
+        self.trace(|| description);
+        let duration_us = self.random.between(20_000, 900_000);
+        self.schedule_fault(duration_us, CoordinatorFault::HealPartition);
     }
 
-    fn crash_somebody(&mut self) {
+    fn crash_random_coordinator(&mut self) {
         let running = self.coordinators.running_ids();
         if running.is_empty() {
             return;
@@ -150,101 +151,101 @@ impl World {
         let is_midway = self.random.chance(crash.midway_permille);
         let sync_fails = self.random.chance(crash.sync_fails_permille);
         let (changes, syncs) = (self.random.below(12), self.random.below(4));
-        let with_machine = self.random.chance(crash.machine_permille);
+        let power_loss = self.random.chance(crash.power_loss_permille);
         let Some(machine) = self.coordinators.machines.get_mut(&id) else {
             return;
         };
-        let life = machine.life;
+        let incarnation = machine.incarnation;
         if sync_fails {
             machine.fails_syncs = true;
             machine.disk.fail_sync_after(Some(syncs));
-            self.tell(|| format!("a sync of {id} will fail"));
+            self.trace(|| format!("a sync of {id} will fail"));
         } else if is_midway {
             machine.disk.crash_after(Some(changes));
-            self.tell(|| format!("{id} will crash after {changes} changes of its disk"));
+            self.trace(|| format!("{id} will crash after {changes} changes of its disk"));
         } else {
-            self.crash(id, with_machine);
+            self.crash(id, power_loss);
             return;
         }
-        self.trouble_after(CRASH_ANYWAY_US, Trouble::CrashAnyway { id, life });
+        self.schedule_fault(
+            FORCE_CRASH_US,
+            CoordinatorFault::ForceCrash { id, incarnation },
+        );
     }
 
-    /// The process ends, and comes back later.
-    pub(crate) fn crash(&mut self, id: u64, with_machine: bool) {
-        let down_us = if self.is_calm() {
+    /// Crashes a coordinator and schedules its restart. `power_loss` crashes its machine too.
+    pub(crate) fn crash(&mut self, id: u64, power_loss: bool) {
+        let down_us = if self.faults_stopped() {
             1
         } else {
-            self.random.below(self.plan.coordinators.crash.most_down_us)
+            self.random.below(self.plan.coordinators.crash.max_down_us)
         };
-        let how = if with_machine {
-            " with its machine"
-        } else {
-            ""
-        };
-        self.tell(|| format!("coordinator {id} crashes{how}"));
-        let running = self.coordinators.machines.get(&id);
-        let running = running.and_then(|machine| machine.running.as_ref());
-        if running.is_some_and(|running| running.coordinator.is_committing_a_checkpoint()) {
-            self.see("leaders crashed while a checkpoint was being committed");
+        let suffix = if power_loss { " with its machine" } else { "" };
+        self.trace(|| format!("coordinator {id} crashes{suffix}"));
+        let process = self.coordinators.machines.get(&id);
+        let process = process.and_then(|machine| machine.process.as_ref());
+        if process.is_some_and(|process| process.coordinator.is_committing_a_checkpoint()) {
+            self.cover("leaders crashed while a checkpoint was being committed");
         }
-        self.see(if with_machine {
+        self.cover(if power_loss {
             "crashes of machines"
         } else {
             "crashes of processes"
         });
         if let Some(machine) = self.coordinators.machines.get_mut(&id) {
-            machine.crash(with_machine);
-            self.step_after(down_us, Step::Start { id });
+            machine.crash(power_loss);
+            self.enqueue(down_us, CoordinatorEvent::Start { id });
         }
-        self.is_gone(id);
+        self.disconnect_peers(id);
         self.lose_connections(id, 700);
     }
 
-    /// Agents and workers notice sooner or later that they speak with nobody.
-    fn is_gone(&mut self, id: u64) {
-        let notice_us = self.random.pick(&[5_000, 5_000, VANISHED_US]);
+    /// Makes agents and workers notice, after a delay, that the coordinator is gone.
+    fn disconnect_peers(&mut self, id: u64) {
+        let notice_us = self.random.pick(&[5_000, 5_000, DEAD_PEER_TIMEOUT_US]);
         self.lose_coordinator(id, |_| true, notice_us);
     }
 
-    /// Others notice at once that the connection from `id` broke, each with a chance of so many in a thousand.
+    /// Notifies each other coordinator, with probability `permille`, that its connection from `id`
+    /// broke.
     fn lose_connections(&mut self, id: u64, permille: u64) {
-        let Some(birth) = self
+        let Some(storage_id) = self
             .coordinators
             .machines
             .get(&id)
-            .map(|machine| machine.birth)
+            .map(|machine| machine.storage_id)
         else {
             return;
         };
         for other in self.coordinators.running_ids() {
             if other != id && self.random.chance(permille) {
                 let machine = self.coordinators.machines.get_mut(&other);
-                if let Some(running) = machine.and_then(|machine| machine.running.as_mut()) {
-                    let replica = running.coordinator.replica();
-                    replica.connection_lost(ReplicaId(id), birth);
+                if let Some(process) = machine.and_then(|machine| machine.process.as_mut()) {
+                    let replica = process.coordinator.replica();
+                    replica.connection_lost(ReplicaId(id), storage_id);
                 }
             }
         }
     }
 
-    /// A replica whose disk was lost has said so, and does not come back.
-    pub(crate) fn crash_for_good(&mut self, id: u64) {
-        self.tell(|| format!("{id} does not come back"));
+    /// Stops a replica whose disk was lost, without restarting it.
+    pub(crate) fn crash_permanently(&mut self, id: u64) {
+        self.trace(|| format!("{id} does not come back"));
         if let Some(machine) = self.coordinators.machines.get_mut(&id) {
             machine.crash(false);
         }
-        self.is_gone(id);
+        self.disconnect_peers(id);
     }
 
     fn fill_disk(&mut self) {
         let ids = self.coordinators.ids();
         let id = self.random.pick(&ids);
-        let lasts_us = self.random.between(50_000, 900_000);
+        let duration_us = self.random.between(50_000, 900_000);
         if let Some(machine) = self.coordinators.machines.get_mut(&id) {
             machine.is_full = true;
             machine.disk.set_capacity(Some(1));
-            self.tell(|| format!("{id}'s disk is full"));
-            self.trouble_after(lasts_us, Trouble::EmptyDisk { id });
+            self.trace(|| format!("{id}'s disk is full"));
+            self.schedule_fault(duration_us, CoordinatorFault::FreeDisk { id });
         }
     }
 
@@ -253,27 +254,30 @@ impl World {
         machine.is_some_and(|machine| machine.is_full)
     }
 
-    fn empty_disk(&mut self, id: u64) {
+    fn free_disk(&mut self, id: u64) {
         if let Some(machine) = self.coordinators.machines.get_mut(&id) {
             machine.is_full = false;
             machine.disk.set_capacity(None);
         }
     }
 
-    /// One replica, once, comes back empty under its old id, or with a flipped bit. The others know it by then: before
-    /// that nobody could tell it from a first start. They are a majority without it.
+    /// Restarts one replica under its old id with a wiped disk or a flipped bit, at most once per
+    /// run. The others must be a majority and must know the replica already; otherwise a wipe looks
+    /// like a first start.
     fn lose_disk(&mut self) {
         let version = self.coordinators.state().version();
         let is_too_old = (self.plan.has_own_disks && version < ClusterVersion::RESUMABLE)
             || (self.plan.inputs.is_some() && version < ClusterVersion::PORTABLE);
         if is_too_old {
-            // The version rises once all members know it. Without this one the job would wait for somebody who replaces it, and here nobody does.
-            return self.trouble_after(LOSE_LATER_US, Trouble::LoseDisk);
+            // The cluster version rises only when all members support it. Losing this member now
+            // would block the job until it is replaced, which this run never does.
+            return self.schedule_fault(DISK_LOSS_RETRY_US, CoordinatorFault::LoseDisk);
         }
-        let founders: Vec<u64> = (1..=self.plan.coordinators.replicas).collect();
-        let id = self.random.pick(&founders);
-        let is_known = |by: u64| by == id || self.coordinators.acquainted.contains(&(by, id));
-        if !founders.iter().all(|by| is_known(*by)) || !self.can_do_without(id) {
+        let initial_members: Vec<u64> = (1..=self.plan.coordinators.replicas).collect();
+        let id = self.random.pick(&initial_members);
+        let is_known =
+            |peer: u64| peer == id || self.coordinators.known_peers.contains(&(peer, id));
+        if !initial_members.iter().all(|peer| is_known(*peer)) || !self.has_quorum_without(id) {
             return;
         }
         let (is_wiped, joins) = (self.random.chance(500), self.random.chance(500));
@@ -283,31 +287,32 @@ impl World {
         machine.crash(true);
         if is_wiped {
             machine.wipe(&self.plan, joins);
-            self.see("disks lost");
-            self.tell(|| format!("{id} loses its disk"));
+            self.cover("disks lost");
+            self.trace(|| format!("{id} loses its disk"));
         } else {
             let before = machine.end_of_log(&self.plan.coordinators);
-            let what = machine.disk.flip_random_bit();
+            let description = machine.disk.flip_random_bit();
             let after = machine.end_of_log(&self.plan.coordinators);
-            // Where it is not noticed it does no harm, and the replica is as good as before.
+            // An undetected bit flip is harmless, and the replica keeps working.
             machine.is_lost = true;
-            self.see("disks with a flipped bit");
-            self.tell(|| format!("{id}'s disk rots: {what:?}"));
+            self.cover("disks with a flipped bit");
+            self.trace(|| format!("{id}'s disk rots: {description:?}"));
             if after.is_some() && after < before {
-                // Nothing tells a damaged end of the log from a torn one: the limit of what one copy can know. It would be
-                // noticed by the leader, unless that is gone as well.
-                self.see("damaged ends of logs taken for torn ones");
-                return self.is_gone(id);
+                // A single replica can't distinguish a corrupt log tail from a torn write. The
+                // leader would notice, unless it has failed too.
+                self.cover("damaged ends of logs taken for torn ones");
+                return self.disconnect_peers(id);
             }
         }
-        self.is_gone(id);
-        self.step_after(1, Step::Start { id });
+        self.disconnect_peers(id);
+        self.enqueue(1, CoordinatorEvent::Start { id });
     }
 
-    /// Whether the others go on when this one is lost for good, as far as any of them knows who votes.
-    fn can_do_without(&self, id: u64) -> bool {
+    /// Whether a quorum survives the permanent loss of `id`, in every running replica's view of the
+    /// voters.
+    fn has_quorum_without(&self, id: u64) -> bool {
         let running = self.coordinators.running_ids().into_iter();
-        let mut members = running.filter_map(|known| self.members_of(known));
+        let mut members = running.filter_map(|peer| self.members_of(peer));
         members.all(|members| members.voters.len() > 2 || !members.voters.contains(&ReplicaId(id)))
     }
 
@@ -318,61 +323,60 @@ impl World {
             return;
         };
         let machine = self.coordinators.machines.get_mut(&leader);
-        if let Some(running) = machine.and_then(|machine| machine.running.as_mut()) {
-            let replica = running.coordinator.replica();
+        if let Some(process) = machine.and_then(|machine| machine.process.as_mut()) {
+            let replica = process.coordinator.replica();
             let transferred = replica.transfer_leadership(ReplicaId(to));
             if transferred.is_ok() {
-                self.see("transfers begun");
+                self.cover("transfers begun");
             }
-            self.tell(|| format!("coordinator {leader} hands over to {to}: {transferred:?}"));
-            self.due(leader);
+            self.trace(|| format!("coordinator {leader} hands over to {to}: {transferred:?}"));
+            self.schedule_advance(leader);
         }
     }
 
-    /// The others can't reach this one, nor it them, for some time.
+    /// Isolates a coordinator from the others for `cut_us`.
     pub(crate) fn cut_off_coordinator(&mut self, id: u64, cut_us: u64) {
         let ids = self.coordinators.ids();
-        self.coordinators.network.cut_off(id, &ids);
-        self.trouble_after(cut_us, Trouble::Mend);
+        self.coordinators.network.isolate(id, &ids);
+        self.schedule_fault(cut_us, CoordinatorFault::HealPartition);
     }
 
-    /// Whoever leads crashes.
     pub(crate) fn crash_leader(&mut self) {
         if let Some(leader) = self.coordinators.leader() {
-            let with_machine = self.random.chance(500);
-            self.crash(leader, with_machine);
+            let power_loss = self.random.chance(500);
+            self.crash(leader, power_loss);
         }
     }
 
-    /// Nothing goes wrong with coordinators any more: everybody who can comes back, and the network is fine.
-    pub(crate) fn calm_coordinators(&mut self) -> Checked {
-        if std::mem::replace(&mut self.coordinators.is_calm, true) {
+    /// Stops injecting faults, heals the network, and restarts every coordinator that is not lost.
+    pub(crate) fn stop_coordinator_faults(&mut self) -> CheckResult {
+        if std::mem::replace(&mut self.coordinators.faults_stopped, true) {
             return Ok(());
         }
-        self.tell(|| "coordinators are left alone".to_owned());
+        self.trace(|| "coordinators are left alone".to_owned());
         self.coordinators.network.heal();
         for id in self.coordinators.ids() {
             let Some(machine) = self.coordinators.machines.get_mut(&id) else {
                 continue;
             };
             machine.is_full = false;
-            machine.stands_until = 0;
+            machine.paused_until = 0;
             machine.disk.set_capacity(None);
             machine.disk.crash_after(None);
             machine.disk.fail_sync_after(None);
-            let is_old = machine.supports < ClusterVersion::NEWEST;
-            machine.supports = ClusterVersion::NEWEST;
+            let is_old = machine.supported_version < ClusterVersion::NEWEST;
+            machine.supported_version = ClusterVersion::NEWEST;
             if is_old || machine.disk.has_crashed() {
                 machine.crash(true);
-                self.is_gone(id);
+                self.disconnect_peers(id);
             }
             let machine = &self.coordinators.machines[&id];
-            if machine.running.is_none() && !machine.is_lost {
-                self.start(id)?;
+            if machine.process.is_none() && !machine.is_lost {
+                self.start_coordinator(id)?;
             }
         }
         for client in OWNER..=self.plan.coordinators.clients {
-            self.step_after(1, Step::Ask { client });
+            self.enqueue(1, CoordinatorEvent::SendRequest { client });
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! What was committed, as the first coordinator that came so far handed it out. All others have to agree with it.
+//! The reference copy of the committed Raft log, used to check safety. Each entry is recorded from
+//! the first coordinator that applies it, and all others must agree.
 
 use std::collections::BTreeMap;
 
@@ -6,38 +7,39 @@ use convoy_consensus::CommittedCommand;
 use convoy_proto::raft::v1;
 use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, codec};
 
-use crate::record::{Checked, Violation, violated};
+use crate::record::{CheckResult, Violation, violated};
 
-/// The committed log and what came of it.
+/// The committed log and the resulting state.
 #[derive(Default)]
 pub(crate) struct History {
-    /// After all entries.
+    /// The state after applying all entries.
     state: Cluster,
-    /// By index from 1 on: a digest of the entry's commands, 0 where it has none; and who handed it out first.
+    /// For each entry, from index 1: the digest of its commands (0 if none) and the first
+    /// coordinator to apply it.
     entries: Vec<(u64, u64)>,
-    /// By term: coordinator and life.
+    /// The leader's id and incarnation, by term.
     leaders: BTreeMap<u64, (u64, u64)>,
-    /// By client.
-    newest: BTreeMap<String, Ran>,
-    /// By index and term: every entry that was sent, committed or not, with the term of the one before it.
+    /// Keyed by client id.
+    last_commands: BTreeMap<String, LastCommand>,
+    /// Every entry ever sent, committed or not, with its predecessor's term. Keyed by index and
+    /// term.
     sent: BTreeMap<(u64, u64), (u64, v1::Entry)>,
 }
 
-/// The newest command of a client that ran.
-struct Ran {
+/// The last command applied for a client.
+struct LastCommand {
     sequence: u64,
-    /// Its entry.
+    /// Index of its log entry.
     index: u64,
-    /// In words.
-    answer: String,
+    /// The result in `Debug` format.
+    result: String,
 }
 
-/// A command with what came of it.
-pub(crate) struct Applied {
+pub(crate) struct AppliedCommand {
     pub(crate) envelope: Envelope,
-    pub(crate) answer: CommandResult,
-    /// Whether it ran before, and changed nothing now.
-    pub(crate) is_repeated: bool,
+    pub(crate) result: CommandResult,
+    /// Whether this was a retry of an applied command, and so had no effect.
+    pub(crate) is_duplicate: bool,
 }
 
 impl History {
@@ -45,7 +47,7 @@ impl History {
         &self.state
     }
 
-    /// The newest entry.
+    /// Index of the last entry.
     pub(crate) fn index(&self) -> u64 {
         self.entries.len() as u64
     }
@@ -55,41 +57,49 @@ impl History {
         self.leaders.len() as u64
     }
 
-    /// At most one leader per term, in one life.
-    pub(crate) fn leads(&mut self, coordinator: u64, life: u64, term: u64) -> Checked {
-        let (other, other_life) = *self.leaders.entry(term).or_insert((coordinator, life));
-        if (other, other_life) == (coordinator, life) {
+    /// Checks election safety: each term has at most one leader, in one incarnation.
+    pub(crate) fn record_leader(
+        &mut self,
+        coordinator: u64,
+        incarnation: u64,
+        term: u64,
+    ) -> CheckResult {
+        let (other, other_incarnation) = *self
+            .leaders
+            .entry(term)
+            .or_insert((coordinator, incarnation));
+        if (other, other_incarnation) == (coordinator, incarnation) {
             return Ok(());
         }
         violated(format!(
-            "coordinator {coordinator} (life {life}) leads term {term}, which coordinator {other} (life {other_life}) led"
+            "coordinator {coordinator} (life {incarnation}) leads term {term}, which coordinator {other} (life {other_incarnation}) led"
         ))
     }
 
-    /// A coordinator sends entries of its log. Two logs that have an entry of the same index and term are equal up to there: what was
-    /// sent with these two is the same, and so is what came before it.
-    pub(crate) fn sends(&mut self, coordinator: u64, append: &v1::Append) -> Checked {
-        let (mut index, mut before) = (append.previous_index, append.previous_term);
+    /// Checks log matching: entries with the same index and term must have the same content and the
+    /// same preceding term.
+    pub(crate) fn record_append(&mut self, coordinator: u64, append: &v1::Append) -> CheckResult {
+        let (mut index, mut previous_term) = (append.previous_index, append.previous_term);
         for entry in &append.entries {
             index += 1;
             let sent = self.sent.entry((index, entry.term));
-            let (term_before, known) = sent.or_insert_with(|| (before, entry.clone()));
-            if (*term_before, &*known) != (before, entry) {
+            let (recorded_term, recorded) = sent.or_insert_with(|| (previous_term, entry.clone()));
+            if (*recorded_term, &*recorded) != (previous_term, entry) {
                 return violated(format!(
                     "coordinator {coordinator} sends an entry {index} of term {} that is another than one before",
                     entry.term
                 ));
             }
-            before = entry.term;
+            previous_term = entry.term;
         }
         Ok(())
     }
 
-    /// A coordinator hands out an entry with these commands: whether it is the first to do so. Equal logs make equal states.
+    /// Records that a coordinator applied entry `index`. Returns whether it is the first to do so.
     ///
     /// # Errors
-    /// If another coordinator has another entry there.
-    pub(crate) fn is_new(
+    /// If another coordinator applied a different entry at that index.
+    pub(crate) fn record_entry(
         &mut self,
         coordinator: u64,
         index: u64,
@@ -97,8 +107,8 @@ impl History {
     ) -> Result<bool, Violation> {
         let digest = commands
             .iter()
-            .fold(0, |digest, command| absorbed(digest, &command.data));
-        let Some((known, other)) = self.entries.get(index as usize - 1) else {
+            .fold(0, |digest, command| hash_bytes(digest, &command.data));
+        let Some((recorded, other)) = self.entries.get(index as usize - 1) else {
             if index != self.index() + 1 {
                 return violated(format!(
                     "coordinator {coordinator} hands out entry {index}, and nobody did any after {}",
@@ -108,7 +118,7 @@ impl History {
             self.entries.push((digest, coordinator));
             return Ok(true);
         };
-        if *known == digest {
+        if *recorded == digest {
             return Ok(false);
         }
         violated(format!(
@@ -116,74 +126,82 @@ impl History {
         ))
     }
 
-    /// Applies a command of a new entry. One that ran before is answered as it was then, and makes no second job.
-    pub(crate) fn apply(&mut self, index: u64, data: &[u8]) -> Result<Applied, Violation> {
+    /// Applies a command of a new entry. A duplicate must return its original result and create no
+    /// second job.
+    pub(crate) fn apply(&mut self, index: u64, data: &[u8]) -> Result<AppliedCommand, Violation> {
         let envelope = codec::decode_command(data).expect("commands are what coordinators wrote");
         let jobs_before = self.state.job_count();
-        let answer = self.state.apply(envelope.clone());
-        let makes_a_job = self.state.job_count() != jobs_before;
-        let Some(origin) = &envelope.origin else {
-            return Ok(Applied {
+        let result = self.state.apply(envelope.clone());
+        let created_job = self.state.job_count() != jobs_before;
+        let Some(checkpoint_version) = &envelope.origin else {
+            return Ok(AppliedCommand {
                 envelope,
-                answer,
-                is_repeated: false,
+                result,
+                is_duplicate: false,
             });
         };
-        let (client, sequence, text) = (&origin.client_id, origin.sequence, format!("{answer:?}"));
-        let before = self.newest.get(client);
-        let is_repeated = before.is_some_and(|before| before.sequence >= sequence);
-        if let Some(before) = before.filter(|_| is_repeated) {
-            if makes_a_job {
+        let (client, sequence, text) = (
+            &checkpoint_version.client_id,
+            checkpoint_version.sequence,
+            format!("{result:?}"),
+        );
+        let previous = self.last_commands.get(client);
+        let is_duplicate = previous.is_some_and(|previous| previous.sequence >= sequence);
+        if let Some(previous) = previous.filter(|_| is_duplicate) {
+            if created_job {
                 return violated(format!(
                     "command {sequence} of {client} made a job at entry {index}, after command {} at entry {}",
-                    before.sequence, before.index
+                    previous.sequence, previous.index
                 ));
             }
-            if before.sequence == sequence && before.answer != text {
+            if previous.sequence == sequence && previous.result != text {
                 return violated(format!(
                     "command {sequence} of {client} is answered {text} at entry {index}, other than at entry {}",
-                    before.index
+                    previous.index
                 ));
             }
         } else {
-            let is_missing = matches!(envelope.command, Command::SubmitJob { .. }) && !makes_a_job;
+            let is_missing = matches!(envelope.command, Command::SubmitJob { .. }) && !created_job;
             if is_missing {
                 return violated(format!(
                     "command {sequence} of {client} made no job at entry {index}: {text}"
                 ));
             }
-            let ran = Ran {
+            let last = LastCommand {
                 sequence,
                 index,
-                answer: text,
+                result: text,
             };
-            self.newest.insert(client.clone(), ran);
+            self.last_commands.insert(client.clone(), last);
         }
-        Ok(Applied {
+        Ok(AppliedCommand {
             envelope,
-            answer,
-            is_repeated,
+            result,
+            is_duplicate,
         })
     }
 
-    /// A client hears that its command is done.
-    pub(crate) fn acknowledges(&self, client: &str, sequence: u64) -> Checked {
-        let newest = self.newest.get(client).map_or(0, |ran| ran.sequence);
-        if newest >= sequence {
+    /// Checks that a command acknowledged to a client was committed.
+    pub(crate) fn check_acknowledged(&self, client: &str, sequence: u64) -> CheckResult {
+        let last_sequence = self
+            .last_commands
+            .get(client)
+            .map_or(0, |last| last.sequence);
+        if last_sequence >= sequence {
             return Ok(());
         }
         violated(format!(
-            "command {sequence} of {client} is acknowledged, and the newest that was committed is {newest}"
+            "command {sequence} of {client} is acknowledged, and the newest that was committed is {last_sequence}"
         ))
     }
 }
 
 /// FNV-1a; never 0.
-fn absorbed(digest: u64, bytes: &[u8]) -> u64 {
-    let absorbed = bytes
+fn hash_bytes(digest: u64, bytes: &[u8]) -> u64 {
+    let hash = bytes
         .iter()
         .fold(digest ^ 0xcbf2_9ce4_8422_2325, |digest, byte| {
             (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
         });
-    absorbed | 1
+    hash | 1
 }

@@ -1,16 +1,16 @@
-//! Whoever changes the members: adds a new coordinator, removes an old one, or puts one into another's place.
+//! A simulated administrator that changes Raft membership by adding, removing or replacing
+//! coordinators.
 
 use convoy_consensus::{ReplicaId, Replicas, Role};
 
-use super::clients::Open;
+use super::clients::PendingCall;
 use super::machine::Machine;
-use super::{Trouble, World};
-use crate::record::Checked;
+use super::{CoordinatorFault, World};
+use crate::record::CheckResult;
 
-/// So many coordinators join in one schedule at most.
-const NEWCOMERS: u64 = 3;
+/// Maximum number of coordinators that join in one run.
+const MAX_JOINERS: u64 = 3;
 
-/// What is asked of the leader.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Add(u64),
@@ -19,12 +19,13 @@ enum Change {
 }
 
 impl World {
-    /// One step, from what the leader says.
-    pub(crate) fn change_members(&mut self) -> Checked {
+    /// Requests one change, based on the leader's view of the membership.
+    pub(crate) fn change_members(&mut self) -> CheckResult {
         let Some(leader) = self.coordinators.leader() else {
             return Ok(());
         };
-        // Whoever knows not what became of the last change may do too much: two of four may go, but not one after the other by mistake.
+        // Wait for the outcome of the previous change, or two members could be removed in a row by
+        // mistake.
         let Some(members) = self.members_of(leader).filter(|_| self.is_idle(leader)) else {
             return Ok(());
         };
@@ -36,40 +37,41 @@ impl World {
         {
             let machine = Machine::new(new, Vec::new(), &self.plan);
             self.coordinators.machines.insert(new, machine);
-            self.start(new)?;
+            self.start_coordinator(new)?;
         }
-        self.tell(|| format!("coordinator {leader} is asked for {change:?}"));
-        if let Some((running, now)) = self.coordinators.process(leader, self.now_us) {
-            let coordinator = &mut running.coordinator;
+        self.trace(|| format!("coordinator {leader} is asked for {change:?}"));
+        if let Some((process, now)) = self.coordinators.process(leader, self.now_us) {
+            let coordinator = &mut process.coordinator;
             let id = ReplicaId;
-            running.open.push(match change {
+            process.pending_calls.push(match change {
                 Change::Add(new) => coordinator.add(id(new), now).into(),
                 Change::Remove(old) => coordinator.remove(id(old), now).into(),
                 Change::Replace { old, new } => coordinator.replace(id(old), id(new), now).into(),
             });
         }
-        self.after_turn(leader)
+        self.flush_outputs(leader)
     }
 
-    /// Whether it acts as the leader, and nobody waits for an answer about members.
+    /// Whether the leader has applied an entry of its own term and has no administrative call
+    /// pending.
     fn is_idle(&self, leader: u64) -> bool {
-        let running = self.coordinators.machines[&leader].running.as_ref();
-        running.is_some_and(|running| {
+        let process = self.coordinators.machines[&leader].process.as_ref();
+        process.is_some_and(|process| {
             let is_settled = matches!(
-                running.coordinator.role(),
+                process.coordinator.role(),
                 Role::Leader {
                     is_settled: true,
                     ..
                 }
             );
-            let mut open = running.open.iter();
-            is_settled && !open.any(|open| matches!(open, Open::Heard(_)))
+            let mut pending = process.pending_calls.iter();
+            is_settled && !pending.any(|pending| matches!(pending, PendingCall::Detached(_)))
         })
     }
 
     pub(crate) fn members_of(&self, id: u64) -> Option<Replicas> {
-        let running = self.coordinators.machines.get(&id)?.running.as_ref()?;
-        Some(running.coordinator.members().clone())
+        let process = self.coordinators.machines.get(&id)?.process.as_ref()?;
+        Some(process.coordinator.members().clone())
     }
 
     fn next_change(&mut self, leader: u64, members: &Replicas) -> Option<Change> {
@@ -79,7 +81,7 @@ impl World {
         let machines = &self.coordinators.machines;
         let others = members.voters.iter().map(|id| id.0);
         let others: Vec<u64> = others.filter(|id| *id != leader).collect();
-        // A lost one goes first: it can't come back.
+        // Prefer to remove a lost member, since it can't return.
         let lost = others.iter().copied().find(|id| machines[id].is_lost);
         let leaving = lost.or_else(|| (!others.is_empty()).then(|| self.random.pick(&others)));
         let planned = self.plan.coordinators.replicas;
@@ -90,46 +92,49 @@ impl World {
                     old: leaving?,
                     new: learner.0,
                 }),
-                // It votes as soon as it has caught up, without being asked.
+                // A learner is promoted automatically once it has caught up.
                 _ => None,
             };
         }
         if members.voters.len() as u64 > planned {
             return Some(Change::Remove(leaving?));
         }
-        // Its learner may have been forgotten with a leader.
+        // Retry a started machine first: its addition may have been lost in a leader change.
         let newest = machines.keys().max().copied().unwrap_or_default();
         let waiting = machines
             .keys()
             .copied()
             .find(|id| *id > planned && !members.contains(ReplicaId(*id)) && !self.was_member(*id));
-        let is_one_left = newest < planned + NEWCOMERS;
-        let new = waiting.or_else(|| is_one_left.then_some(newest + 1))?;
+        let can_add = newest < planned + MAX_JOINERS;
+        let new = waiting.or_else(|| can_add.then_some(newest + 1))?;
         Some(match leaving {
             Some(old) if self.random.chance(300) => Change::Replace { old, new },
             Some(_) | None => Change::Add(new),
         })
     }
 
-    /// Whether it has ever heard from a leader: removed ones are not added again.
+    /// Whether `id` has ever received a Raft message. Removed members are not added again.
     fn was_member(&self, id: u64) -> bool {
-        let mut acquainted = self.coordinators.acquainted.iter();
-        acquainted.any(|(who, _)| *who == id)
+        let mut known_peers = self.coordinators.known_peers.iter();
+        known_peers.any(|(observer, _)| *observer == id)
     }
 
-    /// The next coordinator is started again with the new build.
+    /// Restarts the next outdated coordinator with the new build.
     pub(crate) fn upgrade(&mut self) {
         let newest = convoy_state_machine::version::ClusterVersion::NEWEST;
         let mut machines = self.coordinators.machines.values_mut();
-        let Some(machine) = machines.find(|machine| machine.supports < newest) else {
+        let Some(machine) = machines.find(|machine| machine.supported_version < newest) else {
             return;
         };
-        machine.supports = newest;
-        let (id, runs) = (machine.id, machine.running.is_some());
-        self.see("coordinators upgraded");
-        if runs {
+        machine.supported_version = newest;
+        let (id, is_running) = (machine.id, machine.process.is_some());
+        self.cover("coordinators upgraded");
+        if is_running {
             self.crash(id, false);
         }
-        self.again(self.plan.coordinators.upgrade_every_us, Trouble::Upgrade);
+        self.repeat_fault(
+            self.plan.coordinators.upgrade_every_us,
+            CoordinatorFault::Upgrade,
+        );
     }
 }

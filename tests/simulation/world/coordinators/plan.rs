@@ -1,52 +1,52 @@
-//! What coordinators bear in a schedule.
+//! The randomly generated coordinator parameters of a simulation run: latencies and fault rates.
 
 use convoy_consensus::ReplicaLimits;
 use convoy_journal::JournalLimits;
 
 use harness::random::Random;
 
-/// Least time without a word of the leader until another is elected, microseconds.
+/// Minimum Raft election timeout.
 const ELECTION_US: u64 = 300_000;
-/// Time between two signs of life of the leader.
+/// Raft heartbeat interval.
 const HEARTBEAT_US: u64 = 100_000;
-/// Time between two looks of a leader loop.
-pub(crate) const LOOK_US: u64 = 100_000;
+/// Tick interval of the leader loop.
+pub(crate) const LEADER_TICK_US: u64 = 100_000;
 
-/// Simpler schedules are disturbed for so long at least.
-pub(crate) const LEAST_DISTURBED_US: u64 = 50_000;
+/// Shrinking never shortens the fault period below this.
+pub(crate) const MIN_FAULT_PERIOD_US: u64 = 50_000;
 
-/// Three or five of them, their disks, network and clients; and what goes wrong with these.
+/// Parameters for three or five coordinators and their disks, network and clients. Each
+/// `*_every_us` field is the mean interval of a fault; `None` disables it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CoordinatorsPlan {
     pub(crate) replicas: u64,
-    /// How long troubles come.
-    pub(crate) disturbed_us: u64,
+    /// How long faults are injected.
+    pub(crate) fault_period_us: u64,
     pub(crate) network: NetworkPlan,
     pub(crate) crash: CrashPlan,
     /// Time between two ticks of a replica.
     pub(crate) tick_us: u64,
-    /// What a write and a sync take.
+    /// Latency of a disk write; `sync_us` is that of an fsync.
     pub(crate) write_us: u64,
     pub(crate) sync_us: u64,
-    /// Most time between an input and what is done about it.
-    pub(crate) laziness_us: u64,
-    /// Whether messages go through their bytes.
-    pub(crate) is_encoded: bool,
+    /// Maximum delay before a replica processes an input.
+    pub(crate) max_reaction_us: u64,
+    /// Whether messages are round-tripped through protobuf.
+    pub(crate) encodes_messages: bool,
     pub(crate) compact_after_bytes: u64,
-    /// Mean time between steps of whoever changes members; None: nobody does.
+    /// Interval of Raft membership changes.
     pub(crate) members_every_us: Option<u64>,
     pub(crate) transfer_every_us: Option<u64>,
     pub(crate) full_disk_every_us: Option<u64>,
-    /// One replica's disk is lost or damaged for good.
+    /// One replica's disk is permanently lost or corrupted.
     pub(crate) loses_a_disk: bool,
-    /// Mean time between processes that stand still for a while.
     pub(crate) pause_every_us: Option<u64>,
     pub(crate) jump_every_us: Option<u64>,
-    /// All begin with an old build, and get the new one at this pace.
+    /// If set, all coordinators start on an old build and are upgraded one by one.
     pub(crate) upgrade_every_us: Option<u64>,
-    /// Beside the one that submits the schedule's job.
+    /// Number of clients in addition to the job's owner.
     pub(crate) clients: u64,
-    /// Most time between an answer and a client's next command.
+    /// Maximum time between a response and the client's next command.
     pub(crate) think_us: u64,
 }
 
@@ -54,9 +54,9 @@ pub(crate) struct CoordinatorsPlan {
 pub(crate) struct NetworkPlan {
     pub(crate) loss_permille: u64,
     pub(crate) duplicate_permille: u64,
-    /// Messages that take up to `slow_us` instead of `usual_us`.
+    /// Share of messages that take up to `slow_us` instead of `normal_us`.
     pub(crate) slow_permille: u64,
-    pub(crate) usual_us: u64,
+    pub(crate) normal_us: u64,
     pub(crate) slow_us: u64,
     /// Mean time between partitions; None: there are none.
     pub(crate) partition_every_us: Option<u64>,
@@ -66,89 +66,89 @@ pub(crate) struct NetworkPlan {
 pub(crate) struct CrashPlan {
     /// Mean time between crashes; None: there are none.
     pub(crate) every_us: Option<u64>,
-    /// Crashes that take the machine, and what was not synced, with them.
-    pub(crate) machine_permille: u64,
-    /// Crashes in the middle of an operation on the disk.
+    /// Share of crashes that take down the machine and lose unsynced writes.
+    pub(crate) power_loss_permille: u64,
+    /// Share of crashes that happen during a disk operation.
     pub(crate) midway_permille: u64,
-    /// Syncs that fail instead of a crash.
+    /// Share of crashes that are replaced by an fsync failure.
     pub(crate) sync_fails_permille: u64,
-    pub(crate) most_down_us: u64,
+    pub(crate) max_down_us: u64,
 }
 
 impl CoordinatorsPlan {
-    pub(crate) fn draw(random: &mut Random, replicas: u64) -> Self {
-        let sometimes = |random: &mut Random, permille, least, most| {
+    pub(crate) fn generate(random: &mut Random, replicas: u64) -> Self {
+        let maybe_between = |random: &mut Random, permille, min, max| {
             let is_on = random.chance(permille);
-            let value = random.between(least, most);
+            let value = random.between(min, max);
             is_on.then_some(value)
         };
-        let members_every_us = sometimes(random, 400, 40_000, 250_000);
+        let members_every_us = maybe_between(random, 400, 40_000, 250_000);
         Self {
             replicas,
-            disturbed_us: random.between(1_200_000, 2_800_000),
+            fault_period_us: random.between(1_200_000, 2_800_000),
             network: NetworkPlan {
-                loss_permille: sometimes(random, 500, 1, 150).unwrap_or(0),
-                duplicate_permille: sometimes(random, 400, 1, 150).unwrap_or(0),
-                slow_permille: sometimes(random, 500, 1, 200).unwrap_or(0),
-                usual_us: random.pick(&[500, 2_000, 8_000, 30_000]),
+                loss_permille: maybe_between(random, 500, 1, 150).unwrap_or(0),
+                duplicate_permille: maybe_between(random, 400, 1, 150).unwrap_or(0),
+                slow_permille: maybe_between(random, 500, 1, 200).unwrap_or(0),
+                normal_us: random.pick(&[500, 2_000, 8_000, 30_000]),
                 slow_us: random.between(20_000, 700_000),
-                partition_every_us: sometimes(random, 600, 150_000, 1_000_000),
+                partition_every_us: maybe_between(random, 600, 150_000, 1_000_000),
             },
             crash: CrashPlan {
-                every_us: sometimes(random, 750, 80_000, 900_000),
-                machine_permille: random.pick(&[0, 500, 1_000]),
+                every_us: maybe_between(random, 750, 80_000, 900_000),
+                power_loss_permille: random.pick(&[0, 500, 1_000]),
                 midway_permille: random.pick(&[0, 300, 800]),
                 sync_fails_permille: random.pick(&[0, 0, 200]),
-                most_down_us: random.between(5_000, 900_000),
+                max_down_us: random.between(5_000, 900_000),
             },
             tick_us: 50_000,
             write_us: random.between(1, 50),
             sync_us: random.pick(&[50, 500, 5_000, 25_000]),
-            laziness_us: random.pick(&[0, 300, 3_000, 40_000]),
-            is_encoded: random.chance(250),
+            max_reaction_us: random.pick(&[0, 300, 3_000, 40_000]),
+            encodes_messages: random.chance(250),
             compact_after_bytes: random.pick(&[4_000, 12_000, 40_000]),
             members_every_us,
-            transfer_every_us: sometimes(random, 250, 100_000, 900_000),
-            full_disk_every_us: sometimes(random, 100, 200_000, 1_500_000),
+            transfer_every_us: maybe_between(random, 250, 100_000, 900_000),
+            full_disk_every_us: maybe_between(random, 100, 200_000, 1_500_000),
             loses_a_disk: random.chance(150),
-            pause_every_us: sometimes(random, 200, 200_000, 2_000_000),
-            jump_every_us: sometimes(random, 200, 200_000, 2_000_000),
-            upgrade_every_us: sometimes(random, 150, 50_000, 600_000),
+            pause_every_us: maybe_between(random, 200, 200_000, 2_000_000),
+            jump_every_us: maybe_between(random, 200, 200_000, 2_000_000),
+            upgrade_every_us: maybe_between(random, 150, 50_000, 600_000),
             clients: random.between(1, 4),
             think_us: random.pick(&[2_000, 15_000, 60_000]),
         }
     }
 
-    /// For a schedule that is about a job: often nothing goes wrong here by itself.
-    pub(crate) fn draw_beside_a_job(random: &mut Random) -> Self {
-        let mut plan = Self::draw(random, 3);
+    /// Generates a plan for a run that focuses on a job, often with no coordinator faults.
+    pub(crate) fn generate_for_job(random: &mut Random) -> Self {
+        let mut plan = Self::generate(random, 3);
         plan.clients = random.below(2);
-        // Half of the ticks, which are most of what happens while nothing does.
+        // Halve the tick rate, since ticks dominate the events of an idle cluster.
         plan.tick_us = HEARTBEAT_US;
         if random.chance(600) {
-            plan.leave_alone();
+            plan.disable_faults();
         }
         plan
     }
 
-    /// Nothing goes wrong here, and disks and network are fast.
-    pub(crate) fn draw_undisturbed(random: &mut Random) -> Self {
-        let mut plan = Self::draw_beside_a_job(random);
-        plan.leave_alone();
+    /// Generates a plan with no faults and with fast disks and network.
+    pub(crate) fn generate_fault_free(random: &mut Random) -> Self {
+        let mut plan = Self::generate_for_job(random);
+        plan.disable_faults();
         plan.clients = 0;
-        plan.network.usual_us = 500;
-        (plan.sync_us, plan.laziness_us) = (500, 0);
+        plan.network.normal_us = 500;
+        (plan.sync_us, plan.max_reaction_us) = (500, 0);
         plan
     }
 
-    fn leave_alone(&mut self) {
-        for change in Self::LESS {
+    fn disable_faults(&mut self) {
+        for change in Self::FAULT_DISABLERS {
             change(self);
         }
     }
 
-    /// Each takes one thing away that goes wrong.
-    const LESS: [fn(&mut Self); 15] = [
+    /// Each function disables one kind of fault.
+    const FAULT_DISABLERS: [fn(&mut Self); 15] = [
         |plan| plan.members_every_us = None,
         |plan| plan.transfer_every_us = None,
         |plan| plan.full_disk_every_us = None,
@@ -161,20 +161,20 @@ impl CoordinatorsPlan {
         |plan| plan.network.duplicate_permille = 0,
         |plan| plan.network.slow_permille = 0,
         |plan| plan.crash.every_us = None,
-        |plan| plan.crash.machine_permille = 0,
+        |plan| plan.crash.power_loss_permille = 0,
         |plan| plan.crash.midway_permille = 0,
         |plan| plan.crash.sync_fails_permille = 0,
     ];
 
-    /// With one thing less that goes wrong, each.
-    pub(crate) fn simpler(&self) -> Vec<Self> {
+    /// Variants of this plan, each with one simplification.
+    pub(crate) fn shrink_candidates(&self) -> Vec<Self> {
         let shorter: [fn(&mut Self); 2] = [
-            |plan| plan.disturbed_us = (plan.disturbed_us / 2).max(LEAST_DISTURBED_US),
+            |plan| plan.fault_period_us = (plan.fault_period_us / 2).max(MIN_FAULT_PERIOD_US),
             |plan| plan.clients = plan.clients.min(1),
         ];
-        let mut simpler = changed(self, &shorter);
-        simpler.extend(changed(self, &Self::LESS));
-        simpler
+        let mut candidates = plan_variants(self, &shorter);
+        candidates.extend(plan_variants(self, &Self::FAULT_DISABLERS));
+        candidates
     }
 
     pub(crate) fn election_ticks(&self) -> u32 {
@@ -185,7 +185,7 @@ impl CoordinatorsPlan {
         (HEARTBEAT_US / self.tick_us) as u32
     }
 
-    /// Small files, so that segments end, the log is compacted, and the disk gets full.
+    /// Small limits, to exercise segment rollover, log compaction and full disks.
     pub(crate) fn limits(&self) -> ReplicaLimits {
         ReplicaLimits {
             max_entry_bytes: 12_000,
@@ -203,8 +203,8 @@ impl CoordinatorsPlan {
     }
 }
 
-/// `plan` after each of these changes, as far as it was not so already.
-pub(crate) fn changed<P: Clone + PartialEq>(plan: &P, changes: &[fn(&mut P)]) -> Vec<P> {
+/// Applies each change to its own copy of `plan`, dropping copies that stay the same.
+pub(crate) fn plan_variants<P: Clone + PartialEq>(plan: &P, changes: &[fn(&mut P)]) -> Vec<P> {
     let changed = changes.iter().map(|change| {
         let mut changed = plan.clone();
         change(&mut changed);

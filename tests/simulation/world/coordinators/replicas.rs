@@ -1,4 +1,5 @@
-//! Coordinators at work: time, messages, and what they bring about.
+//! Drives the simulated coordinators: starts them, delivers ticks and Raft messages, and checks
+//! their output against the committed history.
 
 use bytes::Bytes;
 use convoy_consensus::{FatalError, MessageError, Output, ProposalError, Role};
@@ -7,210 +8,227 @@ use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;
 use prost::Message as _;
 
-use super::machine::{Machine, Started, blames_the_disk};
-use super::plan::LOOK_US;
-use super::{Step, World};
-use crate::record::{Checked, violated};
+use super::machine::{Machine, StartOutcome, is_disk_error};
+use super::plan::LEADER_TICK_US;
+use super::{CoordinatorEvent, World};
+use crate::record::{CheckResult, violated};
 
 impl World {
-    pub(crate) fn start(&mut self, id: u64) -> Checked {
+    pub(crate) fn start_coordinator(&mut self, id: u64) -> CheckResult {
         let Some(machine) = self.coordinators.machines.get_mut(&id) else {
             return Ok(());
         };
-        let started = machine.start(&self.plan)?;
-        let (life, torn_bytes) = (machine.life, machine.torn_bytes);
+        let outcome = machine.start(&self.plan)?;
+        let (incarnation, torn_bytes) = (machine.incarnation, machine.torn_bytes);
         if torn_bytes > 0 {
-            self.see("torn ends of logs");
+            self.cover("torn ends of logs");
         }
-        match started {
-            Started::Running => {
-                self.tell(|| format!("coordinator {id} starts its life {life}"));
+        match outcome {
+            StartOutcome::Running => {
+                self.trace(|| format!("coordinator {id} starts its life {incarnation}"));
                 let tick_us = self.random.below(self.plan.coordinators.tick_us);
-                let look_us = self.random.below(LOOK_US);
-                self.step_after(tick_us, Step::Tick { id, life });
-                self.step_after(look_us, Step::Look { id, life });
-                self.due(id);
+                let leader_tick_us = self.random.below(LEADER_TICK_US);
+                self.enqueue(tick_us, CoordinatorEvent::RaftTick { id, incarnation });
+                self.enqueue(
+                    leader_tick_us,
+                    CoordinatorEvent::LeaderTick { id, incarnation },
+                );
+                self.schedule_advance(id);
             }
-            Started::Crashed => {
-                self.see("crashes at the start");
-                self.tell(|| format!("coordinator {id} crashes while it starts"));
+            StartOutcome::Crashed => {
+                self.cover("crashes at the start");
+                self.trace(|| format!("coordinator {id} crashes while it starts"));
                 self.crash(id, true);
             }
-            Started::NoRoom => {
-                self.see("starts without room");
-                self.tell(|| format!("coordinator {id} finds no room to start"));
-                self.step_after(100_000, Step::Start { id });
+            StartOutcome::DiskFull => {
+                self.cover("starts without room");
+                self.trace(|| format!("coordinator {id} finds no room to start"));
+                self.enqueue(100_000, CoordinatorEvent::Start { id });
             }
-            Started::FoundDamage(what) => {
-                self.see("damaged disks found at the start");
-                self.tell(|| format!("coordinator {id} does not start: {what}"));
+            StartOutcome::Corrupt(reason) => {
+                self.cover("damaged disks found at the start");
+                self.trace(|| format!("coordinator {id} does not start: {reason}"));
             }
         }
         Ok(())
     }
 
-    pub(crate) fn restart(&mut self, id: u64) -> Checked {
+    pub(crate) fn restart_coordinator(&mut self, id: u64) -> CheckResult {
         let midway_permille = self.plan.coordinators.crash.midway_permille;
-        let crashes = !self.coordinators.is_calm && self.random.chance(midway_permille / 4);
+        let crashes = !self.coordinators.faults_stopped && self.random.chance(midway_permille / 4);
         let changes = self.random.below(12);
         match self.coordinators.machines.get(&id) {
-            Some(machine) if machine.running.is_none() => {
+            Some(machine) if machine.process.is_none() => {
                 if crashes {
                     machine.disk.crash_after(Some(changes));
                 }
-                self.start(id)
+                self.start_coordinator(id)
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// The machine, if it is in this life and has time; else the step is made again for later.
-    fn ready(
+    /// Returns the machine if this incarnation is running and free. If it is busy or paused,
+    /// schedules `retry_event` instead.
+    fn machine_if_ready(
         &mut self,
         id: u64,
-        life: Option<u64>,
-        again: impl FnOnce() -> Step,
+        incarnation: Option<u64>,
+        retry_event: impl FnOnce() -> CoordinatorEvent,
     ) -> Option<&mut Machine> {
         let now_us = self.now_us;
         let machine = self.coordinators.machines.get(&id)?;
-        if machine.running.is_none() || life.is_some_and(|life| life != machine.life) {
+        if machine.process.is_none()
+            || incarnation.is_some_and(|incarnation| incarnation != machine.incarnation)
+        {
             return None;
         }
-        let free_us = machine.busy_until.max(machine.stands_until);
+        let free_us = machine.busy_until.max(machine.paused_until);
         if free_us > now_us {
-            self.step_after(free_us - now_us, again());
+            self.enqueue(free_us - now_us, retry_event());
             return None;
         }
         self.coordinators.machines.get_mut(&id)
     }
 
-    /// Something came in: what is due is done before long.
-    pub(crate) fn due(&mut self, id: u64) {
+    /// Schedules an `Advance` to process new input, unless one is pending.
+    pub(crate) fn schedule_advance(&mut self, id: u64) {
         let Some(machine) = self.coordinators.machines.get_mut(&id) else {
             return;
         };
         if std::mem::replace(&mut machine.is_advance_due, true) {
             return;
         }
-        let life = machine.life;
-        let wait_us = self.random.below(self.plan.coordinators.laziness_us + 1);
-        self.step_after(wait_us, Step::Advance { id, life });
+        let incarnation = machine.incarnation;
+        let wait_us = self
+            .random
+            .below(self.plan.coordinators.max_reaction_us + 1);
+        self.enqueue(wait_us, CoordinatorEvent::Advance { id, incarnation });
     }
 
-    pub(crate) fn tick(&mut self, id: u64, life: u64) -> Checked {
-        let Some(machine) = self.ready(id, Some(life), || Step::Tick { id, life }) else {
+    pub(crate) fn on_raft_tick(&mut self, id: u64, incarnation: u64) -> CheckResult {
+        let Some(machine) = self.machine_if_ready(id, Some(incarnation), || {
+            CoordinatorEvent::RaftTick { id, incarnation }
+        }) else {
             return Ok(());
         };
-        if let Some(running) = &mut machine.running {
-            running.coordinator.tick_replica();
+        if let Some(process) = &mut machine.process {
+            process.coordinator.tick_replica();
         }
         // Clocks differ by up to a tenth.
         let next_us = self.plan.coordinators.tick_us * (95 + (id * 3) % 11) / 100;
-        self.step_after(next_us, Step::Tick { id, life });
-        self.due(id);
+        self.enqueue(next_us, CoordinatorEvent::RaftTick { id, incarnation });
+        self.schedule_advance(id);
         self.check_leadership(id)
     }
 
-    pub(crate) fn look(&mut self, id: u64, life: u64) -> Checked {
+    pub(crate) fn on_leader_tick(&mut self, id: u64, incarnation: u64) -> CheckResult {
         let now_us = self.now_us;
-        let Some(machine) = self.ready(id, Some(life), || Step::Look { id, life }) else {
+        let Some(machine) = self.machine_if_ready(id, Some(incarnation), || {
+            CoordinatorEvent::LeaderTick { id, incarnation }
+        }) else {
             return Ok(());
         };
-        let now = machine.moment(now_us);
-        if let Some(running) = &mut machine.running {
-            running.coordinator.tick(now);
+        let now = machine.local_time(now_us);
+        if let Some(process) = &mut machine.process {
+            process.coordinator.tick(now);
         }
-        self.step_after(LOOK_US, Step::Look { id, life });
-        self.after_turn(id)
+        self.enqueue(
+            LEADER_TICK_US,
+            CoordinatorEvent::LeaderTick { id, incarnation },
+        );
+        self.flush_outputs(id)
     }
 
-    /// A coordinator has taken an event: it may have asked for something, and said something.
-    pub(crate) fn after_turn(&mut self, id: u64) -> Checked {
-        self.answer_calls(id)?;
+    /// Handles what a coordinator produced for an event: responses, Raft work, snapshots and
+    /// directives.
+    pub(crate) fn flush_outputs(&mut self, id: u64) -> CheckResult {
+        self.poll_calls(id)?;
         let Some(machine) = self.coordinators.machines.get_mut(&id) else {
             return Ok(());
         };
-        let life = machine.life;
-        let Some(running) = &mut machine.running else {
+        let incarnation = machine.incarnation;
+        let Some(process) = &mut machine.process else {
             return Ok(());
         };
-        if running.coordinator.has_pending_work() {
-            self.due(id);
+        if process.coordinator.has_pending_work() {
+            self.schedule_advance(id);
         }
-        self.begin_snapshot(id)?;
-        self.send_directives(id, life);
+        self.start_snapshot_if_due(id)?;
+        self.send_directives(id, incarnation);
         Ok(())
     }
 
-    pub(crate) fn deliver(&mut self, message: v1::RaftMessage) -> Checked {
+    pub(crate) fn deliver(&mut self, message: v1::RaftMessage) -> CheckResult {
         let (from, to) = (message.from, message.to);
-        let births: Vec<u64> = match &message.body {
-            // On a full disk nothing is written down of others, but the heartbeat is taken.
+        let announced_peers: Vec<u64> = match &message.body {
+            // With a full disk the heartbeat is accepted, but its storage ids are not persisted.
             Some(Body::Heartbeat(heartbeat)) if !self.is_disk_full(to) => {
-                heartbeat.births.iter().map(|birth| birth.replica).collect()
+                heartbeat.births.iter().map(|entry| entry.replica).collect()
             }
             _ => Vec::new(),
         };
         let mut message = Some(message);
-        let again = || Step::Deliver(Box::new(message.take().expect("it is made again once")));
-        if self.ready(to, None, again).is_none() || !self.introduce(from, to) {
+        let retry_event =
+            || CoordinatorEvent::Deliver(Box::new(message.take().expect("it is made again once")));
+        if self.machine_if_ready(to, None, retry_event).is_none() || !self.handshake(from, to) {
             return Ok(());
         }
         let machine = self.coordinators.machines.get_mut(&to);
-        let running = machine.and_then(|machine| machine.running.as_mut());
-        let (Some(running), Some(message)) = (running, message) else {
+        let process = machine.and_then(|machine| machine.process.as_mut());
+        let (Some(process), Some(message)) = (process, message) else {
             return Ok(());
         };
-        match running.coordinator.receive(message) {
+        match process.coordinator.receive(message) {
             Ok(()) => {
-                let acquainted = &mut self.coordinators.acquainted;
-                acquainted.insert((to, from));
-                acquainted.extend(births.into_iter().map(|id| (to, id)));
+                let known_peers = &mut self.coordinators.known_peers;
+                known_peers.insert((to, from));
+                known_peers.extend(announced_peers.into_iter().map(|id| (to, id)));
             }
-            Err(why) => self.refused(from, to, &why)?,
+            Err(error) => self.on_message_rejected(from, to, &error)?,
         }
-        self.due(to);
+        self.schedule_advance(to);
         self.check_leadership(to)
     }
 
-    /// Each process introduces itself to each other one; whether it is heard.
-    fn introduce(&mut self, from: u64, to: u64) -> bool {
+    /// Performs the handshake once per pair of processes. Returns whether `to` accepts `from`.
+    fn handshake(&mut self, from: u64, to: u64) -> bool {
         let Some(sender) = self.coordinators.machines.get(&from) else {
             return false;
         };
-        let life = sender.life;
-        // Its last messages may come after its end.
-        let introduction = sender.running.as_ref();
-        let introduction = introduction.map(|running| running.coordinator.introduction());
+        let incarnation = sender.incarnation;
+        // The sender may have exited with messages still in flight.
+        let introduction = sender.process.as_ref();
+        let introduction = introduction.map(|process| process.coordinator.introduction());
         let Some(machine) = self.coordinators.machines.get_mut(&to) else {
             return false;
         };
-        let now = machine.moment(self.now_us);
-        let Some(running) = &mut machine.running else {
+        let now = machine.local_time(self.now_us);
+        let Some(process) = &mut machine.process else {
             return false;
         };
-        let known = running.met.get(&from);
-        if let Some((_, is_heard)) = known.filter(|(known, _)| *known == life) {
-            return *is_heard;
+        let previous = process.handshakes.get(&from);
+        if let Some((_, is_accepted)) = previous.filter(|(previous, _)| *previous == incarnation) {
+            return *is_accepted;
         }
         let Some(introduction) = introduction else {
             return true;
         };
-        let is_heard = running.coordinator.accept_introduction(introduction, now);
-        running.met.insert(from, (life, is_heard));
-        if !is_heard {
-            self.see("old builds refused");
+        let is_accepted = process.coordinator.accept_introduction(introduction, now);
+        process.handshakes.insert(from, (incarnation, is_accepted));
+        if !is_accepted {
+            self.cover("old builds refused");
         }
-        is_heard
+        is_accepted
     }
 
-    fn refused(&mut self, from: u64, to: u64, why: &MessageError) -> Checked {
-        self.tell(|| format!("coordinator {to} refuses a message of {from}: {why}"));
-        match why {
+    fn on_message_rejected(&mut self, from: u64, to: u64, error: &MessageError) -> CheckResult {
+        self.trace(|| format!("coordinator {to} refuses a message of {from}: {error}"));
+        match error {
             MessageError::StorageIdMismatch { .. } => {
-                self.see("messages of wiped replicas refused")
+                self.cover("messages of wiped replicas refused")
             }
-            MessageError::DiskFull { .. } => self.see("messages refused on full disks"),
+            MessageError::DiskFull { .. } => self.cover("messages refused on full disks"),
             MessageError::ClusterMismatch { .. }
             | MessageError::Misdirected { .. }
             | MessageError::OwnId { .. }
@@ -220,8 +238,8 @@ impl World {
             | MessageError::Stopped => {}
         }
         let is_lost = |id: u64| self.coordinators.machines[&id].is_lost;
-        let is_expected = match why {
-            // Members differ in what they know of each other's membership.
+        let is_expected = match error {
+            // Replicas can have different views of the membership.
             MessageError::UnknownSender { .. }
             | MessageError::DiskFull { .. }
             | MessageError::Stopped => true,
@@ -237,48 +255,56 @@ impl World {
             Ok(())
         } else {
             violated(format!(
-                "coordinator {to} refuses a message of coordinator {from}: {why}"
+                "coordinator {to} refuses a message of coordinator {from}: {error}"
             ))
         }
     }
 
-    pub(crate) fn advance(&mut self, id: u64, life: u64) -> Checked {
+    pub(crate) fn advance(&mut self, id: u64, incarnation: u64) -> CheckResult {
         let now_us = self.now_us;
-        let Some(machine) = self.ready(id, Some(life), || Step::Advance { id, life }) else {
+        let Some(machine) = self.machine_if_ready(id, Some(incarnation), || {
+            CoordinatorEvent::Advance { id, incarnation }
+        }) else {
             return Ok(());
         };
         machine.is_advance_due = false;
-        let (disk, now) = (machine.disk.clone(), machine.moment(now_us));
-        let began_us = disk.busy_us();
-        let Some(running) = &mut machine.running else {
+        let (disk, now) = (machine.disk.clone(), machine.local_time(now_us));
+        let start_us = disk.busy_us();
+        let Some(process) = &mut machine.process else {
             return Ok(());
         };
         let mut sent = Vec::new();
-        let send = &mut |to, message| sent.push((disk.busy_us() - began_us, to, message));
-        let result = running.coordinator.advance(send, now);
-        machine.busy_until = now_us + disk.busy_us() - began_us;
+        let send = &mut |to, message| sent.push((disk.busy_us() - start_us, to, message));
+        let result = process.coordinator.advance(send, now);
+        machine.busy_until = now_us + disk.busy_us() - start_us;
         for (after_us, to, message) in sent {
-            self.send(id, to.0, after_us, message)?;
+            self.send_raft_message(id, to.0, after_us, message)?;
         }
         match result {
             Ok(output) => {
                 self.check_leadership(id)?;
-                self.handle(id, output)?;
-                self.after_turn(id)
+                self.handle_output(id, output)?;
+                self.flush_outputs(id)
             }
-            Err(why) => self.stopped(id, &why),
+            Err(error) => self.on_coordinator_failed(id, &error),
         }
     }
 
-    fn send(&mut self, from: u64, to: u64, after_us: u64, message: v1::RaftMessage) -> Checked {
+    fn send_raft_message(
+        &mut self,
+        from: u64,
+        to: u64,
+        after_us: u64,
+        message: v1::RaftMessage,
+    ) -> CheckResult {
         if let Some(Body::Append(append)) = &message.body {
-            self.coordinators.history.sends(from, append)?;
+            self.coordinators.history.record_append(from, append)?;
         }
-        self.record.mix(to ^ message.term);
-        self.tell(|| format!("{from} -> {to} {}", brief(&message)));
+        self.recorder.update_fingerprint(to ^ message.term);
+        self.trace(|| format!("{from} -> {to} {}", summarize(&message)));
         let network = &self.coordinators.network;
         let delays = network.delays(&mut self.random, from, to);
-        let message = if self.plan.coordinators.is_encoded {
+        let message = if self.plan.coordinators.encodes_messages {
             let bytes = Bytes::from(message.encode_to_vec());
             v1::RaftMessage::decode(bytes).expect("messages survive their encoding")
         } else {
@@ -286,27 +312,32 @@ impl World {
         };
         for delay_us in delays {
             let copy = Box::new(message.clone());
-            self.step_after(after_us + delay_us, Step::Deliver(copy));
+            self.enqueue(after_us + delay_us, CoordinatorEvent::Deliver(copy));
         }
         Ok(())
     }
 
-    /// A coordinator said that it can't go on: the disk's faults are to blame, or ours.
-    pub(crate) fn stopped(&mut self, id: u64, why: &CoordinatorFailure) -> Checked {
-        self.tell(|| format!("coordinator {id} stops: {why}"));
+    /// Handles a fatal coordinator error. It is a violation unless an injected disk fault explains
+    /// it.
+    pub(crate) fn on_coordinator_failed(
+        &mut self,
+        id: u64,
+        error: &CoordinatorFailure,
+    ) -> CheckResult {
+        self.trace(|| format!("coordinator {id} stops: {error}"));
         let machine = &self.coordinators.machines[&id];
         let (has_crashed, fails_syncs) = (machine.disk.has_crashed(), machine.fails_syncs);
         let is_lost = machine.is_lost;
-        let knows_its_loss = matches!(
-            why,
+        let detected_data_loss = matches!(
+            error,
             CoordinatorFailure::Replica(
                 FatalError::ReplicaIdReused { .. } | FatalError::LostWrites { .. }
             )
         );
-        if !(has_crashed || blames_the_disk(why) || (knows_its_loss && is_lost)) {
-            return violated(format!("coordinator {id} stops: {why}"));
+        if !(has_crashed || is_disk_error(error) || (detected_data_loss && is_lost)) {
+            return violated(format!("coordinator {id} stops: {error}"));
         }
-        self.see(if knows_its_loss {
+        self.cover(if detected_data_loss {
             "wiped replicas that stop"
         } else if has_crashed {
             "crashes in the middle of an operation"
@@ -316,60 +347,65 @@ impl World {
             "stops on full disks"
         });
         if is_lost {
-            self.crash_for_good(id);
+            self.crash_permanently(id);
         } else {
-            // After a failed sync the system's cache shows bytes that are not on the disk, and later syncs don't write them:
-            // only the machine's restart shows what is.
-            let machine_permille = self.plan.coordinators.crash.machine_permille;
-            let with_machine = fails_syncs || (has_crashed && self.random.chance(machine_permille));
-            self.crash(id, with_machine);
+            // After a failed fsync the page cache holds data that is not on disk, and later fsyncs
+            // don't write it. Only a reboot reveals the real contents.
+            let power_loss_permille = self.plan.coordinators.crash.power_loss_permille;
+            let power_loss =
+                fails_syncs || (has_crashed && self.random.chance(power_loss_permille));
+            self.crash(id, power_loss);
         }
         Ok(())
     }
 
-    fn check_leadership(&mut self, id: u64) -> Checked {
+    fn check_leadership(&mut self, id: u64) -> CheckResult {
         let machine = &self.coordinators.machines[&id];
-        let Some(running) = &machine.running else {
+        let Some(process) = &machine.process else {
             return Ok(());
         };
-        match running.coordinator.role() {
-            Role::Leader { term, .. } => self.coordinators.history.leads(id, machine.life, term),
+        match process.coordinator.role() {
+            Role::Leader { term, .. } => {
+                self.coordinators
+                    .history
+                    .record_leader(id, machine.incarnation, term)
+            }
             Role::Follower { .. } | Role::Candidate { .. } => Ok(()),
         }
     }
 
-    fn handle(&mut self, id: u64, mut out: Output) -> Checked {
+    fn handle_output(&mut self, id: u64, mut out: Output) -> CheckResult {
         if let Some(role) = out.role {
-            self.tell(|| format!("coordinator {id} is {role:?}"));
+            self.trace(|| format!("coordinator {id} is {role:?}"));
         }
         if let Some(members) = &out.members {
             if members.is_joint() {
-                self.see("joint configurations entered");
+                self.cover("joint configurations entered");
             }
-            self.tell(|| format!("coordinator {id} has members {members:?}"));
+            self.trace(|| format!("coordinator {id} has members {members:?}"));
         }
         let changes = out.committed_changes.len() as u64;
-        self.record.see("changes of members answered", changes);
-        for (_, why) in &out.rejected {
-            self.see(name(why));
+        self.recorder.cover("changes of members answered", changes);
+        for (_, error) in &out.rejected {
+            self.cover(coverage_name(error));
         }
-        let given_up = out.reads.iter().filter(|(_, answer)| answer.is_err());
-        let given_up = given_up.count() as u64;
-        self.record.see("reads given up", given_up);
+        let failed_reads = out.reads.iter().filter(|(_, result)| result.is_err());
+        let failed_reads = failed_reads.count() as u64;
+        self.recorder.cover("reads given up", failed_reads);
         if let Some(meta) = &out.restore {
-            self.state_replaced(id, meta.index)?;
+            self.on_snapshot_restored(id, meta.index)?;
         }
-        self.hand_out(id, &out)?;
+        self.record_applied(id, &out)?;
         for snapshot in std::mem::take(&mut out.snapshots_to_send) {
             self.send_snapshot(id, snapshot);
         }
         Ok(())
     }
 
-    /// A leader's snapshot took the place of the state.
-    fn state_replaced(&mut self, id: u64, index: u64) -> Checked {
-        self.see("snapshots of leaders restored");
-        self.tell(|| format!("coordinator {id} restores the snapshot at {index}"));
+    /// Records that a follower replaced its state with the leader's snapshot.
+    fn on_snapshot_restored(&mut self, id: u64, index: u64) -> CheckResult {
+        self.cover("snapshots of leaders restored");
+        self.trace(|| format!("coordinator {id} restores the snapshot at {index}"));
         let history_index = self.coordinators.history.index();
         if index > history_index {
             return violated(format!(
@@ -377,45 +413,49 @@ impl World {
             ));
         }
         let machine = self.coordinators.machines.get_mut(&id);
-        if let Some(running) = machine.and_then(|machine| machine.running.as_mut()) {
-            running.applied = index;
+        if let Some(process) = machine.and_then(|machine| machine.process.as_mut()) {
+            process.applied = index;
         }
         Ok(())
     }
 
-    /// Every entry that a coordinator passes is the one that all others have there.
-    fn hand_out(&mut self, id: u64, out: &Output) -> Checked {
+    /// Checks the entries that a coordinator applied against the history, and records new ones.
+    fn record_applied(&mut self, id: u64, out: &Output) -> CheckResult {
         let machine = self.coordinators.machines.get_mut(&id);
-        let Some(running) = machine.and_then(|machine| machine.running.as_mut()) else {
+        let Some(process) = machine.and_then(|machine| machine.process.as_mut()) else {
             return Ok(());
         };
-        let before = std::mem::replace(&mut running.applied, out.applied);
+        let before = std::mem::replace(&mut process.applied, out.applied);
         let mut commands = out.committed.as_slice();
         for index in before + 1..=out.applied {
-            let own = commands.iter().take_while(|command| command.index == index);
-            let (own, others) = commands.split_at(own.count());
-            commands = others;
-            if self.coordinators.history.is_new(id, index, own)? {
-                self.record.mix(index);
-                for command in own {
+            let entry_commands = commands.iter().take_while(|command| command.index == index);
+            let (entry_commands, rest) = commands.split_at(entry_commands.count());
+            commands = rest;
+            if self
+                .coordinators
+                .history
+                .record_entry(id, index, entry_commands)?
+            {
+                self.recorder.update_fingerprint(index);
+                for command in entry_commands {
                     let applied = self.coordinators.history.apply(index, &command.data)?;
-                    self.committed(applied)?;
+                    self.on_committed(applied)?;
                 }
             }
         }
-        if let Some(left) = commands.first() {
+        if let Some(leftover) = commands.first() {
             return violated(format!(
                 "coordinator {id} hands out entry {} after entry {before}",
-                left.index
+                leftover.index
             ));
         }
         Ok(())
     }
 }
 
-/// Under which name a rejection is counted.
-fn name(why: &ProposalError) -> &'static str {
-    match why {
+/// The coverage counter for a rejected proposal.
+fn coverage_name(error: &ProposalError) -> &'static str {
+    match error {
         ProposalError::OutcomeUnknown => "proposals with an unknown fate",
         ProposalError::DiskFull { .. } => "proposals refused on full disks",
         ProposalError::Busy { .. } => "proposals refused as too many",
@@ -432,8 +472,8 @@ fn name(why: &ProposalError) -> &'static str {
     }
 }
 
-/// A message in a few words.
-fn brief(message: &v1::RaftMessage) -> String {
+/// Summarizes a message for the trace.
+fn summarize(message: &v1::RaftMessage) -> String {
     let body = match &message.body {
         Some(Body::Append(append)) => format!(
             "append {}+{} commit {}",

@@ -1,20 +1,21 @@
-//! Snapshots: written beside a coordinator's work, sent to followers, put in place there.
+//! Simulates writing Raft snapshots in the background, sending them to followers and installing
+//! them.
 
 use bytes::Bytes;
 use convoy_consensus::{ReplicaId, SnapshotToSend};
 use convoy_journal::SnapshotMeta;
 use convoy_proto::raft::v1;
 
-use super::{Step, World};
-use crate::record::{Checked, violated};
+use super::{CoordinatorEvent, World};
+use crate::record::{CheckResult, violated};
 
-/// Most time that writing or sending one takes, microseconds.
-const SNAPSHOT_US: u64 = 120_000;
+/// Maximum time to write or send a snapshot.
+const MAX_SNAPSHOT_US: u64 = 120_000;
 
-/// A snapshot on its way to a follower.
-pub(crate) struct Transfer {
+/// A snapshot in flight to a follower.
+pub(crate) struct SnapshotTransfer {
     from: u64,
-    from_life: u64,
+    from_incarnation: u64,
     to: u64,
     meta: SnapshotMeta,
     payload: Bytes,
@@ -22,51 +23,50 @@ pub(crate) struct Transfer {
 }
 
 impl World {
-    /// A coordinator may want to have its state written.
-    pub(crate) fn begin_snapshot(&mut self, id: u64) -> Checked {
+    pub(crate) fn start_snapshot_if_due(&mut self, id: u64) -> CheckResult {
         let Some(machine) = self.coordinators.machines.get_mut(&id) else {
             return Ok(());
         };
-        let life = machine.life;
-        let Some(running) = &mut machine.running else {
+        let incarnation = machine.incarnation;
+        let Some(process) = &mut machine.process else {
             return Ok(());
         };
-        let Some(writing) = running.coordinator.start_snapshot() else {
+        let Some(snapshot) = process.coordinator.start_snapshot() else {
             return Ok(());
         };
-        let is_begun = writing.is_started();
-        running.writing = Some(writing);
-        if !is_begun {
-            return self.snapshot_saved(id, life);
+        let has_started = snapshot.is_started();
+        process.pending_snapshot = Some(snapshot);
+        if !has_started {
+            return self.on_snapshot_saved(id, incarnation);
         }
-        let wait_us = self.random.below(SNAPSHOT_US);
-        self.step_after(wait_us, Step::SnapshotSaved { id, life });
+        let wait_us = self.random.below(MAX_SNAPSHOT_US);
+        self.enqueue(wait_us, CoordinatorEvent::SnapshotSaved { id, incarnation });
         Ok(())
     }
 
-    pub(crate) fn snapshot_saved(&mut self, id: u64, life: u64) -> Checked {
+    pub(crate) fn on_snapshot_saved(&mut self, id: u64, incarnation: u64) -> CheckResult {
         let machine = self.coordinators.machines.get_mut(&id);
-        let machine = machine.filter(|machine| machine.life == life);
-        let Some(running) = machine.and_then(|machine| machine.running.as_mut()) else {
+        let machine = machine.filter(|machine| machine.incarnation == incarnation);
+        let Some(process) = machine.and_then(|machine| machine.process.as_mut()) else {
             return Ok(());
         };
-        let Some(writing) = running.writing.take() else {
+        let Some(snapshot) = process.pending_snapshot.take() else {
             return Ok(());
         };
-        match running.coordinator.finish_snapshot(writing) {
+        match process.coordinator.finish_snapshot(snapshot) {
             Ok(Ok(index)) => {
-                self.see("snapshots written");
-                self.tell(|| format!("coordinator {id} has a snapshot at {index}"));
+                self.cover("snapshots written");
+                self.trace(|| format!("coordinator {id} has a snapshot at {index}"));
                 Ok(())
             }
-            Ok(Err(why)) => self.snapshot_failed(id, &why),
-            Err(why) => self.stopped(id, &why),
+            Ok(Err(error)) => self.on_snapshot_failed(id, &error),
+            Err(error) => self.on_coordinator_failed(id, &error),
         }
     }
 
-    /// Only a disk can be to blame.
-    fn snapshot_failed(&mut self, id: u64, why: &str) -> Checked {
-        self.tell(|| format!("coordinator {id} has trouble with a snapshot: {why}"));
+    /// A snapshot failure is a violation unless an injected disk fault explains it.
+    fn on_snapshot_failed(&mut self, id: u64, error: &str) -> CheckResult {
+        self.trace(|| format!("coordinator {id} has trouble with a snapshot: {error}"));
         let machine = &self.coordinators.machines[&id];
         if machine.disk.has_crashed() {
             self.crash(id, true);
@@ -74,10 +74,10 @@ impl World {
         }
         if !(machine.is_lost || machine.is_full) {
             return violated(format!(
-                "coordinator {id} has trouble with a snapshot: {why}"
+                "coordinator {id} has trouble with a snapshot: {error}"
             ));
         }
-        self.see("snapshots that could not be written");
+        self.cover("snapshots that could not be written");
         Ok(())
     }
 
@@ -90,90 +90,93 @@ impl World {
         let Some(machine) = self.coordinators.machines.get_mut(&from) else {
             return;
         };
-        let from_life = machine.life;
-        let Some(running) = &mut machine.running else {
+        let from_incarnation = machine.incarnation;
+        let Some(process) = &mut machine.process else {
             return;
         };
-        let read = running.read_snapshot(&meta);
+        let read = process.read_snapshot(&meta);
         let network = &self.coordinators.network;
-        let delay_us = network.delay(&mut self.random) + self.random.below(SNAPSHOT_US);
-        let is_lost = network.is_cut(from, to) || network.loses(&mut self.random);
+        let delay_us = network.delay(&mut self.random) + self.random.below(MAX_SNAPSHOT_US);
+        let is_lost = network.is_cut(from, to) || network.drops_message(&mut self.random);
         let index = meta.index;
-        self.tell(|| format!("{from} sends the snapshot at {index} to {to}"));
+        self.trace(|| format!("{from} sends the snapshot at {index} to {to}"));
         match read {
             Ok(payload) if !is_lost => {
-                let transfer = Transfer {
+                let transfer = SnapshotTransfer {
                     from,
-                    from_life,
+                    from_incarnation,
                     to,
                     meta,
                     payload: payload.into(),
                     message,
                 };
-                self.step_after(delay_us, Step::SnapshotArrives(Box::new(transfer)));
+                self.enqueue(
+                    delay_us,
+                    CoordinatorEvent::SnapshotArrives(Box::new(transfer)),
+                );
             }
-            // A newer one has taken its place, or the connection breaks.
+            // The connection broke, or a newer snapshot has replaced this one.
             Ok(_) | Err(_) => {
-                self.see("snapshots that did not arrive");
-                self.report_snapshot(from, from_life, to, false);
+                self.cover("snapshots that did not arrive");
+                self.report_snapshot(from, from_incarnation, to, false);
             }
         }
     }
 
-    pub(crate) fn snapshot_arrives(&mut self, transfer: Transfer) -> Checked {
-        let Transfer {
+    pub(crate) fn on_snapshot_received(&mut self, transfer: SnapshotTransfer) -> CheckResult {
+        let SnapshotTransfer {
             from,
-            from_life,
+            from_incarnation,
             to,
             meta,
             payload,
             message,
         } = transfer;
         let machine = self.coordinators.machines.get_mut(&to);
-        let Some(running) = machine.and_then(|machine| machine.running.as_mut()) else {
-            self.report_snapshot(from, from_life, to, false);
+        let Some(process) = machine.and_then(|machine| machine.process.as_mut()) else {
+            self.report_snapshot(from, from_incarnation, to, false);
             return Ok(());
         };
-        let installed = running.coordinator.install_snapshot(meta, payload);
+        let installed = process.coordinator.install_snapshot(meta, payload);
         if !matches!(installed, Ok(Ok(()))) {
-            self.report_snapshot(from, from_life, to, false);
+            self.report_snapshot(from, from_incarnation, to, false);
         }
         match installed {
             Ok(Ok(())) => {}
-            Ok(Err(why)) => return self.snapshot_failed(to, &why),
-            Err(why) => return self.stopped(to, &why),
+            Ok(Err(error)) => return self.on_snapshot_failed(to, &error),
+            Err(error) => return self.on_coordinator_failed(to, &error),
         }
         self.deliver(message)?;
-        // The answer may be lost where the snapshot was not.
-        let is_heard = !self.coordinators.network.loses(&mut self.random);
-        self.report_snapshot(from, from_life, to, is_heard);
+        // The acknowledgement can be lost even though the snapshot arrived.
+        let is_acknowledged = !self.coordinators.network.drops_message(&mut self.random);
+        self.report_snapshot(from, from_incarnation, to, is_acknowledged);
         Ok(())
     }
 
-    fn report_snapshot(&mut self, id: u64, life: u64, to: u64, is_in_place: bool) {
+    fn report_snapshot(&mut self, id: u64, incarnation: u64, to: u64, is_installed: bool) {
         let delay_us = self.coordinators.network.delay(&mut self.random);
-        let reported = Step::SnapshotReported {
+        let event = CoordinatorEvent::SnapshotReported {
             id,
-            life,
+            incarnation,
             to,
-            is_in_place,
+            is_installed,
         };
-        self.step_after(delay_us, reported);
+        self.enqueue(delay_us, event);
     }
 
-    pub(crate) fn snapshot_reported(
+    pub(crate) fn on_snapshot_reported(
         &mut self,
         id: u64,
-        life: u64,
+        incarnation: u64,
         to: u64,
-        is_in_place: bool,
-    ) -> Checked {
+        is_installed: bool,
+    ) -> CheckResult {
         let machine = self.coordinators.machines.get_mut(&id);
-        let machine = machine.filter(|machine| machine.life == life);
-        if let Some(running) = machine.and_then(|machine| machine.running.as_mut()) {
-            let replica = running.coordinator.replica();
-            replica.snapshot_sent(ReplicaId(to), is_in_place);
-            self.due(id);
+        let machine = machine.filter(|machine| machine.incarnation == incarnation);
+        if let Some(process) = machine.and_then(|machine| machine.process.as_mut()) {
+            let replica = process.coordinator.replica();
+            replica.snapshot_sent(ReplicaId(to), is_installed);
+            self.schedule_advance(id);
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Agents: each runs the workers that the leader names, and says how they end. What they do follows from the roster of production, and from
-//! its patience at the end.
+//! Simulated agents. Each runs the workers that the leader assigns and reports their exits, driven
+//! by the production `Roster` and `Drain`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,49 +14,49 @@ use convoy_session::agent::{
     Drain, ExitReport, RecentCopies, Roster, RosterAction, StartedWorker, parse_desired,
 };
 
-use super::copies::{Order, node_id};
-use super::faults::Fate;
-use super::sessions::Up;
-use super::{Event, Local, World};
-use crate::record::Checked;
+use super::copies::{CopyTask, node_id};
+use super::faults::ExitKind;
+use super::sessions::ToCoordinator;
+use super::{Event, ProcessEvent, World};
+use crate::record::CheckResult;
 
-/// Most time until a worker's process runs.
+/// Maximum time to start a worker process.
 const START_US: u64 = 60_000;
-/// Most time until an ended worker was waited for.
-const NOTICE_US: u64 = 3_000;
-/// Most time until a worker that was asked to end has done so.
+/// Maximum time to reap an exited worker.
+const REAP_US: u64 = 3_000;
+/// Maximum time for a worker to exit when asked to.
 const STOP_US: u64 = 30_000;
 
-/// An agent that is told to end waits so long for jobs to go on without its workers.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// How long an agent that is shutting down waits for jobs to continue without its workers.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Where each worker's would be.
-const LOG: &str = "/logs/worker.log";
+/// Placeholder log path for all workers.
+const LOG_PATH: &str = "/logs/worker.log";
 
-/// The agent of a node, in one of its lives.
+/// One incarnation of a node's agent.
 pub(crate) struct Agent {
     pub(crate) node: u64,
-    /// Its process, which no other ever has.
+    /// The agent's process id, which is never reused.
     incarnation: u64,
     roster: Roster,
     drain: Drain<Duration>,
-    lives: BTreeMap<WorkerRef, Life>,
-    /// It ends as soon as all its workers have.
-    is_departing: bool,
-    /// What it is to do about copies; it is at the first.
-    pub(crate) orders: VecDeque<Order>,
+    children: BTreeMap<WorkerRef, ChildProcess>,
+    /// The agent exits as soon as all its workers have exited.
+    is_exiting: bool,
+    /// Queued checkpoint copies and deletions. The first is in progress.
+    pub(crate) copy_tasks: VecDeque<CopyTask>,
     pub(crate) copies: RecentCopies,
 }
 
 #[derive(Default)]
-struct Life {
-    /// None while it is being started.
+struct ChildProcess {
+    /// `None` while the worker is starting.
     process: Option<u64>,
     is_stopped: bool,
 }
 
 impl Agent {
-    /// `copies`: whether it copies checkpoints, which others read at an address that says nothing here.
+    /// With `copies`, the agent advertises checkpoint copying at a placeholder address.
     pub(crate) fn hello(&self, slots: u32, copies: bool, verifies_copies: bool) -> Report {
         let copies_address = copies.then(|| "127.0.0.1:1".to_owned());
         Report::Hello(v1::AgentHello {
@@ -72,16 +72,16 @@ impl Agent {
         })
     }
 
-    /// Whether it was told to end.
+    /// Whether a shutdown was requested.
     pub(crate) fn is_leaving(&self) -> bool {
         self.drain.reason().is_some()
     }
 
     pub(super) fn has_workers(&self) -> bool {
-        !self.lives.is_empty()
+        !self.children.is_empty()
     }
 
-    fn leaving(&self) -> Option<Report> {
+    fn leaving_report(&self) -> Option<Report> {
         let reason = self.drain.reason()?.to_owned();
         Some(Report::Leaving(v1::AgentLeaving { reason }))
     }
@@ -92,183 +92,188 @@ impl World {
         Duration::from_micros(self.now_us)
     }
 
-    pub(crate) fn agent_starts(&mut self, node: u64) {
-        let process = self.begin_process(node);
+    pub(crate) fn start_agent(&mut self, node: u64) {
+        let process = self.spawn_process(node);
         let agent = Agent {
             node,
             incarnation: process,
             roster: Roster::new(self.plan.slots),
-            drain: Drain::new(PATIENCE, self.now()),
-            lives: BTreeMap::new(),
-            is_departing: false,
-            orders: VecDeque::new(),
+            drain: Drain::new(DRAIN_TIMEOUT, self.now()),
+            children: BTreeMap::new(),
+            is_exiting: false,
+            copy_tasks: VecDeque::new(),
             copies: RecentCopies::default(),
         };
         self.agents.insert(process, agent);
-        self.draw_kind(process);
+        self.assign_hardware(process);
         self.open_store(process, node);
     }
 
-    /// Workers end with their agent, and another one takes its place.
-    pub(crate) fn agent_ends(&mut self, process: u64, fate: Fate) {
+    /// Terminates an agent and its workers, and schedules a restart.
+    pub(crate) fn exit_agent(&mut self, process: u64, exit: ExitKind) {
         let Some(agent) = self.agents.remove(&process) else {
             return;
         };
-        self.forget_process(process, fate);
-        self.close_store(process, fate);
-        for worker in agent.lives.values().filter_map(|life| life.process) {
-            self.process_ends(worker, fate);
+        self.remove_process(process, exit);
+        self.close_store(process, exit);
+        for worker in agent.children.values().filter_map(|child| child.process) {
+            self.exit_process(worker, exit);
         }
         let down_us = self.random.between(20_000, 6_000_000);
         let node = agent.node;
-        self.after(down_us, Event::AgentStarts { node });
+        self.schedule(down_us, Event::AgentStarts { node });
     }
 
-    /// A new session: what the coordinator missed, and what another one never heard.
-    pub(crate) fn agent_opened(&mut self, process: u64) {
+    /// Resends the reports that the new session's coordinator may have missed.
+    pub(crate) fn on_agent_connected(&mut self, process: u64) {
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
         agent.drain.session_opened();
-        let (again, leaving) = (agent.copies.to_resend(), agent.leaving());
+        let (retransmissions, leaving) = (agent.copies.to_resend(), agent.leaving_report());
         let actions = agent.roster.session_opened();
-        for report in again.into_iter().chain(leaving) {
-            self.say(process, Up::Agent(report));
+        for report in retransmissions.into_iter().chain(leaving) {
+            self.send_report(process, ToCoordinator::Agent(report));
         }
-        self.act(process, actions);
-        self.be_patient(process);
+        self.perform_agent_actions(process, actions);
+        self.schedule_drain_timeout(process);
     }
 
-    /// No coordinator is in reach.
-    pub(crate) fn agent_lost(&mut self, process: u64) {
+    pub(crate) fn on_agent_disconnected(&mut self, process: u64) {
         let now = self.now();
         if let Some(agent) = self.agents.get_mut(&process) {
             agent.drain.session_lost(now);
-            self.be_patient(process);
+            self.schedule_drain_timeout(process);
         }
     }
 
-    /// An agent is told to end, and waits for the jobs of its workers to go on without them.
-    pub(crate) fn end_agent(&mut self, process: u64) {
+    /// Starts a graceful shutdown: the agent waits for its jobs to continue without its workers.
+    pub(crate) fn shut_down_agent(&mut self, process: u64) {
         let now = self.now();
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
         if !agent.drain.start("it was told to end", now) {
-            // A second time, it does not wait any longer.
-            return self.agent_departs(process);
+            // A second shutdown request skips the wait.
+            return self.stop_workers_and_exit(process);
         }
         if let Some(store) = self.stores.agents.get_mut(&process) {
-            store.leaves_since_us = Some(self.now_us);
+            store.leaving_since_us = Some(self.now_us);
         }
-        if let Some(leaving) = agent.leaving() {
-            self.say(process, Up::Agent(leaving));
+        if let Some(leaving) = agent.leaving_report() {
+            self.send_report(process, ToCoordinator::Agent(leaving));
         }
-        self.be_patient(process);
-        self.go_if_drained(process);
+        self.schedule_drain_timeout(process);
+        self.exit_if_drained(process);
     }
 
-    /// Looks again when patience ends.
-    fn be_patient(&mut self, process: u64) {
+    fn schedule_drain_timeout(&mut self, process: u64) {
         let agent = self.agents.get(&process);
         if let Some(deadline) = agent.and_then(|agent| agent.drain.deadline()) {
-            let after = deadline.saturating_sub(self.now());
-            let event = Local::LosesPatience;
-            self.after(after.as_micros() as u64, Event::In { process, event });
+            let delay = deadline.saturating_sub(self.now());
+            let event = ProcessEvent::DrainTimeout;
+            self.schedule(delay.as_micros() as u64, Event::Process { process, event });
         }
     }
 
-    pub(crate) fn patience_may_end(&mut self, process: u64) {
+    pub(crate) fn on_drain_timeout(&mut self, process: u64) {
         let now = self.now();
         let agent = self.agents.get(&process);
         let deadline = agent.and_then(|agent| agent.drain.deadline());
         if deadline.is_some_and(|deadline| deadline <= now) {
-            self.see("agents that ended while jobs still needed them");
-            self.agent_departs(process);
+            self.cover("agents that ended while jobs still needed them");
+            self.stop_workers_and_exit(process);
         }
     }
 
-    /// It ends with its workers.
-    pub(crate) fn agent_departs(&mut self, process: u64) {
+    pub(crate) fn stop_workers_and_exit(&mut self, process: u64) {
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
-        if !std::mem::replace(&mut agent.is_departing, true) {
+        if !std::mem::replace(&mut agent.is_exiting, true) {
             let actions = agent.roster.shut_down();
-            self.act(process, actions);
+            self.perform_agent_actions(process, actions);
         }
         let mut agents = self.agents.get(&process).into_iter();
         if agents.any(|agent| agent.roster.is_empty()) {
-            self.agent_ends(process, Fate::Exit);
+            self.exit_agent(process, ExitKind::Graceful);
         }
     }
 
-    /// What every agent looks at after whatever happened.
-    fn go_if_drained(&mut self, process: u64) {
+    /// Lets the agent exit if its drain is complete. Called whenever that may have changed.
+    fn exit_if_drained(&mut self, process: u64) {
         let Some(agent) = self.agents.get(&process) else {
             return;
         };
-        if agent.is_departing {
-            return self.agent_departs(process);
+        if agent.is_exiting {
+            return self.stop_workers_and_exit(process);
         }
         if agent.drain.exit_reason(!agent.roster.is_empty()).is_some() {
             self.check_departure(agent.node);
             self.check_last_copies(process);
-            self.see("agents that ended when nobody worked there");
-            self.agent_departs(process);
+            self.cover("agents that ended when nobody worked there");
+            self.stop_workers_and_exit(process);
         }
     }
 
-    pub(crate) fn agent_hears(&mut self, process: u64, message: v1::AgentDirective) -> Checked {
+    pub(crate) fn on_agent_directive(
+        &mut self,
+        process: u64,
+        message: v1::AgentDirective,
+    ) -> CheckResult {
         let Some(agent) = self.agents.get_mut(&process) else {
             return Ok(());
         };
         match message.directive.expect("directives say something") {
             Directive::Desired(desired) => {
                 let parsed = parse_desired(desired).expect("coordinators make sense");
-                let (desired, departing, may_go) = parsed;
-                agent.drain.on_release(may_go);
+                let (desired, departing, may_exit) = parsed;
+                agent.drain.on_release(may_exit);
                 let mut actions = agent.roster.set_departing(departing);
                 actions.extend(agent.roster.set_desired(desired));
-                self.act(process, actions);
-                self.go_if_drained(process);
+                self.perform_agent_actions(process, actions);
+                self.exit_if_drained(process);
             }
             Directive::Welcome(welcome) => {
                 agent.drain.on_welcome(welcome.lets_go);
                 self.report_inputs(process, true);
             }
             Directive::Shutdown(v1::Shutdown { reason }) => panic!("nobody shuts down: {reason}"),
-            Directive::Inputs(orders) => return self.obey_input_orders(process, orders),
+            Directive::Inputs(orders) => return self.on_input_orders(process, orders),
             Directive::ReadLog(_) => panic!("nobody reads logs"),
             Directive::FindCheckpoint(_) => panic!("no cluster is recovered"),
             Directive::Revocations(_) => panic!("nobody has a certificate"),
             Directive::Clean(_) => panic!("nobody removes jobs"),
             Directive::Disturb(_) => panic!("nobody asks for chaos"),
             Directive::VerifyCopies(request) => self.verify_copies(process, request),
-            Directive::KeepCopy(order) => self.order_copy(process, Order::Keep(order)),
-            Directive::DeleteCopy(which) => self.order_copy(process, Order::Delete(which)),
+            Directive::KeepCopy(order) => self.queue_copy_task(process, CopyTask::Keep(order)),
+            Directive::DeleteCopy(checkpoint) => {
+                self.queue_copy_task(process, CopyTask::Delete(checkpoint))
+            }
         }
         Ok(())
     }
 
-    fn act(&mut self, process: u64, actions: Vec<RosterAction>) {
+    fn perform_agent_actions(&mut self, process: u64, actions: Vec<RosterAction>) {
         for action in actions {
             match action {
                 RosterAction::Start(assignment) => {
                     if let Some(agent) = self.agents.get_mut(&process) {
                         let worker = assignment.worker;
-                        agent.lives.insert(worker.clone(), Life::default());
+                        agent
+                            .children
+                            .insert(worker.clone(), ChildProcess::default());
                         match self.plan.inputs {
                             Some(_) => self.stage(process, worker),
-                            None => self.start_soon(process, worker),
+                            None => self.schedule_worker_start(process, worker),
                         }
                     }
                 }
                 RosterAction::Stop(worker) => {
                     let agent = self.agents.get_mut(&process);
-                    if let Some(life) = agent.and_then(|agent| agent.lives.get_mut(&worker)) {
-                        life.is_stopped = true;
-                        match life.process {
+                    if let Some(child) = agent.and_then(|agent| agent.children.get_mut(&worker)) {
+                        child.is_stopped = true;
+                        match child.process {
                             Some(worker) => self.terminate(worker),
                             None => self.unstage(process, &worker),
                         }
@@ -276,98 +281,119 @@ impl World {
                 }
                 RosterAction::ReportStarted(started) => {
                     if let Some(agent) = self.agents.get(&process) {
-                        self.say(process, Up::Agent(agent.roster.start_report(&started)));
+                        self.send_report(
+                            process,
+                            ToCoordinator::Agent(agent.roster.start_report(&started)),
+                        );
                     }
                 }
-                RosterAction::ReportExited(obituary) => {
+                RosterAction::ReportExited(report) => {
                     if let Some(agent) = self.agents.get(&process) {
-                        self.say(process, Up::Agent(agent.roster.exit_report(obituary)));
+                        self.send_report(
+                            process,
+                            ToCoordinator::Agent(agent.roster.exit_report(report)),
+                        );
                     }
                 }
             }
         }
     }
 
-    /// A process is asked to end; one that stands still is killed.
+    /// Asks a process to exit, or kills it if it is paused.
     fn terminate(&mut self, process: u64) {
-        let known = self.processes.get(&process);
-        if known.is_some_and(|known| known.stands_until_us > self.now_us) {
-            return self.process_ends(process, Fate::Killed);
+        let state = self.processes.get(&process);
+        if state.is_some_and(|state| state.paused_until_us > self.now_us) {
+            return self.exit_process(process, ExitKind::Killed);
         }
-        self.soon_in(STOP_US, process, Local::Terminates);
+        self.schedule_within(STOP_US, process, ProcessEvent::Terminate);
     }
 
-    pub(super) fn start_soon(&mut self, process: u64, worker: WorkerRef) {
-        self.soon_in(START_US, process, Local::Started(worker));
+    pub(super) fn schedule_worker_start(&mut self, process: u64, worker: WorkerRef) {
+        self.schedule_within(START_US, process, ProcessEvent::WorkerStarted(worker));
     }
 
-    pub(super) fn fail_to_start(&mut self, process: u64, worker: &WorkerRef, why: &str) {
-        let how = format!("could not be started: {why}");
-        self.buried(
+    pub(super) fn fail_to_start(&mut self, process: u64, worker: &WorkerRef, reason: &str) {
+        let description = format!("could not be started: {reason}");
+        self.record_worker_exit(
             process,
-            obituary(worker, None, (&how, ExitCause::NotStarted)),
+            exit_report(worker, None, (&description, ExitCause::NotStarted)),
         );
     }
 
-    pub(crate) fn worker_started(&mut self, process: u64, worker: &WorkerRef) {
+    pub(crate) fn on_worker_started(&mut self, process: u64, worker: &WorkerRef) {
         let Some(agent) = self.agents.get(&process) else {
             return;
         };
         let node = agent.node;
-        if agent.lives.get(worker).is_none_or(|life| life.is_stopped) {
+        if agent
+            .children
+            .get(worker)
+            .is_none_or(|child| child.is_stopped)
+        {
             return self.fail_to_start(process, worker, "it was stopped before it ran");
         }
-        let begun = self.worker_begins(process, node, worker);
+        let worker_process = self.start_worker(process, node, worker);
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
-        if let Some(life) = agent.lives.get_mut(worker) {
-            life.process = Some(begun);
+        if let Some(child) = agent.children.get_mut(worker) {
+            child.process = Some(worker_process);
         }
         let actions = agent.roster.on_started(StartedWorker {
             worker: worker.clone(),
-            pid: pid(begun),
-            log_path: LOG.into(),
+            pid: pid(worker_process),
+            log_path: LOG_PATH.into(),
         });
-        self.act(process, actions);
+        self.perform_agent_actions(process, actions);
     }
 
-    /// A worker's process has ended; its agent waits for it.
-    pub(crate) fn tell_agent(&mut self, agent: u64, worker: WorkerRef, fate: Fate) {
-        self.soon_in(NOTICE_US, agent, Local::Buried { worker, fate });
+    /// Makes the agent reap an exited worker after a short delay.
+    pub(crate) fn notify_worker_exit(&mut self, agent: u64, worker: WorkerRef, exit: ExitKind) {
+        self.schedule_within(REAP_US, agent, ProcessEvent::WorkerExited { worker, exit });
     }
 
-    pub(crate) fn worker_buried(&mut self, process: u64, worker: &WorkerRef, fate: Fate) {
+    pub(crate) fn on_worker_exited(&mut self, process: u64, worker: &WorkerRef, exit: ExitKind) {
         let agent = self.agents.get(&process);
-        let life = agent.and_then(|agent| agent.lives.get(worker));
-        if let Some(ended) = life.and_then(|life| life.process) {
-            self.buried(process, obituary(worker, Some(pid(ended)), fate.told()));
+        let child = agent.and_then(|agent| agent.children.get(worker));
+        if let Some(worker_process) = child.and_then(|child| child.process) {
+            self.record_worker_exit(
+                process,
+                exit_report(
+                    worker,
+                    Some(pid(worker_process)),
+                    exit.description_and_cause(),
+                ),
+            );
         }
     }
 
-    fn buried(&mut self, process: u64, obituary: ExitReport) {
+    fn record_worker_exit(&mut self, process: u64, report: ExitReport) {
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
-        agent.lives.remove(&obituary.worker);
-        let actions = agent.roster.on_exited(obituary);
-        self.act(process, actions);
-        self.go_if_drained(process);
+        agent.children.remove(&report.worker);
+        let actions = agent.roster.on_exited(report);
+        self.perform_agent_actions(process, actions);
+        self.exit_if_drained(process);
     }
 }
 
-fn obituary(worker: &WorkerRef, pid: Option<u32>, (how, cause): (&str, ExitCause)) -> ExitReport {
+fn exit_report(
+    worker: &WorkerRef,
+    pid: Option<u32>,
+    (description, cause): (&str, ExitCause),
+) -> ExitReport {
     ExitReport {
         worker: worker.clone(),
         pid,
-        description: how.to_owned(),
+        description: description.to_owned(),
         cause,
         last_lines: Vec::new(),
-        log_path: pid.map(|_| LOG.into()),
+        log_path: pid.map(|_| LOG_PATH.into()),
     }
 }
 
-/// Processes are few.
+/// Simulated process ids are small, so the cast is lossless.
 pub(crate) fn pid(process: u64) -> u32 {
     process as u32
 }

@@ -1,8 +1,8 @@
-//! The promises about a job, looked at whenever something could break one:
+//! Training invariants, checked whenever an event could violate one:
 //!
-//! - each sample enters each epoch of the job's history once (P1)
-//! - two states at one position are equal, and without rounding they are those of an undisturbed run (P2)
-//! - nothing of an evicted worker, or of an abandoned generation, enters state, checkpoints or ledger (P6)
+//! - each epoch in the job's history uses each sample exactly once (P1)
+//! - states at the same position are equal and, without rounding, match a fault-free run (P2)
+//! - evicted workers and abandoned generations never affect state, checkpoints or ledger (P6)
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,61 +16,63 @@ use convoy_state_machine::{Command, CommandResult, Outcome};
 use super::copies::node_number;
 use super::plan::Plan;
 use super::storage::Storage;
-use super::toy::{State, Toy, digest};
-use crate::record::{Checked, violated};
+use super::toy::{ToyJob, ToyState, digest};
+use crate::record::{CheckResult, violated};
 
-/// What was seen of the job so far.
-pub(crate) struct Checks {
-    toy: Toy,
-    undisturbed: Vec<u64>,
-    /// The weights after each step that a generation did.
-    made: BTreeMap<(Generation, StepIndex), u64>,
-    /// Who was given up on.
+/// The observations needed to check the job's invariants.
+pub(crate) struct JobChecker {
+    toy: ToyJob,
+    reference_weights: Vec<u64>,
+    /// The weights after each step of each generation.
+    observed_weights: BTreeMap<(Generation, StepIndex), u64>,
     evicted: BTreeSet<WorkerRef>,
-    /// Generations that were committed beside the running one.
-    planned: BTreeMap<Generation, Planned>,
-    /// The newest that was committed.
+    /// Generations committed while their predecessor was still running.
+    planned: BTreeMap<Generation, PlannedGeneration>,
+    /// The newest committed generation.
     newest: Generation,
 }
 
-/// A generation whose members go over to it by themselves.
-struct Planned {
+/// A generation that its members switch to without being stopped.
+struct PlannedGeneration {
     members: Vec<WorkerRef>,
     parent: Generation,
-    /// Where the first of them began.
+    /// The step at which the first member entered it.
     start: Option<StepIndex>,
 }
 
-impl Checks {
-    pub(crate) fn new(toy: Toy) -> Self {
+impl JobChecker {
+    pub(crate) fn new(toy: ToyJob) -> Self {
         Self {
-            undisturbed: toy.undisturbed(),
+            reference_weights: toy.reference_weights(),
             toy,
-            made: BTreeMap::new(),
+            observed_weights: BTreeMap::new(),
             evicted: BTreeSet::new(),
             planned: BTreeMap::new(),
             newest: Generation(0),
         }
     }
 
-    /// A member has completed a step and stands behind it.
-    pub(crate) fn stepped(&mut self, position: Position, state: State) -> Checked {
+    /// Checks a member's state after it completes a step.
+    pub(crate) fn check_step(&mut self, position: Position, state: ToyState) -> CheckResult {
         let Position {
             generation, step, ..
         } = position;
-        let made = *self.made.entry((generation, step)).or_insert(state.weights);
-        if made != state.weights {
+        let observed_weights = *self
+            .observed_weights
+            .entry((generation, step))
+            .or_insert(state.weights);
+        if observed_weights != state.weights {
             return violated(format!(
                 "two members of generation {generation} differ after {step} steps"
             ));
         }
-        self.as_undisturbed(step, state.weights)
+        self.check_reference(step, state.weights)
     }
 
-    /// Without rounding there is one state for each number of steps.
-    fn as_undisturbed(&self, step: StepIndex, weights: u64) -> Checked {
-        let expected = self.undisturbed.get(step.0 as usize);
-        if !self.toy.is_fast() && expected != Some(&weights) {
+    /// Without rounding, the weights must match the fault-free run at the same step.
+    fn check_reference(&self, step: StepIndex, weights: u64) -> CheckResult {
+        let expected = self.reference_weights.get(step.0 as usize);
+        if !self.toy.has_rounding() && expected != Some(&weights) {
             return violated(format!(
                 "the state after {step} steps is not that of an undisturbed run"
             ));
@@ -78,20 +80,20 @@ impl Checks {
         Ok(())
     }
 
-    /// A member begins to work in a committed generation, in the company of these.
-    pub(crate) fn begins<'a>(
+    /// Checks the step, state and peers with which a member enters a generation.
+    pub(crate) fn check_generation_start<'a>(
         &mut self,
         job: &Job,
         position: Position,
-        state: State,
-        company: impl Iterator<Item = &'a WorkerRef>,
-    ) -> Checked {
+        state: ToyState,
+        ring_members: impl Iterator<Item = &'a WorkerRef>,
+    ) -> CheckResult {
         let Position {
             generation, step, ..
         } = position;
         if let Some(planned) = self.planned.get_mut(&generation) {
             let start = *planned.start.get_or_insert(step);
-            if start != step || !company.eq(&planned.members) {
+            if start != step || !ring_members.eq(&planned.members) {
                 return violated(format!(
                     "members of generation {generation} go over to it after {start} and {step} steps, or in other company"
                 ));
@@ -106,14 +108,14 @@ impl Checks {
                     "generation {generation} does not begin with the state that generation {parent} had after {step} steps"
                 ));
             }
-            return self.as_undisturbed(step, state.weights);
+            return self.check_reference(step, state.weights);
         }
         let Some(record) = job.generation(generation) else {
             return violated(format!(
                 "generation {generation} is begun and not committed"
             ));
         };
-        if !company.eq(record.members.iter().map(|member| &member.worker)) {
+        if !ring_members.eq(record.members.iter().map(|member| &member.worker)) {
             return violated(format!(
                 "the members of generation {generation} are not those of its collective"
             ));
@@ -131,22 +133,22 @@ impl Checks {
                 record.parent
             ));
         }
-        self.as_undisturbed(step, state.weights)
+        self.check_reference(step, state.weights)
     }
 
-    /// The weights that a generation had after so many steps, if it ever came there.
+    /// The generation's weights at `step`, if it reached that step.
     fn weights_in(&self, job: &Job, record: &GenerationRecord, step: StepIndex) -> Option<u64> {
         if step != record.start {
-            return self.made.get(&(record.number, step)).copied();
+            return self.observed_weights.get(&(record.number, step)).copied();
         }
         if record.parent == Generation(0) {
-            return (step == StepIndex(0)).then_some(self.undisturbed[0]);
+            return (step == StepIndex(0)).then_some(self.reference_weights[0]);
         }
         self.weights_in(job, job.generation(record.parent)?, step)
     }
 
-    /// The weights after so many steps of the job's history.
-    fn history(&self, job: &Job, step: StepIndex) -> Option<u64> {
+    /// The weights at `step` in the job's current chain of generations.
+    fn weights_in_history(&self, job: &Job, step: StepIndex) -> Option<u64> {
         let mut record = job.newest_generation()?;
         while record.start > step {
             record = job.generation(record.parent)?;
@@ -154,17 +156,17 @@ impl Checks {
         self.weights_in(job, record, step)
     }
 
-    /// A command was applied.
-    pub(crate) fn applied(
+    /// Checks the job after a command was applied.
+    pub(crate) fn check_command(
         &mut self,
         job: &Job,
         command: &Command,
-        answer: &CommandResult,
-    ) -> Checked {
-        let Ok(outcome) = answer else {
+        result: &CommandResult,
+    ) -> CheckResult {
+        let Ok(outcome) = result else {
             return Ok(());
         };
-        // Of one that had ended before, all was said while it counted.
+        // Ignore the eviction of a worker that had already exited: its reports were all valid.
         if let (Command::EvictWorker { worker, .. }, Outcome::Done) = (command, outcome) {
             self.evicted.insert(worker.clone());
         }
@@ -179,14 +181,15 @@ impl Checks {
         }
         if let (Command::PlanGeneration(formation), Outcome::Planned(number)) = (command, outcome) {
             let members = formation.members.iter().map(|member| member.worker.clone());
-            let planned = Planned {
+            let planned = PlannedGeneration {
                 members: members.collect(),
                 parent: formation.current,
                 start: None,
             };
             self.planned.insert(*number, planned);
         }
-        if let Some(worker) = speaker(command).filter(|worker| self.evicted.contains(worker))
+        if let Some(worker) =
+            reporting_worker(command).filter(|worker| self.evicted.contains(worker))
             && *outcome != Outcome::Unchanged
         {
             return violated(format!("the word of {worker} counted, who was evicted"));
@@ -195,8 +198,8 @@ impl Checks {
         self.check_records(job)
     }
 
-    /// A planned generation begins in the state where its members went over.
-    fn check_starts(&self, job: &Job) -> Checked {
+    /// Checks that each planned generation is recorded with the step at which its members switched.
+    fn check_starts(&self, job: &Job) -> CheckResult {
         for (number, planned) in &self.planned {
             let record = job.generation(*number);
             if let (Some(record), Some(start)) = (record, planned.start)
@@ -211,11 +214,11 @@ impl Checks {
         Ok(())
     }
 
-    /// All that is recorded is true of the job's history.
-    fn check_records(&self, job: &Job) -> Checked {
+    /// Checks that recorded evaluations and checkpoints match the job's history.
+    fn check_records(&self, job: &Job) -> CheckResult {
         for evaluation in &job.evaluations {
-            let weights = self.history(job, evaluation.step);
-            if weights.map(Toy::correct) != Some(evaluation.correct) {
+            let weights = self.weights_in_history(job, evaluation.step);
+            if weights.map(ToyJob::count_correct) != Some(evaluation.correct) {
                 return violated(format!(
                     "the evaluation of step {} is not that of the job's history",
                     evaluation.step
@@ -223,7 +226,7 @@ impl Checks {
             }
         }
         for checkpoint in &job.checkpoints {
-            let weights = self.history(job, checkpoint.key.step);
+            let weights = self.weights_in_history(job, checkpoint.key.step);
             if weights.map(digest::<32>).as_ref().map(<[u8; 32]>::as_slice)
                 != Some(&checkpoint.weights_sha256.0)
             {
@@ -236,8 +239,8 @@ impl Checks {
         Ok(())
     }
 
-    /// Every slice of a committed checkpoint is there, as it was reported, on each node that keeps it.
-    pub(crate) fn stored(job: &Job, storage: &Storage) -> Checked {
+    /// Checks that every holder of a committed checkpoint has all its slices, as reported.
+    pub(crate) fn check_stored(job: &Job, storage: &Storage) -> CheckResult {
         for checkpoint in &job.checkpoints {
             for slice in &checkpoint.slices {
                 let is_missing = |node: &u64| {
@@ -255,11 +258,11 @@ impl Checks {
         Ok(())
     }
 
-    /// The job is finished.
-    pub(crate) fn finished(&self, job: &Job, plan: &Plan) -> Checked {
+    /// Checks that the job finished at the right step and that its ledger passes the audit.
+    pub(crate) fn check_finished(&self, job: &Job, plan: &Plan) -> CheckResult {
         let JobPhase::Finished { checkpoint, .. } = job.phase else {
-            let why = convoy_state_machine::actions::describe_outcome(job);
-            return violated(format!("the job is {}: {why}", job.phase));
+            let reason = convoy_state_machine::actions::describe_outcome(job);
+            return violated(format!("the job is {}: {reason}", job.phase));
         };
         let course = self.toy.course;
         let mut best = BestEvaluation::default();
@@ -271,24 +274,24 @@ impl Checks {
         if last.map(|last| last.step) != Some(checkpoint) || evaluations.next().is_some() {
             return violated(format!("the job is finished after {checkpoint} steps"));
         }
-        let told = job.ledger();
+        let recorded = job.ledger();
         let ledger = Ledger {
             fork: None,
-            samples: told.samples,
+            samples: recorded.samples,
             is_resampled: false,
             may_end_early: plan.patience.is_some(),
             global_batch: plan.global_batch,
             data_shards: plan.data_shards,
             epochs: plan.epochs,
-            generations: told.generations,
-            forgotten_epochs: told.forgotten_epochs,
-            ends: told.ends,
-            comparable_until: told.comparable_until,
-            reached: told.reached,
+            generations: recorded.generations,
+            forgotten_epochs: recorded.forgotten_epochs,
+            ends: recorded.ends,
+            comparable_until: recorded.comparable_until,
+            reached: recorded.reached,
             is_finished: true,
-            skipped_steps: told.skipped_steps,
-            skipped: told.skipped,
-            skipped_samples: told.skipped_samples,
+            skipped_steps: recorded.skipped_steps,
+            skipped: recorded.skipped,
+            skipped_samples: recorded.skipped_samples,
         };
         match ledger.audit() {
             Ok(audit) if audit.is_clean() => Ok(()),
@@ -298,7 +301,7 @@ impl Checks {
     }
 }
 
-/// The nodes that keep a checkpoint; the first one for all that share a folder.
+/// The nodes that hold a checkpoint. Node 0 represents a shared folder.
 fn holders(checkpoint: &Checkpoint) -> impl Iterator<Item = u64> {
     let shared = checkpoint.holders.is_empty().then_some(0);
     let holders = checkpoint.holders.iter();
@@ -306,8 +309,8 @@ fn holders(checkpoint: &Checkpoint) -> impl Iterator<Item = u64> {
     shared.into_iter().chain(holders)
 }
 
-/// Whose word about the job's work a command is.
-fn speaker(command: &Command) -> Option<&WorkerRef> {
+/// The worker whose training report produced `command`, if any.
+fn reporting_worker(command: &Command) -> Option<&WorkerRef> {
     match command {
         Command::GenerationStarted { by, .. }
         | Command::RecordProgress { by, .. }

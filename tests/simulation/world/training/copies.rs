@@ -1,4 +1,5 @@
-//! Checkpoints go from disk to disk: which members write them, who reads them, and agents that copy and delete them.
+//! Simulated checkpoint replication: which members write and read a checkpoint, and how agents
+//! copy, verify and delete it.
 
 use convoy_checkpoint::probe::{StorageMode, choose_storage_mode};
 use convoy_common::ids::{Attempt, NodeId, Rank};
@@ -7,13 +8,13 @@ use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::copied::Outcome;
 
 use super::plan::Mutation;
-use super::sessions::Up;
-use super::toy::State;
-use super::{Local, World};
+use super::sessions::ToCoordinator;
+use super::toy::ToyState;
+use super::{ProcessEvent, World};
 
-/// What an agent is to do about a copy.
+/// A request for an agent to copy or delete a checkpoint.
 #[derive(Clone, Debug)]
-pub(crate) enum Order {
+pub(crate) enum CopyTask {
     Keep(v1::KeepCopy),
     Delete(v1::KeptCheckpoint),
 }
@@ -22,34 +23,35 @@ pub(crate) fn node_id(node: u64) -> NodeId {
     NodeId::try_from(format!("n{node}")).expect("it is short")
 }
 
-/// The number of a node that [`node_id`] named.
+/// The inverse of [`node_id`].
 pub(crate) fn node_number(id: &str) -> u64 {
     let number = id.strip_prefix('n').and_then(|digits| digits.parse().ok());
     number.expect("nodes are numbered")
 }
 
 impl World {
-    /// How the members of a group keep their checkpoints, as they find out by looking for a file that rank 0 left.
-    pub(crate) fn keeping(&self, attempt: Attempt) -> StorageMode {
-        let nodes: Vec<u64> = self.nodes_of(attempt).collect();
-        let sees = |node: &u64| !self.plan.has_own_disks || *node == nodes[0];
-        choose_storage_mode(&nodes.iter().map(sees).collect::<Vec<bool>>())
+    /// How a group stores checkpoints, which depends on the members that can see rank 0's probe
+    /// file.
+    pub(crate) fn storage_mode(&self, attempt: Attempt) -> StorageMode {
+        let nodes: Vec<u64> = self.ring_nodes(attempt).collect();
+        let sees_probe = |node: &u64| !self.plan.has_own_disks || *node == nodes[0];
+        choose_storage_mode(&nodes.iter().map(sees_probe).collect::<Vec<bool>>())
     }
 
-    /// The state of a checkpoint. Members look for it one after the other, each on its node, until one finds it whole; else the last of
-    /// them.
+    /// Tries the members' nodes in turn until one has the checkpoint intact. On failure, returns
+    /// the last rank tried.
     pub(crate) fn read_in_turn(
         &mut self,
         attempt: Attempt,
         first: Rank,
         checkpoint: &v1::Manifest,
-    ) -> Result<State, Rank> {
-        let nodes: Vec<u64> = self.nodes_of(attempt).collect();
-        let readers = self.keeping(attempt).readers(first, &nodes);
+    ) -> Result<ToyState, Rank> {
+        let nodes: Vec<u64> = self.ring_nodes(attempt).collect();
+        let readers = self.storage_mode(attempt).readers(first, &nodes);
         for reader in &readers {
             if let Some(state) = self.storage.read(nodes[reader.0 as usize], checkpoint) {
                 if *reader != first {
-                    self.see("checkpoints read where another member looked first");
+                    self.cover("checkpoints read where another member looked first");
                 }
                 return Ok(state);
             }
@@ -57,69 +59,79 @@ impl World {
         Err(readers.last().copied().unwrap_or(first))
     }
 
-    /// An agent does one thing after the other.
-    pub(crate) fn order_copy(&mut self, process: u64, order: Order) {
-        let says_too_early = self.is_mutated(Mutation::CopiesAreReportedEarly);
+    /// Queues a task. An agent runs its tasks one at a time.
+    pub(crate) fn queue_copy_task(&mut self, process: u64, task: CopyTask) {
+        let reports_early = self.is_mutated(Mutation::CopiesAreReportedEarly);
         let transfer_us = self.plan.transfer_us;
-        if let (Order::Keep(v1::KeepCopy { which, .. }), true) = (&order, says_too_early) {
-            let which = which.clone().unwrap_or_default();
-            self.say_copied(process, &which, Outcome::Folder(folder(&which)));
+        if let (
+            CopyTask::Keep(v1::KeepCopy {
+                which: checkpoint, ..
+            }),
+            true,
+        ) = (&task, reports_early)
+        {
+            let checkpoint = checkpoint.clone().unwrap_or_default();
+            self.report_copy(process, &checkpoint, Outcome::Folder(folder(&checkpoint)));
         }
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
-        agent.orders.push_back(order);
-        if agent.orders.len() == 1 {
-            self.soon_in(transfer_us, process, Local::Copies);
+        agent.copy_tasks.push_back(task);
+        if agent.copy_tasks.len() == 1 {
+            self.schedule_within(transfer_us, process, ProcessEvent::CopyDone);
         }
     }
 
-    /// An agent is done with what it was to do about a copy, and begins with the next.
-    pub(crate) fn order_done(&mut self, process: u64) {
+    /// Completes the agent's current task and starts the next.
+    pub(crate) fn finish_copy_task(&mut self, process: u64) {
         let Some(agent) = self.agents.get_mut(&process) else {
             return;
         };
-        let (node, order) = (agent.node, agent.orders.pop_front());
-        let is_idle = agent.orders.is_empty();
-        match order {
-            Some(Order::Keep(order)) => self.keep_copy(process, node, order),
-            Some(Order::Delete(which)) => self.delete_copy(process, node, &which),
+        let (node, task) = (agent.node, agent.copy_tasks.pop_front());
+        let is_idle = agent.copy_tasks.is_empty();
+        match task {
+            Some(CopyTask::Keep(task)) => self.keep_copy(process, node, task),
+            Some(CopyTask::Delete(checkpoint)) => self.delete_copy(process, node, &checkpoint),
             None => {}
         }
         if !is_idle {
-            self.soon_in(self.plan.transfer_us, process, Local::Copies);
+            self.schedule_within(self.plan.transfer_us, process, ProcessEvent::CopyDone);
         }
     }
 
-    fn keep_copy(&mut self, process: u64, node: u64, order: v1::KeepCopy) {
-        let v1::KeepCopy { which, from } = order;
-        let which = which.expect("something is to be copied");
-        let is_there = self
+    fn keep_copy(&mut self, process: u64, node: u64, task: v1::KeepCopy) {
+        let v1::KeepCopy {
+            which: checkpoint,
+            from,
+        } = task;
+        let checkpoint = checkpoint.expect("something is to be copied");
+        let is_present = self
             .storage
-            .found(node, &which)
-            .is_some_and(|found| self.storage.read(node, found).is_some());
+            .find_manifest(node, &checkpoint)
+            .is_some_and(|manifest| self.storage.read(node, manifest).is_some());
         let mut sources = from.iter().map(|source| node_number(&source.node_id));
-        let outcome = if is_there || sources.any(|from| self.take_copy(&which, from, node)) {
-            self.see("copies kept");
-            Outcome::Folder(folder(&which))
+        let outcome = if is_present || sources.any(|from| self.fetch_copy(&checkpoint, from, node))
+        {
+            self.cover("copies kept");
+            Outcome::Folder(folder(&checkpoint))
         } else {
-            self.see("copies that could not be made");
+            self.cover("copies that could not be made");
             Outcome::Failure("no node has it that can be reached".to_owned())
         };
-        self.say_copied(process, &which, outcome);
+        self.report_copy(process, &checkpoint, outcome);
     }
 
-    /// Reads a checkpoint from another node, if its agent answers.
-    fn take_copy(&mut self, which: &v1::KeptCheckpoint, from: u64, to: u64) -> bool {
-        let answers = |process: &u64| {
-            let known = self.processes.get(process);
-            known.is_some_and(|known| known.node == from && known.stands_until_us <= self.now_us)
+    /// Copies a checkpoint from another node, if that node's agent is reachable.
+    fn fetch_copy(&mut self, checkpoint: &v1::KeptCheckpoint, from: u64, to: u64) -> bool {
+        let is_responsive = |process: &u64| {
+            let state = self.processes.get(process);
+            state.is_some_and(|state| state.node == from && state.paused_until_us <= self.now_us)
         };
         let is_cut = self.cut_nodes.contains(&(from.min(to), from.max(to)));
-        if is_cut || !self.agents.keys().any(answers) {
+        if is_cut || !self.agents.keys().any(is_responsive) {
             return false;
         }
-        let manifest = self.storage.found(from, which).cloned();
+        let manifest = self.storage.find_manifest(from, checkpoint).cloned();
         manifest.is_some_and(|manifest| self.storage.copy(manifest, from, to))
     }
 
@@ -129,8 +141,8 @@ impl World {
             let expected = copy.checkpoint.expect("something is to be verified");
             let has_manifest = || {
                 self.storage
-                    .keepers(expected.generation, expected.step)
-                    .any(|keeper| keeper == node || !self.plan.has_own_disks)
+                    .holders(expected.generation, expected.step)
+                    .any(|holder| holder == node || !self.plan.has_own_disks)
             };
             let is_intact = self.storage.read(node, &expected).is_some()
                 && (!copy.has_manifest || has_manifest());
@@ -145,36 +157,39 @@ impl World {
             .to_owned()
         };
         let problems = request.copies.into_iter().map(problem).collect();
-        self.say(
+        self.send_report(
             process,
-            Up::Agent(Report::CopiesVerified(v1::CopiesVerified { problems })),
+            ToCoordinator::Agent(Report::CopiesVerified(v1::CopiesVerified { problems })),
         );
     }
 
-    fn delete_copy(&mut self, process: u64, node: u64, which: &v1::KeptCheckpoint) {
-        if self.storage.delete_attempt(node, which) {
-            self.see("copies deleted");
+    fn delete_copy(&mut self, process: u64, node: u64, checkpoint: &v1::KeptCheckpoint) {
+        if self.storage.delete_attempt(node, checkpoint) {
+            self.cover("copies deleted");
         }
-        self.say_copied(process, which, Outcome::Deleted(true));
+        self.report_copy(process, checkpoint, Outcome::Deleted(true));
     }
 
-    fn say_copied(&mut self, process: u64, which: &v1::KeptCheckpoint, outcome: Outcome) {
+    fn report_copy(&mut self, process: u64, checkpoint: &v1::KeptCheckpoint, outcome: Outcome) {
         let copied = v1::Copied {
-            job_id: which.job_id.clone(),
-            step: which.step,
+            job_id: checkpoint.job_id.clone(),
+            step: checkpoint.step,
             outcome: Some(outcome),
-            which: Some(which.clone()),
+            which: Some(checkpoint.clone()),
             is_shared: false,
         };
         let report = Report::Copied(copied);
         if let Some(agent) = self.agents.get_mut(&process) {
             agent.copies.record(&report);
-            self.say(process, Up::Agent(report));
+            self.send_report(process, ToCoordinator::Agent(report));
         }
     }
 }
 
-/// Where a checkpoint lies on each node that has it.
-fn folder(which: &v1::KeptCheckpoint) -> String {
-    format!("/checkpoints/{}/step-{}", which.job_id, which.step)
+/// The checkpoint's folder, which is the same on every node.
+fn folder(checkpoint: &v1::KeptCheckpoint) -> String {
+    format!(
+        "/checkpoints/{}/step-{}",
+        checkpoint.job_id, checkpoint.step
+    )
 }

@@ -1,4 +1,5 @@
-//! What goes wrong, until it doesn't any more.
+//! Fault injection for the simulated job: kills, pauses, partitions, drains and corruption. Also
+//! runs the invariant checks on each committed command.
 
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Generation, Phase, WorkerRef};
@@ -7,221 +8,225 @@ use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult, Rejection};
 
-use super::checks::Checks;
+use super::checks::JobChecker;
 use super::copies::node_id;
 use super::plan::Fault;
-use super::replicas::Doing;
-use super::rings::Leaving;
+use super::replicas::Activity;
+use super::rings::LeaveReason;
 use super::{Event, World};
-use crate::record::{Checked, violated};
-use crate::world::VANISHED_US;
+use crate::record::{CheckResult, violated};
+use crate::world::DEAD_PEER_TIMEOUT_US;
 
-/// Most time from the last word of an agent that nobody hears until its node is given up on.
-const LOST_US: u64 = 7_000_000;
-/// How often it is said that a machine takes workers again.
+/// Maximum time from an agent's last message until its node is declared lost.
+const NODE_LOST_US: u64 = 7_000_000;
+/// Interval at which undrain requests are repeated.
 const UNDRAIN_US: u64 = 1_000_000;
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ExitKind {
     Killed,
-    /// In order.
-    Exit,
-    /// No coordinator serves it.
-    Refused,
-    /// With its machine, which says nothing more.
+    Graceful,
+    /// A coordinator rejected the process.
+    Rejected,
+    /// The machine disappeared without closing its connections.
     Vanished,
 }
 
-/// What was cut is whole again.
-pub(crate) enum Mending {
+/// A partition or drain to be ended later.
+pub(crate) enum Outage {
     Nodes((u64, u64)),
     Coordinators((u64, u64)),
     Drain(u64),
     AllDrains,
 }
 
-impl Fate {
-    /// As an agent tells it, and its cause.
-    pub(crate) fn told(self) -> (&'static str, ExitCause) {
+impl ExitKind {
+    /// The exit as an agent reports it.
+    pub(crate) fn description_and_cause(self) -> (&'static str, ExitCause) {
         match self {
             Self::Killed | Self::Vanished => ("killed by signal 9 (SIGKILL)", ExitCause::Killed),
-            Self::Exit => ("exit code 0", ExitCause::Completed),
-            Self::Refused => ("exit code 1", ExitCause::Failed),
+            Self::Graceful => ("exit code 0", ExitCause::Completed),
+            Self::Rejected => ("exit code 1", ExitCause::Failed),
         }
     }
 
-    /// As the other members of its ring see it.
-    pub(crate) fn leaving(self) -> Leaving {
+    /// The exit as the other ring members observe it.
+    pub(crate) fn leave_reason(self) -> LeaveReason {
         match self {
-            Self::Killed | Self::Refused => Leaving::Dead,
-            Self::Exit => Leaving::Aborted,
-            Self::Vanished => Leaving::Vanished,
+            Self::Killed | Self::Rejected => LeaveReason::Dead,
+            Self::Graceful => LeaveReason::Aborted,
+            Self::Vanished => LeaveReason::Vanished,
         }
     }
 }
 
 impl World {
-    pub(crate) fn fault(&mut self) -> Checked {
-        if self.is_calm() {
+    pub(crate) fn on_fault_timer(&mut self) -> CheckResult {
+        if self.faults_stopped() {
             return Ok(());
         }
         let every_us = self.plan.fault_every_us;
         let after_us = self.random.between(every_us / 4, every_us * 7 / 4);
-        self.after(after_us, Event::Fault);
+        self.schedule(after_us, Event::Fault);
         self.submit_waiting_job()?;
-        self.strike()
+        self.inject_fault()
     }
 
-    /// This is a bad moment for a fault.
-    pub(crate) fn ambush(&mut self) {
-        if self.random.chance(self.plan.ambush_permille) {
+    /// Called at critical points in the protocol: with some probability, schedules a fault right
+    /// away.
+    pub(crate) fn maybe_schedule_fault(&mut self) {
+        if self.random.chance(self.plan.targeted_fault_permille) {
             let after_us = self.random.below(2_000);
-            self.after(after_us, Event::Ambush);
+            self.schedule(after_us, Event::TargetedFault);
         }
     }
 
-    /// One of the schedule's faults happens. Until a job trains, a loss tells of a fault in it, and fails it;
-    /// so it does until the cluster has the version that brings more.
-    pub(crate) fn strike(&mut self) -> Checked {
-        let bears_losses = self.coordinators.state().version() >= ClusterVersion::ELASTIC;
-        let is_exposed = self.is_training() || self.is_staging_exposed();
-        if self.is_calm() || !is_exposed || !bears_losses || self.plan.faults.is_empty() {
+    /// Injects a random fault from the plan. Holds off while a lost worker would fail the job:
+    /// before it trains, and before the cluster version supports elasticity.
+    pub(crate) fn inject_fault(&mut self) -> CheckResult {
+        let tolerates_losses = self.coordinators.state().version() >= ClusterVersion::ELASTIC;
+        let is_eligible = self.is_training() || self.allows_staging_faults();
+        if self.faults_stopped() || !is_eligible || !tolerates_losses || self.plan.faults.is_empty()
+        {
             return Ok(());
         }
         let fault = self.random.pick(&self.plan.faults);
         let Some(fault) = fault.filter(|fault| self.admit_fault(*fault)) else {
             return Ok(());
         };
-        self.tell(|| format!("fault: {fault:?}"));
+        self.trace(|| format!("fault: {fault:?}"));
         match fault {
-            Fault::KillWorker => self.kill_some(1),
+            Fault::KillWorker => self.kill_workers(1),
             Fault::KillSeveral => {
                 let count = self.random.between(2, 3);
-                self.kill_some(count);
+                self.kill_workers(count);
             }
-            Fault::KillEveryone => self.kill_some(u64::MAX),
-            Fault::KillNewcomer => self.kill_newcomer(),
-            Fault::Pause => self.pause(),
+            Fault::KillAllWorkers => self.kill_workers(u64::MAX),
+            Fault::KillJoiner => self.kill_joiner(),
+            Fault::Pause => self.pause_worker(),
             Fault::DropSession => {
-                if let Some(process) = self.any(self.processes.keys().copied().collect()) {
-                    self.see("sessions dropped");
+                if let Some(process) = self.pick_random(self.processes.keys().copied().collect()) {
+                    self.cover("sessions dropped");
                     self.drop_session(process);
                 }
             }
             Fault::KillAgent => self.kill_agent(),
             Fault::CutNodes => self.cut_nodes(),
-            Fault::CutCoordinators => self.cut_off_a_node(),
+            Fault::CutCoordinators => self.isolate_node(),
             Fault::CrashLeader => {
-                self.see("leaders crashed");
+                self.cover("leaders crashed");
                 self.crash_leader();
             }
             Fault::CutLeader => self.cut_leader(),
             Fault::ReplaceLeader => {
-                self.see("leaders replaced");
+                self.cover("leaders replaced");
                 self.transfer_leadership();
             }
             Fault::DrainNode => {
-                self.see("nodes drained");
+                self.cover("nodes drained");
                 let node = self.random.below(self.plan.nodes);
                 let drain_us = self.random.between(10_000, 8_000_000);
-                self.after(drain_us, Event::Mend(Mending::Drain(node)));
+                self.schedule(drain_us, Event::Heal(Outage::Drain(node)));
                 return self.drain(node, Some("it is repaired".to_owned()));
             }
-            Fault::EndAgent => {
-                if let Some(agent) = self.any(self.agents.keys().copied().collect()) {
-                    self.see("agents told to end");
-                    self.end_agent(agent);
+            Fault::ShutDownAgent => {
+                if let Some(agent) = self.pick_random(self.agents.keys().copied().collect()) {
+                    self.cover("agents told to end");
+                    self.shut_down_agent(agent);
                 }
             }
-            Fault::Hang => self.hang(),
+            Fault::Hang => self.inject_hang(),
             Fault::Resize => self.resize(),
             Fault::DamageCheckpoint => {
                 let files = self.storage.len() as u64;
                 if files > 0 && self.storage.damage(self.random.below(files) as usize) {
-                    self.see("slices damaged");
+                    self.cover("slices damaged");
                 }
             }
         }
         Ok(())
     }
 
-    fn drain(&mut self, node: u64, reason: Option<String>) -> Checked {
+    fn drain(&mut self, node: u64, reason: Option<String>) -> CheckResult {
         let id = node_id(node);
         if self.coordinators.state().node(&id).is_some() {
-            return self.ask_to_drain(node, reason);
+            return self.request_drain(node, reason);
         }
         Ok(())
     }
 
-    /// What is proposed may be lost with its leader, or come late: once faults are over this is said for some time.
-    fn end_drains(&mut self) -> Checked {
+    /// Undrains all nodes. Repeats for a while after faults stop, because proposals can be lost or
+    /// delayed.
+    fn end_drains(&mut self) -> CheckResult {
         for node in 0..self.plan.nodes {
             self.drain(node, None)?;
         }
-        let calm_us = self.calm_since_us.unwrap_or_default();
-        if self.now_us < calm_us + 10 * UNDRAIN_US {
-            self.after(UNDRAIN_US, Event::Mend(Mending::AllDrains));
+        let stopped_us = self.faults_stopped_at_us.unwrap_or_default();
+        if self.now_us < stopped_us + 10 * UNDRAIN_US {
+            self.schedule(UNDRAIN_US, Event::Heal(Outage::AllDrains));
         }
         Ok(())
     }
 
-    pub(crate) fn any(&mut self, all: Vec<u64>) -> Option<u64> {
-        (!all.is_empty()).then(|| self.random.pick(&all))
+    pub(crate) fn pick_random(&mut self, candidates: Vec<u64>) -> Option<u64> {
+        (!candidates.is_empty()).then(|| self.random.pick(&candidates))
     }
 
-    /// Workers whose death tells nobody that the job is hopeless: each start that fails before a worker is a member counts.
-    fn mortals(&self) -> Vec<u64> {
+    /// Workers that can be killed without exhausting the job's limit on failed starts (exits before
+    /// becoming a member).
+    fn killable_workers(&self) -> Vec<u64> {
         let job = self.job();
-        let is_mortal = |worker: &WorkerRef| {
-            let known = job.workers.get(&worker.worker);
-            known.is_none_or(|known| known.failed_starts < 2)
+        let is_killable = |worker: &WorkerRef| {
+            let state = job.workers.get(&worker.worker);
+            state.is_none_or(|state| state.failed_starts < 2)
         };
-        let mortals = self
+        let killable = self
             .workers
             .iter()
-            .filter(|(_, known)| is_mortal(&known.me));
-        mortals.map(|(process, _)| *process).collect()
+            .filter(|(_, state)| is_killable(&state.id));
+        killable.map(|(process, _)| *process).collect()
     }
 
-    fn kill_some(&mut self, count: u64) {
-        let mut mortals = self.mortals();
-        let is_everyone = mortals.len() == self.workers.len() && count >= mortals.len() as u64;
-        if is_everyone && !mortals.is_empty() {
-            self.see("all workers killed at once");
-        } else if count > 1 && mortals.len() > 1 {
-            self.see("several workers killed at once");
+    fn kill_workers(&mut self, count: u64) {
+        let mut killable = self.killable_workers();
+        let kills_all = killable.len() == self.workers.len() && count >= killable.len() as u64;
+        if kills_all && !killable.is_empty() {
+            self.cover("all workers killed at once");
+        } else if count > 1 && killable.len() > 1 {
+            self.cover("several workers killed at once");
         }
         for _ in 0..count {
-            if mortals.is_empty() {
+            if killable.is_empty() {
                 return;
             }
-            let chosen = self.random.below(mortals.len() as u64) as usize;
-            self.kill(mortals.swap_remove(chosen));
+            let index = self.random.below(killable.len() as u64) as usize;
+            self.kill(killable.swap_remove(index));
         }
     }
 
     fn kill(&mut self, process: u64) {
         if let Some(worker) = self.workers.get(&process) {
-            let hands_over = worker.replica.hands_over();
-            let forms = worker.replica.group.is_some() && !self.is_member(&worker.me);
-            self.see("workers killed");
-            if hands_over {
-                self.see("workers killed while a state is handed over");
+            let is_in_handover = worker.replica.is_in_handover();
+            let is_forming = worker.replica.group.is_some() && !self.is_member(&worker.id);
+            self.cover("workers killed");
+            if is_in_handover {
+                self.cover("workers killed while a state is handed over");
             }
-            if forms {
-                self.see("workers killed before they were members");
+            if is_forming {
+                self.cover("workers killed before they were members");
             }
-            if self.is_missed_at_the_end(process) {
-                self.see("workers killed at their last slice that others can't do without");
+            if self.is_needed_to_finish(process) {
+                self.cover("workers killed at their last slice that others can't do without");
             }
         }
-        self.note_loss(process);
-        self.process_ends(process, Fate::Killed);
+        self.record_loss(process);
+        self.exit_process(process, ExitKind::Killed);
     }
 
-    /// Whether a worker writes its last slice while others are done, who are too few to form a group without it.
-    fn is_missed_at_the_end(&self, process: u64) -> bool {
+    /// Whether the worker is writing its final slice while others are done and are too few to form
+    /// a group without it.
+    fn is_needed_to_finish(&self, process: u64) -> bool {
         let replica = &self.workers[&process].replica;
         let members = self.job().members().count();
         let done = self
@@ -229,7 +234,7 @@ impl World {
             .values()
             .filter(|other| other.replica.is_done());
         let phase = replica.agenda.position().phase;
-        let is_last = replica.doing == Doing::Saving && phase == Phase::Finish;
+        let is_last = replica.activity == Activity::Saving && phase == Phase::Finish;
         is_last && done.count() > 0 && members <= self.plan.min_workers as usize
     }
 
@@ -237,87 +242,87 @@ impl World {
         self.job().members().any(|member| member.worker == *worker)
     }
 
-    fn kill_newcomer(&mut self) {
-        let mut mortals = self.mortals();
-        mortals.retain(|process| !self.is_member(&self.workers[process].me));
-        if let Some(process) = self.any(mortals) {
-            self.see("newcomers killed");
+    fn kill_joiner(&mut self) {
+        let mut killable = self.killable_workers();
+        killable.retain(|process| !self.is_member(&self.workers[process].id));
+        if let Some(process) = self.pick_random(killable) {
+            self.cover("newcomers killed");
             self.kill(process);
         }
     }
 
-    fn pause(&mut self) {
-        let Some(process) = self.any(self.workers.keys().copied().collect()) else {
+    fn pause_worker(&mut self) {
+        let Some(process) = self.pick_random(self.workers.keys().copied().collect()) else {
             return;
         };
         let long = self.random.chance(500);
-        let most_us = if long { 7_000_000 } else { 1_000_000 };
-        let pause_us = self.random.between(10_000, most_us);
-        self.see("pauses");
+        let max_us = if long { 7_000_000 } else { 1_000_000 };
+        let pause_us = self.random.between(10_000, max_us);
+        self.cover("pauses");
         if pause_us > 3_500_000 {
-            self.see("pauses longer than the silence that is borne");
+            self.cover("pauses longer than the silence that is borne");
         }
-        if let Some(known) = self.processes.get_mut(&process) {
-            // A shorter pause does not end a longer one: what comes later would overtake all that waits for its end.
-            known.stands_until_us = known.stands_until_us.max(self.now_us + pause_us);
+        if let Some(state) = self.processes.get_mut(&process) {
+            // Never shorten a pause: new events would overtake those deferred until its end.
+            state.paused_until_us = state.paused_until_us.max(self.now_us + pause_us);
         }
     }
 
     fn kill_agent(&mut self) {
-        let mortals = self.mortals();
-        let is_mortal = |agent: u64| {
-            let mut own = self
+        let killable = self.killable_workers();
+        let is_killable = |agent: u64| {
+            let mut children = self
                 .workers
                 .iter()
-                .filter(|(_, known)| known.agent == agent);
-            own.all(|(process, _)| mortals.contains(process))
+                .filter(|(_, state)| state.agent == agent);
+            children.all(|(process, _)| killable.contains(process))
         };
         let agents = self.agents.keys().copied();
-        let agents = agents.filter(|agent| is_mortal(*agent)).collect();
-        if let Some(agent) = self.any(agents) {
-            let fate = self.random.pick(&[Fate::Killed, Fate::Vanished]);
-            self.see(if fate == Fate::Vanished {
+        let agents = agents.filter(|agent| is_killable(*agent)).collect();
+        if let Some(agent) = self.pick_random(agents) {
+            let exit = self.random.pick(&[ExitKind::Killed, ExitKind::Vanished]);
+            self.cover(if exit == ExitKind::Vanished {
                 "machines lost"
             } else {
                 "agents killed"
             });
-            self.process_ends(agent, fate);
+            self.exit_process(agent, exit);
         }
     }
 
     fn cut_nodes(&mut self) {
-        let (one, other) = (
+        let (first, second) = (
             self.random.below(self.plan.nodes),
             self.random.below(self.plan.nodes),
         );
-        let nodes = (one.min(other), one.max(other));
-        self.see("links between workers broken");
+        let nodes = (first.min(second), first.max(second));
+        self.cover("links between workers broken");
         self.break_rings_between(nodes);
-        if one != other && self.cut_nodes.insert(nodes) {
-            // Some for longer than a ring waits for its members.
-            let most_us = self.random.pick(&[100_000, 5_000_000, 20_000_000]);
-            let cut_us = self.random.between(1_000, most_us);
-            self.after(cut_us, Event::Mend(Mending::Nodes(nodes)));
+        if first != second && self.cut_nodes.insert(nodes) {
+            // Some partitions outlast the ring's connect timeout.
+            let max_us = self.random.pick(&[100_000, 5_000_000, 20_000_000]);
+            let cut_us = self.random.between(1_000, max_us);
+            self.schedule(cut_us, Event::Heal(Outage::Nodes(nodes)));
         }
     }
 
-    fn cut_off_a_node(&mut self) {
+    fn isolate_node(&mut self) {
         let node = self.random.below(self.plan.nodes);
         let cut_us = self.random.between(10_000, 8_000_000);
         let is_all = self.random.chance(500);
-        self.see("nodes cut off from coordinators");
+        self.cover("nodes cut off from coordinators");
         for coordinator in self.coordinators.ids() {
             if is_all || self.coordinators.leader() == Some(coordinator) {
-                self.cut_way((node, coordinator), cut_us);
+                self.cut_link((node, coordinator), cut_us);
             }
         }
     }
 
-    fn cut_way(&mut self, way: (u64, u64), cut_us: u64) {
-        let (node, coordinator) = way;
-        if self.cut_coordinators.insert(way) {
-            self.lose_coordinator(coordinator, |cut| cut == node, VANISHED_US);
-            self.after(cut_us, Event::Mend(Mending::Coordinators(way)));
+    fn cut_link(&mut self, link: (u64, u64), cut_us: u64) {
+        let (node, coordinator) = link;
+        if self.cut_coordinators.insert(link) {
+            self.lose_coordinator(coordinator, |cut| cut == node, DEAD_PEER_TIMEOUT_US);
+            self.schedule(cut_us, Event::Heal(Outage::Coordinators(link)));
         }
     }
 
@@ -325,55 +330,59 @@ impl World {
         let Some(leader) = self.coordinators.leader() else {
             return;
         };
-        self.see("leaders cut off");
+        self.cover("leaders cut off");
         let cut_us = self.random.between(50_000, 4_000_000);
         self.cut_off_coordinator(leader, cut_us);
         if self.random.chance(500) {
             for node in 0..self.plan.nodes {
-                self.cut_way((node, leader), cut_us);
+                self.cut_link((node, leader), cut_us);
             }
         }
     }
 
-    pub(crate) fn mend(&mut self, mending: Mending) -> Checked {
-        match mending {
-            Mending::Nodes(nodes) => {
+    pub(crate) fn heal(&mut self, outage: Outage) -> CheckResult {
+        match outage {
+            Outage::Nodes(nodes) => {
                 self.cut_nodes.remove(&nodes);
                 self.connect_rings();
             }
-            Mending::Coordinators(way) => {
-                self.cut_coordinators.remove(&way);
+            Outage::Coordinators(link) => {
+                self.cut_coordinators.remove(&link);
                 let on_node = self.processes.values_mut();
-                for process in on_node.filter(|process| process.node == way.0) {
-                    process.is_free_since_us = self.now_us;
+                for process in on_node.filter(|process| process.node == link.0) {
+                    process.reachable_since_us = self.now_us;
                 }
             }
-            Mending::Drain(node) => return self.drain(node, None),
-            Mending::AllDrains => return self.end_drains(),
+            Outage::Drain(node) => return self.drain(node, None),
+            Outage::AllDrains => return self.end_drains(),
         }
         Ok(())
     }
 
-    /// No fault happens any more; those that go on come to their end by themselves.
-    pub(crate) fn calm_down(&mut self) -> Checked {
-        if self.is_calm() {
+    /// Stops injecting faults. Faults in progress expire on their own.
+    pub(crate) fn stop_faults(&mut self) -> CheckResult {
+        if self.faults_stopped() {
             return Ok(());
         }
-        self.tell(|| "faults are over".to_owned());
-        self.calm_since_us = Some(self.now_us);
-        self.calm_coordinators()?;
+        self.trace(|| "faults are over".to_owned());
+        self.faults_stopped_at_us = Some(self.now_us);
+        self.stop_coordinator_faults()?;
         if self.plan.replaced_disks > 0 {
             return Ok(());
         }
         self.end_drains()
     }
 
-    /// Something was committed, or refused.
-    pub(crate) fn job_command(&mut self, command: &Command, answer: &CommandResult) -> Checked {
-        self.note_command(command, answer);
-        self.check_kinds(command, answer)?;
-        self.check_transfers(command, answer)?;
-        if let (Command::NodeLost { agent, reason }, Ok(_)) = (command, answer) {
+    /// Runs the job's checks after a command was applied or rejected.
+    pub(crate) fn on_job_command(
+        &mut self,
+        command: &Command,
+        result: &CommandResult,
+    ) -> CheckResult {
+        self.observe_command(command, result);
+        self.check_kinds(command, result)?;
+        self.check_transfers(command, result)?;
+        if let (Command::NodeLost { agent, reason }, Ok(_)) = (command, result) {
             self.check_lost_node(agent, reason)?;
         }
         let Some(id) = self.job.as_ref().filter(|_| self.plan.has_job) else {
@@ -381,58 +390,62 @@ impl World {
         };
         let job = self.coordinators.state().job(id);
         let job = job.expect("the state remembers the job");
-        self.checks.applied(job, command, answer)?;
-        self.check_disks(command, answer.is_ok())?;
+        self.checks.check_command(job, command, result)?;
+        self.check_disks(command, result.is_ok())?;
         let job = self.job();
-        Checks::stored(job, &self.storage)
+        JobChecker::check_stored(job, &self.storage)
     }
 
-    /// Whatever becomes of coordinators, no node is given up on whose agent is free to speak with them.
-    fn check_lost_node(&self, agent: &AgentRef, reason: &str) -> Checked {
+    /// Checks that no coordinator fault causes a node with a reachable agent to be declared lost.
+    fn check_lost_node(&self, agent: &AgentRef, reason: &str) -> CheckResult {
         let process = agent.incarnation;
-        let (Some(known), Some(own)) = (self.processes.get(&process), self.agents.get(&process))
+        let (Some(state), Some(agent_state)) =
+            (self.processes.get(&process), self.agents.get(&process))
         else {
             return Ok(());
         };
-        let is_cut = self.cut_coordinators.iter().any(|way| way.0 == known.node);
-        let is_free = !is_cut && self.now_us >= known.is_free_since_us + LOST_US;
-        match is_free && !own.is_leaving() {
+        let is_cut = self
+            .cut_coordinators
+            .iter()
+            .any(|link| link.0 == state.node);
+        let is_reachable = !is_cut && self.now_us >= state.reachable_since_us + NODE_LOST_US;
+        match is_reachable && !agent_state.is_leaving() {
             true => violated(format!("node {} is given up on: {reason}", agent.node)),
             false => Ok(()),
         }
     }
 
-    fn note_command(&mut self, command: &Command, answer: &CommandResult) {
-        match (command, answer) {
+    fn observe_command(&mut self, command: &Command, result: &CommandResult) {
+        match (command, result) {
             (Command::FormGeneration(formation), Ok(_)) => {
-                self.see("generations formed");
+                self.cover("generations formed");
                 if formation.current() == Generation(0) {
-                    self.after(self.plan.disturbed_us, Event::CalmDown);
+                    self.schedule(self.plan.fault_period_us, Event::StopFaults);
                 }
             }
             (Command::PlanGeneration(_), Ok(_)) => {
-                self.see("generations planned");
-                self.ambush();
+                self.cover("generations planned");
+                self.maybe_schedule_fault();
             }
-            (Command::RestoreFrom { checkpoint, .. }, Ok(_)) => self.see(match checkpoint {
+            (Command::RestoreFrom { checkpoint, .. }, Ok(_)) => self.cover(match checkpoint {
                 Some(_) => "returns to a checkpoint",
                 None => "returns to the beginning",
             }),
-            (Command::EvictWorker { .. }, Ok(_)) => self.see("workers evicted"),
-            (Command::CommitCheckpoint { .. }, Ok(_)) => self.see("checkpoints committed"),
-            (_, Err(Rejection::WorkerHasEnded { .. })) => self.see("words of the dead refused"),
-            (_, Err(refusal)) if refusal.is_stale() => self.see("stale commands refused"),
+            (Command::EvictWorker { .. }, Ok(_)) => self.cover("workers evicted"),
+            (Command::CommitCheckpoint { .. }, Ok(_)) => self.cover("checkpoints committed"),
+            (_, Err(Rejection::WorkerHasEnded { .. })) => self.cover("words of the dead refused"),
+            (_, Err(rejection)) if rejection.is_stale() => self.cover("stale commands refused"),
             (_, _) => {}
         }
     }
 
-    /// A worker is about to say this.
-    pub(crate) fn membership_decided(&mut self, process: u64, report: &Report) {
+    /// Hook for faults and mutations just before a worker sends `report`.
+    pub(crate) fn before_membership_report(&mut self, process: u64, report: &Report) {
         match report {
-            Report::Stopped { .. } | Report::Trained { .. } => self.ambush(),
+            Report::Stopped { .. } | Report::Trained { .. } => self.maybe_schedule_fault(),
             Report::Ready { attempt, .. } => {
-                self.ambush();
-                self.form_a_subset(process, *attempt);
+                self.maybe_schedule_fault();
+                self.mutate_formation(process, *attempt);
             }
             Report::Broken { .. }
             | Report::NextReady { .. }

@@ -1,37 +1,37 @@
-//! How a replica comes to a group: after a Stop, or by going over from the running one to the next, which was built beside it.
+//! How a simulated replica (a worker's training thread) enters a group: either after a `Stop`, or
+//! by switching to a next group that was built alongside the running one.
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Generation, Phase, Position, StepIndex, WorkerRef};
 use convoy_membership::{Input, NextGroup, StartPoint, StateSource, Successor, TrainingPosition};
 
 use super::plan::Mutation;
-use super::replicas::{Doing, Group, Wake, What};
-use super::rings::{Holding, Leaving, Part};
-use super::workers::{Told, failed, unreadable};
-use super::{Event, Local, World};
-use crate::record::Checked;
+use super::replicas::{Activity, Group, Wake, WakeCause};
+use super::rings::{Contribution, LeaveReason, StateSnapshot};
+use super::workers::{ReplicaMessage, collective_failed, restore_failed};
+use super::{Event, ProcessEvent, World};
+use crate::record::CheckResult;
 
-/// Who isn't in the ring by then can't be reached.
-const JOIN_LIMIT_US: u64 = 10_000_000;
+/// A member that has not joined the ring within this time is unreachable.
+const JOIN_TIMEOUT_US: u64 = 10_000_000;
 
-/// Most time until a member is looked after again that is not in its ring yet.
-const LOOK_US: u64 = 10_000;
+/// Maximum delay before redelivering a wake-up to a member that is not in its ring yet.
+const RETRY_US: u64 = 10_000;
 
-/// A group that is to follow the running one.
+/// The group that will succeed the running one.
 #[derive(Clone)]
-pub(crate) struct Next {
+pub(crate) struct PendingGroup {
     pub(crate) attempt: Attempt,
     pub(crate) group: NextGroup,
-    /// None for who is to leave.
-    pub(crate) own: Option<usize>,
-    stands: bool,
-    /// 0 until it is committed.
+    /// This worker's index among the members, or `None` if it is leaving.
+    pub(crate) own_index: Option<usize>,
+    is_connected: bool,
+    /// 0 until the group is committed.
     generation: Generation,
 }
 
-impl Next {
-    /// The generation that is held; 0 for none.
-    pub(crate) fn held(&self) -> Generation {
+impl PendingGroup {
+    pub(crate) fn committed_generation(&self) -> Generation {
         self.generation
     }
 
@@ -44,142 +44,162 @@ impl Next {
 }
 
 impl World {
-    pub(crate) fn leave_group(&mut self, process: u64, why: Leaving) {
+    pub(crate) fn leave_group(&mut self, process: u64, reason: LeaveReason) {
         let replica = self.replica(process);
         replica.is_broken = false;
         let group = replica.group.take().map(|group| group.attempt);
-        let before = replica.before.take();
-        for attempt in group.into_iter().chain(before) {
-            self.leave_ring(attempt, process, why);
+        let previous = replica.previous_ring.take();
+        for attempt in group.into_iter().chain(previous) {
+            self.leave_ring(attempt, process, reason);
         }
     }
 
-    pub(crate) fn give_up_next(&mut self, process: u64) {
+    pub(crate) fn abandon_next(&mut self, process: u64) {
         let replica = self.replica(process);
-        let (next, switch) = (replica.next.take(), replica.switch.take());
-        for next in next.into_iter().chain(switch) {
-            self.leave_ring(next.attempt, process, Leaving::Aborted);
+        let (pending_group, switch) = (replica.next.take(), replica.pending_switch.take());
+        for pending_group in pending_group.into_iter().chain(switch) {
+            self.leave_ring(pending_group.attempt, process, LeaveReason::Aborted);
         }
     }
 
-    /// Ends whatever waits in a group, as soon as its thread notices, and the next group at once.
+    /// Aborts a group: the next group immediately, the running one when the replica thread notices.
     pub(crate) fn abort_group(&mut self, process: u64, attempt: Attempt) {
         let replica = self.replica(process);
         replica.aborted.insert(attempt);
         let is_next = replica
             .next
             .as_ref()
-            .is_some_and(|next| next.attempt == attempt);
+            .is_some_and(|pending_group| pending_group.attempt == attempt);
         if is_next {
-            self.leave_ring(attempt, process, Leaving::Aborted);
-            return self.next_fails(process, attempt, "it was told to end");
+            self.leave_ring(attempt, process, LeaveReason::Aborted);
+            return self.fail_next(process, attempt, "it was told to end");
         }
-        let (ticket, what) = (self.replica(process).ticket, What::Aborted);
-        self.soon_in(2_000, process, Local::Wakes(Wake { ticket, what }));
+        let (wait_id, cause) = (self.replica(process).wait_id, WakeCause::Aborted);
+        self.schedule_within(2_000, process, ProcessEvent::Wake(Wake { wait_id, cause }));
     }
 
-    /// The next group does not come to stand.
-    fn next_fails(&mut self, process: u64, attempt: Attempt, reason: &str) {
+    /// Reports that the next group failed, if it is still connecting.
+    fn fail_next(&mut self, process: u64, attempt: Attempt, reason: &str) {
         let unreachable = self.missing_neighbours(attempt, process);
         let replica = self.replica(process);
-        let building = replica
-            .next
-            .take_if(|next| next.attempt == attempt && !next.stands);
+        let building = replica.next.take_if(|pending_group| {
+            pending_group.attempt == attempt && !pending_group.is_connected
+        });
         if building.is_some() {
-            self.leave_ring(attempt, process, Leaving::Aborted);
-            let told = Input::NextFailed {
+            self.leave_ring(attempt, process, LeaveReason::Aborted);
+            let message = Input::NextFailed {
                 attempt,
                 reason: reason.to_owned(),
                 unreachable,
             };
-            self.replica_tells(process, Told::Group(told));
+            self.notify_session(process, ReplicaMessage::Group(message));
         }
     }
 
-    pub(crate) fn join(&mut self, process: u64, group: Group) {
-        self.leave_group(process, Leaving::Aborted);
+    pub(crate) fn join_group(&mut self, process: u64, group: Group) {
+        self.leave_group(process, LeaveReason::Aborted);
         let attempt = group.attempt;
         if self.replica(process).aborted.contains(&attempt) {
-            let told = failed(attempt, "the group was told to end", Vec::new());
-            return self.replica_tells(process, told);
+            let message = collective_failed(attempt, "the group was told to end", Vec::new());
+            return self.notify_session(process, message);
         }
         let replica = self.replica(process);
         replica.group = Some(group.clone());
-        replica.wait(Doing::Connecting);
-        let members = group.members.iter().map(|one| one.worker.clone());
-        self.build_ring(process, attempt, members.collect(), group.own);
+        replica.wait(Activity::Connecting);
+        let members = group.members.iter().map(|member| member.worker.clone());
+        self.build_ring(process, attempt, members.collect(), group.own_index);
     }
 
-    fn build_ring(&mut self, process: u64, attempt: Attempt, members: Vec<WorkerRef>, own: usize) {
-        let what = What::NotConnected(attempt);
-        let event = Local::Wakes(Wake { ticket: 0, what });
-        self.after(JOIN_LIMIT_US, Event::In { process, event });
-        self.take_seat(attempt, members, own, process);
-        self.ambush();
+    fn build_ring(
+        &mut self,
+        process: u64,
+        attempt: Attempt,
+        members: Vec<WorkerRef>,
+        own_index: usize,
+    ) {
+        let cause = WakeCause::ConnectTimeout(attempt);
+        let event = ProcessEvent::Wake(Wake { wait_id: 0, cause });
+        self.schedule(JOIN_TIMEOUT_US, Event::Process { process, event });
+        self.join_ring(attempt, members, own_index, process);
+        self.maybe_schedule_fault();
     }
 
-    /// Builds the next group on a thread of its own, while the replica's trains.
+    /// Builds the next group in the background while the replica trains.
     pub(crate) fn build_next(
         &mut self,
         process: u64,
         attempt: Attempt,
         group: NextGroup,
-        own: Option<usize>,
+        own_index: Option<usize>,
     ) {
-        if let Some(older) = self.replica(process).next.as_ref().map(|next| next.attempt) {
+        if let Some(older) = self
+            .replica(process)
+            .next
+            .as_ref()
+            .map(|pending_group| pending_group.attempt)
+        {
             self.abort_group(process, older);
         }
-        let members = group.members.iter().map(|one| one.worker.clone()).collect();
-        self.replica(process).next = Some(Next {
+        let members = group
+            .members
+            .iter()
+            .map(|member| member.worker.clone())
+            .collect();
+        self.replica(process).next = Some(PendingGroup {
             attempt,
             group,
-            own,
-            stands: own.is_none(),
+            own_index,
+            is_connected: own_index.is_none(),
             generation: Generation(0),
         });
-        match own {
-            Some(own) => self.build_ring(process, attempt, members, own),
-            None => self.replica_tells(process, Told::Group(Input::NextBuilt { attempt })),
+        match own_index {
+            Some(own_index) => self.build_ring(process, attempt, members, own_index),
+            None => {
+                self.notify_session(process, ReplicaMessage::Group(Input::NextBuilt { attempt }))
+            }
         }
     }
 
-    /// The next group is committed as this generation.
+    /// Records that the next group was committed as `generation`.
     pub(crate) fn hold_next(&mut self, process: u64, attempt: Attempt, generation: Generation) {
-        let next = self.replica(process).next.as_mut();
-        if let Some(next) = next.filter(|next| next.attempt == attempt && next.stands) {
-            next.generation = generation;
+        let pending_group = self.replica(process).next.as_mut();
+        if let Some(pending_group) = pending_group
+            .filter(|pending_group| pending_group.attempt == attempt && pending_group.is_connected)
+        {
+            pending_group.generation = generation;
         }
     }
 
-    /// A ring stands.
-    pub(crate) fn connected(&mut self, process: u64, attempt: Attempt) -> Checked {
+    pub(crate) fn on_ring_connected(&mut self, process: u64, attempt: Attempt) -> CheckResult {
         let replica = self.replica(process);
-        if replica.is_in(attempt) && replica.doing == Doing::Connecting {
-            return self.take_start(process);
+        if replica.is_in(attempt) && replica.activity == Activity::Connecting {
+            return self.acquire_start_state(process);
         }
-        let next = replica.next.as_mut();
-        if let Some(next) = next.filter(|next| next.attempt == attempt && !next.stands) {
-            next.stands = true;
-            self.replica_tells(process, Told::Group(Input::NextBuilt { attempt }));
+        let pending_group = replica.next.as_mut();
+        if let Some(pending_group) = pending_group
+            .filter(|pending_group| pending_group.attempt == attempt && !pending_group.is_connected)
+        {
+            pending_group.is_connected = true;
+            self.notify_session(process, ReplicaMessage::Group(Input::NextBuilt { attempt }));
         }
         Ok(())
     }
 
-    pub(crate) fn not_connected(&mut self, process: u64, attempt: Attempt) -> Checked {
+    pub(crate) fn on_connect_timeout(&mut self, process: u64, attempt: Attempt) -> CheckResult {
         let replica = self.replica(process);
-        if replica.is_in(attempt) && replica.doing == Doing::Connecting {
+        if replica.is_in(attempt) && replica.activity == Activity::Connecting {
             let missing = self.missing_neighbours(attempt, process);
-            self.see("rings that could not be connected");
-            return self.lose_group(process, "neighbours did not come", missing);
+            self.cover("rings that could not be connected");
+            return self.fail_group(process, "neighbours did not come", missing);
         }
-        self.next_fails(process, attempt, "neighbours did not come");
+        self.fail_next(process, attempt, "neighbours did not come");
         Ok(())
     }
 
-    /// All members have to hold the state of the start.
-    fn take_start(&mut self, process: u64) -> Checked {
+    /// Obtains the group's starting state from memory, from another member or from a checkpoint.
+    fn acquire_start_state(&mut self, process: u64) -> CheckResult {
         let replica = self.replica(process);
-        let holding = replica.holding();
+        let snapshot = replica.snapshot();
         let Some(group) = replica.group.clone() else {
             return Ok(());
         };
@@ -190,31 +210,37 @@ impl World {
         match &start.state {
             StateSource::AllMembers => {
                 let replica = self.replica(process);
-                // Of the ring before, some came out of more than others.
+                // Reset the count: members completed different numbers of reductions in the old
+                // ring.
                 replica.reductions = 1;
-                let place = TrainingPosition {
+                let position = TrainingPosition {
                     step: start.step,
                     phase: start.phase,
                     ..replica.agenda.training_position()
                 };
-                replica.agenda.set_position(start.parent, place);
-                self.is_ready(process, group.attempt)
+                replica.agenda.set_position(start.parent, position);
+                self.report_ready(process, group.attempt)
             }
             StateSource::Members { receivers, .. } => {
-                let held = (!receivers.contains(&rank)).then_some(holding);
-                self.hand_over(process, Doing::HandingOver, held)
+                let local_state = (!receivers.contains(&rank)).then_some(snapshot);
+                self.hand_over(process, Activity::HandingOver, local_state)
             }
             StateSource::Checkpoint { source, .. } if *source == rank => {
                 let transfer_us = self.plan.transfer_us;
-                self.wait_for(process, Doing::Restoring, transfer_us, What::Restored);
-                self.ambush();
+                self.wait_for(
+                    process,
+                    Activity::Restoring,
+                    transfer_us,
+                    WakeCause::Restored,
+                );
+                self.maybe_schedule_fault();
                 Ok(())
             }
-            StateSource::Checkpoint { .. } => self.hand_over(process, Doing::HandingOver, None),
+            StateSource::Checkpoint { .. } => self.hand_over(process, Activity::HandingOver, None),
         }
     }
 
-    pub(crate) fn restored(&mut self, process: u64) -> Checked {
+    pub(crate) fn on_restore_done(&mut self, process: u64) -> CheckResult {
         let Some(group) = self.replica(process).group.clone() else {
             return Ok(());
         };
@@ -229,76 +255,110 @@ impl World {
         let step = StepIndex(checkpoint.step);
         let state = match self.read_in_turn(group.attempt, group.rank(), checkpoint) {
             Ok(state) => state,
-            Err(last) if last == group.rank() => return self.unread(process, group.attempt, step),
+            Err(last) if last == group.rank() => {
+                return self.on_restore_failed(process, group.attempt, step);
+            }
             Err(last) => {
-                let what = What::Unread(group.attempt, step);
-                self.wake_member(group.attempt, last, what);
+                let cause = WakeCause::RestoreFailed(group.attempt, step);
+                self.wake_member(group.attempt, last, cause);
                 let replica = self.replica(process);
-                replica.wait(Doing::HandingOver);
+                replica.wait(Activity::HandingOver);
                 return match replica.is_broken {
-                    true => self.lose_group(process, "the ring broke", Vec::new()),
+                    true => self.fail_group(process, "the ring broke", Vec::new()),
                     false => Ok(()),
                 };
             }
         };
-        self.see("checkpoints read");
-        // As if the state said that its epoch was evaluated.
-        let samples = match self.is_mutated(Mutation::EvaluationIsLeftOut) {
+        self.cover("checkpoints read");
+        // The mutation makes the epoch appear already evaluated.
+        let samples = match self.is_mutated(Mutation::EvaluationIsSkipped) {
             true => 0,
             false => state.samples,
         };
         let replica = self.replica(process);
         replica.state = state;
         replica.agenda.restore(*parent, step, samples, state.best);
-        let holding = replica.holding();
-        self.hand_over(process, Doing::HandingOver, Some(holding))
+        let snapshot = replica.snapshot();
+        self.hand_over(process, Activity::HandingOver, Some(snapshot))
     }
 
-    /// No member could read the checkpoint: the last one that looked leaves with the reason, and the others see the ring break.
-    pub(crate) fn unread(&mut self, process: u64, attempt: Attempt, step: StepIndex) -> Checked {
+    /// No member could read the checkpoint. The last one to try reports the error and leaves, which
+    /// breaks the ring.
+    pub(crate) fn on_restore_failed(
+        &mut self,
+        process: u64,
+        attempt: Attempt,
+        step: StepIndex,
+    ) -> CheckResult {
         let replica = self.replica(process);
         if !replica.is_in(attempt) {
             return Ok(());
         }
-        if !matches!(replica.doing, Doing::Restoring | Doing::HandingOver) {
-            // It does not look yet.
-            let what = What::Unread(attempt, step);
-            self.soon_in(LOOK_US, process, Local::Wakes(Wake { ticket: 0, what }));
+        if !matches!(
+            replica.activity,
+            Activity::Restoring | Activity::HandingOver
+        ) {
+            // This member has not reached the restore yet.
+            let cause = WakeCause::RestoreFailed(attempt, step);
+            self.schedule_within(
+                RETRY_US,
+                process,
+                ProcessEvent::Wake(Wake { wait_id: 0, cause }),
+            );
             return Ok(());
         }
-        replica.wait(Doing::Idle);
-        self.see("checkpoints that could not be read");
-        self.leave_group(process, Leaving::Aborted);
-        self.replica_tells(process, unreadable(attempt, step));
-        self.take_commands(process)
+        replica.wait(Activity::Idle);
+        self.cover("checkpoints that could not be read");
+        self.leave_group(process, LeaveReason::Aborted);
+        self.notify_session(process, restore_failed(attempt, step));
+        self.process_commands(process)
     }
 
-    /// Members agree about the state, and whoever lacks it takes it over.
-    fn hand_over(&mut self, process: u64, doing: Doing, held: Option<Holding>) -> Checked {
-        self.see("states handed over");
+    /// Starts the handover, in which members that have the state send it to those that don't.
+    fn hand_over(
+        &mut self,
+        process: u64,
+        activity: Activity,
+        local_state: Option<StateSnapshot>,
+    ) -> CheckResult {
+        self.cover("states handed over");
         if self.replica(process).hangs {
-            self.get_stuck(process, doing, What::Examined(held));
+            self.start_hang(process, activity, WakeCause::StateReady(local_state));
             return Ok(());
         }
-        self.replica(process).wait(doing);
-        self.ambush();
-        self.tell_held(process, held)
+        self.replica(process).wait(activity);
+        self.maybe_schedule_fault();
+        self.submit_state(process, local_state)
     }
 
-    /// Tells the group what this member holds, if anything.
-    pub(crate) fn tell_held(&mut self, process: u64, held: Option<Holding>) -> Checked {
+    /// Contributes this member's state, if it has one, to the handover.
+    pub(crate) fn submit_state(
+        &mut self,
+        process: u64,
+        local_state: Option<StateSnapshot>,
+    ) -> CheckResult {
         let replica = self.replica(process);
-        let ticket = replica.ticket;
+        let wait_id = replica.wait_id;
         let Some(attempt) = replica.group.as_ref().map(|group| group.attempt) else {
             return Ok(());
         };
-        // Newcomers don't know where the others stand.
+        // Use a fixed tag, since joining workers don't know the group's position.
         let tag = (StepIndex(0), Phase::Train, true);
-        self.submit(attempt, process, ticket, tag, Part::State(held))
+        self.contribute(
+            attempt,
+            process,
+            wait_id,
+            tag,
+            Contribution::State(local_state),
+        )
     }
 
-    /// All members of the group hold this.
-    pub(crate) fn agreed(&mut self, process: u64, holding: Holding) -> Checked {
+    /// Adopts the state that the group agreed on.
+    pub(crate) fn on_handover_done(
+        &mut self,
+        process: u64,
+        snapshot: StateSnapshot,
+    ) -> CheckResult {
         let keeps_own = self.is_mutated(Mutation::StateIsNotHandedOver);
         let replica = self.replica(process);
         let Some(group) = replica.group.clone() else {
@@ -311,135 +371,145 @@ impl World {
         };
         replica.reductions = 1;
         if !keeps_own {
-            replica.state = holding.state;
+            replica.state = snapshot.state;
         }
-        replica.agenda.set_position(generation, holding.place);
-        replica.evaluated = holding.evaluated;
+        replica.agenda.set_position(generation, snapshot.position);
+        replica.last_evaluation = snapshot.last_evaluation;
         if group.start.is_some() {
-            return self.is_ready(process, group.attempt);
+            return self.report_ready(process, group.attempt);
         }
-        if let Some(before) = self.replica(process).before.take() {
-            self.leave_ring(before, process, Leaving::Done);
+        if let Some(previous) = self.replica(process).previous_ring.take() {
+            self.leave_ring(previous, process, LeaveReason::Done);
         }
-        self.see("members that went over to the next group");
+        self.cover("members that went over to the next group");
         self.begin_generation(process, entering)
     }
 
-    fn is_ready(&mut self, process: u64, attempt: Attempt) -> Checked {
+    fn report_ready(&mut self, process: u64, attempt: Attempt) -> CheckResult {
         let replica = self.replica(process);
-        replica.wait(Doing::Idle);
-        let built = Input::CollectiveBuilt {
+        replica.wait(Activity::Idle);
+        let message = Input::CollectiveBuilt {
             attempt,
             state_digest: StateDigest(replica.state.digest()),
         };
-        self.replica_tells(process, Told::Group(built));
-        self.take_commands(process)
+        self.notify_session(process, ReplicaMessage::Group(message));
+        self.process_commands(process)
     }
 
-    /// A newcomer waits in the next group for those that train.
-    pub(crate) fn follow(
+    /// Makes a joining worker enter the next group and wait there for the running members.
+    pub(crate) fn join_next(
         &mut self,
         process: u64,
         attempt: Attempt,
         generation: Generation,
-    ) -> Checked {
-        self.leave_group(process, Leaving::Aborted);
+    ) -> CheckResult {
+        self.leave_group(process, LeaveReason::Aborted);
         let replica = self.replica(process);
-        let next = replica.next.take_if(|next| next.attempt == attempt);
-        match next {
-            Some(next) if next.own.is_some() => self.meet(process, next, generation),
+        let pending_group = replica
+            .next
+            .take_if(|pending_group| pending_group.attempt == attempt);
+        match pending_group {
+            Some(pending_group) if pending_group.own_index.is_some() => {
+                self.enter_next(process, pending_group, generation)
+            }
             Some(_) | None => {
-                let told = failed(attempt, "told to follow without a group", Vec::new());
-                self.replica_tells(process, told);
+                let message =
+                    collective_failed(attempt, "told to follow without a group", Vec::new());
+                self.notify_session(process, message);
                 Ok(())
             }
         }
     }
 
-    /// All members hold the next generation, and the step before it is complete.
-    pub(crate) fn switch_over(&mut self, process: u64, next: Next) -> Checked {
-        let generation = next.generation;
+    /// Switches groups between two steps, once all members know the next generation.
+    pub(crate) fn switch_over(&mut self, process: u64, pending_group: PendingGroup) -> CheckResult {
+        let generation = pending_group.generation;
         let replica = self.replica(process);
         (replica.entering, replica.reductions) = (generation, 0);
-        if next.own.is_some() {
-            return self.meet(process, next, generation);
+        if pending_group.own_index.is_some() {
+            return self.enter_next(process, pending_group, generation);
         }
-        let successor = next.successor();
+        let successor = pending_group.successor();
         let replica = self.replica(process);
-        replica.switch = Some(next);
+        replica.pending_switch = Some(pending_group);
         if successor == Successor::NoGroup {
-            // What is complete is on the disk before it leaves.
+            // Finish writing the checkpoint before leaving.
             let is_writing = replica.is_writing;
-            self.see("groups that everyone left");
+            self.cover("groups that everyone left");
             if is_writing {
-                self.replica(process).wait(Doing::SavingLast);
+                self.replica(process).wait(Activity::SavingLast);
                 return Ok(());
             }
         }
-        self.left(process)
+        self.finish_leaving(process)
     }
 
-    fn meet(&mut self, process: u64, next: Next, generation: Generation) -> Checked {
-        let Next {
+    fn enter_next(
+        &mut self,
+        process: u64,
+        pending_group: PendingGroup,
+        generation: Generation,
+    ) -> CheckResult {
+        let PendingGroup {
             attempt,
             group,
-            own: Some(own),
+            own_index: Some(own_index),
             ..
-        } = next
+        } = pending_group
         else {
             return Ok(());
         };
         let replica = self.replica(process);
-        let rank = group.members[own].rank;
-        let before = replica.group.replace(Group {
+        let rank = group.members[own_index].rank;
+        let previous = replica.group.replace(Group {
             attempt,
             members: group.members,
-            own,
+            own_index,
             start: None,
         });
-        replica.before = before.map(|before| before.attempt);
+        replica.previous_ring = previous.map(|previous| previous.attempt);
         (replica.entering, replica.reductions) = (generation, 0);
-        (replica.is_broken, replica.trains) = (false, true);
-        let held = (!group.receivers.contains(&rank)).then_some(replica.holding());
+        (replica.is_broken, replica.is_training) = (false, true);
+        let local_state = (!group.receivers.contains(&rank)).then_some(replica.snapshot());
         if replica.aborted.contains(&attempt) {
-            return self.lose_group(process, "it was told to end", Vec::new());
+            return self.fail_group(process, "it was told to end", Vec::new());
         }
-        self.hand_over(process, Doing::Meeting, held)
+        self.hand_over(process, Activity::Switching, local_state)
     }
 
-    /// The others went over, and this member did not. Its ring stays until it is told something.
-    pub(crate) fn left(&mut self, process: u64) -> Checked {
-        self.see("members that left");
+    /// Reports that this member left at the switch. Its ring stays open until the next command.
+    pub(crate) fn finish_leaving(&mut self, process: u64) -> CheckResult {
+        self.cover("members that left");
         let replica = self.replica(process);
-        replica.wait(Doing::Idle);
-        replica.trains = false;
+        replica.wait(Activity::Idle);
+        replica.is_training = false;
         let position = replica.agenda.position();
-        let Some(next) = replica.switch.take() else {
+        let Some(pending_group) = replica.pending_switch.take() else {
             return Ok(());
         };
-        let left = Input::Left {
-            attempt: next.attempt,
-            generation: next.generation,
+        let message = Input::Left {
+            attempt: pending_group.attempt,
+            generation: pending_group.generation,
             position,
         };
-        self.replica_tells(process, Told::Group(left));
-        self.take_commands(process)
+        self.notify_session(process, ReplicaMessage::Group(message));
+        self.process_commands(process)
     }
 
-    /// The newest evaluation before a generation is told with its beginning.
-    pub(crate) fn tell_end_before(&mut self, process: u64) {
+    /// Reports the latest evaluation again at the start of a generation.
+    pub(crate) fn report_last_evaluation(&mut self, process: u64) {
         let replica = self.replica(process);
         let agenda = replica.agenda;
         let is_past = |(end, _): &(StepIndex, u64)| agenda.includes_evaluation(*end);
-        if let Some((end, correct)) = replica.evaluated.filter(is_past) {
+        if let Some((end, correct)) = replica.last_evaluation.filter(is_past) {
             let position = Position {
                 step: end,
                 ..agenda.position()
             };
-            let epoch = self.toy.whole_epoch(end);
-            self.replica_tells(
+            let epoch = self.toy.epoch_sums(end);
+            self.notify_session(
                 process,
-                Told::Evaluated {
+                ReplicaMessage::Evaluated {
                     position,
                     correct,
                     epoch,

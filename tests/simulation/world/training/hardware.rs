@@ -1,7 +1,7 @@
-//! Machines of two kinds, and the promises about a job that moves between them:
+//! Simulates two kinds of hardware with different numerics, and checks that:
 //!
-//! - the members of a generation are of one kind
-//! - the job knows the step at which its history first changes its kind
+//! - all members of a generation run on the same kind
+//! - the job records the first step at which its history changes kind
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,34 +10,34 @@ use convoy_proto::v1;
 use convoy_state_machine::{Command, CommandResult, Outcome};
 
 use super::World;
-use crate::record::{Checked, violated};
+use crate::record::{CheckResult, violated};
 
-/// So often a machine that joins makes the job's owner resume it.
+/// Probability that the owner resumes the job when a machine joins.
 const RESUME_PERMILLE: u64 = 200;
 
-/// Who computes which bits.
+/// The hardware kind (0 or 1) of each agent, worker and generation.
 #[derive(Default)]
-pub(crate) struct Kinds {
-    /// By process.
+pub(crate) struct HardwareKinds {
+    /// Keyed by process id.
     agents: BTreeMap<u64, u8>,
     workers: BTreeMap<WorkerRef, u8>,
     generations: BTreeMap<Generation, u8>,
-    /// The job itself records only one of the moves between two generations.
+    /// Counted here because the job records only one move between two generations.
     moves: u32,
 }
 
 impl World {
-    /// An agent starts. All machines are alike until the job has a kind, which one that began
-    /// under cluster version 1 gets late.
-    pub(crate) fn draw_kind(&mut self, agent: u64) {
-        if !self.plan.has_kinds {
+    /// Picks the hardware kind of a starting agent. It is always 0 until the job's numerics are
+    /// recorded, which happens late for jobs started under cluster version 1.
+    pub(crate) fn assign_hardware(&mut self, agent: u64) {
+        if !self.plan.has_mixed_hardware {
             return;
         }
         let has_kind = self.is_training() && self.job().numerics.is_some();
         let is_other = has_kind && self.random.chance(700);
-        self.kinds.agents.insert(agent, is_other.into());
+        self.hardware.agents.insert(agent, is_other.into());
         if has_kind && self.random.chance(RESUME_PERMILLE) {
-            self.propose_by_nobody(Command::ResumeJob {
+            self.propose_directly(Command::ResumeJob {
                 job: self.job().id.clone(),
                 from_start: None,
                 may_move: true,
@@ -45,11 +45,11 @@ impl World {
         }
     }
 
-    /// What a worker reports once it has loaded the job.
-    pub(crate) fn numerics_of(&mut self, process: u64) -> Option<v1::NumericsClass> {
+    /// The numerics that a worker reports after loading the job.
+    pub(crate) fn worker_numerics(&mut self, process: u64) -> Option<v1::NumericsClass> {
         let worker = self.workers.get(&process)?;
-        let kind = *self.kinds.agents.get(&worker.agent)?;
-        self.kinds.workers.insert(worker.me.clone(), kind);
+        let kind = *self.hardware.agents.get(&worker.agent)?;
+        self.hardware.workers.insert(worker.id.clone(), kind);
         Some(v1::NumericsClass {
             declared: format!("instruction set {kind}"),
             canary_digest: vec![kind; 16],
@@ -57,56 +57,58 @@ impl World {
         })
     }
 
-    /// A command was applied.
-    pub(crate) fn check_kinds(&mut self, command: &Command, answer: &CommandResult) -> Checked {
-        let (members, number) = match (command, answer) {
+    /// Checks that a newly committed generation uses only one kind of hardware.
+    pub(crate) fn check_kinds(&mut self, command: &Command, result: &CommandResult) -> CheckResult {
+        let (members, number) = match (command, result) {
             (Command::FormGeneration(next), Ok(Outcome::Formed(number))) => (&next.members, number),
             (Command::PlanGeneration(next), Ok(Outcome::Planned(number))) => {
                 (&next.members, number)
             }
             (Command::MoveJob { .. }, Ok(Outcome::Done)) => {
-                self.see("moves to other hardware");
-                self.kinds.moves += 1;
+                self.cover("moves to other hardware");
+                self.hardware.moves += 1;
                 return Ok(());
             }
             (_, _) => return Ok(()),
         };
         let kinds = members
             .iter()
-            .filter_map(|member| self.kinds.workers.get(&member.worker));
+            .filter_map(|member| self.hardware.workers.get(&member.worker));
         let kinds: BTreeSet<u8> = kinds.copied().collect();
         if kinds.len() > 1 {
             return violated(format!("generation {number} has members of two kinds"));
         }
-        self.kinds
+        self.hardware
             .generations
             .extend(kinds.first().map(|kind| (*number, *kind)));
         Ok(())
     }
 
-    /// The job is at its end.
-    pub(crate) fn check_comparability(&mut self) -> Checked {
+    /// Checks that the ended job's `comparable_until` is the step of its first hardware change.
+    pub(crate) fn check_comparability(&mut self) -> CheckResult {
         let history = self.job().history().filter_map(|part| {
-            let kind = self.kinds.generations.get(&part.generation.number)?;
+            let kind = self.hardware.generations.get(&part.generation.number)?;
             Some((*kind, part.generation.start))
         });
         let mut history: Vec<_> = history.collect();
         let first = history.pop().map(|(kind, _)| kind);
-        let changed = history.into_iter().rfind(|(kind, _)| Some(*kind) != first);
-        let (changed, told) = (
-            changed.map(|(_, start)| start),
+        let change_step = history.into_iter().rfind(|(kind, _)| Some(*kind) != first);
+        let (change_step, reported) = (
+            change_step.map(|(_, start)| start),
             self.job().comparable_until(),
         );
-        if changed.is_some() {
-            self.see("histories on two kinds of hardware");
+        if change_step.is_some() {
+            self.cover("histories on two kinds of hardware");
         }
-        // A job that moved there and back without a step between claims less than it could.
-        let is_modest = self.kinds.moves > 1
-            && told.is_some_and(|told| changed.is_none_or(|changed| told < changed));
-        match told == changed || is_modest {
+        // A job that moved away and back with no step in between may report an earlier step.
+        let is_conservative = self.hardware.moves > 1
+            && reported.is_some_and(|reported| {
+                change_step.is_none_or(|change_step| reported < change_step)
+            });
+        match reported == change_step || is_conservative {
             true => Ok(()),
             false => violated(format!(
-                "the kind changes after {changed:?} steps, the job says {told:?}"
+                "the kind changes after {change_step:?} steps, the job says {reported:?}"
             )),
         }
     }

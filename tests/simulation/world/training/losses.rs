@@ -1,43 +1,48 @@
-//! How long a job stands still for the loss of one member.
+//! Checks how long the simulated job stalls after one member is killed.
 
 use convoy_common::ids::WorkerRef;
 
 use super::World;
-use crate::record::{Checked, violated};
+use crate::record::{CheckResult, violated};
 
-/// A member was killed, and the others did not complete a step without it yet.
-pub(crate) struct Loss {
+/// A killed member whose group has not yet completed a step without it.
+pub(crate) struct WorkerLoss {
     victim: WorkerRef,
     at_us: u64,
-    doing: String,
+    activity: String,
 }
 
 impl World {
-    /// A worker is about to be killed. Two that are killed together say nothing about one, nor does the last that holds the state.
-    pub(crate) fn note_loss(&mut self, process: u64) {
-        let before = self.loss.take();
+    /// Starts timing the recovery from a kill. Skips overlapping kills and the kill of the last
+    /// member that has the state.
+    pub(crate) fn record_loss(&mut self, process: u64) {
+        let previous = self.loss.take();
         let worker = &self.workers[&process];
-        let doing = format!(
+        let activity = format!(
             "{:?} in {:?}",
-            worker.replica.doing,
+            worker.replica.activity,
             worker.replica.agenda.position()
         );
-        let victim = worker.me.clone();
+        let victim = worker.id.clone();
         let members = self.job().members().map(|member| &member.worker);
-        let (own, others): (Vec<_>, Vec<_>) = members.partition(|member| **member == victim);
-        let is_there = |member: &&WorkerRef| self.workers.values().any(|one| one.me == **member);
-        if before.is_none() && !own.is_empty() && others.iter().any(is_there) {
-            self.loss = Some(Loss {
+        let (victims, others): (Vec<_>, Vec<_>) = members.partition(|member| **member == victim);
+        let is_alive = |member: &&WorkerRef| {
+            self.workers
+                .values()
+                .any(|candidate| candidate.id == **member)
+        };
+        if previous.is_none() && !victims.is_empty() && others.iter().any(is_alive) {
+            self.loss = Some(WorkerLoss {
                 victim,
                 at_us: self.now_us,
-                doing,
+                activity,
             });
         }
     }
 
-    /// A worker completed a step.
-    pub(crate) fn note_step(&mut self, process: u64) -> Checked {
-        let (Some(loss), Some(most_us)) = (&self.loss, self.plan.bears_us) else {
+    /// Called after each step. Checks that the first step without the victim came in time.
+    pub(crate) fn check_recovery_time(&mut self, process: u64) -> CheckResult {
+        let (Some(loss), Some(max_us)) = (&self.loss, self.plan.max_recovery_us) else {
             return Ok(());
         };
         let group = self.workers[&process].replica.group.as_ref();
@@ -48,17 +53,17 @@ impl World {
         {
             return Ok(());
         }
-        let took_us = self.now_us - loss.at_us;
-        if took_us > most_us {
+        let elapsed_us = self.now_us - loss.at_us;
+        if elapsed_us > max_us {
             return violated(format!(
                 "the loss of {}, which was {}, stopped the others for {} ms",
                 loss.victim,
-                loss.doing,
-                took_us / 1_000
+                loss.activity,
+                elapsed_us / 1_000
             ));
         }
         self.loss = None;
-        self.see("losses that cost little");
+        self.cover("losses that cost little");
         Ok(())
     }
 }

@@ -1,5 +1,6 @@
-//! Disks that return empty, after a drain or a sudden loss. The promise: a kept checkpoint survives
-//! any sequence of drains, and of single losses with time to repair.
+//! A simulated administrator replaces node disks with empty ones, with or without a drain. A
+//! retained checkpoint must survive any sequence of drains, and of single disk losses with time to
+//! repair.
 
 use convoy_coordinator::simulation::Call;
 use convoy_proto::v1;
@@ -7,19 +8,19 @@ use convoy_state_machine::backups::COPIES;
 use convoy_state_machine::records::Checkpoint;
 
 use super::copies::node_id;
-use super::faults::Fate;
+use super::faults::ExitKind;
 use super::{Event, World};
-use crate::record::{Checked, violated};
+use crate::record::{CheckResult, violated};
 
-/// Between two actions of the administrator.
+/// Interval between the administrator's actions.
 const POLL_US: u64 = 200_000;
-/// A drain or a repair must be done by then, whatever else went wrong.
+/// Deadline for a drain or repair, regardless of other faults.
 const MAX_STAGE_US: u64 = 80_000_000;
 
-/// How far the administrator is.
+/// Progress of the disk replacements.
 #[derive(Default)]
 pub(crate) struct Maintenance {
-    replaced: u64,
+    replaced_disks: u64,
     stage: Stage,
     since_us: u64,
     listing: Option<Call<v1::ListNodesReply>>,
@@ -31,7 +32,7 @@ enum Stage {
     Idle,
     Draining(u64),
     Undraining(u64),
-    /// Waits for two copies of everything; then this node's disk fails.
+    /// Waits until every checkpoint has two copies, then fails the given node's disk.
     Repairing(Option<u64>),
     Done,
 }
@@ -41,50 +42,50 @@ impl World {
         self.plan.replaced_disks == 0 || self.maintenance.stage == Stage::Done
     }
 
-    pub(crate) fn maintain(&mut self) -> Checked {
+    pub(crate) fn maintain(&mut self) -> CheckResult {
         let stage = self.maintenance.stage;
         let next = match stage {
             Stage::Idle => self.choose_maintenance(),
             Stage::Draining(node) => {
                 if self.is_drained(node) {
-                    self.see("disks replaced after a drain");
+                    self.cover("disks replaced after a drain");
                     self.replace_disk(node)?;
                     Stage::Undraining(node)
                 } else {
-                    self.ask_to_drain(node, Some("new disks".to_owned()))?;
-                    self.maintenance.listing = self.ask_for_nodes()?;
+                    self.request_drain(node, Some("new disks".to_owned()))?;
+                    self.maintenance.listing = self.request_nodes()?;
                     stage
                 }
             }
             Stage::Undraining(node) if self.is_draining(node) => {
-                self.ask_to_drain(node, None)?;
+                self.request_drain(node, None)?;
                 stage
             }
             Stage::Undraining(_) => Stage::Idle,
             Stage::Repairing(_) if !self.is_repaired() => stage,
             Stage::Repairing(Some(node)) => {
-                self.see("disks of nodes lost without a drain");
+                self.cover("disks of nodes lost without a drain");
                 self.replace_disk(node)?;
                 Stage::Idle
             }
             Stage::Repairing(None) | Stage::Done => Stage::Done,
         };
         if next != stage || next == Stage::Idle {
-            self.tell(|| format!("maintenance: {next:?}"));
+            self.trace(|| format!("maintenance: {next:?}"));
             (self.maintenance.stage, self.maintenance.since_us) = (next, self.now_us);
         }
         if self.now_us > self.maintenance.since_us + MAX_STAGE_US {
             return violated(format!("{stage:?} does not end"));
         }
         if next != Stage::Done {
-            self.after(POLL_US, Event::Maintain);
+            self.schedule(POLL_US, Event::Maintain);
         }
         Ok(())
     }
 
     fn choose_maintenance(&mut self) -> Stage {
-        let is_over = self.known_job().is_some_and(|job| job.phase.is_over());
-        let is_last = self.maintenance.replaced == self.plan.replaced_disks;
+        let is_over = self.try_job().is_some_and(|job| job.phase.is_over());
+        let is_last = self.maintenance.replaced_disks == self.plan.replaced_disks;
         let node = self.random.below(self.plan.nodes);
         match (is_last, is_over) {
             (true, true) => Stage::Repairing(None),
@@ -95,18 +96,18 @@ impl World {
     }
 
     fn is_draining(&self, node: u64) -> bool {
-        let known = self.coordinators.state().node(&node_id(node));
-        known.is_some_and(|known| known.drained.is_some())
+        let state = self.coordinators.state().node(&node_id(node));
+        state.is_some_and(|state| state.drained.is_some())
     }
 
-    /// As `convoy drain --wait` finds it.
+    /// Whether `convoy drain --wait` would consider the node drained.
     fn is_drained(&mut self, node: u64) -> bool {
-        let answer = self
+        let response = self
             .maintenance
             .listing
             .take()
             .and_then(|mut call| call.poll_response());
-        let mut views = answer
+        let mut views = response
             .and_then(Result::ok)
             .unwrap_or_default()
             .nodes
@@ -115,28 +116,33 @@ impl World {
             && views.any(|view| view.node_id == node_id(node).as_str() && view.is_drained)
     }
 
-    fn replace_disk(&mut self, node: u64) -> Checked {
+    fn replace_disk(&mut self, node: u64) -> CheckResult {
         let agent = self.agents.iter().find(|(_, agent)| agent.node == node);
         if let Some(process) = agent.map(|(process, _)| *process) {
-            self.process_ends(process, Fate::Killed);
+            self.exit_process(process, ExitKind::Killed);
         }
-        self.maintenance.replaced += 1;
-        self.see(match self.job().phase.is_over() {
+        self.maintenance.replaced_disks += 1;
+        self.cover(match self.job().phase.is_over() {
             true => "disks replaced under an ended job",
             false => "disks replaced under an open job",
         });
-        // The state has all that a manifest says.
-        let is_on = |kept: &Checkpoint, node| {
-            kept.slices
+        // Only slices matter: the replicated state has all the information in a manifest.
+        let is_on = |checkpoint: &Checkpoint, node| {
+            checkpoint
+                .slices
                 .iter()
                 .all(|slice| self.storage.holds(node, &slice.file, &slice.blake3.0))
         };
-        let is_only_there = |kept: &&Checkpoint| {
+        let is_only_on_node = |checkpoint: &&Checkpoint| {
             (0..self.plan.nodes)
-                .filter(|disk| is_on(kept, *disk))
+                .filter(|disk| is_on(checkpoint, *disk))
                 .eq([node])
         };
-        if let Some(step) = self.kept().find(is_only_there).map(|lost| lost.key.step) {
+        if let Some(step) = self
+            .retained_checkpoints()
+            .find(is_only_on_node)
+            .map(|lost| lost.key.step)
+        {
             return violated(format!(
                 "the checkpoint of step {step} is lost with the disk of node {node}"
             ));
@@ -145,24 +151,28 @@ impl World {
         Ok(())
     }
 
-    /// Whether two disks really hold each kept checkpoint, and the state knows of them.
+    /// Whether each retained checkpoint is on two disks that are also recorded as its holders.
     fn is_repaired(&self) -> bool {
-        self.kept().all(|kept| {
-            let real = self.storage.keepers(kept.key.generation.0, kept.key.step.0);
-            real.filter(|node| {
-                kept.holders
-                    .iter()
-                    .any(|holder| holder.node == node_id(*node))
-            })
-            .count()
+        self.retained_checkpoints().all(|checkpoint| {
+            let actual_holders = self
+                .storage
+                .holders(checkpoint.key.generation.0, checkpoint.key.step.0);
+            actual_holders
+                .filter(|node| {
+                    checkpoint
+                        .holders
+                        .iter()
+                        .any(|holder| holder.node == node_id(*node))
+                })
+                .count()
                 >= COPIES
         })
     }
 
-    fn kept(&self) -> impl Iterator<Item = &Checkpoint> {
+    fn retained_checkpoints(&self) -> impl Iterator<Item = &Checkpoint> {
         self.job()
             .checkpoints
             .iter()
-            .filter(|kept| kept.manifest_written)
+            .filter(|checkpoint| checkpoint.manifest_written)
     }
 }

@@ -1,7 +1,7 @@
-//! What errors that are put in on purpose come to, where they are more than a condition.
+//! Implements the mutations (deliberate bugs) that need more than a single condition.
 
 use convoy_common::ids::{Attempt, Rank, ShardIndex, StepIndex};
-use convoy_membership::Report as Decided;
+use convoy_membership::Report as MembershipReport;
 use convoy_proto::v1;
 use convoy_proto::v1::worker_directive::Directive;
 use convoy_proto::v1::worker_report::Report;
@@ -11,14 +11,14 @@ use convoy_state_machine::records::{DatasetFingerprint, Digest, Member};
 
 use super::plan::Mutation;
 use super::toy::{TEST_SAMPLES, digest};
-use super::{Up, World};
+use super::{ToCoordinator, World};
 
-/// The attempt for which a coordinator tells a worker to stop, or to get ready.
-pub(crate) fn attempt_told(message: &v1::WorkerDirective) -> Option<v1::Attempt> {
+/// The attempt in a `Stop` or `Prepare` directive.
+pub(crate) fn directive_attempt(message: &v1::WorkerDirective) -> Option<v1::Attempt> {
     match message.directive.as_ref()? {
         Directive::Stop(stop) => stop.attempt,
         Directive::Prepare(prepare) => prepare.attempt,
-        // The next group has attempts of its own beside the running one.
+        // The next group's attempts are separate from the running group's.
         Directive::PrepareNext(_)
         | Directive::Welcome(_)
         | Directive::Go(_)
@@ -29,25 +29,29 @@ pub(crate) fn attempt_told(message: &v1::WorkerDirective) -> Option<v1::Attempt>
 }
 
 impl World {
-    /// Where attempts are not compared, what a worker says of one is taken for its word on the newest that it was told of.
-    pub(crate) fn as_understood(&self, session: u64, mut up: Up) -> Up {
+    /// `AttemptsAreNotCompared`: relabels a worker's reply with the newest attempt sent to it.
+    pub(crate) fn mutate_attempt(&self, session: u64, mut message: ToCoordinator) -> ToCoordinator {
         if !self.is_mutated(Mutation::AttemptsAreNotCompared) {
-            return up;
+            return message;
         }
-        let newest = self.sessions.get(&session).and_then(|known| known.told);
+        let newest = self
+            .sessions
+            .get(&session)
+            .and_then(|state| state.last_attempt);
         if newest.is_some() {
-            if let Up::Worker(Report::Stopped(stopped)) = &mut up {
+            if let ToCoordinator::Worker(Report::Stopped(stopped)) = &mut message {
                 stopped.attempt = newest;
-            } else if let Up::Worker(Report::Ready(ready)) = &mut up {
+            } else if let ToCoordinator::Worker(Report::Ready(ready)) = &mut message {
                 ready.attempt = newest;
             }
         }
-        up
+        message
     }
 
-    /// Where positions are compared by the step alone, everyone stands in the newest generation.
-    pub(crate) fn misstate(&self, report: &mut Decided) {
-        let Decided::Stopped { position, .. } = report else {
+    /// Falsifies a stopped worker's position: `PositionsByStepAlone` claims the newest generation,
+    /// and `PositionBehindState` the previous step.
+    pub(crate) fn mutate_position(&self, report: &mut MembershipReport) {
+        let MembershipReport::Stopped { position, .. } = report else {
             return;
         };
         if self.is_mutated(Mutation::PositionsByStepAlone) {
@@ -58,8 +62,9 @@ impl World {
         }
     }
 
-    /// Where an error is put in, the first that is ready makes a generation of its own, as if a deadline had passed.
-    pub(crate) fn form_a_subset(&mut self, process: u64, attempt: Attempt) {
+    /// `SubsetAtDeadline`: the first ready worker forms a generation alone, as if a deadline had
+    /// passed.
+    pub(crate) fn mutate_formation(&mut self, process: u64, attempt: Attempt) {
         let worker = self.workers.get(&process);
         let group = worker.and_then(|worker| worker.replica.group.clone());
         let Some(group) = group
@@ -77,7 +82,7 @@ impl World {
             current: Some(job.current_generation()),
             attempt,
             members: vec![Member {
-                worker: group.members[group.own].worker.clone(),
+                worker: group.members[group.own_index].worker.clone(),
                 rank: Rank(0),
                 data_address: "127.0.0.1:1".to_owned(),
                 shards: (0..self.plan.data_shards).map(ShardIndex).collect(),
@@ -92,6 +97,6 @@ impl World {
             build: None,
             numerics: None,
         };
-        self.propose_by_nobody(Command::FormGeneration(formation));
+        self.propose_directly(Command::FormGeneration(formation));
     }
 }

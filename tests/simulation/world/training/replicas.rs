@@ -1,6 +1,6 @@
-//! The thread of a worker that owns the state: it takes commands in turn, and does what the replica of production does around the
-//! toy job. How it comes to a group stands in [`super::groups`], and how it
-//! writes checkpoints in [`super::saving`].
+//! Model of the replica, the worker thread that owns the training state. It executes commands in
+//! order and trains the toy job as the production replica would. See [`super::groups`] for joining
+//! groups and [`super::saving`] for checkpoints.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,115 +9,114 @@ use convoy_common::ledger::EpochSums;
 use convoy_membership::{Agenda, Input, Member, StartPoint, WorkerTask, all_ready_to_switch};
 use convoy_proto::v1;
 
-use super::groups::Next;
+use super::groups::PendingGroup;
 use super::plan::Mutation;
-use super::rings::{Holding, Leaving, Part};
-use super::toy::{State, Sums, TEST_SAMPLES, Toy};
-use super::workers::{Told, failed, worker_state};
-use super::{Local, World};
-use crate::record::{Checked, violated};
+use super::rings::{Contribution, LeaveReason, StateSnapshot};
+use super::toy::{Sums, TEST_SAMPLES, ToyJob, ToyState};
+use super::workers::{ReplicaMessage, collective_failed, worker_state};
+use super::{ProcessEvent, World};
+use crate::record::{CheckResult, violated};
 
-/// Most time to load data and model.
+/// Maximum time to load the data and model.
 const LOAD_US: u64 = 300_000;
 
-/// What the thread is told.
-pub(crate) enum Command {
-    Stand {
+pub(crate) enum ReplicaCommand {
+    QueryState {
         attempt: Attempt,
     },
     Join(Box<Group>),
     Train(Attempt, Generation),
-    /// Wait in the next group for those that train.
-    Follow(Attempt, Generation),
+    /// Enter the next group and wait there for the running members.
+    JoinNext(Attempt, Generation),
 }
 
-/// A group, and the own place in it.
+/// A group and this worker's index in it.
 #[derive(Clone)]
 pub(crate) struct Group {
     pub(crate) attempt: Attempt,
     pub(crate) members: Vec<Member>,
-    pub(crate) own: usize,
-    /// None where the group follows a running one.
+    pub(crate) own_index: usize,
+    /// `None` if the group takes over from a running one.
     pub(crate) start: Option<StartPoint<v1::Manifest>>,
 }
 
-/// The thread.
 pub(crate) struct Replica {
-    pub(crate) state: State,
+    pub(crate) state: ToyState,
     pub(crate) agenda: Agenda,
-    /// The newest evaluation that it knows of: completed steps, and right answers.
-    pub(crate) evaluated: Option<(StepIndex, u64)>,
+    /// The step and the number of correct predictions.
+    pub(crate) last_evaluation: Option<(StepIndex, u64)>,
     pub(crate) group: Option<Group>,
-    /// The ring of the group before, until all have come to the next one.
-    pub(crate) before: Option<Attempt>,
-    /// What is built beside the running group.
-    pub(crate) next: Option<Next>,
-    /// All members hold it: the group switches before its next step.
-    pub(crate) switch: Option<Next>,
-    /// The generation that is being entered, or that the others enter.
+    /// The previous group's ring, kept until all members have entered the next group.
+    pub(crate) previous_ring: Option<Attempt>,
+    /// The group being built alongside the running one.
+    pub(crate) next: Option<PendingGroup>,
+    /// The next group, once all members know its generation. They switch before the next step.
+    pub(crate) pending_switch: Option<PendingGroup>,
+    /// The generation that the group is switching to.
     pub(crate) entering: Generation,
-    /// Reductions that it came out of since the members of its group met, with that one.
+    /// Reductions completed in this group, including the initial handover.
     pub(crate) reductions: u64,
-    inbox: VecDeque<Command>,
-    pub(crate) doing: Doing,
-    /// Grows with everything that it begins to wait for: what was waited for before comes too late.
-    pub(crate) ticket: u64,
-    /// Groups that were told to end.
+    inbox: VecDeque<ReplicaCommand>,
+    pub(crate) activity: Activity,
+    /// Incremented for each wait, so that stale wake-ups can be recognized.
+    pub(crate) wait_id: u64,
+    /// Groups that were aborted.
     pub(crate) aborted: BTreeSet<Attempt>,
-    /// It trains, and its pulse is told.
-    pub(crate) trains: bool,
-    /// With the next thing that it does by itself, it gets no further for a long time.
+    /// While set, the worker sends `Pulse` reports.
+    pub(crate) is_training: bool,
+    /// The thread will hang in its next local operation.
     pub(crate) hangs: bool,
-    /// The ring broke while nothing was waited for.
+    /// The ring broke while no collective operation was pending.
     pub(crate) is_broken: bool,
-    /// The next generation that was held as the newest step began.
-    held: Generation,
+    /// The committed next generation known at the start of the current step, or 0.
+    next_generation: Generation,
     pub(crate) is_writing: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doing {
+pub(crate) enum Activity {
     Starting,
     Loading,
-    /// Waits for commands; a group may stand.
+    /// Waits for commands, possibly in a connected group.
     Idle,
     Connecting,
     Restoring,
     HandingOver,
     /// Waits for all members of the next group.
-    Meeting,
+    Switching,
     Computing,
     Reducing,
     Evaluating,
     /// Waits for the checkpoint in flight.
     Saving,
-    /// The same, as the last of a group that everyone leaves.
+    /// Waits for the last checkpoint of a group that all members are leaving.
     SavingLast,
-    /// Gets no further with what it does by itself.
+    /// Hangs in a local operation.
     Stuck,
 }
 
-/// What a thread waited for.
+/// A wake-up for the replica thread.
 pub(crate) struct Wake {
-    pub(crate) ticket: u64,
-    pub(crate) what: What,
+    pub(crate) wait_id: u64,
+    pub(crate) cause: WakeCause,
 }
 
-pub(crate) enum What {
+pub(crate) enum WakeCause {
     Loaded,
     Restored,
     Computed,
-    Reduced(Part),
+    Reduced(Contribution),
     Aborted,
-    /// It gets further with what it was stuck in.
-    GetsFurther(Doing, Box<What>),
-    /// It knows what it holds, and tells the others.
-    Examined(Option<Holding>),
-    /// The others come without a ticket: they are about a ring, which may be that of the next group.
+    /// A hang ended: resume this activity with this cause.
+    HangEnded(Activity, Box<WakeCause>),
+    /// The local state, if any, is ready to be submitted to the handover.
+    StateReady(Option<StateSnapshot>),
+    /// This and the following causes ignore `wait_id`: they concern a ring, possibly the next
+    /// group's.
     Connected(Attempt),
-    NotConnected(Attempt),
-    /// Nor could the last one that looked for it read the checkpoint of so many steps.
-    Unread(Attempt, StepIndex),
+    ConnectTimeout(Attempt),
+    /// No member could read the checkpoint of this step.
+    RestoreFailed(Attempt, StepIndex),
     Broken {
         attempt: Attempt,
         unreachable: Vec<Rank>,
@@ -125,52 +124,56 @@ pub(crate) enum What {
 }
 
 impl Replica {
-    pub(crate) fn new(toy: &Toy) -> Self {
+    pub(crate) fn new(toy: &ToyJob) -> Self {
         Self {
-            state: toy.beginning(),
+            state: toy.initial_state(),
             agenda: Agenda::new(toy.course),
-            evaluated: None,
+            last_evaluation: None,
             group: None,
-            before: None,
+            previous_ring: None,
             next: None,
-            switch: None,
+            pending_switch: None,
             entering: Generation(0),
             reductions: 0,
             inbox: VecDeque::new(),
-            doing: Doing::Starting,
-            ticket: 0,
+            activity: Activity::Starting,
+            wait_id: 0,
             aborted: BTreeSet::new(),
-            trains: false,
+            is_training: false,
             hangs: false,
             is_broken: false,
-            held: Generation(0),
+            next_generation: Generation(0),
             is_writing: false,
         }
     }
 
-    pub(crate) fn has_begun(&self) -> bool {
-        self.doing != Doing::Starting
+    pub(crate) fn has_started(&self) -> bool {
+        self.activity != Activity::Starting
     }
 
-    /// With every step, evaluation and slice of the job.
+    /// Whether all steps, evaluations and checkpoint slices are complete.
     pub(crate) fn is_done(&self) -> bool {
         self.agenda.position().phase == Phase::Finish && self.group.is_none()
     }
 
-    /// Whether it hands its state over, or takes one.
-    pub(crate) fn hands_over(&self) -> bool {
-        matches!(self.doing, Doing::HandingOver | Doing::Meeting)
+    /// Whether the replica is sending or receiving the state.
+    pub(crate) fn is_in_handover(&self) -> bool {
+        matches!(self.activity, Activity::HandingOver | Activity::Switching)
     }
 
-    pub(crate) fn wait(&mut self, doing: Doing) -> u64 {
-        self.doing = doing;
-        self.ticket += 1;
-        self.ticket
+    pub(crate) fn wait(&mut self, activity: Activity) -> u64 {
+        self.activity = activity;
+        self.wait_id += 1;
+        self.wait_id
     }
 
     pub(crate) fn waits_for_others(&self) -> bool {
-        let waits = [Doing::Reducing, Doing::Evaluating, Doing::Meeting];
-        waits.contains(&self.doing)
+        let waits = [
+            Activity::Reducing,
+            Activity::Evaluating,
+            Activity::Switching,
+        ];
+        waits.contains(&self.activity)
     }
 
     pub(crate) fn is_in(&self, attempt: Attempt) -> bool {
@@ -178,32 +181,32 @@ impl Replica {
         group.is_some_and(|group| group.attempt == attempt)
     }
 
-    pub(crate) fn holding(&self) -> Holding {
-        Holding {
+    pub(crate) fn snapshot(&self) -> StateSnapshot {
+        StateSnapshot {
             state: self.state,
-            place: self.agenda.training_position(),
-            evaluated: self.evaluated,
+            position: self.agenda.training_position(),
+            last_evaluation: self.last_evaluation,
         }
     }
 }
 
 impl Group {
-    pub(crate) fn starting(
+    pub(crate) fn new(
         attempt: Attempt,
         members: Vec<Member>,
-        own: usize,
+        own_index: usize,
         start: StartPoint<v1::Manifest>,
     ) -> Self {
         Self {
             attempt,
             members,
-            own,
+            own_index,
             start: Some(start),
         }
     }
 
     pub(crate) fn rank(&self) -> Rank {
-        self.members[self.own].rank
+        self.members[self.own_index].rank
     }
 }
 
@@ -213,257 +216,285 @@ impl World {
         &mut worker.expect("only live workers do anything").replica
     }
 
-    /// Begins to wait for something that takes at most so long.
-    pub(crate) fn wait_for(&mut self, process: u64, doing: Doing, most_us: u64, what: What) {
+    /// Starts a local activity that completes with `cause` within `max_us`.
+    pub(crate) fn wait_for(
+        &mut self,
+        process: u64,
+        activity: Activity,
+        max_us: u64,
+        cause: WakeCause,
+    ) {
         if self.replica(process).hangs {
-            return self.get_stuck(process, doing, what);
+            return self.start_hang(process, activity, cause);
         }
-        let ticket = self.replica(process).wait(doing);
-        self.soon_in(most_us, process, Local::Wakes(Wake { ticket, what }));
+        let wait_id = self.replica(process).wait(activity);
+        self.schedule_within(max_us, process, ProcessEvent::Wake(Wake { wait_id, cause }));
     }
 
-    pub(crate) fn replica_begins(&mut self, process: u64) {
-        self.wait_for(process, Doing::Loading, LOAD_US, What::Loaded);
+    pub(crate) fn start_replica(&mut self, process: u64) {
+        self.wait_for(process, Activity::Loading, LOAD_US, WakeCause::Loaded);
     }
 
-    pub(crate) fn command(&mut self, process: u64, command: Command) -> Checked {
+    pub(crate) fn send_command(&mut self, process: u64, command: ReplicaCommand) -> CheckResult {
         self.replica(process).inbox.push_back(command);
-        self.take_commands(process)
+        self.process_commands(process)
     }
 
-    pub(crate) fn take_commands(&mut self, process: u64) -> Checked {
-        while self.replica(process).doing == Doing::Idle
+    pub(crate) fn process_commands(&mut self, process: u64) -> CheckResult {
+        while self.replica(process).activity == Activity::Idle
             && let Some(command) = self.replica(process).inbox.pop_front()
         {
             match command {
-                Command::Stand { attempt } => {
-                    self.leave_group(process, Leaving::Aborted);
-                    self.give_up_next(process);
+                ReplicaCommand::QueryState { attempt } => {
+                    self.leave_group(process, LeaveReason::Aborted);
+                    self.abandon_next(process);
                     let worker_state = worker_state(attempt, self.replica(process));
-                    self.replica_tells(process, Told::Group(worker_state));
+                    self.notify_session(process, ReplicaMessage::Group(worker_state));
                 }
-                Command::Join(group) => self.join(process, *group),
-                Command::Train(attempt, generation) => self.train(process, attempt, generation)?,
-                Command::Follow(attempt, generation) => {
-                    self.follow(process, attempt, generation)?
+                ReplicaCommand::Join(group) => self.join_group(process, *group),
+                ReplicaCommand::Train(attempt, generation) => {
+                    self.train(process, attempt, generation)?
+                }
+                ReplicaCommand::JoinNext(attempt, generation) => {
+                    self.join_next(process, attempt, generation)?
                 }
             }
         }
         Ok(())
     }
 
-    /// The thread can't go on in its group.
-    pub(crate) fn lose_group(
+    /// Leaves the current group and reports its failure.
+    pub(crate) fn fail_group(
         &mut self,
         process: u64,
         reason: &str,
         unreachable: Vec<Rank>,
-    ) -> Checked {
+    ) -> CheckResult {
         let replica = self.replica(process);
-        replica.wait(Doing::Idle);
-        replica.trains = false;
+        replica.wait(Activity::Idle);
+        replica.is_training = false;
         if let Some(attempt) = replica.group.as_ref().map(|group| group.attempt) {
-            self.leave_group(process, Leaving::Aborted);
-            self.replica_tells(process, failed(attempt, reason, unreachable));
+            self.leave_group(process, LeaveReason::Aborted);
+            self.notify_session(process, collective_failed(attempt, reason, unreachable));
         }
-        self.take_commands(process)
+        self.process_commands(process)
     }
 
-    pub(crate) fn replica_wakes(&mut self, process: u64, wake: Wake) -> Checked {
+    pub(crate) fn on_replica_wake(&mut self, process: u64, wake: Wake) -> CheckResult {
         if !self.workers.contains_key(&process) {
             return Ok(());
         }
-        let is_awaited = self.replica(process).ticket == wake.ticket;
-        match wake.what {
-            What::Connected(attempt) => self.connected(process, attempt),
-            What::NotConnected(attempt) => self.not_connected(process, attempt),
-            What::Unread(attempt, step) => self.unread(process, attempt, step),
-            What::Broken {
+        let is_awaited = self.replica(process).wait_id == wake.wait_id;
+        match wake.cause {
+            WakeCause::Connected(attempt) => self.on_ring_connected(process, attempt),
+            WakeCause::ConnectTimeout(attempt) => self.on_connect_timeout(process, attempt),
+            WakeCause::RestoreFailed(attempt, step) => {
+                self.on_restore_failed(process, attempt, step)
+            }
+            WakeCause::Broken {
                 attempt,
                 unreachable,
-            } => self.ring_broke(process, attempt, unreachable),
-            what if !is_awaited => self.comes_too_late(process, &what),
-            What::Loaded => {
-                self.replica(process).doing = Doing::Idle;
-                self.replica_tells(process, Told::Loaded);
-                self.take_commands(process)
+            } => self.on_ring_broken(process, attempt, unreachable),
+            cause if !is_awaited => self.on_stale_wake(process, &cause),
+            WakeCause::Loaded => {
+                self.replica(process).activity = Activity::Idle;
+                self.notify_session(process, ReplicaMessage::Loaded);
+                self.process_commands(process)
             }
-            What::GetsFurther(doing, what) => self.gets_further(process, doing, *what),
-            What::Examined(held) => self.tell_held(process, held),
-            What::Restored => self.restored(process),
-            What::Computed => self.computed(process),
-            What::Reduced(part) => {
+            WakeCause::HangEnded(activity, cause) => self.on_hang_ended(process, activity, *cause),
+            WakeCause::StateReady(snapshot) => self.submit_state(process, snapshot),
+            WakeCause::Restored => self.on_restore_done(process),
+            WakeCause::Computed => self.on_computed(process),
+            WakeCause::Reduced(contribution) => {
                 self.replica(process).reductions += 1;
-                self.reduced(process, part)
+                self.on_reduced(process, contribution)
             }
-            What::Aborted => match self.replica(process).doing {
-                Doing::Starting | Doing::Loading | Doing::Idle => Ok(()),
-                Doing::Stuck => {
+            WakeCause::Aborted => match self.replica(process).activity {
+                Activity::Starting | Activity::Loading | Activity::Idle => Ok(()),
+                Activity::Stuck => {
                     self.replica(process).is_broken = true;
                     Ok(())
                 }
-                Doing::Connecting
-                | Doing::Restoring
-                | Doing::HandingOver
-                | Doing::Meeting
-                | Doing::Computing
-                | Doing::Reducing
-                | Doing::Evaluating
-                | Doing::Saving
-                | Doing::SavingLast => self.lose_group(process, "it was told to end", Vec::new()),
+                Activity::Connecting
+                | Activity::Restoring
+                | Activity::HandingOver
+                | Activity::Switching
+                | Activity::Computing
+                | Activity::Reducing
+                | Activity::Evaluating
+                | Activity::Saving
+                | Activity::SavingLast => {
+                    self.fail_group(process, "it was told to end", Vec::new())
+                }
             },
         }
     }
 
-    fn reduced(&mut self, process: u64, part: Part) -> Checked {
-        match part {
-            Part::State(held) => self.agreed(process, held.expect("somebody held it")),
-            Part::Sums(sums) if self.replica(process).doing == Doing::Evaluating => {
-                self.evaluated(process, sums)
+    fn on_reduced(&mut self, process: u64, contribution: Contribution) -> CheckResult {
+        match contribution {
+            Contribution::State(snapshot) => {
+                self.on_handover_done(process, snapshot.expect("somebody held it"))
             }
-            Part::Sums(sums) => self.stepped(process, sums),
+            Contribution::Sums(sums) if self.replica(process).activity == Activity::Evaluating => {
+                self.on_evaluated(process, sums)
+            }
+            Contribution::Sums(sums) => self.apply_step(process, sums),
         }
     }
 
-    fn ring_broke(&mut self, process: u64, attempt: Attempt, unreachable: Vec<Rank>) -> Checked {
+    fn on_ring_broken(
+        &mut self,
+        process: u64,
+        attempt: Attempt,
+        unreachable: Vec<Rank>,
+    ) -> CheckResult {
         let replica = self.replica(process);
         if !replica.is_in(attempt) {
             return Ok(());
         }
-        match replica.doing {
-            Doing::Reducing | Doing::Evaluating | Doing::HandingOver | Doing::Meeting => {
-                self.lose_group(process, "the ring broke", unreachable)
-            }
-            // Noticed with the next operation.
-            Doing::Starting
-            | Doing::Loading
-            | Doing::Idle
-            | Doing::Connecting
-            | Doing::Restoring
-            | Doing::Computing
-            | Doing::Saving
-            | Doing::SavingLast
-            | Doing::Stuck => {
+        match replica.activity {
+            Activity::Reducing
+            | Activity::Evaluating
+            | Activity::HandingOver
+            | Activity::Switching => self.fail_group(process, "the ring broke", unreachable),
+            // The next collective operation will notice the failure.
+            Activity::Starting
+            | Activity::Loading
+            | Activity::Idle
+            | Activity::Connecting
+            | Activity::Restoring
+            | Activity::Computing
+            | Activity::Saving
+            | Activity::SavingLast
+            | Activity::Stuck => {
                 replica.is_broken = true;
                 Ok(())
             }
         }
     }
 
-    /// A reduction that others completed: whoever has left its group has no use for it.
-    fn comes_too_late(&mut self, process: u64, what: &What) -> Checked {
-        let What::Reduced(Part::Sums(sums)) = what else {
+    /// Ignores a stale wake-up, such as a reduction that completed after this member left. The
+    /// `StepAfterStop` mutation applies it anyway.
+    fn on_stale_wake(&mut self, process: u64, cause: &WakeCause) -> CheckResult {
+        let WakeCause::Reduced(Contribution::Sums(sums)) = cause else {
             return Ok(());
         };
-        self.see("reductions completed by some and not by others");
+        self.cover("reductions completed by some and not by others");
         let is_mutated = self.is_mutated(Mutation::StepAfterStop);
         let toy = self.toy.clone();
         let replica = self.replica(process);
         let Position { step, phase, .. } = replica.agenda.position();
-        if is_mutated && replica.doing == Doing::Idle && phase == Phase::Train {
-            replica.state = toy.stepped(replica.state, step, *sums);
+        if is_mutated && replica.activity == Activity::Idle && phase == Phase::Train {
+            replica.state = toy.apply_step(replica.state, step, *sums);
             replica.agenda.on_step_completed(sums.writers);
         }
         Ok(())
     }
 
-    fn train(&mut self, process: u64, attempt: Attempt, generation: Generation) -> Checked {
+    fn train(&mut self, process: u64, attempt: Attempt, generation: Generation) -> CheckResult {
         if self.replica(process).group.is_none() {
-            let told = failed(attempt, "told to train without a group", Vec::new());
-            self.replica_tells(process, told);
+            let message = collective_failed(attempt, "told to train without a group", Vec::new());
+            self.notify_session(process, message);
             return Ok(());
         }
         self.begin_generation(process, generation)
     }
 
-    /// A generation begins where this member stands.
-    pub(crate) fn begin_generation(&mut self, process: u64, generation: Generation) -> Checked {
+    /// Starts a generation at this member's current position.
+    pub(crate) fn begin_generation(&mut self, process: u64, generation: Generation) -> CheckResult {
         let replica = self.replica(process);
         let Some(attempt) = replica.group.as_ref().map(|group| group.attempt) else {
             return Ok(());
         };
         replica.agenda.start_generation(generation);
-        replica.trains = true;
+        replica.is_training = true;
         let (position, state) = (replica.agenda.position(), replica.state);
         let ring = self.rings.get(&attempt);
-        let company = ring.into_iter().flat_map(|ring| ring.members());
+        let members = ring.into_iter().flat_map(|ring| ring.members());
         let job = self.job.as_ref();
         let job = job.and_then(|id| self.coordinators.state().job(id));
         let job = job.expect("the state remembers the job");
-        self.checks.begins(job, position, state, company)?;
+        self.checks
+            .check_generation_start(job, position, state, members)?;
         let entered = Input::Entered {
             attempt,
             generation,
             start: position.step,
         };
-        self.replica_tells(process, Told::Group(entered));
-        self.tell_end_before(process);
-        self.go_on(process)
+        self.notify_session(process, ReplicaMessage::Group(entered));
+        self.report_last_evaluation(process);
+        self.start_next_task(process)
     }
 
-    /// Begins with what comes next in the course of the job.
-    pub(crate) fn go_on(&mut self, process: u64) -> Checked {
+    /// Starts the next step, checkpoint, evaluation or group switch.
+    pub(crate) fn start_next_task(&mut self, process: u64) -> CheckResult {
         let step_us = self.plan.step_us;
         let replica = self.replica(process);
         let Some(group) = replica.group.clone() else {
             return Ok(());
         };
         if replica.aborted.contains(&group.attempt) {
-            return self.lose_group(process, "it was told to end", Vec::new());
+            return self.fail_group(process, "it was told to end", Vec::new());
         }
-        let successor = replica.switch.as_ref().map(Next::successor);
+        let successor = replica.pending_switch.as_ref().map(PendingGroup::successor);
         let task = replica.agenda.next_task(successor);
-        let asks_the_ring = matches!(task, WorkerTask::Step { .. } | WorkerTask::Evaluate { .. });
-        if replica.is_broken && asks_the_ring {
+        let needs_ring = matches!(task, WorkerTask::Step { .. } | WorkerTask::Evaluate { .. });
+        if replica.is_broken && needs_ring {
             let missing = self.missing_neighbours(group.attempt, process);
-            return self.lose_group(process, "the ring broke", missing);
+            return self.fail_group(process, "the ring broke", missing);
         }
         match task {
             WorkerTask::Step { .. } => {
-                replica.held = replica.next.as_ref().map_or(Generation(0), Next::held);
-                self.wait_for(process, Doing::Computing, step_us, What::Computed);
+                replica.next_generation = replica
+                    .next
+                    .as_ref()
+                    .map_or(Generation(0), PendingGroup::committed_generation);
+                self.wait_for(process, Activity::Computing, step_us, WakeCause::Computed);
                 Ok(())
             }
-            WorkerTask::Save(due) => match self.save(process, due) {
-                true => self.go_on(process),
+            WorkerTask::Save(due) => match self.start_save(process, due) {
+                true => self.start_next_task(process),
                 false => Ok(()),
             },
             WorkerTask::Evaluate { .. } => {
-                let ticket = replica.wait(Doing::Evaluating);
+                let wait_id = replica.wait(Activity::Evaluating);
                 let (weights, position) = (replica.state.weights, replica.agenda.position());
-                let part = self
+                let contribution = self
                     .toy
                     .evaluation(weights, group.members.len(), group.rank());
-                let (tag, part) = ((position.step, position.phase, false), Part::Sums(part));
-                self.submit(group.attempt, process, ticket, tag, part)
+                let (tag, contribution) = (
+                    (position.step, position.phase, false),
+                    Contribution::Sums(contribution),
+                );
+                self.contribute(group.attempt, process, wait_id, tag, contribution)
             }
-            WorkerTask::Switch => match replica.switch.take() {
-                Some(next) => self.switch_over(process, next),
+            WorkerTask::Switch => match replica.pending_switch.take() {
+                Some(pending_group) => self.switch_over(process, pending_group),
                 None => Ok(()),
             },
             WorkerTask::Done if replica.is_writing => {
-                replica.wait(Doing::Saving);
+                replica.wait(Activity::Saving);
                 Ok(())
             }
-            WorkerTask::Done => self.is_complete(process),
+            WorkerTask::Done => self.finish_training(process),
         }
     }
 
-    fn is_complete(&mut self, process: u64) -> Checked {
+    fn finish_training(&mut self, process: u64) -> CheckResult {
         let replica = self.replica(process);
         let position = replica.agenda.position();
-        replica.wait(Doing::Idle);
-        replica.trains = false;
-        self.leave_group(process, Leaving::Done);
+        replica.wait(Activity::Idle);
+        replica.is_training = false;
+        self.leave_group(process, LeaveReason::Done);
         let done = Input::TrainingDone {
             generation: position.generation,
             position,
         };
-        self.replica_tells(process, Told::Group(done));
-        self.take_commands(process)
+        self.notify_session(process, ReplicaMessage::Group(done));
+        self.process_commands(process)
     }
 
-    fn computed(&mut self, process: u64) -> Checked {
+    fn on_computed(&mut self, process: u64) -> CheckResult {
         let toy = self.toy.clone();
         let replica = self.replica(process);
         let Some(group) = replica.group.clone() else {
@@ -471,48 +502,48 @@ impl World {
         };
         if replica.is_broken {
             let missing = self.missing_neighbours(group.attempt, process);
-            return self.lose_group(process, "the ring broke", missing);
+            return self.fail_group(process, "the ring broke", missing);
         }
         let Position { step, phase, .. } = replica.agenda.position();
-        let by = (group.attempt, group.rank());
-        let shards = &group.members[group.own].shards;
-        let part = Sums {
+        let contributor = (group.attempt, group.rank());
+        let shards = &group.members[group.own_index].shards;
+        let contribution = Sums {
             writers: u64::from(replica.is_writing),
-            held: replica.held.0,
-            ..toy.contribution(replica.state, step, shards, by)
+            next_generations: replica.next_generation.0,
+            ..toy.contribution(replica.state, step, shards, contributor)
         };
-        let ticket = replica.wait(Doing::Reducing);
-        let (tag, part) = ((step, phase, false), Part::Sums(part));
-        self.submit(group.attempt, process, ticket, tag, part)
+        let wait_id = replica.wait(Activity::Reducing);
+        let (tag, contribution) = ((step, phase, false), Contribution::Sums(contribution));
+        self.contribute(group.attempt, process, wait_id, tag, contribution)
     }
 
-    /// A step is complete: state and position move together.
-    fn stepped(&mut self, process: u64, sums: Sums) -> Checked {
+    /// Applies a completed step, updating state and position together.
+    fn apply_step(&mut self, process: u64, sums: Sums) -> CheckResult {
         let toy = self.toy.clone();
         let replica = self.replica(process);
         let step = replica.agenda.position().step;
-        replica.state = toy.stepped(replica.state, step, sums);
+        replica.state = toy.apply_step(replica.state, step, sums);
         replica.agenda.on_step_completed(sums.writers);
         let group = replica.group.as_ref();
         let members = group.map_or(1, |group| group.members.len() as u32);
-        if all_ready_to_switch(replica.held, sums.held, members) {
-            replica.switch = replica.next.take();
+        if all_ready_to_switch(replica.next_generation, sums.next_generations, members) {
+            replica.pending_switch = replica.next.take();
         }
         let (position, state) = (replica.agenda.position(), replica.state);
-        if position.phase == Phase::Evaluate && !toy.is_whole(state) {
+        if position.phase == Phase::Evaluate && !toy.is_epoch_complete(state) {
             return violated(format!(
                 "after {} steps an epoch took {} samples, or not each once",
                 position.step, state.samples
             ));
         }
-        self.checks.stepped(position, state)?;
-        self.note_step(process)?;
-        self.go_on(process)
+        self.checks.check_step(position, state)?;
+        self.check_recovery_time(process)?;
+        self.start_next_task(process)
     }
 
-    fn evaluated(&mut self, process: u64, sums: Sums) -> Checked {
+    fn on_evaluated(&mut self, process: u64, sums: Sums) -> CheckResult {
         let toy = self.toy.clone();
-        let goes_on = self.is_mutated(Mutation::AccountingGoesOn);
+        let skips_reset = self.is_mutated(Mutation::SampleCountIsNotReset);
         let replica = self.replica(process);
         let position = replica.agenda.position();
         if sums.samples != TEST_SAMPLES {
@@ -525,21 +556,21 @@ impl World {
             samples: replica.state.samples,
             hash_sum: replica.state.hash_sum,
         };
-        if !goes_on {
+        if !skips_reset {
             (replica.state.samples, replica.state.hash_sum) = (0, 0);
         }
         replica.state.best.record(sums.correct);
         replica.agenda.on_evaluated(replica.state.best);
-        replica.evaluated = Some((position.step, sums.correct));
+        replica.last_evaluation = Some((position.step, sums.correct));
         if !toy.course.is_checkpoint_due(position.step) {
-            self.see("epochs that ended without a checkpoint");
+            self.cover("epochs that ended without a checkpoint");
         }
-        let told = Told::Evaluated {
+        let message = ReplicaMessage::Evaluated {
             position,
             correct: sums.correct,
             epoch,
         };
-        self.replica_tells(process, told);
-        self.go_on(process)
+        self.notify_session(process, message);
+        self.start_next_task(process)
     }
 }

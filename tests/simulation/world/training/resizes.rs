@@ -1,4 +1,5 @@
-//! The job is scaled, shrunk and paused. The scheduler gives it its slots back.
+//! The resize fault: randomly rescales, shrinks or preempts the simulated job. The scheduler later
+//! returns its slots.
 
 use convoy_common::scheduling::WorkerRange;
 use convoy_state_machine::Command;
@@ -8,19 +9,19 @@ use super::World;
 
 impl World {
     pub(super) fn resize(&mut self) {
-        let (least, most) = (self.plan.min_workers.into(), self.plan.workers.into());
-        let max = self.random.between(least, most);
-        let min = self.random.between(least, max) as u32;
+        let (min_workers, max_workers) = (self.plan.min_workers.into(), self.plan.workers.into());
+        let max = self.random.between(min_workers, max_workers);
+        let min = self.random.between(min_workers, max) as u32;
         let kind = self.random.below(3);
-        let known = self.job();
+        let job_state = self.job();
         let (job, spare) = (
-            known.id.clone(),
-            known
+            job_state.id.clone(),
+            job_state
                 .size()
-                .saturating_sub(known.worker_range().min_workers()),
+                .saturating_sub(job_state.worker_range().min_workers()),
         );
-        let mut workers = Vec::from_iter(known.current_workers().map(|(id, _)| *id));
-        let (what, command) = if kind == 0 || workers.is_empty() {
+        let mut workers = Vec::from_iter(job_state.current_workers().map(|(id, _)| *id));
+        let (situation, command) = if kind == 0 || workers.is_empty() {
             let workers = Some(WorkerRange {
                 min: Some(min),
                 max: max as u32,
@@ -53,7 +54,7 @@ impl World {
                 Command::ResizeJob { job, resize },
             )
         };
-        self.see(what);
-        self.propose_by_nobody(command);
+        self.cover(situation);
+        self.propose_directly(command);
     }
 }

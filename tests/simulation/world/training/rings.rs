@@ -1,76 +1,75 @@
-//! Rings of workers: a reduction that all members took part in completes at each of them at its own time; if the ring breaks
-//! meanwhile, some have it and others don't.
+//! Simulated all-reduce rings. Once all members have contributed, a reduction completes at a
+//! different time on each, so a ring that breaks can leave only some members with the result.
 
 use convoy_common::ids::{Attempt, Phase, Rank, StepIndex, WorkerRef};
 use convoy_membership::TrainingPosition;
 
-use super::replicas::{Wake, What};
-use super::toy::{State, Sums};
-use super::{Event, Local, World};
-use crate::record::{Checked, violated};
+use super::replicas::{Wake, WakeCause};
+use super::toy::{Sums, ToyState};
+use super::{Event, ProcessEvent, World};
+use crate::record::{CheckResult, violated};
 
 /// The ring of one attempt.
 pub(crate) struct Ring {
     members: Vec<WorkerRef>,
-    /// By rank.
-    seats: Vec<Seat>,
+    /// Indexed by rank.
+    peers: Vec<RingMember>,
     operations: Vec<Operation>,
     is_connected: bool,
-    /// Nothing that is not complete yet will be.
+    /// Incomplete operations will never complete.
     is_broken: bool,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Seat {
+struct RingMember {
     process: Option<u64>,
     node: u64,
     has_left: bool,
-    /// Operations that it took part in.
+    /// Number of operations that this member has contributed to.
     operations: usize,
 }
 
-/// What an operation is about; the same for all members.
-pub(crate) type Tag = (StepIndex, Phase, bool);
+/// `(step, phase, is_handover)` of an operation. Must be equal on all members.
+pub(crate) type OperationTag = (StepIndex, Phase, bool);
 
 struct Operation {
-    tag: Tag,
-    /// By rank: who waits, with which ticket, and what it brings.
-    parts: Vec<Option<(u64, Part)>>,
+    tag: OperationTag,
+    /// Each member's wait id and contribution, indexed by rank.
+    parts: Vec<Option<(u64, Contribution)>>,
 }
 
-/// What a member brings.
+/// A member's input to a collective operation.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Part {
+pub(crate) enum Contribution {
     Sums(Sums),
-    /// Of whoever holds it.
-    State(Option<Holding>),
+    /// A handover. `None` from members that need the state.
+    State(Option<StateSnapshot>),
 }
 
-/// A state, and where whoever holds it stands.
+/// The training state and position transferred in a handover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Holding {
-    pub(crate) state: State,
-    pub(crate) place: TrainingPosition,
-    /// As in `Replica`.
-    pub(crate) evaluated: Option<(StepIndex, u64)>,
+pub(crate) struct StateSnapshot {
+    pub(crate) state: ToyState,
+    pub(crate) position: TrainingPosition,
+    /// The step and the number of correct predictions.
+    pub(crate) last_evaluation: Option<(StepIndex, u64)>,
 }
 
-/// Why a member leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Leaving {
-    /// All is done, and everything was sent.
+pub(crate) enum LeaveReason {
+    /// The member finished and sent all its data.
     Done,
-    /// It was told to, or can't go on.
+    /// The member was stopped or can't continue.
     Aborted,
     Dead,
-    /// Its machine went silent: nobody is told.
+    /// The member's machine disappeared, so its peers are not notified.
     Vanished,
 }
 
 impl Ring {
-    fn of(members: Vec<WorkerRef>) -> Self {
+    fn new(members: Vec<WorkerRef>) -> Self {
         Self {
-            seats: vec![Seat::default(); members.len()],
+            peers: vec![RingMember::default(); members.len()],
             members,
             operations: Vec::new(),
             is_connected: false,
@@ -83,116 +82,120 @@ impl Ring {
     }
 
     fn rank_of(&self, process: u64) -> Option<usize> {
-        let mut seats = self.seats.iter();
-        seats.position(|seat| seat.process == Some(process))
+        let mut peers = self.peers.iter();
+        peers.position(|peer| peer.process == Some(process))
     }
 
-    /// Those that can't be reached of the neighbours of a rank.
+    /// The neighbours of `rank` that have not joined or have left.
     fn missing_neighbours(&self, rank: usize) -> Vec<Rank> {
-        let world = self.seats.len();
-        let mut neighbours = vec![(rank + 1) % world, (rank + world - 1) % world];
+        let world_size = self.peers.len();
+        let mut neighbours = vec![
+            (rank + 1) % world_size,
+            (rank + world_size - 1) % world_size,
+        ];
         neighbours.dedup();
         let is_missing = |rank: &usize| {
-            let seat = &self.seats[*rank];
-            seat.process.is_none() || seat.has_left
+            let peer = &self.peers[*rank];
+            peer.process.is_none() || peer.has_left
         };
         let missing = neighbours.into_iter().filter(is_missing);
         missing.map(|rank| Rank(rank as u32)).collect()
     }
 
-    /// Whether two neighbours are on these nodes.
+    /// Whether the ring has a link between these two nodes.
     fn crosses(&self, nodes: (u64, u64)) -> bool {
-        let next = self.seats.iter().cycle().skip(1);
-        let mut neighbours = self.seats.iter().zip(next);
-        neighbours.any(|(seat, next)| {
-            let (low, high) = (seat.node.min(next.node), seat.node.max(next.node));
-            (low, high) == nodes && seat.process.is_some() && next.process.is_some()
+        let next = self.peers.iter().cycle().skip(1);
+        let mut neighbours = self.peers.iter().zip(next);
+        neighbours.any(|(peer, next)| {
+            let (low, high) = (peer.node.min(next.node), peer.node.max(next.node));
+            (low, high) == nodes && peer.process.is_some() && next.process.is_some()
         })
     }
 }
 
 impl World {
-    pub(crate) fn take_seat(
+    pub(crate) fn join_ring(
         &mut self,
         attempt: Attempt,
         members: Vec<WorkerRef>,
-        own: usize,
+        own_index: usize,
         process: u64,
     ) {
-        let node = self.processes.get(&process).map_or(0, |known| known.node);
+        let node = self.processes.get(&process).map_or(0, |state| state.node);
         let ring = self.rings.entry(attempt);
-        let ring = ring.or_insert_with(|| Ring::of(members));
-        ring.seats[own] = Seat {
+        let ring = ring.or_insert_with(|| Ring::new(members));
+        ring.peers[own_index] = RingMember {
             process: Some(process),
             node,
-            ..Seat::default()
+            ..RingMember::default()
         };
         self.connect_if_complete(attempt);
     }
 
-    /// Connects a ring whose members are all there and can reach each other.
+    /// Connects a ring once all its members have joined and can reach each other.
     pub(crate) fn connect_if_complete(&mut self, attempt: Attempt) {
         let Some(ring) = self.rings.get_mut(&attempt) else {
             return;
         };
-        let is_there = |seat: &Seat| seat.process.is_some() && !seat.has_left;
+        let is_present = |peer: &RingMember| peer.process.is_some() && !peer.has_left;
         let is_cut = self.cut_nodes.iter().any(|nodes| ring.crosses(*nodes));
-        if ring.is_connected || is_cut || !ring.seats.iter().all(is_there) {
+        if ring.is_connected || is_cut || !ring.peers.iter().all(is_present) {
             return;
         }
         ring.is_connected = true;
-        let members: Vec<u64> = ring.seats.iter().filter_map(|seat| seat.process).collect();
+        let members: Vec<u64> = ring.peers.iter().filter_map(|peer| peer.process).collect();
         for process in members {
-            let what = What::Connected(attempt);
-            let wake = Local::Wakes(Wake { ticket: 0, what });
-            self.soon_in(self.plan.reduce_us, process, wake);
+            let cause = WakeCause::Connected(attempt);
+            let wake = ProcessEvent::Wake(Wake { wait_id: 0, cause });
+            self.schedule_within(self.plan.reduce_us, process, wake);
         }
     }
 
-    /// Where the members of a ring are, by rank.
-    pub(crate) fn nodes_of(&self, attempt: Attempt) -> impl Iterator<Item = u64> {
-        let seats = self.rings.get(&attempt).map(|ring| ring.seats.iter());
-        seats.into_iter().flatten().map(|seat| seat.node)
+    /// The node of each ring member, in rank order.
+    pub(crate) fn ring_nodes(&self, attempt: Attempt) -> impl Iterator<Item = u64> {
+        let peers = self.rings.get(&attempt).map(|ring| ring.peers.iter());
+        peers.into_iter().flatten().map(|peer| peer.node)
     }
 
-    /// Something happens to a member, whatever it waits for.
-    pub(crate) fn wake_member(&mut self, attempt: Attempt, rank: Rank, what: What) {
+    /// Wakes a member, regardless of what it is waiting for.
+    pub(crate) fn wake_member(&mut self, attempt: Attempt, rank: Rank, cause: WakeCause) {
         let ring = self.rings.get(&attempt);
-        let seat = ring.and_then(|ring| ring.seats.get(rank.0 as usize));
-        if let Some(process) = seat.and_then(|seat| seat.process) {
-            let wake = Local::Wakes(Wake { ticket: 0, what });
-            self.soon_in(self.plan.reduce_us, process, wake);
+        let peer = ring.and_then(|ring| ring.peers.get(rank.0 as usize));
+        if let Some(process) = peer.and_then(|peer| peer.process) {
+            let wake = ProcessEvent::Wake(Wake { wait_id: 0, cause });
+            self.schedule_within(self.plan.reduce_us, process, wake);
         }
     }
 
     pub(crate) fn missing_neighbours(&self, attempt: Attempt, process: u64) -> Vec<Rank> {
         let ring = self.rings.get(&attempt);
-        let found = ring.and_then(|ring| Some(ring.missing_neighbours(ring.rank_of(process)?)));
-        found.unwrap_or_default()
+        let missing = ring.and_then(|ring| Some(ring.missing_neighbours(ring.rank_of(process)?)));
+        missing.unwrap_or_default()
     }
 
-    /// A member takes part in its next operation, and waits for it with this ticket.
-    pub(crate) fn submit(
+    /// Adds a member's input to its next operation. The last input completes it and wakes all
+    /// members.
+    pub(crate) fn contribute(
         &mut self,
         attempt: Attempt,
         process: u64,
-        ticket: u64,
-        tag: Tag,
-        part: Part,
-    ) -> Checked {
+        wait_id: u64,
+        tag: OperationTag,
+        contribution: Contribution,
+    ) -> CheckResult {
         let Some(ring) = self.rings.get_mut(&attempt) else {
             return Ok(());
         };
         let Some(rank) = ring.rank_of(process) else {
             return Ok(());
         };
-        let world = ring.seats.len();
-        let number = ring.seats[rank].operations;
-        ring.seats[rank].operations += 1;
+        let world_size = ring.peers.len();
+        let number = ring.peers[rank].operations;
+        ring.peers[rank].operations += 1;
         if ring.operations.len() == number {
             ring.operations.push(Operation {
                 tag,
-                parts: vec![None; world],
+                parts: vec![None; world_size],
             });
         }
         let operation = &mut ring.operations[number];
@@ -202,102 +205,104 @@ impl World {
                 "members of attempt {attempt} reduce different things: {tag:?} and {other:?}"
             ));
         }
-        operation.parts[rank] = Some((ticket, part));
-        let parts: Vec<(u64, Part)> = operation.parts.iter().copied().flatten().collect();
+        operation.parts[rank] = Some((wait_id, contribution));
+        let parts: Vec<(u64, Contribution)> = operation.parts.iter().copied().flatten().collect();
         if ring.is_broken {
             let unreachable = ring.missing_neighbours(rank);
-            let what = What::Broken {
+            let cause = WakeCause::Broken {
                 attempt,
                 unreachable,
             };
-            let wake = Local::Wakes(Wake { ticket: 0, what });
-            self.soon_in(self.plan.reduce_us, process, wake);
+            let wake = ProcessEvent::Wake(Wake { wait_id: 0, cause });
+            self.schedule_within(self.plan.reduce_us, process, wake);
             return Ok(());
         }
-        if parts.len() < world {
+        if parts.len() < world_size {
             return Ok(());
         }
         let waiting: Vec<(u64, u64)> = ring
-            .seats
+            .peers
             .iter()
             .zip(&parts)
-            .filter_map(|(seat, (ticket, _))| Some((seat.process?, *ticket)))
+            .filter_map(|(peer, (wait_id, _))| Some((peer.process?, *wait_id)))
             .collect();
-        let outcome = reduced(attempt, parts.into_iter().map(|(_, part)| part))?;
-        let most_us = match outcome {
-            Part::Sums(_) => self.plan.reduce_us,
-            Part::State(_) => self.plan.transfer_us,
+        let outcome = reduce(
+            attempt,
+            parts.into_iter().map(|(_, contribution)| contribution),
+        )?;
+        let max_us = match outcome {
+            Contribution::Sums(_) => self.plan.reduce_us,
+            Contribution::State(_) => self.plan.transfer_us,
         };
-        for (process, ticket) in waiting {
-            let what = What::Reduced(outcome);
-            self.soon_in(most_us, process, Local::Wakes(Wake { ticket, what }));
+        for (process, wait_id) in waiting {
+            let cause = WakeCause::Reduced(outcome);
+            self.schedule_within(max_us, process, ProcessEvent::Wake(Wake { wait_id, cause }));
         }
         Ok(())
     }
 
-    /// A member is gone from its ring, and the others notice.
-    pub(crate) fn leave_ring(&mut self, attempt: Attempt, process: u64, why: Leaving) {
+    /// Removes a member, which breaks the ring.
+    pub(crate) fn leave_ring(&mut self, attempt: Attempt, process: u64, reason: LeaveReason) {
         let Some(ring) = self.rings.get_mut(&attempt) else {
             return;
         };
         let Some(rank) = ring.rank_of(process) else {
             return;
         };
-        if std::mem::replace(&mut ring.seats[rank].has_left, true) {
+        if std::mem::replace(&mut ring.peers[rank].has_left, true) {
             return;
         }
         ring.is_broken = true;
-        if why == Leaving::Vanished {
+        if reason == LeaveReason::Vanished {
             return;
         }
-        let accused = match why {
-            Leaving::Dead => vec![Rank(rank as u32)],
-            Leaving::Done | Leaving::Aborted | Leaving::Vanished => Vec::new(),
+        let suspected = match reason {
+            LeaveReason::Dead => vec![Rank(rank as u32)],
+            LeaveReason::Done | LeaveReason::Aborted | LeaveReason::Vanished => Vec::new(),
         };
-        let sent_us = match why {
-            Leaving::Done => self.plan.reduce_us,
-            Leaving::Aborted | Leaving::Dead | Leaving::Vanished => 0,
+        let sent_us = match reason {
+            LeaveReason::Done => self.plan.reduce_us,
+            LeaveReason::Aborted | LeaveReason::Dead | LeaveReason::Vanished => 0,
         };
-        self.break_ring(attempt, accused, sent_us);
+        self.break_ring(attempt, suspected, sent_us);
     }
 
-    /// A process is gone from all its rings.
-    pub(crate) fn leave_all_rings(&mut self, process: u64, why: Leaving) {
-        let own = self.rings.iter().filter(|(_, ring)| {
-            let seat = ring.rank_of(process).map(|rank| ring.seats[rank]);
-            seat.is_some_and(|seat| !seat.has_left)
+    pub(crate) fn leave_all_rings(&mut self, process: u64, reason: LeaveReason) {
+        let attempts = self.rings.iter().filter(|(_, ring)| {
+            let peer = ring.rank_of(process).map(|rank| ring.peers[rank]);
+            peer.is_some_and(|peer| !peer.has_left)
         });
-        let own: Vec<Attempt> = own.map(|(attempt, _)| *attempt).collect();
-        for attempt in own {
-            self.leave_ring(attempt, process, why);
+        let attempts: Vec<Attempt> = attempts.map(|(attempt, _)| *attempt).collect();
+        for attempt in attempts {
+            self.leave_ring(attempt, process, reason);
         }
     }
 
-    /// All that are left in a ring notice, each at its time, that it is broken.
+    /// Breaks a ring. Each remaining member notices after its own random delay.
     fn break_ring(&mut self, attempt: Attempt, unreachable: Vec<Rank>, after_us: u64) {
         let Some(ring) = self.rings.get_mut(&attempt) else {
             return;
         };
         ring.is_broken = true;
         if !ring.is_connected {
-            // Whoever is still to come is waited for.
+            // Members keep waiting for the ring to connect.
             return;
         }
-        let left = ring.seats.iter().filter(|seat| !seat.has_left);
-        let left: Vec<u64> = left.filter_map(|seat| seat.process).collect();
-        for process in left {
+        let remaining = ring.peers.iter().filter(|peer| !peer.has_left);
+        let remaining: Vec<u64> = remaining.filter_map(|peer| peer.process).collect();
+        for process in remaining {
             let unreachable = unreachable.clone();
-            let what = What::Broken {
+            let cause = WakeCause::Broken {
                 attempt,
                 unreachable,
             };
-            let event = Local::Wakes(Wake { ticket: 0, what });
+            let event = ProcessEvent::Wake(Wake { wait_id: 0, cause });
             let notice_us = after_us + self.random.between(1, 2 * self.plan.reduce_us);
-            self.after(notice_us, Event::In { process, event });
+            self.schedule(notice_us, Event::Process { process, event });
         }
     }
 
-    /// Connections between two nodes break.
+    /// Breaks every ring that has a link between the two nodes.
     pub(crate) fn break_rings_between(&mut self, nodes: (u64, u64)) {
         let crossing = self.rings.iter().filter(|(_, ring)| ring.crosses(nodes));
         let crossing: Vec<Attempt> = crossing.map(|(attempt, _)| *attempt).collect();
@@ -306,29 +311,29 @@ impl World {
         }
     }
 
-    /// Nodes can reach each other again.
+    /// Retries connecting all rings after a partition heals.
     pub(crate) fn connect_rings(&mut self) {
-        let all: Vec<Attempt> = self.rings.keys().copied().collect();
-        for attempt in all {
+        let attempts: Vec<Attempt> = self.rings.keys().copied().collect();
+        for attempt in attempts {
             self.connect_if_complete(attempt);
         }
     }
 }
 
-/// What comes of all parts.
-fn reduced(
+/// Adds up the members' sums or, in a handover, checks that their states agree.
+fn reduce(
     attempt: Attempt,
-    parts: impl Iterator<Item = Part>,
-) -> Result<Part, crate::record::Violation> {
+    parts: impl Iterator<Item = Contribution>,
+) -> Result<Contribution, crate::record::Violation> {
     let (mut sums, mut state) = (Sums::default(), None);
-    for part in parts {
-        match part {
-            Part::Sums(part) => sums = sums.plus(part),
-            Part::State(None) => {}
-            Part::State(Some(held)) if state.is_none_or(|state| state == held) => {
-                state = Some(held);
+    for contribution in parts {
+        match contribution {
+            Contribution::Sums(contribution) => sums = sums.plus(contribution),
+            Contribution::State(None) => {}
+            Contribution::State(Some(snapshot)) if state.is_none_or(|state| state == snapshot) => {
+                state = Some(snapshot);
             }
-            Part::State(Some(_)) => {
+            Contribution::State(Some(_)) => {
                 return violated(format!(
                     "two members of attempt {attempt} hold different states for the same position"
                 ));
@@ -336,7 +341,7 @@ fn reduced(
         }
     }
     Ok(match state {
-        None => Part::Sums(sums),
-        held @ Some(_) => Part::State(held),
+        None => Contribution::Sums(sums),
+        snapshot @ Some(_) => Contribution::State(snapshot),
     })
 }

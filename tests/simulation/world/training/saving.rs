@@ -1,40 +1,42 @@
-//! How a replica writes its part of each checkpoint, beside the training.
+//! Simulates a worker writing its slice (its part of a checkpoint) in the background while it
+//! trains.
 
 use convoy_checkpoint::probe::StorageMode;
 use convoy_membership::DueCheckpoint;
 
-use super::replicas::Doing;
+use super::replicas::Activity;
 use super::storage::{SliceFile, SliceName};
-use super::workers::Writing;
-use super::{Local, World};
-use crate::record::Checked;
+use super::workers::SliceWrite;
+use super::{ProcessEvent, World};
+use crate::record::CheckResult;
 
 impl World {
-    /// Begins to write the own slice, unless the checkpoint is left out. Says whether the thread can go on.
-    pub(crate) fn save(&mut self, process: u64, due: DueCheckpoint) -> bool {
+    /// Starts writing this member's slice, unless the checkpoint is skipped. Returns false if the
+    /// replica must wait for the previous write.
+    pub(crate) fn start_save(&mut self, process: u64, due: DueCheckpoint) -> bool {
         let replica = self.replica(process);
         let Some(group) = &replica.group else {
             return true;
         };
         if due.is_skipped() {
             replica.agenda.on_checkpoint_handled();
-            self.see("checkpoints left out");
+            self.cover("checkpoints left out");
             return true;
         }
         let step = due.position.step;
-        let (attempt, own, members) = (group.attempt, group.rank(), group.members.len());
-        let keeping = self.keeping(attempt);
+        let (attempt, own_rank, members) = (group.attempt, group.rank(), group.members.len());
+        let storage_mode = self.storage_mode(attempt);
         let replica = self.replica(process);
-        let Some((rank, world)) = keeping.slice_of(own, members as u32) else {
-            // Others keep all of it.
+        let Some((rank, world_size)) = storage_mode.slice_of(own_rank, members as u32) else {
+            // Other members write the whole checkpoint.
             replica.agenda.on_checkpoint_handled();
             return true;
         };
         if replica.is_writing {
-            replica.wait(Doing::Saving);
+            replica.wait(Activity::Saving);
             return false;
         }
-        let writing = Writing {
+        let write = SliceWrite {
             name: SliceName {
                 step,
                 attempt,
@@ -43,40 +45,44 @@ impl World {
             slice: SliceFile {
                 state: replica.state,
                 rank,
-                world,
+                world_size,
                 is_damaged: false,
             },
             due,
-            copy_ranks: match keeping {
+            copy_ranks: match storage_mode {
                 StorageMode::SharedFolder => Vec::new(),
-                StorageMode::Copies(keepers) => keepers.to_vec(),
+                StorageMode::Copies(holders) => holders.to_vec(),
             },
         };
         replica.agenda.on_checkpoint_handled();
         replica.is_writing = true;
         let transfer_us = self.plan.transfer_us;
-        self.soon_in(transfer_us, process, Local::Wrote(Box::new(writing)));
+        self.schedule_within(
+            transfer_us,
+            process,
+            ProcessEvent::SliceWritten(Box::new(write)),
+        );
         true
     }
 
-    /// Whoever waited for the slice goes on.
-    pub(crate) fn writer_is_idle(&mut self, process: u64) -> Checked {
+    /// Resumes the replica if it was waiting for the write.
+    pub(crate) fn on_writer_idle(&mut self, process: u64) -> CheckResult {
         let replica = self.replica(process);
         replica.is_writing = false;
-        match replica.doing {
-            Doing::Saving => self.go_on(process),
-            Doing::SavingLast => self.left(process),
-            Doing::Starting
-            | Doing::Loading
-            | Doing::Idle
-            | Doing::Connecting
-            | Doing::Restoring
-            | Doing::HandingOver
-            | Doing::Meeting
-            | Doing::Computing
-            | Doing::Reducing
-            | Doing::Evaluating
-            | Doing::Stuck => Ok(()),
+        match replica.activity {
+            Activity::Saving => self.start_next_task(process),
+            Activity::SavingLast => self.finish_leaving(process),
+            Activity::Starting
+            | Activity::Loading
+            | Activity::Idle
+            | Activity::Connecting
+            | Activity::Restoring
+            | Activity::HandingOver
+            | Activity::Switching
+            | Activity::Computing
+            | Activity::Reducing
+            | Activity::Evaluating
+            | Activity::Stuck => Ok(()),
         }
     }
 }

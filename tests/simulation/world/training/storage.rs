@@ -1,26 +1,26 @@
-//! Where checkpoints lie: slices that are created once and never replaced, and manifests. All nodes share a folder, or each has a disk of
-//! its own, which outlives agents and machines.
+//! Simulated checkpoint storage: write-once slices and manifests. Either all nodes share a folder,
+//! or each has its own disk, which survives agent and machine crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Attempt, Rank, StepIndex};
 use convoy_common::order::hash_u64;
 use convoy_proto::v1;
-use convoy_wire as words;
+use convoy_wire as common_wire;
 
 use super::plan::{Mutation, Plan};
-use super::toy::{State, digest};
+use super::toy::{ToyState, digest};
 
-/// A rank's part of a checkpoint. It names all of the state, so that any one is enough to know what the whole must be.
+/// One rank's part of a checkpoint. In the model it contains the whole state, so any slice
+/// identifies the checkpoint's contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SliceFile {
-    pub(crate) state: State,
+    pub(crate) state: ToyState,
     pub(crate) rank: Rank,
-    pub(crate) world: u32,
+    pub(crate) world_size: u32,
     pub(crate) is_damaged: bool,
 }
 
-/// Whose slice of what.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SliceName {
     pub(crate) step: StepIndex,
@@ -30,32 +30,32 @@ pub(crate) struct SliceName {
 
 #[derive(Debug)]
 pub(crate) struct Storage {
-    /// By node; the first one has what all share.
+    /// Indexed by node. A shared folder is a single disk.
     disks: Vec<Disk>,
     mutation: Option<Mutation>,
-    /// Nodes and files of the slices that went with a disk.
+    /// `(node, file)` of the slices lost with a wiped disk.
     pub(crate) wiped: BTreeSet<(u64, String)>,
-    /// Whether a slice was damaged on purpose.
+    /// Whether corruption was injected into any slice.
     pub(crate) is_damaged: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Disk {
     slices: BTreeMap<String, SliceFile>,
-    /// By the steps of their checkpoints.
+    /// Keyed by checkpoint step.
     manifests: BTreeMap<u64, v1::Manifest>,
 }
 
-/// The generation and attempt of a checkpoint: of two of one step the later one counts.
-type Origin = (u64, Attempt);
+/// `(generation, attempt)`. Of two checkpoints at the same step, the later version wins.
+type CheckpointVersion = (u64, Attempt);
 
 impl SliceFile {
     pub(crate) fn hash(self) -> [u8; 32] {
-        let place = hash_u64(u64::from(self.rank.0) << 32 | u64::from(self.world));
+        let salt = hash_u64(u64::from(self.rank.0) << 32 | u64::from(self.world_size));
         let state = self.state.digest();
         let state = state
             .iter()
-            .fold(place, |sum, byte| hash_u64(sum ^ u64::from(*byte)));
+            .fold(salt, |sum, byte| hash_u64(sum ^ u64::from(*byte)));
         digest(state)
     }
 }
@@ -80,7 +80,7 @@ impl Storage {
         &mut self.disks[last.min(node as usize)]
     }
 
-    /// Writes a slice and says how its file is called; none if there is one of that name.
+    /// Writes a slice and returns its file name, or `None` if that file already exists.
     pub(crate) fn create(
         &mut self,
         node: u64,
@@ -106,51 +106,55 @@ impl Storage {
         Some(file)
     }
 
-    /// Whether a slice is there as it was written, whatever became of its bytes since.
+    /// Whether the node has a slice that was written with this hash, ignoring later corruption.
     pub(crate) fn holds(&self, node: u64, file: &str, hash: &[u8]) -> bool {
-        let found = self.disk(node).slices.get(file);
-        found.is_some_and(|found| found.hash() == hash)
+        let stored = self.disk(node).slices.get(file);
+        stored.is_some_and(|stored| stored.hash() == hash)
     }
 
-    /// Makes a checkpoint of its slices; says whether none that is newer was in its place.
+    /// Writes a manifest. Returns false if a newer one exists for the same step.
     pub(crate) fn write_manifest(&mut self, node: u64, manifest: v1::Manifest) -> bool {
         let manifests = &mut self.disk_mut(node).manifests;
-        let found = manifests.get(&manifest.step);
-        let may_replace = found.is_none_or(|found| origin(found) <= origin(&manifest));
+        let stored = manifests.get(&manifest.step);
+        let may_replace = stored.is_none_or(|stored| version(stored) <= version(&manifest));
         if may_replace {
             manifests.insert(manifest.step, manifest);
         }
         may_replace
     }
 
-    /// The manifest of this very checkpoint.
-    pub(crate) fn found(&self, node: u64, which: &v1::KeptCheckpoint) -> Option<&v1::Manifest> {
-        let found = self.disk(node).manifests.get(&which.step);
-        let wanted = (which.generation, attempt(which.attempt.as_ref()));
-        found.filter(|found| origin(found) == wanted)
+    /// The node's manifest with exactly this step, generation and attempt.
+    pub(crate) fn find_manifest(
+        &self,
+        node: u64,
+        checkpoint: &v1::KeptCheckpoint,
+    ) -> Option<&v1::Manifest> {
+        let stored = self.disk(node).manifests.get(&checkpoint.step);
+        let expected = (checkpoint.generation, attempt(checkpoint.attempt.as_ref()));
+        stored.filter(|stored| version(stored) == expected)
     }
 
-    /// The state of a checkpoint, if every slice is there and what the manifest says.
-    pub(crate) fn read(&self, node: u64, manifest: &v1::Manifest) -> Option<State> {
+    /// Reads a checkpoint's state, if every slice exists and matches the manifest.
+    pub(crate) fn read(&self, node: u64, manifest: &v1::Manifest) -> Option<ToyState> {
         let mut state = None;
-        let trusts = self.mutation == Some(Mutation::DamagedSlicesAreRead);
+        let skips_verification = self.mutation == Some(Mutation::DamagedSlicesAreRead);
         for slice in &manifest.slices {
-            let found = self.disk(node).slices.get(&slice.file)?;
-            if found.is_damaged && trusts {
-                return Some(State {
-                    weights: found.state.weights ^ 1,
-                    ..found.state
+            let stored = self.disk(node).slices.get(&slice.file)?;
+            if stored.is_damaged && skips_verification {
+                return Some(ToyState {
+                    weights: stored.state.weights ^ 1,
+                    ..stored.state
                 });
             }
-            if found.is_damaged || found.hash().as_slice() != slice.blake3 {
+            if stored.is_damaged || stored.hash().as_slice() != slice.blake3 {
                 return None;
             }
-            state = Some(found.state);
+            state = Some(stored.state);
         }
         state
     }
 
-    /// Copies a checkpoint that is whole from one node to another.
+    /// Copies an intact checkpoint between nodes. Returns whether it succeeded.
     pub(crate) fn copy(&mut self, manifest: v1::Manifest, from: u64, to: u64) -> bool {
         if self.read(from, &manifest).is_none() {
             return false;
@@ -167,8 +171,8 @@ impl Storage {
 
     pub(crate) fn delete(&mut self, node: u64, manifest: &v1::Manifest) {
         let Disk { slices, manifests } = self.disk_mut(node);
-        let is_it = |found: &v1::Manifest| origin(found) == origin(manifest);
-        if manifests.get(&manifest.step).is_some_and(is_it) {
+        let is_same = |stored: &v1::Manifest| version(stored) == version(manifest);
+        if manifests.get(&manifest.step).is_some_and(is_same) {
             manifests.remove(&manifest.step);
         }
         for slice in &manifest.slices {
@@ -176,17 +180,18 @@ impl Storage {
         }
     }
 
-    /// Deletes a checkpoint by its attempt, as it may have no manifest here. Says whether there was something.
-    pub(crate) fn delete_attempt(&mut self, node: u64, which: &v1::KeptCheckpoint) -> bool {
-        let attempt = attempt(which.attempt.as_ref());
-        let own = format!("step-{}/attempt-{attempt}-", which.step);
-        let has_manifest = self.found(node, which).is_some();
+    /// Deletes a checkpoint by attempt, since the node may lack its manifest. Returns whether any
+    /// slice was deleted.
+    pub(crate) fn delete_attempt(&mut self, node: u64, checkpoint: &v1::KeptCheckpoint) -> bool {
+        let attempt = attempt(checkpoint.attempt.as_ref());
+        let prefix = format!("step-{}/attempt-{attempt}-", checkpoint.step);
+        let has_manifest = self.find_manifest(node, checkpoint).is_some();
         let Disk { slices, manifests } = self.disk_mut(node);
         if has_manifest {
-            manifests.remove(&which.step);
+            manifests.remove(&checkpoint.step);
         }
         let before = slices.len();
-        slices.retain(|file, _| !file.starts_with(&own));
+        slices.retain(|file, _| !file.starts_with(&prefix));
         slices.len() < before
     }
 
@@ -195,46 +200,51 @@ impl Storage {
         self.wiped.extend(files.map(|file| (node, file)));
     }
 
-    /// Damages one of the slices, the newest for 0.
-    pub(crate) fn damage(&mut self, which: usize) -> bool {
+    /// Corrupts the slice at `index`, counting from the last.
+    pub(crate) fn damage(&mut self, index: usize) -> bool {
         let disks = self.disks.iter_mut().rev();
         let mut newest_first = disks.flat_map(|disk| disk.slices.values_mut().rev());
-        let found = newest_first.nth(which);
-        let is_there = found.map(|slice| slice.is_damaged = true).is_some();
-        self.is_damaged |= is_there;
-        is_there
+        let stored = newest_first.nth(index);
+        let exists = stored.map(|slice| slice.is_damaged = true).is_some();
+        self.is_damaged |= exists;
+        exists
     }
 
     pub(crate) fn len(&self) -> usize {
         self.disks.iter().map(|disk| disk.slices.len()).sum()
     }
 
-    /// The nodes that have all slices of this checkpoint: what its manifest says is known to the coordinators as well.
-    pub(crate) fn readers(&self, generation: u64, step: u64) -> impl Iterator<Item = u64> {
-        let found = self.disks.iter().find_map(|disk| {
-            let found = disk.manifests.get(&step);
-            found.filter(|found| found.generation == generation)
+    /// The nodes that have all slices intact. They need no manifest, since the coordinators know
+    /// its contents.
+    pub(crate) fn nodes_with_slices(
+        &self,
+        generation: u64,
+        step: u64,
+    ) -> impl Iterator<Item = u64> {
+        let stored = self.disks.iter().find_map(|disk| {
+            let stored = disk.manifests.get(&step);
+            stored.filter(|stored| stored.generation == generation)
         });
         let nodes = (0..).zip(&self.disks).map(|(node, _)| node);
-        nodes.filter(move |node| found.is_some_and(|found| self.read(*node, found).is_some()))
+        nodes.filter(move |node| stored.is_some_and(|stored| self.read(*node, stored).is_some()))
     }
 
-    /// The nodes that have all of this checkpoint, with its manifest.
-    pub(crate) fn keepers(&self, generation: u64, step: u64) -> impl Iterator<Item = u64> {
+    /// The nodes that have the manifest and all slices intact.
+    pub(crate) fn holders(&self, generation: u64, step: u64) -> impl Iterator<Item = u64> {
         let disks = (0..).zip(&self.disks);
-        let whole = disks.filter(move |(node, disk)| {
-            let found = disk.manifests.get(&step);
-            let found = found.filter(|found| found.generation == generation);
-            found.is_some_and(|found| self.read(*node, found).is_some())
+        let complete = disks.filter(move |(node, disk)| {
+            let stored = disk.manifests.get(&step);
+            let stored = stored.filter(|stored| stored.generation == generation);
+            stored.is_some_and(|stored| self.read(*node, stored).is_some())
         });
-        whole.map(|(node, _)| node)
+        complete.map(|(node, _)| node)
     }
 }
 
-fn origin(manifest: &v1::Manifest) -> Origin {
+fn version(manifest: &v1::Manifest) -> CheckpointVersion {
     (manifest.generation, attempt(manifest.attempt.as_ref()))
 }
 
 fn attempt(wire: Option<&v1::Attempt>) -> Attempt {
-    words::parse_attempt(wire).expect("coordinators name attempts")
+    common_wire::parse_attempt(wire).expect("coordinators name attempts")
 }

@@ -1,5 +1,6 @@
-//! The input stores of agents: they stage a job before they start its workers, carry out repairs,
-//! and evict whatever they may. An input is a number of ticks that it takes to read or to fetch.
+//! Simulated input stores. An agent stages a job's input before starting its workers, makes extra
+//! copies (repairs) on the leader's orders, and evicts everything it is allowed to. An input is
+//! modelled by the ticks needed to read or fetch it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,98 +16,98 @@ use harness::random::Random;
 
 use super::copies::node_number;
 use super::plan::{Mutation, Plan};
-use super::sessions::Up;
-use super::transfers::History;
-use super::{Event, Local, World};
-use crate::record::Checked;
+use super::sessions::ToCoordinator;
+use super::transfers::TransferHistory;
+use super::{Event, ProcessEvent, World};
+use crate::record::CheckResult;
 
 const TICK_US: u64 = 500_000;
 /// The only input of the simulated job.
 pub(super) const KIND: InputKind = InputKind::Data;
 
 /// The stores of all nodes.
-pub(crate) struct Stores {
+pub(crate) struct InputStores {
     pub(super) random: Random,
     /// By node; a disk outlives its agent.
     pub(super) disks: BTreeMap<u64, Disk>,
     /// By the agent's process. Empty in schedules without inputs.
-    pub(super) agents: BTreeMap<u64, Store>,
-    pub(super) history: History,
+    pub(super) agents: BTreeMap<u64, InputStore>,
+    pub(super) history: TransferHistory,
 }
 
 #[derive(Default)]
 pub(super) struct Disk {
-    pub(super) held: BTreeSet<Digest>,
-    /// Ticks of unfinished transfers, which resume.
+    pub(super) inputs: BTreeSet<Digest>,
+    /// Ticks completed of each unfinished, resumable transfer.
     partial: BTreeMap<Digest, u64>,
 }
 
-/// What an agent knows about its store.
+/// An agent's in-memory state of its store.
 #[derive(Default)]
-pub(super) struct Store {
+pub(super) struct InputStore {
     pub(super) node: u64,
     pub(super) orders: InputOrders,
     /// Uploads that no orders have pinned yet.
     pub(super) leases: BTreeSet<Digest>,
-    /// What its workers were started on.
+    /// The input that the agent's workers were started with.
     claimed: Option<Digest>,
-    pub(super) work: Option<Work>,
+    pub(super) task: Option<StagingTask>,
     repair: Option<Repair>,
-    failed: Option<(RepairSubject, String)>,
-    reported: InputReport,
+    repair_error: Option<(RepairSubject, String)>,
+    last_report: InputReport,
     is_ticking: bool,
-    pub(super) leaves_since_us: Option<u64>,
+    pub(super) leaving_since_us: Option<u64>,
 }
 
-/// The staging of the job, which all workers that wait for it share.
-pub(super) struct Work {
+/// The staging of a job's input, shared by all workers waiting for it.
+pub(super) struct StagingTask {
     job: JobId,
     workers: Vec<WorkerRef>,
     pub(super) staging: JobStaging,
-    /// Once begun, this goes on whatever the orders say.
+    /// Once started, pinning continues even if the orders change.
     is_pinning: bool,
-    /// Since when it hangs, and how many terms had a leader by then.
+    /// When the stall began, and how many terms had had a leader by then.
     pub(super) stalled: Option<(u64, u64)>,
 }
 
-impl Stores {
+impl InputStores {
     pub(crate) fn new(plan: &Plan) -> Self {
         Self {
             random: Random::new(plan.seed ^ 0x7374_6f72),
             disks: BTreeMap::new(),
             agents: BTreeMap::new(),
-            history: History::default(),
+            history: TransferHistory::default(),
         }
     }
 
     pub(super) fn holders(&self, id: Digest) -> impl Iterator<Item = u64> {
         let disks = self.disks.iter();
-        disks.filter_map(move |(node, disk)| disk.held.contains(&id).then_some(*node))
+        disks.filter_map(move |(node, disk)| disk.inputs.contains(&id).then_some(*node))
     }
 
     fn holds(&self, node: u64, id: Digest) -> bool {
-        self.disks[&node].held.contains(&id)
+        self.disks[&node].inputs.contains(&id)
     }
 }
 
-impl Store {
-    /// Whether an input is on its way here.
+impl InputStore {
+    /// Whether staging or a repair is in progress.
     pub(super) fn is_busy(&self) -> bool {
-        self.work.is_some() || (self.repair.is_some() && self.failed.is_none())
+        self.task.is_some() || (self.repair.is_some() && self.repair_error.is_none())
     }
 
     fn order(&self) -> Option<&JobInputOrder> {
-        self.orders.jobs.get(&self.work.as_ref()?.job)
+        self.orders.jobs.get(&self.task.as_ref()?.job)
     }
 }
 
-/// What a node finds where the spec points: something else than any other node.
-fn found_by(node: u64) -> Digest {
+/// Digest of the data that a node finds at the spec's path. It differs on every node.
+fn local_digest(node: u64) -> Digest {
     Digest([node as u8; 32])
 }
 
 impl World {
-    fn store(&mut self, process: u64) -> &mut Store {
+    fn store(&mut self, process: u64) -> &mut InputStore {
         let store = self.stores.agents.get_mut(&process);
         store.expect("the agent has a store")
     }
@@ -114,145 +115,157 @@ impl World {
     pub(super) fn open_store(&mut self, process: u64, node: u64) {
         if self.plan.inputs.is_some() {
             self.stores.disks.entry(node).or_default();
-            let store = Store {
+            let store = InputStore {
                 node,
-                ..Store::default()
+                ..InputStore::default()
             };
             self.stores.agents.insert(process, store);
         }
     }
 
-    /// Reports on the store if it has changed, or in any case in a new session.
+    /// Reports the store's contents if they changed or the session is new.
     pub(super) fn report_inputs(&mut self, process: u64, is_new_session: bool) {
         let Some(store) = self.stores.agents.get_mut(&process) else {
             return;
         };
-        let work = store.work.iter();
+        let task = store.task.iter();
         let report = InputReport {
-            held: self.stores.disks[&store.node].held.clone(),
-            staging: work
-                .map(|work| (work.job.clone(), work.staging.clone()))
+            held: self.stores.disks[&store.node].inputs.clone(),
+            staging: task
+                .map(|task| (task.job.clone(), task.staging.clone()))
                 .collect(),
-            failed: store.failed.clone(),
+            failed: store.repair_error.clone(),
         };
-        if is_new_session || report != store.reported {
+        if is_new_session || report != store.last_report {
             let message = Report::Inputs(wire::report(&report));
-            store.reported = report;
-            self.say(process, Up::Agent(message));
+            store.last_report = report;
+            self.send_report(process, ToCoordinator::Agent(message));
         }
     }
 
-    pub(super) fn obey_input_orders(&mut self, process: u64, orders: v1::InputOrders) -> Checked {
+    pub(super) fn on_input_orders(&mut self, process: u64, orders: v1::InputOrders) -> CheckResult {
         let orders = wire::parse_orders(orders).expect("coordinators make sense");
         let store = self.store(process);
         store.leases.retain(|id| !orders.pinned.contains(id));
-        let subject = |repair: &Option<Repair>| repair.as_ref().map(|one| one.subject.clone());
+        let subject = |repair: &Option<Repair>| {
+            repair
+                .as_ref()
+                .map(|repair_order| repair_order.subject.clone())
+        };
         if subject(&store.repair) != subject(&orders.repair) {
-            (store.repair, store.failed) = (orders.repair.clone(), None);
+            (store.repair, store.repair_error) = (orders.repair.clone(), None);
         }
         store.orders = orders;
         self.evict(process)?;
-        self.settle_store(process);
+        self.update_store(process);
         Ok(())
     }
 
-    /// As a store that is always short of room.
-    fn evict(&mut self, process: u64) -> Checked {
+    /// Evicts every unprotected input, as if the store were always full.
+    fn evict(&mut self, process: u64) -> CheckResult {
         let ignores_pins = self.is_mutated(Mutation::PinnedInputsAreEvicted);
         let has_workers = self.agents[&process].has_workers();
         let store = &self.stores.agents[&process];
         let node = store.node;
         let may_evict = |id: &&Digest| {
             let is_claimed = (has_workers && store.claimed == Some(**id))
-                || (store.work.is_some() && **id == found_by(node));
+                || (store.task.is_some() && **id == local_digest(node));
             let is_pinned = store.orders.pinned.contains(*id) && !ignores_pins;
             !is_claimed && !is_pinned && !store.leases.contains(*id)
         };
-        let held = self.stores.disks[&node].held.iter();
-        for id in Vec::from_iter(held.filter(may_evict).copied()) {
-            self.stores.disks.entry(node).or_default().held.remove(&id);
+        let inputs = self.stores.disks[&node].inputs.iter();
+        for id in Vec::from_iter(inputs.filter(may_evict).copied()) {
+            self.stores
+                .disks
+                .entry(node)
+                .or_default()
+                .inputs
+                .remove(&id);
             self.check_eviction(node, id)?;
         }
         Ok(())
     }
 
-    /// A worker is to start when the input is here.
+    /// Queues a worker to start once the input is staged.
     pub(super) fn stage(&mut self, process: u64, worker: WorkerRef) {
-        let work = self.store(process).work.get_or_insert_with(|| Work {
+        let task = self.store(process).task.get_or_insert_with(|| StagingTask {
             job: worker.job.clone(),
             workers: Vec::new(),
             staging: JobStaging::default(),
             is_pinning: false,
             stalled: None,
         });
-        work.workers.push(worker);
-        self.settle_store(process);
+        task.workers.push(worker);
+        self.update_store(process);
     }
 
-    /// A worker is stopped. If it waited for the input, another one that does takes the work over.
+    /// Removes a stopped worker from the staging task, which continues if other workers wait for
+    /// it.
     pub(super) fn unstage(&mut self, process: u64, worker: &WorkerRef) {
         let Some(store) = self.stores.agents.get_mut(&process) else {
             return;
         };
-        let work = store.work.as_mut();
-        let Some(work) = work.filter(|work| work.workers.contains(worker)) else {
+        let task = store.task.as_mut();
+        let Some(task) = task.filter(|task| task.workers.contains(worker)) else {
             return;
         };
-        work.workers.retain(|other| other != worker);
-        let was_stalled = work.stalled.take().is_some();
-        store.work.take_if(|work| work.workers.is_empty());
+        task.workers.retain(|other| other != worker);
+        let was_stalled = task.stalled.take().is_some();
+        store.task.take_if(|task| task.workers.is_empty());
         if was_stalled {
-            self.see("stalled transfers given up");
+            self.cover("stalled transfers given up");
         }
-        self.start_soon(process, worker.clone());
-        self.settle_store(process);
+        self.schedule_worker_start(process, worker.clone());
+        self.update_store(process);
     }
 
-    /// Does what takes no time, and sets the timer for the rest.
-    fn settle_store(&mut self, process: u64) {
+    /// Starts the workers whose input is ready, schedules the next tick if needed, and reports
+    /// changes.
+    fn update_store(&mut self, process: u64) {
         let store = &self.stores.agents[&process];
         let (node, step) = (store.node, store.order().map(|order| order.step(KIND)));
-        let is_hasty = self.is_mutated(Mutation::PinsAreNotAwaited);
+        let skips_pin_wait = self.is_mutated(Mutation::PinsAreNotAwaited);
         let ready = match step {
             Some(StagingStep::Fetch(id)) => Some(id).filter(|id| self.stores.holds(node, *id)),
-            Some(StagingStep::AwaitPin) if is_hasty => Some(found_by(node)),
-            Some(StagingStep::UseUnpinned) => Some(found_by(node)),
+            Some(StagingStep::AwaitPin) if skips_pin_wait => Some(local_digest(node)),
+            Some(StagingStep::UseUnpinned) => Some(local_digest(node)),
             Some(StagingStep::Pin | StagingStep::AwaitPin) | None => None,
         };
         if let Some(id) = ready {
             let store = self.store(process);
             store.claimed = Some(id);
-            let work = store.work.take();
-            for worker in work.into_iter().flat_map(|work| work.workers) {
+            let task = store.task.take();
+            for worker in task.into_iter().flat_map(|task| task.workers) {
                 self.check_start(&worker, id);
-                self.start_soon(process, worker);
+                self.schedule_worker_start(process, worker);
             }
         }
         let store = self.store(process);
         if store.is_busy() && !std::mem::replace(&mut store.is_ticking, true) {
-            let event = Local::Transfers;
-            self.after(TICK_US, Event::In { process, event });
-            self.ambush();
+            let event = ProcessEvent::TransferTick;
+            self.schedule(TICK_US, Event::Process { process, event });
+            self.maybe_schedule_fault();
         }
         self.report_inputs(process, false);
     }
 
-    pub(super) fn store_ticks(&mut self, process: u64) -> Checked {
+    pub(super) fn on_transfer_tick(&mut self, process: u64) -> CheckResult {
         self.store(process).is_ticking = false;
         self.check_stall(process)?;
         self.advance_repair(process);
         self.advance_staging(process);
-        // An agent that was leaving may be gone with its last worker.
+        // An agent that was shutting down may have exited with its last worker.
         if self.stores.agents.contains_key(&process) {
-            self.settle_store(process);
+            self.update_store(process);
         }
         Ok(())
     }
 
-    /// In one round: a repair that no source serves has failed.
+    /// Advances the repair by one tick. It fails without a retry if no source has the input.
     fn advance_repair(&mut self, process: u64) {
         let store = &self.stores.agents[&process];
-        let (node, Some(repair), None) = (store.node, store.repair.clone(), &store.failed) else {
+        let (node, Some(repair), None) = (store.node, store.repair.clone(), &store.repair_error)
+        else {
             return;
         };
         let RepairSubject::Input(id) = repair.subject else {
@@ -261,85 +274,85 @@ impl World {
         if self.stores.holds(node, id) {
             return;
         }
-        if !self.is_served(node, id, &repair.sources) {
-            self.see("repairs that failed");
-            self.stores.history.repair_failed(self.now_us);
-            self.store(process).failed = Some((repair.subject, "no node has it".to_owned()));
-        } else if self.receive(node, id) {
-            self.see("inputs repaired");
+        if !self.has_source(node, id, &repair.sources) {
+            self.cover("repairs that failed");
+            self.stores.history.record_repair_failure(self.now_us);
+            self.store(process).repair_error = Some((repair.subject, "no node has it".to_owned()));
+        } else if self.receive_chunk(node, id) {
+            self.cover("inputs repaired");
         }
     }
 
     fn advance_staging(&mut self, process: u64) {
         let store = &self.stores.agents[&process];
-        let (node, Some(work), Some(order)) = (store.node, &store.work, store.order().cloned())
+        let (node, Some(task), Some(order)) = (store.node, &store.task, store.order().cloned())
         else {
             return;
         };
         let step = order.step(KIND);
         let pins =
-            work.is_pinning || (step == StagingStep::Pin && work.staging.proposed.is_empty());
+            task.is_pinning || (step == StagingStep::Pin && task.staging.proposed.is_empty());
         let id = match step {
-            _ if work.stalled.is_some() => return,
-            _ if pins => found_by(node),
+            _ if task.stalled.is_some() => return,
+            _ if pins => local_digest(node),
             StagingStep::Fetch(id)
-                if id == found_by(node) || self.is_served(node, id, &order.sources) =>
+                if id == local_digest(node) || self.has_source(node, id, &order.sources) =>
             {
                 id
             }
-            StagingStep::Fetch(_) => return self.lack_source(process, &order),
+            StagingStep::Fetch(_) => return self.on_missing_source(process, &order),
             StagingStep::Pin | StagingStep::AwaitPin | StagingStep::UseUnpinned => return,
         };
-        let is_silent = self.is_mutated(Mutation::MovesAreNotReported);
-        let is_complete = self.receive(node, id);
-        let stalled = self.note_move(process, pins);
-        let work = self.store(process).work.as_mut().expect("it is at work");
-        work.staging.progress_counter += u64::from(!is_silent);
-        work.is_pinning = pins && !is_complete;
-        work.stalled = stalled.filter(|_| !is_complete);
+        let hides_progress = self.is_mutated(Mutation::ProgressIsNotReported);
+        let is_complete = self.receive_chunk(node, id);
+        let stalled = self.record_transfer_progress(process, pins);
+        let task = self.store(process).task.as_mut().expect("it is at work");
+        task.staging.progress_counter += u64::from(!hides_progress);
+        task.is_pinning = pins && !is_complete;
+        task.stalled = stalled.filter(|_| !is_complete);
         if pins && is_complete {
-            work.staging.proposed.insert(KIND, id);
-            self.see("pins proposed");
+            task.staging.proposed.insert(KIND, id);
+            self.cover("pins proposed");
         } else if is_complete {
-            self.see("inputs fetched");
+            self.cover("inputs fetched");
         }
     }
 
-    /// It waits while a node that may have the input does not answer; else its workers fail.
-    fn lack_source(&mut self, process: u64, order: &JobInputOrder) {
+    /// Keeps waiting while a possible source is unreachable; otherwise fails the waiting workers.
+    fn on_missing_source(&mut self, process: u64, order: &JobInputOrder) {
         let node = self.store(process).node;
         let mut sources = order.sources.iter();
-        if !order.all_nodes_reported || sources.any(|source| !self.answers(node, source)) {
-            return self.see("ticks of transfers without a source");
+        if !order.all_nodes_reported || sources.any(|source| !self.can_reach(node, source)) {
+            return self.cover("ticks of transfers without a source");
         }
-        self.see("inputs that no source had");
-        let work = self.store(process).work.take();
-        for worker in work.into_iter().flat_map(|work| work.workers) {
+        self.cover("inputs that no source had");
+        let task = self.store(process).task.take();
+        for worker in task.into_iter().flat_map(|task| task.workers) {
             self.fail_to_start(process, &worker, "no node has the data any more");
         }
     }
 
-    fn answers(&self, node: u64, source: &InputSource) -> bool {
+    fn can_reach(&self, node: u64, source: &InputSource) -> bool {
         let other = node_number(source.node.as_str());
         let is_cut = self.cut_nodes.contains(&(node.min(other), node.max(other)));
         !is_cut && self.agents.values().any(|agent| agent.node == other)
     }
 
-    fn is_served(&self, node: u64, id: Digest, sources: &[InputSource]) -> bool {
+    fn has_source(&self, node: u64, id: Digest, sources: &[InputSource]) -> bool {
         sources.iter().any(|source| {
-            self.answers(node, source) && self.stores.holds(node_number(source.node.as_str()), id)
+            self.can_reach(node, source) && self.stores.holds(node_number(source.node.as_str()), id)
         })
     }
 
-    /// One more tick of an input arrives. Returns whether it is complete.
-    fn receive(&mut self, node: u64, id: Digest) -> bool {
+    /// Receives one tick's worth of an input. Returns whether the input is complete.
+    fn receive_chunk(&mut self, node: u64, id: Digest) -> bool {
         let disk = self.stores.disks.entry(node).or_default();
         let ticks = disk.partial.entry(id).or_default();
         *ticks += 1;
         if self.plan.inputs.is_some_and(|plan| *ticks >= plan.ticks) {
             disk.partial.remove(&id);
-            disk.held.insert(id);
+            disk.inputs.insert(id);
         }
-        disk.held.contains(&id)
+        disk.inputs.contains(&id)
     }
 }

@@ -1,6 +1,6 @@
-//! The toy job: a state of integers that every sample, step and order goes into, so that whatever is left out, done twice or mixed up
-//! shows in all states that follow. Which samples a step takes, and when there are checkpoints and evaluations, is decided by the code of
-//! real jobs.
+//! The toy job that the simulation trains. Its integer state hashes in every sample and step, so
+//! any skipped, repeated or reordered work changes all later states. Production code decides the
+//! sample order and when to checkpoint and evaluate.
 
 use std::num::{NonZeroU32, NonZeroU64};
 
@@ -15,30 +15,30 @@ use super::plan::{Mutation, Plan};
 /// Samples of the test split.
 pub(crate) const TEST_SAMPLES: u64 = 20;
 
-/// What all members hold.
+/// The training state, replicated on all members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct ToyState {
     pub(crate) weights: u64,
-    /// Taken so far in this epoch.
+    /// Samples consumed so far in this epoch.
     pub(crate) samples: u64,
-    /// Of their indexes.
+    /// Sum of the hashes of those samples' indexes.
     pub(crate) hash_sum: u64,
     pub(crate) best: BestEvaluation,
 }
 
-/// What is added up over all members.
+/// The values summed by an all-reduce.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Sums {
     pub(crate) gradients: u64,
-    /// The same as floats, whose sum depends on its order. Used where that error is put in.
+    /// The gradients as floats, whose sum depends on the order. Used by the `FloatSums` mutation.
     pub(crate) float_gradients: f32,
     pub(crate) samples: u64,
     pub(crate) hash_sum: u64,
-    /// Members that write a checkpoint.
+    /// Number of members that are writing a checkpoint.
     pub(crate) writers: u64,
-    /// The next generation that each holds.
-    pub(crate) held: u64,
-    /// Of an evaluation.
+    /// Sum of the next generation numbers that the members know.
+    pub(crate) next_generations: u64,
+    /// Correct predictions in an evaluation.
     pub(crate) correct: u64,
 }
 
@@ -50,49 +50,49 @@ impl Sums {
             samples: self.samples + other.samples,
             hash_sum: self.hash_sum.wrapping_add(other.hash_sum),
             writers: self.writers + other.writers,
-            held: self.held + other.held,
+            next_generations: self.next_generations + other.next_generations,
             correct: self.correct + other.correct,
         }
     }
 }
 
-/// What is computed, and when.
+/// The toy job's computation and its schedule of steps.
 #[derive(Clone, Debug)]
-pub(crate) struct Toy {
+pub(crate) struct ToyJob {
     seed: u64,
-    cut: EpochPlan,
+    epoch_plan: EpochPlan,
     pub(crate) course: JobTimeline,
-    is_fast: bool,
+    has_rounding: bool,
     adds_floats: bool,
-    /// The accounting of every whole epoch.
-    whole: (u64, u64),
+    /// The `(samples, hash_sum)` of a complete epoch.
+    epoch_totals: (u64, u64),
 }
 
-impl Toy {
+impl ToyJob {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let cut = EpochPlan::new(plan.samples, plan.global_batch, plan.data_shards);
-        let cut = cut.expect("plans are drawn so that shards are large enough");
+        let epoch_plan = EpochPlan::new(plan.samples, plan.global_batch, plan.data_shards);
+        let epoch_plan = epoch_plan.expect("plans are drawn so that shards are large enough");
         let every_steps = plan.checkpoint_every_steps.map(u64::from);
         Self {
             seed: plan.seed,
             course: JobTimeline {
-                steps_per_epoch: cut.steps(),
+                steps_per_epoch: epoch_plan.steps(),
                 epochs: plan.epochs,
                 checkpoint_every_epochs: plan.checkpoint_every_epochs,
                 checkpoint_every_steps: every_steps.and_then(NonZeroU64::new),
                 patience: plan.patience.and_then(NonZeroU32::new),
             },
-            cut,
-            is_fast: plan.is_fast,
+            epoch_plan,
+            has_rounding: plan.has_rounding,
             adds_floats: plan.mutation == Some(Mutation::FloatSums),
-            whole: (plan.samples, dataset_hash_sum(plan.samples)),
+            epoch_totals: (plan.samples, dataset_hash_sum(plan.samples)),
         }
     }
 
-    pub(crate) fn beginning(&self) -> State {
-        State {
+    pub(crate) fn initial_state(&self) -> ToyState {
+        ToyState {
             weights: hash_u64(self.seed),
-            ..State::default()
+            ..ToyState::default()
         }
     }
 
@@ -100,25 +100,32 @@ impl Toy {
         StepIndex(self.course.total_steps())
     }
 
-    pub(crate) fn is_fast(&self) -> bool {
-        self.is_fast
+    pub(crate) fn has_rounding(&self) -> bool {
+        self.has_rounding
     }
 
     /// What one member contributes to a step.
     pub(crate) fn contribution(
         &self,
-        state: State,
+        state: ToyState,
         step: StepIndex,
         shards: &[ShardIndex],
-        by: (Attempt, Rank),
+        contributor: (Attempt, Rank),
     ) -> Sums {
-        let (epoch, within) = (step.0 / self.cut.steps(), step.0 % self.cut.steps());
-        let order = SampleOrder::new(self.seed, EpochIndex(epoch as u32), self.cut.samples());
+        let (epoch, step_in_epoch) = (
+            step.0 / self.epoch_plan.steps(),
+            step.0 % self.epoch_plan.steps(),
+        );
+        let order = SampleOrder::new(
+            self.seed,
+            EpochIndex(epoch as u32),
+            self.epoch_plan.samples(),
+        );
         let mut sums = Sums::default();
         for shard in shards {
             let mut gradient =
                 state.weights ^ hash_u64(step.0) ^ hash_u64(u64::from(shard.0) << 32);
-            for position in self.cut.shard(within, *shard) {
+            for position in self.epoch_plan.shard(step_in_epoch, *shard) {
                 let sample = order.sample_at(position);
                 gradient = hash_u64(gradient ^ sample);
                 sums.samples += 1;
@@ -127,8 +134,8 @@ impl Toy {
             sums.gradients = sums.gradients.wrapping_add(gradient);
             sums.float_gradients += gradient as f32;
         }
-        if self.is_fast {
-            let (Attempt { term, counter }, rank) = by;
+        if self.has_rounding {
+            let (Attempt { term, counter }, rank) = contributor;
             let rounding =
                 hash_u64(term) ^ hash_u64(counter << 20) ^ hash_u64(u64::from(rank.0) << 40);
             sums.gradients = sums.gradients.wrapping_add(rounding);
@@ -136,14 +143,14 @@ impl Toy {
         sums
     }
 
-    /// The state after a step, from what all members contributed.
-    pub(crate) fn stepped(&self, state: State, step: StepIndex, sums: Sums) -> State {
+    /// Returns the state after a step, given the reduced sums.
+    pub(crate) fn apply_step(&self, state: ToyState, step: StepIndex, sums: Sums) -> ToyState {
         let gradients = if self.adds_floats {
             u64::from(sums.float_gradients.to_bits())
         } else {
             sums.gradients
         };
-        State {
+        ToyState {
             weights: hash_u64(state.weights ^ hash_u64(gradients).rotate_left(9) ^ step.0),
             samples: state.samples + sums.samples,
             hash_sum: state.hash_sum.wrapping_add(sums.hash_sum),
@@ -151,9 +158,9 @@ impl Toy {
         }
     }
 
-    /// What the epoch took that is complete after so many steps.
-    pub(crate) fn whole_epoch(&self, step: StepIndex) -> EpochSums {
-        let (samples, hash_sum) = self.whole;
+    /// The sample totals of the epoch that ends at `step`.
+    pub(crate) fn epoch_sums(&self, step: StepIndex) -> EpochSums {
+        let (samples, hash_sum) = self.epoch_totals;
         let epoch = self.course.completed_epoch(step);
         EpochSums {
             epoch: epoch.expect("an epoch ends there"),
@@ -162,47 +169,47 @@ impl Toy {
         }
     }
 
-    /// Whether a state took each sample of its epoch once.
-    pub(crate) fn is_whole(&self, state: State) -> bool {
-        (state.samples, state.hash_sum) == self.whole
+    /// Whether `state` has consumed each sample of its epoch exactly once.
+    pub(crate) fn is_epoch_complete(&self, state: ToyState) -> bool {
+        (state.samples, state.hash_sum) == self.epoch_totals
     }
 
     /// A member's part of an evaluation.
-    pub(crate) fn evaluation(&self, weights: u64, world: usize, rank: Rank) -> Sums {
-        let own = part(TEST_SAMPLES, world as u64, rank.0.into());
-        let right = own.clone().filter(|sample| is_right(weights, *sample));
+    pub(crate) fn evaluation(&self, weights: u64, world_size: usize, rank: Rank) -> Sums {
+        let range = part(TEST_SAMPLES, world_size as u64, rank.0.into());
+        let correct = range.clone().filter(|sample| is_correct(weights, *sample));
         Sums {
-            correct: right.count() as u64,
-            samples: own.end - own.start,
+            correct: correct.count() as u64,
+            samples: range.end - range.start,
             ..Sums::default()
         }
     }
 
-    /// Test samples that a state tells right.
-    pub(crate) fn correct(weights: u64) -> u64 {
-        let all = (0..TEST_SAMPLES).filter(|sample| is_right(weights, *sample));
-        all.count() as u64
+    /// Number of test samples that these weights classify correctly.
+    pub(crate) fn count_correct(weights: u64) -> u64 {
+        let correct = (0..TEST_SAMPLES).filter(|sample| is_correct(weights, *sample));
+        correct.count() as u64
     }
 
-    /// The weights after each number of steps, if nothing disturbs the job.
-    pub(crate) fn undisturbed(&self) -> Vec<u64> {
-        let all: Vec<ShardIndex> = (0..self.cut.data_shards()).map(ShardIndex).collect();
-        let mut state = self.beginning();
+    /// The weights of a fault-free run, indexed by completed steps.
+    pub(crate) fn reference_weights(&self) -> Vec<u64> {
+        let shards: Vec<ShardIndex> = (0..self.epoch_plan.data_shards()).map(ShardIndex).collect();
+        let mut state = self.initial_state();
         let mut weights = vec![state.weights];
         for step in (0..self.total_steps().0).map(StepIndex) {
-            let sums = self.contribution(state, step, &all, (Attempt::default(), Rank(0)));
-            state = self.stepped(state, step, sums);
+            let sums = self.contribution(state, step, &shards, (Attempt::default(), Rank(0)));
+            state = self.apply_step(state, step, sums);
             weights.push(state.weights);
         }
         weights
     }
 }
 
-fn is_right(weights: u64, sample: u64) -> bool {
+fn is_correct(weights: u64, sample: u64) -> bool {
     hash_u64(weights ^ sample) & 1 == 1
 }
 
-/// Bytes that stand for a number where the protocol wants a digest.
+/// Expands a number into a fake digest for protocol messages.
 pub(crate) fn digest<const BYTES: usize>(number: u64) -> [u8; BYTES] {
     let words = (0..).map(|word: u64| hash_u64(number ^ (word << 56)));
     let mut bytes = [0; BYTES];
@@ -212,8 +219,8 @@ pub(crate) fn digest<const BYTES: usize>(number: u64) -> [u8; BYTES] {
     bytes
 }
 
-impl State {
-    /// Of all that it holds.
+impl ToyState {
+    /// A digest of the whole state.
     pub(crate) fn digest(self) -> [u8; 16] {
         let best = hash_u64(self.best.score << 32 | self.best.evaluations_since).rotate_left(13);
         digest(

@@ -1,56 +1,57 @@
-//! Workers: the membership of production between a session and a replica, as the worker's own session loop puts them together.
+//! Simulated workers. Like the real session loop, each connects the production `Membership` state
+//! machine to a coordinator session and to a replica (the training thread).
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Position, Rank, StepIndex, WorkerRef};
 use convoy_common::ledger::EpochSums;
-use convoy_membership::{DueCheckpoint, Input, Membership, Output, Report as Decided};
+use convoy_membership::{DueCheckpoint, Input, Membership, Output, Report as MembershipReport};
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report;
 use convoy_session::{
     Instruction, PROGRESS_PERIOD, SentReports, needs_progress_first, parse_instruction,
 };
-use convoy_wire as words;
+use convoy_wire as common_wire;
 use convoy_wire::MalformedMessage;
 
 use super::agents::pid;
-use super::faults::Fate;
+use super::faults::ExitKind;
 use super::plan::Mutation;
-use super::replicas::{Command, Doing, Group, Replica};
-use super::sessions::Up;
+use super::replicas::{Activity, Group, Replica, ReplicaCommand};
+use super::sessions::ToCoordinator;
 use super::storage::{SliceFile, SliceName};
 use super::toy::{TEST_SAMPLES, digest};
-use super::{Event, Local, World};
-use crate::record::{Checked, violated};
+use super::{Event, ProcessEvent, World};
+use crate::record::{CheckResult, violated};
 
 const PROGRESS_US: u64 = PROGRESS_PERIOD.as_micros() as u64;
 
 /// A worker's process.
 pub(crate) struct Worker {
-    pub(crate) me: WorkerRef,
+    pub(crate) id: WorkerRef,
     pub(crate) agent: u64,
     membership: Membership,
     pub(crate) replica: Replica,
-    said: SentReports,
-    running: Place,
-    /// In the group that is to follow.
-    next: Place,
-    told_progress: Position,
-    /// What the replica's thread waited for when its pulse was told, and since when.
-    still: (u64, u64),
-    /// When the newest word of the replica's thread is heard: none overtakes another.
-    told_us: u64,
+    sent_reports: SentReports,
+    running: GroupHandle,
+    /// The group that will succeed the running one.
+    next: GroupHandle,
+    reported_position: Position,
+    /// The replica's wait id at the last `Pulse` report, and when that id was first seen.
+    current_wait: (u64, u64),
+    /// Arrival time of the replica's last message, used to keep delivery in order.
+    last_message_us: u64,
 }
 
-/// A place in a group, whose end can be brought about.
+/// Identifies a group, so that it can be aborted, and this worker's rank in it.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct GroupHandle {
     attempt: Option<Attempt>,
     rank: Option<Rank>,
 }
 
-impl Place {
-    fn of(attempt: Attempt, rank: Option<Rank>) -> Self {
+impl GroupHandle {
+    fn new(attempt: Attempt, rank: Option<Rank>) -> Self {
         Self {
             attempt: Some(attempt),
             rank,
@@ -58,8 +59,8 @@ impl Place {
     }
 }
 
-/// What a replica's thread tells.
-pub(crate) enum Told {
+/// A message from the replica thread to the session loop.
+pub(crate) enum ReplicaMessage {
     Loaded,
     Group(Input<v1::Manifest>),
     Evaluated {
@@ -71,19 +72,19 @@ pub(crate) enum Told {
 }
 
 /// A slice that is being written.
-pub(crate) struct Writing {
+pub(crate) struct SliceWrite {
     pub(crate) name: SliceName,
     pub(crate) slice: SliceFile,
     pub(crate) due: DueCheckpoint,
-    /// Who else writes all of it.
+    /// The ranks that each write a full copy of the checkpoint.
     pub(crate) copy_ranks: Vec<Rank>,
 }
 
 impl Worker {
-    /// How long its thread has waited for the same thing.
-    pub(crate) fn still_us(&self, now_us: u64) -> u64 {
-        let (ticket, since_us) = self.still;
-        if ticket == self.replica.ticket {
+    /// How long the replica thread has been in its current wait.
+    pub(crate) fn waited_us(&self, now_us: u64) -> u64 {
+        let (wait_id, since_us) = self.current_wait;
+        if wait_id == self.replica.wait_id {
             now_us - since_us
         } else {
             0
@@ -94,7 +95,7 @@ impl Worker {
         Report::Hello(v1::WorkerHello {
             protocol_version: PROTOCOL_VERSION,
             build: "toy".to_owned(),
-            worker: Some(words::worker_ref(&self.me)),
+            worker: Some(common_wire::worker_ref(&self.id)),
             pid: pid(process),
             data_address: format!("127.0.0.1:{}", 1_024 + process % 60_000),
         })
@@ -102,71 +103,75 @@ impl Worker {
 }
 
 impl World {
-    pub(crate) fn worker_begins(&mut self, agent: u64, node: u64, me: &WorkerRef) -> u64 {
-        let process = self.begin_process(node);
+    pub(crate) fn start_worker(&mut self, agent: u64, node: u64, id: &WorkerRef) -> u64 {
+        let process = self.spawn_process(node);
         let worker = Worker {
-            me: me.clone(),
+            id: id.clone(),
             agent,
-            membership: Membership::new(me.clone()),
+            membership: Membership::new(id.clone()),
             replica: Replica::new(&self.toy),
-            said: SentReports::default(),
-            running: Place::default(),
-            next: Place::default(),
-            told_progress: Position::default(),
-            still: (0, 0),
-            told_us: 0,
+            sent_reports: SentReports::default(),
+            running: GroupHandle::default(),
+            next: GroupHandle::default(),
+            reported_position: Position::default(),
+            current_wait: (0, 0),
+            last_message_us: 0,
         };
         self.workers.insert(process, worker);
-        self.soon_in(PROGRESS_US, process, Local::Progress);
+        self.schedule_within(PROGRESS_US, process, ProcessEvent::ProgressTick);
         process
     }
 
-    /// A process ends, whatever it is.
-    pub(crate) fn process_ends(&mut self, process: u64, fate: Fate) {
+    /// Terminates an agent or worker process.
+    pub(crate) fn exit_process(&mut self, process: u64, exit: ExitKind) {
         if self.agents.contains_key(&process) {
-            return self.agent_ends(process, fate);
+            return self.exit_agent(process, exit);
         }
         let Some(worker) = self.workers.remove(&process) else {
             return;
         };
-        let me = &worker.me;
-        self.tell(|| format!("{me} ends: {fate:?}"));
-        self.leave_all_rings(process, fate.leaving());
-        self.forget_process(process, fate);
-        self.tell_agent(worker.agent, worker.me, fate);
+        let id = &worker.id;
+        self.trace(|| format!("{id} ends: {exit:?}"));
+        self.leave_all_rings(process, exit.leave_reason());
+        self.remove_process(process, exit);
+        self.notify_worker_exit(worker.agent, worker.id, exit);
     }
 
     fn node_of(&self, process: u64) -> u64 {
-        self.processes.get(&process).map_or(0, |known| known.node)
+        self.processes.get(&process).map_or(0, |state| state.node)
     }
 
-    pub(crate) fn worker_opened(&mut self, process: u64) {
+    pub(crate) fn on_worker_connected(&mut self, process: u64) {
         let Some(worker) = self.workers.get(&process) else {
             return;
         };
-        if !worker.replica.has_begun() {
-            return self.replica_begins(process);
+        if !worker.replica.has_started() {
+            return self.start_replica(process);
         }
-        for report in worker.said.to_resend() {
-            self.say(process, Up::Worker(report));
+        for report in worker.sent_reports.to_resend() {
+            self.send_report(process, ToCoordinator::Worker(report));
         }
     }
 
-    pub(crate) fn worker_hears(&mut self, process: u64, message: v1::WorkerDirective) -> Checked {
+    pub(crate) fn on_worker_directive(
+        &mut self,
+        process: u64,
+        message: v1::WorkerDirective,
+    ) -> CheckResult {
         let directive = message.directive.expect("coordinators say something");
-        let heard = parse_instruction(directive, Ok::<_, MalformedMessage>);
-        match heard.expect("coordinators make sense") {
+        let instruction = parse_instruction(directive, Ok::<_, MalformedMessage>);
+        match instruction.expect("coordinators make sense") {
             Instruction::Welcome => Ok(()),
-            Instruction::Membership(input) => self.membership_hears(process, input),
+            Instruction::Membership(input) => self.step_membership(process, input),
             Instruction::WriteManifest(manifest) => {
                 let (node, step) = (self.node_of(process), manifest.step);
                 if !self.storage.write_manifest(node, manifest.clone()) {
                     let worker = self.workers.get(&process);
-                    return match worker.is_some_and(|worker| self.job().is_live(&worker.me)) {
+                    return match worker.is_some_and(|worker| self.job().is_live(&worker.id)) {
                         true => {
                             violated(format!("a newer checkpoint of step {step} has a manifest"))
                         }
-                        // It hears late what it was told before it was replaced.
+                        // A stale directive, sent before this worker was replaced.
                         false => Ok(()),
                     };
                 }
@@ -174,23 +179,23 @@ impl World {
                     generation: manifest.generation,
                     step: manifest.step,
                 });
-                self.report(process, report);
+                self.send_worker_report(process, report);
                 Ok(())
             }
             Instruction::DeleteCheckpoint(manifest) => {
-                self.see("checkpoints deleted");
+                self.cover("checkpoints deleted");
                 self.storage.delete(self.node_of(process), &manifest);
                 let report = Report::CheckpointDeleted(v1::CheckpointDeleted {
                     generation: manifest.generation,
                     step: manifest.step,
                 });
-                self.report(process, report);
-                super::checks::Checks::stored(self.job(), &self.storage)
+                self.send_worker_report(process, report);
+                super::checks::JobChecker::check_stored(self.job(), &self.storage)
             }
         }
     }
 
-    fn membership_hears(&mut self, process: u64, input: Input<v1::Manifest>) -> Checked {
+    fn step_membership(&mut self, process: u64, input: Input<v1::Manifest>) -> CheckResult {
         let Some(worker) = self.workers.get_mut(&process) else {
             return Ok(());
         };
@@ -200,44 +205,47 @@ impl World {
         Ok(())
     }
 
-    fn perform(&mut self, process: u64, output: Output<v1::Manifest>) -> Checked {
+    fn perform(&mut self, process: u64, output: Output<v1::Manifest>) -> CheckResult {
         let Some(worker) = self.workers.get_mut(&process) else {
             return Ok(());
         };
-        worker.said.on_output(&output);
+        worker.sent_reports.on_output(&output);
         match output {
-            Output::Ignored { description: what } => {
-                let me = worker.me.worker;
-                self.tell(|| format!("worker {me} ignores {what}"));
+            Output::Ignored { description } => {
+                let id = worker.id.worker;
+                self.trace(|| format!("worker {id} ignores {description}"));
             }
             Output::LeaveCollective { .. } => {
-                let places = [worker.running, worker.next];
-                self.abort_groups(process, places);
+                let groups = [worker.running, worker.next];
+                self.abort_groups(process, groups);
             }
             Output::QueryState { attempt } => {
-                return self.command(process, Command::Stand { attempt });
+                return self.send_command(process, ReplicaCommand::QueryState { attempt });
             }
             Output::BuildCollective {
                 attempt,
                 members,
-                own_index: own,
+                own_index,
                 start,
             } => {
-                let group = Group::starting(attempt, members, own, start);
-                worker.running = Place::of(attempt, Some(group.rank()));
-                return self.command(process, Command::Join(Box::new(group)));
+                let group = Group::new(attempt, members, own_index, start);
+                worker.running = GroupHandle::new(attempt, Some(group.rank()));
+                return self.send_command(process, ReplicaCommand::Join(Box::new(group)));
             }
             Output::StartTraining {
                 attempt,
                 generation,
-            } => return self.command(process, Command::Train(attempt, generation)),
+            } => return self.send_command(process, ReplicaCommand::Train(attempt, generation)),
             Output::BuildNext {
                 attempt,
                 next,
-                own_index: own,
+                own_index,
             } => {
-                worker.next = Place::of(attempt, own.map(|own| next.members[own].rank));
-                self.build_next(process, attempt, next, own);
+                worker.next = GroupHandle::new(
+                    attempt,
+                    own_index.map(|own_index| next.members[own_index].rank),
+                );
+                self.build_next(process, attempt, next, own_index);
             }
             Output::ArmSwitch {
                 attempt,
@@ -248,56 +256,58 @@ impl World {
                 generation,
             } => {
                 self.hold_next(process, attempt, generation);
-                return self.command(process, Command::Follow(attempt, generation));
+                return self.send_command(process, ReplicaCommand::JoinNext(attempt, generation));
             }
             Output::Switched => worker.running = std::mem::take(&mut worker.next),
-            // Whose thread gets no further is ended by its agent.
-            Output::Exit { .. } if worker.replica.doing == Doing::Stuck => {}
-            Output::Exit { .. } => self.process_ends(process, Fate::Exit),
-            Output::Report(report) => self.membership_says(process, report),
+            // A hung worker can't exit; its agent terminates it.
+            Output::Exit { .. } if worker.replica.activity == Activity::Stuck => {}
+            Output::Exit { .. } => self.exit_process(process, ExitKind::Graceful),
+            Output::Report(report) => self.send_membership_report(process, report),
         }
         Ok(())
     }
 
-    fn abort_groups(&mut self, process: u64, places: [Place; 2]) {
-        for attempt in places.into_iter().filter_map(|place| place.attempt) {
+    fn abort_groups(&mut self, process: u64, groups: [GroupHandle; 2]) {
+        for attempt in groups.into_iter().filter_map(|group| group.attempt) {
             self.abort_group(process, attempt);
         }
     }
 
-    fn membership_says(&mut self, process: u64, mut report: Decided) {
-        self.misstate(&mut report);
-        self.membership_decided(process, &report);
+    fn send_membership_report(&mut self, process: u64, mut report: MembershipReport) {
+        self.mutate_position(&mut report);
+        self.before_membership_report(process, &report);
         let dataset = dataset(self.plan.samples);
         if let Some(worker) = self.workers.get_mut(&process) {
-            let report = worker.said.encode_and_record(report, Some(&dataset));
-            self.say_news(process, report);
+            let report = worker
+                .sent_reports
+                .encode_and_record(report, Some(&dataset));
+            self.send_with_progress(process, report);
         }
     }
 
-    pub(crate) fn report(&mut self, process: u64, report: Report) {
-        let is_forgotten = matches!(report, Report::Evaluated(_))
-            && self.is_mutated(Mutation::EvaluationsAreSaidOnce);
+    pub(crate) fn send_worker_report(&mut self, process: u64, report: Report) {
+        let skips_resend = matches!(report, Report::Evaluated(_))
+            && self.is_mutated(Mutation::EvaluationsAreNotResent);
         if let Some(worker) = self.workers.get_mut(&process) {
-            if !is_forgotten {
-                worker.said.record(&report);
+            if !skips_resend {
+                worker.sent_reports.record(&report);
             }
-            self.say_news(process, report);
+            self.send_with_progress(process, report);
         }
     }
 
-    fn say_news(&mut self, process: u64, report: Report) {
+    fn send_with_progress(&mut self, process: u64, report: Report) {
         if needs_progress_first(&report) {
             self.report_progress(process);
         }
-        self.say(process, Up::Worker(report));
+        self.send_report(process, ToCoordinator::Worker(report));
     }
 
-    pub(crate) fn progress_is_due(&mut self, process: u64) {
+    pub(crate) fn on_progress_tick(&mut self, process: u64) {
         self.report_progress(process);
         self.report_pulse(process);
-        let event = Local::Progress;
-        self.after(PROGRESS_US, Event::In { process, event });
+        let event = ProcessEvent::ProgressTick;
+        self.schedule(PROGRESS_US, Event::Process { process, event });
     }
 
     fn report_progress(&mut self, process: u64) {
@@ -306,31 +316,31 @@ impl World {
             return;
         };
         let position = worker.replica.agenda.position();
-        if worker.running.rank != Some(Rank(0)) || position == worker.told_progress {
+        if worker.running.rank != Some(Rank(0)) || position == worker.reported_position {
             return;
         }
-        worker.told_progress = position;
+        worker.reported_position = position;
         let progress = v1::Progress {
-            position: Some(words::position(position)),
+            position: Some(common_wire::position(position)),
             epochs: self.plan.epochs,
             steps: total.0,
             ..v1::Progress::default()
         };
-        self.say(process, Up::Worker(Report::Progress(progress)));
+        self.send_report(process, ToCoordinator::Worker(Report::Progress(progress)));
     }
 
-    /// Says where a worker stands, if it trains.
+    /// Reports the worker's position and activity, if it is training.
     fn report_pulse(&mut self, process: u64) {
-        let is_uneven = self.plan.is_uneven;
+        let has_stragglers = self.plan.has_stragglers;
         let worker = self.workers.get_mut(&process);
-        let Some(worker) = worker.filter(|worker| worker.replica.trains) else {
+        let Some(worker) = worker.filter(|worker| worker.replica.is_training) else {
             return;
         };
-        if worker.still.0 != worker.replica.ticket {
-            worker.still = (worker.replica.ticket, self.now_us);
+        if worker.current_wait.0 != worker.replica.wait_id {
+            worker.current_wait = (worker.replica.wait_id, self.now_us);
         }
-        let slowness = if is_uneven {
-            u64::from(worker.me.worker.0)
+        let slowness = if has_stragglers {
+            u64::from(worker.id.worker.0)
         } else {
             0
         };
@@ -338,35 +348,39 @@ impl World {
         let mut position = replica.agenda.position();
         position.generation = position.generation.max(replica.entering);
         let pulse = v1::Pulse {
-            position: Some(words::position(position)),
+            position: Some(common_wire::position(position)),
             waits_for_others: replica.waits_for_others(),
             shard_us: 1_000 * (1 + slowness),
-            moves: replica.ticket,
+            moves: replica.wait_id,
             reductions: replica.reductions,
             step_times: None,
         };
-        self.say(process, Up::Worker(Report::Pulse(pulse)));
+        self.send_report(process, ToCoordinator::Worker(Report::Pulse(pulse)));
     }
 
-    /// The replica's thread tells its session, which hears it a little later.
-    pub(crate) fn replica_tells(&mut self, process: u64, told: Told) {
+    /// Sends a message from the replica thread to the session loop, with a short delay.
+    pub(crate) fn notify_session(&mut self, process: u64, message: ReplicaMessage) {
         let after_us = self.random.between(1, 1_000);
         if let Some(worker) = self.workers.get_mut(&process) {
-            worker.told_us = worker.told_us.max(self.now_us + after_us);
-            let event = Local::Told(told);
+            worker.last_message_us = worker.last_message_us.max(self.now_us + after_us);
+            let event = ProcessEvent::ReplicaMessage(message);
             self.queue
-                .push(worker.told_us, Event::In { process, event });
+                .push(worker.last_message_us, Event::Process { process, event });
         }
     }
 
-    pub(crate) fn replica_told(&mut self, process: u64, told: Told) -> Checked {
-        let report = match told {
-            Told::Loaded => Report::Loaded(v1::Loaded {
+    pub(crate) fn on_replica_message(
+        &mut self,
+        process: u64,
+        message: ReplicaMessage,
+    ) -> CheckResult {
+        let report = match message {
+            ReplicaMessage::Loaded => Report::Loaded(v1::Loaded {
                 dataset: Some(dataset(self.plan.samples)),
-                numerics: self.numerics_of(process),
+                numerics: self.worker_numerics(process),
             }),
-            Told::Group(input) => return self.membership_hears(process, input),
-            Told::Evaluated {
+            ReplicaMessage::Group(input) => return self.step_membership(process, input),
+            ReplicaMessage::Evaluated {
                 position,
                 correct,
                 epoch,
@@ -377,32 +391,32 @@ impl World {
                     samples: TEST_SAMPLES,
                     correct,
                     loss: 0.5,
-                    epoch: Some(words::epoch(position.step, &epoch)),
+                    epoch: Some(common_wire::epoch(position.step, &epoch)),
                     ..Default::default()
                 }),
                 classes: Vec::new(),
             }),
-            Told::Slice(written) => Report::SliceWritten(*written),
+            ReplicaMessage::Slice(written) => Report::SliceWritten(*written),
         };
-        self.report(process, report);
+        self.send_worker_report(process, report);
         Ok(())
     }
 
-    /// A slice lies on disk.
-    pub(crate) fn slice_written(&mut self, process: u64, writing: Writing) -> Checked {
-        let Writing {
+    /// Stores a finished slice and reports it.
+    pub(crate) fn on_slice_written(&mut self, process: u64, write: SliceWrite) -> CheckResult {
+        let SliceWrite {
             name,
             slice,
             due,
             copy_ranks,
-        } = writing;
+        } = write;
         let node = self.node_of(process);
         let Some(file) = self.storage.create(node, name, slice) else {
             return violated(format!("a slice is written twice: {name:?}"));
         };
         let written = v1::SliceWritten {
             generation: due.position.generation.0,
-            attempt: Some(words::attempt(name.attempt)),
+            attempt: Some(common_wire::attempt(name.attempt)),
             step: name.step.0,
             epoch: due.epochs.0,
             slice: Some(v1::Slice {
@@ -416,13 +430,13 @@ impl World {
             r#final: due.is_final,
             copy_ranks: copy_ranks.iter().map(|rank| rank.0).collect(),
         };
-        self.replica_tells(process, Told::Slice(Box::new(written)));
-        super::checks::Checks::stored(self.job(), &self.storage)?;
-        self.writer_is_idle(process)
+        self.notify_session(process, ReplicaMessage::Slice(Box::new(written)));
+        super::checks::JobChecker::check_stored(self.job(), &self.storage)?;
+        self.on_writer_idle(process)
     }
 }
 
-/// What all workers train on.
+/// The fingerprint of the dataset that all workers use.
 fn dataset(samples: u64) -> v1::DatasetFingerprint {
     v1::DatasetFingerprint {
         train_samples: samples,
@@ -431,7 +445,7 @@ fn dataset(samples: u64) -> v1::DatasetFingerprint {
     }
 }
 
-/// Where a worker stands, in the words of membership.
+/// The replica's position and state digest, as a membership input.
 pub(crate) fn worker_state(attempt: Attempt, replica: &Replica) -> Input<v1::Manifest> {
     Input::WorkerState {
         attempt,
@@ -441,18 +455,22 @@ pub(crate) fn worker_state(attempt: Attempt, replica: &Replica) -> Input<v1::Man
     }
 }
 
-/// The group is no more, or never was.
-pub(crate) fn failed(attempt: Attempt, reason: &str, unreachable: Vec<Rank>) -> Told {
-    Told::Group(Input::CollectiveFailed {
+/// The message for a group that broke or never connected.
+pub(crate) fn collective_failed(
+    attempt: Attempt,
+    reason: &str,
+    unreachable: Vec<Rank>,
+) -> ReplicaMessage {
+    ReplicaMessage::Group(Input::CollectiveFailed {
         attempt,
         reason: reason.to_owned(),
         unreachable,
     })
 }
 
-/// A checkpoint could not be read.
-pub(crate) fn unreadable(attempt: Attempt, step: StepIndex) -> Told {
-    Told::Group(Input::RestoreFailed {
+/// The message for an unreadable checkpoint.
+pub(crate) fn restore_failed(attempt: Attempt, step: StepIndex) -> ReplicaMessage {
+    ReplicaMessage::Group(Input::RestoreFailed {
         attempt,
         step,
         reason: "a slice is damaged".to_owned(),

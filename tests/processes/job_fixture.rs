@@ -1,5 +1,5 @@
-//! A job that trains while a test disturbs it, and what must be true of it in the end: it is the job that an undisturbed
-//! worker would have made of it, to the last bit.
+//! A fixture for fault-tolerance tests: a job that trains on a real cluster while the test injects
+//! faults. Its final state must be bit-identical to that of a fault-free run on one worker.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,44 +15,43 @@ use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use convoy_status::JobState;
-use harness::{Bench, Run, convoy, signal};
+use harness::{Run, TestBench, convoy, signal};
 
 use crate::cluster::Cluster;
-use crate::leaders::{start_node, step};
+use crate::leaders::{completed_steps, start_node};
 
-/// The file that a bench writes.
-pub(crate) const SPEC: &str = "tiny.toml";
+/// The name under which `TestBench::spec` writes the spec.
+pub(crate) const SPEC_FILE: &str = "tiny.toml";
 pub(crate) const EPOCHS: u32 = 8;
 const IMAGES: u32 = 2_400;
-/// Of 24 images each.
+/// With a batch size of 24.
 pub(crate) const STEPS_PER_EPOCH: u64 = 100;
-/// In the middle of an epoch, with a checkpoint behind it.
-const EARLY: u64 = STEPS_PER_EPOCH + 50;
-/// Longer than any part of a step, as small as they are.
+/// Steps before a test starts injecting faults: mid-epoch, after the first checkpoint.
+const INITIAL_STEPS: u64 = STEPS_PER_EPOCH + 50;
+/// Longer than any phase of these tiny steps.
 const STEP_TIMEOUT_S: u32 = 5;
 
 /// Lines of each log that are shown when a test fails.
 const LAST_LINES: usize = 150;
 
-/// What may differ between two jobs.
+/// The parameters that vary between test jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub(crate) struct JobShape {
     pub(crate) workers: u32,
     pub(crate) shards: u32,
     pub(crate) epochs: u32,
     pub(crate) network: Network,
 }
 
-/// What a job trains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Network {
     SmallCnn,
-    /// From a file.
-    Own,
+    /// Loaded from a network file.
+    Custom,
 }
 
-impl Shape {
-    /// As long as it takes to lose workers and to get others.
+impl JobShape {
+    /// A job that runs long enough for workers to be lost and replaced.
     pub(crate) const fn new(workers: u32, shards: u32) -> Self {
         Self {
             workers,
@@ -63,31 +62,32 @@ impl Shape {
     }
 
     /// A dataset and a spec for it.
-    fn bench(self) -> (Bench, JobSpec) {
+    fn bench(self) -> (TestBench, JobSpec) {
         bench_with(self.shards, self.epochs, self.network)
     }
 
-    /// What the final checkpoint holds where one worker trained and nothing happened to it.
-    pub(crate) fn undisturbed(self) -> String {
+    /// The [`state_sha256`] of a fault-free run on one worker. Cached across tests.
+    pub(crate) fn reference_digest(self) -> String {
         type States = BTreeMap<(u32, u32, Network), String>;
         static STATES: Mutex<States> = Mutex::new(BTreeMap::new());
-        // Where one test failed to train it, the next one tries again.
+        // Ignore poisoning: if one test's reference run failed, the next test retries it.
         let mut states = STATES.lock().unwrap_or_else(PoisonError::into_inner);
         let train = || {
             let (bench, _) = self.bench();
-            let spec = bench.folder.path().join(SPEC);
-            let ended = bench.run(&spec, 1, &[]).wait();
-            assert_eq!(ended.code, Some(0), "{}", ended.text);
+            let spec = bench.folder.path().join(SPEC_FILE);
+            let outcome = bench.run(&spec, 1, &[]).wait();
+            assert_eq!(outcome.code, Some(0), "{}", outcome.text);
             let summary = bench.summary();
             state_sha256(Path::new(summary["checkpoint"].as_str().unwrap()))
         };
-        let known = states.entry((self.shards, self.epochs, self.network));
-        known.or_insert_with(train).clone()
+        let entry = states.entry((self.shards, self.epochs, self.network));
+        entry.or_insert_with(train).clone()
     }
 }
 
-/// The usual spec with all in play that could tell workers apart: random draws in data and network, and state of every kind.
-pub(crate) fn with_all_in_play(spec: &str, shards: u32) -> String {
+/// Enables everything that could make workers diverge: randomness in the data and network, and
+/// every kind of state.
+pub(crate) fn with_randomness_and_state(spec: &str, shards: u32) -> String {
     let shards = format!("data_shards = {shards}");
     spec.replace("data_shards = 2", &shards)
         .replace("max_workers = 2", "max_workers = 4")
@@ -99,111 +99,121 @@ pub(crate) fn with_all_in_play(spec: &str, shards: u32) -> String {
         + "[data.augment]\ncrop_padding = 2\nflip = true\n"
 }
 
-/// SHA-256 over all that a checkpoint holds, by name: weights, what the optimizer keeps, and what training goes on with.
+/// SHA-256 of all named tensors in a checkpoint: weights, optimizer state and other training state.
 pub(crate) fn state_sha256(checkpoint: &Path) -> String {
     let manifest = find_manifest(checkpoint).unwrap();
     let folder = manifest.parent().unwrap();
     let stored = StoredCheckpoint::open(folder, &read_manifest(&manifest).unwrap()).unwrap();
-    let optimizer = stored.names("optimizer.").count();
-    assert!(optimizer > 0, "{} holds no momentum", folder.display());
+    let optimizer_tensors = stored.names("optimizer.").count();
+    assert!(
+        optimizer_tensors > 0,
+        "{} holds no momentum",
+        folder.display()
+    );
     Digest(sha256(stored.tensors(""))).to_string()
 }
 
-/// A small dataset, and the spec of a job for it that lies in the same folder.
-pub(crate) fn bench(shards: u32, epochs: u32) -> (Bench, JobSpec) {
+/// Writes a small dataset and a spec for it into a new folder.
+pub(crate) fn bench(shards: u32, epochs: u32) -> (TestBench, JobSpec) {
     bench_with(shards, epochs, Network::SmallCnn)
 }
 
-fn bench_with(shards: u32, epochs: u32, network: Network) -> (Bench, JobSpec) {
-    let bench = Bench::new();
+fn bench_with(shards: u32, epochs: u32, network: Network) -> (TestBench, JobSpec) {
+    let bench = TestBench::new();
     let data = bench.folder.path().join("data");
     fs::remove_dir_all(&data).unwrap();
-    harness::dataset(&data, IMAGES);
+    harness::write_dataset(&data, IMAGES);
     let data = format!("\"{}/", data.display());
     let file = bench.folder.path().join("net.graph");
     let side = harness::SIDE as usize;
-    let own = format!("file = \"{}\"", file.display());
+    let file_line = format!("file = \"{}\"", file.display());
     convoy_network::example::write(&file, [1, side, side], 4).unwrap();
     let spec = bench.spec(epochs, |text| {
-        let text = with_all_in_play(&text, shards).replace("\"data/", &data);
+        let text = with_randomness_and_state(&text, shards).replace("\"data/", &data);
         match network {
             Network::SmallCnn => text,
-            Network::Own => text
-                .replace("name = \"small_cnn\"", &own)
+            Network::Custom => text
+                .replace("name = \"small_cnn\"", &file_line)
                 .replace("dropout = 0.2\n", ""),
         }
     });
     let text = fs::read_to_string(spec).unwrap();
-    (bench, JobSpec::parse(&text, SPEC).unwrap())
+    (bench, JobSpec::parse(&text, SPEC_FILE).unwrap())
 }
 
-/// What the final checkpoint of such a job holds where one worker trained and nothing happened to it.
-pub(crate) fn undisturbed(shards: u32, epochs: u32) -> String {
-    let shape = Shape::new(1, shards);
-    Shape { epochs, ..shape }.undisturbed()
+/// [`JobShape::reference_digest`] for the default network.
+pub(crate) fn reference_digest(shards: u32, epochs: u32) -> String {
+    let shape = JobShape::new(1, shards);
+    JobShape { epochs, ..shape }.reference_digest()
 }
 
-/// One life of a worker.
+/// One incarnation of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Life {
+pub(crate) struct WorkerProcess {
     pub(crate) worker: u32,
     pub(crate) incarnation: u64,
     pub(crate) pid: u32,
 }
 
-/// A job that trains.
-pub(crate) struct Training {
-    /// First, as the folders of the logs go with the others.
-    _logs: ShownOnFailure,
+/// A running job, with its coordinators and agents.
+pub(crate) struct TrainingJob {
+    /// Must be dropped first, because the other fields delete the log folders.
+    _logs: PrintLogsOnFailure,
     pub(crate) cluster: Cluster,
-    bench: Bench,
-    /// Of each node, by its number.
+    bench: TestBench,
+    /// Keyed by node number.
     agents: BTreeMap<u32, Run>,
     jobs: JobsClient,
     job: JobId,
-    shape: Shape,
+    shape: JobShape,
 }
 
-impl Training {
-    /// All workers are on one node. Returns when the job has trained for a while.
-    pub(crate) fn start(shape: Shape) -> Self {
+impl TrainingJob {
+    /// Starts all workers on one node. Returns after [`INITIAL_STEPS`].
+    pub(crate) fn start(shape: JobShape) -> Self {
         let (bench, mut spec) = shape.bench();
         spec.resolve_paths(bench.folder.path());
         Self::start_on(Cluster::start(), 1, shape, bench, &spec)
     }
 
-    /// All workers are on one node, which shares no folder with those that come later.
-    pub(crate) fn start_alone(shape: Shape) -> Self {
+    /// Starts all workers on one node, which shares no folder with nodes added later.
+    pub(crate) fn start_with_private_folders(shape: JobShape) -> Self {
         let (bench, spec) = shape.bench();
         Self::start_on(Cluster::start(), 1, shape, bench, &spec)
     }
 
-    /// All workers are on one node, which shares its checkpoint folder with those that come later.
-    pub(crate) fn start_sharing(shape: Shape) -> Self {
+    /// Starts all workers on one node, which shares its checkpoint folder with nodes added later.
+    pub(crate) fn start_with_shared_folder(shape: JobShape) -> Self {
         let (bench, mut spec) = shape.bench();
         spec.checkpoints.folder = bench.folder.path().join("shared");
         Self::start_on(Cluster::start(), 1, shape, bench, &spec)
     }
 
-    /// Each worker is on a node of its own, and these share no folder. Who stands still inside a step is soon given up on.
-    pub(crate) fn start_apart(shape: Shape) -> Self {
-        Self::start_apart_in(Cluster::start(), shape)
+    /// Starts each worker on its own node, without shared folders and with a short step timeout.
+    pub(crate) fn start_on_separate_nodes(shape: JobShape) -> Self {
+        Self::start_on_separate_nodes_in(Cluster::start(), shape)
     }
 
-    /// The same on nodes of this cluster, which has none yet.
-    pub(crate) fn start_apart_in(cluster: Cluster, shape: Shape) -> Self {
+    /// Like [`Self::start_on_separate_nodes`], in a given cluster that has no nodes yet.
+    pub(crate) fn start_on_separate_nodes_in(cluster: Cluster, shape: JobShape) -> Self {
         let (bench, mut spec) = shape.bench();
         spec.elastic.step_timeout_s = STEP_TIMEOUT_S;
         Self::start_on(cluster, shape.workers, shape, bench, &spec)
     }
 
-    fn start_on(cluster: Cluster, nodes: u32, shape: Shape, bench: Bench, spec: &JobSpec) -> Self {
+    fn start_on(
+        cluster: Cluster,
+        nodes: u32,
+        shape: JobShape,
+        bench: TestBench,
+        spec: &JobSpec,
+    ) -> Self {
         let jobs = cluster.client();
         let submitted = jobs.submit(spec.to_json().unwrap(), shape.workers);
-        let job = cluster.wait_on(submitted).unwrap();
+        let job = cluster.block_on(submitted).unwrap();
         let folders = [cluster.coordinators.folder(), bench.folder.path()];
         let mut training = Self {
-            _logs: ShownOnFailure(folders.map(Path::to_owned)),
+            _logs: PrintLogsOnFailure(folders.map(Path::to_owned)),
             cluster,
             bench,
             agents: BTreeMap::new(),
@@ -214,100 +224,110 @@ impl Training {
         for node in 1..=nodes {
             training.start_agent(node, shape.workers / nodes);
         }
-        training.wait_for_step(EARLY);
+        training.wait_for_step(INITIAL_STEPS);
         training
     }
 
-    /// What somebody asks of the cluster at the command line.
-    pub(crate) fn order(&self, arguments: &[&str]) {
+    /// Runs `convoy` against the cluster and asserts that it succeeds.
+    pub(crate) fn run_cli(&self, arguments: &[&str]) {
         let endpoints = self.cluster.coordinators.endpoints();
-        let mut order = convoy();
-        order.args(arguments).args(["--coordinators", &endpoints]);
-        let done = order.output().unwrap();
-        let told = String::from_utf8_lossy(&done.stderr);
-        assert!(done.status.success(), "{arguments:?}: {told}");
+        let mut command = convoy();
+        command.args(arguments).args(["--coordinators", &endpoints]);
+        let output = command.output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{arguments:?}: {stderr}");
     }
 
     pub(crate) fn view(&self) -> v1::JobView {
-        let view = self.cluster.wait_on(self.jobs.describe(&self.job));
+        let view = self.cluster.block_on(self.jobs.describe(&self.job));
         view.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Looks at the job until there is something to see, which must be before its end.
-    pub(crate) fn until<T>(
+    /// Polls the job until `poll` returns a value. Panics if the job ends first.
+    pub(crate) fn wait_until<T>(
         &self,
-        what: &str,
-        mut look: impl FnMut(&v1::JobView) -> Option<T>,
+        description: &str,
+        mut poll: impl FnMut(&v1::JobView) -> Option<T>,
     ) -> T {
         let mut reasons = Vec::new();
-        self.cluster.eventually(what, || {
+        self.cluster.eventually(description, || {
             let view = self.view();
-            let found = look(&view);
+            let value = poll(&view);
             reasons.push(view.reason.clone());
             reasons.dedup();
             assert!(
-                found.is_some() || !JobState::from(view.state()).has_ended(),
-                "the end before {what}: {reasons:#?}"
+                value.is_some() || !JobState::from(view.state()).has_ended(),
+                "the end before {description}: {reasons:#?}"
             );
-            found
+            value
         })
     }
 
-    pub(crate) fn wait_for_step(&self, past: u64) {
-        self.until("the next steps", |view| (step(view) > past).then_some(()));
+    pub(crate) fn wait_for_step(&self, after_step: u64) {
+        self.wait_until("the next steps", |view| {
+            (completed_steps(view) > after_step).then_some(())
+        });
     }
 
-    pub(crate) fn wait_for_reason(&self, words: &str) {
-        self.until(words, |view| view.reason.contains(words).then_some(()));
+    pub(crate) fn wait_for_reason(&self, phrase: &str) {
+        self.wait_until(phrase, |view| view.reason.contains(phrase).then_some(()));
     }
 
-    /// The lines of the coordinators' logs with these words.
-    pub(crate) fn coordinators_say(&self, words: &str) -> String {
+    /// The lines in all coordinators' logs that contain `phrase`.
+    pub(crate) fn grep_coordinator_logs(&self, phrase: &str) -> String {
         let coordinators = &self.cluster.coordinators;
         let logs = coordinators
             .ids()
             .into_iter()
             .map(|id| coordinators.log(id));
         let lines = logs.flat_map(|log| {
-            let lines = log.lines().filter(|line| line.contains(words));
+            let lines = log.lines().filter(|line| line.contains(phrase));
             lines.map(str::to_owned).collect::<Vec<_>>()
         });
         lines.collect::<Vec<_>>().join("\n")
     }
 
-    /// Lives that have a process.
-    pub(crate) fn lives(&self) -> Vec<Life> {
-        lives(&self.view())
+    /// The workers that have a pid.
+    pub(crate) fn worker_processes(&self) -> Vec<WorkerProcess> {
+        worker_processes(&self.view())
     }
 
-    /// The life of this worker after that.
-    pub(crate) fn next_life(&self, before: Life) -> Life {
-        self.until("the worker's next life", |view| {
-            let mut lives = lives(view).into_iter();
-            lives.find(|life| life.worker == before.worker && life.incarnation > before.incarnation)
+    /// Waits for a later incarnation of the same worker.
+    pub(crate) fn wait_for_replacement(&self, previous: WorkerProcess) -> WorkerProcess {
+        self.wait_until("the worker's next life", |view| {
+            let mut processes = worker_processes(view).into_iter();
+            processes.find(|process| {
+                process.worker == previous.worker && process.incarnation > previous.incarnation
+            })
         })
     }
 
-    /// Starts the agent of another node; returns the oldest one, which goes on.
+    /// Starts another node, and hands the oldest node's agent, still running, to the caller.
     pub(crate) fn add_node(&mut self) -> Run {
         let (newest, _) = self.agents.last_key_value().unwrap();
         let node = newest + 1;
         self.start_agent(node, self.shape.workers);
         self.cluster.eventually("another node", || {
-            let nodes = self.cluster.wait_on(self.jobs.list_nodes()).unwrap();
+            let nodes = self.cluster.block_on(self.jobs.list_nodes()).unwrap();
             let mut nodes = nodes.iter();
-            nodes.find(|known| known.node_id == name(node)).map(|_| ())
+            nodes
+                .find(|entry| entry.node_id == node_name(node))
+                .map(|_| ())
         });
         self.agents.pop_first().unwrap().1
     }
 
-    /// Kills coordinators, agents and workers, all before any of them starts again; where there were several workers, with a slot less.
+    /// Kills all coordinators, agents and workers, then restarts the cluster. For a job with
+    /// several workers, each node returns with one slot fewer than the job has workers.
     pub(crate) fn cut_power(&mut self) {
         let agents = self.agents.values().map(Run::pid);
-        let workers = self.lives().into_iter().map(|life| life.pid);
+        let workers = self
+            .worker_processes()
+            .into_iter()
+            .map(|process| process.pid);
         let pids = agents.chain(workers).map(|pid| pid.to_string());
         let mut kill = Command::new("kill");
-        // One that ended meanwhile is as good as killed.
+        // Ignore errors about processes that have already exited.
         kill.args(["-s", "KILL"]).args(pids).stderr(Stdio::null());
         kill.status().unwrap();
         let ids = self.cluster.coordinators.ids();
@@ -321,75 +341,86 @@ impl Training {
         }
     }
 
-    /// Everything of a node.
+    /// The folder with all of a node's files.
     pub(crate) fn node_folder(&self, name: &str) -> PathBuf {
         self.bench.folder.path().join(name)
     }
 
     fn start_agent(&mut self, node: u32, slots: u32) {
-        let folder = self.node_folder(&name(node));
+        let folder = self.node_folder(&node_name(node));
         fs::create_dir_all(&folder).unwrap();
-        let agent = start_node(&name(node), &self.cluster, &folder, slots);
+        let agent = start_node(&node_name(node), &self.cluster, &folder, slots);
         self.agents.insert(node, agent);
     }
 
-    /// Ends the newest node's agent as whoever takes a machine away does.
-    pub(crate) fn take_node_away(&self) {
+    /// Sends SIGTERM to the newest node's agent, as a machine shutdown would.
+    pub(crate) fn terminate_newest_node(&self) {
         let (_, newest) = self.agents.last_key_value().unwrap();
         signal(newest.pid(), "TERM");
     }
 
-    /// Waits for the end of the job: these lives have seen all of it. Returns what its time was worth.
-    pub(crate) fn finish(self, survivors: &[Life]) -> v1::Goodput {
+    /// Waits for the job to finish, verifies its result, and returns its goodput. `survivors` must
+    /// never have been replaced.
+    pub(crate) fn finish(self, survivors: &[WorkerProcess]) -> v1::Goodput {
         let view = self.cluster.eventually("the end of the job", || {
             Some(self.view()).filter(|view| JobState::from(view.state()).has_ended())
         });
         assert_eq!(view.state(), v1::JobState::Finished, "{}", view.reason);
-        let last = lives(&view);
+        let final_processes = worker_processes(&view);
         for survivor in survivors {
-            assert!(last.contains(survivor), "{survivor:?} is none of {last:?}");
+            assert!(
+                final_processes.contains(survivor),
+                "{survivor:?} is none of {final_processes:?}"
+            );
         }
-        let evaluated: Vec<u64> = view.evaluations.iter().map(|at| at.step).collect();
+        let evaluated_steps: Vec<u64> = view
+            .evaluations
+            .iter()
+            .map(|evaluation| evaluation.step)
+            .collect();
         let expected: Vec<u64> = (1..=u64::from(self.shape.epochs))
             .map(|epoch| epoch * STEPS_PER_EPOCH)
             .collect();
-        assert_eq!(evaluated, expected, "each epoch's evaluation counts once");
+        assert_eq!(
+            evaluated_steps, expected,
+            "each epoch's evaluation counts once"
+        );
         let checkpoint = view.checkpoints.last().unwrap();
         assert!(checkpoint.r#final, "{checkpoint:?}");
         let state = state_sha256(Path::new(&checkpoint.folder));
-        assert_eq!(state, self.shape.undisturbed());
+        assert_eq!(state, self.shape.reference_digest());
         let progress = view.progress.as_ref().unwrap();
         assert_eq!(progress.samples, u64::from(self.shape.epochs * IMAGES));
         assert_eq!(progress.coordinator_waits, 0);
         self.audit();
         for agent in self.agents.into_values() {
             signal(agent.pid(), "TERM");
-            is_gone(agent);
+            assert_clean_exit(agent);
         }
         let goodput = view.goodput.expect("the job has trained");
         let times = view.times.unwrap();
         let trained_ms = times.ended_unix_ms.unwrap() - times.started_unix_ms.unwrap();
-        // The coordinator's clock is read at other moments than the workers'.
-        let most_seconds = trained_ms as f64 / 1e3 + 0.1;
+        // Allow some slack: the coordinator and the workers read their clocks at different times.
+        let max_seconds = trained_ms as f64 / 1e3 + 0.1;
         assert!(
-            goodput.wall_seconds < most_seconds,
+            goodput.wall_seconds < max_seconds,
             "{goodput:?} within {trained_ms} ms"
         );
         goodput
     }
 }
 
-impl Training {
-    /// `convoy audit` proves the finished job.
+impl TrainingJob {
+    /// Asserts that `convoy audit` verifies every epoch and sample of the finished job.
     fn audit(&self) {
-        let audited = convoy()
+        let output = convoy()
             .args(["audit", self.job.as_str(), "--output", "json"])
             .args(["--coordinators", &self.cluster.coordinators.endpoints()])
             .output()
             .unwrap();
-        let told = String::from_utf8_lossy(&audited.stderr);
-        assert_eq!(audited.status.code(), Some(0), "{told}");
-        let audit: serde_json::Value = serde_json::from_slice(&audited.stdout).unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(0), "{stderr}");
+        let audit: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(audit["clean"], true, "{audit:#}");
         assert_eq!(audit["proven_epochs"], self.shape.epochs, "{audit:#}");
         assert_eq!(
@@ -399,8 +430,8 @@ impl Training {
         );
     }
 
-    /// Flips a bit in the middle of a slice of the newest checkpoint that the job may go back to; returns its step.
-    pub(crate) fn damage_newest_checkpoint(&self) -> u64 {
+    /// Flips a bit in the first slice file of the newest checkpoint. Returns the checkpoint's step.
+    pub(crate) fn corrupt_newest_checkpoint(&self) -> u64 {
         let view = self.view();
         let newest = view.checkpoints.last().expect("an epoch is complete");
         let slice = Path::new(&newest.folder).join(&newest.slices[0].file);
@@ -412,20 +443,20 @@ impl Training {
     }
 }
 
-fn name(node: u32) -> String {
+fn node_name(node: u32) -> String {
     format!("n{node}")
 }
 
-/// Waits for an agent that was told to end, and for all its processes.
-pub(crate) fn is_gone(agent: Run) {
-    let ended = agent.wait();
-    assert_eq!(ended.code, Some(0), "{}", ended.text);
+/// Waits for a terminated agent and its children, and asserts exit code 0.
+pub(crate) fn assert_clean_exit(agent: Run) {
+    let outcome = agent.wait();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
 }
 
-pub(crate) fn lives(view: &v1::JobView) -> Vec<Life> {
+pub(crate) fn worker_processes(view: &v1::JobView) -> Vec<WorkerProcess> {
     let workers = view.workers.iter().filter(|worker| worker.pid > 0);
     workers
-        .map(|worker| Life {
+        .map(|worker| WorkerProcess {
             worker: worker.worker_id,
             incarnation: worker.incarnation,
             pid: worker.pid,
@@ -433,10 +464,10 @@ pub(crate) fn lives(view: &v1::JobView) -> Vec<Life> {
         .collect()
 }
 
-/// Folders whose logs are shown when the test fails: they go with it.
-struct ShownOnFailure([PathBuf; 2]);
+/// If the test panics, prints the tail of each log in these folders before they are deleted.
+struct PrintLogsOnFailure([PathBuf; 2]);
 
-impl Drop for ShownOnFailure {
+impl Drop for PrintLogsOnFailure {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
