@@ -1,4 +1,5 @@
-//! The cluster key, proofs of it, and tokens.
+//! Fuzz targets for authentication: cluster key files, the headers that prove knowledge of the key,
+//! tokens and certificates.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -17,33 +18,37 @@ use tonic::{Code, Status};
 use tower_layer::Layer;
 use tower_service::Service;
 
-/// Of a key's file.
-const MOST_KEY_BYTES: usize = 4_096;
+const MAX_KEY_FILE_BYTES: usize = 4_096;
 
-/// The last second of the tokens to begin with.
-const UNTIL_UNIX_S: u64 = 1_800_000_000;
+/// The last second in which the seed tokens are valid.
+const EXPIRY_UNIX_S: u64 = 1_800_000_000;
 
-pub(crate) fn cluster_key(bytes: &[u8]) {
-    let Some(proof) = proof_of_file(bytes) else {
+/// A valid key file, rewritten as hexadecimal text, must yield the same key.
+pub(crate) fn fuzz_cluster_key(bytes: &[u8]) {
+    let Some(proof) = proof_from_key_file(bytes) else {
         return;
     };
-    let text = text_of(bytes);
+    let text = decode_text(bytes);
     let line = text.as_bytes().trim_ascii();
-    let is_even = line.len() >= 64 && line.len().is_multiple_of(2);
-    let is_text = is_even && line.iter().all(u8::is_ascii_hexdigit);
-    let same = if is_text {
+    let has_hex_length = line.len() >= 64 && line.len().is_multiple_of(2);
+    let is_hex = has_hex_length && line.iter().all(u8::is_ascii_hexdigit);
+    let hex_key = if is_hex {
         line.to_ascii_uppercase()
     } else {
         let digits = bytes.iter().map(|byte| format!("{byte:02x}"));
         digits.collect::<String>().into_bytes()
     };
-    if same.len() <= MOST_KEY_BYTES {
-        assert_eq!(proof_of_file(&same), Some(proof), "the key in digits");
+    if hex_key.len() <= MAX_KEY_FILE_BYTES {
+        assert_eq!(
+            proof_from_key_file(&hex_key),
+            Some(proof),
+            "the key in digits"
+        );
     }
 }
 
-/// The file as an editor shows it.
-fn text_of(bytes: &[u8]) -> String {
+/// Decodes UTF-8 or UTF-16, depending on the byte order mark.
+fn decode_text(bytes: &[u8]) -> String {
     let utf16 = |rest: &[u8], order: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(order).collect();
         String::from_utf16_lossy(&units)
@@ -55,8 +60,8 @@ fn text_of(bytes: &[u8]) -> String {
     }
 }
 
-/// What the key of a file with this content proves, if it holds one.
-fn proof_of_file(content: &[u8]) -> Option<Proof> {
+/// Reads `content` as a key file and, if it is valid, signs a fixed message with the key.
+fn proof_from_key_file(content: &[u8]) -> Option<Proof> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("cluster.key");
     fs::write(&path, content).expect("a file");
@@ -71,29 +76,29 @@ fn proof_of_file(content: &[u8]) -> Option<Proof> {
 }
 
 fn secret() -> [u8; 32] {
-    std::array::from_fn(|at| (at as u8).wrapping_mul(89).wrapping_add(10))
+    std::array::from_fn(|index| (index as u8).wrapping_mul(89).wrapping_add(10))
 }
 
-pub(crate) fn cluster_keys() -> Vec<Vec<u8>> {
+pub(crate) fn cluster_key_seeds() -> Vec<Vec<u8>> {
     let digits: String = secret().iter().map(|byte| format!("{byte:02x}")).collect();
-    let marked = format!("\u{feff}{digits}\r\n");
+    let with_bom = format!("\u{feff}{digits}\r\n");
     vec![
         secret().to_vec(),
         format!("{digits}\r\n").into_bytes(),
         format!(" \t{digits}\n").into_bytes(),
-        marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        marked.into_bytes(),
+        with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        with_bom.into_bytes(),
     ]
 }
 
-/// A service that answers everything alike, and says that it was asked.
+/// Responds to every request with the given headers plus [`REACHED_HEADER`].
 #[derive(Clone)]
-struct Answering(HeaderMap);
+struct StubService(HeaderMap);
 
-const ASKED: &str = "asked";
+const REACHED_HEADER: &str = "asked";
 
-impl Service<Request<Body>> for Answering {
+impl Service<Request<Body>> for StubService {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Ready<Result<Response<Body>, Infallible>>;
@@ -103,17 +108,17 @@ impl Service<Request<Body>> for Answering {
     }
 
     fn call(&mut self, _: Request<Body>) -> Self::Future {
-        let mut answer = Response::new(Body::empty());
-        answer.headers_mut().clone_from(&self.0);
-        answer
+        let mut response = Response::new(Body::empty());
+        response.headers_mut().clone_from(&self.0);
+        response
             .headers_mut()
-            .insert(ASKED, HeaderValue::from_static("yes"));
-        ready(Ok(answer))
+            .insert(REACHED_HEADER, HeaderValue::from_static("yes"));
+        ready(Ok(response))
     }
 }
 
-/// Nobody can make a proof by chance, so that both ends refuse whatever comes.
-pub(crate) fn call_proof(bytes: &[u8]) {
+/// The fuzzer cannot guess a valid proof, so both server and client must reject every input.
+pub(crate) fn fuzz_call_proof(bytes: &[u8]) {
     let Ok(value) = HeaderValue::from_bytes(bytes) else {
         return;
     };
@@ -123,26 +128,26 @@ pub(crate) fn call_proof(bytes: &[u8]) {
         .header("content-type", "application/grpc")
         .header("convoy-auth", value.clone());
     let call = call.body(Body::empty()).expect("a call");
-    let mut server = AccessLayer::new(Some(key.clone())).layer(Answering(HeaderMap::new()));
-    is_refused(server.call(call).now_or_never());
+    let mut server = AccessLayer::new(Some(key.clone())).layer(StubService(HeaderMap::new()));
+    assert_unauthenticated(server.call(call).now_or_never());
 
-    let mut answer = HeaderMap::new();
-    answer.insert("convoy-proof", value);
-    let mut client = AuthenticatedChannel::new(Answering(answer), Some(key));
-    is_refused(client.call(Request::new(Body::empty())).now_or_never());
+    let mut response = HeaderMap::new();
+    response.insert("convoy-proof", value);
+    let mut client = AuthenticatedChannel::new(StubService(response), Some(key));
+    assert_unauthenticated(client.call(Request::new(Body::empty())).now_or_never());
 }
 
-fn is_refused(answer: Option<Result<Response<Body>, Infallible>>) {
-    let Ok(answer) = answer.expect("nothing is waited for");
-    let status = Status::from_header_map(answer.headers()).expect("a refusal has a status");
+fn assert_unauthenticated(response: Option<Result<Response<Body>, Infallible>>) {
+    let Ok(response) = response.expect("nothing is waited for");
+    let status = Status::from_header_map(response.headers()).expect("a refusal has a status");
     assert_eq!(status.code(), Code::Unauthenticated, "{status}");
     assert!(
-        !answer.headers().contains_key(ASKED),
+        !response.headers().contains_key(REACHED_HEADER),
         "the service behind it was asked, or was believed"
     );
 }
 
-pub(crate) fn call_proofs() -> Vec<Vec<u8>> {
+pub(crate) fn call_proof_seeds() -> Vec<Vec<u8>> {
     let digits = "07".repeat(32);
     vec![
         format!("v1:1800000000:{digits}:{digits}").into_bytes(),
@@ -150,48 +155,49 @@ pub(crate) fn call_proofs() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Inputs come from a token for looking, and nobody makes the hash of another by chance.
-pub(crate) fn token(bytes: &[u8]) {
+/// Inputs derive from a read-only token and the fuzzer cannot guess another's hash, so no input may
+/// grant write access or outlive the expiry.
+pub(crate) fn fuzz_token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
     };
     let tokens = tokens(&secret());
-    let allowed = |now| [tokens.check(Some(text), now), tokens.check_token(text, now)];
-    let in_time = allowed(UNTIL_UNIX_S);
-    assert!(!in_time.contains(&Ok(Scope::Write)), "{in_time:?}");
-    let late = allowed(UNTIL_UNIX_S + 1);
-    assert!(late.iter().all(Result::is_err), "{late:?}");
+    let check_at = |now| [tokens.check(Some(text), now), tokens.check_token(text, now)];
+    let at_expiry = check_at(EXPIRY_UNIX_S);
+    assert!(!at_expiry.contains(&Ok(Scope::Write)), "{at_expiry:?}");
+    let after_expiry = check_at(EXPIRY_UNIX_S + 1);
+    assert!(after_expiry.iter().all(Result::is_err), "{after_expiry:?}");
 }
 
 fn tokens(secret: &[u8]) -> KeyTokens {
     KeyTokens::new(&ClusterKey::new(secret).expect("it is random enough"))
 }
 
-/// The last one is of another cluster.
-pub(crate) fn token_examples() -> Vec<Vec<u8>> {
-    let token = tokens(&secret()).issue(Scope::Read, UNTIL_UNIX_S);
-    let mut other = secret();
-    other.reverse();
-    let strange = tokens(&other).issue(Scope::Write, UNTIL_UNIX_S);
-    [format!("Bearer {token}"), token, strange]
+/// The last seed belongs to another cluster.
+pub(crate) fn token_seeds() -> Vec<Vec<u8>> {
+    let token = tokens(&secret()).issue(Scope::Read, EXPIRY_UNIX_S);
+    let mut other_secret = secret();
+    other_secret.reverse();
+    let foreign_token = tokens(&other_secret).issue(Scope::Write, EXPIRY_UNIX_S);
+    [format!("Bearer {token}"), token, foreign_token]
         .map(String::into_bytes)
         .to_vec()
 }
 
-/// A token of a certificate authority is read as it is written, and damaged PEM is refused.
-pub(crate) fn credentials(bytes: &[u8]) {
+/// Any token or PEM certificate authority that parses must round-trip.
+pub(crate) fn fuzz_credentials(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(token) = text.parse::<Token>() {
         assert_eq!(token.expose().parse().as_ref(), Ok(&token));
         assert!(HeaderValue::from_str(token.expose()).is_ok());
     }
     if let Ok(authority) = Authority::from_pem(&text) {
-        let again = Authority::from_pem(&authority.to_pem()).expect("what was written is read");
-        assert_eq!(again.fingerprint(), authority.fingerprint());
+        let reparsed = Authority::from_pem(&authority.to_pem()).expect("what was written is read");
+        assert_eq!(reparsed.fingerprint(), authority.fingerprint());
     }
 }
 
-pub(crate) fn credentials_examples() -> Vec<Vec<u8>> {
+pub(crate) fn credentials_seeds() -> Vec<Vec<u8>> {
     let fingerprint = "5a".repeat(32);
     vec![
         format!("convoy2.user.{fingerprint}.{}\n", "0f".repeat(16)).into_bytes(),

@@ -1,4 +1,5 @@
-//! Masks, boxes and the other targets beside images.
+//! Fuzz targets for image annotation files (masks, boxes and other training targets), and for
+//! archives of annotated datasets.
 
 use std::fs;
 use std::io::{Cursor, Write};
@@ -14,8 +15,8 @@ use zip::write::SimpleFileOptions;
 
 use crate::images::{spec, tiffs};
 
-/// Each file with something right to begin with.
-const FILES: [(&str, &str); 18] = [
+/// The path and valid content of each kind of annotation file. Empty content stands for a PNG.
+const SEED_FILES: [(&str, &str); 18] = [
     ("data.yaml", "nc: 2\nnames:\n  0: a\n  1: b\n"),
     ("masks/a.png", ""),
     ("labels/a.txt", "0 0.5 0.5 0.2 0.2\n"),
@@ -83,22 +84,22 @@ fn png() -> Vec<u8> {
     bytes.into_inner()
 }
 
-/// The first byte says which file the others are.
-pub(crate) fn annotation(bytes: &[u8]) {
-    let Some((which, bytes)) = bytes.split_first() else {
+/// The first byte selects a path from [`SEED_FILES`]; the rest is that file's content.
+pub(crate) fn fuzz_annotation(bytes: &[u8]) {
+    let Some((file_index, bytes)) = bytes.split_first() else {
         return;
     };
     let (folder, (name, _)) = (
         tempfile::tempdir().expect("a temporary folder"),
-        FILES[usize::from(*which) % FILES.len()],
+        SEED_FILES[usize::from(*file_index) % SEED_FILES.len()],
     );
     let image = png();
-    let beside = match name {
+    let companion_file = match name {
         "labelmap.txt" => ("masks/a.png", &*image),
-        "data.yaml" | "train.txt" => ("labels/a.txt", FILES[2].1.as_bytes()),
+        "data.yaml" | "train.txt" => ("labels/a.txt", SEED_FILES[2].1.as_bytes()),
         _ => (name, bytes),
     };
-    for (name, bytes) in [("images/a.png", &*image), beside, (name, bytes)] {
+    for (name, bytes) in [("images/a.png", &*image), companion_file, (name, bytes)] {
         let path = folder.path().join(name);
         fs::create_dir_all(path.with_file_name(""))
             .and_then(|()| fs::write(path, bytes))
@@ -106,30 +107,30 @@ pub(crate) fn annotation(bytes: &[u8]) {
     }
     let boxes = json!({"name": "boxes", "kind": "boxes", "length": 3, "nms_iou": 0.5});
     let mask = json!({"name": "mask", "kind": "mask", "ignore": 255});
-    let all = json!([boxes, {"name": "tags", "kind": "classes"}, {"name": "text", "kind": "text", "length": 4}, {"name": "size", "kind": "numbers", "length": 2}]);
-    let tried = match name {
-        "metadata.jsonl" => vec![all],
+    let all_targets = json!([boxes, {"name": "tags", "kind": "classes"}, {"name": "text", "kind": "text", "length": 4}, {"name": "size", "kind": "numbers", "length": 2}]);
+    let target_sets = match name {
+        "metadata.jsonl" => vec![all_targets],
         _ => vec![json!([boxes]), json!([mask])],
     };
-    for targets in tried {
+    for targets in target_sets {
         let task = task(targets);
-        read(&spec(folder.path()), &task);
-        read_as_recognised(folder.path(), &task);
+        check_first_sample(&spec(folder.path()), &task);
+        check_recognised_layout(folder.path(), &task);
     }
 }
 
-/// Reads a folder with a Parquet file for its boxes and its masks.
-pub(crate) fn embedded(path: &Path) {
+/// Reads the boxes and masks of the Parquet file in the folder `path`.
+pub(crate) fn read_parquet_annotations(path: &Path) {
     let boxes = json!({"name": "boxes", "kind": "boxes", "length": 3, "nms_iou": 0.5});
     for target in [
         boxes,
         json!({"name": "mask", "kind": "mask", "ignore": 255}),
     ] {
-        read_as_recognised(path, &task(json!([target])));
+        check_recognised_layout(path, &task(json!([target])));
     }
 }
 
-pub(crate) fn embedded_seed() -> Vec<u8> {
+pub(crate) fn parquet_seed() -> Vec<u8> {
     let image = json!({"bytes": png()});
     let row = json!({"image": image, "mask": image, "objects": {"bbox": [[1, 1, 2, 2]], "category": [0]}});
     let features = json!({"objects": {"category": {"names": ["a"]}}});
@@ -145,19 +146,19 @@ fn task(targets: Value) -> Task {
     }
 }
 
-fn read_as_recognised(path: &Path, task: &Task) {
+fn check_recognised_layout(path: &Path, task: &Task) {
     match Files::default().recognise(path, task, &LayoutChoices::default()) {
         Ok(RecognisedDataset { mut images, .. }) => {
             images.test = Some(images.train.clone());
             images.folders[1] = images.folders[0].clone();
             images.labels.test_subset = images.labels.train_subset.clone();
-            read(&images.into(), task);
+            check_first_sample(&images.into(), task);
         }
         Err(error) => assert!(error.to_string().contains('/'), "it names no file: {error}"),
     }
 }
 
-fn read(spec: &DataSpec, task: &Task) {
+fn check_first_sample(spec: &DataSpec, task: &Task) {
     match open_for(spec, None, Some(task)).and_then(|splits| Ok(splits.train.get(0, None)?.fields))
     {
         Ok(fields) => assert!(
@@ -170,8 +171,8 @@ fn read(spec: &DataSpec, task: &Task) {
     }
 }
 
-/// A zip archive if it begins as one, and else a tar archive.
-pub(crate) fn archive(bytes: &[u8]) {
+/// Reads the input as a zip archive if it starts with the zip magic, otherwise as a tar archive.
+pub(crate) fn fuzz_archive(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let name = if bytes.starts_with(b"PK") {
         "a.zip"
@@ -181,17 +182,17 @@ pub(crate) fn archive(bytes: &[u8]) {
     let path = folder.path().join(name);
     fs::write(&path, bytes).expect("a file");
     let boxes = json!([{"name": "boxes", "kind": "boxes", "length": 3, "nms_iou": 0.5}]);
-    read_as_recognised(&path, &task(boxes));
+    check_recognised_layout(&path, &task(boxes));
 }
 
-pub(crate) fn archives() -> Vec<Vec<u8>> {
+pub(crate) fn archive_seeds() -> Vec<Vec<u8>> {
     let (mut zip, mut tar) = (
         ZipWriter::new(Cursor::new(Vec::new())),
         tar::Builder::new(Vec::new()),
     );
     for (name, bytes) in [
         ("images/a.png", &*png()),
-        (FILES[2].0, FILES[2].1.as_bytes()),
+        (SEED_FILES[2].0, SEED_FILES[2].1.as_bytes()),
     ] {
         zip.start_file(name, SimpleFileOptions::default())
             .expect("memory");
@@ -206,14 +207,14 @@ pub(crate) fn archives() -> Vec<Vec<u8>> {
     ]
 }
 
-pub(crate) fn annotations() -> Vec<Vec<u8>> {
-    let input = |(which, (_, text)): (u8, (&str, &str))| {
+pub(crate) fn annotation_seeds() -> Vec<Vec<u8>> {
+    let input = |(file_index, (_, text)): (u8, (&str, &str))| {
         [
-            vec![which],
+            vec![file_index],
             if text.is_empty() { png() } else { text.into() },
         ]
         .concat()
     };
     let masks = tiffs().into_iter().map(|tiff| [vec![1], tiff].concat());
-    (0..).zip(FILES).map(input).chain(masks).collect()
+    (0..).zip(SEED_FILES).map(input).chain(masks).collect()
 }

@@ -1,4 +1,5 @@
-//! Manifests, slices, and weights from elsewhere.
+//! Fuzz targets for checkpoint manifests and safetensors files: checkpoint slices (one worker's
+//! part) and third-party weights.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +14,7 @@ use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex
 use convoy_common::spec::{ModelName, ModelSpec};
 use convoy_network::WeightMapping;
 
-pub(crate) fn manifest(bytes: &[u8]) {
+pub(crate) fn fuzz_manifest(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join(MANIFEST_FILE);
     fs::write(&path, bytes).expect("a file");
@@ -29,28 +30,33 @@ pub(crate) fn manifest(bytes: &[u8]) {
             "leads elsewhere"
         );
     }
-    let other = folder.path().join("again");
-    fs::create_dir(&other).expect("a folder");
-    let written = write_manifest(&other, &manifest).expect("what was read can be written");
-    assert_eq!(read_manifest(&written).expect("and read again"), manifest);
+    let other_folder = folder.path().join("again");
+    fs::create_dir(&other_folder).expect("a folder");
+    let written_path =
+        write_manifest(&other_folder, &manifest).expect("what was read can be written");
+    assert_eq!(
+        read_manifest(&written_path).expect("and read again"),
+        manifest
+    );
 }
 
-pub(crate) fn manifests() -> Vec<Vec<u8>> {
-    let (folder, manifest) = checkpoint();
+pub(crate) fn manifest_seeds() -> Vec<Vec<u8>> {
+    let (folder, manifest) = valid_checkpoint();
     let path = write_manifest(folder.path(), &manifest).expect("a manifest");
     vec![fs::read(path).expect("it was just written")]
 }
 
-/// The file as weights to start from, and as the one slice of a checkpoint whose manifest names it rightly.
-pub(crate) fn safetensors(bytes: &[u8]) {
+/// Opens the input as starting weights, then as the only slice of a checkpoint whose manifest has
+/// the matching size and hash.
+pub(crate) fn fuzz_safetensors(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = identity().file_name();
     let path = folder.path().join(&file);
     fs::write(&path, bytes).expect("a file");
     match WeightsFile::open(&path) {
         Ok(weights) => {
-            fits_or_says_why_not(&weights);
-            every_tensor_is_whole(weights, bytes.len());
+            check_model_fit(&weights);
+            assert_tensors_complete(weights, bytes.len());
         }
         Err(error) => assert!(!error.to_string().is_empty()),
     }
@@ -60,25 +66,25 @@ pub(crate) fn safetensors(bytes: &[u8]) {
         bytes: bytes.len() as u64,
         blake3: Digest(*blake3::hash(bytes).as_bytes()),
     };
-    match StoredCheckpoint::open(folder.path(), &manifest_of(record)) {
-        Ok(stored) => assert!(stored.tensors("").all(|tensor| is_whole(&tensor))),
+    match StoredCheckpoint::open(folder.path(), &manifest_with_slice(record)) {
+        Ok(stored) => assert!(stored.tensors("").all(|tensor| size_matches_shape(&tensor))),
         Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
 
-fn fits_or_says_why_not(weights: &WeightsFile) {
+fn check_model_fit(weights: &WeightsFile) {
     for name in [ModelName::SmallCnn, ModelName::Resnet18] {
         match WeightMapping::new(&ModelSpec::new(name, 4), [1, 8, 8], weights) {
-            Ok(fit) => {
-                let mut sources = fit.sources.values();
+            Ok(weight_mapping) => {
+                let mut sources = weight_mapping.sources.values();
                 assert!(sources.all(|source| weights.tensor(&source.name).is_some()));
             }
-            Err(misfit) => assert!(!misfit.to_string().is_empty()),
+            Err(error) => assert!(!error.to_string().is_empty()),
         }
     }
 }
 
-fn every_tensor_is_whole(mut weights: WeightsFile, most_bytes: usize) {
+fn assert_tensors_complete(mut weights: WeightsFile, max_bytes: usize) {
     let names: Vec<String> = weights
         .tensors()
         .map(|tensor| tensor.name.to_owned())
@@ -87,7 +93,7 @@ fn every_tensor_is_whole(mut weights: WeightsFile, most_bytes: usize) {
     for name in names {
         let tensor = weights.read(&name).expect("a tensor that the file names");
         assert_eq!(tensor.name, name);
-        assert!(is_whole(&TensorView {
+        assert!(size_matches_shape(&TensorView {
             name: &tensor.name,
             dtype: tensor.dtype,
             shape: &tensor.shape,
@@ -95,19 +101,19 @@ fn every_tensor_is_whole(mut weights: WeightsFile, most_bytes: usize) {
         }));
         bytes += tensor.bytes.len();
     }
-    assert!(bytes <= most_bytes, "tensors share bytes");
+    assert!(bytes <= max_bytes, "tensors share bytes");
 }
 
-fn is_whole(tensor: &TensorView<'_>) -> bool {
+fn size_matches_shape(tensor: &TensorView<'_>) -> bool {
     let elements = tensor.shape.iter().product::<usize>();
     tensor.bytes.len() == elements * tensor.dtype.bytes()
 }
 
-pub(crate) fn safetensors_files() -> Vec<Vec<u8>> {
-    let (folder, manifest) = checkpoint();
+pub(crate) fn safetensors_seeds() -> Vec<Vec<u8>> {
+    let (folder, manifest) = valid_checkpoint();
     let path = folder.path().join(&manifest.slices[0].file);
     let slice = fs::read(path).expect("it was just written");
-    // The first two layers of a network, with a prefix and something else.
+    // A network's first convolution under a name prefix, and an unrelated tensor.
     let header = r#"{"m.conv1.weight":{"dtype":"F32","shape":[32,3,3,3],"data_offsets":[0,3456]},"epoch":{"dtype":"I64","shape":[],"data_offsets":[3456,3464]}}"#;
     let mut weights = (header.len() as u64).to_le_bytes().to_vec();
     weights.extend(header.as_bytes());
@@ -141,7 +147,7 @@ fn tensors<'a>(prefix: &'a str) -> [TensorView<'a>; 1] {
     }]
 }
 
-fn manifest_of(slice: SliceRecord) -> Manifest {
+fn manifest_with_slice(slice: SliceRecord) -> Manifest {
     let identity = identity();
     Manifest {
         format_version: FORMAT_VERSION,
@@ -157,15 +163,15 @@ fn manifest_of(slice: SliceRecord) -> Manifest {
     }
 }
 
-/// One that [`StoredCheckpoint`] opens.
-fn checkpoint() -> (tempfile::TempDir, Manifest) {
+/// Writes a one-slice checkpoint that [`StoredCheckpoint`] accepts.
+fn valid_checkpoint() -> (tempfile::TempDir, Manifest) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let more = BTreeMap::new();
+    let metadata = BTreeMap::new();
     let slice = write_slice(
         folder.path(),
         &identity(),
         &tensors("model.head.weight"),
-        &more,
+        &metadata,
     );
-    (folder, manifest_of(slice.expect("a slice")))
+    (folder, manifest_with_slice(slice.expect("a slice")))
 }

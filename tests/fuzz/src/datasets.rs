@@ -1,4 +1,4 @@
-//! Files of datasets, opened as a job opens them.
+//! Fuzz targets for IDX and CIFAR dataset files, opened the way a job opens them.
 
 use std::fs;
 use std::io::Write;
@@ -16,13 +16,14 @@ use crate::script;
 
 const CLASSES: u32 = 4;
 
-/// Parts of an IDX input: which file each is.
+/// An IDX input has several parts (see [`script`]). These kinds select the file that a part is
+/// written to.
 const IMAGES: u8 = 0;
 const LABELS: u8 = 1;
 const IMAGES_GZ: u8 = 2;
 
-/// Both splits have the same files.
-pub(crate) fn idx(bytes: &[u8]) {
+/// Uses the same files for the train and test splits.
+pub(crate) fn fuzz_idx(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = |name: &str| folder.path().join(name);
     let mut images = path("images");
@@ -44,20 +45,20 @@ pub(crate) fn idx(bytes: &[u8]) {
         test_images: images,
         test_labels: labels,
     };
-    opened(&files.data_spec());
+    open_and_check(&files.data_spec());
 }
 
-fn opened(spec: &DataSpec) {
+fn open_and_check(spec: &DataSpec) {
     match open(spec, Some(CLASSES)) {
         Ok(splits) => {
-            every_sample_is_whole(&*splits.train);
-            every_sample_is_whole(&*splits.test);
+            assert_samples_valid(&*splits.train);
+            assert_samples_valid(&*splits.test);
         }
         Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
 
-fn every_sample_is_whole(dataset: &dyn Dataset) {
+fn assert_samples_valid(dataset: &dyn Dataset) {
     assert!(!dataset.is_empty());
     for index in 0..dataset.len() {
         let sample = dataset.get(index, None).expect("a sample below the length");
@@ -71,7 +72,7 @@ fn every_sample_is_whole(dataset: &dyn Dataset) {
     assert!(dataset.get(dataset.len(), None).is_err());
 }
 
-pub(crate) fn idx_files() -> Vec<Vec<u8>> {
+pub(crate) fn idx_seeds() -> Vec<Vec<u8>> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let files = write_idx_dataset(folder.path(), 5, 2, 8, CLASSES, 1).expect("a small dataset");
     let images = read(&files.train_images);
@@ -86,26 +87,26 @@ pub(crate) fn idx_files() -> Vec<Vec<u8>> {
             .for_each(|(kind, content)| script::add(&mut bytes, *kind, content));
         bytes
     };
-    // The same images with a dimension for their one channel, and labels of 32 bits.
-    let channel = [
+    // Variants: images with an explicit channel dimension, and 32-bit labels.
+    let images_with_channel = [
         &[0, 0, 8, 4],
         &images[4..16],
         &1u32.to_be_bytes(),
         &images[16..],
     ]
     .concat();
-    let wide = labels[8..].iter().flat_map(|label| [0, 0, 0, *label]);
-    let wide = [0, 0, 12, 1]
+    let wide_labels = labels[8..].iter().flat_map(|label| [0, 0, 0, *label]);
+    let wide_labels = [0, 0, 12, 1]
         .iter()
         .chain(&labels[4..8])
         .copied()
-        .chain(wide);
-    let wide: Vec<u8> = wide.collect();
+        .chain(wide_labels);
+    let wide_labels: Vec<u8> = wide_labels.collect();
     vec![
-        input(&[(LABELS, &wide), (IMAGES, &channel)]),
+        input(&[(LABELS, &wide_labels), (IMAGES, &images_with_channel)]),
         input(&[(LABELS, &labels), (IMAGES, &images)]),
         input(&[(LABELS, &labels), (IMAGES_GZ, &images_gz)]),
-        // The .gz was decompressed before.
+        // A .gz file with a decompressed copy already next to it.
         input(&[
             (LABELS, &labels),
             (IMAGES, &images),
@@ -128,8 +129,8 @@ const CIFAR_10: [&str; 6] = [
 ];
 const CIFAR_100: [&str; 2] = ["train.bin", "test.bin"];
 
-/// Every file has this content.
-pub(crate) fn cifar(bytes: &[u8]) {
+/// Uses the input as the content of every CIFAR-10 and CIFAR-100 file.
+pub(crate) fn fuzz_cifar(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let write = |name: &str| fs::write(folder.path().join(name), bytes).expect("a file");
     CIFAR_10.into_iter().chain(CIFAR_100).for_each(write);
@@ -141,7 +142,7 @@ pub(crate) fn cifar(bytes: &[u8]) {
         DataFiles::Cifar100 { folder },
     ];
     for files in formats {
-        opened(&DataSpec {
+        open_and_check(&DataSpec {
             files,
             mean: vec![0.5; 3],
             std: vec![0.5; 3],
@@ -150,7 +151,7 @@ pub(crate) fn cifar(bytes: &[u8]) {
     }
 }
 
-pub(crate) fn cifar_files() -> Vec<Vec<u8>> {
+pub(crate) fn cifar_seeds() -> Vec<Vec<u8>> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     write_cifar10_dataset(folder.path(), 5, 1, CLASSES, 1).expect("a small dataset");
     write_cifar100_dataset(folder.path(), 2, 1, CLASSES, 1).expect("a small dataset");

@@ -1,7 +1,7 @@
-//! What a coordinator asks of a worker, as the worker reads it.
+//! Fuzz target for the worker's parser of coordinator directives.
 //!
-//! **Absent:** manifests, which workers read in a crate that links libtorch, and what agents are asked: theirs is a program without a
-//! library.
+//! **Absent:** manifests, whose parser is in a crate that links libtorch, and agent directives,
+//! because the agent is a binary without a library.
 
 use convoy_common::ids::Rank;
 use convoy_membership::{Input, Member, StateSource};
@@ -11,40 +11,46 @@ use convoy_session::{Instruction, parse_instruction};
 use convoy_wire::MalformedMessage;
 use prost::Message as _;
 
-pub(crate) fn to_worker(bytes: &[u8]) {
+pub(crate) fn fuzz_worker_directive(bytes: &[u8]) {
     let message = v1::WorkerDirective::decode(bytes).unwrap_or_default();
     let Some(directive) = message.directive else {
         return;
     };
-    let told = match parse_instruction(directive, Ok::<_, MalformedMessage>) {
-        Ok(told) => told,
+    let instruction = match parse_instruction(directive, Ok::<_, MalformedMessage>) {
+        Ok(instruction) => instruction,
         Err(error) => return assert!(!error.to_string().is_empty()),
     };
-    if let Instruction::Membership(Input::Prepare { members, start, .. }) = &told {
+    if let Instruction::Membership(Input::Prepare { members, start, .. }) = &instruction {
         match &start.state {
             StateSource::AllMembers => {}
-            StateSource::Members { source, receivers } => are_members(*source, receivers, members),
-            StateSource::Checkpoint { source, .. } => are_members(*source, &[], members),
+            StateSource::Members { source, receivers } => {
+                assert_valid_handover(*source, receivers, members)
+            }
+            StateSource::Checkpoint { source, .. } => assert_valid_handover(*source, &[], members),
         }
     }
-    // Without members all leave, and nobody takes anything over.
-    if let Instruction::Membership(Input::PrepareNext { next, .. }) = &told
+    // An empty member list means that all workers leave, so there is no handover.
+    if let Instruction::Membership(Input::PrepareNext { next, .. }) = &instruction
         && !(next.members.is_empty() && next.receivers.is_empty())
     {
-        are_members(next.source, &next.receivers, &next.members);
+        assert_valid_handover(next.source, &next.receivers, &next.members);
     }
 }
 
-/// Who hands the state over, and others who take it.
-fn are_members(source: Rank, receivers: &[Rank], members: &[Member]) {
+/// The worker that sends the state and its receivers must be members, and it must not send to
+/// itself.
+fn assert_valid_handover(source: Rank, receivers: &[Rank], members: &[Member]) {
     let is_member = |rank: &Rank| (rank.0 as usize) < members.len();
-    let world = members.len();
-    assert!(is_member(&source), "{source} of {world}");
-    assert!(receivers.iter().all(is_member), "{receivers:?} of {world}");
+    let world_size = members.len();
+    assert!(is_member(&source), "{source} of {world_size}");
+    assert!(
+        receivers.iter().all(is_member),
+        "{receivers:?} of {world_size}"
+    );
     assert!(!receivers.contains(&source), "{source} for {receivers:?}");
 }
 
-pub(crate) fn examples() -> Vec<Vec<u8>> {
+pub(crate) fn worker_directive_seeds() -> Vec<Vec<u8>> {
     let attempt = Some(v1::Attempt {
         term: 3,
         counter: 2,
@@ -83,10 +89,10 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
         Directive::PrepareNext(next),
         Directive::WriteManifest(write),
     ];
-    directives.map(written).to_vec()
+    directives.map(encode).to_vec()
 }
 
-fn written(directive: Directive) -> Vec<u8> {
+fn encode(directive: Directive) -> Vec<u8> {
     let directive = Some(directive);
     v1::WorkerDirective { directive }.encode_to_vec()
 }

@@ -1,4 +1,4 @@
-//! Images that are files of their own, and the tables beside them.
+//! Fuzz targets for image datasets: image files, label manifests, tar shards and Parquet files.
 
 use std::fs;
 use std::io::Cursor;
@@ -9,8 +9,7 @@ use convoy_data::synthetic::tiff;
 use convoy_data::{Files, PackOptions, open, pack};
 use image::{DynamicImage, ImageFormat, Rgb, RgbImage};
 
-/// Ends the name of a manifest.
-const KINDS: [&str; 3] = ["csv", "tsv", "jsonl"];
+const MANIFEST_EXTENSIONS: [&str; 3] = ["csv", "tsv", "jsonl"];
 
 pub(crate) fn spec(folder: &Path) -> DataSpec {
     let images = ImagesSpec {
@@ -25,21 +24,21 @@ pub(crate) fn spec(folder: &Path) -> DataSpec {
     }
 }
 
-/// Two classes, of which each has this file; read as bytes, then as floats.
-pub(crate) fn image(bytes: &[u8]) {
+/// Uses the input as the only image in each of two classes, and decodes it to bytes and to floats.
+pub(crate) fn fuzz_image(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for class in ["a", "b"] {
         let class = folder.path().join(class);
         fs::create_dir(&class).expect("a folder");
         fs::write(class.join("0.jpg"), bytes).expect("a file");
     }
-    let mut with_keys = spec(folder.path());
-    if let DataFiles::Images(images) = &mut with_keys.files {
+    let mut float_spec = spec(folder.path());
+    if let DataFiles::Images(images) = &mut float_spec.files {
         images.pixels.value_range = Some([0.0, 4095.0]);
         images.pixels.background = Some([255; 3].into());
     }
     let plain = open(&spec(folder.path()), None).expect("two classes");
-    let inspected = Files::default().inspect(&with_keys, None, None, true);
+    let inspected = Files::default().inspect(&float_spec, None, None, true);
     plain.train.is_truncated(0);
     for splits in [plain, inspected.expect("two classes").0] {
         match splits.train.get(0, None) {
@@ -49,7 +48,8 @@ pub(crate) fn image(bytes: &[u8]) {
     }
 }
 
-/// Of 5 x 4 pixels: a palette, packed bits, floats, further bands with alpha, and tiled planes.
+/// TIFF files of 5 x 4 pixels, given as `(tag, values)` entries: a palette, packed bits, floats,
+/// extra bands, alpha, and tiled planes.
 pub(crate) fn tiffs() -> Vec<Vec<u8>> {
     let layouts: [&[(u16, &[u16])]; 6] = [
         &[(262, &[3]), (277, &[1]), (258, &[2]), (320, &[9_000; 12])],
@@ -72,7 +72,7 @@ pub(crate) fn tiffs() -> Vec<Vec<u8>> {
         .to_vec()
 }
 
-pub(crate) fn encoded() -> Vec<Vec<u8>> {
+pub(crate) fn images_in_all_formats() -> Vec<Vec<u8>> {
     let image = RgbImage::from_fn(9, 7, |x, y| Rgb([x as u8 * 20, y as u8 * 30, 90]));
     let image = DynamicImage::from(image);
     let formats = [
@@ -91,9 +91,9 @@ pub(crate) fn encoded() -> Vec<Vec<u8>> {
     formats.map(encode).to_vec()
 }
 
-/// With a JPEG image that is large enough to be reduced.
-pub(crate) fn images() -> Vec<Vec<u8>> {
-    let mut images = [encoded(), tiffs()].concat();
+/// Includes a JPEG that is large enough to be downscaled.
+pub(crate) fn image_seeds() -> Vec<Vec<u8>> {
+    let mut images = [images_in_all_formats(), tiffs()].concat();
     let fax: [(u16, &[u16]); 5] = [
         (258, &[1]),
         (259, &[3]),
@@ -107,31 +107,37 @@ pub(crate) fn images() -> Vec<Vec<u8>> {
     let written = large.write_to(&mut png, ImageFormat::Png);
     written.expect("memory");
     let png = png.into_inner();
-    let shard = shard(&[png.clone(), png], Some(80));
-    let marks = |mark: [u8; 2]| shard.windows(2).position(|pair| pair == mark);
-    let (begin, end) = (marks([0xff, 0xd8]), marks([0xff, 0xd9]));
-    images.push(shard[begin.expect("an image")..end.expect("its end") + 2].to_vec());
+    let shard = pack_shard(&[png.clone(), png], Some(80));
+    let find_marker = |marker: [u8; 2]| shard.windows(2).position(|pair| pair == marker);
+    let (start, end) = (find_marker([0xff, 0xd8]), find_marker([0xff, 0xd9]));
+    images.push(shard[start.expect("an image")..end.expect("its end") + 2].to_vec());
     images
 }
 
-/// An image of each class.
-fn shard(classes: &[Vec<u8>], longest_side: Option<u32>) -> Vec<u8> {
+/// Builds a tar shard with one image for each of two classes.
+fn pack_shard(classes: &[Vec<u8>], longest_side: Option<u32>) -> Vec<u8> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (images, shards) = (folder.path().join("images"), folder.path().join("shards"));
     for (class, image) in ["a", "b"].into_iter().zip(classes) {
         fs::create_dir_all(images.join(class)).expect("a folder");
         fs::write(images.join(class).join("0.png"), image).expect("a file");
     }
-    let packing = PackOptions {
+    let pack_options = PackOptions {
         shard_bytes: 1 << 20,
         longest_side,
     };
-    pack(&ImagesSpec::new(images, None), &shards, packing, &|| {}).expect("two images");
+    pack(
+        &ImagesSpec::new(images, None),
+        &shards,
+        pack_options,
+        &|| {},
+    )
+    .expect("two images");
     fs::read(shards.join("train-000000.tar")).expect("a shard")
 }
 
-/// The first byte says which kind it is.
-pub(crate) fn manifest(bytes: &[u8]) {
+/// The first byte selects the file extension; the rest is the manifest.
+pub(crate) fn fuzz_manifest(bytes: &[u8]) {
     let Some((kind, table)) = bytes.split_first() else {
         return;
     };
@@ -141,7 +147,7 @@ pub(crate) fn manifest(bytes: &[u8]) {
     };
     write("a.png", b"");
     write("b.png", b"");
-    let kind = KINDS[usize::from(*kind) % KINDS.len()];
+    let kind = MANIFEST_EXTENSIONS[usize::from(*kind) % MANIFEST_EXTENSIONS.len()];
     write(&format!("metadata.{kind}"), table);
     match open(&spec(folder.path()), None) {
         Ok(splits) => assert!(splits.train.classes() as usize >= splits.train.class_names().len()),
@@ -149,7 +155,7 @@ pub(crate) fn manifest(bytes: &[u8]) {
     }
 }
 
-pub(crate) fn manifests() -> Vec<Vec<u8>> {
+pub(crate) fn manifest_seeds() -> Vec<Vec<u8>> {
     let tables = [
         "\0file_name,label\na.png,red\nb.png,blue\n",
         "\0label;file_name\r\n1;a.png\r\n0;b.png\r\n",
@@ -159,13 +165,13 @@ pub(crate) fn manifests() -> Vec<Vec<u8>> {
     tables.map(|table| table.as_bytes().to_vec()).to_vec()
 }
 
-/// A file with images and labels, under a name that ends so.
-fn packed(ending: &str, bytes: &[u8]) {
+/// Opens `bytes` as a single file that holds both images and labels.
+fn check_packed_file(extension: &str, bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join(format!("images.{ending}"));
+    let path = folder.path().join(format!("images.{extension}"));
     fs::write(&path, bytes).expect("a file");
-    if ending == "parquet" {
-        crate::annotations::embedded(folder.path());
+    if extension == "parquet" {
+        crate::annotations::read_parquet_annotations(folder.path());
     }
     match Files::default().inspect(&spec(&path), None, None, false) {
         Ok((splits, _)) => {
@@ -176,25 +182,25 @@ fn packed(ending: &str, bytes: &[u8]) {
     }
 }
 
-pub(crate) fn archive(bytes: &[u8]) {
-    packed("tar", bytes);
+pub(crate) fn fuzz_archive(bytes: &[u8]) {
+    check_packed_file("tar", bytes);
 }
 
-pub(crate) fn archives() -> Vec<Vec<u8>> {
-    vec![shard(&encoded(), None)]
+pub(crate) fn archive_seeds() -> Vec<Vec<u8>> {
+    vec![pack_shard(&images_in_all_formats(), None)]
 }
 
-pub(crate) fn table(bytes: &[u8]) {
-    packed("parquet", bytes);
+pub(crate) fn fuzz_parquet(bytes: &[u8]) {
+    check_packed_file("parquet", bytes);
 }
 
-pub(crate) fn tables() -> Vec<Vec<u8>> {
-    let written = [
+pub(crate) fn parquet_seeds() -> Vec<Vec<u8>> {
+    let hex_files = [
         include_str!("../../../worker/data/testdata/images.hex"),
         include_str!("../../../worker/data/testdata/manifest.hex"),
     ];
     let digit = |digit: char| digit.to_digit(16).map(|digit| digit as u8);
-    let bytes = |text: &str| {
+    let decode_hex = |text: &str| {
         let digits: Vec<u8> = text.chars().filter_map(digit).collect();
         digits
             .chunks(2)
@@ -202,14 +208,14 @@ pub(crate) fn tables() -> Vec<Vec<u8>> {
             .collect()
     };
     [
-        written.map(bytes).to_vec(),
-        vec![crate::annotations::embedded_seed()],
+        hex_files.map(decode_hex).to_vec(),
+        vec![crate::annotations::parquet_seed()],
     ]
     .concat()
 }
 
-/// The first line has the names of shards, and the rest is the list beside them.
-pub(crate) fn shard_names(bytes: &[u8]) {
+/// The first line holds shard names separated by `/`; the rest is the content of `_info.json`.
+pub(crate) fn fuzz_shard_names(bytes: &[u8]) {
     let (folder, text) = (
         tempfile::tempdir().expect("a temporary folder"),
         String::from_utf8_lossy(bytes),
@@ -227,7 +233,7 @@ pub(crate) fn shard_names(bytes: &[u8]) {
     );
 }
 
-pub(crate) fn shard_lists() -> Vec<Vec<u8>> {
+pub(crate) fn shard_name_seeds() -> Vec<Vec<u8>> {
     let lists = [
         "a-00000-of-00003-5f/a-2-of-2/b000001/b000003",
         "a-0\n{\"splits\":{\"a\":{\"filenames\":[\"a-0.tar\",\"a-1.tar\"]}}}",

@@ -1,4 +1,4 @@
-//! File lists, and the batches that bring their files.
+//! Fuzz targets for transfers of job inputs: file lists, and the batches that carry file contents.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ const FILES: [(&str, &[u8]); 2] = [
     ("/data/b/2.png", b"the second"),
 ];
 
-fn list() -> FileList {
+fn example_list() -> FileList {
     let entry = |(name, bytes): (&str, &[u8])| {
         let (digest, bytes) = (digest_of(bytes), bytes.len() as u64);
         (name.into(), EntryKind::Stored(ContentId { digest, bytes }))
@@ -31,7 +31,7 @@ fn list() -> FileList {
     FileList::new(&origin, &entries).expect("a short list")
 }
 
-pub(crate) fn file_list(bytes: &[u8]) {
+pub(crate) fn fuzz_file_list(bytes: &[u8]) {
     let Ok(list) = FileList::parse(bytes.to_vec()) else {
         return;
     };
@@ -44,12 +44,12 @@ pub(crate) fn file_list(bytes: &[u8]) {
     }
 }
 
-pub(crate) fn file_lists() -> Vec<Vec<u8>> {
-    vec![list().as_bytes().to_vec()]
+pub(crate) fn file_list_seeds() -> Vec<Vec<u8>> {
+    vec![example_list().as_bytes().to_vec()]
 }
 
-/// A count of spans, three bytes for each, and the data.
-pub(crate) fn file_batch(bytes: &[u8]) {
+/// The input is a span count, three bytes per span, then the data.
+pub(crate) fn fuzz_file_batch(bytes: &[u8]) {
     let Some((count, rest)) = bytes.split_first() else {
         return;
     };
@@ -63,25 +63,25 @@ pub(crate) fn file_batch(bytes: &[u8]) {
         spans: spans.as_chunks().0.iter().map(span).collect(),
         data: data.to_vec(),
     };
-    // In memory where possible: every object is synced.
+    // Prefer a memory file system, because every object is fsynced.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let folder = folder.expect("a temporary folder");
-    let (store, list) = (Store::new(folder.path().into(), Some(1)), list());
+    let (store, list) = (Store::new(folder.path().into(), Some(1)), example_list());
     let (claim, progress) = (
         store.claim(list.id()).expect("a claim"),
         Progress::default(),
     );
-    let wanted = claim
+    let missing = claim
         .reserve(&list, &list.stored_indexes(), &progress)
         .expect("room");
-    let intake = ObjectWriter::new(&claim).expect("a folder");
-    let _ = intake.receive(&list, wanted, [batch], &progress);
+    let object_writer = ObjectWriter::new(&claim).expect("a folder");
+    let _ = object_writer.receive(&list, missing, [batch], &progress);
     for (_, content) in FILES {
         let stored = std::fs::read(store.object_path(&digest_of(content)));
         assert!(stored.ok().is_none_or(|stored| stored == content));
     }
 }
 
-pub(crate) fn file_batches() -> Vec<Vec<u8>> {
+pub(crate) fn file_batch_seeds() -> Vec<Vec<u8>> {
     vec![[&[3, 0, 0, 5, 1, 0, 4, 1, 4, 6], FILES[0].1, FILES[1].1].concat()]
 }

@@ -1,4 +1,4 @@
-//! Files of the write-ahead log and of snapshots, on a simulated disk.
+//! Fuzz targets for write-ahead log segments and snapshot files, on a simulated disk.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use convoy_journal::{
     RecoveredLog, SimulatedDisk, SnapshotMeta, Snapshots,
 };
 
-/// A segment as small as it may be.
+/// Uses the smallest allowed segment size.
 const LIMITS: JournalLimits = JournalLimits {
     segment_bytes: JournalLimits::MIN_SEGMENT_BYTES,
     reserve_bytes: 0,
@@ -17,46 +17,53 @@ const LIMITS: JournalLimits = JournalLimits {
 
 const SEGMENT: &str = "log-00000000000000000001.wal";
 
-/// Of the header of a segment, and of one of its records.
-const HEADER_BYTES: usize = 128;
+const SEGMENT_HEADER_BYTES: usize = 128;
 const RECORD_HEADER_BYTES: usize = 24;
 
-/// No log gets so long.
-const MOST_INDEX: u64 = u64::MAX >> 2;
+/// No real log reaches this index.
+const MAX_INDEX: u64 = u64::MAX >> 2;
 
 fn open(disk: &SimulatedDisk) -> Result<(Journal<SimulatedDisk>, RecoveredLog), JournalError> {
     Journal::open(Arc::new(disk.clone()), LIMITS)
 }
 
-/// As it is, and with checksums that are right: those of whoever wrote nonsense.
-pub(crate) fn segment(bytes: &[u8]) {
-    for content in [bytes.to_vec(), with_checksums(bytes)] {
+/// Tries the input unchanged, and with corrected checksums, as a buggy writer would produce it.
+pub(crate) fn fuzz_segment(bytes: &[u8]) {
+    for content in [bytes.to_vec(), with_segment_checksums(bytes)] {
         let disk = SimulatedDisk::new(1);
         disk.put(SEGMENT, &content);
         write_snapshot(&disk);
-        if let Ok((log, found)) = open(&disk) {
-            fits_together(&found);
-            goes_on(&disk, log, &found);
+        if let Ok((log, recovered)) = open(&disk) {
+            assert_consistent(&recovered);
+            assert_appendable(&disk, log, &recovered);
         }
     }
 }
 
-fn fits_together(found: &RecoveredLog) {
-    let mut before = found.start;
-    for entry in &found.entries {
-        let follows = entry.index == before.index + 1 && entry.term >= before.term;
-        assert!(follows, "{} follows on {before:?}", entry.index);
-        (before.index, before.term) = (entry.index, entry.term);
+fn assert_consistent(recovered: &RecoveredLog) {
+    let mut previous = recovered.start;
+    for entry in &recovered.entries {
+        let follows = entry.index == previous.index + 1 && entry.term >= previous.term;
+        assert!(follows, "{} follows on {previous:?}", entry.index);
+        (previous.index, previous.term) = (entry.index, entry.term);
     }
-    let commit = found.hard_state.commit;
-    let known = found.start.index..=found.last().index;
-    assert!(known.contains(&commit), "{commit} is not in {known:?}");
+    let commit = recovered.hard_state.commit;
+    let index_range = recovered.start.index..=recovered.last().index;
+    assert!(
+        index_range.contains(&commit),
+        "{commit} is not in {index_range:?}"
+    );
 }
 
-/// What was found is found again, with what is written after it.
-fn goes_on(disk: &SimulatedDisk, mut log: Journal<SimulatedDisk>, found: &RecoveredLog) {
-    let last = found.last();
-    if found.identity.is_none() || last.index > MOST_INDEX {
+/// Appends an entry and reopens the log, which must then hold the recovered entries and the new
+/// one.
+fn assert_appendable(
+    disk: &SimulatedDisk,
+    mut log: Journal<SimulatedDisk>,
+    recovered: &RecoveredLog,
+) {
+    let last = recovered.last();
+    if recovered.identity.is_none() || last.index > MAX_INDEX {
         return;
     }
     let next = Entry {
@@ -68,42 +75,50 @@ fn goes_on(disk: &SimulatedDisk, mut log: Journal<SimulatedDisk>, found: &Recove
     log.append(None, std::slice::from_ref(&next), true)
         .expect("a log that was opened can be written on");
     drop(log);
-    let (_, again) = open(disk).expect("a log that was written can be opened");
-    let (newest, before) = again.entries.split_last().expect("it has an entry");
-    assert_eq!((newest, before), (&next, found.entries.as_slice()));
-    assert_eq!(again.hard_state, found.hard_state);
+    let (_, reopened) = open(disk).expect("a log that was written can be opened");
+    let (newest, previous) = reopened.entries.split_last().expect("it has an entry");
+    assert_eq!((newest, previous), (&next, recovered.entries.as_slice()));
+    assert_eq!(reopened.hard_state, recovered.hard_state);
 }
 
-/// A segment's checksums, those of its records included, as its format has them (`coordinator/journal/src/journal/segment.rs`).
-fn with_checksums(bytes: &[u8]) -> Vec<u8> {
+/// Recomputes the header and record checksums. See `coordinator/journal/src/journal/segment.rs` for
+/// the format.
+fn with_segment_checksums(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    let Some(header) = bytes.first_chunk_mut::<HEADER_BYTES>() else {
+    let Some(header) = bytes.first_chunk_mut::<SEGMENT_HEADER_BYTES>() else {
         return bytes;
     };
     let seed = crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..]);
     header[12..16].copy_from_slice(&seed.to_le_bytes());
-    let (mut at, mut chain) = (HEADER_BYTES, seed);
-    while let Some((head, rest)) = bytes[at..].split_at_mut_checked(RECORD_HEADER_BYTES) {
-        let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
+    let (mut offset, mut chain) = (SEGMENT_HEADER_BYTES, seed);
+    while let Some((record_header, rest)) =
+        bytes[offset..].split_at_mut_checked(RECORD_HEADER_BYTES)
+    {
+        let length = u32::from_le_bytes([
+            record_header[0],
+            record_header[1],
+            record_header[2],
+            record_header[3],
+        ]) as usize;
         let Some(payload) = rest.get(..length).filter(|payload| !payload.is_empty()) else {
             break;
         };
-        head[12..16].copy_from_slice(&chain.to_le_bytes());
-        head[16..20].copy_from_slice(&crc32c::crc32c(payload).to_le_bytes());
-        let place = [seed.to_le_bytes(), (at as u32).to_le_bytes()].concat();
-        chain = crc32c::crc32c_append(crc32c::crc32c(&place), &head[..20]);
-        head[20..].copy_from_slice(&chain.to_le_bytes());
-        at = (at + RECORD_HEADER_BYTES + length)
+        record_header[12..16].copy_from_slice(&chain.to_le_bytes());
+        record_header[16..20].copy_from_slice(&crc32c::crc32c(payload).to_le_bytes());
+        let seed_and_offset = [seed.to_le_bytes(), (offset as u32).to_le_bytes()].concat();
+        chain = crc32c::crc32c_append(crc32c::crc32c(&seed_and_offset), &record_header[..20]);
+        record_header[20..].copy_from_slice(&chain.to_le_bytes());
+        offset = (offset + RECORD_HEADER_BYTES + length)
             .next_multiple_of(8)
             .min(bytes.len());
     }
     bytes
 }
 
-/// A log that fits into one segment, at several moments of its life.
-pub(crate) fn segments() -> Vec<Vec<u8>> {
+/// A single-segment log: empty, with entries, and restarted after a snapshot.
+pub(crate) fn segment_seeds() -> Vec<Vec<u8>> {
     let disk = SimulatedDisk::new(1);
-    let mut log = begun(&disk);
+    let mut log = new_journal(&disk);
     let mut seeds = vec![disk.contents(SEGMENT)];
     let state = HardState {
         term: 1,
@@ -123,7 +138,7 @@ pub(crate) fn segments() -> Vec<Vec<u8>> {
     seeds.into_iter().flatten().collect()
 }
 
-fn begun(disk: &SimulatedDisk) -> Journal<SimulatedDisk> {
+fn new_journal(disk: &SimulatedDisk) -> Journal<SimulatedDisk> {
     let (mut log, _) = open(disk).expect("an empty disk");
     log.initialise(Identity {
         cluster: 77,
@@ -166,9 +181,9 @@ fn meta() -> SnapshotMeta {
 }
 
 /// Three segments with all kinds of records, compacted to begin after entry 3, and a snapshot.
-fn written() -> SimulatedDisk {
+fn populated_disk() -> SimulatedDisk {
     let disk = SimulatedDisk::new(1);
-    let mut log = begun(&disk);
+    let mut log = new_journal(&disk);
     let state = |term, vote, commit| Some(HardState { term, vote, commit });
     for index in 1..=9 {
         log.append(state(1, 1, index - 1), &[entry(index, 1, 50)], true)
@@ -181,35 +196,39 @@ fn written() -> SimulatedDisk {
     disk
 }
 
-/// Which file, from which byte on, and up to 4 bytes to be changed by; none: it is cut there. A checksum notices every damage of 32 bits
-/// in a row.
-pub(crate) fn damage(bytes: &[u8]) {
-    let Some((&[file, low, high], change)) = bytes.split_first_chunk() else {
+/// Corrupts one file of a valid journal. The input is a file index, a 16-bit offset, and up to 4
+/// bytes to XOR at that offset; without these bytes, the file is truncated there. The CRC detects
+/// any error within 32 consecutive bits.
+pub(crate) fn fuzz_corruption(bytes: &[u8]) {
+    let Some((&[file, low, high], mask)) = bytes.split_first_chunk() else {
         return;
     };
-    let disk = written();
-    let (_, whole) = open(&disk).expect("it was written whole");
+    let disk = populated_disk();
+    let (_, original) = open(&disk).expect("it was written whole");
     let names = disk.list().expect("names");
     let name = &names[usize::from(file) % names.len()];
     let mut content = disk.contents(name).expect("it is on the list");
-    let at = usize::from(u16::from_le_bytes([low, high])) % content.len();
-    for (byte, change) in content[at..].iter_mut().zip(&change[..change.len().min(4)]) {
-        *byte ^= change;
+    let offset = usize::from(u16::from_le_bytes([low, high])) % content.len();
+    for (byte, mask) in content[offset..].iter_mut().zip(&mask[..mask.len().min(4)]) {
+        *byte ^= mask;
     }
-    if change.is_empty() {
-        content.truncate(at);
+    if mask.is_empty() {
+        content.truncate(offset);
     }
     disk.put(name, &content);
-    if let Ok((_, found)) = open(&disk) {
-        fits_together(&found);
-        let is_prefix = whole.entries.starts_with(&found.entries);
-        assert!(is_prefix && found.start == whole.start, "{name} at {at}");
-        let is_torn = found.entries.len() < whole.entries.len();
-        assert!(!is_torn || found.torn_bytes > 0, "{name} at {at}");
+    if let Ok((_, recovered)) = open(&disk) {
+        assert_consistent(&recovered);
+        let is_prefix = original.entries.starts_with(&recovered.entries);
+        assert!(
+            is_prefix && recovered.start == original.start,
+            "{name} at {offset}"
+        );
+        let is_torn = recovered.entries.len() < original.entries.len();
+        assert!(!is_torn || recovered.torn_bytes > 0, "{name} at {offset}");
     }
 }
 
-pub(crate) fn damages() -> Vec<Vec<u8>> {
+pub(crate) fn corruption_seeds() -> Vec<Vec<u8>> {
     let files = 0..5u8;
     files
         .flat_map(|file| {
@@ -222,29 +241,30 @@ pub(crate) fn damages() -> Vec<Vec<u8>> {
         .collect()
 }
 
-pub(crate) fn snapshot(bytes: &[u8]) {
+pub(crate) fn fuzz_snapshot(bytes: &[u8]) {
     let meta = meta();
     let name = format!("snapshot-{:020}-{:020}.bin", meta.index, meta.term);
-    for content in [bytes.to_vec(), with_ends(bytes)] {
+    for content in [bytes.to_vec(), with_snapshot_checksums(bytes)] {
         let disk = SimulatedDisk::new(1);
         disk.put(&name, &content);
         let snapshots = Snapshots::open(Arc::new(disk)).expect("a folder");
-        let is_whole = matches!(snapshots.newest(), Ok(Some(_)));
+        let is_valid = matches!(snapshots.newest(), Ok(Some(_)));
         let Ok(mut reader) = snapshots.reader(&meta) else {
-            assert!(!is_whole, "what is whole can be read");
+            assert!(!is_valid, "what is whole can be read");
             continue;
         };
         let mut payload = Vec::new();
         let read = reader.read_to_end(&mut payload);
-        assert_eq!(read.is_ok(), is_whole, "{read:?}");
-        if is_whole {
+        assert_eq!(read.is_ok(), is_valid, "{read:?}");
+        if is_valid {
             assert_eq!(payload.len() as u64, reader.payload_bytes());
         }
     }
 }
 
-/// With right checksums of header and trailer (`coordinator/journal/src/snapshots/format.rs`).
-fn with_ends(bytes: &[u8]) -> Vec<u8> {
+/// Recomputes the header and trailer checksums. See `coordinator/journal/src/snapshots/format.rs`
+/// for the format.
+fn with_snapshot_checksums(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let length = bytes.len();
     let header = bytes.get(16..20).and_then(|length| length.try_into().ok());
@@ -261,8 +281,8 @@ fn with_ends(bytes: &[u8]) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn snapshots() -> Vec<Vec<u8>> {
-    let disk = written();
+pub(crate) fn snapshot_seeds() -> Vec<Vec<u8>> {
+    let disk = populated_disk();
     let names = disk.list().expect("names");
     let snapshots = names.iter().filter(|name| name.starts_with("snapshot-"));
     snapshots.filter_map(|name| disk.contents(name)).collect()

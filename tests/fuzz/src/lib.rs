@@ -1,10 +1,12 @@
-//! Everything that parses bytes from outside, as functions of bytes that panic where a parser breaks a promise.
+//! Fuzz targets for every parser of untrusted input. A target takes bytes and panics if its parser
+//! violates the expected property.
 //!
-//! [`TARGETS`] names them all, each with its promise and with inputs to begin with. Tests replay these, what once went wrong
-//! (`findings`), and mutations of both; `cargo xtask fuzz` hands the same functions to libFuzzer.
+//! [`TARGETS`] lists them with their properties and seed inputs. The tests replay the seeds, past
+//! failures (`findings`), and mutations of both. `cargo xtask fuzz` runs the same targets under
+//! libFuzzer.
 //!
-//! **Invariant:** no target ever panics, hangs, or takes memory for a length that its bytes merely claim. What they do follows
-//! from the bytes alone.
+//! **Invariant:** no input makes a target panic, hang, or allocate memory based on an unchecked
+//! length field. Targets are deterministic.
 
 mod access;
 mod annotations;
@@ -13,6 +15,7 @@ mod checkpoints;
 mod datasets;
 mod directives;
 mod documents;
+mod identifiers;
 mod images;
 mod inputs;
 mod journal;
@@ -26,315 +29,316 @@ mod script;
 mod sessions;
 mod state;
 mod stores;
-mod words;
 
 use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
-/// Counts what a target takes.
+/// Counts the bytes that a target allocates.
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Taken by one input, given back or not. Inputs have a few kilobytes; what takes more believed a number in them.
-const MOST_ALLOCATED_BYTES: usize = 64 << 20;
-/// Of an image. A few kilobytes can hold a blank page of any size, so memory is bounded by the limit on pixels, which is lowered to this.
+/// Limit on all allocations for one input, freed or not. Inputs are a few kilobytes, so a parser
+/// that exceeds this has trusted a length field.
+const MAX_ALLOCATED_BYTES: usize = 64 << 20;
+/// A lowered limit on pixels per image. A few kilobytes can encode a blank image of any size, so
+/// only this limit bounds memory.
 const MAX_PIXELS: u64 = 1 << 19;
 
-/// A parser of bytes from outside.
+/// A fuzz target for one parser.
 pub struct Target {
-    /// As commands and folders have it.
+    /// The name used on the command line and for folders.
     pub name: &'static str,
-    /// Where the bytes come from, and what must be true of them whatever they are.
-    pub promise: &'static str,
+    /// Where the input comes from, and what must hold for every input.
+    pub property: &'static str,
     check: fn(&[u8]),
     seeds: fn() -> Vec<Vec<u8>>,
 }
 
 impl Target {
-    /// Parses `bytes`.
+    /// Runs the parser on `bytes` and checks its property.
     ///
     /// # Panics
-    /// If the promise is broken, or if more memory is taken than any input is worth.
+    /// If the property is violated, or the target allocates too much memory.
     pub fn run(&self, bytes: &[u8]) {
         convoy_data::lower_pixel_limit(MAX_PIXELS);
         let region = Region::new(ALLOCATOR);
         (self.check)(bytes);
-        let taken = region.change().bytes_allocated;
+        let allocated_bytes = region.change().bytes_allocated;
         assert!(
-            taken <= MOST_ALLOCATED_BYTES,
-            "{taken} bytes of memory were taken for an input of {} bytes",
+            allocated_bytes <= MAX_ALLOCATED_BYTES,
+            "{allocated_bytes} bytes of memory were taken for an input of {} bytes",
             bytes.len()
         );
     }
 
-    /// Right inputs, and such as are wrong in a way worth beginning with.
+    /// The initial corpus: valid inputs, and interesting invalid ones.
     #[must_use]
     pub fn seeds(&self) -> Vec<Vec<u8>> {
         (self.seeds)()
     }
 }
 
-/// The target of this name.
+/// Looks up a target by name.
 #[must_use]
-pub fn target(name: &str) -> Option<&'static Target> {
+pub fn find_target(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)
 }
 
-const fn target_of(
+const fn new_target(
     name: &'static str,
-    promise: &'static str,
+    property: &'static str,
     check: fn(&[u8]),
     seeds: fn() -> Vec<Vec<u8>>,
 ) -> Target {
     Target {
         name,
-        promise,
+        property,
         check,
         seeds,
     }
 }
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: [Target; 40] = [
-    target_of(
+    new_target(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",
-        backups::backup,
-        backups::backups,
+        backups::fuzz_backup,
+        backups::backup_seeds,
     ),
-    target_of(
+    new_target(
         "job-spec-toml",
         "a user's file; what is read is the same when it is written and read again, as TOML and as JSON",
-        documents::job_spec_toml,
-        documents::job_specs_toml,
+        documents::fuzz_job_spec_toml,
+        documents::job_spec_toml_seeds,
     ),
-    target_of(
+    new_target(
         "job-spec-json",
         "a submitted spec; what is read is the same when it is written and read again",
-        documents::job_spec_json,
-        documents::job_specs_json,
+        documents::fuzz_job_spec_json,
+        documents::job_spec_json_seeds,
     ),
-    target_of(
+    new_target(
         "file-list",
         "an upload, or another node; what is read can be searched",
-        inputs::file_list,
-        inputs::file_lists,
+        inputs::fuzz_file_list,
+        inputs::file_list_seeds,
     ),
-    target_of(
+    new_target(
         "file-batch",
         "the same; no object is stored whose content is not as listed",
-        inputs::file_batch,
-        inputs::file_batches,
+        inputs::fuzz_file_batch,
+        inputs::file_batch_seeds,
     ),
-    target_of(
+    new_target(
         "agent-config",
         "an operator's file; what is read is the same when it is written and read again",
-        documents::agent_config,
-        documents::agent_configs,
+        documents::fuzz_agent_config,
+        documents::agent_config_seeds,
     ),
-    target_of(
+    new_target(
         "coordinator-config",
         "an operator's file; what is read is the same when it is written and read again",
-        documents::coordinator_config,
-        documents::coordinator_configs,
+        documents::fuzz_coordinator_config,
+        documents::coordinator_config_seeds,
     ),
-    target_of(
+    new_target(
         "client-config",
         "a person's file; what is read is the same when it is written and read again",
-        documents::client_config,
-        documents::client_configs,
+        documents::fuzz_client_config,
+        documents::client_config_seeds,
     ),
-    target_of(
+    new_target(
         "scenario",
         "a user's file; what is read is the same when it is written and read again, and agents accept how long its faults last",
-        documents::scenario,
-        documents::scenarios,
+        documents::fuzz_scenario,
+        documents::scenario_seeds,
     ),
-    target_of(
+    new_target(
         "stores",
         "an address, or an answer of a bucket or web server; no name leads out of its folder, and no query is shown",
-        stores::answer,
-        stores::answers,
+        stores::fuzz_response,
+        stores::response_seeds,
     ),
-    target_of(
+    new_target(
         "words",
         "addresses and ids; each is shown as what reads as the same",
-        words::words,
-        words::examples,
+        identifiers::fuzz_identifiers,
+        identifiers::identifier_seeds,
     ),
-    target_of(
+    new_target(
         "redirect",
         "metadata of a refused call; the leader that is read is the one that would be written",
-        words::redirect,
-        words::redirects,
+        identifiers::fuzz_redirect,
+        identifiers::redirect_seeds,
     ),
-    target_of(
+    new_target(
         "relay-opening",
         "the first line to an agent's relay; what is read is written as one line, short enough for it, that reads as the same",
-        words::opening,
-        words::openings,
+        identifiers::fuzz_opening,
+        identifiers::opening_seeds,
     ),
-    target_of(
+    new_target(
         "cluster-key",
         "an operator's file; the same key in digits is the same key",
-        access::cluster_key,
-        access::cluster_keys,
+        access::fuzz_cluster_key,
+        access::cluster_key_seeds,
     ),
-    target_of(
+    new_target(
         "call-proof",
         "metadata of calls and answers; without the key nobody is let in or believed",
-        access::call_proof,
-        access::call_proofs,
+        access::fuzz_call_proof,
+        access::call_proof_seeds,
     ),
-    target_of(
+    new_target(
         "token",
         "what browsers and scripts show; a token for looking allows no more and no longer, however it is changed",
-        access::token,
-        access::token_examples,
+        access::fuzz_token,
+        access::token_seeds,
     ),
-    target_of(
+    new_target(
         "credentials",
         "the tokens of users and hosts, and a certificate authority in PEM",
-        access::credentials,
-        access::credentials_examples,
+        access::fuzz_credentials,
+        access::credentials_seeds,
     ),
-    target_of(
+    new_target(
         "command",
         "entries of the log; what is read has one form, and applying it ends with an answer",
-        state::command,
-        state::commands,
+        state::fuzz_command,
+        state::command_seeds,
     ),
-    target_of(
+    new_target(
         "answer",
         "what became of a command; what is read has one form",
-        state::answer,
-        state::answers,
+        state::fuzz_response,
+        state::response_seeds,
     ),
-    target_of(
+    new_target(
         "state",
         "the payload of a snapshot; what is read has one form",
-        state::state,
-        state::states,
+        state::fuzz_snapshot,
+        state::snapshot_seeds,
     ),
-    target_of(
+    new_target(
         "log-segment",
         "a file of the log; it is refused, or what it holds fits together, is found again, and can be written on",
-        journal::segment,
-        journal::segments,
+        journal::fuzz_segment,
+        journal::segment_seeds,
     ),
-    target_of(
+    new_target(
         "log-damage",
         "a log with one damaged place; it is refused, or a prefix is recovered",
-        journal::damage,
-        journal::damages,
+        journal::fuzz_corruption,
+        journal::corruption_seeds,
     ),
-    target_of(
+    new_target(
         "snapshot-file",
         "a file of a snapshot; it is refused, or gives as many bytes as it says",
-        journal::snapshot,
-        journal::snapshots,
+        journal::fuzz_snapshot,
+        journal::snapshot_seeds,
     ),
-    target_of(
+    new_target(
         "raft-messages",
         "what other coordinators send; a replica refuses it, goes on or says why it can't, and forgets nothing that was committed",
-        replicas::messages,
-        replicas::conversations,
+        replicas::fuzz_messages,
+        replicas::message_seeds,
     ),
-    target_of(
+    new_target(
         "births-file",
         "the folders that a replica knows; the file is refused, or the replica starts",
-        replicas::births,
-        replicas::births_files,
+        replicas::fuzz_storage_ids,
+        replicas::storage_id_seeds,
     ),
-    target_of(
+    new_target(
         "sessions",
         "what agents and workers report; the leader goes on, and all that it puts into the log can be read",
-        sessions::reports,
-        sessions::stories,
+        sessions::fuzz_reports,
+        sessions::report_seeds,
     ),
-    target_of(
+    new_target(
         "worker-directives",
         "what a coordinator asks of a worker; it is refused, or all who hand the state over or take it are in the group",
-        directives::to_worker,
-        directives::examples,
+        directives::fuzz_worker_directive,
+        directives::worker_directive_seeds,
     ),
-    target_of(
+    new_target(
         "ring",
         "what a neighbour in the ring says; what is read is written as it is read",
-        ring::said,
-        ring::examples,
+        ring::fuzz_frame,
+        ring::frame_seeds,
     ),
-    target_of(
+    new_target(
         "idx",
         "images and labels, also as .gz; every sample of what is opened is whole and has a class",
-        datasets::idx,
-        datasets::idx_files,
+        datasets::fuzz_idx,
+        datasets::idx_seeds,
     ),
-    target_of(
+    new_target(
         "image",
         "a photograph, or whatever has its name; a sample that is read is whole, and what is wrong with another one is told",
-        images::image,
-        images::images,
+        images::fuzz_image,
+        images::image_seeds,
     ),
-    target_of(
+    new_target(
         "image-manifest",
         "a table of images and their classes; every sample that it lists has one",
-        images::manifest,
-        images::manifests,
+        images::fuzz_manifest,
+        images::manifest_seeds,
     ),
-    target_of(
+    new_target(
         "annotation",
         "a mask, or boxes of VOC, COCO or YOLO; samples have the declared sizes, or the file is named",
-        annotations::annotation,
-        annotations::annotations,
+        annotations::fuzz_annotation,
+        annotations::annotation_seeds,
     ),
-    target_of(
+    new_target(
         "archive",
         "a user's zip or tar archive; it is read as a folder, or refused with its name",
-        annotations::archive,
-        annotations::archives,
+        annotations::fuzz_archive,
+        annotations::archive_seeds,
     ),
-    target_of(
+    new_target(
         "image-archive",
         "a tar archive of images; every sample that is found has a class, and what is wrong is told",
-        images::archive,
-        images::archives,
+        images::fuzz_archive,
+        images::archive_seeds,
     ),
-    target_of(
+    new_target(
         "image-table",
         "a Parquet file, with images in it or beside it; every sample that is found has a class, and what is wrong is told",
-        images::table,
-        images::tables,
+        images::fuzz_parquet,
+        images::parquet_seeds,
     ),
-    target_of(
+    new_target(
         "shard-names",
         "the names of shards, and the list beside them",
-        images::shard_names,
-        images::shard_lists,
+        images::fuzz_shard_names,
+        images::shard_name_seeds,
     ),
-    target_of(
+    new_target(
         "cifar",
         "files of CIFAR-10 and CIFAR-100; every sample of what is opened is whole and has a class",
-        datasets::cifar,
-        datasets::cifar_files,
+        datasets::fuzz_cifar,
+        datasets::cifar_seeds,
     ),
-    target_of(
+    new_target(
         "manifest",
         "manifests of checkpoints; what is read is the same when it is written and read again, and names files of its own folder",
-        checkpoints::manifest,
-        checkpoints::manifests,
+        checkpoints::fuzz_manifest,
+        checkpoints::manifest_seeds,
     ),
-    target_of(
+    new_target(
         "safetensors",
         "slices of checkpoints, and weights from elsewhere; every tensor of what is opened is whole",
-        checkpoints::safetensors,
-        checkpoints::safetensors_files,
+        checkpoints::fuzz_safetensors,
+        checkpoints::safetensors_seeds,
     ),
-    target_of(
+    new_target(
         "network",
         "what stands in a user's network file; what is read refers to nothing that is not there",
-        networks::network,
-        networks::descriptions,
+        networks::fuzz_network,
+        networks::network_seeds,
     ),
 ];

@@ -1,27 +1,30 @@
-//! One target under libFuzzer: the one that CONVOY_FUZZ_TARGET names. Its seeds are written into the folder CONVOY_FUZZ_SEEDS first.
+//! Runs the target named by CONVOY_FUZZ_TARGET under libFuzzer, after writing its seeds to the
+//! folder CONVOY_FUZZ_SEEDS.
 //!
-//! Without a target it prints the names of all; with `-help=1` it does nothing else. `cargo xtask fuzz` does both.
+//! Without a target, prints all target names; add `-help=1` to exit after that. `cargo xtask fuzz`
+//! uses both modes.
 #![no_main]
 
 use std::fs;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use fuzz_targets::{TARGETS, Target, target};
+use fuzz_targets::{TARGETS, Target, find_target};
 
 static TARGET: OnceLock<&Target> = OnceLock::new();
 
-libfuzzer_sys::fuzz_target!(init: begin(), |bytes: &[u8]| {
+libfuzzer_sys::fuzz_target!(init: set_up(), |bytes: &[u8]| {
     let target = TARGET.get().expect("CONVOY_FUZZ_TARGET names a target");
     target.run(bytes);
 });
 
-/// Comes before libFuzzer reads its folders.
-fn begin() {
-    // Its own ends the process also where a panic of somebody's decoder is caught, as it should be.
+/// Runs before libFuzzer reads its corpus.
+fn set_up() {
+    // Remove libFuzzer's panic hook, which aborts even on panics of third-party decoders that we
+    // deliberately catch.
     drop(std::panic::take_hook());
     let variable = |name| std::env::var(name).unwrap_or_default();
-    let Some(target) = target(&variable("CONVOY_FUZZ_TARGET")) else {
+    let Some(target) = find_target(&variable("CONVOY_FUZZ_TARGET")) else {
         for target in &TARGETS {
             convoy_output::print_line(target.name);
         }

@@ -1,10 +1,10 @@
-//! Parses files once more, without a fuzzer.
+//! A command that lists the fuzz targets, or replays input files through one without libFuzzer.
 
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use convoy_output::{eprint_line, print_line};
-use fuzz_targets::{TARGETS, target};
+use fuzz_targets::{TARGETS, find_target};
 
 const USAGE: &str = "\
 fuzz-targets list                    names of all targets, and what they promise
@@ -12,8 +12,8 @@ fuzz-targets run TARGET FILE...      parses files as this target does";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    match act(&words) {
+    let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    match dispatch(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprint_line(format_args!("error: {error:#}"));
@@ -22,11 +22,11 @@ fn main() -> ExitCode {
     }
 }
 
-fn act(words: &[&str]) -> Result<()> {
-    match words {
+fn dispatch(args: &[&str]) -> Result<()> {
+    match args {
         ["list"] => {
             for target in &TARGETS {
-                print_line(format_args!("{}: {}", target.name, target.promise));
+                print_line(format_args!("{}: {}", target.name, target.property));
             }
             Ok(())
         }
@@ -36,7 +36,7 @@ fn act(words: &[&str]) -> Result<()> {
 }
 
 fn run(name: &str, files: &[&str]) -> Result<()> {
-    let target = target(name).with_context(|| {
+    let target = find_target(name).with_context(|| {
         format!("there is no target {name:?}; `fuzz-targets list` names them all")
     })?;
     for file in files {

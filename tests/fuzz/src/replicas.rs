@@ -1,4 +1,5 @@
-//! What a coordinator's replica of the log hears from others, and the file in which it keeps who they are.
+//! Fuzz targets for a coordinator's Raft replica: messages from its peers, and the file in which it
+//! records their storage ids (which identify their data folders).
 
 use std::io::Write;
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use crate::script;
 
 const CLUSTER: u64 = 77;
 
-/// Whose replica hears the messages.
-const HEARER: u64 = 2;
+/// The id of the replica under test.
+const RECEIVER: u64 = 2;
 
-/// A part that is no message: so many ticks pass.
+/// The kind of [`script`] part that advances time, by one tick per byte. All others are messages.
 const TICKS: u8 = 0;
 
-const BIRTHS: &str = "births.bin";
+const STORAGE_IDS_FILE: &str = "births.bin";
 
 fn config(id: u64) -> ReplicaConfig {
     ReplicaConfig {
@@ -49,7 +50,7 @@ fn config(id: u64) -> ReplicaConfig {
     }
 }
 
-fn created(id: u64) -> (SimulatedDisk, Replica<SimulatedDisk>) {
+fn create_replica(id: u64) -> (SimulatedDisk, Replica<SimulatedDisk>) {
     let disk = SimulatedDisk::new(id);
     let voters = [1, 2, 3].map(ReplicaId);
     let (replica, _) = Replica::create(Arc::new(disk.clone()), config(id), &voters)
@@ -57,29 +58,30 @@ fn created(id: u64) -> (SimulatedDisk, Replica<SimulatedDisk>) {
     (disk, replica)
 }
 
-/// A replica among three hears all messages of the input. Heads are put right, or nothing would be looked at behind them.
-pub(crate) fn messages(bytes: &[u8]) {
-    let (_disk, mut replica) = created(HEARER);
-    let births = [1, 3].map(|id| created(id).1.storage_id());
+/// Delivers the input's messages to one of three replicas. Headers are corrected first, or the
+/// bodies would never be examined.
+pub(crate) fn fuzz_messages(bytes: &[u8]) {
+    let (_disk, mut replica) = create_replica(RECEIVER);
+    let storage_ids = [1, 3].map(|id| create_replica(id).1.storage_id());
     let mut applied = 0;
     for (kind, content) in script::parts(bytes) {
         if kind == TICKS {
             (0..content.len().min(64)).for_each(|_| replica.tick());
         } else if let Ok(mut message) = v1::RaftMessage::decode(content) {
-            let other = usize::from(kind % 2);
+            let peer = usize::from(kind % 2);
             message.cluster = CLUSTER;
-            message.to = HEARER;
-            (message.from, message.birth) = ([1, 3][other], births[other]);
-            if place_snapshot(&replica, &message) {
-                // A refusal says why.
+            message.to = RECEIVER;
+            (message.from, message.birth) = ([1, 3][peer], storage_ids[peer]);
+            if store_snapshot(&replica, &message) {
+                // Rejecting the message is fine.
                 let _ = replica.receive(message);
             }
         }
         let mut out = Output::default();
         match replica.advance(&mut |_, _| {}, &mut out) {
             Ok(()) => {}
-            // Others know another folder under its id, as one that was lost: they are believed. So is a leader of a newer release,
-            // whose entries it can't read.
+            // The replica stops by design if peers report that its storage was replaced or lost, or
+            // if it cannot read an entry, which may come from a newer release.
             Err(
                 FatalError::ReplicaIdReused { .. }
                 | FatalError::LostWrites { .. }
@@ -94,8 +96,9 @@ pub(crate) fn messages(bytes: &[u8]) {
     }
 }
 
-/// A snapshot's file is in its place before its message is handed in; false if it can't be.
-fn place_snapshot(replica: &Replica<SimulatedDisk>, message: &v1::RaftMessage) -> bool {
+/// Writes the snapshot file that must exist before an `InstallSnapshot` message is delivered.
+/// Returns false if that fails.
+fn store_snapshot(replica: &Replica<SimulatedDisk>, message: &v1::RaftMessage) -> bool {
     let Some(Body::InstallSnapshot(install)) = message.body.clone() else {
         return true;
     };
@@ -114,40 +117,41 @@ fn place_snapshot(replica: &Replica<SimulatedDisk>, message: &v1::RaftMessage) -
     writer.write_all(b"state").is_ok() && writer.finish().is_ok()
 }
 
-/// What three replicas say to the second one while another leads, while it does itself, and when a snapshot comes.
-pub(crate) fn conversations() -> Vec<Vec<u8>> {
+/// The messages that [`RECEIVER`] gets as a follower, as the leader, and when it is sent a
+/// snapshot.
+pub(crate) fn message_seeds() -> Vec<Vec<u8>> {
     vec![
-        conversation(1, false),
-        conversation(HEARER, false),
-        conversation(1, true),
+        record_messages(1, false),
+        record_messages(RECEIVER, false),
+        record_messages(1, true),
     ]
 }
 
-fn conversation(leader: u64, with_snapshot: bool) -> Vec<u8> {
-    let mut group = [1, 2, 3].map(|id| created(id).1);
+fn record_messages(leader: u64, with_snapshot: bool) -> Vec<u8> {
+    let mut group = [1, 2, 3].map(|id| create_replica(id).1);
     let mut script = Vec::new();
-    // What is on its way; the first `advance` of each tells it its members.
+    // Messages in flight. Each replica learns the membership in its first `advance`.
     let mut queue = Vec::new();
     advance(&mut group, &mut queue);
     group[leader as usize - 1].campaign();
     for round in 0..12 {
         advance(&mut group, &mut queue);
         if round == 5 {
-            let leading = &mut group[leader as usize - 1];
-            leading.propose(ProposalId(1), b"a command".to_vec());
-            leading.propose(ProposalId(2), b"another".to_vec());
+            let leader_replica = &mut group[leader as usize - 1];
+            leader_replica.propose(ProposalId(1), b"a command".to_vec());
+            leader_replica.propose(ProposalId(2), b"another".to_vec());
         }
         if round == 8 {
-            let newcomer = MembershipChange::AddLearner(ReplicaId(4));
-            group[leader as usize - 1].change_membership(ProposalId(3), newcomer);
+            let add_learner = MembershipChange::AddLearner(ReplicaId(4));
+            group[leader as usize - 1].change_membership(ProposalId(3), add_learner);
         }
         for message in std::mem::take(&mut queue) {
-            if message.to == HEARER {
+            if message.to == RECEIVER {
                 let kind = if message.from == 1 { 2 } else { 1 };
                 script::add(&mut script, kind, &message.encode_to_vec());
             }
             if let Some(replica) = group.get_mut(message.to as usize - 1) {
-                // One that is refused is lost.
+                // A rejected message is dropped.
                 let _ = replica.receive(message);
             }
         }
@@ -156,7 +160,11 @@ fn conversation(leader: u64, with_snapshot: bool) -> Vec<u8> {
     }
     if with_snapshot {
         let term = group[0].role().term();
-        script::add(&mut script, 2, &installation(term).encode_to_vec());
+        script::add(
+            &mut script,
+            2,
+            &install_snapshot_message(term).encode_to_vec(),
+        );
     }
     script
 }
@@ -170,7 +178,7 @@ fn advance(group: &mut [Replica<SimulatedDisk>], queue: &mut Vec<v1::RaftMessage
     }
 }
 
-fn installation(term: u64) -> v1::RaftMessage {
+fn install_snapshot_message(term: u64) -> v1::RaftMessage {
     let body = Body::InstallSnapshot(v1::InstallSnapshot {
         index: 50,
         term,
@@ -184,20 +192,20 @@ fn installation(term: u64) -> v1::RaftMessage {
     }
 }
 
-/// As it is, and with a checksum that is right.
-pub(crate) fn births(bytes: &[u8]) {
+/// Tries the input unchanged, and with a corrected checksum.
+pub(crate) fn fuzz_storage_ids(bytes: &[u8]) {
     for content in [bytes.to_vec(), with_checksum(bytes)] {
-        let (disk, replica) = created(HEARER);
+        let (disk, replica) = create_replica(RECEIVER);
         drop(replica);
-        disk.put(BIRTHS, &content);
-        match Replica::open(Arc::new(disk), config(HEARER)) {
-            Ok((replica, _)) => assert_eq!(replica.id(), ReplicaId(HEARER)),
+        disk.put(STORAGE_IDS_FILE, &content);
+        match Replica::open(Arc::new(disk), config(RECEIVER)) {
+            Ok((replica, _)) => assert_eq!(replica.id(), ReplicaId(RECEIVER)),
             Err(error) => assert!(!error.to_string().is_empty()),
         }
     }
 }
 
-/// Magic, length, checksum of what follows (`coordinator/consensus/src/storage_ids.rs`).
+/// Corrects the header, which holds a magic number, then the payload's length and checksum.
 fn with_checksum(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if let Some((header, payload)) = bytes.split_first_chunk_mut::<16>() {
@@ -207,20 +215,20 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn births_files() -> Vec<Vec<u8>> {
-    let (disk, mut replica) = created(HEARER);
-    let alone = disk.contents(BIRTHS);
-    let other = created(1).1.storage_id();
+pub(crate) fn storage_id_seeds() -> Vec<Vec<u8>> {
+    let (disk, mut replica) = create_replica(RECEIVER);
+    let without_peers = disk.contents(STORAGE_IDS_FILE);
+    let peer_storage_id = create_replica(1).1.storage_id();
     let heartbeat = v1::RaftMessage {
         cluster: CLUSTER,
         from: 1,
-        to: HEARER,
-        birth: other,
+        to: RECEIVER,
+        birth: peer_storage_id,
         term: 2,
         body: Some(Body::Heartbeat(v1::Heartbeat::default())),
     };
     replica.receive(heartbeat).expect("a leader's heartbeat");
-    [alone, disk.contents(BIRTHS)]
+    [without_peers, disk.contents(STORAGE_IDS_FILE)]
         .into_iter()
         .flatten()
         .collect()

@@ -1,32 +1,34 @@
-//! What neighbours in the ring of workers say.
+//! Fuzz target for the handshake frames and operation headers that workers exchange in the
+//! all-reduce ring.
 
 use convoy_collective::fuzzing;
 
-pub(crate) fn said(bytes: &[u8]) {
-    for read in [fuzzing::round_trip_handshake, fuzzing::round_trip_header] {
-        if let Ok(written) = read(bytes) {
-            assert_eq!(read(&written).as_ref(), Ok(&written));
+pub(crate) fn fuzz_frame(bytes: &[u8]) {
+    for reencode in [fuzzing::round_trip_handshake, fuzzing::round_trip_header] {
+        if let Ok(encoded) = reencode(bytes) {
+            assert_eq!(reencode(&encoded).as_ref(), Ok(&encoded));
         }
     }
 }
 
-pub(crate) fn examples() -> Vec<Vec<u8>> {
-    let numbers = [7u64, 8].map(u64::to_le_bytes).concat();
+pub(crate) fn frame_seeds() -> Vec<Vec<u8>> {
+    let attempt = [7u64, 8].map(u64::to_le_bytes).concat();
     let nonce = [3; 32];
-    // Attempt; rank, world; incarnation; the rank that is meant and its incarnation.
-    let names = [
-        &numbers,
+    // Attempt; sender's rank and world size; sender's incarnation; recipient's rank and
+    // incarnation.
+    let identities = [
+        &attempt,
         &[1, 0, 0, 0, 4, 0, 0, 0][..],
         &[9; 8],
         &[2, 0, 0, 0],
         &[5; 8],
     ]
     .concat();
-    let hello = [&names, &[0][..], b"fashion-mnist-12"].concat();
-    let guarded = [&names, &[1][..], &nonce, b"fashion-mnist-12"].concat();
+    let hello = [&identities, &[0][..], b"fashion-mnist-12"].concat();
+    let hello_with_nonce = [&identities, &[1][..], &nonce, b"fashion-mnist-12"].concat();
     vec![
         frame(1, &hello),
-        frame(1, &guarded),
+        frame(1, &hello_with_nonce),
         frame(2, &[]),
         frame(3, b"\x01attempt: 1.1 came, 1.2 expected"),
         frame(4, &[4; 64]),
@@ -42,7 +44,7 @@ fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
     [&header.concat(), body].concat()
 }
 
-/// The header of an operation with 1,000 numbers of this type.
+/// The header of an operation on 1,000 elements of `dtype`.
 fn operation(dtype: u8, kind: u8, holders: u32) -> Vec<u8> {
     let mut bytes = b"COgm".to_vec();
     bytes.extend([dtype, kind, 1, 0, 3, 0, 0, 0]);

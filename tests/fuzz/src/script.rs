@@ -1,7 +1,7 @@
-//! Inputs that are several things one after the other: each has a byte that says what it is, its length in two bytes
-//! (little-endian), and its content.
+//! Encodes a sequence of parts as one fuzz input. Each part is a kind byte, a 16-bit little-endian
+//! length, and the content.
 
-/// The parts of an input. The last one ends where the input does, whatever it says.
+/// Splits an input into `(kind, content)` parts. A length that exceeds the input is clamped.
 pub(crate) fn parts(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (&[kind, low, high], rest) = bytes.split_first_chunk()?;

@@ -1,6 +1,6 @@
-//! What agents and workers report on their sessions, to a leader as it runs in production.
+//! Fuzz target that feeds agent and worker reports to the production leader code.
 
-mod story;
+mod seeds;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,92 +19,92 @@ use prost::Message as _;
 
 use crate::{script, state};
 
-pub(crate) use story::stories;
+pub(crate) use seeds::report_seeds;
 
-/// Parts of an input: so many tenths of a second pass, or a report of the agent or of a worker.
+/// Kinds of [`script`] parts: time passes (100 ms per byte), an agent report, or a worker report.
 const TIME: u8 = 0;
 const AGENT: u8 = 1;
 const FIRST_WORKER: u8 = 2;
 
 const WORKERS: usize = 2;
 
-/// Each is zeroed when it is begun.
+/// Kept small, because every new segment is filled with zeros.
 const SEGMENT_BYTES: u64 = 512 << 10;
 
-/// A leader answers a report in a few rounds through the log; with this many it talks to itself.
-const MOST_ROUNDS: u32 = 100;
+/// A report takes a few rounds of commits to handle. A leader that needs this many is looping.
+const MAX_ROUNDS: u32 = 100;
 
-/// The leader of one job, and the ends of the sessions with it.
-struct Stage {
+/// A leader with one job, and the client ends of its sessions.
+struct Fixture {
     leader: Coordinator<SimulatedDisk>,
     now: MonotonicTime,
     agent: Option<AgentSession>,
     workers: [Option<WorkerSession>; WORKERS],
-    told_agent: Vec<v1::AgentDirective>,
-    told_workers: [Vec<v1::WorkerDirective>; WORKERS],
+    agent_directives: Vec<v1::AgentDirective>,
+    worker_directives: [Vec<v1::WorkerDirective>; WORKERS],
 }
 
-pub(crate) fn reports(bytes: &[u8]) {
-    let mut stage = Stage::new();
+pub(crate) fn fuzz_reports(bytes: &[u8]) {
+    let mut fixture = Fixture::new();
     for (kind, content) in script::parts(bytes) {
-        stage.part(kind, content);
+        fixture.apply_part(kind, content);
     }
-    state::state_has_one_form(stage.leader.cluster());
+    state::assert_state_round_trips(fixture.leader.cluster());
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
         let spec = include_str!("../../../deploy/examples/fashion-mnist.toml");
         let spec = JobSpec::parse(spec, "example").expect("an example is right");
         let spec = StoredSpec::new(&spec).expect("its paths are text");
         let workers = WORKERS as u32;
-        let mut stage = Self {
-            leader: alone(),
+        let mut fixture = Self {
+            leader: single_coordinator(),
             now: MonotonicTime::from_ms(0),
             agent: None,
             workers: [None, None],
-            told_agent: Vec::new(),
-            told_workers: [Vec::new(), Vec::new()],
+            agent_directives: Vec::new(),
+            worker_directives: [Vec::new(), Vec::new()],
         };
-        // It knows its members after its first turn, and leads after the next.
-        stage.settle();
-        stage.leader.replica().campaign();
-        stage.settle();
-        while stage.leader.cluster().version() < ClusterVersion::NEWEST {
-            stage.pass_time();
+        // The replica learns the membership in its first round, and becomes leader in the next.
+        fixture.settle();
+        fixture.leader.replica().campaign();
+        fixture.settle();
+        while fixture.leader.cluster().version() < ClusterVersion::NEWEST {
+            fixture.tick();
         }
-        stage.leader.propose(Command::SubmitJob {
+        fixture.leader.propose(Command::SubmitJob {
             request: Default::default(),
             spec,
             workers,
         });
-        stage.settle();
-        stage
+        fixture.settle();
+        fixture
     }
 
-    fn part(&mut self, kind: u8, content: &[u8]) {
+    fn apply_part(&mut self, kind: u8, content: &[u8]) {
         if kind == TIME {
             for _ in content {
-                self.pass_time();
+                self.tick();
             }
         } else if kind == AGENT {
             if let Ok(report) = v1::AgentReport::decode(content) {
-                self.agent_reports(report);
+                self.send_agent_report(report);
             }
         } else if let Ok(report) = v1::WorkerReport::decode(content) {
-            self.worker_reports(usize::from(kind - FIRST_WORKER) % WORKERS, report);
+            self.send_worker_report(usize::from(kind - FIRST_WORKER) % WORKERS, report);
         }
         self.settle();
     }
 
-    fn pass_time(&mut self) {
+    fn tick(&mut self) {
         self.now = self.now.plus_ms(100);
         self.leader.tick(self.now);
         self.settle();
     }
 
     /// The first report opens the session.
-    fn agent_reports(&mut self, report: v1::AgentReport) {
+    fn send_agent_report(&mut self, report: v1::AgentReport) {
         match &self.agent {
             Some(session) => self.leader.on_agent_report(session, report, self.now),
             None => self.agent = self.leader.open_agent(report, self.now).ok(),
@@ -112,37 +112,37 @@ impl Stage {
     }
 
     /// The first report opens the session.
-    fn worker_reports(&mut self, worker: usize, report: v1::WorkerReport) {
+    fn send_worker_report(&mut self, worker: usize, report: v1::WorkerReport) {
         match &self.workers[worker] {
             Some(session) => self.leader.on_worker_report(session, report, self.now),
             None => self.workers[worker] = self.leader.open_worker(report, self.now).ok(),
         }
     }
 
-    /// Commits what the leader proposes until it is content, and hears what it says.
+    /// Commits the leader's proposals until it is idle, then collects the directives that it sent.
     fn settle(&mut self) {
-        for _ in 0..MOST_ROUNDS {
-            let advanced = self.leader.advance(&mut |_, _| {}, self.now);
-            advanced.expect("its disk has no faults");
+        for _ in 0..MAX_ROUNDS {
+            let result = self.leader.advance(&mut |_, _| {}, self.now);
+            result.expect("its disk has no faults");
             if !self.leader.has_pending_work() {
-                return self.hear();
+                return self.receive_directives();
             }
         }
-        panic!("the leader proposes something new after each of {MOST_ROUNDS} rounds");
+        panic!("the leader proposes something new after each of {MAX_ROUNDS} rounds");
     }
 
-    fn hear(&mut self) {
-        while let Some(said) = self.agent.as_mut().and_then(AgentSession::try_receive) {
-            match said {
-                Ok(directive) => self.told_agent.push(directive),
-                Err(_ending) => self.agent = None,
+    fn receive_directives(&mut self) {
+        while let Some(message) = self.agent.as_mut().and_then(AgentSession::try_receive) {
+            match message {
+                Ok(directive) => self.agent_directives.push(directive),
+                Err(_status) => self.agent = None,
             }
         }
-        for (session, told) in self.workers.iter_mut().zip(&mut self.told_workers) {
-            while let Some(said) = session.as_mut().and_then(WorkerSession::try_receive) {
-                match said {
-                    Ok(directive) => told.push(directive),
-                    Err(_ending) => *session = None,
+        for (session, directives) in self.workers.iter_mut().zip(&mut self.worker_directives) {
+            while let Some(message) = session.as_mut().and_then(WorkerSession::try_receive) {
+                match message {
+                    Ok(directive) => directives.push(directive),
+                    Err(_status) => *session = None,
                 }
             }
         }
@@ -150,7 +150,7 @@ impl Stage {
 }
 
 /// The only coordinator of a cluster.
-fn alone() -> Coordinator<SimulatedDisk> {
+fn single_coordinator() -> Coordinator<SimulatedDisk> {
     let id = ReplicaId(1);
     let config = ReplicaConfig {
         id,

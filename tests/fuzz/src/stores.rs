@@ -1,4 +1,4 @@
-//! Addresses of remote files, and what buckets and web servers answer.
+//! Fuzz target for the URLs of remote files, and the responses of buckets and web servers.
 
 use std::path::{Component, Path};
 use std::time::{Duration, SystemTime};
@@ -7,9 +7,9 @@ use convoy_stores::parsers::{ErrorBody, Page, ResponseHead, requested_wait};
 use convoy_stores::{file_name, redacted, relative_name};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-pub(crate) fn answer(bytes: &[u8]) {
+pub(crate) fn fuzz_response(bytes: &[u8]) {
     for (key, _, _) in Page::parse(bytes).into_iter().flat_map(|page| page.objects) {
-        stays_below(&key);
+        assert_no_path_traversal(&key);
     }
     let region = ErrorBody::parse(bytes).region.unwrap_or_default();
     assert!(
@@ -18,15 +18,15 @@ pub(crate) fn answer(bytes: &[u8]) {
     );
     let text = String::from_utf8_lossy(bytes);
     if let Ok(name) = file_name(&text) {
-        stays_below(&name);
+        assert_no_path_traversal(&name);
     }
-    let shown = redacted(&text);
+    let redacted_url = redacted(&text);
     assert!(
-        shown
+        redacted_url
             .split_once("://")
             .is_none_or(|(_, rest)| !rest.contains('?'))
     );
-    let headers: HeaderMap = text.lines().filter_map(header).collect();
+    let headers: HeaderMap = text.lines().filter_map(parse_header).collect();
     for status in [
         StatusCode::OK,
         StatusCode::PARTIAL_CONTENT,
@@ -42,12 +42,12 @@ pub(crate) fn answer(bytes: &[u8]) {
     assert!(wait < Some(Duration::from_secs(600)), "{wait:?}");
 }
 
-fn header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
     let (name, value) = line.split_once(": ")?;
     Some((name.parse().ok()?, value.parse().ok()?))
 }
 
-fn stays_below(name: &str) {
+fn assert_no_path_traversal(name: &str) {
     if let Ok(name) = relative_name(name) {
         let mut parts = Path::new(&name).components();
         assert!(
@@ -57,8 +57,8 @@ fn stays_below(name: &str) {
     }
 }
 
-pub(crate) fn answers() -> Vec<Vec<u8>> {
-    let answers = [
+pub(crate) fn response_seeds() -> Vec<Vec<u8>> {
+    let seeds = [
         "<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>a</NextContinuationToken>\
          <Contents><Key>a//./b&amp;.jpg</Key><Size>7</Size><ETag>\"x\"</ETag></Contents></ListBucketResult>",
         "<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-west-1</Region></Error>",
@@ -67,5 +67,5 @@ pub(crate) fn answers() -> Vec<Vec<u8>> {
         "https://me:password@example.com:8443/photos/a%2F..%2Fb.tar?sig=1",
         "s3://bucket/photos//train-{0..9}.tar",
     ];
-    answers.map(|answer| answer.as_bytes().to_vec()).to_vec()
+    seeds.map(|seed| seed.as_bytes().to_vec()).to_vec()
 }

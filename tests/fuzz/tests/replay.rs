@@ -1,23 +1,24 @@
-//! Every target with its seeds, with what once went wrong, and with mutations of both. The one test of its binary, because
-//! targets count the memory that they take.
+//! Runs every fuzz target on its seeds, its past failures, and mutations of both. This must be the
+//! only test in its binary, because targets count the whole process's allocations.
 
 use std::fs;
 use std::panic;
 use std::path::{Path, PathBuf};
 
 use convoy_common::order::SplitMix64;
-use fuzz_targets::mutation::mutated;
+use fuzz_targets::mutation::mutate;
 use fuzz_targets::{TARGETS, Target};
 
-/// Of each target: enough to reach what lies behind the first checks, in seconds for all.
+/// Mutations per target: enough to get past a parser's first checks, while the test takes only
+/// seconds.
 const MUTATIONS: u64 = 400;
 
-/// Draws other mutations where it is set.
-const SEED: &str = "FUZZ_SEED";
+/// Set this environment variable to generate different mutations.
+const SEED_VARIABLE: &str = "FUZZ_SEED";
 
 #[test]
-fn every_target_keeps_its_promise_for_seeds_findings_and_mutations() {
-    let seed = std::env::var(SEED).ok();
+fn every_target_passes_on_seeds_findings_and_mutations() {
+    let seed = std::env::var(SEED_VARIABLE).ok();
     let seed = seed.map_or(1, |seed| seed.parse().expect("FUZZ_SEED is a number"));
     let failures: Vec<String> = TARGETS
         .iter()
@@ -25,34 +26,34 @@ fn every_target_keeps_its_promise_for_seeds_findings_and_mutations() {
         .collect();
     assert!(
         failures.is_empty(),
-        "with {SEED}={seed}:\n{}",
+        "with {SEED_VARIABLE}={seed}:\n{}",
         failures.join("\n")
     );
 }
 
-/// The first input that breaks the promise among those that are kept, and the first among mutations.
+/// Describes the first failure in the corpus, and the first among its mutations.
 fn failures(target: &Target, seed: u64) -> Vec<String> {
-    let kept = [target.seeds(), findings(target)].concat();
-    assert!(!kept.is_empty(), "{} has no seeds", target.name);
+    let corpus = [target.seeds(), findings(target)].concat();
+    assert!(!corpus.is_empty(), "{} has no seeds", target.name);
     let mutations = (0..MUTATIONS).map(|number| {
         let mut random = SplitMix64::new(seed ^ (number << 32));
-        let mut pick = || &kept[(random.draw() % kept.len() as u64) as usize];
+        let mut pick = || &corpus[(random.draw() % corpus.len() as u64) as usize];
         let (input, other) = (pick(), pick());
-        mutated(input, other, &mut random)
+        mutate(input, other, &mut random)
     });
     [
-        failure(target, kept.iter().cloned()),
-        failure(target, mutations),
+        first_failure(target, corpus.iter().cloned()),
+        first_failure(target, mutations),
     ]
     .into_iter()
     .flatten()
     .collect()
 }
 
-/// Names the first input that breaks the promise, and the command that parses it once more.
-fn failure(target: &Target, mut inputs: impl Iterator<Item = Vec<u8>>) -> Option<String> {
-    let breaks = |input: &Vec<u8>| panic::catch_unwind(|| target.run(input)).is_err();
-    let input = inputs.find(breaks)?;
+/// Saves the first failing input to a file, and returns a message with the command that replays it.
+fn first_failure(target: &Target, mut inputs: impl Iterator<Item = Vec<u8>>) -> Option<String> {
+    let panics = |input: &Vec<u8>| panic::catch_unwind(|| target.run(input)).is_err();
+    let input = inputs.find(panics)?;
     let name = format!(
         "{}-{}",
         target.name,
@@ -63,13 +64,13 @@ fn failure(target: &Target, mut inputs: impl Iterator<Item = Vec<u8>>) -> Option
     Some(format!(
         "{}: {}. To parse it again:\n  cargo run --package fuzz-targets -- run {} {}",
         target.name,
-        target.promise,
+        target.property,
         target.name,
         file.display()
     ))
 }
 
-/// What once went wrong: each of these files broke the promise when it came here.
+/// Regression inputs, each of which once made this target fail.
 fn findings(target: &Target) -> Vec<Vec<u8>> {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("findings");
     let Ok(files) = fs::read_dir(folder.join(target.name)) else {

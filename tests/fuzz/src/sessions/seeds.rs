@@ -1,4 +1,5 @@
-//! A job from its agent's hello to its end, as an agent and two workers report it.
+//! Seed inputs for the sessions fuzz target: everything that an agent and two workers report during
+//! a job, recorded against a real leader.
 
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::v1;
@@ -9,21 +10,21 @@ use convoy_proto::v1::worker_report::Report as FromWorker;
 use convoy_state_machine::job::JobPhase;
 use prost::Message as _;
 
-use super::{AGENT, FIRST_WORKER, Stage, TIME, WORKERS};
+use super::{AGENT, FIRST_WORKER, Fixture, TIME, WORKERS};
 use crate::script;
 
-/// Of the state, and of fixed input.
+/// Used as both the state digest and the canary digest.
 const STATE_DIGEST: [u8; 16] = [7; 16];
 
-/// Whole, ending with training, and with a worker that dies.
-pub(crate) fn stories() -> Vec<Vec<u8>> {
-    let mut whole = Author::new();
-    whole.begin();
-    let mut lost = Author::new();
-    lost.begin();
-    let dead = lost.workers[1].clone();
-    lost.agent(FromAgent::WorkerExited(v1::WorkerExited {
-        worker: dead,
+/// Two runs: one finishes the job, and in the other a worker crashes during training.
+pub(crate) fn report_seeds() -> Vec<Vec<u8>> {
+    let mut complete_run = Recorder::new();
+    complete_run.start_training();
+    let mut crash_run = Recorder::new();
+    crash_run.start_training();
+    let crashed_worker = crash_run.workers[1].clone();
+    crash_run.send_as_agent(FromAgent::WorkerExited(v1::WorkerExited {
+        worker: crashed_worker,
         pid: 11,
         how: "killed by signal 9 (SIGKILL)".to_owned(),
         clean: false,
@@ -32,49 +33,49 @@ pub(crate) fn stories() -> Vec<Vec<u8>> {
         cause: v1::ExitCause::Killed.into(),
         owner_token: None,
     }));
-    lost.answer_all();
-    whole.end();
-    vec![whole.script, lost.script]
+    crash_run.reply_to_directives();
+    complete_run.finish_job();
+    vec![complete_run.script, crash_run.script]
 }
 
-/// Plays the story to a leader, whose words it answers, and writes down what it says.
-struct Author {
-    stage: Stage,
+/// Acts as the agent and workers towards a leader, and records their reports as a fuzz input.
+struct Recorder {
+    fixture: Fixture,
     script: Vec<u8>,
     workers: Vec<Option<v1::WorkerRef>>,
 }
 
-impl Author {
+impl Recorder {
     fn new() -> Self {
         Self {
-            stage: Stage::new(),
+            fixture: Fixture::new(),
             script: Vec::new(),
             workers: Vec::new(),
         }
     }
 
-    fn say(&mut self, kind: u8, content: &[u8]) {
+    fn send(&mut self, kind: u8, content: &[u8]) {
         script::add(&mut self.script, kind, content);
-        self.stage.part(kind, content);
+        self.fixture.apply_part(kind, content);
     }
 
-    fn agent(&mut self, report: FromAgent) {
+    fn send_as_agent(&mut self, report: FromAgent) {
         let report = v1::AgentReport {
             report: Some(report),
         };
-        self.say(AGENT, &report.encode_to_vec());
+        self.send(AGENT, &report.encode_to_vec());
     }
 
-    fn worker(&mut self, worker: usize, report: FromWorker) {
+    fn send_as_worker(&mut self, worker: usize, report: FromWorker) {
         let report = v1::WorkerReport {
             report: Some(report),
         };
-        self.say(FIRST_WORKER + worker as u8, &report.encode_to_vec());
+        self.send(FIRST_WORKER + worker as u8, &report.encode_to_vec());
     }
 
-    /// Until both workers train.
-    fn begin(&mut self) {
-        self.agent(FromAgent::Hello(v1::AgentHello {
+    /// Connects the agent and both workers, and runs until the job is training.
+    fn start_training(&mut self) {
+        self.send_as_agent(FromAgent::Hello(v1::AgentHello {
             protocol_version: PROTOCOL_VERSION,
             build: "test".to_owned(),
             node_id: "n1".to_owned(),
@@ -83,70 +84,76 @@ impl Author {
             advertised_host: "127.0.0.1".to_owned(),
             ..v1::AgentHello::default()
         }));
-        self.say(TIME, &[0]);
-        for directive in std::mem::take(&mut self.stage.told_agent) {
+        self.send(TIME, &[0]);
+        for directive in std::mem::take(&mut self.fixture.agent_directives) {
             if let Some(ToAgent::Desired(desired)) = directive.directive {
-                self.workers = desired.workers.into_iter().map(|one| one.worker).collect();
+                self.workers = desired
+                    .workers
+                    .into_iter()
+                    .map(|entry| entry.worker)
+                    .collect();
             }
         }
         assert_eq!(self.workers.len(), WORKERS, "both were placed");
         for worker in 0..WORKERS {
-            self.agent(FromAgent::WorkerStarted(v1::WorkerStarted {
+            self.send_as_agent(FromAgent::WorkerStarted(v1::WorkerStarted {
                 worker: self.workers[worker].clone(),
                 pid: 10 + worker as u32,
                 log_path: format!("/logs/{worker}"),
                 owner_token: None,
             }));
-            self.worker(worker, hello(worker, self.workers[worker].clone()));
-            self.worker(worker, loaded());
+            self.send_as_worker(worker, hello(worker, self.workers[worker].clone()));
+            self.send_as_worker(worker, loaded());
         }
-        self.answer_all();
+        self.reply_to_directives();
         assert_eq!(self.phase(), &JobPhase::Training);
     }
 
-    /// Of the one job that there is.
+    /// The phase of the only job.
     fn phase(&self) -> &JobPhase {
-        let mut jobs = self.stage.leader.cluster().jobs();
+        let mut jobs = self.fixture.leader.cluster().jobs();
         &jobs.next().expect("a job was submitted").phase
     }
 
-    /// Answers until the leader says no more.
-    fn answer_all(&mut self) {
+    /// Replies to directives for enough rounds that the leader goes quiet.
+    fn reply_to_directives(&mut self) {
         for _ in 0..20 {
-            self.say(TIME, &[0; 5]);
+            self.send(TIME, &[0; 5]);
             for worker in 0..WORKERS {
-                self.worker(worker, FromWorker::Heartbeat(v1::Heartbeat::default()));
-                for told in std::mem::take(&mut self.stage.told_workers[worker]) {
-                    let answers = told.directive.map(|told| answers(worker, told));
-                    for answer in answers.into_iter().flatten() {
-                        self.worker(worker, answer);
+                self.send_as_worker(worker, FromWorker::Heartbeat(v1::Heartbeat::default()));
+                for directive in std::mem::take(&mut self.fixture.worker_directives[worker]) {
+                    let replies = directive
+                        .directive
+                        .map(|directive| replies_to(worker, directive));
+                    for reply in replies.into_iter().flatten() {
+                        self.send_as_worker(worker, reply);
                     }
                 }
             }
-            self.agent(FromAgent::Heartbeat(v1::Heartbeat::default()));
+            self.send_as_agent(FromAgent::Heartbeat(v1::Heartbeat::default()));
         }
     }
 
-    /// An evaluation, the last checkpoint, and the end.
-    fn end(&mut self) {
+    /// Reports the final evaluation and checkpoint, then lets the agent leave.
+    fn finish_job(&mut self) {
         for worker in 0..WORKERS {
             for report in last_reports(worker as u32) {
-                self.worker(worker, report);
+                self.send_as_worker(worker, report);
             }
         }
-        self.answer_all();
+        self.reply_to_directives();
         assert!(matches!(self.phase(), JobPhase::Finished { .. }));
-        self.agent(FromAgent::Leaving(v1::AgentLeaving {
+        self.send_as_agent(FromAgent::Leaving(v1::AgentLeaving {
             reason: "SIGTERM".to_owned(),
         }));
     }
 }
 
-fn hello(worker: usize, name: Option<v1::WorkerRef>) -> FromWorker {
+fn hello(worker: usize, worker_ref: Option<v1::WorkerRef>) -> FromWorker {
     FromWorker::Hello(v1::WorkerHello {
         protocol_version: PROTOCOL_VERSION,
         build: "test".to_owned(),
-        worker: name,
+        worker: worker_ref,
         pid: 10 + worker as u32,
         data_address: format!("127.0.0.1:{}", 5_000 + worker),
     })
@@ -179,9 +186,8 @@ fn position(generation: u64, step: u64, phase: v1::Phase) -> Option<v1::Position
     })
 }
 
-/// What a worker says to a directive.
-fn answers(worker: usize, told: ToWorker) -> Vec<FromWorker> {
-    match told {
+fn replies_to(worker: usize, directive: ToWorker) -> Vec<FromWorker> {
+    match directive {
         ToWorker::Stop(v1::Stop { attempt }) => vec![FromWorker::Stopped(v1::Stopped {
             attempt,
             position: position(0, 0, v1::Phase::Train),
@@ -199,7 +205,7 @@ fn answers(worker: usize, told: ToWorker) -> Vec<FromWorker> {
         ToWorker::Go(v1::Go {
             attempt,
             generation,
-        }) => entered(worker, attempt, generation),
+        }) => training_reports(worker, attempt, generation),
         ToWorker::WriteManifest(v1::WriteManifest { manifest }) => {
             let written = manifest.map(|manifest| v1::ManifestWritten {
                 generation: manifest.generation,
@@ -214,9 +220,13 @@ fn answers(worker: usize, told: ToWorker) -> Vec<FromWorker> {
     }
 }
 
-/// It trains, and says how far it is.
-fn entered(worker: usize, attempt: Option<v1::Attempt>, generation: u64) -> Vec<FromWorker> {
-    let at = position(generation, 40, v1::Phase::Train);
+/// The reports of a worker that enters `generation` and trains for 40 steps.
+fn training_reports(
+    worker: usize,
+    attempt: Option<v1::Attempt>,
+    generation: u64,
+) -> Vec<FromWorker> {
+    let current_position = position(generation, 40, v1::Phase::Train);
     vec![
         FromWorker::Entered(v1::Entered {
             generation,
@@ -224,7 +234,7 @@ fn entered(worker: usize, attempt: Option<v1::Attempt>, generation: u64) -> Vec<
             start_step: 0,
         }),
         FromWorker::Pulse(v1::Pulse {
-            position: at,
+            position: current_position,
             waits_for_others: worker == 1,
             shard_us: 9_000,
             moves: 400,
@@ -238,7 +248,7 @@ fn entered(worker: usize, attempt: Option<v1::Attempt>, generation: u64) -> Vec<
             verified_step: 40,
         }),
         FromWorker::Progress(v1::Progress {
-            position: at,
+            position: current_position,
             epochs: 5,
             steps: 2_345,
             loss: 0.5,
@@ -262,7 +272,8 @@ fn entered(worker: usize, attempt: Option<v1::Attempt>, generation: u64) -> Vec<
     ]
 }
 
-/// Of generation 1, whose attempt is the first of the leader's term.
+/// A worker's final reports in generation 1, which was formed by the first attempt of the leader's
+/// term.
 fn last_reports(rank: u32) -> [FromWorker; 3] {
     let evaluation = v1::Evaluation {
         step: 2_345,
