@@ -1,17 +1,18 @@
-//! Builds the stand-in's libraries into `OUT_DIR`: `driver` holds those of NVIDIA, and `libtorch`
-//! is the installed libtorch, as links, with the stand-in's `libtorch_cuda.so` in it.
+//! Builds the GPU stand-in (fake CUDA libraries that compute on the CPU) into `OUT_DIR`. `driver/`
+//! gets the replacements for NVIDIA's libraries. `libtorch/` gets symlinks to the installed
+//! libtorch, plus a fake `libtorch_cuda.so`.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-const CUDA_PART: &str = "libtorch_cuda.so";
+const LIBTORCH_CUDA: &str = "libtorch_cuda.so";
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=driver");
     println!("cargo::rerun-if-env-changed=CLIPPY_ARGS");
-    // Clippy runs this once more for itself, and runs no test.
+    // Clippy runs build scripts separately, and does not need the libraries.
     if env::var_os("CLIPPY_ARGS").is_some() {
         return Ok(());
     }
@@ -22,7 +23,7 @@ fn main() -> io::Result<()> {
         && let Some(installed) = installed_libtorch()
     {
         let lib = link_libtorch(&installed, &out.join("libtorch"))?;
-        build_cuda_part(&installed, &lib, &driver);
+        build_libtorch_cuda(&installed, &lib, &driver);
     }
     Ok(())
 }
@@ -30,21 +31,22 @@ fn main() -> io::Result<()> {
 fn build_driver(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     let cuda = folder.join("libcuda.so");
-    run(library(&cuda).arg("driver/libcuda.cpp"));
-    run(library(&folder.join("libnvidia-ml.so.1"))
+    run(shared_library(&cuda).arg("driver/libcuda.cpp"));
+    run(shared_library(&folder.join("libnvidia-ml.so.1"))
         .arg("driver/nvml.cpp")
         .arg(&cuda));
     // Optimised, because it adds up all gradients.
     let nccl = folder.join("nccl.o");
     run(compiler(&nccl).args(["-O1", "-c", "driver/nccl.cpp"]));
-    run(library(&folder.join("libnccl.so.2")).args([&nccl, &cuda]));
-    run(library(&folder.join("libnccl-without-broadcast.so"))
+    run(shared_library(&folder.join("libnccl.so.2")).args([&nccl, &cuda]));
+    run(shared_library(&folder.join("libnccl-without-broadcast.so"))
         .arg("-Wl,--version-script=driver/without-broadcast.map")
         .args([&nccl, &cuda]));
     Ok(())
 }
 
-/// None before `cargo xtask setup`. Tests that need it then say so, and the others still build.
+/// `None` before `cargo xtask setup` has run. Tests that need libtorch then report that; the others
+/// still build.
 fn installed_libtorch() -> Option<PathBuf> {
     println!("cargo::rerun-if-changed=libtorch");
     println!("cargo::rerun-if-env-changed=LIBTORCH");
@@ -54,8 +56,8 @@ fn installed_libtorch() -> Option<PathBuf> {
     folder.canonicalize().ok().filter(|_| library.exists())
 }
 
-/// Workers load the `libtorch_cuda.so` beside their `libtorch_cpu.so`, and the installed folder is
-/// not ours to write to. Returns the new `lib`.
+/// Mirrors the installed libtorch with symlinks and returns the new `lib` folder. Workers load the
+/// `libtorch_cuda.so` next to their `libtorch_cpu.so`, and we must not write to the installation.
 fn link_libtorch(installed: &Path, folder: &Path) -> io::Result<PathBuf> {
     if folder.exists() {
         fs::remove_dir_all(folder)?;
@@ -64,20 +66,20 @@ fn link_libtorch(installed: &Path, folder: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(&lib)?;
     for entry in fs::read_dir(installed.join("lib"))? {
         let entry = entry?;
-        if entry.file_name() != CUDA_PART {
+        if entry.file_name() != LIBTORCH_CUDA {
             symlink(entry.path(), lib.join(entry.file_name()))?;
         }
     }
     for name in ["version.py", "build-version"] {
         symlink(installed.join(name), lib.with_file_name(name))?;
     }
-    // The wheel's libtorch_cpu.so finds CUDA's runtime there.
+    // The wheel's libtorch_cpu.so looks for the CUDA runtime in this sibling folder.
     symlink(installed.with_file_name("nvidia"), folder.join("nvidia"))?;
     Ok(lib)
 }
 
-fn build_cuda_part(installed: &Path, lib: &Path, driver: &Path) {
-    run(library(&lib.join(CUDA_PART))
+fn build_libtorch_cuda(installed: &Path, lib: &Path, driver: &Path) {
+    run(shared_library(&lib.join(LIBTORCH_CUDA))
         .arg("-isystem")
         .arg(installed.join("include"))
         .arg("libtorch/all.cpp")
@@ -87,17 +89,17 @@ fn build_cuda_part(installed: &Path, lib: &Path, driver: &Path) {
         .arg(driver.join("libcuda.so")));
 }
 
-/// A shared library that is known by its file's name, and finds others in its folder.
-fn library(path: &Path) -> Command {
+/// A command that builds a shared library, with its file name as soname and its folder as rpath.
+fn shared_library(path: &Path) -> Command {
     let name = path.file_name().unwrap_or_default().display();
     let mut command = compiler(path);
-    // Never unloaded: its threads outlive the handles of whoever loaded it.
+    // `nodelete`: the library's threads may outlive all handles to it.
     command.args(["-shared", "-Wl,-z,defs,-z,nodelete,-rpath,$ORIGIN"]);
     command.arg(format!("-Wl,-soname,{name}"));
     command
 }
 
-/// Not optimised: the time goes into libtorch's own kernels, and the build is twice as fast.
+/// Unoptimised, which halves the build time. Run time is dominated by libtorch's own kernels.
 fn compiler(output: &Path) -> Command {
     let mut build = cc::Build::new();
     build.cpp(true).std("c++17").opt_level(0).debug(false);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use convoy_gpu_stand_in::{Counts, StandIn};
+use convoy_gpu_stand_in::{GpuCounts, StandIn};
 use harness::random::Random;
 use harness::{TestBench, convoy, say_skipped};
 use image::{GrayImage, Luma, Rgb, RgbImage};
@@ -79,7 +79,7 @@ impl Job {
     }
 
     /// Trains the job and returns the counts of its last step, or `None` on real GPUs.
-    fn count_last_step(self, bench: &TestBench) -> Option<Counts> {
+    fn count_last_step(self, bench: &TestBench) -> Option<GpuCounts> {
         let gpus = Gpus::stand_in(StandIn::new().traced())?;
         let folder = bench.folder.path();
         for stale_folder in ["checkpoints", "work"] {
@@ -95,7 +95,7 @@ impl Job {
 
     /// Asserts that the last step makes at most 20% more calls than PyTorch's, and synchronises
     /// once.
-    fn check_against_pytorch(self, bench: &TestBench) -> Option<Counts> {
+    fn check_against_pytorch(self, bench: &TestBench) -> Option<GpuCounts> {
         let step = self.count_last_step(bench)?;
         let is_same = |(case, shards, _): &&(_, _, _)| (*case, *shards) == (self.case, self.shards);
         let (.., pytorch) = PYTORCH_CALLS.iter().find(is_same).unwrap();
@@ -111,7 +111,7 @@ impl Job {
     }
 }
 
-fn print(label: &str, step: &Counts) {
+fn print(label: &str, step: &GpuCounts) {
     println!(
         "{label}: {} calls, {} synchronisations, {} MB moved, {} bytes in {} all-reduces\n  {:?}",
         step.calls,

@@ -58,7 +58,7 @@ const FAILING_COLLECTIVE: u32 = 13;
 
 #[test]
 fn hanging_or_failing_collective_does_not_change_the_result() {
-    for fault in [CollectiveFault::Hangs, CollectiveFault::Breaks] {
+    for fault in [CollectiveFault::Hangs, CollectiveFault::AsyncError] {
         let stand_in = StandIn::new().fail_collective_once(FAILING_COLLECTIVE, fault);
         let Some(gpus) = Gpus::stand_in(stand_in.aborts_corrupt_peers()) else {
             return;
@@ -75,7 +75,7 @@ fn hanging_or_failing_collective_does_not_change_the_result() {
 #[test]
 fn survivors_continue_when_a_hanging_collective_blocks_their_default_streams() {
     let stand_in = StandIn::new()
-        .fail_collective_once(FAILING_COLLECTIVE, CollectiveFault::Kills)
+        .fail_collective_once(FAILING_COLLECTIVE, CollectiveFault::KillsProcess)
         .collectives_hold_default_stream()
         .aborts_corrupt_peers();
     let Some(gpus) = Gpus::stand_in(stand_in) else {
@@ -92,7 +92,7 @@ fn survivors_continue_when_a_hanging_collective_blocks_their_default_streams() {
 #[test]
 #[ignore = "long: the job tries for a minute"]
 fn long_persistent_collective_error_fails_the_job_within_a_few_generations() {
-    let stand_in = StandIn::new().fail_collective_always(1, CollectiveFault::Refused);
+    let stand_in = StandIn::new().fail_collective_always(1, CollectiveFault::ReturnsError);
     let Some(gpus) = Gpus::stand_in(stand_in) else {
         return;
     };

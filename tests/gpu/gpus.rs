@@ -5,7 +5,7 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
-use convoy_gpu_stand_in::{Counts, StandIn};
+use convoy_gpu_stand_in::{GpuCounts, StandIn};
 use harness::{Run, TestBench, binary, interruptible, say_skipped};
 use serde_json::Value;
 
@@ -85,7 +85,7 @@ impl Gpus {
     }
 
     /// See [`StandIn::steps`].
-    pub(crate) fn steps(&self) -> Vec<Counts> {
+    pub(crate) fn steps(&self) -> Vec<GpuCounts> {
         self.stand_in.as_ref().unwrap().steps()
     }
 

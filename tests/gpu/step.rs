@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use convoy_gpu_stand_in::{Counts, StandIn};
+use convoy_gpu_stand_in::{GpuCounts, StandIn};
 use convoy_network::example;
 use harness::{SIDE, TestBench};
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ fn spec_with(bench: &TestBench, epochs: u32, model: &str, change: impl Fn(&mut V
 }
 
 /// Trains with one worker and with two, asserts equal results, and returns both jobs' step counts.
-fn trace_one_and_two_workers(spec: impl Fn(&TestBench) -> PathBuf) -> Option<[Vec<Counts>; 2]> {
+fn trace_one_and_two_workers(spec: impl Fn(&TestBench) -> PathBuf) -> Option<[Vec<GpuCounts>; 2]> {
     let train = |workers| {
         let (gpus, bench) = (Gpus::stand_in(StandIn::new().traced())?, TestBench::new());
         let summary = gpus.train(&bench, &spec(&bench), workers);

@@ -1,4 +1,5 @@
-//! The driver and NCCL within the test's own process.
+//! Loads the fake CUDA driver and NCCL into the test process, and lets tests access device memory
+//! and inject faults.
 #![expect(unsafe_code, reason = "FFI: loads and calls the stand-in's libraries")]
 
 use std::ffi::c_void;
@@ -8,7 +9,7 @@ use std::sync::OnceLock;
 use bytemuck::Pod;
 use libloading::os::unix::{Library, RTLD_GLOBAL, RTLD_NOW};
 
-use crate::{CollectiveFault, built};
+use crate::{CollectiveFault, artifact_path};
 
 /// Calls a function of the driver or NCCL with arguments of these types.
 macro_rules! call {
@@ -19,8 +20,8 @@ macro_rules! call {
     }};
 }
 
-/// From now on this process finds these libraries in the place of NVIDIA's. To be called before
-/// anything asks for those.
+/// Makes this process use the fake libraries instead of NVIDIA's. Call it before anything loads
+/// CUDA or NCCL.
 pub fn install() {
     nccl();
 }
@@ -28,38 +29,38 @@ pub fn install() {
 /// The path of an NCCL that lacks `ncclBroadcast`.
 #[must_use]
 pub fn nccl_without_broadcast() -> PathBuf {
-    built("driver/libnccl-without-broadcast.so")
+    artifact_path("driver/libnccl-without-broadcast.so")
 }
 
-/// Lets the aborts of [`CollectiveFault::HangsInAbort`] return.
+/// Unblocks the aborts that hang because of [`CollectiveFault::HangsInAbort`].
 pub fn release_aborts() {
     call!(b"stand_in_release_aborts"() -> ());
 }
 
-/// How many communicators have begun a collective with [`CollectiveFault::HangsInAbort`].
+/// How many communicators have started a collective with [`CollectiveFault::HangsInAbort`].
 #[must_use]
 pub fn stuck_communicators() -> i32 {
     call!(b"stand_in_stuck_communicators"() -> i32)
 }
 
-/// The calling thread's next `ncclCommShrink` goes wrong.
+/// Injects `fault` into the calling thread's next `ncclCommShrink`.
 pub fn fail_next_shrink(fault: CollectiveFault) {
     call!(b"stand_in_fail_next_shrink"(fault as i32 => i32) -> ());
 }
 
 /// How many shrinks the calling thread has completed.
 #[must_use]
-pub fn shrinks() -> i32 {
+pub fn shrink_count() -> i32 {
     call!(b"stand_in_shrinks"() -> i32)
 }
 
-/// From now on this device memory counts as the buffer of a collective that has not ended.
+/// Marks this device memory as the buffer of an in-flight collective.
 pub fn hold_in_collective(address: u64, bytes: usize) {
     call!(b"stand_in_begin_flight"(address => u64, bytes => usize) -> ());
 }
 
-/// Lets `kernel` change a copy of device memory, and writes that back. As the device's own work,
-/// it needs no context, and waits for no stream.
+/// Runs `kernel` on a copy of device memory and writes the result back. This models work on the
+/// device itself, so it needs no CUDA context and waits for no stream.
 pub fn run_kernel<T: Pod>(address: u64, elements: usize, kernel: impl FnOnce(&mut [T])) {
     if elements == 0 {
         return kernel(&mut []);
@@ -68,18 +69,19 @@ pub fn run_kernel<T: Pod>(address: u64, elements: usize, kernel: impl FnOnce(&mu
     let bytes = size_of_val(&values[..]);
     let memory = call!(b"stand_in_host_address"(address => u64, bytes => usize) -> *mut u8);
     assert!(!memory.is_null(), "{address:#x} is not device memory");
-    // SAFETY: the driver has found so many bytes there, to which Rust has no reference.
+    // SAFETY: the driver checked that `memory` is valid for `bytes` bytes, and Rust holds no
+    // reference to them.
     unsafe { memory.copy_to(values.as_mut_ptr().cast(), bytes) };
     kernel(&mut values);
     // SAFETY: as above.
     unsafe { memory.copy_from(values.as_ptr().cast(), bytes) };
 }
 
-/// Has the device do this on its default stream, after what was queued there before.
+/// Enqueues `work` on the device's default stream.
 pub fn compute(work: impl FnOnce() + Send + 'static) {
     type Work = Box<dyn FnOnce() + Send>;
     extern "C" fn run(work: *mut c_void) {
-        // SAFETY: made below, and run once.
+        // SAFETY: the pointer comes from `Box::into_raw` below, and this callback runs once.
         let work = unsafe { Box::from_raw(work.cast::<Work>()) };
         work();
     }
@@ -91,7 +93,7 @@ pub fn compute(work: impl FnOnce() + Send + 'static) {
     ) -> i32));
 }
 
-/// Numbers on the first GPU.
+/// A buffer of `i64` values on the first GPU.
 pub struct DeviceMemory {
     address: u64,
     elements: usize,
@@ -109,34 +111,36 @@ impl DeviceMemory {
         memory
     }
 
-    /// As NCCL takes it.
+    /// The device address, as passed to NCCL.
     #[must_use]
     pub fn address(&self) -> u64 {
         self.address
     }
 
-    /// How many numbers it holds.
+    /// The length of the buffer.
     #[must_use]
     pub fn elements(&self) -> usize {
         self.elements
     }
 
-    /// Replaces all numbers, without waiting for any stream.
+    /// Overwrites the buffer without waiting for any stream.
     pub fn write(&self, values: &[i64]) {
-        run_kernel(self.address, self.elements, |all| {
-            all.copy_from_slice(values)
+        run_kernel(self.address, self.elements, |buffer| {
+            buffer.copy_from_slice(values)
         });
     }
 
-    /// What is there now, without waiting for any stream.
+    /// Reads the buffer without waiting for any stream.
     #[must_use]
     pub fn read(&self) -> Vec<i64> {
         let mut values = Vec::new();
-        run_kernel(self.address, self.elements, |all| values = all.to_vec());
+        run_kernel(self.address, self.elements, |buffer| {
+            values = buffer.to_vec()
+        });
         values
     }
 
-    /// The next collective on this memory goes wrong.
+    /// Injects `fault` into the next collective on this buffer.
     pub fn fail_next_collective(&self, fault: CollectiveFault) {
         call!(b"stand_in_plant_fault"(self.address => u64, fault as i32 => i32) -> ());
     }
@@ -148,12 +152,13 @@ impl Drop for DeviceMemory {
     }
 }
 
-/// Leaves the thread's context as it was, so that tests still show whether Convoy sets one.
+/// Runs `call` in the first GPU's context, then restores the previous one, so that tests still
+/// detect whether Convoy sets a context.
 fn in_context(call: impl FnOnce() -> i32) {
-    let (mut previous, mut first) = (0, 0);
+    let (mut previous, mut primary) = (0, 0);
     check(call!(b"cuCtxGetCurrent"(&raw mut previous => *mut isize) -> i32));
-    check(call!(b"cuDevicePrimaryCtxRetain"(&raw mut first => *mut isize, 0 => i32) -> i32));
-    check(call!(b"cuCtxSetCurrent"(first => isize) -> i32));
+    check(call!(b"cuDevicePrimaryCtxRetain"(&raw mut primary => *mut isize, 0 => i32) -> i32));
+    check(call!(b"cuCtxSetCurrent"(primary => isize) -> i32));
     check(call());
     check(call!(b"cuCtxSetCurrent"(previous => isize) -> i32));
 }
@@ -162,16 +167,17 @@ fn check(result: i32) {
     assert_eq!(result, 0, "the driver's result");
 }
 
-/// It links to the driver, whose functions are therefore found in it too.
+/// The fake NCCL. It links to the driver, so driver symbols also resolve through this handle.
 fn nccl() -> &'static Library {
     static NCCL: OnceLock<Library> = OnceLock::new();
-    NCCL.get_or_init(|| load(&built("driver/libnccl.so.2")))
+    NCCL.get_or_init(|| load(&artifact_path("driver/libnccl.so.2")))
 }
 
-/// For good. A library that is loaded is found by its name from then on (dlopen(3)).
+/// Loads a library permanently. Later dlopen(3) calls for its name return this copy.
 pub(crate) fn load(path: &Path) -> Library {
-    // SAFETY: the driver's constructors only initialise its own state. Those of libtorch_cuda.so
-    // change libtorch's, and it is loaded before the only test of its process uses that.
+    // SAFETY: the driver's constructors only initialise its own state. The constructors of
+    // libtorch_cuda.so change libtorch's state, but run before the process's only test uses
+    // libtorch.
     let loaded = unsafe { Library::open(Some(path), RTLD_NOW | RTLD_GLOBAL) };
     loaded.unwrap_or_else(|error| panic!("{}: {error:?}", path.display()))
 }

@@ -1,12 +1,13 @@
-//! GPUs for tests on machines that have none. Convoy's programs run on them unchanged.
+//! The GPU stand-in: fake GPUs for tests on machines without real ones. Convoy's programs run on it
+//! unchanged.
 //!
-//! `driver/` is NVIDIA's driver, NVML and NCCL. `libtorch/` is a `libtorch_cuda.so` whose tensors
-//! are on CUDA devices and whose kernels are the CPU's. docs/gpus.md says what they catch.
+//! `driver/` replaces NVIDIA's driver, NVML and NCCL. `libtorch/` is a `libtorch_cuda.so` that runs
+//! CPU kernels on CUDA tensors. docs/gpus.md lists the mistakes that they detect.
 //!
-//! - A test of programs gives them the environment of a [`StandIn`].
-//! - A script of PyTorch imports `python/gpu_stand_in.py`.
-//! - A unit test with CUDA tensors begins with [`rerun_with_gpu`].
-//! - A unit test that needs only the driver and NCCL uses [`driver`]. Its ranks are threads.
+//! - Process tests start programs with the environment of a [`StandIn`].
+//! - PyTorch scripts import `python/gpu_stand_in.py`.
+//! - Unit tests with CUDA tensors start with [`rerun_with_gpu`].
+//! - Unit tests that need only the driver and NCCL use [`driver`], with threads as ranks.
 
 pub mod driver;
 mod own_process;
@@ -19,38 +20,38 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 
-pub use own_process::{Rerun, counts_of, rerun_on, rerun_with_gpu};
-pub use trace::Counts;
+pub use own_process::{Rerun, count_gpu_work, rerun_on, rerun_with_gpu};
+pub use trace::GpuCounts;
 
-/// Begins the names of the variables that `driver/settings.h` reads.
+/// The prefix of the environment variables that `driver/settings.h` reads.
 const SETTING_PREFIX: &str = "GPU_STAND_IN_";
 
-const CUDA_PART: &str = "libtorch/torch/lib/libtorch_cuda.so";
+const LIBTORCH_CUDA: &str = "libtorch/torch/lib/libtorch_cuda.so";
 
-/// How a collective goes wrong. The numbers are those of `driver/collective_faults.h`.
+/// A fault to inject into an NCCL collective. The values match `driver/collective_faults.h`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CollectiveFault {
     /// The call returns an error.
-    Refused = 1,
+    ReturnsError = 1,
     /// The call succeeds, and the communicator reports an error later.
-    Breaks = 2,
-    /// It does not end until the communicator is aborted.
+    AsyncError = 2,
+    /// The collective hangs until the communicator is aborted.
     Hangs = 3,
     /// The abort hangs too, until [`driver::release_aborts`].
     HangsInAbort = 4,
     /// The process is killed, once all ranks have queued another collective behind this one.
-    Kills = 5,
+    KillsProcess = 5,
 }
 
-/// The GPUs of one test, which all its processes share.
+/// The fake GPUs of one test, shared by all its processes.
 pub struct StandIn {
-    /// Where ranks meet, and faults and traces are written.
+    /// Used for the ranks' rendezvous, fault reports and traces.
     folder: TempDir,
     settings: BTreeMap<&'static str, String>,
 }
 
 impl StandIn {
-    /// Four GPUs of 16 GiB that work.
+    /// Four healthy GPUs with 16 GiB each.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -78,7 +79,7 @@ impl StandIn {
             .map(|(name, value)| (format!("{SETTING_PREFIX}{name}"), value.to_string()))
     }
 
-    /// Puts each GPU into MIG mode, with so many slices.
+    /// Puts each GPU into MIG mode, with `count` slices.
     #[must_use]
     pub fn slices(self, count: u32) -> Self {
         self.with("SLICES", count)
@@ -90,57 +91,57 @@ impl StandIn {
         self.with("MEMORY_BYTES", bytes)
     }
 
-    /// The last bits of this operator's results, such as `mm`'s, differ from call to call.
+    /// Makes the low bits of an operator's results (for example `mm`) vary between calls.
     #[must_use]
     pub fn jitter(self, operator: &str) -> Self {
         self.with("JITTER", operator)
     }
 
-    /// This operator, or with `*` every one, fails as on a GPU that libtorch was not built for.
+    /// Makes an operator (`*` for all) fail as on a GPU that libtorch was not built for.
     #[must_use]
     pub fn without_kernel(self, operator: &str) -> Self {
         self.with("WITHOUT_KERNEL", operator)
     }
 
-    /// The collective with this number, from 0, fails on every rank of every communicator.
+    /// Makes collective `number` (zero-based) fail on every rank of every communicator.
     #[must_use]
     pub fn fail_collective_always(self, number: u32, fault: CollectiveFault) -> Self {
         self.with("FAULT_AT", number).with("FAULT", fault as i32)
     }
 
-    /// The same, but only on the first rank of the whole test that gets so far.
+    /// Makes collective `number` fail only once in the test, on the first rank that reaches it.
     #[must_use]
     pub fn fail_collective_once(self, number: u32, fault: CollectiveFault) -> Self {
         self.fail_collective_always(number, fault)
             .with("FAULT_ONCE", true)
     }
 
-    /// Loading the CUDA part of libtorch takes so long.
+    /// Delays the loading of `libtorch_cuda.so`.
     #[must_use]
     pub fn load_delay_s(self, seconds: u32) -> Self {
         self.with("LOAD_DELAY_S", seconds)
     }
 
-    /// Making a communicator takes so long.
+    /// Delays the creation of each communicator.
     #[must_use]
     pub fn connect_delay_s(self, seconds: u32) -> Self {
         self.with("CONNECT_DELAY_S", seconds)
     }
 
-    /// The default stream waits for each collective, as it can after an allocation.
+    /// Makes the default stream wait for each collective, as can happen after an allocation.
     #[must_use]
     pub fn collectives_hold_default_stream(self) -> Self {
         self.with("HOLD_DEFAULT_STREAM", true)
     }
 
-    /// Once a rank has aborted, the collectives of the others end without an error, with wrong
-    /// values. NCCL's kernels can do that.
+    /// After one rank aborts, the other ranks' collectives succeed with wrong values, as can happen
+    /// with real NCCL kernels.
     #[must_use]
     pub fn aborts_corrupt_peers(self) -> Self {
         self.with("ABORT_CORRUPTS", true)
     }
 
-    /// Records what [`StandIn::steps`] counts.
+    /// Enables the trace that [`StandIn::steps`] reads.
     #[must_use]
     pub fn traced(self) -> Self {
         self.with("TRACE", true)
@@ -151,7 +152,7 @@ impl StandIn {
         self
     }
 
-    /// The variables with which a process finds this driver, NVML and NCCL.
+    /// The environment that makes a process use the fake driver, NVML and NCCL.
     #[must_use]
     pub fn driver_environment(&self) -> BTreeMap<String, OsString> {
         let settings = self.settings.iter();
@@ -159,47 +160,52 @@ impl StandIn {
             .map(|(name, value)| (*name, value.into()))
             .chain([("FOLDER", self.folder.path().into())])
             .map(|(name, value)| (format!("{SETTING_PREFIX}{name}"), value))
-            .chain([("LD_LIBRARY_PATH".to_owned(), built("driver").into())])
+            .chain([("LD_LIBRARY_PATH".to_owned(), artifact_path("driver").into())])
             .collect()
     }
 
-    /// The same, and those with which Convoy's programs and their workers find its libtorch.
+    /// [`Self::driver_environment`], plus the variables that make Convoy's programs use the
+    /// stand-in's libtorch.
     ///
     /// # Panics
-    /// If that was not built.
+    /// If the stand-in was built without libtorch.
     #[must_use]
     pub fn environment(&self) -> BTreeMap<String, OsString> {
-        let torch = built("libtorch/torch");
+        let torch = artifact_path("libtorch/torch");
         assert!(
             torch.exists(),
             "the GPU stand-in was built without libtorch: run `cargo xtask setup`"
         );
         let mut libraries = torch.join("lib").into_os_string();
         libraries.push(":");
-        libraries.push(built("driver"));
+        libraries.push(artifact_path("driver"));
         let mut environment = self.driver_environment();
         environment.insert("LD_LIBRARY_PATH".to_owned(), libraries);
         environment.insert("CONVOY_LIBTORCH".to_owned(), torch.into());
         environment
     }
 
-    /// The variables with which Python can import `gpu_stand_in`, and what it found before.
+    /// The environment that lets Python import `gpu_stand_in`. Keeps the existing `PYTHONPATH`
+    /// entries.
     #[must_use]
     pub fn python_environment(&self) -> BTreeMap<String, OsString> {
-        let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
-        let others = env::var_os("PYTHONPATH");
-        let folders = [own]
+        let module_folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
+        let inherited_path = env::var_os("PYTHONPATH");
+        let folders = [module_folder]
             .into_iter()
-            .chain(others.iter().flat_map(env::split_paths));
+            .chain(inherited_path.iter().flat_map(env::split_paths));
         let path = env::join_paths(folders).expect("no folder's name has a colon");
         let mut environment = self.driver_environment();
         environment.insert("PYTHONPATH".to_owned(), path);
         environment.insert("PYTHONDONTWRITEBYTECODE".to_owned(), "1".into());
-        environment.insert(format!("{SETTING_PREFIX}LIBRARY"), built(CUDA_PART).into());
+        environment.insert(
+            format!("{SETTING_PREFIX}LIBRARY"),
+            artifact_path(LIBTORCH_CUDA).into(),
+        );
         environment
     }
 
-    /// This GPU falls off the bus: kernels on it fail from now on, and new processes don't find it.
+    /// Simulates a GPU falling off the bus: its kernels fail, and new processes don't find it.
     ///
     /// # Panics
     /// If the test's folder is gone.
@@ -208,23 +214,23 @@ impl StandIn {
         fs::write(marker, "").expect("the test's folder is writable");
     }
 
-    /// What any process has done that would fail or go wrong on a GPU, a line for each.
+    /// One line for each operation, by any process, that would fail or misbehave on a real GPU.
     #[must_use]
     pub fn faults(&self) -> String {
         fs::read_to_string(self.folder.path().join("faults")).unwrap_or_default()
     }
 
-    /// Whether the fault of [`StandIn::fail_collective_once`] has struck.
+    /// Whether the fault of [`StandIn::fail_collective_once`] has been triggered.
     #[must_use]
     pub fn collective_has_failed(&self) -> bool {
         self.folder.path().join("collective-failed").exists()
     }
 
-    /// The training steps of the process that made most. A step ends where the worker reads the
-    /// GPU's clock, so one that follows an evaluation or a checkpoint includes that. The first
-    /// would include loading, and is left out.
+    /// Counts for each training step of the process that ran the most steps. A step ends when the
+    /// worker reads the GPU clock, so it includes any evaluation or checkpoint before it. The first
+    /// step is omitted because it would include loading.
     #[must_use]
-    pub fn steps(&self) -> Vec<Counts> {
+    pub fn steps(&self) -> Vec<GpuCounts> {
         let files = fs::read_dir(self.folder.path()).expect("the folder is there");
         files
             .flatten()
@@ -242,7 +248,7 @@ impl Default for StandIn {
     }
 }
 
-/// Something that the build script made.
-fn built(path: &str) -> PathBuf {
+/// Resolves `path` in the build script's output folder.
+fn artifact_path(path: &str) -> PathBuf {
     Path::new(env!("OUT_DIR")).join(path)
 }

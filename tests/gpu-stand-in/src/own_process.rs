@@ -1,30 +1,30 @@
-//! Unit tests with CUDA tensors.
+//! Runs a unit test that uses CUDA tensors in a subprocess with the GPU stand-in.
 //!
-//! libtorch looks for CUDA once, when it is first used, and a fault ends the process. So such a
-//! test starts its own program again to run it alone, and the other tests stay without a GPU.
+//! libtorch detects CUDA only once, on first use, and a fault caught by the stand-in terminates the
+//! process. So the test re-executes its binary to run alone, and other tests see no GPU.
 
 use std::process::{self, Command, ExitStatus};
 use std::{env, fs, path::Path, thread};
 
-use crate::{CUDA_PART, Counts, SETTING_PREFIX, StandIn, built, driver};
+use crate::{GpuCounts, LIBTORCH_CUDA, SETTING_PREFIX, StandIn, artifact_path, driver};
 
-/// How a test ended in its own process.
+/// The result of running a test in a subprocess.
 #[derive(Debug)]
 pub struct Rerun {
-    /// Of the process.
     pub status: ExitStatus,
-    /// All that it printed.
+    /// Stdout followed by stderr.
     pub output: String,
-    /// As [`StandIn::faults`].
+    /// See [`StandIn::faults`].
     pub faults: String,
 }
 
-/// Begins a test that needs a GPU: `if rerun_with_gpu() { return; }`.
+/// Call this at the start of a test that needs a GPU: `if rerun_with_gpu() { return; }`.
 ///
-/// True once the test has passed in a process of its own; false in that process.
+/// Returns true in the parent, once the test has passed in the subprocess, and false in the
+/// subprocess.
 ///
 /// # Panics
-/// If it failed there, or the stand-in caught a fault.
+/// If the test failed in the subprocess, or the stand-in caught a fault.
 #[must_use]
 pub fn rerun_with_gpu() -> bool {
     let Some(rerun) = rerun_on(StandIn::new().traced()) else {
@@ -35,40 +35,40 @@ pub fn rerun_with_gpu() -> bool {
     true
 }
 
-/// Runs the calling test in a process of its own. In that process it loads the stand-in and
-/// returns nothing. Call it on the test's own thread, which has its name.
+/// Reruns the calling test in a subprocess. In that subprocess, loads the stand-in and returns
+/// `None`. Must be called on the test's own thread, whose name identifies the test.
 #[must_use]
 pub fn rerun_on(stand_in: StandIn) -> Option<Rerun> {
     if folder().is_some() {
-        driver::load(&built(CUDA_PART));
+        driver::load(&artifact_path(LIBTORCH_CUDA));
         return None;
     }
     let thread = thread::current();
     let test = thread.name().expect("the thread of a test has its name");
-    let ended = Command::new(env::current_exe().expect("the test's program is known"))
+    let outcome = Command::new(env::current_exe().expect("the test's program is known"))
         .args([test, "--exact", "--include-ignored", "--nocapture"])
         .envs(stand_in.environment())
         .env_remove("CUDA_VISIBLE_DEVICES")
         .output()
         .expect("the test's program starts");
-    let output = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+    let output = String::from_utf8_lossy(&[outcome.stdout, outcome.stderr].concat()).into_owned();
     assert!(output.contains("running 1 test"), "{test}: {output}");
     Some(Rerun {
-        status: ended.status,
+        status: outcome.status,
         output,
         faults: stand_in.faults(),
     })
 }
 
-/// What all threads ask of the GPU during `work`, after [`rerun_with_gpu`].
-pub fn counts_of(work: impl FnOnce()) -> Counts {
+/// Counts the GPU operations of all threads during `work`. Requires [`rerun_with_gpu`].
+pub fn count_gpu_work(work: impl FnOnce()) -> GpuCounts {
     let folder = folder().expect("the test begins with rerun_with_gpu");
     let trace = Path::new(&folder).join(format!("trace.{}", process::id()));
-    // The file is made with its first line.
+    // The file does not exist until the first operation is traced.
     let read = || fs::read_to_string(&trace).unwrap_or_default();
-    let before = read().len();
+    let start_offset = read().len();
     work();
-    Counts::from_lines(read()[before..].lines())
+    GpuCounts::from_lines(read()[start_offset..].lines())
 }
 
 fn folder() -> Option<String> {

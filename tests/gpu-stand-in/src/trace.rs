@@ -1,13 +1,14 @@
-//! Counts what `driver/report.cpp` traced. A line is `KIND NAME COUNT BYTES`.
+//! Summarises the trace of GPU operations that the stand-in's `driver/report.cpp` writes. Each line
+//! is `KIND NAME COUNT BYTES`.
 
 use std::collections::BTreeMap;
 
-/// What the host asked of a GPU.
+/// Counts of the operations that the host issued to a GPU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Operators and copies; views and allocations are none. A call is one launch or more.
+pub struct GpuCounts {
+    /// Operators and copies, excluding views and allocations. Each is one or more kernel launches.
     pub calls: u64,
-    /// How often the host waited for the stream that computes. Waits for collectives are not seen.
+    /// How often the host waited for the compute stream. Waits for collectives are not traced.
     pub synchronisations: u64,
     /// The sizes of the tensors that calls read, plus those that they wrote. An operand that is
     /// changed in place counts twice.
@@ -16,13 +17,13 @@ pub struct Counts {
     pub background_uploads: u64,
     /// All-reduces and broadcasts.
     pub collectives: u64,
-    /// The sizes of their buffers.
+    /// The total size of the collectives' buffers.
     pub collective_bytes: u64,
     /// The calls by name, without overloads. Copies are `upload`, `download` and `copy_`.
     pub by_operator: BTreeMap<String, u64>,
 }
 
-impl Counts {
+impl GpuCounts {
     pub(crate) fn from_lines<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
         let mut counts = Self::default();
         for line in lines {
@@ -54,15 +55,16 @@ impl Counts {
     }
 }
 
-/// What lies between two groups of clock reads.
-pub(crate) fn steps(trace: &str) -> Vec<Counts> {
+/// Splits a trace into steps at its clock reads, dropping everything before the first and after the
+/// last.
+pub(crate) fn steps(trace: &str) -> Vec<GpuCounts> {
     let lines: Vec<&str> = trace.lines().collect();
     let mut parts = lines.split(|line| is_clock_read(line));
     parts.next();
     parts.next_back();
     parts
         .filter(|part| !part.is_empty())
-        .map(|part| Counts::from_lines(part.iter().copied()))
+        .map(|part| GpuCounts::from_lines(part.iter().copied()))
         .collect()
 }
 
@@ -75,11 +77,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_lie_between_clock_reads() {
+    fn clock_reads_delimit_steps() {
         let trace = "call loading 1 9\nclock read 1 0\nclock read 1 0\n\
                      call add 1 12\ncall _foreach_mul_ 3 8\ncollective all_reduce 1 64\n\
                      sync stream 1 0\nclock read 1 0\ncall evaluating 1 9\n";
-        let expected = Counts {
+        let expected = GpuCounts {
             calls: 4,
             synchronisations: 1,
             bytes_moved: 20,

@@ -1,6 +1,6 @@
 //! Compares the GPU backward passes of `shim/deterministic.cpp` with libtorch's on the CPU.
 
-use convoy_gpu_stand_in::{counts_of, rerun_with_gpu};
+use convoy_gpu_stand_in::{count_gpu_work, rerun_with_gpu};
 use tch::{Device, Kind, Tensor};
 
 use crate::{Autocast, AutocastDtype, DeviceType, Program, use_deterministic_kernels};
@@ -100,7 +100,7 @@ fn gradient((operator, shape, arguments): &Case, device: Device) -> Tensor {
 
 /// Whether the GPU ran one of libtorch's backward kernels, which add atomically.
 fn adds_atomically(work: impl FnOnce()) -> bool {
-    let counts = counts_of(work);
+    let counts = count_gpu_work(work);
     let is_atomic = |name: &String| name.contains("_backward");
     counts.by_operator.keys().any(is_atomic)
 }

@@ -1,7 +1,7 @@
 //! Compares the layer-by-layer RNN calls of `shim/recurrent.cpp` with libtorch's single call for
 //! all layers.
 
-use convoy_gpu_stand_in::{counts_of, rerun_with_gpu};
+use convoy_gpu_stand_in::{count_gpu_work, rerun_with_gpu};
 use convoy_network::Value::{Bool, Float, Integer, List, Ref};
 use tch::{Device, Kind, Tensor};
 
@@ -174,9 +174,9 @@ fn layers_with_dropout_run_one_by_one_on_a_gpu_and_match_libtorch() {
         // Without cuDNN, the only sign of layer-by-layer execution is the extra calls that join the
         // layers' final states.
         let arguments = case.arguments(DeviceType::Gpu.device());
-        let single_call = counts_of(|| drop(case.run_libtorch(&arguments)));
+        let single_call = count_gpu_work(|| drop(case.run_libtorch(&arguments)));
         let mut runs = 0;
-        let layered = counts_of(|| runs = case.run_program(&arguments).len() as u64);
+        let layered = count_gpu_work(|| runs = case.run_program(&arguments).len() as u64);
         assert!(layered.calls > runs * single_call.calls, "{case:?}");
     }
 }

@@ -229,8 +229,8 @@ fn operation_waits_for_earlier_kernels() {
 fn nccl_error_message_is_included_in_the_error() {
     let groups = groups(2);
     for (fault, expected) in [
-        (CollectiveFault::Refused, "unhandled system error"),
-        (CollectiveFault::Breaks, "remote process exited"),
+        (CollectiveFault::ReturnsError, "unhandled system error"),
+        (CollectiveFault::AsyncError, "remote process exited"),
     ] {
         let groups = connect(&ring_setups(2), &default_timeouts());
         let buffer = DeviceBuffer::failing(fault);
@@ -342,7 +342,7 @@ fn communicator_is_aborted_while_a_hanging_collective_holds_the_default_stream()
             }
         });
         let _queued = submit(DeviceBuffer::new([1])).unwrap();
-        let _failing = submit(DeviceBuffer::failing(CollectiveFault::Refused)).unwrap();
+        let _failing = submit(DeviceBuffer::failing(CollectiveFault::ReturnsError)).unwrap();
         let error = groups[0].wait(ticket).unwrap_err();
         assert!(error.to_string().contains("socket closed"), "{error}");
     });
@@ -372,7 +372,7 @@ fn queued_kernels_do_not_count_toward_the_timeout_of_an_abort() {
             tag(0),
             ReadyEvent::Queued,
         );
-        let failing = DeviceBuffer::failing(CollectiveFault::Refused);
+        let failing = DeviceBuffer::failing(CollectiveFault::ReturnsError);
         reduce(&groups[0], failing, ReduceOp::Sum, 0).unwrap_err();
         assert!(
             finished.recv().unwrap().is_err(),

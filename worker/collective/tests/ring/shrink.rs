@@ -44,7 +44,7 @@ impl Workers {
                 group.submit_copy(buffer.clone(), &Holders::new([Rank(1)]), OpTag::default());
             group.wait(copy.unwrap()).unwrap();
             assert_eq!(buffer.values(), [1]);
-            (group, gpu::shrinks())
+            (group, gpu::shrink_count())
         });
         for (group, shrinks) in &groups {
             assert_eq!(*shrinks, groups[0].1);
@@ -80,8 +80,8 @@ fn shrink_requires_an_ordered_proper_subset_of_one_group() {
 fn all_fall_back_to_a_new_communicator_when_one_shrink_fails() {
     with_timeout(|| {
         for (fault, connect) in [
-            (CollectiveFault::Refused, 100 * TIMEOUT),
-            (CollectiveFault::Breaks, 100 * TIMEOUT),
+            (CollectiveFault::ReturnsError, 100 * TIMEOUT),
+            (CollectiveFault::AsyncError, 100 * TIMEOUT),
             (CollectiveFault::Hangs, Duration::from_secs(5)),
         ] {
             let mut workers = Workers::new(&GpuTimeouts {

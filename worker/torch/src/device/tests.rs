@@ -2,7 +2,7 @@
 //! operations. All other tests on the stand-in rely on this.
 
 use convoy_gpu_stand_in::driver::hold_in_collective;
-use convoy_gpu_stand_in::{StandIn, counts_of, rerun_on, rerun_with_gpu};
+use convoy_gpu_stand_in::{StandIn, count_gpu_work, rerun_on, rerun_with_gpu};
 use tch::Kind;
 
 use super::*;
@@ -124,7 +124,7 @@ fn calls_synchronisations_and_bytes_are_counted() {
     }
     let (mut a, b) = (on_gpu(), on_gpu());
     let check = |expected: [u64; 3], work: &mut dyn FnMut()| {
-        let counts = counts_of(work);
+        let counts = count_gpu_work(work);
         let actual = [counts.calls, counts.synchronisations, counts.bytes_moved];
         assert_eq!(actual, expected, "{counts:?}");
     };

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use convoy_common::spec::Freeze;
-use convoy_gpu_stand_in::{counts_of, rerun_with_gpu};
+use convoy_gpu_stand_in::{count_gpu_work, rerun_with_gpu};
 use convoy_network::example;
 use serde_json::{Value, json};
 
@@ -80,7 +80,7 @@ fn features_are_not_cached_if_they_depend_on_the_batch() {
             .next_batch()
             .unwrap();
         let first = trainer.shard_digest(tag(0), &batch, GLOBAL_BATCH).unwrap();
-        let second_run = counts_of(|| {
+        let second_run = count_gpu_work(|| {
             assert_eq!(
                 trainer.shard_digest(tag(0), &batch, GLOBAL_BATCH).unwrap(),
                 first
@@ -133,7 +133,7 @@ fn batch_is_prefetched_during_the_previous_step() {
     spec.reproducibility = Reproducibility::Fast;
     let mut trainer = Trainer::new(spec).unwrap();
     let uploads = [0, 1].map(|step| {
-        let counts = counts_of(|| {
+        let counts = count_gpu_work(|| {
             trainer
                 .step(tag(step), 1, GLOBAL_BATCH, &mut source)
                 .unwrap();
@@ -151,7 +151,7 @@ fn task_fields_are_uploaded_without_synchronizing() {
     }
     let task = convoy_common::task::Task::classifier([1, 8, 8], 4);
     let values = crate::fields::dummy_values(&task, 3);
-    let counts = counts_of(|| {
+    let counts = count_gpu_work(|| {
         let fields = Fields::from_values(&task, &values, DeviceType::Gpu.device()).unwrap();
         assert!(fields.targets[0].device().is_cuda());
     });
