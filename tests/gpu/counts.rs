@@ -8,7 +8,7 @@ use std::{env, fs};
 
 use convoy_gpu_stand_in::{GpuCounts, StandIn};
 use harness::random::Random;
-use harness::{TestBench, convoy, say_skipped};
+use harness::{TestBench, convoy, report_skipped};
 use image::{GrayImage, Luma, Rgb, RgbImage};
 
 use crate::gpus::{Gpus, skip_on_real_gpus};
@@ -126,7 +126,7 @@ fn print(label: &str, step: &GpuCounts) {
 fn python() -> Option<OsString> {
     let python = env::var_os("CONVOY_PYTHON");
     if python.is_none() {
-        say_skipped("set CONVOY_PYTHON=python3 where that has torch for CUDA and torchvision");
+        report_skipped("set CONVOY_PYTHON=python3 where that has torch for CUDA and torchvision");
     }
     python.filter(|_| !skip_on_real_gpus())
 }

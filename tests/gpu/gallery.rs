@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use harness::{Run, TestBench, binary, say_skipped};
+use harness::{Run, TestBench, binary, report_skipped};
 use serde_json::Value;
 
 use crate::gpus::Gpus;
@@ -34,7 +34,7 @@ impl Example {
     /// Returns `None` and reports a skip if PyTorch is unavailable.
     fn copy(name: &str) -> Option<Self> {
         if env::var_os("CONVOY_PYTHON").is_none() {
-            say_skipped("set CONVOY_PYTHON=python3 where that has torch 2.11.0 and Pillow");
+            report_skipped("set CONVOY_PYTHON=python3 where that has torch 2.11.0 and Pillow");
             return None;
         }
         let bench = TestBench::new();

@@ -5,7 +5,7 @@ use std::env;
 use std::process::Command;
 
 use convoy_gpu_stand_in::StandIn;
-use harness::say_skipped;
+use harness::report_skipped;
 
 const SCRIPT: &str = "\
 import gpu_stand_in, torch
@@ -25,7 +25,7 @@ for _ in range(3):
 #[ignore = "imports PyTorch"]
 fn long_steps_of_pytorch_are_counted() {
     let Some(python) = env::var_os("CONVOY_PYTHON") else {
-        return say_skipped("set CONVOY_PYTHON=python3 where that has torch 2.11.0 for CUDA");
+        return report_skipped("set CONVOY_PYTHON=python3 where that has torch 2.11.0 for CUDA");
     };
     if crate::gpus::skip_on_real_gpus() {
         return;

@@ -23,7 +23,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-pub use convoy_skip::say_skipped;
+pub use convoy_skip::report_skipped;
 use tempfile::TempDir;
 
 pub use daemon::Daemon;

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use super::say_skipped;
+use super::report_skipped;
 
 /// Two ways to create network and mount namespaces: as real root, or as root in a user namespace.
 const UNSHARE_FLAG_SETS: [&[&str]; 2] = [
@@ -190,7 +190,7 @@ fn permitted_unshare_flags() -> Option<&'static [&'static str]> {
         probe.output().is_ok_and(|output| output.status.success())
     });
     if flags.is_none() {
-        say_skipped(
+        report_skipped(
             "hosts of their own need `ip`, `nsenter` and `setpriv`, and `unshare --net --mount` with links and mounts, which this \
              machine lacks or forbids",
         );

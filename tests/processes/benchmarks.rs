@@ -223,7 +223,7 @@ fn can_create_namespaces() -> bool {
     let output = unshare.args(["--net", "ip", "link"]).output();
     let is_permitted = output.is_ok_and(|output| output.status.success());
     if !is_permitted {
-        harness::say_skipped("needs root and `ip`, to make network namespaces");
+        harness::report_skipped("needs root and `ip`, to make network namespaces");
     }
     is_permitted
 }

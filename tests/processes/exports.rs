@@ -1,7 +1,7 @@
 //! Tests of `convoy export`, which keeps an exported model only if its outputs match a worker's.
 
 use convoy_common::spec::TaskName;
-use convoy_skip::say_skipped;
+use convoy_skip::report_skipped;
 use harness::TestBench;
 
 const COMPARISON_MESSAGE: &str = "its outputs differ from Convoy's by";
@@ -9,7 +9,7 @@ const COMPARISON_MESSAGE: &str = "its outputs differ from Convoy's by";
 fn python() -> Option<String> {
     let python = std::env::var("CONVOY_PYTHON").ok();
     if python.is_none() {
-        say_skipped(
+        report_skipped(
             "set CONVOY_PYTHON to a Python with torch 2.11.0, onnx, onnxscript and onnxruntime",
         );
     }

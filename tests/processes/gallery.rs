@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use harness::{Run, binary, say_skipped};
+use harness::{Run, binary, report_skipped};
 use tempfile::TempDir;
 
 /// A copy of the gallery, in which an example has run.
@@ -19,7 +19,7 @@ struct Example {
 /// skip if PyTorch is unavailable.
 fn run_example(name: &str, metric: &str, range: std::ops::RangeInclusive<f64>) -> Option<Example> {
     if env::var_os("CONVOY_PYTHON").is_none() {
-        say_skipped(
+        report_skipped(
             "the gallery; set CONVOY_PYTHON=python3 where that has torch 2.11.0 and Pillow",
         );
         return None;

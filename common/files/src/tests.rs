@@ -529,14 +529,14 @@ fn disk_that_fills_up_keeps_no_part_of_the_file() {
         .env(TINY_DISK_VARIABLE, disk.path())
         .output();
     let Ok(std_stream) = result else {
-        convoy_skip::say_skipped("there is no `unshare` to make a tiny disk with");
+        convoy_skip::report_skipped("there is no `unshare` to make a tiny disk with");
         return;
     };
     let text = String::from_utf8_lossy(&std_stream.stdout);
     if text.contains("running 1 test") {
         assert!(std_stream.status.success(), "{text}");
     } else {
-        convoy_skip::say_skipped(&format!(
+        convoy_skip::report_skipped(&format!(
             "this user may mount no tiny disk: {}",
             String::from_utf8_lossy(&std_stream.stderr)
         ));

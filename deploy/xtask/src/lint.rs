@@ -112,7 +112,9 @@ mod tests {
         let workspace = Workspace::locate().unwrap();
         let folder = python::CARGO_DENY.folder(&workspace);
         if !folder.exists() {
-            return convoy_skip::say_skipped("needs cargo-deny, which `cargo xtask lint` installs");
+            return convoy_skip::report_skipped(
+                "needs cargo-deny, which `cargo xtask lint` installs",
+            );
         }
         for arguments in [FETCH_ADVISORIES, CHECK_ADVISORIES] {
             let mut deny = cargo_deny(&workspace, &folder, arguments);

@@ -281,7 +281,7 @@ mod tests {
     fn real_test_that_lacks_a_tool_counts_as_skipped() {
         const IS_CHILD: &str = "CONVOY_TEST_LACKS_A_TOOL";
         if std::env::var_os(IS_CHILD).is_some() {
-            return convoy_skip::say_skipped("needs\na tool");
+            return convoy_skip::report_skipped("needs\na tool");
         }
         for threads in ["--test-threads=1", "--test-threads=2"] {
             let mut command = Command::new(std::env::current_exe().unwrap());

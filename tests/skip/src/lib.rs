@@ -9,11 +9,12 @@ use std::thread;
 /// Begins a report. The name of the test, [`SEPARATOR`] and the reason follow on the same line.
 pub const MARKER: &str = "SKIPPED test ";
 
-/// Stands between the name of the test and the reason.
+/// Separates the test name from the reason.
 pub const SEPARATOR: &str = ": ";
 
-/// Reports that the calling test is skipped. Call it on the test's own thread, which has its name.
-pub fn say_skipped(reason: &str) {
+/// Reports that the calling test is skipped. Call it on the test's own thread, which is named after
+/// the test.
+pub fn report_skipped(reason: &str) {
     let thread = thread::current();
     let test = thread.name().unwrap_or("without a name");
     let reason = reason.trim().replace('\n', " ");

@@ -32,7 +32,7 @@ fn kernels_compile_at_run_time_once_cuda_is_loaded() {
     }
     let nvrtc_in = |packages: &Path| packages.join("nvidia/cu13/lib/libnvrtc.so.13");
     let Some(packages) = site_packages().filter(|packages| nvrtc_in(packages).exists()) else {
-        return convoy_skip::say_skipped("set CONVOY_PYTHON to a Python with torch for CUDA 13");
+        return convoy_skip::report_skipped("set CONVOY_PYTHON to a Python with torch for CUDA 13");
     };
     // A process can load only one libtorch, so rerun this test in a child process.
     let output = Command::new(env::current_exe().unwrap())

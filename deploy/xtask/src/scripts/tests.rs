@@ -37,7 +37,7 @@ fn lint(linter: Linter, files: &[(&str, &str)]) -> Option<String> {
     workspace.target = tree.path().join("target");
     let modules = workspace.root.join(NPM_FOLDER).join("node_modules");
     if !python::LINTERS.folder(&workspace).exists() || !modules.exists() {
-        convoy_skip::say_skipped("needs the linters, which `cargo xtask lint` installs");
+        convoy_skip::report_skipped("needs the linters, which `cargo xtask lint` installs");
         return None;
     }
     let node = PathBuf::from(env::var_os("CONVOY_NODE").unwrap_or_else(|| "node".into()));
@@ -145,7 +145,7 @@ fn list_of_exempt_files_may_only_shrink() {
         commands::capture(&mut git, "git").unwrap();
     };
     if !commands::succeeds("git", &["--version"]) {
-        return convoy_skip::say_skipped("needs git");
+        return convoy_skip::report_skipped("needs git");
     }
     git("init");
     let commit = |list: &str| {

@@ -38,7 +38,7 @@ fn start() -> Option<Server> {
 pub(crate) fn has_torch() -> bool {
     assert!(SERVER.is_some() || std::env::var_os("CONVOY_PYTHON").is_none());
     if SERVER.is_none() {
-        convoy_skip::say_skipped("set CONVOY_PYTHON to a Python with torch 2.11.0");
+        convoy_skip::report_skipped("set CONVOY_PYTHON to a Python with torch 2.11.0");
     }
     SERVER.is_some()
 }

@@ -127,7 +127,7 @@ fn weights_are_interchangeable_with_torchvision() {
         export_initial(&ModelSpec::new(name, CLASSES), folder.path());
     }
     if !run_torchvision(folder.path()) {
-        convoy_skip::say_skipped(
+        convoy_skip::report_skipped(
             "set CONVOY_PYTHON to a Python with torch, torchvision and safetensors",
         );
         return;
