@@ -65,14 +65,14 @@ fn start_released_cluster(team: &mut Team) -> BTreeMap<u8, String> {
     }
     let mut commands = BTreeMap::from([(ADMIN, "convoy cluster init".to_owned())]);
     team.start(ADMIN, &commands[&ADMIN]);
-    team.printed(ADMIN, "coordinator listens");
+    team.wait_for_line(ADMIN, "coordinator listens");
     for host in ADMIN + 1..LAPTOP {
         let join = match NODES.contains(&host) {
             true => format!(
                 "{} --name node-{host} --slots 1",
-                team.printed(ADMIN, ".node.")
+                team.wait_for_line(ADMIN, ".node.")
             ),
-            false => team.printed(ADMIN, ".coordinator."),
+            false => team.wait_for_line(ADMIN, ".coordinator."),
         };
         team.start(host, &join);
         commands.insert(host, join);

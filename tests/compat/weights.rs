@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use convoy_common::spec::TaskName;
 use convoy_data::synthetic::{write_cifar10_dataset, write_idx_dataset};
-use harness::{Bench, Run};
+use harness::{Run, TestBench};
 
 use crate::programs::{CURRENT, RELEASED};
 use crate::release::{read_json, repository, stdout};
@@ -78,7 +78,7 @@ fn long_built_in_tasks_end_with_the_released_weights() {
         TaskName::Segmentation,
         TaskName::MultiLabel,
     ] {
-        let project = Bench::new();
+        let project = TestBench::new();
         let spec = project.built_in_spec(task, [16, 24], 2);
         let script = format!(
             "convoy run {} --workers 2",
@@ -152,7 +152,7 @@ fn training_script(readme: &str) -> String {
 #[ignore = "builds the last release"]
 fn long_task_examples_end_with_the_released_weights() {
     if env::var_os("CONVOY_PYTHON").is_none() {
-        harness::say_skipped(
+        harness::report_skipped(
             "the task examples; set CONVOY_PYTHON to a Python with torch and Pillow",
         );
         return;

@@ -1,35 +1,36 @@
-//! What can be typed about the jobs and nodes of a cluster.
+//! Arguments of the commands that manage a cluster's jobs and nodes, such as `submit`, `ps` and
+//! `drain`.
 
 use clap::Args;
-use convoy_cli::arguments::{Coordinators, job_id, label};
+use convoy_cli::arguments::{ClusterFlags, job_id, label};
 use convoy_common::ids::{InvalidId, JobId, NodeId, UserName};
 use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
 
 use super::access::user_name;
-use super::{ListForm, OutputForm};
-use crate::job_place::JobPlace;
+use super::{ListFormat, OutputFormat};
+use crate::job_locator::JobLocator;
 use crate::spec_source::SpecSource;
 
-const SUBMITTED_SPEC: &str = "The job spec, a TOML file. Its relative paths start from the work folder of each node; data and \
+const SPEC_HELP: &str = "The job spec, a TOML file. Its relative paths start from the work folder of each node; data and \
                               weights that no node has are uploaded from beside the spec";
 
 #[derive(Debug, Args)]
-#[command(mut_arg("path", |spec| spec.help(SUBMITTED_SPEC)))]
+#[command(mut_arg("path", |spec| spec.help(SPEC_HELP)))]
 pub(crate) struct SubmitArguments {
     #[command(flatten)]
     pub(crate) spec: SpecSource,
     /// Number of workers, or a range: the job starts with at least MIN, grows into idle slots and
-    /// shrinks to make room.
+    /// shrinks when other jobs need them.
     #[arg(long, value_name = "N|MIN:MAX")]
     pub(crate) workers: WorkerRange,
-    /// Jobs of a lower priority shrink or pause to make room.
+    /// Lower-priority jobs shrink or pause to free slots for this one.
     #[arg(long, value_name = "high|normal|low", default_value_t)]
     pub(crate) priority: Priority,
     /// Use only nodes with this label, such as gpu=h100; may be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     pub(crate) require: Vec<(String, String)>,
-    /// Upload the data and weights of this machine also if the nodes have files under the same paths.
+    /// Upload this machine's data and weights even if the nodes have files at the same paths.
     #[arg(long)]
     pub(crate) upload: bool,
     /// Follow the job to its end, with the exit codes of `convoy run`; Ctrl-C cancels it.
@@ -39,7 +40,7 @@ pub(crate) struct SubmitArguments {
     #[arg(long, requires = "wait")]
     pub(crate) plain: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -51,19 +52,19 @@ pub(crate) struct PsArguments {
     #[arg(long, value_name = "USER", value_parser = user_name)]
     pub(crate) owner: Option<UserName>,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
-    pub(crate) output: ListForm,
+    #[arg(short, long, value_enum, default_value_t = ListFormat::Table)]
+    pub(crate) output: ListFormat,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NodesArguments {
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
-    pub(crate) output: ListForm,
+    #[arg(short, long, value_enum, default_value_t = ListFormat::Table)]
+    pub(crate) output: ListFormat,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -71,17 +72,17 @@ pub(crate) struct DrainArguments {
     /// Name of the node, as `convoy nodes` prints it.
     #[arg(value_parser = node_id)]
     pub(crate) node: NodeId,
-    /// Reason, shown to everyone who looks at it later.
+    /// Reason to show in the node's status.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy drain` asked")]
     pub(crate) reason: String,
     /// Let the node accept workers again.
     #[arg(long, conflicts_with = "reason")]
     pub(crate) undo: bool,
-    /// Wait until the node's disk is no longer needed, or fail with what would be lost.
+    /// Wait until the node's disk is no longer needed, or fail and report what would be lost.
     #[arg(long, conflicts_with = "undo")]
     pub(crate) wait: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -89,11 +90,11 @@ pub(crate) struct ForgetArguments {
     /// Name of the node, as `convoy nodes` prints it.
     #[arg(value_parser = node_id)]
     pub(crate) node: NodeId,
-    /// Forget it even if it has the only copy of a checkpoint.
+    /// Remove the node even if it has the only copy of a checkpoint.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -102,10 +103,10 @@ pub(crate) struct DescribeArguments {
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
-    pub(crate) output: ListForm,
+    #[arg(short, long, value_enum, default_value_t = ListFormat::Table)]
+    pub(crate) output: ListFormat,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -116,11 +117,11 @@ pub(crate) struct CancelArguments {
     /// Cancel all open jobs of this user.
     #[arg(long, value_name = "USER", conflicts_with = "jobs", value_parser = user_name)]
     pub(crate) owner: Option<UserName>,
-    /// Reason, shown to everyone who looks at it later.
+    /// Reason to show in the job's status.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy cancel` asked")]
     pub(crate) reason: String,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -128,11 +129,11 @@ pub(crate) struct PauseArguments {
     /// Job ids, as `convoy ps` prints them.
     #[arg(value_name = "JOB", required = true, value_parser = job_id)]
     pub(crate) jobs: Vec<JobId>,
-    /// Reason, shown to everyone who looks at it later.
+    /// Reason to show in the job's status.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy pause` asked")]
     pub(crate) reason: String,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -140,11 +141,11 @@ pub(crate) struct ResumeArguments {
     /// Job id, as `convoy ps --all` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// Discard its state and checkpoints, and start from the first step.
+    /// Discard the job's state and checkpoints, and start from the first step.
     #[arg(long)]
     pub(crate) from_start: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -165,7 +166,7 @@ pub(crate) struct LogsArguments {
     #[arg(long, value_name = "LINES", value_parser = clap::value_parser!(u32).range(..=i64::from(MAX_TAIL_LINES)))]
     pub(crate) tail: Option<u32>,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -176,17 +177,17 @@ pub(crate) struct EventsArguments {
     /// Only events of this job.
     #[arg(long, value_name = "ID", value_parser = job_id)]
     pub(crate) job: Option<JobId>,
-    /// Start after the event with this number, the first column; 0 for the oldest one that is kept.
+    /// Start after this event number (the first column); 0 starts at the oldest retained event.
     #[arg(long, value_name = "NUMBER", conflicts_with = "tail")]
     pub(crate) since_event: Option<u64>,
-    /// Start with the newest events.
-    #[arg(long, value_name = "EVENTS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=MAX_NEWEST_EVENTS))]
+    /// Start with this many recent events.
+    #[arg(long, value_name = "EVENTS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=MAX_TAIL_EVENTS))]
     pub(crate) tail: u32,
     /// Output format; JSON has one object per line.
-    #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-    pub(crate) output: OutputForm,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    pub(crate) output: OutputFormat,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 #[derive(Debug, Args)]
@@ -195,11 +196,11 @@ pub(crate) struct TopArguments {
     #[arg(value_parser = job_id)]
     pub(crate) job: Option<JobId>,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
-/// One answer of a coordinator has no room for more.
-const MAX_NEWEST_EVENTS: i64 = 1_000;
+/// The limit of a single coordinator response.
+const MAX_TAIL_EVENTS: i64 = 1_000;
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditArguments {
@@ -207,10 +208,10 @@ pub(crate) struct AuditArguments {
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
-    pub(crate) output: OutputForm,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+    pub(crate) output: OutputFormat,
     #[command(flatten)]
-    pub(crate) place: JobPlace,
+    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -218,17 +219,17 @@ pub(crate) struct ResubmitArguments {
     /// Job id, as `convoy ps` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// Number of workers, or a range; the same as before by default.
+    /// Number of workers, or a range; defaults to the original job's.
     #[arg(long, value_name = "N|MIN:MAX")]
     pub(crate) workers: Option<WorkerRange>,
-    /// The same as before by default.
+    /// Defaults to the original job's priority.
     #[arg(long, value_name = "high|normal|low")]
     pub(crate) priority: Option<Priority>,
     /// Run another user's spec with your rights as an admin, without the limits on members' jobs.
     #[arg(long)]
     pub(crate) as_admin: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }
 
 pub(super) fn node_id(text: &str) -> Result<NodeId, InvalidId> {

@@ -1,15 +1,16 @@
-//! `convoy cluster backup`: the replicated state as a file, from which a cluster can be recovered.
+//! `convoy cluster backup`: saves the replicated state to a file from which the cluster can be
+//! recovered.
 
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use convoy_cli::formatting::grouped;
 use convoy_cli::result_file;
-use convoy_cli::words::grouped;
 use convoy_client::{BackupDownload, Caller};
-use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, contents};
-use convoy_output::{answer, notice};
+use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, summarize_state};
+use convoy_output::{eprint_line, print_line};
 
-/// Writes `file` once all of the backup is here and verified; until then an older one stays whole.
+/// Downloads and verifies a backup, and only then replaces `file`.
 pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow::Result<()> {
     result_file::check("FILE", file)?;
     ensure!(
@@ -22,20 +23,20 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
     // Specs may have secrets in `[env]`.
     convoy_files::replace_private(file, |output| output.write_all(&bytes))?;
     if backup.authority.is_some() {
-        notice(
+        eprint_line(
             "it holds the key of the certificate authority: whoever reads it controls the cluster",
         );
     }
-    answer(format_args!(
+    print_line(format_args!(
         "saved {} to {} ({} bytes)",
-        contents(&backup.cluster),
+        summarize_state(&backup.cluster),
         file.display(),
         grouped(bytes.len() as u64)
     ));
     Ok(())
 }
 
-/// The bytes of a backup file, not verified yet.
+/// Returns the unverified bytes of a backup.
 pub(crate) async fn download_backup(caller: &Caller, stale: bool) -> anyhow::Result<Vec<u8>> {
     let mut download = BackupDownload::start(caller, stale).await?;
     let mut bytes = Vec::new();

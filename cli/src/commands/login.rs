@@ -6,21 +6,20 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use convoy_access::tls::Credentials;
 use convoy_access::{Token, TokenKind};
-use convoy_cli::failure::Misuse;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::one_line;
 use convoy_cli::profile::{self, Login, MAX_TOKEN_BYTES};
-use convoy_cli::words::one_line;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, Endpoints};
 use convoy_common::limits::MAX_COORDINATORS;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 use super::block_on;
 use crate::arguments::LoginArguments;
 
-/// Logs in.
 pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let (address, token) = (&arguments.address, read_token(arguments.token.as_deref())?);
     if let TokenKind::Join(_) = token.kind() {
-        bail!(Misuse(
+        bail!(UsageError(
             "this token is for `convoy join`: an admin makes one for you with `convoy user add`"
                 .to_owned()
         ));
@@ -28,17 +27,17 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let credentials = Credentials::default().with_token(token.clone());
     let endpoints = Endpoints::from(address.clone())
         .with_credentials(credentials)
-        .that_should_run();
-    let me = block_on(async {
+        .with_fail_fast();
+    let identity = block_on(async {
         Ok(AccountsClient::new(Caller::new(endpoints))
             .identify()
             .await?)
     })?;
-    let members = me.coordinators.into_iter();
+    let members = identity.coordinators.into_iter();
     let members: Vec<CoordinatorAddress> = members.take(MAX_COORDINATORS).collect();
     let saved = profile::save(&Login {
-        name: arguments.name.as_deref().unwrap_or(&me.cluster),
-        // Any other address may be a proxy or a forwarded port, and the only one in reach.
+        name: arguments.name.as_deref().unwrap_or(&identity.cluster),
+        // A non-member address may be a proxy or a forwarded port, and the only reachable one.
         coordinators: if members.contains(address) {
             members
         } else {
@@ -47,20 +46,23 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
         token: &token,
         cluster_key: None,
     })?;
-    answer(format_args!(
+    print_line(format_args!(
         "logged in as {} with the role {}; {saved}",
-        one_line(&me.user),
-        me.role.map_or_else(String::new, |role| role.to_string())
+        one_line(&identity.user),
+        identity
+            .role
+            .map_or_else(String::new, |role| role.to_string())
     ));
     Ok(ExitCode::SUCCESS)
 }
 
-/// The token that was typed, or else the first line of standard input, which `ps` does not show.
-pub(super) fn read_token(typed: Option<&str>) -> anyhow::Result<Token> {
-    let mut line = typed.unwrap_or_default().to_owned();
-    if typed.is_none() {
+/// Parses the `--token` argument, or else the first non-empty line of standard input, which keeps
+/// the token out of `ps`.
+pub(super) fn read_token(argument: Option<&str>) -> anyhow::Result<Token> {
+    let mut line = argument.unwrap_or_default().to_owned();
+    if argument.is_none() {
         if stdin().is_terminal() {
-            notice("paste the token:");
+            eprint_line("paste the token:");
         }
         let mut lines = stdin().lock().take(MAX_TOKEN_BYTES).lines();
         let first = lines.find(|line| !line.as_ref().is_ok_and(|line| line.trim().is_empty()));
@@ -68,11 +70,11 @@ pub(super) fn read_token(typed: Option<&str>) -> anyhow::Result<Token> {
         let first = first.context("cannot read the token from standard input as UTF-8")?;
         line = first.unwrap_or_default();
         if line.is_empty() {
-            bail!(Misuse(
+            bail!(UsageError(
                 "a token is needed: give it with --token, or on standard input".to_owned()
             ));
         }
     }
     line.parse()
-        .map_err(|error: convoy_access::InvalidToken| Misuse(error.to_string()).into())
+        .map_err(|error: convoy_access::InvalidToken| UsageError(error.to_string()).into())
 }

@@ -1,24 +1,24 @@
-//! `convoy pause` and `convoy resume`.
+//! `convoy pause` and `convoy resume`: stop a job after saving its state, and continue it later.
 
 use std::process::ExitCode;
 
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
-use convoy_output::answer;
+use convoy_output::print_line;
 
 use super::block_on;
+use super::not_found::explain_job_error;
 use super::queue::for_each_job;
-use super::unknown::explained;
 use crate::arguments::{PauseArguments, ResumeArguments};
 
 /// Pauses jobs. Returns at once: `convoy ps` shows when their workers are gone.
 pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let pause = async |job: &JobId| match jobs.pause(job, &arguments.reason).await {
         Ok(()) => Ok(format!(
             "job {job} pauses: its workers save its state and leave; `convoy resume {job}` continues it"
         )),
-        Err(error) => Err(explained(&jobs, job, error).await),
+        Err(error) => Err(explain_job_error(&jobs, job, error).await),
     };
     block_on(async { Ok(for_each_job(&arguments.jobs, pause).await) })
 }
@@ -28,19 +28,22 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     let ResumeArguments {
         job, from_start, ..
     } = arguments;
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let view = block_on(async {
         match jobs.resume(job, *from_start).await {
             Ok(()) => Ok(jobs.describe(job).await.unwrap_or_default()),
-            Err(error) => Err(explained(&jobs, job, error).await),
+            Err(error) => Err(explain_job_error(&jobs, job, error).await),
         }
     })?;
-    let is_lost = !view.lost_checkpoints.is_empty();
-    super::warn(&view.warnings);
-    answer(match from_start {
+    let has_lost_checkpoints = !view.lost_checkpoints.is_empty();
+    super::print_warnings(&view.warnings);
+    print_line(match from_start {
         true => format!("job {job} begins again from its first step"),
-        false if is_lost && view.checkpoints.is_empty() => {
-            format!("job {job} {}", convoy_cli::words::one_line(&view.reason))
+        false if has_lost_checkpoints && view.checkpoints.is_empty() => {
+            format!(
+                "job {job} {}",
+                convoy_cli::formatting::one_line(&view.reason)
+            )
         }
         false => format!(
             "job {job} continues from its newest checkpoint, or from its start if there is none"

@@ -1,27 +1,28 @@
-//! `convoy scale`, `convoy priority` and `convoy quota`.
+//! The scheduling commands `convoy scale`, `convoy priority` and `convoy quota`, and functions that
+//! other job commands share.
 
 use std::process::ExitCode;
 
 use comfy_table::Cell;
-use convoy_cli::display::list::{Column, known, list};
-use convoy_cli::words::{count, one_line};
+use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::formatting::{count, one_line};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::WorkerRange;
 use convoy_common::spec::JobSpec;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_status::{Usage, UserUsage};
 
 use super::block_on;
-use super::unknown::explained;
+use super::not_found::explain_job_error;
 use crate::arguments::{
-    OutputForm, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
+    OutputFormat, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
 };
 
 const COLUMNS: [Column<UserUsage>; 6] = [
-    Column::always("USER", |user| known(user.user.as_deref().map(one_line))),
+    Column::always("USER", |user| or_dash(user.user.as_deref().map(one_line))),
     Column::always("SLOTS", |user| Cell::new(user.slots)),
-    Column::always("QUOTA", |user| known(user.quota)),
+    Column::always("QUOTA", |user| or_dash(user.quota)),
     Column::always("RUNNING JOBS", |user| Cell::new(user.running_jobs)),
     Column::always("QUEUED JOBS", |user| Cell::new(user.queued_jobs)),
     Column::always("QUEUED SLOTS", |user| Cell::new(user.queued_slots)),
@@ -30,11 +31,11 @@ const COLUMNS: [Column<UserUsage>; 6] = [
 /// Changes the size of a job. Returns at once: `convoy ps` shows when it has that size.
 pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
     let ScaleArguments { job, workers, .. } = arguments;
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         let submitted = match jobs.spec(job).await {
             Ok(submitted) => submitted,
-            Err(error) => return Err(explained(&jobs, job, error).await),
+            Err(error) => return Err(explain_job_error(&jobs, job, error).await),
         };
         check_range(&JobSpec::from_masked_json(&submitted.spec_json)?, *workers).map_err(
             |error| {
@@ -44,7 +45,7 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
             },
         )?;
         jobs.change(job, Some(*workers), None).await?;
-        answer(match workers.min {
+        print_line(match workers.min {
             Some(min) => format!("job {job} now asks for {min} to {} workers", workers.max),
             None => format!(
                 "job {job} now asks for {}",
@@ -59,25 +60,25 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
 /// Changes the priority of a job.
 pub(crate) fn priority(arguments: &PriorityArguments) -> anyhow::Result<ExitCode> {
     let PriorityArguments { job, priority, .. } = arguments;
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         match jobs.change(job, None, Some(*priority)).await {
             Ok(()) => Ok(()),
-            Err(error) => Err(explained(&jobs, job, error).await),
+            Err(error) => Err(explain_job_error(&jobs, job, error).await),
         }
     })?;
-    answer(format_args!("job {job} now has {priority} priority"));
+    print_line(format_args!("job {job} now has {priority} priority"));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs one of the commands.
+/// Sets or lists the users' slot quotas.
 pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         match &arguments.command {
             QuotaCommand::Set { user, slots } => {
                 jobs.set_quota(user, *slots).await?;
-                answer(match slots {
+                print_line(match slots {
                     0 => format!("user {user} has no quota any more"),
                     _ => format!(
                         "user {user} is guaranteed {}",
@@ -89,8 +90,8 @@ pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
             QuotaCommand::Ls { output } => {
                 let usage = Usage::from(jobs.usage().await?);
                 match output {
-                    OutputForm::Table => answer(list(&COLUMNS, false, &usage.users)),
-                    OutputForm::Json => answer(serde_json::to_string_pretty(&usage)?),
+                    OutputFormat::Table => print_line(list(&COLUMNS, false, &usage.users)),
+                    OutputFormat::Json => print_line(serde_json::to_string_pretty(&usage)?),
                 }
             }
         }
@@ -113,7 +114,7 @@ async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
         .filter(|node| node.lost.is_none());
     let slots: u64 = nodes.map(|node| u64::from(node.slots)).sum();
     if quotas > slots {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: the quotas add up to {}, and the nodes have {slots}: they can't all be kept at once",
             count(quotas, "slot")
         ));
@@ -121,27 +122,28 @@ async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// That the spec allows both ends of the range.
+/// Checks that the spec allows both ends of the worker range.
 pub(super) fn check_range(spec: &JobSpec, workers: WorkerRange) -> anyhow::Result<()> {
     spec.check_workers(workers.max)?;
-    Ok(spec.check_workers(workers.least())?)
+    Ok(spec.check_workers(workers.min_workers())?)
 }
 
-/// Nodes may still join, so such a job is accepted. An error here must not hide that it was.
+/// Warns if the job can't fit on the current nodes; it is accepted anyway, since nodes may join.
+/// Errors are ignored so that they don't hide the acceptance.
 pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
     if let Ok(view) = jobs.describe(job).await
         && view
             .scheduling
             .is_some_and(|scheduling| scheduling.never_fits)
     {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: job {job} {}",
             one_line(&view.reason)
         ));
     }
 }
 
-/// Runs `action` for each job, and goes on after one that fails.
+/// Runs `action` for each job, continuing after failures.
 pub(super) async fn for_each_job(
     ids: &[JobId],
     action: impl AsyncFn(&JobId) -> anyhow::Result<String>,
@@ -149,10 +151,10 @@ pub(super) async fn for_each_job(
     let mut code = ExitCode::SUCCESS;
     for id in ids {
         match action(id).await {
-            Ok(line) => answer(line),
+            Ok(line) => print_line(line),
             Err(error) => {
                 code = convoy_cli::failure::report(&error);
-                // The others would each wait for the same timeout.
+                // Stop if the connection is lost: each remaining job would time out too.
                 if error
                     .downcast_ref()
                     .is_some_and(convoy_client::ClientError::is_connection_loss)

@@ -1,30 +1,32 @@
-//! `convoy validate` and `convoy schema`.
+//! `convoy validate` checks a job spec; `convoy schema` prints the JSON schema of specs.
 
 mod memory;
 
 use std::process::ExitCode;
 
+use convoy_cli::formatting::{count, grouped, printable};
 use convoy_cli::spec_file::{self, Workload};
-use convoy_cli::words::{count, grouped, printable};
-use convoy_common::spec::{JobSpec, check_message, json_schema};
-use convoy_output::{answer, notice};
+use convoy_common::spec::{JobSpec, check_message_size, json_schema};
+use convoy_output::{eprint_line, print_line};
 
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
-use crate::job_place::JobPlace;
+use crate::job_locator::JobLocator;
 use crate::run::hash_local_data;
-use crate::shards::{self, Known, Workers};
+use crate::shards::{self, ShardContext, TargetWorkers};
 use crate::starting_weights;
 
 pub(crate) use memory::parse_gigabytes;
 
-/// Checks a spec and, unless told otherwise, its data.
+/// Checks a spec and, without `--no-data`, its data.
 pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode> {
     let work_dir = &arguments.work_dir;
-    let spec = arguments.spec.resolved(&JobPlace::beside(work_dir))?;
+    let spec = arguments
+        .spec
+        .resolved(&JobLocator::for_work_dir(work_dir))?;
     if let Some(workers) = arguments.workers {
         spec.check_workers(workers)?;
-        check_message(&spec.to_json()?, workers)?;
+        check_message_size(&spec.to_json()?, workers)?;
     }
     let (workload, weights) = if arguments.no_data {
         starting_weights::check_built_in_metric(&spec, &spec.model)?;
@@ -32,50 +34,54 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
     } else {
         check_images(&spec)?;
         let workload = spec_file::check_data(&spec, true)?;
-        workload.notes.iter().for_each(notice);
+        workload.notes.iter().for_each(eprint_line);
         let weights = starting_weights::check(&spec, &workload)?;
         hash_local_data(&spec, workload.task.as_ref(), work_dir)?;
         (Some(workload), weights)
     };
-    let most = Workers::max_for_batch(&spec, arguments.gpus);
+    let max_workers = TargetWorkers::max_for_batch(&spec, arguments.gpus);
     let workers = arguments
         .workers
-        .map_or(most, |count| Workers { count, ..most });
-    let known = workload
-        .as_ref()
-        .map_or_else(|| Known::without_data(&spec), Known::from_workload);
-    let warning = shards::warning(&spec, known, workers);
-    warning.iter().for_each(notice);
+        .map_or(max_workers, |count| TargetWorkers {
+            count,
+            ..max_workers
+        });
+    let shard_context = workload.as_ref().map_or_else(
+        || ShardContext::without_data(&spec),
+        ShardContext::from_workload,
+    );
+    let warning = shards::warning(&spec, shard_context, workers);
+    warning.iter().for_each(eprint_line);
     let memory = workload
         .as_ref()
         .map(|workload| memory::check(arguments, &spec, workload));
     let memory = memory.transpose()?;
-    let facts = facts(&spec, workload.as_ref());
-    answer(format_args!(
-        "{} is valid: {facts}",
+    let description = describe_job(&spec, workload.as_ref());
+    print_line(format_args!(
+        "{} is valid: {description}",
         arguments.spec.path.display()
     ));
     if let Some(names) = workload.map(|workload| workload.class_names)
         && names.len() > 1
     {
-        answer(class_list(&names));
+        print_line(class_list(&names));
     }
     if let Some(line) = weights {
-        answer(line);
+        print_line(line);
     }
-    memory.into_iter().flatten().for_each(answer);
+    memory.into_iter().flatten().for_each(print_line);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Names of classes, as far as one reads them.
+/// Formats the number of classes and the first few names.
 pub(super) fn class_list(names: &[String]) -> String {
-    const MOST: usize = 20;
-    let shown: Vec<String> = names
+    const MAX_LISTED: usize = 20;
+    let listed: Vec<String> = names
         .iter()
-        .take(MOST)
+        .take(MAX_LISTED)
         .map(|name| printable(name))
         .collect();
-    let more = match names.len().saturating_sub(MOST) {
+    let more = match names.len().saturating_sub(MAX_LISTED) {
         0 => String::new(),
         more => format!(" and {} more", grouped(more as u64)),
     };
@@ -83,17 +89,16 @@ pub(super) fn class_list(names: &[String]) -> String {
         "{} {}: {}{more}",
         grouped(names.len() as u64),
         if names.len() == 1 { "class" } else { "classes" },
-        shown.join(", ")
+        listed.join(", ")
     )
 }
 
-/// Prints the schema.
 pub(crate) fn schema() -> anyhow::Result<ExitCode> {
-    answer(serde_json::to_string_pretty(&json_schema())?);
+    print_line(serde_json::to_string_pretty(&json_schema())?);
     Ok(ExitCode::SUCCESS)
 }
 
-fn facts(spec: &JobSpec, workload: Option<&Workload>) -> String {
+fn describe_job(spec: &JobSpec, workload: Option<&Workload>) -> String {
     let epochs = count(u64::from(spec.training.epochs), "epoch");
     let shards = count(u64::from(spec.data_shards()), "data shard");
     let name = &spec.name;
@@ -102,7 +107,7 @@ fn facts(spec: &JobSpec, workload: Option<&Workload>) -> String {
         Some(workload) => format!(
             "job {name}, {epochs} of {}, {shards}, {} samples",
             count(workload.plan.steps(), "step"),
-            workload.splits()
+            workload.describe_splits()
         ),
     }
 }

@@ -1,18 +1,19 @@
-//! `convoy user`, and the tokens of users and hosts. A token is drawn here; the cluster gets its hash.
+//! `convoy user`, and the creation of user and join tokens. Tokens are generated locally; the
+//! cluster receives only their hashes.
 
 use std::process::ExitCode;
 
 use anyhow::ensure;
 use comfy_table::Cell;
 use convoy_access::{Fingerprint, Token, TokenKind, unix_seconds};
-use convoy_cli::display::list::{Column, known, list};
-use convoy_cli::failure::Misuse;
-use convoy_cli::moment::utc;
-use convoy_cli::words::one_line;
+use convoy_cli::display::list::{Column, list, or_dash};
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::one_line;
+use convoy_cli::timestamps::utc;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, JobsClient};
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::ids::UserName;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
 use convoy_status::JobState;
@@ -20,7 +21,7 @@ use serde::Serialize;
 
 use super::block_on;
 use super::cancel::open_jobs;
-use crate::arguments::{OutputForm, UserArguments, UserCommand};
+use crate::arguments::{OutputFormat, UserArguments, UserCommand};
 
 /// A line of `convoy user ls`.
 #[derive(Serialize)]
@@ -36,10 +37,10 @@ const COLUMNS: [Column<ListedUser>; 4] = [
     Column::always("USER", |user| Cell::new(one_line(&user.name))),
     Column::always("ROLE", |user| Cell::new(one_line(&user.role))),
     Column::always("STATE", |user| Cell::new(user.state)),
-    Column::always("EXPIRES", |user| known(user.expires_unix_ms.map(utc))),
+    Column::always("EXPIRES", |user| or_dash(user.expires_unix_ms.map(utc))),
 ];
 
-/// Runs one of the commands.
+/// Adds, lists or revokes users.
 pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let accounts = AccountsClient::new(caller.clone());
@@ -48,12 +49,12 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
             UserCommand::Add { name, role, days } => {
                 let token =
                     add_user(&accounts, fingerprint(&caller)?, (name, *role), *days).await?;
-                notice(format_args!(
+                eprint_line(format_args!(
                     "user {name} was added as {role}; send them this line, which is shown only once:"
                 ));
-                answer(login_line(&for_others(&caller).await, &token));
+                print_line(login_line(&shareable_address(&caller).await, &token));
             }
-            UserCommand::Ls { output } => show(accounts.users().await?, *output)?,
+            UserCommand::Ls { output } => print_users(accounts.users().await?, *output)?,
             UserCommand::Revoke { name } => {
                 ensure!(
                     accounts.identify().await?.user != name.as_str(),
@@ -62,7 +63,7 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
                 accounts
                     .change("revoke the user", Change::RevokeUser(name.to_string()))
                     .await?;
-                answer(format_args!(
+                print_line(format_args!(
                     "user {name} is revoked, with all their tokens"
                 ));
                 print_open_jobs(&caller, name).await;
@@ -72,25 +73,26 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The revocation has succeeded, so a failure here is only a warning.
+/// Lists a revoked user's unfinished jobs. A failure is only a warning, as the revocation has
+/// succeeded.
 async fn print_open_jobs(caller: &Caller, owner: &UserName) {
-    match open_jobs(&JobsClient::of(caller.clone()), owner).await {
-        Ok(jobs) if jobs.is_empty() => answer("they have no open jobs"),
+    match open_jobs(&JobsClient::new(caller.clone()), owner).await {
+        Ok(jobs) if jobs.is_empty() => print_line("they have no open jobs"),
         Ok(jobs) => {
-            answer("their jobs continue:");
+            print_line("their jobs continue:");
             for job in jobs {
                 let state = JobState::from(job.state());
-                answer(format_args!("  {} ({state})", job.job_id));
+                print_line(format_args!("  {} ({state})", job.job_id));
             }
-            answer(format_args!("`convoy cancel --owner {owner}` cancels them"));
+            print_line(format_args!("`convoy cancel --owner {owner}` cancels them"));
         }
-        Err(error) => notice(format_args!(
+        Err(error) => eprint_line(format_args!(
             "warning: their jobs continue, and can't be listed: {error}; try `convoy ps --owner {owner}`"
         )),
     }
 }
 
-/// `convoy cluster token`.
+/// Implements `convoy cluster token`.
 pub(super) async fn print_join_token(
     caller: &Caller,
     role: HostRole,
@@ -103,10 +105,10 @@ pub(super) async fn print_join_token(
         hours,
     )
     .await?;
-    notice(format_args!(
+    eprint_line(format_args!(
         "within {hours} h, this makes any host a {role}:"
     ));
-    answer(join_line(&for_others(caller).await, &token));
+    print_line(join_line(&shareable_address(caller).await, &token));
     Ok(())
 }
 
@@ -117,14 +119,14 @@ pub(super) async fn add_user(
     days: Option<u32>,
 ) -> anyhow::Result<Token> {
     let token = Token::generate(TokenKind::User, fingerprint)?;
-    let new = v1::NewToken {
+    let new_token = v1::NewToken {
         name: name.to_string(),
         role: role.to_string(),
         token_hash: token.hash().to_string(),
         lifetime_s: days.map(|days| u64::from(days) * 86_400),
     };
     accounts
-        .change("add the user", Change::AddUser(new))
+        .change("add the user", Change::AddUser(new_token))
         .await?;
     Ok(token)
 }
@@ -136,28 +138,37 @@ pub(super) async fn add_join_token(
     hours: u32,
 ) -> anyhow::Result<Token> {
     let token = Token::generate(TokenKind::Join(role), fingerprint)?;
-    let new = v1::NewToken {
+    let new_token = v1::NewToken {
         name: String::new(),
         role: role.to_string(),
         token_hash: token.hash().to_string(),
         lifetime_s: Some(u64::from(hours) * 3_600),
     };
     accounts
-        .change("add the join token", Change::AddJoinToken(new))
+        .change("add the join token", Change::AddJoinToken(new_token))
         .await?;
     Ok(token)
 }
 
 pub(super) fn join_line(address: &CoordinatorAddress, token: &Token) -> String {
-    format!("convoy join {} --token {}", typed(address), token.expose())
+    format!(
+        "convoy join {} --token {}",
+        address_argument(address),
+        token.expose()
+    )
 }
 
 pub(super) fn login_line(address: &CoordinatorAddress, token: &Token) -> String {
-    format!("convoy login {} --token {}", typed(address), token.expose())
+    format!(
+        "convoy login {} --token {}",
+        address_argument(address),
+        token.expose()
+    )
 }
 
-/// Without `http://`, which would suggest plaintext; quoted where a shell would read brackets.
-fn typed(address: &CoordinatorAddress) -> String {
+/// Formats an address for a shell command. Drops `http://`, which would suggest plaintext, and
+/// quotes IPv6 brackets.
+fn address_argument(address: &CoordinatorAddress) -> String {
     let text = address.to_string().replacen("http://", "", 1);
     match text.contains('[') {
         true => format!("'{text}'"),
@@ -165,19 +176,21 @@ fn typed(address: &CoordinatorAddress) -> String {
     }
 }
 
-/// The address in use, or that of a coordinator if this one means nothing on other machines.
-async fn for_others(caller: &Caller) -> CoordinatorAddress {
-    let used = answering(caller);
-    if !used.is_loopback() {
-        return used;
+/// Returns the address in use or, if that is loopback, a coordinator's advertised address.
+async fn shareable_address(caller: &Caller) -> CoordinatorAddress {
+    let current = current_coordinator(caller);
+    if !current.is_loopback() {
+        return current;
     }
-    let me = AccountsClient::new(caller.clone()).identify().await;
-    let advertised = me.ok().and_then(|me| me.coordinators.into_iter().next());
-    advertised.unwrap_or(used)
+    let identity = AccountsClient::new(caller.clone()).identify().await;
+    let advertised = identity
+        .ok()
+        .and_then(|identity| identity.coordinators.into_iter().next());
+    advertised.unwrap_or(current)
 }
 
-/// The coordinator that answered last.
-pub(super) fn answering(caller: &Caller) -> CoordinatorAddress {
+/// The last known leader, or else the first configured coordinator.
+pub(super) fn current_coordinator(caller: &Caller) -> CoordinatorAddress {
     let endpoints = caller.endpoints();
     // A list of coordinators is never empty.
     endpoints
@@ -185,17 +198,17 @@ pub(super) fn answering(caller: &Caller) -> CoordinatorAddress {
         .unwrap_or_else(|| endpoints.addresses()[0].clone())
 }
 
-fn fingerprint(caller: &Caller) -> Result<Fingerprint, Misuse> {
+fn fingerprint(caller: &Caller) -> Result<Fingerprint, UsageError> {
     caller.endpoints().credentials().fingerprint().ok_or_else(|| {
-        Misuse("tokens need a cluster with certificates: run `convoy login` as an admin, or make one with `convoy cluster init`".to_owned())
+        UsageError("tokens need a cluster with certificates: run `convoy login` as an admin, or make one with `convoy cluster init`".to_owned())
     })
 }
 
-fn show(users: Vec<v1::UserView>, output: OutputForm) -> anyhow::Result<()> {
-    let listed = |user: v1::UserView| ListedUser {
+fn print_users(users: Vec<v1::UserView>, output: OutputFormat) -> anyhow::Result<()> {
+    let to_row = |user: v1::UserView| ListedUser {
         state: match (user.is_revoked, user.expires_unix_s) {
             (true, _) => "revoked",
-            (false, Some(end)) if end < unix_seconds() => "expired",
+            (false, Some(expiry)) if expiry < unix_seconds() => "expired",
             (false, _) => "active",
         },
         name: user.name,
@@ -204,10 +217,10 @@ fn show(users: Vec<v1::UserView>, output: OutputForm) -> anyhow::Result<()> {
             .expires_unix_s
             .map(|seconds| seconds.saturating_mul(1_000)),
     };
-    let users: Vec<ListedUser> = users.into_iter().map(listed).collect();
+    let users: Vec<ListedUser> = users.into_iter().map(to_row).collect();
     match output {
-        OutputForm::Table => answer(list(&COLUMNS, false, &users)),
-        OutputForm::Json => answer(serde_json::to_string_pretty(
+        OutputFormat::Table => print_line(list(&COLUMNS, false, &users)),
+        OutputFormat::Json => print_line(serde_json::to_string_pretty(
             &serde_json::json!({ "users": users }),
         )?),
     }

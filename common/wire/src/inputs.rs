@@ -1,11 +1,12 @@
-//! Orders and reports about inputs, to and from the wire.
+//! Protobuf conversions for the leader's orders and the agents' reports about job inputs (network,
+//! starting weights and data).
 
 use std::time::Duration;
 
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{
-    Digest, InputKind, InputOrders, InputReport, JobOrder, Pins, Repair, Source, Staging,
-    StagingView, Status, Subject,
+    Digest, InputKind, InputOrders, InputReport, InputSource, JobInputOrder, JobStaging, Pins,
+    Repair, RepairSubject, StagingStatus, StagingView,
 };
 use convoy_common::limits::{MAX_REPORTED_INPUTS, MAX_SLOTS};
 use convoy_common::spec::is_sha256;
@@ -13,10 +14,9 @@ use convoy_proto::v1;
 
 use crate::{MalformedMessage, parse_job_id};
 
-/// Of a status or a failure: a sentence that names a few files.
+/// Limit for status and failure messages; enough to name a few files.
 const MAX_TEXT_BYTES: usize = 1_000;
 
-/// As it travels.
 #[must_use]
 pub fn kind(kind: InputKind) -> i32 {
     let kind = match kind {
@@ -27,24 +27,23 @@ pub fn kind(kind: InputKind) -> i32 {
     kind.into()
 }
 
-/// None for a kind that a newer build knows.
+/// `None` for a kind that only newer builds know.
 #[must_use]
 pub fn parse_kind(number: i32) -> Option<InputKind> {
     InputKind::ALL
         .into_iter()
-        .find(|known| kind(*known) == number)
+        .find(|candidate| kind(*candidate) == number)
 }
 
 /// # Errors
-/// If it has another length.
+/// If the length is wrong.
 pub fn parse_digest(bytes: &[u8]) -> Result<Digest, MalformedMessage> {
     bytes.try_into().map_err(malformed)
 }
 
-/// As they travel.
 #[must_use]
-pub fn sources(sources: &[Source]) -> Vec<v1::InputSource> {
-    let source = |source: &Source| v1::InputSource {
+pub fn sources(sources: &[InputSource]) -> Vec<v1::InputSource> {
+    let source = |source: &InputSource| v1::InputSource {
         node_id: source.node.to_string(),
         address: source.address.clone(),
     };
@@ -52,16 +51,15 @@ pub fn sources(sources: &[Source]) -> Vec<v1::InputSource> {
 }
 
 /// # Errors
-/// If a node has no valid id.
-pub fn parse_sources(sources: Vec<v1::InputSource>) -> Result<Vec<Source>, MalformedMessage> {
+/// If a node id is invalid.
+pub fn parse_sources(sources: Vec<v1::InputSource>) -> Result<Vec<InputSource>, MalformedMessage> {
     let source = |v1::InputSource { node_id, address }| {
         let node = NodeId::try_from(node_id).map_err(malformed)?;
-        Ok(Source { node, address })
+        Ok(InputSource { node, address })
     };
     sources.into_iter().map(source).collect()
 }
 
-/// As they travel.
 #[must_use]
 pub fn orders(orders: &InputOrders) -> v1::InputOrders {
     let jobs = orders.jobs.iter().map(|(job, order)| v1::JobInputOrder {
@@ -85,7 +83,7 @@ pub fn orders(orders: &InputOrders) -> v1::InputOrders {
 /// If an id is malformed.
 pub fn parse_orders(orders: v1::InputOrders) -> Result<InputOrders, MalformedMessage> {
     let jobs = orders.jobs.into_iter().map(|job| {
-        let order = JobOrder {
+        let order = JobInputOrder {
             pins: parse_pins(&job.pins)?,
             unpinned: job.unpinned.into_iter().filter_map(parse_kind).collect(),
             is_pinner: job.is_pinner,
@@ -104,13 +102,12 @@ pub fn parse_orders(orders: v1::InputOrders) -> Result<InputOrders, MalformedMes
     })
 }
 
-/// As it travels.
 #[must_use]
 pub fn report(report: &InputReport) -> v1::InputReport {
     let staging = report.staging.iter().map(|(job, staging)| v1::JobStaging {
         job_id: job.to_string(),
         status: staging.status.as_ref().map(status),
-        moves: staging.moves,
+        moves: staging.progress_counter,
         proposed: pins(&staging.proposed),
     });
     let failed = report.failed.as_ref();
@@ -118,32 +115,31 @@ pub fn report(report: &InputReport) -> v1::InputReport {
         held: report.held.iter().map(|id| id.0.to_vec()).collect(),
         staging: staging.collect(),
         failed: failed.map(|(failed, _)| subject(failed)),
-        failure: failed.map_or_else(String::new, |(_, why)| cut(why.clone())),
+        failure: failed.map_or_else(String::new, |(_, reason)| truncate(reason.clone())),
     }
 }
 
-fn status(status: &Status) -> v1::StagingStatus {
-    let ms = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+fn status(status: &StagingStatus) -> v1::StagingStatus {
+    let ms = |remaining: Duration| u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
     v1::StagingStatus {
-        stage: cut(status.stage.clone()),
+        stage: truncate(status.stage.clone()),
         done_bytes: status.done_bytes,
         total_bytes: status.total_bytes,
-        left_ms: status.left.map(ms),
+        left_ms: status.time_left.map(ms),
         source_node_id: status.source.as_ref().map(ToString::to_string),
     }
 }
 
-fn parse_status(wire: v1::StagingStatus) -> Status {
-    Status {
-        stage: cut(wire.stage),
+fn parse_status(wire: v1::StagingStatus) -> StagingStatus {
+    StagingStatus {
+        stage: truncate(wire.stage),
         done_bytes: wire.done_bytes,
         total_bytes: wire.total_bytes,
-        left: wire.left_ms.map(Duration::from_millis),
+        time_left: wire.left_ms.map(Duration::from_millis),
         source: wire.source_node_id.and_then(|id| id.try_into().ok()),
     }
 }
 
-/// The wire form of a job's staging.
 #[must_use]
 pub fn staging(view: &StagingView) -> v1::StagingView {
     v1::StagingView {
@@ -153,17 +149,17 @@ pub fn staging(view: &StagingView) -> v1::StagingView {
     }
 }
 
-/// Takes what is within the limits.
+/// Parses a report, truncating lists and texts that exceed their limits.
 ///
 /// # Errors
 /// If an id is malformed.
 pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMessage> {
-    // One job for each slot, and one that is repaired.
+    // At most one job per slot, plus one whose input is being repaired.
     let jobs = report.staging.into_iter().take(MAX_SLOTS as usize + 1);
     let jobs = jobs.map(|job| {
-        let staging = Staging {
+        let staging = JobStaging {
             status: job.status.map(parse_status),
-            moves: job.moves,
+            progress_counter: job.moves,
             proposed: parse_pins(&job.proposed)?,
         };
         Ok((parse_job_id(&job.job_id)?, staging))
@@ -173,34 +169,34 @@ pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMes
     Ok(InputReport {
         held: held.map(|id| parse_digest(id)).collect::<Result<_, _>>()?,
         staging: jobs.collect::<Result<_, MalformedMessage>>()?,
-        failed: failed.map(|subject| (subject, cut(report.failure))),
+        failed: failed.map(|subject| (subject, truncate(report.failure))),
     })
 }
 
 fn pins(pins: &Pins) -> Vec<v1::Pin> {
-    let pin = |(which, id): (&InputKind, &Digest)| v1::Pin {
-        kind: kind(*which),
+    let pin = |(input_kind, id): (&InputKind, &Digest)| v1::Pin {
+        kind: kind(*input_kind),
         id: id.0.to_vec(),
     };
     pins.iter().map(pin).collect()
 }
 
 fn parse_pins(pins: &[v1::Pin]) -> Result<Pins, MalformedMessage> {
-    let known = pins
+    let supported = pins
         .iter()
         .filter_map(|pin| Some((parse_kind(pin.kind)?, &pin.id)));
-    known
+    supported
         .map(|(kind, id)| Ok((kind, parse_digest(id)?)))
         .collect()
 }
 
-fn subject(subject: &Subject) -> v1::RepairSubject {
+fn subject(subject: &RepairSubject) -> v1::RepairSubject {
     match subject {
-        Subject::Input(id) => v1::RepairSubject {
+        RepairSubject::Input(id) => v1::RepairSubject {
             id: id.0.to_vec(),
             ..Default::default()
         },
-        Subject::Network { job, sha256 } => v1::RepairSubject {
+        RepairSubject::Network { job, sha256 } => v1::RepairSubject {
             id: Vec::new(),
             job_id: job.to_string(),
             network_sha256: sha256.clone(),
@@ -208,17 +204,17 @@ fn subject(subject: &Subject) -> v1::RepairSubject {
     }
 }
 
-fn parse_subject(subject: v1::RepairSubject) -> Result<Subject, MalformedMessage> {
+fn parse_subject(subject: v1::RepairSubject) -> Result<RepairSubject, MalformedMessage> {
     if !is_sha256(&subject.network_sha256) {
-        return parse_digest(&subject.id).map(Subject::Input);
+        return parse_digest(&subject.id).map(RepairSubject::Input);
     }
-    Ok(Subject::Network {
+    Ok(RepairSubject::Network {
         job: parse_job_id(&subject.job_id)?,
         sha256: subject.network_sha256,
     })
 }
 
-fn cut(mut text: String) -> String {
+fn truncate(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
     text
 }

@@ -1,10 +1,10 @@
-//! Parses files once more, without a fuzzer.
+//! A command that lists the fuzz targets, or replays input files through one without libFuzzer.
 
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use convoy_output::{answer, notice};
-use fuzz_targets::{TARGETS, target};
+use convoy_output::{eprint_line, print_line};
+use fuzz_targets::{TARGETS, find_target};
 
 const USAGE: &str = "\
 fuzz-targets list                    names of all targets, and what they promise
@@ -12,21 +12,21 @@ fuzz-targets run TARGET FILE...      parses files as this target does";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    match act(&words) {
+    let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    match dispatch(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            notice(format_args!("error: {error:#}"));
+            eprint_line(format_args!("error: {error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-fn act(words: &[&str]) -> Result<()> {
-    match words {
+fn dispatch(args: &[&str]) -> Result<()> {
+    match args {
         ["list"] => {
             for target in &TARGETS {
-                answer(format_args!("{}: {}", target.name, target.promise));
+                print_line(format_args!("{}: {}", target.name, target.property));
             }
             Ok(())
         }
@@ -36,13 +36,13 @@ fn act(words: &[&str]) -> Result<()> {
 }
 
 fn run(name: &str, files: &[&str]) -> Result<()> {
-    let target = target(name).with_context(|| {
+    let target = find_target(name).with_context(|| {
         format!("there is no target {name:?}; `fuzz-targets list` names them all")
     })?;
     for file in files {
         let bytes = std::fs::read(file).with_context(|| format!("cannot read {file}"))?;
         target.run(&bytes);
-        notice(format_args!("{file}: {name} keeps its promise"));
+        eprint_line(format_args!("{file}: {name} keeps its promise"));
     }
     Ok(())
 }

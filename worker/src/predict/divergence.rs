@@ -3,12 +3,12 @@
 
 use anyhow::ensure;
 use convoy_common::order::SplitMix64;
-use convoy_common::trained::Reply;
-use convoy_output::notice;
-use convoy_training::model::{ModelError, StartError};
+use convoy_common::trained::PredictReply;
+use convoy_output::eprint_line;
+use convoy_training::model::{ModelError, StartingWeightsError};
 
 use super::{PredictArguments, Predictor};
-use crate::line;
+use crate::json_lines;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -20,17 +20,21 @@ struct Diverged;
 pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
     match Predictor::load(arguments).and_then(|predictor| predictor.check_on_noise()) {
         Err(error) if error.is::<Diverged>() => return Err(error),
-        Err(error) => notice(format_args!(
+        Err(error) => eprint_line(format_args!(
             "note: the model's outputs were not checked: {error}"
         )),
         Ok(()) => {}
     }
-    line::tell(&Reply::Finished(Vec::new()))
+    json_lines::send(&PredictReply::Finished(Vec::new()))
 }
 
-/// A model is loaded as starting weights, whose error names `model.init`.
+/// Maps non-finite weights to [`Diverged`]. The original error would mention `model.init`, because
+/// the model is loaded as starting weights.
 pub(super) fn load_error(error: ModelError) -> anyhow::Error {
-    match matches!(error, ModelError::Start(StartError::NotFinite { .. })) {
+    match matches!(
+        error,
+        ModelError::StartingWeights(StartingWeightsError::NotFinite { .. })
+    ) {
         true => Diverged.into(),
         false => error.into(),
     }

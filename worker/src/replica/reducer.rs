@@ -1,18 +1,20 @@
-//! The training step's reductions over the collective: the one place that knows both.
+//! Implements the trainer's [`Reducer`] on top of a [`Collective`], so that neither crate depends
+//! on the other.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_collective::{
-    Collective, CollectiveError, Dtype, Elements, OpTag, Place, ReduceOp, SharedBuffer, Ticket,
+    Collective, CollectiveError, Dtype, Elements, MemoryLocation, OpTag, ReduceOp, SharedBuffer,
+    Ticket,
 };
-use convoy_torch::{Number, Region};
-use convoy_training::{Operation, ReduceError, ReduceTag, Reducer, Reduction};
+use convoy_torch::{ElementType, Region};
+use convoy_training::{ReduceError, ReduceOperation, ReduceTag, Reducer, Reduction};
 
 /// Reduces a trainer's regions over the members of a group.
 pub(crate) struct GroupReducer {
     collective: Arc<dyn Collective>,
     reductions: Vec<(Arc<dyn SharedBuffer>, ReduceOp)>,
-    /// The operation in flight of each.
+    /// The operation in flight for each region, if any.
     tickets: Mutex<Vec<Option<Ticket>>>,
 }
 
@@ -20,10 +22,10 @@ impl GroupReducer {
     pub(crate) fn new(collective: Arc<dyn Collective>, reductions: &[Reduction]) -> Self {
         let tickets = Mutex::new(reductions.iter().map(|_| None).collect());
         let reduction = |Reduction { region, operation }: &Reduction| {
-            let buffer: Arc<dyn SharedBuffer> = Arc::new(Lent(Arc::clone(region)));
+            let buffer: Arc<dyn SharedBuffer> = Arc::new(RegionBuffer(Arc::clone(region)));
             let op = match operation {
-                Operation::Sum => ReduceOp::Sum,
-                Operation::Max => ReduceOp::Max,
+                ReduceOperation::Sum => ReduceOp::Sum,
+                ReduceOperation::Max => ReduceOp::Max,
             };
             (buffer, op)
         };
@@ -76,15 +78,15 @@ fn reduce_error(error: CollectiveError) -> ReduceError {
     ReduceError(error.to_string())
 }
 
-/// A region of the trainer's memory as the collective takes it.
-pub(crate) struct Lent(pub(crate) Arc<Region>);
+/// Exposes a region of the trainer's memory to the collective.
+pub(crate) struct RegionBuffer(pub(crate) Arc<Region>);
 
-impl SharedBuffer for Lent {
+impl SharedBuffer for RegionBuffer {
     fn dtype(&self) -> Dtype {
-        match self.0.number() {
-            Number::F32 => Dtype::F32,
-            Number::I32 => Dtype::I32,
-            Number::I64 => Dtype::I64,
+        match self.0.dtype() {
+            ElementType::F32 => Dtype::F32,
+            ElementType::I32 => Dtype::I32,
+            ElementType::I64 => Dtype::I64,
         }
     }
 
@@ -92,11 +94,10 @@ impl SharedBuffer for Lent {
         self.0.len()
     }
 
-    fn place(&self) -> Place {
+    fn location(&self) -> MemoryLocation {
         let address = self.0.gpu_address();
-        address.map_or(Place::Host, |(ordinal, address)| Place::Device {
-            ordinal,
-            address,
+        address.map_or(MemoryLocation::Host, |(ordinal, address)| {
+            MemoryLocation::Device { ordinal, address }
         })
     }
 

@@ -1,58 +1,63 @@
-//! Trials as jobs of a cluster, whose queue decides how many train at once.
+//! Runs the trials of `convoy sweep --submit` as cluster jobs. The cluster's queue decides how many
+//! train at once.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use convoy_cli::inputs::Shipping;
+use convoy_cli::formatting::printable;
+use convoy_cli::inputs::InputUploader;
 use convoy_cli::settings::Setting;
 use convoy_cli::spec_file::check_data;
-use convoy_cli::words::printable;
 use convoy_client::{AccountsClient, ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
-use convoy_common::spec::{JobSpec, check_message};
-use convoy_output::notice;
+use convoy_common::spec::{JobSpec, check_message_size};
+use convoy_output::eprint_line;
 use convoy_status::{Job, JobState, JobSummary};
 use tokio::sync::watch;
 
 use super::trial::Trial;
 use crate::commands::queue::{check_range, warn_if_too_large};
-use crate::commands::submit::has_data;
+use crate::commands::submit::has_local_data;
 
 const PAUSE_REASON: &str = "its sweep continues it if it is among the best";
-/// Before a job whose watch has ended is watched again.
+/// Delay before reopening a job watch that has ended.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) struct Queue {
+pub(super) struct ClusterQueue {
     jobs: JobsClient,
     workers: WorkerRange,
-    /// Those of this user that were there before.
-    earlier: Vec<JobSummary>,
-    /// Lines about inputs, which most trials repeat.
+    /// This user's jobs at the start of the sweep.
+    existing_jobs: Vec<JobSummary>,
+    /// Upload messages printed so far; most trials would repeat them.
     printed: RefCell<BTreeSet<String>>,
 }
 
-impl Queue {
+impl ClusterQueue {
     pub(super) async fn connect(jobs: JobsClient, workers: WorkerRange) -> anyhow::Result<Self> {
-        let mut earlier = Vec::from_iter(
+        let mut existing_jobs = Vec::from_iter(
             jobs.list_jobs(false)
                 .await?
                 .into_iter()
                 .map(JobSummary::from),
         );
-        if earlier.iter().any(|job| job.owner.is_some()) {
-            let me = AccountsClient::new(jobs.caller().clone())
+        if existing_jobs.iter().any(|job| job.owner.is_some()) {
+            let identity = AccountsClient::new(jobs.caller().clone())
                 .identify()
                 .await?;
-            earlier.retain(|job| job.owner.as_ref().is_none_or(|owner| *owner == me.user));
+            existing_jobs.retain(|job| {
+                job.owner
+                    .as_ref()
+                    .is_none_or(|owner| *owner == identity.user)
+            });
         }
         Ok(Self {
             jobs,
             workers,
-            earlier,
+            existing_jobs,
             printed: RefCell::default(),
         })
     }
@@ -67,28 +72,29 @@ impl Queue {
         check_range(&spec, self.workers)?;
         let mut resolved = spec.clone();
         resolved.resolve_paths(folder);
-        let workload = has_data(&spec, folder, true)
+        let workload = has_local_data(&spec, folder, true)
             .then(|| check_data(&resolved, true))
             .transpose()?;
-        // Named first: what is uploaded depends on the nodes of the moment.
+        // Name the trial before uploading, which changes the spec depending on the current nodes.
         let mut trial = Trial::new(settings, spec, folder, workload.as_ref())?;
-        let shipping = Shipping {
+        let uploader = InputUploader {
             caller: self.jobs.caller(),
             folder,
             always_uploads: false,
             plain: true,
-            say: &|line| {
+            print_line: &|line| {
                 if self.printed.borrow_mut().insert(line.to_owned()) {
-                    notice(line);
+                    eprint_line(line);
                 }
             },
         };
-        shipping.ship(&mut trial.spec).await?;
-        check_message(&trial.spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
+        uploader.prepare_inputs(&mut trial.spec).await?;
+        check_message_size(&trial.spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
         Ok(trial)
     }
 
-    /// Has it trained to the end of its round. If `stop` changes before, it trains on.
+    /// Trains the trial to the end of its round, then pauses it. If `stop` is set first, returns
+    /// and leaves the job running.
     pub(super) async fn advance(
         &self,
         trial: &mut Trial,
@@ -97,7 +103,7 @@ impl Queue {
         if *stop.borrow_and_update() {
             return Ok(());
         }
-        let id = self.job_of(trial).await?;
+        let id = self.find_or_submit(trial).await?;
         trial.job = Some(self.jobs.describe(&id).await?.into());
         let state = |trial: &Trial| {
             trial
@@ -105,41 +111,49 @@ impl Queue {
                 .as_ref()
                 .map_or(JobState::Unknown, |job| job.state)
         };
-        // Also one that still saves its state, and so does not count as paused yet.
+        // Resume in any state: a job that is still saving its state does not show as paused yet.
         if !trial.has_finished_round() {
             let resumed = self.jobs.resume(&id, false).await;
-            self.unless_ended(resumed, &id, trial).await?;
+            self.refresh_after(resumed, &id, trial).await?;
         }
         tokio::select! {
-            followed = self.follow(&id, trial) => followed?,
+            result = self.follow(&id, trial) => result?,
             _ = stop.changed() => return Ok(()),
         }
-        if !state(trial).is_over() && state(trial) != JobState::Paused {
+        if !state(trial).has_ended() && state(trial) != JobState::Paused {
             let paused = self.jobs.pause(&id, PAUSE_REASON).await;
-            self.unless_ended(paused, &id, trial).await?;
+            self.refresh_after(paused, &id, trial).await?;
         }
         Ok(())
     }
 
-    /// Looks at the job again, and passes on an error unless the job has ended meanwhile.
-    async fn unless_ended(
+    /// Refreshes `trial.job` and returns `result`, ignoring an error if the job has ended
+    /// meanwhile.
+    async fn refresh_after(
         &self,
-        answer: Result<(), ClientError>,
+        result: Result<(), ClientError>,
         id: &JobId,
         trial: &mut Trial,
     ) -> anyhow::Result<()> {
         let job = trial.job.insert(self.jobs.describe(id).await?.into());
-        Ok(if job.state.is_over() { Ok(()) } else { answer }?)
+        Ok(if job.state.has_ended() {
+            Ok(())
+        } else {
+            result
+        }?)
     }
 
-    async fn job_of(&self, trial: &Trial) -> anyhow::Result<JobId> {
-        let earlier = self.earlier.iter().rfind(|job| job.name == trial.spec.name);
-        let known = trial
+    async fn find_or_submit(&self, trial: &Trial) -> anyhow::Result<JobId> {
+        let existing = self
+            .existing_jobs
+            .iter()
+            .rfind(|job| job.name == trial.spec.name);
+        let known_id = trial
             .job
             .as_ref()
             .map(|job| &job.job)
-            .or(earlier.map(|job| &job.job));
-        if let Some(id) = known {
+            .or(existing.map(|job| &job.job));
+        if let Some(id) = known_id {
             return Ok(JobId::try_from(id.clone())?);
         }
         let request = JobRequest {
@@ -159,13 +173,13 @@ impl Queue {
             let mut watch = self.jobs.watch(id).await?;
             while let Some(view) = watch.next().await? {
                 let job = Job::from(view);
-                let failure = job.state.is_over().then(|| job.reason.clone());
+                let failure = job.state.has_ended().then(|| job.reason.clone());
                 let was_paused = trial
                     .job
                     .as_ref()
-                    .is_some_and(|known| known.state == JobState::Paused);
+                    .is_some_and(|previous| previous.state == JobState::Paused);
                 if job.state == JobState::Paused && !was_paused {
-                    notice(printable(&format!("  waiting for {id}: {}", job.reason)));
+                    eprint_line(printable(&format!("  waiting for {id}: {}", job.reason)));
                 }
                 trial.job = Some(job);
                 if trial.has_finished_round() {

@@ -1,12 +1,12 @@
-//! What can be typed about chaos.
+//! Command-line arguments of `convoy chaos`.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use convoy_cli::arguments::{Coordinators, job_id};
+use convoy_cli::arguments::{ClusterFlags, job_id};
 use convoy_common::ids::JobId;
 
-/// What `convoy chaos` can be told.
+/// Options of `convoy chaos`.
 #[derive(Debug, Args)]
 pub struct ChaosArguments {
     /// A TOML file, or the name of a built-in scenario such as `node-cut-off`.
@@ -39,5 +39,5 @@ pub struct ChaosArguments {
     #[arg(long)]
     pub(crate) plain: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) coordinators: ClusterFlags,
 }

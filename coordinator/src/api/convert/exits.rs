@@ -1,8 +1,8 @@
-//! An agent's report that a worker's process ended.
+//! Parses an agent's report that a worker process has exited.
 
 use convoy_common::owner::OwnerToken;
 use convoy_proto::v1;
-use convoy_state_machine::job::Obituary;
+use convoy_state_machine::job::ExitReport;
 use convoy_wire::exit::parse_exit_cause;
 use convoy_wire::parse_worker_ref;
 use tonic::Status;
@@ -10,13 +10,13 @@ use tonic::Status;
 use super::incoming::malformed;
 use crate::leader::AgentReport;
 
-pub(super) fn exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
+pub(super) fn parse_exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
     Ok(AgentReport::Exited {
         worker: parse_worker_ref(wire.worker.as_ref()).map_err(malformed)?,
         token: wire.owner_token.map(OwnerToken),
-        obituary: Obituary {
+        exit_report: ExitReport {
             pid: wire.pid,
-            how: wire.how,
+            description: wire.how,
             clean: wire.clean,
             last_lines: wire.last_lines,
             log_path: wire.log_path,

@@ -1,0 +1,289 @@
+//! Compares successive views (status snapshots) of a job, and produces a line of text for each new
+//! event, such as a worker start, an evaluation or a checkpoint.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use convoy_checkpoint::MANIFEST_FILE;
+use convoy_common::ids::StepIndex;
+use convoy_common::ledger::comparability_note;
+use convoy_proto::v1;
+use convoy_status::Evaluation;
+
+use crate::formatting::{count, one_line, printable, relative_to};
+
+/// Tracks which events have already been reported.
+#[derive(Debug)]
+pub(crate) struct EventLines {
+    /// Paths inside this folder are shown relative to it.
+    folder: PathBuf,
+    generation: u64,
+    last_evaluation_step: Option<u64>,
+    last_checkpoint_step: Option<u64>,
+    /// The (worker id, incarnation) of each reported start; `ended` has the exits.
+    started: BTreeSet<(u32, u64)>,
+    ended: BTreeSet<(u32, u64)>,
+    /// The currently active warnings.
+    warnings: Vec<String>,
+    cannot_save: bool,
+    repeated_breaks: Option<String>,
+    comparable_until: Option<u64>,
+}
+
+impl EventLines {
+    /// `folder` is the user's working directory.
+    pub(crate) fn new(folder: PathBuf) -> Self {
+        Self {
+            folder,
+            generation: 0,
+            last_evaluation_step: None,
+            last_checkpoint_step: None,
+            started: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            warnings: Vec::new(),
+            cannot_save: false,
+            repeated_breaks: None,
+            comparable_until: None,
+        }
+    }
+
+    /// Returns a line for each new event in `view`, in the order in which they happened.
+    pub(crate) fn update(&mut self, view: &v1::JobView) -> Vec<String> {
+        let mut lines = Vec::new();
+        lines.extend(self.workers(view));
+        lines.extend(self.hardware(view));
+        lines.extend(self.repeated_breaks(view));
+        lines.extend(self.generation(view));
+        lines.extend(self.evaluations(view));
+        lines.extend(self.checkpoints(view));
+        lines.extend(self.warnings(view));
+        lines
+    }
+
+    fn warnings(&mut self, view: &v1::JobView) -> Vec<String> {
+        let previous = std::mem::replace(&mut self.warnings, view.warnings.clone());
+        let new = view.warnings.iter();
+        let new = new.filter(|warning| !previous.contains(warning));
+        let mut lines: Vec<String> = new
+            .map(|warning| format!("warning: {}", one_line(warning)))
+            .collect();
+        let cannot_save = view.cannot_save.unwrap_or(!view.warnings.is_empty());
+        if std::mem::replace(&mut self.cannot_save, cannot_save) && !cannot_save {
+            lines.push("checkpoints can be written again".to_owned());
+        }
+        lines
+    }
+
+    fn repeated_breaks(&mut self, view: &v1::JobView) -> Option<String> {
+        let previous = std::mem::replace(&mut self.repeated_breaks, view.repeated_breaks.clone());
+        let breaks = self.repeated_breaks.as_ref()?;
+        (previous.as_ref() != Some(breaks)).then(|| format!("warning: {}", one_line(breaks)))
+    }
+
+    fn hardware(&mut self, view: &v1::JobView) -> Option<String> {
+        let previous = std::mem::replace(&mut self.comparable_until, view.comparable_until_step);
+        let step = self
+            .comparable_until
+            .filter(|step| previous != Some(*step))?;
+        Some(format!(
+            "note: the job's {}",
+            comparability_note(StepIndex(step))
+        ))
+    }
+
+    fn generation(&mut self, view: &v1::JobView) -> Option<String> {
+        if view.generation <= self.generation {
+            return None;
+        }
+        self.generation = view.generation;
+        // A generation without members represents a rollback to a checkpoint.
+        let members = view
+            .workers
+            .iter()
+            .filter(|worker| worker.state == "training");
+        let members = members.count() as u64;
+        if members == 0 {
+            return Some(one_line(&view.reason));
+        }
+        let workers = count(members, "worker");
+        Some(format!(
+            "training: generation {} with {workers}",
+            view.generation
+        ))
+    }
+
+    fn workers(&mut self, view: &v1::JobView) -> Vec<String> {
+        let mut lines = Vec::new();
+        for worker in &view.workers {
+            let v1::WorkerView {
+                worker_id,
+                incarnation,
+                pid,
+                log_path,
+                state,
+                gone,
+                ..
+            } = worker;
+            let log = relative_to(&self.folder, Path::new(log_path));
+            if *pid > 0 && self.started.insert((*worker_id, *incarnation)) {
+                lines.push(format!("worker {worker_id} started: pid {pid}, log {log}"));
+            }
+            // Exits at the end of a job are expected, and not reported.
+            let running = matches!(view.state(), v1::JobState::Forming | v1::JobState::Training)
+                || (view.state() == v1::JobState::Waiting && view.generation > 0);
+            if running && state == "exited" && self.ended.insert((*worker_id, *incarnation)) {
+                let reason = gone.as_deref().and_then(|reason| reason.lines().next());
+                let reason =
+                    reason.map_or_else(String::new, |reason| format!("{}, ", one_line(reason)));
+                // A worker whose inputs could not be staged never had a process.
+                let location = match pid {
+                    0 => format!("on node {}", printable(&worker.node_id)),
+                    _ => format!("pid {pid}, log {log}"),
+                };
+                lines.push(format!("worker {worker_id} ended: {reason}{location}"));
+            }
+        }
+        lines
+    }
+
+    fn evaluations(&mut self, view: &v1::JobView) -> Vec<String> {
+        let previous = self.last_evaluation_step;
+        let new: Vec<_> = view
+            .evaluations
+            .iter()
+            .filter(|e| previous.is_none_or(|step| e.step > step))
+            .collect();
+        self.last_evaluation_step = new.last().map(|evaluation| evaluation.step).or(previous);
+        new.into_iter().map(evaluation_line).collect()
+    }
+
+    fn checkpoints(&mut self, view: &v1::JobView) -> Vec<String> {
+        let previous = self.last_checkpoint_step;
+        let new: Vec<_> = view
+            .checkpoints
+            .iter()
+            .filter(|c| previous.is_none_or(|step| c.step > step))
+            .collect();
+        self.last_checkpoint_step = new.last().map(|checkpoint| checkpoint.step).or(previous);
+        new.into_iter()
+            .map(|checkpoint| self.checkpoint_line(checkpoint))
+            .collect()
+    }
+
+    fn checkpoint_line(&self, checkpoint: &v1::Manifest) -> String {
+        let path = Path::new(&checkpoint.folder).join(MANIFEST_FILE);
+        format!(
+            "checkpoint after step {}: {}",
+            checkpoint.step,
+            relative_to(&self.folder, &path)
+        )
+    }
+}
+
+fn evaluation_line(evaluation: &v1::Evaluation) -> String {
+    let evaluation = Evaluation::from(evaluation.clone());
+    format!("evaluation after step {}: {evaluation}", evaluation.step)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(state: v1::JobState) -> v1::JobView {
+        v1::JobView {
+            state: state.into(),
+            ..Default::default()
+        }
+    }
+
+    fn worker(worker_id: u32, state: &str) -> v1::WorkerView {
+        v1::WorkerView {
+            worker_id,
+            incarnation: 1,
+            pid: 40 + worker_id,
+            log_path: format!("/jobs/ada/logs/worker-{worker_id}.log"),
+            state: state.to_owned(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn each_event_is_reported_once() {
+        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+        let mut training = view(v1::JobState::Training);
+        training.generation = 1;
+        training.workers = vec![worker(0, "training"), worker(1, "training")];
+        assert_eq!(
+            events.update(&training),
+            [
+                "worker 0 started: pid 40, log logs/worker-0.log",
+                "worker 1 started: pid 41, log logs/worker-1.log",
+                "training: generation 1 with 2 workers",
+            ]
+        );
+        assert!(events.update(&training).is_empty());
+
+        training.evaluations = vec![v1::Evaluation {
+            step: 469,
+            samples: 10_000,
+            correct: 8_731,
+            loss: 0.34908,
+            metrics: vec![v1::Metric {
+                name: "top5".to_owned(),
+                value: 0.98765,
+                validation: Some(0.9),
+            }],
+            validation: Some(v1::EvaluationCounts {
+                samples: 100,
+                correct: 86,
+                loss: 0.4,
+            }),
+            ..Default::default()
+        }];
+        training.checkpoints = vec![v1::Manifest {
+            step: 469,
+            folder: "/c/step-469".to_owned(),
+            ..Default::default()
+        }];
+        assert_eq!(
+            events.update(&training),
+            [
+                "evaluation after step 469: accuracy 87.31 %, loss 0.3491, top5 0.9877; validation accuracy 86.00 %, loss 0.4000, top5 0.9000",
+                "checkpoint after step 469: /c/step-469/manifest.json",
+            ]
+        );
+        training.evaluations.push(v1::Evaluation {
+            step: 938,
+            ..Default::default()
+        });
+        assert_eq!(events.update(&training).len(), 1);
+    }
+
+    #[test]
+    fn warning_is_reported_when_it_appears_and_when_it_is_resolved() {
+        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+        let mut training = view(v1::JobState::Training);
+        training.warnings = vec!["the disk is full".to_owned()];
+        assert_eq!(events.update(&training), ["warning: the disk is full"]);
+        assert!(events.update(&training).is_empty());
+        training.warnings.clear();
+        let resolved = ["checkpoints can be written again"];
+        assert_eq!(events.update(&training), resolved);
+        assert!(events.update(&training).is_empty());
+    }
+
+    #[test]
+    fn early_exit_is_reported_but_exits_at_the_end_are_not() {
+        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+        let mut training = view(v1::JobState::Training);
+        training.workers = vec![worker(0, "training"), worker(1, "exited")];
+        assert!(
+            events
+                .update(&training)
+                .contains(&"worker 1 ended: pid 41, log logs/worker-1.log".to_owned())
+        );
+        let mut finished = view(v1::JobState::Finished);
+        finished.workers = vec![worker(0, "exited"), worker(1, "exited")];
+        assert!(events.update(&finished).is_empty());
+    }
+}

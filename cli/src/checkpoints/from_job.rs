@@ -1,0 +1,218 @@
+//! Reads a checkpoint of a job, from this machine or from whichever node has it.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use convoy_checkpoint::{
+    Digest, FORMAT_VERSION, Manifest, SliceRecord, StoredCheckpoint, checkpoint_folder,
+};
+use convoy_cli::formatting::{grouped, one_line};
+use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
+use convoy_output::eprint_line;
+use convoy_proto::v1;
+
+use super::Checkpoint;
+use super::download::download;
+use super::sources::source_nodes;
+use crate::arguments::CheckpointChoice;
+use crate::job_locator::LocatedJob;
+
+/// A training job may delete its newest checkpoint during the download, once it has a newer one.
+const MAX_ATTEMPTS: u32 = 5;
+
+/// Reads the chosen checkpoint. `check` gets its step first, and can abort before the download.
+pub(crate) async fn read(
+    job: &LocatedJob,
+    choice: CheckpointChoice,
+    check: impl Fn(u64) -> anyhow::Result<()>,
+) -> anyhow::Result<Checkpoint> {
+    let (mut view, mut attempts) = (job.view.clone(), 1);
+    loop {
+        let committed = select_checkpoint(&view, (choice.step, choice.best))?;
+        let step = committed.step;
+        check(step)?;
+        let error = match read_committed(job, &view, committed).await {
+            Ok(checkpoint) => {
+                warn_unless_best(&view, choice);
+                return Ok(checkpoint);
+            }
+            Err(error) => error,
+        };
+        (view, attempts) = (job.jobs.describe(&job.id).await?, attempts + 1);
+        if attempts > MAX_ATTEMPTS
+            || select_checkpoint(&view, (choice.step, choice.best))?.step == step
+        {
+            return Err(error);
+        }
+    }
+}
+
+async fn read_committed(
+    job: &LocatedJob,
+    view: &v1::JobView,
+    committed: &v1::Manifest,
+) -> anyhow::Result<Checkpoint> {
+    let (manifest, folder) = (
+        manifest_from_proto(committed)?,
+        Path::new(&committed.folder),
+    );
+    let stored = if let Some(spec) = job.local_spec().await? {
+        // The run's folders may have been moved or copied since.
+        let moved = checkpoint_folder(&spec.checkpoints.folder, &job.id, manifest.step);
+        StoredCheckpoint::open(if moved.is_dir() { &moved } else { folder }, &manifest)?
+    } else {
+        let sources = source_nodes(view, committed, job.jobs.list_nodes().await?);
+        let slices = download(&job.jobs, &manifest, &sources).await?;
+        StoredCheckpoint::from_fetched(folder, &manifest, slices)?
+    };
+    Ok(Checkpoint { manifest, stored })
+}
+
+/// The manifest of the best checkpoint; reads no slices.
+pub(super) fn best_manifest(view: &v1::JobView) -> anyhow::Result<Manifest> {
+    let best = manifest_from_proto(select_checkpoint(view, (None, true))?)?;
+    warn_unless_best(
+        view,
+        CheckpointChoice {
+            step: None,
+            best: true,
+        },
+    );
+    Ok(best)
+}
+
+fn warn_unless_best(view: &v1::JobView, choice: CheckpointChoice) {
+    if let Some(lost) = view
+        .lost_checkpoints
+        .values()
+        .next_back()
+        .filter(|_| choice.best)
+    {
+        eprint_line(format_args!("warning: {}", one_line(lost)));
+    }
+    let note = convoy_status::Job::from(view.clone()).best_not_kept;
+    if let Some(note) = note.filter(|_| choice.best) {
+        eprint_line(format_args!(
+            "warning: this is only the best kept checkpoint: {note}"
+        ));
+    }
+}
+
+/// Selects the best checkpoint if `wants_best`, else the one at `step`, else the newest.
+fn select_checkpoint(
+    view: &v1::JobView,
+    (step, wants_best): (Option<u64>, bool),
+) -> anyhow::Result<&v1::Manifest> {
+    let (job, checkpoints) = (&view.job_id, view.checkpoints.iter());
+    check_not_lost(view, step, wants_best)?;
+    let Some(newest) = view.checkpoints.last() else {
+        let is_over = convoy_status::JobState::from(view.state()).has_ended();
+        let yet = if is_over { "" } else { " yet" };
+        bail!("job {job} has no checkpoint{yet}: {}", view.reason);
+    };
+    if wants_best {
+        let best = checkpoints.clone().find(|checkpoint| checkpoint.best);
+        return best.with_context(|| {
+            format!("none of the checkpoints of job {job} was evaluated yet; leave out --best for the newest")
+        });
+    }
+    let Some(step) = step else {
+        return Ok(newest);
+    };
+    let matching = checkpoints
+        .clone()
+        .find(|checkpoint| checkpoint.step == step);
+    matching.with_context(|| {
+        let retained: Vec<String> = checkpoints.map(|entry| grouped(entry.step)).collect();
+        let retained = retained.join("; ");
+        format!("job {job} keeps no checkpoint after step {step}, only after {retained}")
+    })
+}
+
+/// Fails if the requested checkpoint was lost, so that another is not silently used instead.
+fn check_not_lost(view: &v1::JobView, step: Option<u64>, wants_best: bool) -> anyhow::Result<()> {
+    let retained = view.checkpoints.iter().map(|retained| retained.step);
+    let newest = retained
+        .clone()
+        .chain(view.lost_checkpoints.keys().copied())
+        .max();
+    let requested_step = match wants_best && !view.checkpoints.is_empty() {
+        true => view.best_step,
+        false => step.or(newest),
+    };
+    let Some(lost) = requested_step.and_then(|step| view.lost_checkpoints.get(&step)) else {
+        return Ok(());
+    };
+    let hint = retained.max().map_or_else(String::new, |step| {
+        format!("; --step {step} takes the newest one that is left")
+    });
+    bail!(
+        "job {}: {}. It is found again if a node of that name returns with its files{hint}",
+        view.job_id,
+        one_line(lost)
+    )
+}
+
+fn manifest_from_proto(proto: &v1::Manifest) -> anyhow::Result<Manifest> {
+    let attempt = proto.attempt.unwrap_or_default();
+    let slice = |slice: &v1::Slice| -> anyhow::Result<SliceRecord> {
+        Ok(SliceRecord {
+            rank: Rank(slice.rank),
+            file: slice.file.clone(),
+            bytes: slice.bytes,
+            blake3: Digest::try_from(slice.blake3.as_slice())?,
+        })
+    };
+    let slices = proto.slices.iter().map(slice).collect::<Result<_, _>>();
+    Ok(Manifest {
+        format_version: FORMAT_VERSION,
+        job: JobId::try_from(proto.job_id.clone())?,
+        step: StepIndex(proto.step),
+        epoch: EpochIndex(proto.epoch),
+        generation: Generation(proto.generation),
+        attempt: Attempt {
+            term: attempt.term,
+            counter: attempt.counter,
+        },
+        slices: slices?,
+        weights_sha256: Digest::try_from(proto.weights_sha256.as_slice())?,
+        is_final: proto.r#final,
+        // Copy locations play no part in verification.
+        holders: Vec::new(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newest_checkpoint_is_chosen_or_the_one_that_was_named() {
+        let checkpoint = |step| v1::Manifest {
+            step,
+            ..Default::default()
+        };
+        let mut view = v1::JobView {
+            job_id: "tiny-1".to_owned(),
+            reason: "waits for 2 slots".to_owned(),
+            ..Default::default()
+        };
+        let selection = |view: &v1::JobView, step| match select_checkpoint(view, (step, false)) {
+            Ok(matching) => matching.step.to_string(),
+            Err(error) => error.to_string(),
+        };
+        let no_checkpoint = "job tiny-1 has no checkpoint yet: waits for 2 slots";
+        assert_eq!(selection(&view, None), no_checkpoint);
+        view.checkpoints = vec![checkpoint(10), checkpoint(2_000)];
+        assert_eq!(selection(&view, None), "2000");
+        assert_eq!(selection(&view, Some(10)), "10");
+        let best = select_checkpoint(&view, (None, true))
+            .unwrap_err()
+            .to_string();
+        assert!(best.contains("was evaluated yet"), "{best}");
+        view.checkpoints[0].best = true;
+        assert_eq!(select_checkpoint(&view, (None, true)).unwrap().step, 10);
+        let not_retained = "job tiny-1 keeps no checkpoint after step 7, only after 10; 2,000";
+        assert_eq!(selection(&view, Some(7)), not_retained);
+    }
+}

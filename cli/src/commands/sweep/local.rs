@@ -1,0 +1,118 @@
+//! Runs the trials of `convoy sweep` on this machine, each as a `convoy run` subprocess.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::Context;
+use convoy_cli::settings::Setting;
+use convoy_cli::spec_file;
+use convoy_common::ids::JobId;
+use convoy_common::spec::JobSpec;
+use convoy_process::{Signal, signal_process};
+use convoy_status::Job;
+use tokio::sync::watch;
+
+use super::trial::Trial;
+use crate::arguments::SweepArguments;
+use crate::job_locator::{LocatedJob, with_run};
+use crate::{archive, starting_weights};
+
+/// Checks a variant as `convoy run` would.
+pub(super) fn prepare(
+    spec: JobSpec,
+    folder: &Path,
+    settings: Vec<Setting>,
+    workers: u32,
+) -> anyhow::Result<Trial> {
+    let mut resolved = spec.clone();
+    resolved.resolve_paths(folder);
+    resolved.check_workers(workers)?;
+    let workload = spec_file::check_data(&resolved, true)?;
+    starting_weights::check(&resolved, &workload)?;
+    Trial::new(settings, spec, folder, Some(&workload))
+}
+
+/// Trains the trial until its round ends or `stop` is set.
+pub(super) async fn advance(
+    arguments: &SweepArguments,
+    shared_settings: &[Setting],
+    trial: &mut Trial,
+    mut stop: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    if trial.job.is_none() && !*stop.borrow() {
+        trial.job = newest_run(arguments, &trial.spec.name).await?;
+    }
+    if trial.has_finished_round() || *stop.borrow_and_update() {
+        return Ok(());
+    }
+    if let Some(job) = crate::run::find_running(&trial.spec.name, &arguments.work_dir)? {
+        anyhow::bail!(
+            "the trial {job} is running already: wait for its end, and run the sweep again"
+        );
+    }
+    let mut command =
+        tokio::process::Command::from(run_command(arguments, shared_settings, trial)?);
+    let child = command.spawn().context("cannot start `convoy run`")?;
+    let pid = child.id();
+    let mut exit = std::pin::pin!(child.wait_with_output());
+    let output = tokio::select! {
+        output = &mut exit => output,
+        _ = stop.changed() => {
+            // The child may already have exited.
+            let _ = pid.map(|pid| signal_process(pid, Signal::TERM));
+            exit.await
+        }
+    }?;
+    trial.job = newest_run(arguments, &trial.spec.name).await?;
+    if !trial.has_finished_round() && !*stop.borrow() {
+        let text = String::from_utf8_lossy(&output.stderr);
+        let error = text.lines().find_map(|line| line.strip_prefix("error: "));
+        trial.failure = Some(error.map_or_else(
+            || format!("its run ended with {}", output.status),
+            str::to_owned,
+        ));
+    }
+    Ok(())
+}
+
+fn run_command(
+    arguments: &SweepArguments,
+    shared_settings: &[Setting],
+    trial: &Trial,
+) -> anyhow::Result<Command> {
+    let mut command = Command::new(std::env::current_exe().context("this program is gone")?);
+    let settings = shared_settings.iter().chain(&trial.settings);
+    command
+        .args(["run", "--plain", "--resume-or-start", "--work-dir"])
+        .arg(&arguments.work_dir)
+        .arg(format!("--workers={}", arguments.workers.max))
+        .arg(format!("--pause-after-epoch={}", trial.epochs))
+        .args(arguments.gpus.then_some("--gpus"))
+        .args(settings.map(|setting| format!("--set={setting}")))
+        .arg(format!("--set=name={:?}", trial.spec.name))
+        .arg("--")
+        .arg(&arguments.spec.path)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        // Only we forward Ctrl-C: a second signal would make the child kill its workers.
+        .process_group(0);
+    Ok(command)
+}
+
+async fn newest_run(arguments: &SweepArguments, name: &str) -> anyhow::Result<Option<Job>> {
+    let number = |job: &JobId| {
+        job.as_str()
+            .strip_prefix(name)?
+            .strip_prefix('-')?
+            .parse::<u64>()
+            .ok()
+    };
+    let runs = archive::list(&arguments.work_dir)?.into_iter();
+    let Some(job) = runs.filter(|job| number(job).is_some()).max_by_key(number) else {
+        return Ok(None);
+    };
+    let view = async |run: &LocatedJob| Ok(Some(Job::from(run.view.clone())));
+    with_run(&arguments.work_dir, &job, view).await
+}

@@ -1,0 +1,67 @@
+//! The result of following a job in `convoy run` or `convoy submit --wait`.
+
+use convoy_cli::Interrupt;
+use convoy_common::summary::Outcome;
+use convoy_proto::v1;
+
+pub(crate) struct RunResult {
+    /// The last known state of the job.
+    pub(crate) view: v1::JobView,
+    pub(crate) outcome: Outcome,
+    /// A one-line message, optionally followed by the last lines of a log.
+    pub(crate) reason: String,
+    /// The one-sentence audit verdict of a finished job.
+    pub(crate) audit: Option<String>,
+    /// The interrupt that stopped the run, if any.
+    pub(crate) interrupt: Option<Interrupt>,
+    /// The run ended only for this process; the job may continue on other nodes.
+    pub(crate) is_node_only: bool,
+}
+
+impl RunResult {
+    /// The result for a node that was interrupted before it saw the job.
+    pub(super) fn before_start(interrupt: Interrupt) -> Self {
+        Self {
+            view: v1::JobView::default(),
+            outcome: Outcome::Interrupted,
+            reason: interrupt.reason().to_owned(),
+            audit: None,
+            interrupt: Some(interrupt),
+            is_node_only: true,
+        }
+    }
+
+    /// Whether the job can't be resumed. A job that failed after training started still can.
+    pub(crate) fn is_final(&self) -> bool {
+        match self.outcome {
+            Outcome::Finished | Outcome::Cancelled => true,
+            Outcome::Failed => outcome(&self.view).is_some() && self.view.generation == 0,
+            Outcome::Interrupted => false,
+        }
+    }
+}
+
+/// Describes where `--resume` would continue the job.
+pub(super) fn resume_hint(view: &v1::JobView) -> String {
+    match view.checkpoints.last() {
+        Some(newest) => format!(
+            "the same command with --resume continues after step {}",
+            newest.step
+        ),
+        None => "the same command with --resume begins again, as there is no checkpoint".to_owned(),
+    }
+}
+
+/// How the job ended, if it has.
+pub(super) fn outcome(view: &v1::JobView) -> Option<Outcome> {
+    match view.state() {
+        v1::JobState::Finished => Some(Outcome::Finished),
+        v1::JobState::Failed => Some(Outcome::Failed),
+        v1::JobState::Cancelled => Some(Outcome::Cancelled),
+        v1::JobState::Unspecified
+        | v1::JobState::Waiting
+        | v1::JobState::Forming
+        | v1::JobState::Training
+        | v1::JobState::Paused => None,
+    }
+}

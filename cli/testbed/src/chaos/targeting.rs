@@ -1,0 +1,408 @@
+//! Resolves a chaos fault, such as "kill a worker", into commands for specific workers, nodes or
+//! coordinators, given a snapshot of the cluster. Does no I/O.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use convoy_common::address::CoordinatorAddress;
+use convoy_common::ids::NodeId;
+use convoy_common::scenario::{Action, FaultSpec, Links, Target};
+use convoy_proto::v1;
+use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
+use convoy_proto::v1::links::Condition;
+use convoy_proto::v1::node_fault::Fault as NodeFault;
+use serde::Serialize;
+
+/// The cluster's state when a fault is due.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClusterSnapshot {
+    pub(super) job: v1::JobView,
+    pub(super) nodes: Vec<v1::NodeView>,
+    pub(super) coordinators: v1::StatusReply,
+    /// Nodes drained by this scenario.
+    pub(super) drained: Vec<NodeId>,
+    /// Whether this process runs the cluster, and so can start nodes.
+    pub(super) is_local: bool,
+    /// Nodes whose links this process can cut.
+    pub(super) partitionable: Vec<NodeId>,
+    /// Whether an urgent job of this scenario is still open.
+    pub(super) has_urgent_job: bool,
+}
+
+/// The worker, node or coordinator that a fault affects.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Subject {
+    Worker(u32),
+    Node(String),
+    Coordinator(u64),
+}
+
+/// A concrete action that implements a fault.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum FaultCommand {
+    Node(NodeId, NodeFault),
+    Coordinator(CoordinatorAddress, CoordinatorFault),
+    Drain(NodeId),
+    EndDrain(NodeId),
+    ReplaceDisk(NodeId),
+    StartNode,
+    CutLink(NodeId),
+    UrgentJob { workers: u32 },
+}
+
+/// A command and the subject that it affects.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct FaultTarget {
+    pub(super) subject: Option<Subject>,
+    pub(super) command: FaultCommand,
+}
+
+impl FaultTarget {
+    /// The subject, if the command kills an agent or a coordinator.
+    pub(super) fn killed_subject(&self) -> Option<&Subject> {
+        let is_kill = match &self.command {
+            FaultCommand::Node(_, fault) => matches!(fault, NodeFault::KillAgent(_)),
+            FaultCommand::Coordinator(_, fault) => matches!(fault, CoordinatorFault::Kill(_)),
+            FaultCommand::Drain(_)
+            | FaultCommand::EndDrain(_)
+            | FaultCommand::ReplaceDisk(_)
+            | FaultCommand::StartNode
+            | FaultCommand::CutLink(_)
+            | FaultCommand::UrgentJob { .. } => false,
+        };
+        self.subject.as_ref().filter(|_| is_kill)
+    }
+}
+
+/// Resolves `fault` into commands. The random number `draw` chooses among candidates.
+///
+/// # Errors
+/// The reason why the fault can't be injected yet.
+pub(super) fn resolve_targets(
+    fault: &FaultSpec,
+    draw: u64,
+    snapshot: &ClusterSnapshot,
+) -> Result<Vec<FaultTarget>, String> {
+    if fault.target.is_coordinator() {
+        return target_coordinator(fault, draw, snapshot).map(|target| vec![target]);
+    }
+    match fault.action {
+        Action::Add => add_node(snapshot).map(|target| vec![target]),
+        Action::UrgentJob => urgent_job(fault, snapshot).map(|target| vec![target]),
+        Action::Resume => Ok(clear_node_faults(fault, snapshot)),
+        Action::Kill | Action::Pause if !fault.target.is_node() => {
+            let workers = select_workers(fault, draw, snapshot)?;
+            let selected = workers.into_iter();
+            selected
+                .map(|worker| target_worker(fault, worker, snapshot))
+                .collect()
+        }
+        Action::Kill
+        | Action::Pause
+        | Action::Partition
+        | Action::Slow
+        | Action::DamageCheckpoint
+        | Action::FillDisk
+        | Action::ReplaceDisk
+        | Action::Drain => {
+            let nodes = select_nodes(fault, draw, snapshot)?;
+            nodes
+                .into_iter()
+                .map(|node| target_node(fault, node, snapshot))
+                .collect()
+        }
+    }
+}
+
+/// Picks one of `choices` by `draw`; fails if there are none.
+fn pick<T>(mut choices: Vec<T>, draw: u64, description: &str) -> Result<T, String> {
+    match choices.len() {
+        0 => Err(format!("there is no {description}")),
+        count => Ok(choices.swap_remove((draw % count as u64) as usize)),
+    }
+}
+
+fn target_coordinator(
+    fault: &FaultSpec,
+    draw: u64,
+    snapshot: &ClusterSnapshot,
+) -> Result<FaultTarget, String> {
+    let status = &snapshot.coordinators;
+    let wants_leader = fault.target == Target::Leader;
+    let is_candidate = |member: &&v1::CoordinatorMember| {
+        let progress = member.progress.as_ref();
+        let is_active = progress.is_none_or(|progress| progress.is_active);
+        let is_leader = status.leader == Some(member.id);
+        is_leader == wants_leader && (is_leader || is_active)
+    };
+    let kind = match wants_leader {
+        true => "leader that is known",
+        false => "follower that is heard",
+    };
+    let members = status.members.iter().filter(is_candidate);
+    let member = pick(members.collect(), draw, kind)?;
+    let address = member.address.parse();
+    let address =
+        address.map_err(|_| format!("the address of coordinator {} is unknown", member.id))?;
+    let for_ms = fault.duration_ms();
+    let kind = match fault.action {
+        Action::Kill => CoordinatorFault::Kill(v1::KillCoordinator {}),
+        Action::Pause => CoordinatorFault::Pause(v1::PauseCoordinator { for_ms }),
+        Action::Partition => CoordinatorFault::Cut(v1::CutCoordinator { for_ms }),
+        Action::Resume
+        | Action::Slow
+        | Action::DamageCheckpoint
+        | Action::FillDisk
+        | Action::Drain
+        | Action::UrgentJob
+        | Action::ReplaceDisk
+        | Action::Add => return Err("this does not happen to coordinators".to_owned()),
+    };
+    Ok(FaultTarget {
+        subject: Some(Subject::Coordinator(member.id)),
+        command: FaultCommand::Coordinator(address, kind),
+    })
+}
+
+fn select_workers<'a>(
+    fault: &FaultSpec,
+    draw: u64,
+    snapshot: &'a ClusterSnapshot,
+) -> Result<Vec<&'a v1::WorkerView>, String> {
+    let live = snapshot
+        .job
+        .workers
+        .iter()
+        .filter(|worker| worker.gone.is_none() && worker.pid > 0 && worker.state != "exited");
+    let (training, joining): (Vec<_>, Vec<_>) = live.partition(|worker| worker.state == "training");
+    match (fault.target, fault.rank) {
+        (Target::AllWorkers, _) if training.is_empty() => Err("no worker trains".to_owned()),
+        (Target::AllWorkers, _) => Ok([training, joining].concat()),
+        (Target::Newcomer, _) => {
+            let joining = match snapshot.job.generation {
+                0 => Vec::new(),
+                _ => joining,
+            };
+            pick(joining, draw, "worker that gets ready to join").map(|chosen| vec![chosen])
+        }
+        (
+            Target::Worker
+            | Target::Node
+            | Target::Source
+            | Target::Receiver
+            | Target::Leader
+            | Target::Follower,
+            Some(rank),
+        ) => {
+            let with_rank = training.into_iter().filter(|worker| worker.rank == rank);
+            pick(with_rank.collect(), 0, &format!("worker of rank {rank}"))
+                .map(|chosen| vec![chosen])
+        }
+        (
+            Target::Worker
+            | Target::Node
+            | Target::Source
+            | Target::Receiver
+            | Target::Leader
+            | Target::Follower,
+            None,
+        ) => pick(training, draw, "worker that trains").map(|chosen| vec![chosen]),
+    }
+}
+
+fn target_worker(
+    fault: &FaultSpec,
+    worker: &v1::WorkerView,
+    snapshot: &ClusterSnapshot,
+) -> Result<FaultTarget, String> {
+    let reference = v1::WorkerRef {
+        job_id: snapshot.job.job_id.clone(),
+        worker_id: worker.worker_id,
+        incarnation: worker.incarnation,
+    };
+    let node_fault = match fault.action == Action::Pause {
+        true => NodeFault::PauseWorker(v1::PauseWorker {
+            worker: Some(reference),
+            for_ms: fault.duration_ms(),
+        }),
+        false => NodeFault::KillWorker(reference),
+    };
+    Ok(FaultTarget {
+        subject: Some(Subject::Worker(worker.worker_id)),
+        command: FaultCommand::Node(node_id(&worker.node_id)?, node_fault),
+    })
+}
+
+/// The targeted nodes; for a worker target, the nodes of those workers.
+fn select_nodes(
+    fault: &FaultSpec,
+    draw: u64,
+    snapshot: &ClusterSnapshot,
+) -> Result<Vec<NodeId>, String> {
+    let names = match fault.target {
+        Target::Node => {
+            let is_free =
+                |node: &v1::NodeView| fault.action != Action::Drain || node.drains.is_none();
+            let is_candidate = |node: &&v1::NodeView| {
+                let requested = fault.node.as_ref();
+                node.lost.is_none()
+                    && is_free(node)
+                    && requested.is_none_or(|name| name.as_str() == node.node_id)
+            };
+            let alive = snapshot.nodes.iter().filter(is_candidate);
+            vec![
+                pick(alive.collect(), draw, "such node that is alive")?
+                    .node_id
+                    .clone(),
+            ]
+        }
+        Target::Source => vec![transfer_nodes(&snapshot.job)?.0],
+        Target::Receiver => vec![transfer_nodes(&snapshot.job)?.1],
+        Target::Worker
+        | Target::Newcomer
+        | Target::AllWorkers
+        | Target::Leader
+        | Target::Follower => {
+            let workers = select_workers(fault, draw, snapshot)?;
+            let names = workers.iter().map(|worker| worker.node_id.clone());
+            names.collect::<BTreeSet<_>>().into_iter().collect()
+        }
+    };
+    names.iter().map(|name| node_id(name)).collect()
+}
+
+fn node_id(name: &str) -> Result<NodeId, String> {
+    NodeId::try_from(name.to_owned()).map_err(|error| error.to_string())
+}
+
+fn target_node(
+    fault: &FaultSpec,
+    node: NodeId,
+    snapshot: &ClusterSnapshot,
+) -> Result<FaultTarget, String> {
+    let for_ms = fault.duration_ms();
+    let job_id = snapshot.job.job_id.clone();
+    let subject = Some(Subject::Node(node.to_string()));
+    let target = |command| Ok(FaultTarget { subject, command });
+    let links = |condition| {
+        NodeFault::Links(v1::Links {
+            peers: match fault.links {
+                Links::All => v1::LinkPeers::All,
+                Links::Workers => v1::LinkPeers::Workers,
+                Links::Coordinators => v1::LinkPeers::Coordinators,
+            }
+            .into(),
+            for_ms,
+            condition: Some(condition),
+        })
+    };
+    let node_fault = match fault.action {
+        Action::Kill => NodeFault::KillAgent(v1::KillAgent {}),
+        Action::Partition
+            if fault.links == Links::All && snapshot.partitionable.contains(&node) =>
+        {
+            return target(FaultCommand::CutLink(node));
+        }
+        Action::Partition => links(Condition::Cut(v1::Cut {})),
+        Action::Slow => links(Condition::Slow(v1::Slow {
+            delay_ms: fault.delay_ms.unwrap_or(0),
+            bytes_per_s: fault.bytes_per_s.unwrap_or(0),
+        })),
+        Action::DamageCheckpoint if snapshot.job.checkpoints.is_empty() => {
+            return Err("there is no checkpoint".to_owned());
+        }
+        Action::DamageCheckpoint => {
+            NodeFault::DamageCheckpoint(v1::DamageCheckpoint { job_id, step: 0 })
+        }
+        Action::FillDisk => NodeFault::FillDisk(v1::FillDisk {
+            job_id,
+            for_ms,
+            leave_bytes: fault.leave_mib.unwrap_or(0) << 20,
+        }),
+        Action::Drain | Action::ReplaceDisk if is_draining(&node, snapshot) => {
+            return Err(format!("{node} drains already"));
+        }
+        Action::Drain => return target(FaultCommand::Drain(node)),
+        Action::ReplaceDisk => return target(FaultCommand::ReplaceDisk(node)),
+        Action::Pause | Action::Resume | Action::Add | Action::UrgentJob => {
+            return Err("this does not happen to nodes".to_owned());
+        }
+    };
+    target(FaultCommand::Node(node, node_fault))
+}
+
+/// Commands that clear the faults on the named node, or on all live nodes.
+fn clear_node_faults(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Vec<FaultTarget> {
+    let is_candidate = |node: &&v1::NodeView| {
+        let requested = fault.node.as_ref();
+        // The previous fault may have killed the agent, which also ends its faults.
+        let is_gone = node.lost.is_some() || (fault.at_start && node.silent_ms.is_none());
+        !is_gone && requested.is_none_or(|name| name.as_str() == node.node_id)
+    };
+    let nodes = snapshot.nodes.iter().filter(is_candidate);
+    let ids = nodes.filter_map(|node| node_id(&node.node_id).ok());
+    ids.map(|node| FaultTarget {
+        subject: Some(Subject::Node(node.to_string())),
+        command: FaultCommand::Node(node, NodeFault::Mend(v1::Mend {})),
+    })
+    .collect()
+}
+
+fn add_node(snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
+    if snapshot.is_local {
+        return Ok(FaultTarget {
+            subject: None,
+            command: FaultCommand::StartNode,
+        });
+    }
+    let drained = snapshot.drained.first().ok_or(
+        "the scenario drains no node that could be added again; nodes are started only in a cluster of its own",
+    )?;
+    Ok(FaultTarget {
+        subject: Some(Subject::Node(drained.to_string())),
+        command: FaultCommand::EndDrain(drained.clone()),
+    })
+}
+
+fn urgent_job(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
+    let workers = snapshot.job.workers.iter();
+    let training = workers.filter(|worker| worker.state == "training").count();
+    if snapshot.has_urgent_job || training < snapshot.job.workers_wanted.max(1) as usize {
+        return Err("the job did not train with all its workers again".to_owned());
+    }
+    Ok(FaultTarget {
+        subject: None,
+        command: FaultCommand::UrgentJob {
+            workers: fault.workers.unwrap_or(1),
+        },
+    })
+}
+
+/// Existing drains are left to their owners to end.
+fn is_draining(node: &NodeId, cluster: &ClusterSnapshot) -> bool {
+    let mut nodes = cluster.nodes.iter();
+    nodes.any(|cluster| cluster.node_id == node.as_str() && cluster.drains.is_some())
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Worker(id) => write!(f, "worker {id}"),
+            Self::Node(name) => f.write_str(name),
+            Self::Coordinator(id) => write!(f, "coordinator {id}"),
+        }
+    }
+}
+
+/// The source and the receiver of an input that one node fetches from another.
+fn transfer_nodes(job: &v1::JobView) -> Result<(String, String), String> {
+    let staging = job.staging.clone();
+    let nodes = staging.and_then(|view| Some((view.status?.source_node_id?, view.node_id)));
+    let reason =
+        "no node was seen fetching an input; job.upload and slow links make a transfer last";
+    nodes.ok_or_else(|| reason.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,213 @@
+//! Decides after which steps a job evaluates, writes a checkpoint and finishes.
+
+use std::num::{NonZeroU32, NonZeroU64};
+
+use crate::ids::{EpochIndex, Phase, StepIndex};
+
+/// A job's length, checkpoint intervals and early-stopping setting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JobTimeline {
+    pub steps_per_epoch: u64,
+    pub epochs: u32,
+    /// Epochs between two checkpoints.
+    pub checkpoint_every_epochs: u32,
+    /// Interval of mid-epoch checkpoints, if any, counted from the start of the job.
+    pub checkpoint_every_steps: Option<NonZeroU64>,
+    /// Early stopping: finish after this many consecutive evaluations without improvement.
+    pub patience: Option<NonZeroU32>,
+}
+
+/// A job's best evaluation so far. Replicated on all workers, so that they stop early at the same
+/// step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BestEvaluation {
+    /// The count of correct predictions, or [`crate::best::RankingMetric::score`]. Higher is
+    /// better.
+    pub score: u64,
+    /// Evaluations since the best one.
+    pub evaluations_since: u64,
+}
+
+impl BestEvaluation {
+    /// Records the score of a new evaluation.
+    pub fn record(&mut self, score: u64) {
+        *self = match score > self.score {
+            true => Self {
+                score,
+                evaluations_since: 0,
+            },
+            false => Self {
+                evaluations_since: self.evaluations_since + 1,
+                ..*self
+            },
+        };
+    }
+}
+
+impl JobTimeline {
+    #[must_use]
+    pub fn total_steps(&self) -> u64 {
+        self.steps_per_epoch * u64::from(self.epochs)
+    }
+
+    /// The epoch that ends exactly after `step` steps, if any.
+    #[must_use]
+    pub fn completed_epoch(&self, step: StepIndex) -> Option<EpochIndex> {
+        let is_epoch_end = step.0 > 0 && step.0.is_multiple_of(self.steps_per_epoch);
+        is_epoch_end.then(|| epoch_index(step.0 / self.steps_per_epoch - 1))
+    }
+
+    /// The next phase after `step` steps: evaluation at the end of an epoch, otherwise training.
+    #[must_use]
+    pub fn phase_after(&self, step: StepIndex) -> Phase {
+        match self.completed_epoch(step) {
+            Some(_) => Phase::Evaluate,
+            None => Phase::Train,
+        }
+    }
+
+    /// The next phase after an evaluation, which `best` must already include.
+    #[must_use]
+    pub fn phase_after_evaluation(&self, step: StepIndex, best: BestEvaluation) -> Phase {
+        let is_exhausted =
+            |patience: NonZeroU32| best.evaluations_since >= u64::from(patience.get());
+        if step.0 < self.total_steps() && !self.patience.is_some_and(is_exhausted) {
+            Phase::Train
+        } else {
+            Phase::Finish
+        }
+    }
+
+    /// The next phase after restoring a checkpoint. An evaluation resets `epoch_samples`, so 0 at
+    /// the end of an epoch means that it was already evaluated.
+    #[must_use]
+    pub fn phase_after_restore(
+        &self,
+        step: StepIndex,
+        epoch_samples: u64,
+        best: BestEvaluation,
+    ) -> Phase {
+        match self.phase_after(step) {
+            Phase::Evaluate if epoch_samples == 0 => self.phase_after_evaluation(step, best),
+            phase @ (Phase::Train | Phase::Evaluate | Phase::Finish) => phase,
+        }
+    }
+
+    /// The number of complete epochs after `step` steps.
+    #[must_use]
+    pub fn epochs_after(&self, step: StepIndex) -> EpochIndex {
+        epoch_index(step.0 / self.steps_per_epoch)
+    }
+
+    /// Whether an epoch is evaluated before its checkpoint is written. With early stopping, the
+    /// evaluation decides whether the checkpoint is final.
+    #[must_use]
+    pub fn evaluates_first(&self) -> bool {
+        self.patience.is_some()
+    }
+
+    /// Whether a checkpoint is due after `step` steps.
+    #[must_use]
+    pub fn is_checkpoint_due(&self, step: StepIndex) -> bool {
+        match self.completed_epoch(step) {
+            Some(epoch) => {
+                let completed = epoch.next().0;
+                completed == self.epochs || completed.is_multiple_of(self.checkpoint_every_epochs)
+            }
+            None => {
+                let every = self.checkpoint_every_steps;
+                step.0 > 0 && every.is_some_and(|every| step.0.is_multiple_of(every.get()))
+            }
+        }
+    }
+}
+
+/// Never saturates in practice, since the number of epochs is a `u32`.
+fn epoch_index(epoch: u64) -> EpochIndex {
+    EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMELINE: JobTimeline = JobTimeline {
+        steps_per_epoch: 10,
+        epochs: 3,
+        checkpoint_every_epochs: 2,
+        checkpoint_every_steps: None,
+        patience: None,
+    };
+
+    fn checkpoint_steps(timeline: &JobTimeline) -> Vec<u64> {
+        let steps = 0..=timeline.total_steps();
+        steps
+            .filter(|step| timeline.is_checkpoint_due(StepIndex(*step)))
+            .collect()
+    }
+
+    #[test]
+    fn mid_epoch_checkpoints_are_counted_from_the_start_of_the_job() {
+        assert_eq!(
+            checkpoint_steps(&TIMELINE),
+            [20, 30],
+            "the last epoch is always saved"
+        );
+        let every = |steps| JobTimeline {
+            checkpoint_every_steps: NonZeroU64::new(steps),
+            ..TIMELINE
+        };
+        assert_eq!(checkpoint_steps(&every(4)), [4, 8, 12, 16, 20, 24, 28, 30]);
+        let message = "that of an epoch's end is due as often as its key says";
+        assert_eq!(
+            checkpoint_steps(&every(5)),
+            [5, 15, 20, 25, 30],
+            "{message}"
+        );
+    }
+
+    #[test]
+    fn phases_follow_from_the_step() {
+        let after = |step| {
+            let step = StepIndex(step);
+            (
+                TIMELINE.phase_after(step),
+                TIMELINE.phase_after_evaluation(step, BestEvaluation::default()),
+            )
+        };
+        assert_eq!(after(0).0, Phase::Train);
+        assert_eq!(after(19).0, Phase::Train);
+        assert_eq!(after(20), (Phase::Evaluate, Phase::Train));
+        assert_eq!(after(30), (Phase::Evaluate, Phase::Finish));
+    }
+
+    #[test]
+    fn job_stops_early_after_evaluations_without_improvement() {
+        let timeline = JobTimeline {
+            epochs: 9,
+            patience: NonZeroU32::new(2),
+            ..TIMELINE
+        };
+        let mut best = BestEvaluation::default();
+        let phases = [5, 5, 6, 6, 3].map(|score| {
+            best.record(score);
+            timeline.phase_after_evaluation(StepIndex(10), best)
+        });
+        assert_eq!(phases[..4], [Phase::Train; 4]);
+        assert_eq!(phases[4], Phase::Finish);
+        assert_eq!((best.score, best.evaluations_since), (6, 2));
+        let restored = timeline.phase_after_restore(StepIndex(10), 0, best);
+        assert_eq!(restored, Phase::Finish, "the state says so too");
+    }
+
+    #[test]
+    fn state_that_was_saved_after_an_evaluation_is_not_evaluated_again() {
+        let best = BestEvaluation::default();
+        let restored = |step, samples| TIMELINE.phase_after_restore(StepIndex(step), samples, best);
+        assert_eq!(restored(0, 0), Phase::Train);
+        assert_eq!(restored(19, 0), Phase::Train);
+        assert_eq!(restored(20, 70), Phase::Evaluate);
+        assert_eq!(restored(20, 0), Phase::Train);
+        assert_eq!(restored(30, 0), Phase::Finish);
+    }
+}

@@ -1,0 +1,129 @@
+//! The errors that the leader loop returns to clients, agents and workers.
+
+use convoy_common::address::CoordinatorAddress;
+use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
+use convoy_consensus::ProposalError;
+use convoy_state_machine::time::Seconds;
+use convoy_state_machine::{Outcome, Rejection};
+
+use crate::replication::Directory;
+
+/// Why a request failed or a session was closed. Sent to the client or peer concerned.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LeaderError {
+    #[error(transparent)]
+    State(Rejection),
+    #[error("there is no job {job}")]
+    NoSuchJob { job: JobId },
+    #[error(
+        "{peer} (build {build}) speaks protocol {peer_version}, this coordinator speaks {own_version}: use the same version of Convoy on both ends"
+    )]
+    Protocol {
+        peer: String,
+        build: String,
+        peer_version: u32,
+        own_version: u32,
+    },
+    #[error("{peer} opened a newer session, which replaces this one")]
+    Replaced { peer: String },
+    #[error(
+        "node {node} has an agent already, which answers at {existing_address}: the one at {new_address} is turned away; \
+         give each agent a node_id of its own (--name of `convoy join`)"
+    )]
+    DuplicateAgent {
+        node: NodeId,
+        existing_address: String,
+        new_address: String,
+    },
+    #[error("{peer} has left {queued} directives unread: it is too slow, and is dropped")]
+    Slow { peer: String, queued: usize },
+    #[error("no heartbeat from {peer} for {}", Seconds { ms: *.silent_ms })]
+    Silent { peer: String, silent_ms: u64 },
+    #[error("{peer} was evicted while it came back: {reason}")]
+    Evicted { peer: String, reason: String },
+    #[error(
+        "this client used this sequence number before, for another command, which had the outcome {outcome:?}: count up"
+    )]
+    SequenceReused { outcome: Outcome },
+    #[error("{0}")]
+    Invalid(String),
+    #[error("node {node} can't be reached, which has the log of {worker}: {reason}")]
+    NodeUnreachable {
+        node: NodeId,
+        worker: WorkerRef,
+        reason: String,
+    },
+    #[error("node {node} has no log of {worker} to show: {reason}")]
+    NoLog {
+        node: NodeId,
+        worker: WorkerRef,
+        reason: String,
+    },
+    #[error(
+        "the checkpoint of job {job} after step {step} can't be read from node {node}: {reason}"
+    )]
+    NoSlice {
+        node: NodeId,
+        job: JobId,
+        step: StepIndex,
+        reason: String,
+    },
+    #[error("{0}")]
+    CleanupFailed(String),
+    #[error("node {node} was not disturbed: {reason}")]
+    FaultNotInjected { node: NodeId, reason: String },
+    #[error("node {node} was not told to disturb anything: {reason}")]
+    FaultNotSent { node: NodeId, reason: String },
+    #[error("nobody knows whether node {node} was disturbed: {reason}")]
+    FaultOutcomeUnknown { node: NodeId, reason: String },
+    #[error("{}", not_leader_message(leader.as_ref()))]
+    NotLeader { leader: Option<CoordinatorAddress> },
+    #[error("{}; what was asked for may be done all the same", not_leader_message(leader.as_ref()))]
+    OutcomeUnknown { leader: Option<CoordinatorAddress> },
+    #[error("{0}; try again")]
+    RetryLater(String),
+    #[error("nothing is written down at the moment: {reason}")]
+    DiskFull { reason: String },
+    #[error("the coordinators stay as they are: {0}")]
+    MembershipChange(String),
+    #[error("the coordinator shuts down")]
+    ShuttingDown,
+}
+
+impl LeaderError {
+    /// A `NotLeader` error with the current leader's address, if known.
+    pub(super) fn not_leader(directory: &Directory) -> Self {
+        Self::NotLeader {
+            leader: directory.remote_leader_address(),
+        }
+    }
+
+    /// Converts the error of a failed Raft proposal or read.
+    pub(super) fn from_log_error(error: ProposalError, directory: &Directory) -> Self {
+        match error {
+            ProposalError::NotLeader { .. } | ProposalError::Transferring { .. } => {
+                Self::not_leader(directory)
+            }
+            ProposalError::OutcomeUnknown => Self::OutcomeUnknown {
+                leader: directory.remote_leader_address(),
+            },
+            ProposalError::Stopped => Self::ShuttingDown,
+            ProposalError::TooLarge { .. } => Self::Invalid(error.to_string()),
+            ProposalError::Busy { .. }
+            | ProposalError::TimedOut { .. }
+            | ProposalError::LeaderNotReady => Self::RetryLater(error.to_string()),
+            ProposalError::DiskFull { reason } => Self::DiskFull { reason },
+            ProposalError::ChangeInProgress
+            | ProposalError::InvalidChange { .. }
+            | ProposalError::NotCaughtUp { .. }
+            | ProposalError::RemovesLeader { .. } => Self::MembershipChange(error.to_string()),
+        }
+    }
+}
+
+fn not_leader_message(leader: Option<&CoordinatorAddress>) -> String {
+    match leader {
+        Some(leader) => format!("this coordinator does not lead, {leader} does"),
+        None => "this coordinator does not lead, and who does is not known yet".to_owned(),
+    }
+}

@@ -1,0 +1,216 @@
+//! A job's startup, before its first generation is formed. Workers that fail to start are retried
+//! on other nodes, as long as there are any.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
+use convoy_state_machine::Command;
+use convoy_state_machine::cause::Cause;
+use convoy_state_machine::command::{Requeue, Resize};
+use convoy_state_machine::job::{AssignedWorker, JobPhase, WorkerProcess};
+use convoy_state_machine::limits::MAX_EXCLUDED_NODES;
+use convoy_state_machine::node::{Node, NodeState};
+use convoy_state_machine::scheduler::fits_without;
+use convoy_state_machine::time::Seconds;
+use convoy_state_machine::version::ClusterVersion;
+use convoy_state_machine::worker_set::MAX_FAILED_STARTS;
+
+use super::{JobContext, LiveJob};
+use crate::config::ms;
+
+/// Substrings of the errors of a full, over-quota or read-only disk: ENOSPC, EDQUOT, EROFS, and the
+/// input store's own check. Agents and workers of all releases report these only as text.
+const DISK_ERRORS: [&str; 4] = [
+    "(os error 28)",
+    "(os error 122)",
+    "(os error 30)",
+    "don't fit on the disk",
+];
+
+impl LiveJob {
+    /// Starts an attempt once all workers of a forming job have loaded it.
+    pub(super) fn start_first_attempt(&mut self, cx: &mut JobContext<'_>) {
+        let job = cx.job;
+        if job.phase != JobPhase::Forming {
+            return;
+        }
+        self.attempts.await_workers(cx.now);
+        if self.attempts.current().is_some() || self.has_faults() {
+            return;
+        }
+        let workers = job.live_workers();
+        let present = workers.filter(|worker| cx.sessions.is_present(worker));
+        let present: Vec<WorkerRef> = present.collect();
+        if present.len() >= job.size() as usize {
+            self.start_attempt(cx, &present);
+        }
+    }
+
+    /// Records the faults that the state shows: workers that ended, and disconnected workers on
+    /// lost nodes.
+    pub(super) fn record_losses(&mut self, cx: &mut JobContext<'_>) {
+        let job = cx.job;
+        let attached = cx.sessions.attached(&job.id);
+        for (worker, assigned) in job.current_workers() {
+            let worker = *worker;
+            let cause = match &assigned.process {
+                WorkerProcess::Ended(exit_report) => {
+                    let exit_report = exit_report.clone();
+                    Cause::Ended {
+                        worker,
+                        exit_report,
+                    }
+                }
+                // Evicted by a leader that was about to place the worker elsewhere.
+                WorkerProcess::Evicted { reason, .. } => {
+                    let reason = reason.clone();
+                    Cause::Unusable { worker, reason }
+                }
+                WorkerProcess::Assigned | WorkerProcess::Started { .. } => {
+                    let node = cx.cluster.node(&assigned.node);
+                    match node.map(|node| &node.state) {
+                        Some(NodeState::Lost { reason }) if !attached.contains(&worker) => {
+                            let (node, reason) = (assigned.node.clone(), reason.clone());
+                            Cause::NodeLost { node, reason }
+                        }
+                        Some(NodeState::Lost { .. } | NodeState::Alive) | None => continue,
+                    }
+                }
+            };
+            self.record_fault_once(cx, cause);
+        }
+    }
+
+    /// The next command towards moving the workers that block the first generation to other nodes.
+    /// `None` if no particular worker is at fault, one has failed too often, or no other node has a
+    /// free slot. The job itself is then the likely cause.
+    pub(super) fn retry_elsewhere(&mut self, cx: &JobContext<'_>, reason: &str) -> Option<Command> {
+        let job = cx.job;
+        if job.phase != JobPhase::Forming || cx.cluster.version() < ClusterVersion::ELASTIC {
+            return None;
+        }
+        self.recovery.update_tried_nodes(job);
+        let culprits = self.evidence.culprits(job);
+        if culprits.is_empty() {
+            return None;
+        }
+        let workers = job.current_workers();
+        let stuck = workers.filter(|(id, assigned)| !assigned.is_live() || culprits.contains(id));
+        let stuck: BTreeMap<WorkerId, &AssignedWorker> =
+            stuck.map(|(id, assigned)| (*id, assigned)).collect();
+        if let Some(command) = avoid_bad_nodes(cx, &stuck, reason) {
+            return Some(command);
+        }
+        let start_count = |assigned: &&AssignedWorker| assigned.failed_starts + 1;
+        if stuck
+            .values()
+            .any(|assigned| start_count(assigned) >= MAX_FAILED_STARTS)
+        {
+            return None;
+        }
+        let is_tried = |node: &NodeId| {
+            self.recovery.was_tried(node) || stuck.values().any(|assigned| assigned.node == *node)
+        };
+        let is_stuck = |worker| stuck.contains_key(&worker);
+        let placements = cx.plan?.replacements(cx.cluster, job, is_stuck, is_tried);
+        let reason = reason.lines().next().unwrap_or_default().to_owned();
+        if placements.is_empty() {
+            return requeue(cx, &stuck, reason);
+        }
+        Some(
+            match stuck.iter().find(|(_, assigned)| assigned.is_live()) {
+                Some((worker, _)) => Command::EvictWorker {
+                    worker: job.worker_ref(*worker)?,
+                    reason,
+                },
+                None => {
+                    tracing::warn!(job = %job.id, reason, "tries other nodes");
+                    Command::ReplaceWorkers {
+                        job: job.id.clone(),
+                        placements,
+                    }
+                }
+            },
+        )
+    }
+
+    /// Finds a worker that has stalled while loading the job.
+    pub(super) fn late_workers(&self, cx: &JobContext<'_>) -> Option<Cause> {
+        let job = cx.job;
+        // Workers that were attached before are covered by the heartbeat timeout.
+        let since = self.attempts.awaits_workers_since()?;
+        let late = job.current_workers().filter(|(id, assigned)| {
+            let worker_ref = job.worker_ref(**id);
+            worker_ref.is_none_or(|worker_ref| !cx.sessions.is_present(&worker_ref))
+                && cx.stalled_ms(&assigned.node, since) >= ms(cx.timings.attach_timeout)
+        });
+        // Blame the pinner first: the others may only be waiting for it to pin the inputs.
+        let (worker, assigned) =
+            late.min_by_key(|(_, assigned)| !cx.inputs.is_pinner(&assigned.node, &job.id))?;
+        let node = &assigned.node;
+        let waited = Seconds {
+            ms: cx.stalled_ms(node, since),
+        };
+        let process = match &assigned.process {
+            WorkerProcess::Assigned => match cx.inputs.status_on(&job.id, node) {
+                Some(status) => format!("its agent is {status}"),
+                None => "its agent did not report its start".to_owned(),
+            },
+            WorkerProcess::Started { pid, log_path } => {
+                format!("its process {pid} was started; its log is {log_path}")
+            }
+            WorkerProcess::Evicted { reason, .. } => reason.clone(),
+            WorkerProcess::Ended(exit_report) => exit_report.description.clone(),
+        };
+        let reason = format!(
+            "worker {worker} on node {node} did not attach and load the job within {waited} of its placement or its last progress (attach_ms): {process}; if it is only slow, raise that or {}",
+            convoy_process::STARTUP_TIMEOUT.name
+        );
+        let worker = *worker;
+        Some(Cause::Unusable { worker, reason })
+    }
+}
+
+/// Requeues the job if its nodes are at fault: they no longer accept workers, or their disks can't
+/// store its files and other nodes remain to be tried.
+fn avoid_bad_nodes(
+    cx: &JobContext<'_>,
+    stuck: &BTreeMap<WorkerId, &AssignedWorker>,
+    reason: &str,
+) -> Option<Command> {
+    if cx.is_ephemeral || cx.cluster.version() < ClusterVersion::DURABLE {
+        return None;
+    }
+    let mut nodes = BTreeSet::from_iter(stuck.values().map(|worker| worker.node.clone()));
+    nodes.retain(|node| cx.cluster.node(node).is_some_and(Node::accepts_workers));
+    let avoid = Vec::from_iter(nodes);
+    let can_avoid = DISK_ERRORS.iter().any(|error| reason.contains(error))
+        && cx.job.excluded_nodes.len() + avoid.len() <= MAX_EXCLUDED_NODES
+        && fits_without(cx.cluster, cx.job, &avoid);
+    (avoid.is_empty() || can_avoid).then(|| {
+        Command::RequeueJob(Requeue {
+            job: cx.job.id.clone(),
+            avoid,
+            reason: reason.lines().next().unwrap_or_default().to_owned(),
+        })
+    })
+}
+
+/// Shrinks a resizable job whose stuck workers are all on lost nodes. Such a job takes all idle
+/// slots, so none is left for a replacement.
+fn requeue(
+    cx: &JobContext<'_>,
+    stuck: &BTreeMap<WorkerId, &AssignedWorker>,
+    reason: String,
+) -> Option<Command> {
+    let is_lost =
+        |worker: &&AssignedWorker| !cx.cluster.node(&worker.node).is_some_and(Node::is_alive);
+    let may_shrink = cx.job.request.min_workers.is_some();
+    (may_shrink && stuck.values().all(is_lost)).then(|| Command::ResizeJob {
+        job: cx.job.id.clone(),
+        resize: Resize::Shrink {
+            workers: stuck.keys().copied().collect(),
+            reason,
+        },
+    })
+}

@@ -1,0 +1,73 @@
+//! Classifies commands by what the leader must recompute after applying them.
+
+use convoy_common::accounts::AccountChange;
+
+use super::Command;
+
+/// What a command can affect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandImpact {
+    /// At most what users see of the job.
+    Views,
+    /// Also the scheduler's plan, decisions about jobs, and pending worker actions.
+    Decisions,
+}
+
+impl Command {
+    #[must_use]
+    pub fn impact(&self) -> CommandImpact {
+        match self {
+            Self::ChangeAccounts(AccountChange::RevokeNode { .. }) => CommandImpact::Decisions,
+            Self::AnnotateJob { .. }
+            | Self::RemoveJob { .. }
+            | Self::RecordProgress { .. }
+            | Self::RecordVerified { .. }
+            | Self::RecordClasses { .. }
+            | Self::WorkerSlow(_)
+            | Self::ChangeAccounts(_)
+            | Self::SetClusterVersion { .. }
+            | Self::SetCoordinator { .. }
+            | Self::RemoveCoordinator { .. }
+            | Self::LeaderElected { .. } => CommandImpact::Views,
+            Self::WorkerStarted { .. }
+            | Self::PinInputs { .. }
+            | Self::FormGeneration(_)
+            | Self::PlanGeneration(_)
+            | Self::GenerationStarted { .. }
+            | Self::RecordEvaluation { .. }
+            | Self::CommitCheckpoint { .. }
+            | Self::CommitCopies { .. }
+            | Self::CopyKept { .. }
+            | Self::CopyDeleted { .. }
+            | Self::ManifestWritten { .. }
+            | Self::EvictWorker { .. }
+            | Self::ExcludeNode { .. }
+            | Self::AttemptFailed { .. }
+            | Self::RestoreFrom { .. }
+            | Self::AdoptCheckpoint(_)
+            | Self::ReleaseCheckpoint { .. }
+            | Self::CheckpointDeleted { .. }
+            | Self::SubmitJob { .. }
+            | Self::CancelJob { .. }
+            | Self::ChangeJob { .. }
+            | Self::ResizeJob { .. }
+            | Self::SetQuota { .. }
+            | Self::PauseJob { .. }
+            | Self::ResumeJob { .. }
+            | Self::MoveJob { .. }
+            | Self::RegisterNode { .. }
+            | Self::NodeLost { .. }
+            | Self::AgentLeaves { .. }
+            | Self::DrainNode { .. }
+            | Self::RemoveNode { .. }
+            | Self::ForgetNode(_)
+            | Self::CopyLost(_)
+            | Self::RequeueJob(_)
+            | Self::PlaceWorkers { .. }
+            | Self::ReplaceWorkers { .. }
+            | Self::WorkerEnded { .. }
+            | Self::FinishJob { .. }
+            | Self::FailJob { .. } => CommandImpact::Decisions,
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Formats cluster events as one-sentence messages for users.
+
+use std::fmt::Write;
+
+use super::{EventSubject, Fact};
+use crate::text::{describe_slow_worker, pluralize};
+use crate::worker_set::format_workers;
+
+#[expect(clippy::too_many_lines, reason = "one arm for each fact")]
+pub(super) fn describe(fact: &Fact, subject: &EventSubject) -> String {
+    let job = subject.job.as_ref().map_or("", |job| job.as_str());
+    let node = subject.node.as_ref().map_or("", |node| node.as_str());
+    let worker = subject.worker.unwrap_or_default();
+    let generation = subject.generation.unwrap_or_default();
+    let step = subject.step.unwrap_or_default();
+    match fact {
+        Fact::JobSubmitted { workers } => {
+            format!(
+                "job {job} was submitted for {}",
+                pluralize(*workers, "worker")
+            )
+        }
+        Fact::JobPlaced { slots } => format!("job {job} got {}", pluralize(*slots, "slot")),
+        Fact::JobRestored { reason } if step.0 == 0 => {
+            format!("job {job} starts again from step 0: {reason}")
+        }
+        Fact::JobRestored { reason } => {
+            format!("job {job} goes back to the checkpoint of step {step}: {reason}")
+        }
+        Fact::JobFinished {
+            epochs,
+            tested,
+            metrics,
+        } => {
+            let epochs = pluralize(*epochs, "epoch");
+            let tested =
+                results(metrics, *tested).map_or_else(String::new, |all| format!(", {all}"));
+            format!("job {job} finished after {epochs}{tested}")
+        }
+        Fact::JobFailed { reason } => format!("job {job} failed: {reason}"),
+        Fact::JobCancelled { reason } => format!("job {job} was cancelled: {reason}"),
+        Fact::JobPaused { reason } => format!("job {job} was paused: {reason}"),
+        Fact::JobChanged { workers, priority } => {
+            format!("job {job} now has --workers {workers} and {priority} priority")
+        }
+        Fact::JobResized { workers, reason } => match (workers, reason) {
+            (0, Some(reason)) => format!("job {job} is paused and queued again: {reason}"),
+            (_, Some(reason)) => format!(
+                "job {job} shrinks to {}: {reason}",
+                pluralize(*workers, "worker")
+            ),
+            (_, None) => format!("job {job} grows to {}", pluralize(*workers, "worker")),
+        },
+        Fact::QuotaSet { user, slots: 0 } => format!("the quota of user {user} was removed"),
+        Fact::QuotaSet { user, slots } => {
+            format!("user {user} has a quota of {}", pluralize(*slots, "slot"))
+        }
+        Fact::JobRemoved { models: false } => format!("job {job} was removed"),
+        Fact::JobRemoved { models: true } => format!("job {job} was removed with its models"),
+        Fact::JobResumed { from_start: false } => format!("job {job} was resumed"),
+        Fact::JobResumed { from_start: true } => format!("job {job} was resumed from step 0"),
+        Fact::JobMoved { to } => {
+            format!("job {job} moves to other hardware after step {step}: {to}")
+        }
+        Fact::WorkerPlaced { workers } => {
+            let mut text = format!("{} will be restarted", format_workers(workers));
+            if subject.node.is_some() {
+                let _ = write!(text, " on node {node}");
+            }
+            text
+        }
+        Fact::WorkerStarted { pid } => {
+            format!("worker {worker} started on node {node} as process {pid}")
+        }
+        Fact::WorkerEnded { description } => {
+            format!("worker {worker} on node {node} ended: {description}")
+        }
+        Fact::WorkerLost { description } => {
+            format!("worker {worker} on node {node} was lost: {description}")
+        }
+        Fact::AttemptFailed { unreachable } => {
+            let mut text = format!("job {job} could not form its next generation");
+            if !unreachable.is_empty() {
+                let _ = write!(
+                    text,
+                    ": {} could not be reached",
+                    format_workers(unreachable)
+                );
+            }
+            text
+        }
+        Fact::GenerationFormed { workers, newer } => {
+            let newer = pluralize(*newer, "worker");
+            format!("generation {generation} formed after step {step}: {workers} of {newer}")
+        }
+        Fact::GenerationPlanned { workers: 0 } => {
+            format!("all workers are leaving: generation {generation} begins once others are there")
+        }
+        Fact::GenerationPlanned { workers } => {
+            let workers = pluralize(*workers, "worker");
+            format!("generation {generation} will follow without a pause: {workers}")
+        }
+        Fact::GenerationStarted { workers: 0 } => format!("all workers left after step {step}"),
+        Fact::GenerationStarted { .. } => {
+            format!("generation {generation} trains from step {step}")
+        }
+        Fact::Evaluated {
+            correct,
+            samples,
+            metrics,
+        } => {
+            let results = results(metrics, correct.zip(Some(*samples)));
+            format!(
+                "{} after step {step}",
+                results.as_deref().unwrap_or("evaluated")
+            )
+        }
+        Fact::CheckpointSaved => format!("checkpoint of step {step} saved"),
+        Fact::CheckpointLost { reason } => format!(
+            "job {job} lost the last copy of its checkpoint of step {step}, on node {node}: {reason}"
+        ),
+        Fact::WorkerSlow { percent } => describe_slow_worker(worker, node, *percent),
+        Fact::NodeBarred { reason } => format!("job {job} avoids node {node}: {reason}"),
+        Fact::NodeJoined {
+            slots,
+            host,
+            withheld,
+        } => {
+            let mut text = format!("node {node} is up at {host}: {}", pluralize(*slots, "slot"));
+            if let Some(withheld) = withheld {
+                let (slots, reason) = (withheld.slots, &withheld.reason);
+                let _ = write!(text, ", {slots} of them unusable: {reason}");
+            }
+            text
+        }
+        Fact::NodeLost { reason } => format!("node {node} was lost: {reason}"),
+        Fact::NodeDrains { reason } => format!("node {node} is draining: {reason}"),
+        Fact::UserAdded { user, role } => format!("user {user} was added as {role}"),
+        Fact::UserRevoked { user } => format!("user {user} was revoked"),
+        Fact::JoinTokenCreated { role } => format!("a join token for {role}s was created"),
+        Fact::JoinTokensRevoked => "all join tokens were revoked".to_owned(),
+        Fact::NodeRevoked => format!("node {node} was revoked, and so were all join tokens"),
+        Fact::NodeReturned => format!("node {node} accepts workers again"),
+        Fact::NodeRemoved => format!("node {node} was removed from the cluster"),
+        Fact::LeaderElected { coordinator, term } => {
+            format!("coordinator {coordinator} was elected leader in term {term}")
+        }
+        Fact::CoordinatorChanged {
+            coordinator,
+            address,
+            build,
+        } => format!("coordinator {coordinator} is at {address}, build {build}"),
+        Fact::CoordinatorRemoved { coordinator } => {
+            format!("coordinator {coordinator} was removed from the cluster")
+        }
+        Fact::ClusterRecovered { first_job } => format!(
+            "the cluster was recovered; all workers start anew, and job numbers continue at {first_job}"
+        ),
+        Fact::VersionChanged { version } => {
+            format!("all coordinators support cluster version {version}, which is in use now")
+        }
+    }
+}
+
+/// Formats test results. Events of older cluster versions have no metrics, only (correct, total)
+/// `counts`.
+fn results(metrics: &[(String, u64)], counts: Option<(u64, u64)>) -> Option<String> {
+    if metrics.is_empty() {
+        let (correct, samples) = counts?;
+        let percent = 100.0 * correct as f64 / samples.max(1) as f64;
+        return Some(format!("test accuracy {percent:.2} %"));
+    }
+    let values = metrics
+        .iter()
+        .map(|(name, bits)| (name.as_str(), f64::from_bits(*bits)));
+    Some(format!(
+        "test {}",
+        convoy_common::metrics::format_metrics(values)
+    ))
+}

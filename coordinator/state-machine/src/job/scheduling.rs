@@ -1,0 +1,145 @@
+//! The scheduler's per-job state: size, queue timestamps and measured training rate.
+
+use convoy_common::ids::WorkerId;
+use convoy_common::scheduling::WorkerRange;
+use serde::{Deserialize, Serialize};
+
+use super::{AssignedWorker, Job, JobPhase};
+use crate::records::Progress;
+
+/// Recorded from cluster version 5 on. Timestamps are by the leader's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchedulingState {
+    /// When the job was submitted, or resumed by a user after it had trained.
+    pub queued_unix_ms: u64,
+    /// When the job last started waiting, or got slots after waiting.
+    pub since_unix_ms: Option<u64>,
+    /// When the job last grew or shrank. Cleared by a start and by `convoy scale`.
+    pub resized_unix_ms: Option<u64>,
+    /// How long the job waited before its last start.
+    pub waited_ms: u64,
+    /// The job's round-robin position among other users' jobs, fixed at its first start.
+    pub turn_unix_ms: Option<u64>,
+    /// The latest measured time of a worker per data shard, including evaluations.
+    pub shard_us: Option<u64>,
+    /// The lowest `shard_us` so far. Used for ranking, because it does not change with the job's
+    /// size.
+    pub best_shard_us: Option<u64>,
+}
+
+impl SchedulingState {
+    pub(super) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl AssignedWorker {
+    /// Whether the scheduler released the worker and it has not exited yet.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.released.is_some() && self.is_live()
+    }
+}
+
+impl Job {
+    /// The requested worker range, as submitted or last scaled.
+    #[must_use]
+    pub fn worker_range(&self) -> WorkerRange {
+        WorkerRange {
+            min: self.request.min_workers,
+            max: self.max_workers,
+        }
+    }
+
+    /// All workers that the scheduler has not released, including lost ones.
+    pub fn current_workers(&self) -> impl Iterator<Item = (&WorkerId, &AssignedWorker)> + Clone {
+        self.workers
+            .iter()
+            .filter(|(_, worker)| worker.released.is_none())
+    }
+
+    /// The number of [`Self::current_workers`]; 0 while the job is queued.
+    #[must_use]
+    pub fn size(&self) -> u32 {
+        match self.phase == JobPhase::Waiting {
+            true => 0,
+            false => u32::try_from(self.current_workers().count()).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// Whether the job waits for slots, to start or to continue after preemption.
+    #[must_use]
+    pub fn is_queued(&self) -> bool {
+        let has_no_workers =
+            || self.phase == JobPhase::Waiting || self.current_workers().next().is_none();
+        self.paused.is_none() && !self.phase.is_over() && has_no_workers()
+    }
+
+    /// Whether a user or the scheduler paused the job, so that lost workers are not replaced.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.paused.is_some() || (self.phase == JobPhase::Training && self.size() == 0)
+    }
+
+    /// See [`AssignedWorker::is_leaving`].
+    #[must_use]
+    pub fn has_leaving_workers(&self) -> bool {
+        self.workers.values().any(AssignedWorker::is_leaving)
+    }
+
+    /// Orders jobs of users that hold equally many slots: they take turns. Preemption changes no
+    /// job's turn, so it can't lead to further preemption.
+    pub(crate) fn turn_unix_ms(&self, owner_served_unix_ms: u64) -> u64 {
+        let next = owner_served_unix_ms.max(self.scheduling.queued_unix_ms);
+        self.scheduling.turn_unix_ms.unwrap_or(next)
+    }
+
+    /// The estimated remaining time with this many workers, once the rate is known.
+    #[must_use]
+    pub fn remaining_ms(&self, workers: u32) -> Option<u64> {
+        let shards = self.spec.bounds().data_shards.div_ceil(workers.max(1));
+        self.time_left_ms(self.scheduling.shard_us?, shards)
+    }
+
+    /// The estimated remaining time with one worker at the best measured rate.
+    pub(crate) fn remaining_work_ms(&self) -> Option<u64> {
+        self.time_left_ms(
+            self.scheduling.best_shard_us?,
+            self.spec.bounds().data_shards,
+        )
+    }
+
+    fn time_left_ms(&self, shard_us: u64, shards: u32) -> Option<u64> {
+        let progress = self.progress.as_ref()?;
+        let steps = progress.steps.saturating_sub(progress.position.step.0);
+        Some(steps.saturating_mul(shard_us).saturating_mul(shards.into()) / 1_000)
+    }
+
+    /// Updates the rate from the recorded progress and `next`, if both come from the same
+    /// generation.
+    pub(crate) fn measure_rate(&mut self, next: &Progress) {
+        let totals = |progress: &Progress| (progress.position.step.0, progress.step_seconds);
+        let (from, to) = match &self.progress {
+            Some(last) if last.position.generation == next.position.generation => {
+                (totals(last), totals(next))
+            }
+            Some(_) => return,
+            None => ((0, 0.0), totals(next)),
+        };
+        let (steps, seconds) = (to.0.saturating_sub(from.0), to.1 - from.1);
+        let shards = self.members().map(|member| member.shards.len()).max();
+        let Some(shards) = shards.filter(|shards| *shards > 0 && steps > 0 && seconds > 0.0) else {
+            return;
+        };
+        // Evaluations are rare, so average their overhead over the whole job.
+        let overhead = 1.0 + next.other_seconds / next.step_seconds;
+        let shard_us = (1e6 * seconds * overhead / (steps as f64 * shards as f64)) as u64;
+        let scheduling = &mut self.scheduling;
+        scheduling.shard_us = Some(shard_us);
+        scheduling.best_shard_us = Some(
+            scheduling
+                .best_shard_us
+                .map_or(shard_us, |best| best.min(shard_us)),
+        );
+    }
+}

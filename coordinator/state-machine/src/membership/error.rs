@@ -1,0 +1,94 @@
+//! Errors that prevent candidate workers from forming a generation.
+
+use convoy_common::ids::{Attempt, JobId, NodeId, StepIndex, WorkerId};
+
+use super::FormationInput;
+use crate::digest_mismatch::DigestMismatch;
+use crate::numerics::NumericsClass;
+use crate::records::{DatasetFingerprint, Digest};
+use crate::time::Seconds;
+
+/// The hint for workers whose results are not bit-identical. No setting makes CPUs of two vendors
+/// agree.
+const NUMERICS_HINT: &str = "the workers of a job need one model of CPU or GPU and the same numerics in `convoy --version`: take the other \
+                             nodes out with `convoy drain`, or ask for no more workers than one node has slots";
+
+/// A mismatch between candidates, with both values, or a timeout.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FormationError {
+    #[error(
+        "{first} and {other} of job {job} train on different data: {first_dataset}, and {other_dataset}; give all nodes the same files"
+    )]
+    Datasets {
+        job: JobId,
+        first: WorkerLocation,
+        first_dataset: DatasetFingerprint,
+        other: WorkerLocation,
+        other_dataset: DatasetFingerprint,
+    },
+    #[error(
+        "{worker} of job {job} trains on {given}, the job began with {pinned}; restore the files it began with"
+    )]
+    OtherDataset {
+        job: JobId,
+        worker: WorkerLocation,
+        given: DatasetFingerprint,
+        pinned: DatasetFingerprint,
+    },
+    #[error(
+        "{first} and {other} of job {job} compute other bits: {first_class}, and {other_class}; {NUMERICS_HINT}"
+    )]
+    Numerics {
+        job: JobId,
+        first: WorkerLocation,
+        first_class: NumericsClass,
+        other: WorkerLocation,
+        other_class: NumericsClass,
+    },
+    #[error(
+        "{worker} of job {job} computes other bits than its members: {given}, they are {pinned}"
+    )]
+    OtherNumerics {
+        job: JobId,
+        worker: WorkerLocation,
+        given: NumericsClass,
+        pinned: NumericsClass,
+    },
+    #[error("{0}")]
+    States(DigestMismatch),
+    #[error("{missing_workers} of job {job} did not {action} within {} of attempt {attempt}", Seconds { ms: *.waited_ms })]
+    Overdue {
+        job: JobId,
+        missing_workers: String,
+        action: &'static str,
+        attempt: Attempt,
+        waited_ms: u64,
+    },
+}
+
+/// A worker and its node, for error messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WorkerLocation {
+    pub worker: WorkerId,
+    pub node: NodeId,
+}
+
+impl std::fmt::Display for WorkerLocation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "worker {} on node {}", self.worker, self.node)
+    }
+}
+
+/// Checks that all candidates report the same state digest at `step`.
+pub(super) fn check_same_states<'a>(
+    input: &FormationInput,
+    step: StepIndex,
+    digests: impl Iterator<Item = (WorkerId, &'a Digest)>,
+) -> Result<(), Box<FormationError>> {
+    let reports = digests.filter_map(|(worker, digest)| Some((input.location(worker)?, digest)));
+    let subject = format!("the digest of their state after step {step}");
+    match DigestMismatch::detect(&input.job, subject, reports) {
+        None => Ok(()),
+        Some(mismatch) => Err(Box::new(FormationError::States(mismatch))),
+    }
+}

@@ -1,0 +1,176 @@
+//! The input of an attempt to form a generation. Once all candidates have reported their positions,
+//! checks that they are compatible and assigns ranks and data shards.
+
+use std::collections::BTreeMap;
+
+use convoy_common::balance::ShardAssignment;
+use convoy_common::ids::{Generation, JobId, NodeId, Rank, WorkerId, WorkerRef};
+
+use super::error::check_same_states;
+use super::{FormationError, FormationPlan, HistorySummary, Rollback, WorkerLocation, WorkerState};
+use crate::numerics::NumericsClass;
+use crate::records::{DatasetFingerprint, Member};
+
+/// The job's state and candidates when an attempt starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FormationInput {
+    pub job: JobId,
+    /// 0 before the first generation.
+    pub current: Generation,
+    /// Decides which worker states are valid, and where to roll back to.
+    pub history: HistorySummary,
+    /// `None` until the first generation fixes the dataset.
+    pub dataset: Option<DatasetFingerprint>,
+    pub data_shards: u32,
+    /// Ranks are assigned in the order of worker ids.
+    pub candidates: BTreeMap<WorkerId, Candidate>,
+}
+
+/// A prospective member of a generation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    pub worker: WorkerRef,
+    /// Used in error messages.
+    pub node: NodeId,
+    /// `host:port` of its ring listener.
+    pub data_address: String,
+    pub build: String,
+    /// `None` if the worker did not report it.
+    pub numerics: Option<NumericsClass>,
+    /// Time per data shard of this or the previous incarnation; 0 if unknown.
+    pub shard_us: u64,
+}
+
+impl Candidate {
+    pub(super) fn location(&self) -> WorkerLocation {
+        WorkerLocation {
+            worker: self.worker.worker,
+            node: self.node.clone(),
+        }
+    }
+}
+
+impl FormationInput {
+    pub(super) fn location(&self, worker: WorkerId) -> Option<WorkerLocation> {
+        self.candidates.get(&worker).map(Candidate::location)
+    }
+
+    /// Plans the generation from all candidates' states. The inner error means that the job must
+    /// roll back first.
+    pub(super) fn plan(
+        &self,
+        worker_states: &BTreeMap<WorkerId, WorkerState>,
+    ) -> Result<Result<FormationPlan, Rollback>, Box<FormationError>> {
+        let dataset = self.check_same_dataset(worker_states)?;
+        self.check_same_numerics()?;
+        let members = assign_ranks(&self.candidates, self.data_shards);
+        let ranked = members.iter().filter_map(|member| {
+            let worker_state = worker_states.get(&member.worker.worker)?;
+            Some((member.rank, worker_state))
+        });
+        let ranked: Vec<(Rank, &WorkerState)> = ranked.collect();
+        let start = match self.history.start(&ranked) {
+            Ok(start) => start,
+            Err(rollback) => return Ok(Err(rollback)),
+        };
+        let receives = |rank: Rank| {
+            let source = start.source.as_ref();
+            source.is_some_and(|source| source.receivers.contains(&rank) || source.restores())
+        };
+        let holders = members.iter().filter(|member| !receives(member.rank));
+        let digests = holders.filter_map(|member| {
+            let id = member.worker.worker;
+            Some((id, &worker_states.get(&id)?.state_digest))
+        });
+        check_same_states(self, start.step, digests)?;
+        Ok(Ok(FormationPlan {
+            members,
+            start,
+            dataset,
+        }))
+    }
+
+    /// Returns the dataset if all candidates and the job agree on it.
+    fn check_same_dataset(
+        &self,
+        worker_states: &BTreeMap<WorkerId, WorkerState>,
+    ) -> Result<DatasetFingerprint, Box<FormationError>> {
+        // Both maps have an entry for every candidate by now.
+        let mut worker_states = self.candidates.values().zip(worker_states.values());
+        let Some((first, worker_state)) = worker_states.next() else {
+            unreachable!("an attempt has at least one candidate");
+        };
+        let job = &self.job;
+        let pinned = self.dataset.as_ref();
+        if let Some(pinned) = pinned.filter(|pinned| **pinned != worker_state.dataset) {
+            return Err(Box::new(FormationError::OtherDataset {
+                job: job.clone(),
+                worker: first.location(),
+                given: worker_state.dataset.clone(),
+                pinned: pinned.clone(),
+            }));
+        }
+        match worker_states.find(|(_, other_state)| other_state.dataset != worker_state.dataset) {
+            None => Ok(worker_state.dataset.clone()),
+            Some((other, other_state)) => Err(Box::new(FormationError::Datasets {
+                job: job.clone(),
+                first: first.location(),
+                first_dataset: worker_state.dataset.clone(),
+                other: other.location(),
+                other_dataset: other_state.dataset.clone(),
+            })),
+        }
+    }
+
+    /// Checks that all reported numerics classes match.
+    fn check_same_numerics(&self) -> Result<(), Box<FormationError>> {
+        let classes = self.candidates.values();
+        let mut classes =
+            classes.filter_map(|candidate| Some((candidate, candidate.numerics.as_ref()?)));
+        let Some((first, first_class)) = classes.next() else {
+            return Ok(());
+        };
+        match classes.find(|(_, class)| !class.matches(first_class)) {
+            None => Ok(()),
+            Some((other, other_class)) => Err(Box::new(FormationError::Numerics {
+                job: self.job.clone(),
+                first: first.location(),
+                first_class: first_class.clone(),
+                other: other.location(),
+                other_class: other_class.clone(),
+            })),
+        }
+    }
+
+    /// The candidates' common build; `None` if they differ, as during an upgrade.
+    pub(super) fn build(&self) -> Option<String> {
+        let mut builds = self.candidates.values().map(|candidate| &candidate.build);
+        let first = builds.next()?;
+        builds.all(|build| build == first).then(|| first.clone())
+    }
+}
+
+/// All candidates have the same class: [`FormationInput::plan`] or the code that admits joiners has
+/// checked that.
+pub(super) fn common_numerics(candidates: &BTreeMap<WorkerId, Candidate>) -> Option<NumericsClass> {
+    let mut candidates = candidates.values();
+    candidates.find_map(|candidate| candidate.numerics.clone())
+}
+
+/// Assigns ranks in the order of worker ids. Much faster workers get more data shards.
+pub(super) fn assign_ranks(
+    candidates: &BTreeMap<WorkerId, Candidate>,
+    data_shards: u32,
+) -> Vec<Member> {
+    let times = candidates.values().map(|candidate| candidate.shard_us);
+    let shard_assignment =
+        ShardAssignment::balanced_if_worthwhile(data_shards, &times.collect::<Vec<u64>>());
+    let ranked = (0..).map(Rank).zip(candidates.values());
+    let members = ranked.map(|(rank, candidate)| Member {
+        worker: candidate.worker.clone(),
+        rank,
+        data_address: candidate.data_address.clone(),
+        shards: shard_assignment.owned(rank),
+    });
+    members.collect()
+}

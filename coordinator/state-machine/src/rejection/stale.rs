@@ -1,0 +1,32 @@
+//! Distinguishes harmless rejections of late commands from real errors.
+
+use super::Rejection;
+
+impl Rejection {
+    /// Whether the command was rejected only because it arrived too late.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        if let Self::WrongAttempt { given, formed, .. } = self {
+            return given < formed;
+        }
+        if let Self::CheckpointOutside { step, end, .. } = self {
+            // The job continued from an earlier step than the checkpoint's.
+            return end.is_some_and(|end| *step > end);
+        }
+        matches!(
+            self,
+            Self::JobOver { .. }
+                | Self::StaleSequence { .. }
+                | Self::StaleIncarnation { .. }
+                | Self::WorkerHasEnded { .. }
+                | Self::StaleGeneration { .. }
+                | Self::StaleAttempt { .. }
+                | Self::EvaluationTooLate { .. }
+                // The checkpoint's step was rolled back.
+                | Self::CheckpointOutside { .. }
+                // The checkpoint was released or rolled back.
+                | Self::UnknownCheckpoint { .. }
+                | Self::AgentReplaced { .. }
+        )
+    }
+}

@@ -1,0 +1,183 @@
+//! The agent's reports to the coordinator: responses to its requests, and status updates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use convoy_common::limits::MAX_LOG_READS;
+use convoy_proto::v1;
+use convoy_proto::v1::agent_report::Report;
+use convoy_wire::owner::parse_job_owner;
+use tokio::time::timeout;
+
+use super::{Agent, Event};
+use crate::chaos::ChaosError;
+use crate::load::NodeLoad;
+use crate::log_part::{self, LogPart};
+use crate::slice_part;
+use crate::wire;
+use crate::worker_process::WorkerContext;
+use crate::{cleaning, copies};
+
+/// A coordinator that stops reading must not block signal handling. A new session resends
+/// everything.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Agent {
+    /// Reads part of a log or checkpoint slice on a blocking thread, since the disk may be slow,
+    /// and reports it when done.
+    pub(super) fn handle_read(
+        &self,
+        v1::ReadLog {
+            request,
+            what: log_request,
+            slice,
+            owner,
+        }: v1::ReadLog,
+    ) {
+        let Ok(permit) = Arc::clone(&self.log_reads).try_acquire_owned() else {
+            let busy = format!("its agent reads {MAX_LOG_READS} files already");
+            return self.report_log_read(wire::log_read(request, Err(busy)));
+        };
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
+        tokio::task::spawn_blocking(move || {
+            let part = match slice {
+                Some(slice) => slice_part::read(slice).map_err(|error| format!("{error:#}")),
+                None => read_log(&context, log_request, owner),
+            };
+            // The send fails only if the agent has exited.
+            let _ = events.send(Event::LogRead {
+                report: wire::log_read(request, part),
+                permit,
+            });
+        });
+    }
+
+    /// Copies a checkpoint from another node in the background, and reports the result.
+    pub(super) fn copy_checkpoint(&self, order: v1::KeepCopy) {
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
+        tokio::spawn(async move {
+            // The send fails only if the agent has exited.
+            let _ = events.send(Event::CopyFinished(
+                copies::ensure_copy(&context, order).await,
+            ));
+        });
+    }
+
+    /// Deletes a checkpoint copy in the background, and reports the result.
+    pub(super) fn delete_copy(&self, checkpoint: v1::KeptCheckpoint) {
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
+        tokio::task::spawn_blocking(move || {
+            let _ = events.send(Event::CopyFinished(copies::drop_copy(&context, checkpoint)));
+        });
+    }
+
+    pub(super) fn clean(&self, directive: v1::Clean) {
+        let context = Arc::clone(&self.context);
+        self.respond_in_session(move || cleaning::clean(&context, &directive));
+    }
+
+    /// Runs `work` on a blocking thread. Responds only in the current session, since the next
+    /// leader did not send the request.
+    pub(super) fn respond_in_session(&self, work: impl FnOnce() -> Report + Send + 'static) {
+        let reporter = self.reporter.clone();
+        tokio::spawn(async move {
+            if let (Ok(report), Some(reporter)) =
+                (tokio::task::spawn_blocking(work).await, reporter)
+                && let Err(error) = reporter.send(report).await
+            {
+                tracing::debug!(%error, "not reported");
+            }
+        });
+    }
+
+    pub(super) fn inject_fault(&self, request: u64, fault: Option<v1::NodeFault>) {
+        let (chaos, processes) = (self.chaos.clone(), self.processes.clone());
+        // Respond only in this session: the next leader may be an older build that can't parse the
+        // response.
+        let reporter = self.reporter.clone();
+        let respond = move |result| {
+            let report = wire::fault_report(request, result);
+            let sent = reporter.map(|reporter| reporter.try_send(report));
+            if !matches!(sent, Some(Ok(true))) {
+                tracing::warn!(request, "nobody hears what became of a fault");
+            }
+        };
+        match chaos {
+            None => respond(Err(ChaosError::Forbidden.to_string())),
+            Some(chaos) => drop(tokio::spawn(async move {
+                chaos.handle_request(fault, &processes, respond).await;
+            })),
+        }
+    }
+
+    /// Drops the response if the coordinator is not reading, so that heartbeats never wait behind
+    /// log data.
+    pub(super) fn report_log_read(&self, report: Report) {
+        let Some(reporter) = &self.reporter else {
+            return;
+        };
+        match reporter.try_send_large(report) {
+            Ok(true) => {}
+            Ok(false) => tracing::debug!("part of a log is not sent: others wait already"),
+            Err(error) => tracing::debug!(%error, "not reported"),
+        }
+    }
+
+    pub(super) async fn report(&self, report: Report) {
+        let Some(reporter) = &self.reporter else {
+            return;
+        };
+        match timeout(REPORT_TIMEOUT, reporter.send(report)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::debug!(%error, "not reported"),
+            Err(_) => tracing::warn!("the coordinator reads no reports"),
+        }
+    }
+
+    /// Resends the reports that the previous coordinator may not have received.
+    pub(super) async fn resend_reports(&self) {
+        for report in self.copies.to_resend() {
+            self.report(report).await;
+        }
+        self.report_leaving().await;
+    }
+
+    pub(super) async fn report_leaving(&self) {
+        if let Some(reason) = self.drain.reason() {
+            let reason = reason.to_owned();
+            self.report(Report::Leaving(v1::AgentLeaving { reason }))
+                .await;
+        }
+    }
+
+    /// Reports the node's load. Skips it if other reports are queued, since the next sample
+    /// supersedes it.
+    pub(super) fn report_load(&self, load: NodeLoad) {
+        if let Some(reporter) = &self.reporter
+            && !matches!(
+                reporter.try_send(wire::load(
+                    load,
+                    self.fitness.disk.free_bytes,
+                    self.withheld.as_ref()
+                )),
+                Ok(true)
+            )
+        {
+            tracing::debug!("the load is not sent");
+        }
+    }
+}
+
+fn read_log(
+    context: &WorkerContext,
+    log_request: Option<v1::ReadLogRequest>,
+    owner: Option<v1::JobOwner>,
+) -> Result<LogPart, String> {
+    let (worker, log_start) =
+        wire::parse_log_request(log_request).map_err(|error| error.to_string())?;
+    let folder = context
+        .folders
+        .logs(&worker.job, owner.map(parse_job_owner));
+    let folder = folder.map_err(|error| error.to_string())?;
+    log_part::read(&folder, &worker, log_start).map_err(|error| error.to_string())
+}

@@ -1,0 +1,153 @@
+//! Copies a checkpoint from another node.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use convoy_checkpoint::{Manifest, SliceRecord, receive_slice, write_manifest};
+use convoy_client::agents;
+use convoy_files::CreateOutcome;
+use convoy_proto::v1;
+use convoy_proto::v1::copies_client::CopiesClient;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::Streaming;
+
+use super::CheckpointLocation;
+use super::verification::verify_slices;
+use crate::worker_process::WorkerContext;
+
+/// Timeout for each part of a file. A healthy disk is faster.
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of received parts that may wait to be written.
+const PARTS_AHEAD: usize = 4;
+
+/// Downloads the checkpoint, trying `sources` in order.
+pub(super) async fn download(
+    context: &WorkerContext,
+    location: &CheckpointLocation,
+    sources: Vec<v1::CopySource>,
+) -> anyhow::Result<()> {
+    let folder = location.folder();
+    if sources.is_empty() {
+        bail!(
+            "{} is not there, and no node that has the checkpoint can be reached",
+            folder.display()
+        );
+    }
+    let mut failures = Vec::new();
+    for source in sources {
+        match download_from(context, location, &source).await {
+            Ok(()) => return Ok(()),
+            Err(error) => failures.push(format!(
+                "node {} at {}: {error:#}",
+                source.node_id, source.address
+            )),
+        }
+    }
+    bail!("could not copy the checkpoint from {}", failures.join("; "))
+}
+
+async fn download_from(
+    context: &WorkerContext,
+    location: &CheckpointLocation,
+    source: &v1::CopySource,
+) -> anyhow::Result<()> {
+    let mut client = CopiesClient::new(
+        agents::connect(&source.address, context.endpoints.credentials())
+            .await
+            .map_err(|reason| anyhow!(reason))?,
+    );
+    let request = |file: &str| v1::SliceWanted {
+        job_id: location.job.to_string(),
+        step: location.step.0,
+        folder: source.folder.clone(),
+        file: file.to_owned(),
+        offset: 0,
+    };
+    let response = client.read(request("")).await.context("no manifest")?;
+    let json = response.into_inner().message().await?.unwrap_or_default();
+    let manifest: Manifest = serde_json::from_slice(&json.bytes).context("no manifest")?;
+    let is_valid = location.matches(&manifest) && manifest.check().is_ok();
+    ensure!(is_valid, "another checkpoint lies there");
+    let folder = location.folder();
+    let bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
+    crate::disk::check_free_space(&location.root, bytes)?;
+    convoy_files::ensure_folder(&folder)?;
+    let (mut transfer_result, mut created_files) = (Ok(()), Vec::new());
+    for slice in &manifest.slices {
+        let path = folder.join(&slice.file);
+        let written = match client.read(request(&slice.file)).await {
+            Ok(parts) => download_slice(folder.clone(), slice.clone(), parts.into_inner()).await,
+            Err(status) => Err(status).with_context(|| format!("no slice {}", slice.file)),
+        };
+        match written {
+            Ok(CreateOutcome::New) => created_files.push(path),
+            Ok(CreateOutcome::AlreadyExists) => {}
+            Err(error) => {
+                transfer_result = Err(error);
+                break;
+            }
+        }
+    }
+    spawn_blocking(move || finish(&folder, &manifest, transfer_result, &created_files)).await?
+}
+
+/// Streams a slice to disk, up to the size recorded in the manifest.
+async fn download_slice(
+    folder: PathBuf,
+    slice: SliceRecord,
+    mut parts: Streaming<v1::SlicePart>,
+) -> anyhow::Result<CreateOutcome> {
+    let (sender, mut received) = mpsc::channel::<Vec<u8>>(PARTS_AHEAD);
+    let received = std::iter::from_fn(move || received.blocking_recv());
+    let writer = spawn_blocking(move || receive_slice(&folder, &slice, received));
+    let mut stream_result: anyhow::Result<()> = Ok(());
+    loop {
+        match timeout(PART_TIMEOUT, parts.message()).await {
+            Ok(Ok(Some(part))) => {
+                if sender.send(part.bytes).await.is_err() {
+                    break;
+                }
+            }
+            Ok(Ok(None)) => break,
+            Ok(Err(status)) => {
+                stream_result = Err(status.into());
+                break;
+            }
+            Err(_) => {
+                stream_result = Err(anyhow!("nothing came for {} s", PART_TIMEOUT.as_secs()));
+                break;
+            }
+        }
+    }
+    drop(sender);
+    let written = writer.await?;
+    stream_result?;
+    Ok(written?)
+}
+
+/// Verifies the slices and writes the manifest, which completes the copy. On failure, removes
+/// `created_files`.
+fn finish(
+    folder: &Path,
+    manifest: &Manifest,
+    transfer_result: anyhow::Result<()>,
+    created_files: &[PathBuf],
+) -> anyhow::Result<()> {
+    let result = transfer_result
+        .and_then(|()| verify_slices(folder, &manifest.slices, false))
+        .and_then(|()| Ok(write_manifest(folder, manifest).map(drop)?));
+    if result.is_err() {
+        for path in created_files {
+            if let Err(error) = fs::remove_file(path) {
+                tracing::warn!(%error, path = %path.display(), "a part of a copied checkpoint stays");
+            }
+        }
+        // This fails harmlessly if the folder contains other files.
+        let _ = fs::remove_dir(folder);
+    }
+    result
+}

@@ -1,0 +1,131 @@
+//! Resolves the paths of a spec for the dataset readers: downloads remote data, prepends
+//! `data.root`, and treats archives as folders.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use convoy_common::spec::{DataLayout, HeldOutSplit, ImagesSpec, is_remote};
+use convoy_common::task::Task;
+
+use super::download;
+use super::error::ImagesError;
+use super::layouts::{self, SplitRequest};
+use super::samples::SampleList;
+use crate::batch::Split;
+use crate::files::{self, Files};
+
+pub(crate) struct ResolvedSpec {
+    pub(crate) spec: ImagesSpec,
+    pub(crate) files: Files,
+    /// Whether the train, test and validation paths were URLs.
+    is_split_remote: [bool; 3],
+}
+
+impl ResolvedSpec {
+    pub(crate) fn new(spec: &ImagesSpec) -> Result<Self, ImagesError> {
+        let reads_tar_itself = matches!(
+            spec.layout,
+            None | Some(DataLayout::Webdataset | DataLayout::Parquet)
+        );
+        let files = Files::current().with_archives(!reads_tar_itself);
+        let files = files.strict(spec.layout.is_some());
+        let paths = [
+            Some(&spec.train),
+            spec.test.as_ref(),
+            spec.validation.as_ref(),
+        ];
+        let is_split_remote = paths.map(|path| path.is_some_and(|path| is_remote(path)));
+        let mut spec = spec.clone();
+        for location in spec.locations_mut() {
+            *location = ensure_local(location, &files)?;
+        }
+        if let Some(root) = spec.root.clone() {
+            files.scope(|| check_root(&root))?;
+            for spec_path in spec.non_root_paths_mut() {
+                *spec_path = root.join(spec_path.strip_prefix(".").unwrap_or(spec_path));
+                *spec_path = spec_path.components().collect();
+            }
+        }
+        for spec_path in spec.non_root_paths_mut() {
+            files.scope(|| check_archive(spec_path))?;
+        }
+        Ok(Self {
+            spec,
+            files,
+            is_split_remote,
+        })
+    }
+
+    /// The share of the samples returned by [`Self::read`] for `split` that is held out for other
+    /// splits.
+    pub(crate) fn held_out_shares(&self, split: Split) -> Range<f64> {
+        let held_out = [Some(self.spec.test_split()), self.spec.validation_split()];
+        let shares = held_out.into_iter().flatten().map(|origin| match origin {
+            HeldOutSplit::Share(share) if split == Split::Train => share,
+            HeldOutSplit::Share(_) | HeldOutSplit::Files(_) => 0.0,
+        });
+        0.0..shares.sum()
+    }
+
+    /// Reads the samples of a split. A test split without a path is a share of the training files.
+    /// The training split still includes such held-out samples.
+    pub(crate) fn read(&self, split: Split, task: &Task) -> Result<SampleList, ImagesError> {
+        if let (Split::Test, HeldOutSplit::Share(share)) = (split, self.spec.test_split()) {
+            let mut list = self.read(Split::Train, task)?;
+            let keep = list.files.in_shares(0.0..share);
+            list.retain(&keep);
+            return Ok(list);
+        }
+        let (spec, labels) = (&self.spec, &self.spec.labels);
+        let (key, index, path, subset) = match split {
+            Split::Train => ("data.train", 0, Some(&spec.train), &labels.train_subset),
+            Split::Test => ("data.test", 1, spec.test.as_ref(), &labels.test_subset),
+            Split::Validation => (
+                "data.validation",
+                2,
+                spec.validation.as_ref(),
+                &labels.validation_subset,
+            ),
+        };
+        let request = SplitRequest {
+            key,
+            path: path.expect("only splits with a path are read"),
+            images: spec.folders[index].images.as_deref(),
+            labels: spec.folders[index].labels.as_deref(),
+            subset: subset.as_deref(),
+            spec,
+            task,
+            is_url: self.is_split_remote[index],
+        };
+        self.files.scope(|| layouts::read(request))
+    }
+}
+
+/// Downloads `path` if it is a URL, unless reads are served from a job's pinned file list.
+pub(crate) fn ensure_local(path: &Path, files: &Files) -> Result<PathBuf, ImagesError> {
+    match is_remote(path) && files.is_disk() {
+        true => download::for_command(path, files.progress()),
+        false => Ok(path.to_path_buf()),
+    }
+}
+
+fn check_root(root: &Path) -> Result<(), ImagesError> {
+    check_archive(root)?;
+    match files::exists(root) {
+        true => Ok(()),
+        false => Err(ImagesError::Missing {
+            key: "data.root",
+            path: root.to_path_buf(),
+        }),
+    }
+}
+
+pub(crate) fn check_archive(path: &Path) -> Result<(), ImagesError> {
+    files::check_archive(path).map_err(|source| {
+        let archive = Files::current().enclosing_archive(path);
+        ImagesError::Io {
+            path: archive.map_or_else(|| path.to_path_buf(), |(archive, _)| archive),
+            source,
+        }
+    })
+}

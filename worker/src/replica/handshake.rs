@@ -1,0 +1,81 @@
+//! The handshake of a new worker group: its members agree on a start time and on a feature version
+//! that all their builds support.
+
+use convoy_collective::{Collective, CollectiveError};
+use convoy_training::Trainer;
+
+use super::folders::{GroupExchange, Topic};
+
+/// The feature level that all members support. Builds differ during an upgrade, so behaviour that
+/// must match across members is gated on this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct GroupVersion(i64);
+
+impl GroupVersion {
+    /// Evaluations add up results by class, and slices name the classes.
+    pub(super) const CLASSES: Self = Self(1);
+    /// Evaluations of classifiers have standard metrics too.
+    const STANDARD_METRICS: Self = Self(2);
+    /// Steps and evaluations count skipped samples, and handovers carry the counts.
+    pub(super) const SKIPPED_SAMPLES: Self = Self(2);
+    /// Results by class are added up beyond 1,000 classes too.
+    pub(super) const MANY_CLASSES: Self = Self(2);
+    /// GPUs reduce all parts of a step by NCCL, and shrink their communicators after a loss.
+    pub(super) const NCCL_STEPS: Self = Self(3);
+    const NEWEST: Self = Self::NCCL_STEPS;
+
+    /// How many of [`Trainer::metric_names`] such a group measures and hands over.
+    pub(super) fn metric_count(self, trainer: &Trainer) -> usize {
+        match self < Self::STANDARD_METRICS && trainer.task().is_classifier {
+            true => trainer.custom_metric_count(),
+            false => trainer.metric_names().len(),
+        }
+    }
+}
+
+/// Returns rank 0's clock and the group's version.
+///
+/// Workers of the first release put their clock at their rank's index and 0 elsewhere, and read
+/// only index 0. The version is therefore sent negated at the other indexes, where the maximum
+/// selects the oldest member's.
+pub(super) fn handshake(
+    group: &dyn Collective,
+    unix_ms: i64,
+) -> Result<(u64, GroupVersion), CollectiveError> {
+    let mut values = vec![-GroupVersion::NEWEST.0; group.world() as usize];
+    if group.rank().0 == 0 {
+        values[0] = unix_ms;
+    }
+    let reduced = GroupExchange::new(Topic::Clocks, group).all_reduce_max(values)?;
+    let version = reduced.get(1).map_or(GroupVersion::NEWEST, |oldest| {
+        GroupVersion(-*oldest.min(&0))
+    });
+    Ok((reduced[0].unsigned_abs(), version))
+}
+
+#[cfg(test)]
+mod tests {
+    use convoy_collective::InProcess;
+
+    use super::*;
+
+    #[test]
+    fn first_release_worker_at_any_rank_lowers_the_version_and_gets_the_same_clock() {
+        for old_rank in [None, Some(0), Some(1), Some(2)] {
+            let version = old_rank.map_or(GroupVersion::NEWEST, |_| GroupVersion(0));
+            std::thread::scope(|scope| {
+                for (rank, group) in (0..).zip(InProcess::group(3)) {
+                    scope.spawn(move || match Some(rank) == old_rank {
+                        true => assert_eq!(
+                            GroupExchange::new(Topic::Clocks, &group)
+                                .all_gather(100 + rank)
+                                .unwrap()[0],
+                            100
+                        ),
+                        false => assert_eq!(handshake(&group, 100 + rank).unwrap(), (100, version)),
+                    });
+                }
+            });
+        }
+    }
+}
