@@ -89,13 +89,13 @@ fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
 
 /// Starts a coordinator on the `coordinator` folder in `stored`, under its original cluster name.
 fn start_coordinator(stored: &Path) -> Coordinators {
-    let mut cluster = Coordinators::alone();
-    fs::rename(stored.join("coordinator"), cluster.data(1)).unwrap();
+    let mut cluster = Coordinators::prepare_single();
+    fs::rename(stored.join("coordinator"), cluster.data_folder(1)).unwrap();
     let released = fs::read_to_string(stored.join("coordinator.toml")).unwrap();
     let name = released.lines().find(|line| line.starts_with("cluster ="));
-    let config = fs::read_to_string(cluster.config(1)).unwrap();
+    let config = fs::read_to_string(cluster.config_path(1)).unwrap();
     let config = config.replace("cluster = \"test\"", name.unwrap_or_default());
-    fs::write(cluster.config(1), config).unwrap();
+    fs::write(cluster.config_path(1), config).unwrap();
     cluster.restart(1);
     cluster
 }
@@ -110,7 +110,7 @@ fn released_journals_replay_to_the_same_jobs() {
 #[test]
 fn released_backup_restores_the_same_jobs() {
     let release = Release("37a259b");
-    let mut cluster = Coordinators::alone();
+    let mut cluster = Coordinators::prepare_single();
     cluster.recover(1, &release.unpack().path().join("cluster.backup"));
     assert_reports_released_jobs(release, &cluster);
 }

@@ -102,7 +102,13 @@ fn assert_same_weights_as_undisturbed(team: &Team) {
         LAPTOP,
         &format!("convoy run tiny.toml --workers 1 --summary summary.json {SETTINGS} {epochs}"),
     );
-    let summary = read_json(&team.network().host(LAPTOP).outside().join("summary.json"));
+    let summary = read_json(
+        &team
+            .network()
+            .host(LAPTOP)
+            .outer_folder()
+            .join("summary.json"),
+    );
     assert_eq!(summary["steps"], step);
     assert_eq!(summary["weights_sha256"], weights);
     println!("same weights after {step} steps: {weights}");
@@ -120,8 +126,8 @@ fn long_rolling_upgrade_keeps_the_weights_the_audit_and_the_tokens() {
     let revoked_login = team.run(ADMIN, "convoy user add bob");
     team.run(ADMIN, "convoy user revoke bob");
     team.run(LAPTOP, &login);
-    let home = team.network().host(LAPTOP).outside();
-    harness::dataset(&home.join("data"), harness::IMAGES);
+    let home = team.network().host(LAPTOP).outer_folder();
+    harness::write_dataset(&home.join("data"), harness::IMAGES);
     fs::write(home.join("tiny.toml"), harness::spec(EPOCHS)).unwrap();
     team.run(
         LAPTOP,
