@@ -1,5 +1,5 @@
-//! Checks on Rust source files: use of `unsafe`, file length, names of ignored tests, and sleeps in
-//! tests.
+//! Checks on Rust source files: use of `unsafe`, file length, comment width, names of ignored
+//! tests, and sleeps in tests.
 
 use crate::rust_source::{code_only, has_word};
 use crate::tree::{File, Finding};
@@ -18,6 +18,8 @@ const MAX_LINES: usize = 400;
 const MAX_TEST_LINES: usize = 650;
 /// Files that predate the limit, with their allowed lengths. Entries may only shrink or be removed.
 const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
+/// The width of rustfmt, which does not wrap comments itself.
+const MAX_COMMENT_COLUMNS: usize = 100;
 
 /// Finds `unsafe` or `unsafe_code` outside [`UNSAFE_CRATES`].
 pub(crate) fn misplaced_unsafe(file: &File) -> Vec<Finding> {
@@ -66,6 +68,29 @@ fn too_long_with(file: &File, exceptions: &[(&str, usize)]) -> Vec<Finding> {
         return Vec::new();
     };
     vec![Finding::new(&file.path, 0, message)]
+}
+
+/// Finds comment lines that are too wide, except in tables and code blocks, which can't be wrapped.
+pub(crate) fn wide_comments(file: &File) -> Vec<Finding> {
+    if !file.is_rust() {
+        return Vec::new();
+    }
+    let mut findings = Vec::new();
+    let mut in_code_block = false;
+    for (index, line) in file.text.lines().enumerate() {
+        let Some(comment) = line.trim_start().strip_prefix("//") else {
+            in_code_block = false;
+            continue;
+        };
+        let text = comment.trim_start_matches(['/', '!', ' ']);
+        in_code_block ^= text.starts_with("```");
+        let columns = line.chars().count();
+        if columns > MAX_COMMENT_COLUMNS && !in_code_block && !text.starts_with('|') {
+            let message = format!("a comment of {columns} columns: wrap at {MAX_COMMENT_COLUMNS}");
+            findings.push(Finding::new(&file.path, index + 1, message));
+        }
+    }
+    findings
 }
 
 /// Finds ignored tests not named `long_...`, which `cargo xtask test --long` would never run.
@@ -180,6 +205,16 @@ mod tests {
                 .message
                 .contains("take it off")
         );
+    }
+
+    #[test]
+    fn wide_comment_is_found_except_in_tables_and_code_blocks() {
+        let text = "x".repeat(MAX_COMMENT_COLUMNS - 3);
+        let source = format!(
+            "// {text}\n/// {text}\n//! | {text}\n/// ```\n/// {text}\n/// ```\n  // {text}"
+        );
+        let found = wide_comments(&File::new("cli/src/a.rs", &source));
+        assert_eq!(lines(&found), [2, 7]);
     }
 
     #[test]

@@ -55,6 +55,11 @@ fn no_source_file_is_too_long() {
 }
 
 #[test]
+fn comments_wrap_at_100_columns() {
+    check_every_file(code::wide_comments);
+}
+
+#[test]
 fn ignored_tests_are_named_long() {
     check_every_file(code::misnamed_ignored_tests);
 }
