@@ -92,7 +92,9 @@ fn build(checkout: &Path) {
             "--config=profile.release.package.{name}.opt-level=0"
         ));
     }
-    // xtask sets this for the test runner only.
-    cargo.env_remove("RUSTC_BOOTSTRAP").current_dir(checkout);
+    // xtask sets these for today's tests only.
+    cargo.env_remove("RUSTC_BOOTSTRAP");
+    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
+    cargo.current_dir(checkout);
     assert!(cargo.status().unwrap().success(), "{cargo:?}");
 }

@@ -2,7 +2,7 @@
 //! `.tools`.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 
 use anyhow::{Context, Result};
 use convoy_setup::commands;
@@ -117,22 +117,27 @@ pub(crate) const LINTERS: Packages = Packages {
 impl Packages {
     /// Installs the packages if they are missing, and returns their folder.
     pub(crate) fn ensure(&self, workspace: &Workspace, steps: &mut Steps) -> Result<PathBuf> {
+        self.start_installation(workspace)?.finish(steps)
+    }
+
+    /// Starts pip in the background, unless the packages are installed.
+    pub(crate) fn start_installation(&self, workspace: &Workspace) -> Result<Installation<'_>> {
         let folder = self.folder(workspace);
-        let mut install = Command::new("python3");
-        install
-            .args(["-m", "pip", "install", "--disable-pip-version-check"])
+        let mut pip = Command::new("python3");
+        pip.args(["-m", "pip", "install", "--disable-pip-version-check"])
             .args(["--upgrade", "--target"])
             .arg(&folder)
             .args(self.requirements);
-        steps.run(self.name, self.description, || {
-            if self.is_installed_in(&folder) {
-                return Ok(StepOutcome::UpToDate(format!("{} is there", self.name)));
-            }
-            commands::run(&mut install, &format!("installing {}", self.name))
-                .context("checks need it; with network, the same command tries again")?;
-            Ok(StepOutcome::Done)
-        })?;
-        Ok(folder)
+        let running = (!self.is_installed_in(&folder))
+            .then(|| pip.spawn())
+            .transpose()
+            .with_context(|| commands::spawn_error_message(&pip, self.name))?;
+        Ok(Installation {
+            packages: self,
+            folder,
+            pip,
+            running,
+        })
     }
 
     pub(crate) fn folder(&self, workspace: &Workspace) -> PathBuf {
@@ -145,6 +150,40 @@ impl Packages {
             .args(["-c", self.check_script])
             .env("PYTHONPATH", folder);
         commands::capture(&mut import, "python3").is_ok()
+    }
+}
+
+/// An installation that may still be running.
+pub(crate) struct Installation<'a> {
+    packages: &'a Packages,
+    folder: PathBuf,
+    pip: Command,
+    /// `None` if the packages were installed already.
+    running: Option<Child>,
+}
+
+impl Installation<'_> {
+    /// Waits for pip, and returns the folder of the packages.
+    pub(crate) fn finish(mut self, steps: &mut Steps) -> Result<PathBuf> {
+        let name = self.packages.name;
+        steps.run(name, self.packages.description, || {
+            let Some(mut running) = self.running.take() else {
+                return Ok(StepOutcome::UpToDate(format!("{name} is there")));
+            };
+            commands::check_status(running.wait()?, &self.pip, &format!("installing {name}"))
+                .context("checks need it; with network, the same command tries again")?;
+            Ok(StepOutcome::Done)
+        })?;
+        Ok(self.folder.clone())
+    }
+}
+
+impl Drop for Installation<'_> {
+    /// After another step has failed, lets pip finish: killing it could leave half a package.
+    fn drop(&mut self) {
+        if let Some(running) = &mut self.running {
+            let _ = running.wait();
+        }
     }
 }
 

@@ -28,6 +28,9 @@ const REPORT_TIME_FLAGS: [&str; 3] = ["-Z", "unstable-options", "--report-time"]
 /// compiling.
 const RUNNER_CONFIG: &str = "target.'cfg(all())'.runner = ['env', 'RUSTC_BOOTSTRAP=1']";
 
+/// Lints each crate while compiling it, and leaves test programs unoptimised.
+const COMPILER_WRAPPER: &str = "deploy/xtask/compile-tests.sh";
+
 struct Suite {
     name: &'static str,
     description: &'static str,
@@ -40,14 +43,6 @@ struct Suite {
     test_args: &'static [&'static str],
 }
 
-const TIDY: Suite = Suite {
-    name: "tidy",
-    description: "the rules of the tree itself",
-    profile: "ci",
-    cargo_args: &["--test", "tidy"],
-    test_args: &[],
-};
-
 /// Selects the tests of every crate except [`PROCESS_TESTS`].
 const UNIT_TESTS: &[&str] = &[
     "--exclude",
@@ -59,10 +54,17 @@ const UNIT_TESTS: &[&str] = &[
     "--tests",
 ];
 
-const DEFAULT_SUITES: [Suite; 4] = [
+const DEFAULT_SUITES: [Suite; 5] = [
+    Suite {
+        name: "tidy",
+        description: "the rules of the source tree",
+        profile: "ci",
+        cargo_args: &["--test", "tidy"],
+        test_args: &[],
+    },
     Suite {
         name: "unit tests",
-        description: "every crate for itself",
+        description: "the tests of each crate",
         profile: "ci",
         cargo_args: UNIT_TESTS,
         test_args: &[],
@@ -95,7 +97,7 @@ const DEFAULT_SUITES: [Suite; 4] = [
 
 const LONG_UNIT_TESTS: Suite = Suite {
     name: "long unit tests",
-    description: "the slow ones of every crate",
+    description: "the slow tests of each crate",
     profile: "ci",
     cargo_args: UNIT_TESTS,
     test_args: &["--ignored", "long_"],
@@ -114,7 +116,7 @@ const ACCURACY_TESTS: &str = "examples::long_";
 
 const LONG_PROCESS_TESTS: Suite = Suite {
     name: "long process tests",
-    description: "the slow ones on real processes",
+    description: "the slow tests on real processes",
     profile: "ci",
     cargo_args: &["--test", "processes", "--test", "gpu"],
     test_args: &[
@@ -171,6 +173,11 @@ pub(crate) enum LongStep {
 }
 
 impl LongStep {
+    /// Whether it starts the programs of the profile `ci`.
+    fn needs_programs(self) -> bool {
+        !matches!(self, Self::Simulation | Self::Fuzz | Self::Advisories)
+    }
+
     fn suite(self) -> Option<&'static Suite> {
         match self {
             Self::UnitTests => Some(&LONG_UNIT_TESTS),
@@ -195,9 +202,11 @@ pub(crate) fn run(
     setup::install_all(workspace, custom_libtorch, steps)?;
     steps.run(
         "packages of tests",
-        "ip and unshare, for tests on hosts of their own; pip; Chromium",
+        "ip and unshare, for tests in network namespaces; pip; Chromium",
         system_packages::ensure_for_tests,
     )?;
+    // This takes minutes on one core, so the other set-up steps and the build run meanwhile.
+    let torchvision = python::TORCHVISION.start_installation(workspace)?;
     python::TENSORBOARD.ensure(workspace, steps)?;
     python::SCHEMATHESIS.ensure(workspace, steps)?;
     let node = node::ensure(workspace, steps)?;
@@ -206,19 +215,17 @@ pub(crate) fn run(
     if selected_steps.is_none() {
         lint::check_format(workspace, steps)?;
         scripts::lint(workspace, &node, steps)?;
+        lint::check_dependencies(workspace, steps)?;
+    }
+    if selected_steps.is_none_or(|selected| selected.iter().any(|step| step.needs_programs())) {
+        build(workspace, steps)?;
     }
     let environment = TestEnvironment {
         node,
-        torchvision: python::TORCHVISION.ensure(workspace, steps)?,
+        torchvision: torchvision.finish(steps)?,
         long: long.is_some(),
     };
     if let Some(selected_steps) = selected_steps {
-        let mut suites = selected_steps.iter().filter_map(|step| step.suite());
-        let tests_launchers = selected_steps.contains(&LongStep::Slurm)
-            || selected_steps.contains(&LongStep::Kubernetes);
-        if tests_launchers || suites.any(|suite| suite.profile == "ci") {
-            build(workspace, steps)?;
-        }
         return run_long(workspace, selected_steps, &environment, steps);
     }
     run_default(workspace, &environment, steps)?;
@@ -233,17 +240,13 @@ fn run_default(
     environment: &TestEnvironment,
     steps: &mut Steps,
 ) -> Result<()> {
-    run_suite(workspace, &TIDY, environment, steps)?;
-    lint::clippy(workspace, steps)?;
-    lint::check_dependencies(workspace, steps)?;
-    build(workspace, steps)?;
     for suite in &DEFAULT_SUITES {
         run_suite(workspace, suite, environment, steps)?;
     }
     let mut dashboard = browser::test(workspace, &environment.node);
     steps.run_tests(
         "dashboard",
-        "in Chromium, against made-up coordinators",
+        "in Chromium, against mock coordinators",
         |tests| {
             timed_tests::run(&mut dashboard, "dashboard", tests)?;
             Ok(StepOutcome::Done)
@@ -291,11 +294,17 @@ fn build(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
         "--bins",
         "--tests",
     ]);
+    wrap_compiler(workspace, &mut build);
     steps.run(
         "build",
-        "all programs and tests in the profile `ci`",
+        "all programs and tests in the profile `ci`, with clippy",
         || commands::run(&mut build, "the build").map(|()| StepOutcome::Done),
     )
+}
+
+fn wrap_compiler(workspace: &Workspace, cargo: &mut Command) {
+    let wrapper = workspace.root.join(COMPILER_WRAPPER);
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
 }
 
 /// The third-party tools that tests use, and whether this is a `--long` run.
@@ -339,6 +348,10 @@ fn command(workspace: &Workspace, suite: &Suite) -> Command {
         .env("OMP_NUM_THREADS", "1")
         .env("OMP_WAIT_POLICY", "passive")
         .env("CONVOY_BIN_DIR", workspace.target.join("ci"));
+    // These two compute for long enough to be worth optimising in full.
+    if ![LONG_UNIT_TESTS.name, LONG_SIMULATION.name].contains(&suite.name) {
+        wrap_compiler(workspace, &mut command);
+    }
     command
 }
 
@@ -357,7 +370,7 @@ mod tests {
 
     #[test]
     fn cluster_suites_limit_test_threads_and_set_the_bin_folder() {
-        for suite in DEFAULT_SUITES[1..].iter().chain(long_suites().skip(1)) {
+        for suite in DEFAULT_SUITES[2..].iter().chain(long_suites().skip(1)) {
             let line = line(suite);
             assert!(line.contains("--test-threads="), "{line}");
             assert!(line.contains("CONVOY_BIN_DIR=/tree/target/ci "), "{line}");
@@ -381,7 +394,7 @@ mod tests {
                 "{line}"
             );
         }
-        for suite in DEFAULT_SUITES.iter().chain([&TIDY]) {
+        for suite in &DEFAULT_SUITES {
             assert!(!line(suite).contains("--ignored"), "{}", line(suite));
         }
     }
