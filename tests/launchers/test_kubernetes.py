@@ -1,4 +1,4 @@
-"""The commands of docs/kubernetes.md on a real Kubernetes; `cargo xtask test --long kubernetes` runs this."""
+"""The commands of the manual on a real Kubernetes; `cargo xtask test --long kubernetes` runs this."""
 
 import json
 import os
@@ -23,7 +23,11 @@ MONITORS = "serviceMonitor.enabled=true,serviceMonitor.tokenSecret=tokens"
 
 
 def documented(beginning):
-    return sandbox.documented("kubernetes.md", beginning)
+    return sandbox.documented("how-to/run-on-kubernetes.md", beginning)
+
+
+def recovery_command(beginning):
+    return sandbox.documented("how-to/back-up-and-recover.md", beginning)
 
 
 def state():
@@ -175,13 +179,13 @@ class Kubernetes(unittest.TestCase):
         (client.path / "deploy").symlink_to(ROOT / "deploy")
         job = client.run(documented("convoy submit"))
         client.trains_on(job, 2)
-        client.run(documented("convoy cluster backup"))
-        send = documented("kubectl exec -i")
+        client.run(recovery_command("convoy cluster backup"))
+        send = recovery_command("kubectl exec -i")
         self.assertIn("not waiting for a backup", client.attempt(send).stderr)
         eventually("a checkpoint is saved", lambda: client.shown(f"describe {job}")["checkpoints"])
 
         for step in ("helm get values", "helm uninstall", "kubectl delete secret", "kubectl delete pvc", "helm install -f"):
-            run(documented(step), cwd=client.path)
+            run(recovery_command(step), cwd=client.path)
         for index in range(3):
             add_volume(f"data-convoy-coordinator-{index}")
         eventually("it waits for the backup", lambda: "ready for the backup" in log_of("convoy-coordinator-0"))
@@ -189,7 +193,7 @@ class Kubernetes(unittest.TestCase):
         self.assertIn("no backup on standard input", attempt(send.replace(" -i", ""), cwd=client.path).stderr)
         run(send, cwd=client.path)
         wait_until_ready("convoy-coordinator")
-        run(documented("helm upgrade -f"), cwd=client.path)
+        run(recovery_command("helm upgrade -f"), cwd=client.path)
         eventually("all coordinators vote", lambda: len(client.voters()) == 3)
 
         run("kubectl delete pod -l app.kubernetes.io/component=coordinator")

@@ -1,4 +1,4 @@
-"""The commands of docs/slurm.md on a real Slurm; `cargo xtask test --long slurm` runs this."""
+"""The commands of docs/how-to/run-on-slurm.md on a real Slurm; `cargo xtask test --long slurm` runs this."""
 
 import json
 import os
@@ -20,8 +20,8 @@ SAVED = r"continues after step (\d+)"
 
 
 def documented(beginning):
-    flags = sandbox.documented("slurm.md", "GPUS=").split('"')[1]
-    return sandbox.documented("slurm.md", beginning).replace("$GPUS", flags)
+    flags = sandbox.documented("how-to/run-on-slurm.md", "GPUS=").split('"')[1]
+    return sandbox.documented("how-to/run-on-slurm.md", beginning).replace("$GPUS", flags)
 
 
 def wait_for(log, pattern, times=1):
