@@ -1,4 +1,4 @@
-# One Convoy job on three pods, without a cluster of its own; see docs/kubernetes.md.
+# One Convoy job on three pods, without a cluster of its own; see docs/how-to/run-on-kubernetes.md.
 # It needs the Secret train-key, and a claim train-files with job.toml and its data.
 apiVersion: v1
 kind: Service

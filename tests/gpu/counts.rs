@@ -1,5 +1,6 @@
 //! Compares the GPU calls of one training step with PyTorch's, as counted by the stand-in (fake
-//! GPUs). With `--nocapture` the tests print the rows of the table in `docs/figures.md`.
+//! GPUs). With `--nocapture` the tests print the rows of the table in
+//! `docs/reference/benchmarks.md`.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

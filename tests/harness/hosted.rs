@@ -1,5 +1,5 @@
 //! A test cluster on four simulated hosts (network namespaces), set up from the example
-//! configurations as described in `docs/cluster.md`. Hosts 1-3 run coordinators; hosts 3 and 4 run
+//! configurations as described in the manual. Hosts 1-3 run coordinators; hosts 3 and 4 run
 //! agents.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ const CONFIG_FOLDER: &str = "deploy/examples";
 /// Relative to a host's folder. The agent resolves a spec's relative paths from here.
 const AGENT_WORK_FOLDER: &str = ".convoy/agent";
 
-/// The command given in `docs/cluster.md`.
+/// The command given in `docs/how-to/set-up-a-cluster.md`.
 const CREATE_KEY_SCRIPT: &str = "umask 077; head -c 32 /dev/urandom > cluster.key";
 
 /// A running cluster. Its processes, hosts and files are removed on drop.

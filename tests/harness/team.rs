@@ -1,5 +1,5 @@
 //! Simulated hosts on which a test sets up a team's cluster with `convoy cluster init` and
-//! `convoy join`, following `docs/cluster.md`. Can also capture all traffic between the hosts.
+//! `convoy join`, following the manual. Can also capture all traffic between the hosts.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Tests of a multi-host cluster, set up as in "Start one" in `docs/cluster.md`. Three hosts run
+//! Tests of a multi-host cluster, set up as in `docs/how-to/set-up-a-cluster.md`. Three hosts run
 //! coordinators and two run agents. Each has its own loopback and folders; only the checkpoint
 //! folder is shared.
 

@@ -82,7 +82,8 @@ tls:
   siteSecret: ""
 
 # For the dashboard and the command line. The annotations that name the backend's protocols are
-# those of ingress-nginx, which is retired; docs/kubernetes.md describes TLS passthrough instead.
+# those of ingress-nginx, which is retired; docs/how-to/run-on-kubernetes.md describes TLS
+# passthrough instead.
 ingress:
   enabled: false
   host: ""

@@ -2,7 +2,7 @@
 //! unchanged.
 //!
 //! `driver/` replaces NVIDIA's driver, NVML and NCCL. `libtorch/` is a `libtorch_cuda.so` that runs
-//! CPU kernels on CUDA tensors. docs/gpus.md lists the mistakes that they detect.
+//! CPU kernels on CUDA tensors. The README lists the mistakes that they detect.
 //!
 //! - Process tests start programs with the environment of a [`StandIn`].
 //! - PyTorch scripts import `python/gpu_stand_in.py`.

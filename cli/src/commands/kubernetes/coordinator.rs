@@ -126,7 +126,7 @@ async fn create_or_join(
     authority.write(&credentials)?;
     join(pod, authority, &secret).await.with_context(|| {
         format!(
-            "this volume is empty, and the Secret {} shows that the cluster exists, so this pod joins it and creates no other. If a majority of the volumes is lost, see \"Lost volumes\" in docs/kubernetes.md",
+            "this volume is empty, and the Secret {} shows that the cluster exists, so this pod joins it and creates no other. If a majority of the volumes is lost, see \"On Kubernetes\" in docs/how-to/back-up-and-recover.md",
             pod.secret
         )
     })

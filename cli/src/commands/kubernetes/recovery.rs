@@ -21,7 +21,7 @@ pub(super) fn receive(dir: &Path) -> anyhow::Result<()> {
         dir.join(INBOX).is_dir(),
         "this pod is not waiting for a backup. Only the first coordinator does, with \
          coordinators.recover=true, once the Secret and all coordinators' volumes are empty: see \
-         its log, and \"Recover from a backup\" in docs/kubernetes.md"
+         its log, and \"On Kubernetes\" in docs/how-to/back-up-and-recover.md"
     );
     let mut bytes = Vec::new();
     if !io::stdin().is_terminal() {
