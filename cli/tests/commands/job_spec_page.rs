@@ -1,42 +1,30 @@
-//! Generates `docs/job-spec.md` from the output of `convoy schema`, and checks that it is up to
-//! date.
-
-use std::fs;
+//! Generates `docs/reference/job-spec.md` from the output of `convoy schema`, and checks that it is
+//! up to date.
 
 use serde_json::Value;
 
 use crate::fixture::TestDir;
-
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/job-spec.md");
-
-/// Set this environment variable to rewrite the page.
-const WRITE_VARIABLE: &str = "CONVOY_WRITE_DOCS";
+use crate::generated_page::assert_up_to_date;
 
 const INTRO: &str = "# Job spec
 
-A job spec is a TOML file. `deploy/examples/fashion-mnist.toml` is one with a comment for each key, and `convoy validate FILE` checks one: mistakes are reported with line,
-column and the nearest valid name. `convoy schema` prints the JSON schema, from which this page is made.
+A job spec is a TOML file; `deploy/examples/fashion-mnist.toml` is a commented example.
+`convoy validate FILE` checks one. This page is generated from the output of `convoy schema`.
 
-For `convoy run`, relative paths start from the folder of the spec; for `convoy submit`, from the `work_dir` of each node. `submit` uploads
-`model.file`, and the data and weights that no node has: see [Inputs](inputs.md). `~` is your home folder.
+For `convoy run`, relative paths start from the folder of the spec; for `convoy submit`, from the
+`work_dir` of each node. `submit` [uploads](storage.md) `model.file`, and the data and weights that
+no node has. `~` is your home folder.
 
-Where a value is one of several names, letter case, `-` and `_` don't matter: `\"CIFAR-10\"` is `\"cifar10\"`. The file is UTF-8, or UTF-16 with a byte-order mark. All this holds for
-configuration files too.
+Where a value is one of several names, letter case, `-` and `_` don't matter: `\"CIFAR-10\"` is
+`\"cifar10\"`. The file is UTF-8, or UTF-16 with a byte-order mark. All this holds for configuration
+files too.
 ";
 
 #[test]
 fn job_spec_page_matches_the_schema() {
     let output = TestDir::new().convoy(&["schema"]);
     let schema: Value = serde_json::from_str(&output.stdout).unwrap();
-    let page = render_page(&schema);
-    if std::env::var_os(WRITE_VARIABLE).is_some() {
-        fs::write(PAGE, &page).unwrap();
-    }
-    let actual = fs::read_to_string(PAGE).unwrap_or_default();
-    assert!(
-        actual == page,
-        "docs/job-spec.md is out of date; {WRITE_VARIABLE}=1 has this test write it"
-    );
+    assert_up_to_date("docs/reference/job-spec.md", &render_page(&schema));
 }
 
 fn render_page(schema: &Value) -> String {
