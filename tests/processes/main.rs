@@ -49,6 +49,7 @@ mod team;
 mod tensorboard;
 mod traces;
 mod training;
+mod tutorial;
 mod two_nodes;
 mod unfit_nodes;
 mod watching;
