@@ -178,7 +178,7 @@ fn load_network(trained: &TrainedModel, model: &Path) -> anyhow::Result<NetworkD
     Ok(BuiltInNetwork::new(name, &spec, images).network)
 }
 
-/// The metadata embedded in the exported file; `docs/export.md` lists the keys.
+/// The metadata embedded in the exported file; `docs/how-to/export-a-model.md` lists the keys.
 fn metadata(trained: &TrainedModel, network: &NetworkDescription, file: &WeightsFile) -> Value {
     let ([channels, height, width], images) = (network.images, &trained.images);
     let mut metadata = json!({

@@ -33,7 +33,7 @@ pub struct ModelSpec {
     #[garde(inner(custom(file_path)))]
     pub file: Option<PathBuf>,
     /// The task of a built-in ResNet. See [Detection and
-    /// segmentation](detection-and-segmentation.md).
+    /// segmentation](../how-to/detect-and-segment.md).
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]

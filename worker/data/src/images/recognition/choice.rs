@@ -328,7 +328,7 @@ fn not_found_message(survey: &Survey<'_>) -> String {
         true => {
             "put those of each class into a folder named after it, or write a metadata.csv with the columns file_name and label"
         }
-        false => "docs/data.md shows the layouts that are read",
+        false => "docs/reference/data.md shows the layouts that are read",
     };
     let may_be_labels = |file: &&PathBuf| {
         !is_documentation(file)
