@@ -8,10 +8,10 @@ mod input_reports;
 mod listeners;
 mod recovery;
 mod reports;
+mod shutdown;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use convoy_client::{AgentSide, Link, LinkEvent, Reporter};
@@ -19,14 +19,14 @@ use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::inputs::InputReport;
 use convoy_common::limits::MAX_LOG_READS;
-use convoy_process::{Child, ShutdownSignal, force_exit_after};
+use convoy_process::{Child, ShutdownSignal};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_session::agent::{
     Assignment, Drain, ExitReport, RecentCopies, Roster, RosterAction, StartedWorker,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::chaos::{Chaos, Processes};
 use crate::inputs::Inputs;
@@ -40,9 +40,7 @@ use crate::worker_process::{WorkerContext, run_worker};
 use input_reports::InputState;
 pub(crate) use listeners::Listeners;
 use listeners::with_chaos;
-
-/// How long shutdown may take beyond the workers' grace period, mainly for the last reports.
-const SHUTDOWN_SLACK: Duration = Duration::from_secs(5);
+use shutdown::ShutdownCause;
 
 enum Event {
     Link(LinkEvent<AgentSide>),
@@ -68,12 +66,6 @@ enum Event {
     /// A termination signal arrived; see [`Agent::handle_signal`].
     Signal(ShutdownSignal),
     Shutdown(ShutdownCause),
-}
-
-/// Why the agent shuts down, and whether that is a failure.
-struct ShutdownCause {
-    reason: String,
-    failed: bool,
 }
 
 struct Agent {
@@ -196,14 +188,6 @@ fn start_meter(events: mpsc::UnboundedSender<Event>) -> anyhow::Result<Meter> {
     Meter::start(send).context("there is no thread to measure the load")
 }
 
-/// The kernel also sends SIGTERM when the agent's parent process exits.
-fn shutdown_for_signal(signal: ShutdownSignal) -> ShutdownCause {
-    ShutdownCause {
-        reason: format!("the agent received {signal}"),
-        failed: false,
-    }
-}
-
 impl Agent {
     async fn handle(&mut self, event: Event) {
         let actions = match event {
@@ -304,69 +288,6 @@ impl Agent {
                 .await
             }
         }
-    }
-
-    /// The first signal starts a drain: the coordinator moves jobs off this node and stops its
-    /// workers. Ctrl-C or a second signal shuts down at once.
-    async fn handle_signal(&mut self, signal: ShutdownSignal) -> Vec<RosterAction> {
-        let shutdown = shutdown_for_signal(signal);
-        let may_drain = match signal {
-            ShutdownSignal::Interrupt => false,
-            ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
-        };
-        if !may_drain || !self.drain.start(&shutdown.reason, Instant::now()) {
-            return self.start_shutdown(shutdown).await;
-        }
-        tracing::info!("waits until the jobs of its workers go on without them");
-        self.shared_status
-            .update(|status| status.shutdown_reason = Some(shutdown.reason));
-        self.report_leaving().await;
-        Vec::new()
-    }
-
-    /// Resolves when the drain deadline passes; never if no drain is in progress.
-    async fn drain_timeout(&self) -> ShutdownCause {
-        match self.drain.deadline().filter(|_| self.shutdown.is_none()) {
-            None => std::future::pending().await,
-            Some(deadline) => sleep_until(deadline).await,
-        }
-        let reason = self.drain.reason().unwrap_or_default();
-        ShutdownCause {
-            reason: format!("{reason}, and jobs did not go on without this node in time"),
-            failed: false,
-        }
-    }
-
-    /// Shuts down once a drain has removed all workers.
-    async fn shut_down_if_drained(&mut self) {
-        let reason = self.drain.exit_reason(!self.roster.is_empty());
-        if let Some(reason) = reason.map(str::to_owned) {
-            let failed = false;
-            self.start_shutdown(ShutdownCause { reason, failed }).await;
-        }
-    }
-
-    async fn start_shutdown(&mut self, shutdown: ShutdownCause) -> Vec<RosterAction> {
-        if self.shutdown.is_some() {
-            return Vec::new();
-        }
-        tracing::info!(reason = shutdown.reason, "leaving");
-        self.shared_status
-            .update(|status| status.shutdown_reason = Some(shutdown.reason.clone()));
-        if let Err(error) = force_exit_after(self.context.stop_grace + SHUTDOWN_SLACK) {
-            tracing::warn!(%error, "the shutdown is not bounded");
-        }
-        if let Some(chaos) = &self.chaos {
-            // End injected faults, since a paused worker could not exit cleanly.
-            chaos.clear_faults().await;
-        }
-        if self.drain.reason().is_none() {
-            let reason = shutdown.reason.clone();
-            self.report(Report::Leaving(v1::AgentLeaving { reason }))
-                .await;
-        }
-        self.shutdown = Some(shutdown);
-        self.roster.shut_down()
     }
 
     async fn perform(&mut self, action: RosterAction) {

@@ -1,0 +1,94 @@
+//! Ends the agent. A *drain* first waits for the coordinator to move jobs off this node; a
+//! *shutdown* stops the remaining workers, after which the event loop exits.
+
+use std::time::Duration;
+
+use convoy_process::{ShutdownSignal, force_exit_after};
+use convoy_proto::v1;
+use convoy_proto::v1::agent_report::Report;
+use convoy_session::agent::RosterAction;
+use tokio::time::{Instant, sleep_until};
+
+use super::Agent;
+
+/// How long shutdown may take beyond the workers' grace period, mainly for the last reports.
+const SHUTDOWN_SLACK: Duration = Duration::from_secs(5);
+
+/// Why the agent shuts down, and whether that is a failure.
+pub(super) struct ShutdownCause {
+    pub(super) reason: String,
+    pub(super) failed: bool,
+}
+
+/// The kernel also sends SIGTERM when the agent's parent process exits.
+fn shutdown_for_signal(signal: ShutdownSignal) -> ShutdownCause {
+    ShutdownCause {
+        reason: format!("the agent received {signal}"),
+        failed: false,
+    }
+}
+
+impl Agent {
+    /// The first signal starts a drain: the coordinator moves jobs off this node and stops its
+    /// workers. Ctrl-C or a second signal shuts down at once.
+    pub(super) async fn handle_signal(&mut self, signal: ShutdownSignal) -> Vec<RosterAction> {
+        let shutdown = shutdown_for_signal(signal);
+        let may_drain = match signal {
+            ShutdownSignal::Interrupt => false,
+            ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
+        };
+        if !may_drain || !self.drain.start(&shutdown.reason, Instant::now()) {
+            return self.start_shutdown(shutdown).await;
+        }
+        tracing::info!("waits until the jobs of its workers go on without them");
+        self.shared_status
+            .update(|status| status.shutdown_reason = Some(shutdown.reason));
+        self.report_leaving().await;
+        Vec::new()
+    }
+
+    /// Resolves when the drain deadline passes; never if no drain is in progress.
+    pub(super) async fn drain_timeout(&self) -> ShutdownCause {
+        match self.drain.deadline().filter(|_| self.shutdown.is_none()) {
+            None => std::future::pending().await,
+            Some(deadline) => sleep_until(deadline).await,
+        }
+        let reason = self.drain.reason().unwrap_or_default();
+        ShutdownCause {
+            reason: format!("{reason}, and jobs did not go on without this node in time"),
+            failed: false,
+        }
+    }
+
+    /// Shuts down once a drain has removed all workers.
+    pub(super) async fn shut_down_if_drained(&mut self) {
+        let reason = self.drain.exit_reason(!self.roster.is_empty());
+        if let Some(reason) = reason.map(str::to_owned) {
+            let failed = false;
+            self.start_shutdown(ShutdownCause { reason, failed }).await;
+        }
+    }
+
+    pub(super) async fn start_shutdown(&mut self, shutdown: ShutdownCause) -> Vec<RosterAction> {
+        if self.shutdown.is_some() {
+            return Vec::new();
+        }
+        tracing::info!(reason = shutdown.reason, "leaving");
+        self.shared_status
+            .update(|status| status.shutdown_reason = Some(shutdown.reason.clone()));
+        if let Err(error) = force_exit_after(self.context.stop_grace + SHUTDOWN_SLACK) {
+            tracing::warn!(%error, "the shutdown is not bounded");
+        }
+        if let Some(chaos) = &self.chaos {
+            // End injected faults, since a paused worker could not exit cleanly.
+            chaos.clear_faults().await;
+        }
+        if self.drain.reason().is_none() {
+            let reason = shutdown.reason.clone();
+            self.report(Report::Leaving(v1::AgentLeaving { reason }))
+                .await;
+        }
+        self.shutdown = Some(shutdown);
+        self.roster.shut_down()
+    }
+}
