@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use convoy_client::{AgentSide, Link, LinkEvent, Reporter};
-use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::inputs::InputReport;
 use convoy_common::limits::MAX_LOG_READS;
@@ -190,14 +189,15 @@ fn start_meter(events: mpsc::UnboundedSender<Event>) -> anyhow::Result<Meter> {
 
 impl Agent {
     async fn handle(&mut self, event: Event) {
-        let actions = match event {
+        match event {
             Event::Link(event) => self.handle_link_event(event).await,
             Event::WorkerStarted(started, process) => {
                 tracing::info!(worker = %started.worker, pid = started.pid, log = %started.log_path.display(), "started");
                 self.shared_status
                     .update(|status| status.workers_started += 1);
                 self.processes.insert(started.worker.clone(), process);
-                self.roster.on_started(started)
+                let actions = self.roster.on_started(started);
+                self.perform(actions).await;
             }
             Event::WorkerExited(exit_report) => {
                 tracing::info!(worker = %exit_report.worker, pid = exit_report.pid, how = exit_report.description, "ended");
@@ -207,12 +207,12 @@ impl Agent {
                 if self.stop_senders.remove(&exit_report.worker).is_some() {
                     self.on_unrequested_exit(&exit_report);
                 }
-                self.roster.on_exited(exit_report)
+                let actions = self.roster.on_exited(exit_report);
+                self.perform(actions).await;
             }
             Event::LogRead { report, permit } => {
                 self.report_log_read(report);
                 drop(permit);
-                Vec::new()
             }
             Event::LoadTick => {
                 let pid = |(worker, process): (&WorkerRef, &Child)| (worker.clone(), process.pid());
@@ -222,39 +222,27 @@ impl Agent {
                 self.persist_cluster().await;
                 self.start_disk_check();
                 self.update_withheld_slots().await;
-                Vec::new()
             }
             Event::LoadMeasured(load) => {
                 self.context.gpus.record_faults(&load.devices);
                 self.shared_status
                     .update(|status| status.load = Some(load.clone()));
                 self.report_load(load);
-                Vec::new()
             }
             Event::CopyFinished(report) => {
                 self.copies.record(&report);
                 self.report(report).await;
-                Vec::new()
             }
-            Event::QueryFinished(report) => {
-                self.report(report).await;
-                Vec::new()
-            }
+            Event::QueryFinished(report) => self.report(report).await,
             Event::InputsChanged(report) => self.on_inputs_changed(report).await,
-            Event::TrialFinished(result) => {
-                self.on_trial_finished(result).await;
-                Vec::new()
-            }
+            Event::TrialFinished(result) => self.on_trial_finished(result).await,
             Event::DisksChecked(disk_status) => self.on_disks_checked(disk_status).await,
             Event::Signal(signal) => self.handle_signal(signal).await,
             Event::Shutdown(shutdown) => self.start_shutdown(shutdown).await,
-        };
-        for action in actions {
-            self.perform(action).await;
         }
     }
 
-    async fn handle_link_event(&mut self, event: LinkEvent<AgentSide>) -> Vec<RosterAction> {
+    async fn handle_link_event(&mut self, event: LinkEvent<AgentSide>) {
         match event {
             LinkEvent::Opened {
                 coordinator,
@@ -268,7 +256,7 @@ impl Agent {
                 self.shared_status
                     .update(|status| status.session_error = None);
                 self.resend_reports().await;
-                self.roster.session_opened()
+                self.perform(self.roster.session_opened()).await;
             }
             LinkEvent::Directive(directive) => self.handle_directive(directive).await,
             LinkEvent::Lost { reason } => {
@@ -277,34 +265,38 @@ impl Agent {
                 self.drain.session_lost(Instant::now());
                 self.shared_status
                     .update(|status| status.record_session_loss(reason));
-                Vec::new()
             }
             LinkEvent::Failed { reason } => {
                 self.reporter = None;
-                self.start_shutdown(ShutdownCause {
-                    reason,
-                    failed: true,
-                })
-                .await
+                self.start_shutdown(ShutdownCause::failure(reason)).await;
             }
         }
     }
 
-    async fn perform(&mut self, action: RosterAction) {
-        match action {
-            RosterAction::Start(assignment) => self.spawn_worker(assignment),
-            RosterAction::Stop(worker) => {
-                tracing::info!(%worker, "stopping");
-                // Dropping the sender is the stop signal.
-                self.stop_senders.remove(&worker);
-            }
-            RosterAction::ReportStarted(started) => {
-                self.report(self.roster.start_report(&started)).await
-            }
-            RosterAction::ReportExited(exit_report) => {
-                self.report(self.roster.exit_report(exit_report)).await
+    async fn perform(&mut self, actions: Vec<RosterAction>) {
+        for action in actions {
+            match action {
+                RosterAction::Start(assignment) => self.spawn_worker(assignment),
+                RosterAction::Stop(worker) => {
+                    tracing::info!(%worker, "stopping");
+                    // Dropping the sender is the stop signal.
+                    self.stop_senders.remove(&worker);
+                }
+                RosterAction::ReportStarted(started) => {
+                    self.report(self.roster.start_report(&started)).await
+                }
+                RosterAction::ReportExited(exit_report) => {
+                    self.report(self.roster.exit_report(exit_report)).await
+                }
             }
         }
+    }
+
+    /// Runs `work` on a blocking thread, and sends the resulting event to the loop.
+    fn spawn_blocking(&self, work: impl FnOnce(&WorkerContext) -> Event + Send + 'static) {
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
+        // The send fails only if the agent has exited.
+        tokio::task::spawn_blocking(move || drop(events.send(work(&context))));
     }
 
     fn spawn_worker(&mut self, assignment: Assignment) {
@@ -323,7 +315,7 @@ impl Agent {
                 |started, process| send(Event::WorkerStarted(started, process)),
             )
             .await;
-            if matches!(exit_report.cause, ExitCause::NotStarted | ExitCause::Failed) {
+            if exit_report.has_failed() {
                 // Check before reporting the exit, so that the leader does not blame the job for a
                 // bad disk.
                 health::check_disks(&context, &events).await;

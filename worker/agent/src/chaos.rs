@@ -16,7 +16,7 @@ mod responses;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use convoy_common::ids::{JobId, WorkerRef};
@@ -25,6 +25,7 @@ use convoy_proto::v1;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
+use crate::sync::locked;
 use crate::worker_process::WorkerContext;
 use disks::DiskError;
 use fault::{Fault, InvalidFault, LinkFault};
@@ -170,7 +171,7 @@ impl Chaos {
 
     async fn undo_all(&self) {
         self.relay.update_links(|links| *links = Default::default());
-        let mut active_faults = std::mem::take(&mut *self.active_faults());
+        let mut active_faults = std::mem::take(&mut *locked(&self.active_faults));
         active_faults.shutdown().await;
     }
 }
@@ -238,7 +239,7 @@ impl Chaos {
 
     /// Drops the guard `fault` after `duration`, or when all faults are cleared.
     fn hold_for(&self, fault: impl Send + 'static, duration: Duration) -> Result<(), ChaosError> {
-        let mut active_faults = self.active_faults();
+        let mut active_faults = locked(&self.active_faults);
         while active_faults.try_join_next().is_some() {}
         if active_faults.len() >= MAX_ACTIVE_FAULTS {
             return Err(ChaosError::TooMany);
@@ -248,12 +249,6 @@ impl Chaos {
             drop(fault);
         });
         Ok(())
-    }
-
-    fn active_faults(&self) -> std::sync::MutexGuard<'_, JoinSet<()>> {
-        self.active_faults
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

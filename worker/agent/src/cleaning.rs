@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use convoy_checkpoint::{Digest, FolderClaim};
@@ -16,6 +16,7 @@ use convoy_wire::parse_job_id;
 use prost::Message;
 
 use crate::inputs::LEASE;
+use crate::sync::locked;
 use crate::worker_process::WorkerContext;
 
 /// No further job is cleaned after this time, so that the client gets a reply before it retries.
@@ -32,7 +33,7 @@ static CLEAN_LOCK: Mutex<()> = Mutex::new(());
 
 /// Executes a `Clean` directive and returns the report for the coordinator. Blocks.
 pub(crate) fn clean(context: &WorkerContext, directive: &v1::Clean) -> Report {
-    let _guard = CLEAN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = locked(&CLEAN_LOCK);
     let reply = execute(context, directive);
     Report::Cleaned(v1::Cleaned {
         request: directive.request,

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use convoy_checkpoint::FolderClaim;
 use convoy_cleanup::names::{LOGS_FOLDER, SPEC_FILE};
@@ -13,6 +13,8 @@ use convoy_common::owner::{Adoption, JobOwner};
 use convoy_common::spec::JobSpec;
 use convoy_files::FileError;
 use tokio::task::spawn_blocking;
+
+use crate::sync::locked;
 
 /// Where this agent stores job files. Clones share the record of claimed folders.
 #[derive(Clone, Debug)]
@@ -112,8 +114,8 @@ impl Folders {
             None => logs_root,
         });
         match work_root == self.work_dir {
-            true => self.relocated().remove(job),
-            false => self.relocated().insert(job.clone(), work.clone()),
+            true => locked(&self.relocated).remove(job),
+            false => locked(&self.relocated).insert(job.clone(), work.clone()),
         };
         Ok(JobFolders { work, logs, spec })
     }
@@ -136,7 +138,7 @@ impl Folders {
 
     /// The spec file read by the most recent workers of a job with this id.
     pub(crate) fn spec_file(&self, job: &JobId) -> PathBuf {
-        let relocated = self.relocated().get(job).cloned();
+        let relocated = locked(&self.relocated).get(job).cloned();
         let work = relocated.unwrap_or_else(|| self.work_dir.join(job.as_str()));
         work.join(SPEC_FILE)
     }
@@ -157,12 +159,6 @@ impl Folders {
                 false => owner.logs,
             },
         }
-    }
-
-    fn relocated(&self) -> MutexGuard<'_, BTreeMap<JobId, PathBuf>> {
-        self.relocated
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, anyhow, ensure};
 use convoy_common::ids::SlotIndex;
@@ -15,6 +15,7 @@ use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
 
 use crate::load::Device;
+use crate::sync::locked;
 
 const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 
@@ -123,24 +124,22 @@ impl Gpus {
         let faulty = devices
             .iter()
             .filter_map(|device| Some((device.index, device.fault.clone()?)));
-        self.state().faults = faulty.collect();
+        locked(&self.state).faults = faulty.collect();
     }
 
     /// One message per unusable GPU.
     pub(crate) fn unusable(&self) -> Vec<String> {
-        let state = self.state();
-        let reason = |(index, gpu)| state.unusable_reason(index, gpu);
-        self.all.iter().enumerate().filter_map(reason).collect()
+        locked(&self.state).unusable_reasons(&self.all)
     }
 
     pub(crate) fn any_in_use(&self) -> bool {
-        !self.state().used.is_empty()
+        !locked(&self.state).used.is_empty()
     }
 
     /// The spare GPUs in the order in which to run trials until one succeeds. Suspects come first;
     /// if there are none, GPUs that failed before come first.
     pub(crate) fn trial_order(&self) -> Vec<SpareGpu> {
-        let state = self.state();
+        let state = locked(&self.state);
         let spare = self.all.iter().enumerate().filter_map(|(index, gpu)| {
             let uuid = gpu.uuid.clone().ok()?;
             let is_usable = state.fault_of(gpu).is_none() && !state.used.contains(&index);
@@ -163,7 +162,7 @@ impl Gpus {
 
     /// Records a round of trials: the GPU that worked, if any, and those that failed.
     pub(crate) fn record_trials(&self, usable: Option<&SpareGpu>, failed: Vec<(SpareGpu, String)>) {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         if let Some(usable) = usable {
             state.failed.remove(&usable.index);
         }
@@ -187,7 +186,7 @@ impl Gpus {
             return Ok(None);
         }
         let preferred = usize::try_from(slot.0).unwrap_or(usize::MAX);
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         let free = self.all.iter().enumerate().filter_map(|(index, gpu)| {
             let is_free =
                 !state.used.contains(&index) && state.unusable_reason(index, gpu).is_none();
@@ -200,15 +199,13 @@ impl Gpus {
         }
         free.sort_by_key(|(index, _)| (*index != preferred, *index));
         let Some(leased) = free.get(..count as usize) else {
-            let reason = |(index, gpu)| state.unusable_reason(index, gpu);
-            let faults = self.all.iter().enumerate().filter_map(reason);
             return Err(GpuLeaseError::TooFew {
                 how_many: match count {
                     1 => "none".to_owned(),
                     _ => format!("no set of {count}"),
                 },
                 gpus: self.all.len(),
-                faults: faults.collect::<Vec<_>>().join("; "),
+                faults: state.unusable_reasons(&self.all).join("; "),
             });
         };
         let (indexes, uuids): (Vec<usize>, Vec<&str>) = leased.iter().copied().unzip();
@@ -219,15 +216,16 @@ impl Gpus {
             state: Arc::clone(&self.state),
         }))
     }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
 }
 
 impl State {
     fn fault_of(&self, gpu: &Gpu) -> Option<&String> {
         self.faults.get(&gpu.index?)
+    }
+
+    fn unusable_reasons(&self, all: &[Gpu]) -> Vec<String> {
+        let reason = |(index, gpu)| self.unusable_reason(index, gpu);
+        all.iter().enumerate().filter_map(reason).collect()
     }
 
     fn unusable_reason(&self, index: usize, gpu: &Gpu) -> Option<String> {
@@ -277,10 +275,6 @@ fn driver_error(error: NvmlError) -> anyhow::Error {
     anyhow!(error).context("no GPU can be used: the NVIDIA driver does not answer")
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Why a worker gets no GPUs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GpuLeaseError {
@@ -313,7 +307,7 @@ impl GpuLease {
 
     /// Releases the GPUs and marks them as a possible cause of their worker's unexpected exit.
     pub(crate) fn mark_suspect(self) {
-        let mut state = lock(&self.state);
+        let mut state = locked(&self.state);
         state.suspects.retain(|index| !self.indexes.contains(index));
         state.suspects.extend(&self.indexes);
         if self.indexes.len() > 1 {
@@ -324,7 +318,7 @@ impl GpuLease {
 
 impl Drop for GpuLease {
     fn drop(&mut self) {
-        lock(&self.state)
+        locked(&self.state)
             .used
             .retain(|index| !self.indexes.contains(index));
     }

@@ -14,7 +14,7 @@ mod serving;
 mod staging;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use convoy_client::inputs::run_on_thread;
@@ -27,6 +27,7 @@ use convoy_inputs::{Claim, Progress, Store};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use crate::sync::locked;
 use crate::worker_process::WorkerContext;
 use locks::InputLocks;
 use repairing::RepairTask;
@@ -240,10 +241,6 @@ impl Inputs {
     fn store(&self) -> &Store {
         &self.context.store
     }
-}
-
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Formats an error with its causes, skipping those that the message already quotes.

@@ -40,6 +40,7 @@ mod settings;
 mod slice_part;
 mod spec_file;
 mod status;
+mod sync;
 mod trial;
 mod wire;
 mod worker_process;

@@ -5,7 +5,6 @@
 //! reserve far more than they use. A cgroup would be exact, but must be delegated to the agent's
 //! user; polling needs no setup and reacts only slightly late.
 
-use std::fmt;
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
@@ -17,24 +16,14 @@ const POLL_PERIOD: Duration = Duration::from_millis(200);
 const MIB: u64 = 1 << 20;
 
 /// The memory use of a worker that exceeded its limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it used {used_mib} MiB of memory, more than the {limit_mib} MiB that this node allows \
+     (worker_memory_limit_mib), and was killed by the agent"
+)]
 pub(crate) struct MemoryExcess {
     used_mib: u64,
     limit_mib: u64,
-}
-
-impl fmt::Display for MemoryExcess {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            used_mib,
-            limit_mib,
-        } = self;
-        write!(
-            f,
-            "it used {used_mib} MiB of memory, more than the {limit_mib} MiB that this node allows \
-             (worker_memory_limit_mib), and was killed by the agent"
-        )
-    }
 }
 
 /// Completes when the process uses more than `limit_mib`. Never completes if there is no limit.

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use convoy_checkpoint::{checkpoint_folder, read_part};
+use convoy_checkpoint::{CheckpointError, checkpoint_folder, read_part};
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::limits::MAX_LOG_PART_BYTES;
 use convoy_proto::v1;
@@ -28,14 +28,8 @@ impl SliceRequest {
     /// # Errors
     /// If the folder's path does not match the job and step.
     pub(crate) fn parse(request: v1::SliceWanted) -> anyhow::Result<Self> {
-        let v1::SliceWanted {
-            job_id,
-            step,
-            folder,
-            file,
-            offset,
-        } = request;
-        let (job, step, folder) = (parse_job_id(&job_id)?, StepIndex(step), Path::new(&folder));
+        let (job, step) = (parse_job_id(&request.job_id)?, StepIndex(request.step));
+        let folder = Path::new(&request.folder);
         let root = folder.parent().and_then(Path::parent);
         let root =
             root.filter(|root| root.is_absolute() && checkpoint_folder(root, &job, step) == folder);
@@ -49,8 +43,8 @@ impl SliceRequest {
             root: root.to_path_buf(),
             job,
             step,
-            file,
-            offset,
+            file: request.file,
+            offset: request.offset,
         })
     }
 
@@ -58,15 +52,14 @@ impl SliceRequest {
     ///
     /// # Errors
     /// As [`read_part`].
-    pub(crate) fn read_at(&self, offset: u64, max_bytes: usize) -> anyhow::Result<Vec<u8>> {
-        let Self {
-            root,
-            job,
-            step,
-            file,
-            ..
-        } = self;
-        Ok(read_part(root, job, *step, file, offset, max_bytes)?)
+    pub(crate) fn read_at(
+        &self,
+        offset: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<u8>, CheckpointError> {
+        read_part(
+            &self.root, &self.job, self.step, &self.file, offset, max_bytes,
+        )
     }
 }
 

@@ -6,7 +6,7 @@
 mod endpoint;
 mod metrics;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use convoy_common::exit::ExitCause;
@@ -14,6 +14,7 @@ use convoy_session::agent::ExitReport;
 
 use crate::load::{NodeLoad, SAMPLE_PERIOD};
 use crate::node_health::WithheldSlots;
+use crate::sync::locked;
 
 pub(crate) use endpoint::Endpoint;
 
@@ -114,14 +115,13 @@ impl SharedStatus {
 
     /// Applies `change` and records that the main loop is alive.
     pub(crate) fn update(&self, change: impl FnOnce(&mut AgentStatus)) {
-        let mut status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut status = locked(&self.0);
         status.updated_at = Instant::now();
         change(&mut status);
     }
 
     fn snapshot(&self) -> AgentStatus {
-        let status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        status.clone()
+        locked(&self.0).clone()
     }
 }
 

@@ -85,8 +85,7 @@ pub(crate) fn load(
     Report::Heartbeat(v1::Heartbeat {
         load: Some(load),
         withheld: Some(withheld(withheld_slots)),
-        unwritten: None,
-        is_loading: false,
+        ..Default::default()
     })
 }
 

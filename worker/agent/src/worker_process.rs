@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use convoy_access::TOKEN_VARIABLE;
 use convoy_client::Endpoints;
-use convoy_common::exit::ExitCause;
 use convoy_common::ids::{ClusterEpoch, WorkerRef};
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_data::MEMORY_VARIABLE;
@@ -226,31 +225,18 @@ fn kill_over_limit(
 
 fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> ExitReport {
     let description = format!("could not be started: {error}");
-    let (last_lines, log_path) = match error {
-        LaunchError::Check(CheckFailure::Failed {
-            last_lines, log, ..
-        }) => (last_lines, Some(log)),
-        LaunchError::Check(CheckFailure::TimedOut { log, .. }) => (Vec::new(), Some(log)),
-        LaunchError::Check(
-            CheckFailure::Log { .. } | CheckFailure::Spawn(_) | CheckFailure::Libtorch(_),
-        )
-        | LaunchError::Spec(_)
-        | LaunchError::Inputs(_)
-        | LaunchError::Files(_)
-        | LaunchError::Log { .. }
-        | LaunchError::Missing(_)
-        | LaunchError::NoGpu(_)
-        | LaunchError::Spawn(_)
-        | LaunchError::Stopped => (Vec::new(), None),
-    };
-    ExitReport {
-        worker: worker.clone(),
-        pid: None,
-        description,
-        cause: ExitCause::NotStarted,
-        last_lines,
-        log_path,
+    let mut report = ExitReport::not_started(worker.clone(), description);
+    // Only the preflight check has written a log at this point.
+    if let LaunchError::Check(failure) = error {
+        match failure {
+            CheckFailure::Failed {
+                last_lines, log, ..
+            } => (report.last_lines, report.log_path) = (last_lines, Some(log)),
+            CheckFailure::TimedOut { log, .. } => report.log_path = Some(log),
+            CheckFailure::Log { .. } | CheckFailure::Spawn(_) | CheckFailure::Libtorch(_) => {}
+        }
     }
+    report
 }
 
 async fn launch(
@@ -350,30 +336,22 @@ fn arguments(context: &WorkerContext, assignment: &Assignment, spec_file: &Path)
 
 impl DataPlane {
     fn arguments(&self) -> Vec<OsString> {
-        let Self {
-            listen,
-            advertised,
-            local_addresses: _,
-            ports,
-            cluster_key: _,
-            insecure,
-            relay,
-        } = self;
+        let (listen, advertised) = (self.listen, self.advertised);
         let mut arguments: Vec<OsString> =
             vec!["--advertised-host".into(), advertised.to_string().into()];
-        if let Some(relay) = relay {
+        if let Some(relay) = self.relay {
             // The relay listens on the worker's behalf.
             arguments.extend(["--relay".into(), relay.to_string().into()]);
         } else {
             if listen != advertised {
                 arguments.extend(["--listen-host".into(), listen.to_string().into()]);
             }
-            if let Some(ports) = ports {
+            if let Some(ports) = &self.ports {
                 let ports = format!("{}-{}", ports.start(), ports.end());
                 arguments.extend(["--data-ports".into(), ports.into()]);
             }
         }
-        if *insecure {
+        if self.insecure {
             arguments.push("--insecure".into());
         }
         arguments

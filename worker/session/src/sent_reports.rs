@@ -38,21 +38,6 @@ pub struct SentReports {
     slices: VecDeque<Report>,
 }
 
-/// How long a report is kept for resending.
-enum Retention {
-    /// Until the worker exits.
-    Loaded,
-    /// Until the worker enters another generation.
-    Entered,
-    /// Until the next report about an attempt.
-    Attempt,
-    /// While it is among the last `MAX_EVALUATIONS`.
-    Evaluation,
-    /// While it is among the last `MAX_SLICES`.
-    Slice,
-    Never,
-}
-
 impl SentReports {
     /// Encodes an outgoing membership report and records it. `dataset` is the fingerprint of the
     /// loaded data.
@@ -77,18 +62,35 @@ impl SentReports {
 
     /// Records an outgoing report if it may need to be resent.
     pub fn record(&mut self, report: &Report) {
-        match retention(report) {
-            Retention::Loaded => self.loaded = Some(report.clone()),
-            Retention::Entered => self.entered = Some(report.clone()),
-            Retention::Attempt => self.attempt = Some(report.clone()),
-            Retention::Evaluation => {
+        match report {
+            Report::Loaded(_) => self.loaded = Some(report.clone()),
+            Report::Entered(_) => self.entered = Some(report.clone()),
+            Report::Stopped(_)
+            | Report::Ready(_)
+            | Report::Broken(_)
+            | Report::RestoreFailed(_)
+            | Report::Left(_)
+            | Report::Trained(_) => self.attempt = Some(report.clone()),
+            Report::Evaluated(_) => {
                 // Deduplicate: each generation repeats the last evaluation before it.
                 self.evaluations
                     .retain(|existing| evaluation_step(existing) != evaluation_step(report));
                 push_bounded(&mut self.evaluations, report, MAX_EVALUATIONS);
             }
-            Retention::Slice => push_bounded(&mut self.slices, report, MAX_SLICES),
-            Retention::Never => {}
+            Report::SliceWritten(_) => push_bounded(&mut self.slices, report, MAX_SLICES),
+            // The coordinator repeats manifest and delete requests in a new session.
+            // `encode_and_record` keeps switch reports. A lost state comparison is superseded by
+            // the next.
+            Report::ManifestWritten(_)
+            | Report::CheckpointDeleted(_)
+            | Report::NextReady(_)
+            | Report::Hello(_)
+            | Report::Heartbeat(_)
+            | Report::Progress(_)
+            | Report::Pulse(_)
+            | Report::StateHeld(_)
+            | Report::ShardComputed(_)
+            | Report::Failed(_) => {}
         }
     }
 
@@ -168,34 +170,6 @@ fn evaluation_step(report: &Report) -> Option<u64> {
         return None;
     };
     Some(evaluated.evaluation.as_ref()?.step)
-}
-
-fn retention(report: &Report) -> Retention {
-    match report {
-        Report::Loaded(_) => Retention::Loaded,
-        Report::Stopped(_)
-        | Report::Ready(_)
-        | Report::Broken(_)
-        | Report::RestoreFailed(_)
-        | Report::Left(_)
-        | Report::Trained(_) => Retention::Attempt,
-        Report::Entered(_) => Retention::Entered,
-        Report::Evaluated(_) => Retention::Evaluation,
-        Report::SliceWritten(_) => Retention::Slice,
-        // The coordinator repeats manifest and delete requests in a new session.
-        // `encode_and_record` keeps switch reports. A lost state comparison is superseded by the
-        // next.
-        Report::ManifestWritten(_)
-        | Report::CheckpointDeleted(_)
-        | Report::NextReady(_)
-        | Report::Hello(_)
-        | Report::Heartbeat(_)
-        | Report::Progress(_)
-        | Report::Pulse(_)
-        | Report::StateHeld(_)
-        | Report::ShardComputed(_)
-        | Report::Failed(_) => Retention::Never,
-    }
 }
 
 #[cfg(test)]

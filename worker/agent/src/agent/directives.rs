@@ -2,12 +2,12 @@
 
 use convoy_proto::v1;
 use convoy_proto::v1::agent_directive::Directive;
-use convoy_session::agent::{RosterAction, parse_desired};
+use convoy_session::agent::parse_desired;
 
 use super::{Agent, ShutdownCause};
 
 impl Agent {
-    pub(super) async fn handle_directive(&mut self, directive: Directive) -> Vec<RosterAction> {
+    pub(super) async fn handle_directive(&mut self, directive: Directive) {
         match directive {
             Directive::Welcome(v1::Welcome {
                 term,
@@ -22,65 +22,33 @@ impl Agent {
             }
             Directive::Inputs(orders) => self.handle_input_orders(orders),
             Directive::Desired(desired) => self.handle_desired_workers(desired).await,
-            Directive::FindCheckpoint(query) => {
-                self.find_checkpoint(query);
-                Vec::new()
-            }
-            Directive::Revocations(revocations) => {
-                self.listeners.revoke(revocations);
-                Vec::new()
-            }
-            Directive::KeepCopy(order) => {
-                self.copy_checkpoint(order);
-                Vec::new()
-            }
-            Directive::DeleteCopy(checkpoint) => {
-                self.delete_copy(checkpoint);
-                Vec::new()
-            }
+            Directive::FindCheckpoint(query) => self.find_checkpoint(query),
+            Directive::Revocations(revocations) => self.listeners.revoke(revocations),
+            Directive::KeepCopy(order) => self.copy_checkpoint(order),
+            Directive::DeleteCopy(checkpoint) => self.delete_copy(checkpoint),
             Directive::VerifyCopies(request) => {
-                self.respond_in_session(|| crate::copies::verify(request));
-                Vec::new()
+                self.respond_in_session(|| crate::copies::verify(request))
             }
-            Directive::Clean(directive) => {
-                self.clean(directive);
-                Vec::new()
-            }
-            Directive::ReadLog(read) => {
-                self.handle_read(read);
-                Vec::new()
-            }
-            Directive::Disturb(v1::Disturb { request, fault }) => {
-                self.inject_fault(request, fault);
-                Vec::new()
-            }
+            Directive::Clean(directive) => self.clean(directive),
+            Directive::ReadLog(read) => self.handle_read(read),
+            Directive::Disturb(v1::Disturb { request, fault }) => self.inject_fault(request, fault),
             Directive::Shutdown(v1::Shutdown { reason }) => {
-                self.start_shutdown(ShutdownCause {
-                    reason,
-                    failed: false,
-                })
-                .await
+                self.start_shutdown(ShutdownCause::orderly(reason)).await
             }
         }
     }
 
-    async fn handle_desired_workers(&mut self, desired: v1::DesiredWorkers) -> Vec<RosterAction> {
+    async fn handle_desired_workers(&mut self, desired: v1::DesiredWorkers) {
         match parse_desired(desired) {
             Ok((desired, departing, may_exit)) => {
                 self.drain.on_release(may_exit);
-                let actions = self.roster.set_departing(departing);
-                actions
-                    .into_iter()
-                    .chain(self.roster.set_desired(desired))
-                    .collect()
+                let mut actions = self.roster.set_departing(departing);
+                actions.extend(self.roster.set_desired(desired));
+                self.perform(actions).await;
             }
             Err(error) => {
                 let reason = format!("the coordinator's directive makes no sense: {error}");
-                self.start_shutdown(ShutdownCause {
-                    reason,
-                    failed: true,
-                })
-                .await
+                self.start_shutdown(ShutdownCause::failure(reason)).await;
             }
         }
     }

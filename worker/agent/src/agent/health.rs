@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::{ExitReport, RosterAction};
+use convoy_session::agent::ExitReport;
 use tokio::sync::mpsc;
 
 use super::{Agent, Event};
@@ -46,14 +46,13 @@ impl Agent {
         tokio::spawn(async move { check_disks(&context, &events).await });
     }
 
-    pub(super) async fn on_disks_checked(&mut self, status: DiskStatus) -> Vec<RosterAction> {
+    pub(super) async fn on_disks_checked(&mut self, status: DiskStatus) {
         if self.fitness.disk.problem.is_some() && status.problem.is_none() {
             // The disk has recovered, and may have been why the last trial failed.
             self.start_trial();
         }
         self.fitness.disk = status;
         self.update_withheld_slots().await;
-        Vec::new()
     }
 
     /// Starts a trial, unless one is already running.
@@ -113,10 +112,8 @@ impl Agent {
             .update(|status| status.withheld.clone_from(&withheld));
         self.withheld = withheld;
         self.report(Report::Heartbeat(v1::Heartbeat {
-            unwritten: None,
-            is_loading: false,
-            load: None,
             withheld: Some(message),
+            ..Default::default()
         }))
         .await;
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use convoy_common::inputs::InputReport;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::RosterAction;
 use convoy_wire::inputs as wire;
 use tokio::sync::mpsc;
 
@@ -35,34 +34,29 @@ impl InputState {
 }
 
 impl Agent {
-    pub(super) async fn on_inputs_welcome(&mut self, orders_inputs: bool) -> Vec<RosterAction> {
+    pub(super) async fn on_inputs_welcome(&mut self, orders_inputs: bool) {
         self.input_state.leader_accepts_reports = orders_inputs;
         self.input_state.inputs.on_welcome(orders_inputs);
         self.report_inputs().await
     }
 
-    pub(super) async fn on_inputs_changed(&mut self, report: InputReport) -> Vec<RosterAction> {
+    pub(super) async fn on_inputs_changed(&mut self, report: InputReport) {
         self.input_state.latest_report = Some(report);
         self.report_inputs().await
     }
 
-    pub(super) fn handle_input_orders(&self, orders: v1::InputOrders) -> Vec<RosterAction> {
+    pub(super) fn handle_input_orders(&self, orders: v1::InputOrders) {
         match wire::parse_orders(orders) {
             Ok(orders) => self.input_state.inputs.apply_orders(orders),
             Err(error) => tracing::error!(%error, "orders about inputs are not used"),
         }
-        Vec::new()
     }
 
-    async fn report_inputs(&self) -> Vec<RosterAction> {
-        if let Some(report) = self
-            .input_state
-            .latest_report
-            .as_ref()
-            .filter(|_| self.input_state.leader_accepts_reports)
+    async fn report_inputs(&self) {
+        if self.input_state.leader_accepts_reports
+            && let Some(report) = &self.input_state.latest_report
         {
             self.report(Report::Inputs(wire::report(report))).await;
         }
-        Vec::new()
     }
 }

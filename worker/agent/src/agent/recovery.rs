@@ -1,8 +1,6 @@
 //! Lets the agent follow replaced coordinators and a recovered cluster: persists the coordinators
 //! and the cluster epoch, and looks up local checkpoints.
 
-use std::sync::Arc;
-
 use convoy_proto::v1;
 
 use super::{Agent, Event};
@@ -33,12 +31,8 @@ impl Agent {
     }
 
     pub(super) fn find_checkpoint(&self, query: v1::FindCheckpoint) {
-        let (context, events) = (Arc::clone(&self.context), self.events.clone());
-        tokio::task::spawn_blocking(move || {
-            // The send fails only if the agent has exited.
-            let _ = events.send(Event::QueryFinished(newest_checkpoint::find(
-                &context, query,
-            )));
+        self.spawn_blocking(|context| {
+            Event::QueryFinished(newest_checkpoint::find(context, query))
         });
     }
 }

@@ -38,17 +38,13 @@ impl Agent {
             let busy = format!("its agent reads {MAX_LOG_READS} files already");
             return self.report_log_read(wire::log_read(request, Err(busy)));
         };
-        let (context, events) = (Arc::clone(&self.context), self.events.clone());
-        tokio::task::spawn_blocking(move || {
+        self.spawn_blocking(move |context| {
             let part = match slice {
                 Some(slice) => slice_part::read(slice).map_err(|error| format!("{error:#}")),
-                None => read_log(&context, log_request, owner),
+                None => read_log(context, log_request, owner),
             };
-            // The send fails only if the agent has exited.
-            let _ = events.send(Event::LogRead {
-                report: wire::log_read(request, part),
-                permit,
-            });
+            let report = wire::log_read(request, part);
+            Event::LogRead { report, permit }
         });
     }
 
@@ -65,10 +61,7 @@ impl Agent {
 
     /// Deletes a checkpoint copy in the background, and reports the result.
     pub(super) fn delete_copy(&self, checkpoint: v1::KeptCheckpoint) {
-        let (context, events) = (Arc::clone(&self.context), self.events.clone());
-        tokio::task::spawn_blocking(move || {
-            let _ = events.send(Event::CopyFinished(copies::drop_copy(&context, checkpoint)));
-        });
+        self.spawn_blocking(|context| Event::CopyFinished(copies::drop_copy(context, checkpoint)));
     }
 
     pub(super) fn clean(&self, directive: v1::Clean) {
@@ -153,15 +146,9 @@ impl Agent {
     /// Reports the node's load. Skips it if other reports are queued, since the next sample
     /// supersedes it.
     pub(super) fn report_load(&self, load: NodeLoad) {
+        let report = wire::load(load, self.fitness.disk.free_bytes, self.withheld.as_ref());
         if let Some(reporter) = &self.reporter
-            && !matches!(
-                reporter.try_send(wire::load(
-                    load,
-                    self.fitness.disk.free_bytes,
-                    self.withheld.as_ref()
-                )),
-                Ok(true)
-            )
+            && !matches!(reporter.try_send(report), Ok(true))
         {
             tracing::debug!("the load is not sent");
         }

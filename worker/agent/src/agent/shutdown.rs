@@ -6,7 +6,6 @@ use std::time::Duration;
 use convoy_process::{ShutdownSignal, force_exit_after};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::RosterAction;
 use tokio::time::{Instant, sleep_until};
 
 use super::Agent;
@@ -20,19 +19,28 @@ pub(super) struct ShutdownCause {
     pub(super) failed: bool,
 }
 
-/// The kernel also sends SIGTERM when the agent's parent process exits.
-fn shutdown_for_signal(signal: ShutdownSignal) -> ShutdownCause {
-    ShutdownCause {
-        reason: format!("the agent received {signal}"),
-        failed: false,
+impl ShutdownCause {
+    pub(super) fn orderly(reason: String) -> Self {
+        Self {
+            reason,
+            failed: false,
+        }
+    }
+
+    pub(super) fn failure(reason: String) -> Self {
+        Self {
+            reason,
+            failed: true,
+        }
     }
 }
 
 impl Agent {
     /// The first signal starts a drain: the coordinator moves jobs off this node and stops its
-    /// workers. Ctrl-C or a second signal shuts down at once.
-    pub(super) async fn handle_signal(&mut self, signal: ShutdownSignal) -> Vec<RosterAction> {
-        let shutdown = shutdown_for_signal(signal);
+    /// workers. Ctrl-C or a second signal shuts down at once. The kernel also sends SIGTERM when
+    /// the agent's parent process exits.
+    pub(super) async fn handle_signal(&mut self, signal: ShutdownSignal) {
+        let shutdown = ShutdownCause::orderly(format!("the agent received {signal}"));
         let may_drain = match signal {
             ShutdownSignal::Interrupt => false,
             ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
@@ -44,7 +52,6 @@ impl Agent {
         self.shared_status
             .update(|status| status.shutdown_reason = Some(shutdown.reason));
         self.report_leaving().await;
-        Vec::new()
     }
 
     /// Resolves when the drain deadline passes; never if no drain is in progress.
@@ -54,24 +61,22 @@ impl Agent {
             Some(deadline) => sleep_until(deadline).await,
         }
         let reason = self.drain.reason().unwrap_or_default();
-        ShutdownCause {
-            reason: format!("{reason}, and jobs did not go on without this node in time"),
-            failed: false,
-        }
+        ShutdownCause::orderly(format!(
+            "{reason}, and jobs did not go on without this node in time"
+        ))
     }
 
     /// Shuts down once a drain has removed all workers.
     pub(super) async fn shut_down_if_drained(&mut self) {
         let reason = self.drain.exit_reason(!self.roster.is_empty());
         if let Some(reason) = reason.map(str::to_owned) {
-            let failed = false;
-            self.start_shutdown(ShutdownCause { reason, failed }).await;
+            self.start_shutdown(ShutdownCause::orderly(reason)).await;
         }
     }
 
-    pub(super) async fn start_shutdown(&mut self, shutdown: ShutdownCause) -> Vec<RosterAction> {
+    pub(super) async fn start_shutdown(&mut self, shutdown: ShutdownCause) {
         if self.shutdown.is_some() {
-            return Vec::new();
+            return;
         }
         tracing::info!(reason = shutdown.reason, "leaving");
         self.shared_status
@@ -89,6 +94,7 @@ impl Agent {
                 .await;
         }
         self.shutdown = Some(shutdown);
-        self.roster.shut_down()
+        let actions = self.roster.shut_down();
+        self.perform(actions).await;
     }
 }

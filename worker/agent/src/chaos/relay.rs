@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use convoy_common::relay::{MAX_RELAY_REQUEST_BYTES, RelayRequest};
@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::links::{Gate, Links, Peer};
+use crate::sync::locked;
 use crate::worker_process::DataPlane;
 
 /// The size of the read buffer.
@@ -112,7 +113,7 @@ impl Relay {
         }
         let listener = self.bind_external().await?;
         let port = listener.local_addr()?.port();
-        self.forwarded_ports().insert(port, worker_address);
+        locked(&self.forwarded_ports).insert(port, worker_address);
         let result = worker.write_all(format!("{port}\n").as_bytes()).await;
         if result.is_ok() {
             tokio::select! {
@@ -121,7 +122,7 @@ impl Relay {
                 never = self.accept_inbound(&listener, worker_address) => match never {},
             }
         }
-        self.forwarded_ports().remove(&port);
+        locked(&self.forwarded_ports).remove(&port);
         result
     }
 
@@ -162,16 +163,10 @@ impl Relay {
     /// If `address` is a forwarded port of this node, returns the address of the worker behind it.
     fn local_worker(&self, address: SocketAddr) -> Option<SocketAddr> {
         let is_local = address.ip() == self.advertised;
-        self.forwarded_ports()
+        locked(&self.forwarded_ports)
             .get(&address.port())
             .filter(|_| is_local)
             .copied()
-    }
-
-    fn forwarded_ports(&self) -> MutexGuard<'_, BTreeMap<u16, SocketAddr>> {
-        self.forwarded_ports
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Proxies between `client` and `target` until one closes and all its data has been delivered.

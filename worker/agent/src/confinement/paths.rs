@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use convoy_checkpoint::{OWNER_FILE, parse_fallback_root_name};
 use convoy_data::PathPolicy;
 
 use super::{Confinement, ConfinementError};
+use crate::sync::locked;
 
 /// The folders of a [`Confinement`] with symlinks resolved. Meant for a single operation.
 #[derive(Debug)]
@@ -88,7 +89,7 @@ impl PathChecker {
     }
 
     fn resolve_parent(&self, parent: &Path) -> Option<PathBuf> {
-        let mut cache = self.parents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = locked(&self.parents);
         let entry = cache.entry(parent.to_owned());
         entry.or_insert_with(|| real_path(parent)).clone()
     }

@@ -99,34 +99,32 @@ async fn download_from(
 async fn download_slice(
     folder: PathBuf,
     slice: SliceRecord,
-    mut parts: Streaming<v1::SlicePart>,
+    parts: Streaming<v1::SlicePart>,
 ) -> anyhow::Result<CreateOutcome> {
     let (sender, mut received) = mpsc::channel::<Vec<u8>>(PARTS_AHEAD);
     let received = std::iter::from_fn(move || received.blocking_recv());
     let writer = spawn_blocking(move || receive_slice(&folder, &slice, received));
-    let mut stream_result: anyhow::Result<()> = Ok(());
-    loop {
-        match timeout(PART_TIMEOUT, parts.message()).await {
-            Ok(Ok(Some(part))) => {
-                if sender.send(part.bytes).await.is_err() {
-                    break;
-                }
-            }
-            Ok(Ok(None)) => break,
-            Ok(Err(status)) => {
-                stream_result = Err(status.into());
-                break;
-            }
-            Err(_) => {
-                stream_result = Err(anyhow!("nothing came for {} s", PART_TIMEOUT.as_secs()));
-                break;
-            }
-        }
-    }
-    drop(sender);
+    let stream_result = forward_parts(parts, sender).await;
     let written = writer.await?;
     stream_result?;
     Ok(written?)
+}
+
+/// Passes parts on until the stream ends or the writer stops taking them.
+async fn forward_parts(
+    mut parts: Streaming<v1::SlicePart>,
+    writer: mpsc::Sender<Vec<u8>>,
+) -> anyhow::Result<()> {
+    let stalled = |_| anyhow!("nothing came for {} s", PART_TIMEOUT.as_secs());
+    while let Some(part) = timeout(PART_TIMEOUT, parts.message())
+        .await
+        .map_err(stalled)??
+    {
+        if writer.send(part.bytes).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Verifies the slices and writes the manifest, which completes the copy. On failure, removes

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -13,6 +13,8 @@ use convoy_checkpoint::{
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_session::parse_manifest;
+
+use crate::sync::locked;
 
 /// A file that seems unchanged is hashed again after this time, as disks also corrupt silently.
 const REHASH_PERIOD: Duration = Duration::from_secs(24 * 3_600);
@@ -25,14 +27,11 @@ struct HashResult {
     result: Result<(), String>,
 }
 
-fn cache() -> MutexGuard<'static, BTreeMap<PathBuf, HashResult>> {
-    static CACHE: Mutex<BTreeMap<PathBuf, HashResult>> = Mutex::new(BTreeMap::new());
-    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
-}
+static CACHE: Mutex<BTreeMap<PathBuf, HashResult>> = Mutex::new(BTreeMap::new());
 
 /// Answers the leader's request. Blocks on the file system.
 pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
-    cache().retain(|_, entry| entry.hashed_at.elapsed() < REHASH_PERIOD);
+    locked(&CACHE).retain(|_, entry| entry.hashed_at.elapsed() < REHASH_PERIOD);
     let errors = request
         .copies
         .into_iter()
@@ -85,7 +84,7 @@ pub(super) fn verify_slices(
             )
         });
         let is_current = |entry: &&HashResult| entry.stamp == stamp && !rehash;
-        let cached = cache()
+        let cached = locked(&CACHE)
             .get(&path)
             .filter(is_current)
             .map(|entry| entry.result.clone());
@@ -93,7 +92,7 @@ pub(super) fn verify_slices(
             result.map_err(anyhow::Error::msg)?;
             continue;
         }
-        cache().remove(&path);
+        locked(&CACHE).remove(&path);
         let verified = verify_slice(folder, slice);
         // Other errors are not cached: they may be transient and are cheap to detect again.
         if let Ok(()) | Err(CheckpointError::SliceDigest { .. }) = &verified {
@@ -101,7 +100,7 @@ pub(super) fn verify_slices(
                 Instant::now(),
                 verified.as_ref().copied().map_err(ToString::to_string),
             );
-            cache().insert(
+            locked(&CACHE).insert(
                 path,
                 HashResult {
                     stamp,

@@ -5,7 +5,7 @@
 //! snapshot.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use nvml_wrapper::enum_wrappers::device::TemperatureSensor;
 use nvml_wrapper::error::NvmlError;
 
 use super::{Device, SAMPLE_PERIOD};
+use crate::sync::locked;
 
 /// Delay between attempts to initialize the driver.
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
@@ -52,7 +53,7 @@ impl Driver {
 
     /// The devices in the latest snapshot, marked as faulty if it is stale.
     pub(super) fn devices(&self) -> Vec<Device> {
-        devices_at(&self.lock(), Instant::now())
+        devices_at(&locked(&self.0), Instant::now())
     }
 
     fn run(&self) {
@@ -74,7 +75,7 @@ impl Driver {
             let count = match nvml.device_count() {
                 Ok(count) => count,
                 Err(error) => {
-                    let previous = std::mem::take(&mut self.lock().devices);
+                    let previous = std::mem::take(&mut locked(&self.0).devices);
                     let previous = previous.into_iter();
                     let devices = previous.map(|device| faulty(&device, error.to_string()));
                     return self.publish(devices.collect());
@@ -86,14 +87,10 @@ impl Driver {
     }
 
     fn publish(&self, devices: Vec<Device>) {
-        *self.lock() = DeviceSnapshot {
+        *locked(&self.0) = DeviceSnapshot {
             at: Instant::now(),
             devices,
         };
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DeviceSnapshot> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

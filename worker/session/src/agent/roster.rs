@@ -54,6 +54,19 @@ pub struct ExitReport {
 }
 
 impl ExitReport {
+    /// The report of a worker that never had a process.
+    #[must_use]
+    pub fn not_started(worker: WorkerRef, description: String) -> Self {
+        Self {
+            worker,
+            pid: None,
+            description,
+            cause: ExitCause::NotStarted,
+            last_lines: Vec::new(),
+            log_path: None,
+        }
+    }
+
     /// Whether the worker failed to start or exited with an error, which may happen to its
     /// replacement too.
     #[must_use]
@@ -74,7 +87,7 @@ pub enum RosterAction {
 }
 
 /// The workers of this node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Roster {
     slots: u32,
     /// Stays empty once the agent is shutting down.
@@ -109,13 +122,7 @@ impl Roster {
     pub fn new(slots: u32) -> Self {
         Self {
             slots,
-            desired: Vec::new(),
-            shutting_down: false,
-            processes: BTreeMap::new(),
-            newest_incarnations: BTreeMap::new(),
-            tokens: BTreeMap::new(),
-            departing: Vec::new(),
-            exit_reports: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -132,7 +139,7 @@ impl Roster {
             self.mark_incarnation_used(&worker);
             let exit_report = self.exit_reports.entry(worker.clone());
             let exit_report = exit_report
-                .or_insert_with(|| not_started_report(worker, "was never started".to_owned()));
+                .or_insert_with(|| ExitReport::not_started(worker, "was never started".to_owned()));
             actions.push(RosterAction::ReportExited(exit_report.clone()));
         }
         actions
@@ -235,7 +242,7 @@ impl Roster {
                 }
                 StartDecision::Reject(reason) => {
                     let description = format!("could not be started: {reason}");
-                    let exit_report = not_started_report(assignment.worker, description);
+                    let exit_report = ExitReport::not_started(assignment.worker, description);
                     self.mark_incarnation_used(&exit_report.worker);
                     self.exit_reports
                         .insert(exit_report.worker.clone(), exit_report.clone());
@@ -320,15 +327,4 @@ fn is_assigned(desired: &[Assignment], worker: &WorkerRef) -> bool {
     desired
         .iter()
         .any(|assignment| assignment.worker == *worker)
-}
-
-fn not_started_report(worker: WorkerRef, description: String) -> ExitReport {
-    ExitReport {
-        worker,
-        pid: None,
-        description,
-        cause: ExitCause::NotStarted,
-        last_lines: Vec::new(),
-        log_path: None,
-    }
 }
