@@ -191,8 +191,7 @@ impl<'a> Cleaner<'a> {
             }
         }
         if job.has_owner {
-            let group = file_group(FileKind::Checkpoints, &job.folder, false);
-            self.remove(&job.folder, names::is_probe, group)?;
+            self.delete(&job.folder, names::is_probe, FileKind::Checkpoints)?;
         }
         Ok(())
     }
@@ -270,16 +269,8 @@ impl<'a> Cleaner<'a> {
             return Ok(());
         }
         let folder = &job.folder;
-        self.remove(
-            folder,
-            names::is_event_file,
-            file_group(FileKind::Curves, folder, false),
-        )?;
-        self.remove(
-            folder,
-            names::is_log,
-            file_group(FileKind::Logs, folder, false),
-        )
+        self.delete(folder, names::is_event_file, FileKind::Curves)?;
+        self.delete(folder, names::is_log, FileKind::Logs)
     }
 
     fn clean_work_folder(&mut self, job: &JobFolder) -> Result<(), FileError> {
@@ -289,11 +280,7 @@ impl<'a> Cleaner<'a> {
         let folder = &job.folder;
         self.clean_logs(job)?;
         if let Some(logs) = self.open(folder, names::LOGS_FOLDER)? {
-            self.remove(
-                &logs,
-                names::is_log,
-                file_group(FileKind::Logs, &logs, false),
-            )?;
+            self.delete(&logs, names::is_log, FileKind::Logs)?;
             if !self.dry_run {
                 folder.remove_if_empty(names::LOGS_FOLDER)?;
             }
@@ -306,11 +293,17 @@ impl<'a> Cleaner<'a> {
             return Ok(());
         }
         let is_record = |name: &str| names::is_record(name) || names::is_temporary(name);
-        self.remove(
-            folder,
-            is_record,
-            file_group(FileKind::Records, folder, false),
-        )
+        self.delete(folder, is_record, FileKind::Records)
+    }
+
+    /// Deletes the matching files, and reports their size under `kind`.
+    fn delete(
+        &mut self,
+        folder: &Folder,
+        matches: fn(&str) -> bool,
+        kind: FileKind,
+    ) -> Result<(), FileError> {
+        self.remove(folder, matches, file_group(kind, folder, false))
     }
 
     /// Counts the matching files toward `group`, and deletes them unless the group is kept.
