@@ -38,53 +38,23 @@ pub(crate) struct Header {
     pub(crate) metadata: BTreeMap<String, String>,
 }
 
-/// Writes the header. `entries` must be contiguous from offset 0; the caller then writes their
-/// data.
-pub(crate) fn write_header(
-    writer: &mut impl Write,
-    metadata: &BTreeMap<String, String>,
-    entries: &[Entry],
-) -> io::Result<()> {
-    let mut json = serde_json::to_vec(&HeaderJson { metadata, entries })?;
-    // Tensors begin at a multiple of 8 bytes.
-    json.resize(json.len().next_multiple_of(8), b' ');
-    writer.write_all(&(json.len() as u64).to_le_bytes())?;
-    writer.write_all(&json)
-}
-
-/// Writes a whole file of `tensors`, in their order.
+/// Writes a whole file of `tensors`, in their order. Returns its length in bytes.
 pub(crate) fn write_tensors(
     writer: &mut impl Write,
     metadata: &BTreeMap<String, String>,
     tensors: &[TensorView<'_>],
-) -> io::Result<()> {
-    let sizes = tensors
-        .iter()
-        .map(|t| (t.name, t.dtype, t.shape, t.bytes.len() as u64));
-    write_header(writer, metadata, &lay_out(sizes))?;
-    tensors
-        .iter()
-        .try_for_each(|tensor| writer.write_all(tensor.bytes))
-}
-
-/// Assigns consecutive byte ranges to tensors, given as (name, dtype, shape, size in bytes).
-pub(crate) fn lay_out<'a>(
-    tensors: impl Iterator<Item = (&'a str, Dtype, &'a [usize], u64)>,
-) -> Vec<Entry> {
-    let mut begin = 0;
-    tensors
-        .map(|(name, dtype, shape, bytes)| {
-            let entry = Entry {
-                name: name.to_owned(),
-                dtype,
-                shape: shape.to_vec(),
-                begin,
-                end: begin + bytes,
-            };
-            begin = entry.end;
-            entry
-        })
-        .collect()
+) -> io::Result<u64> {
+    let mut json = serde_json::to_vec(&HeaderJson { metadata, tensors })?;
+    // Tensors begin at a multiple of 8 bytes.
+    json.resize(json.len().next_multiple_of(8), b' ');
+    let json_bytes = (json.len() as u64).to_le_bytes();
+    let data = tensors.iter().map(|tensor| tensor.bytes);
+    let mut written = 0;
+    for part in [json_bytes.as_slice(), &json].into_iter().chain(data) {
+        writer.write_all(part)?;
+        written += part.len() as u64;
+    }
+    Ok(written)
 }
 
 /// Reads and validates the header of `file`, which is `file_bytes` long. `path` is for error
@@ -152,7 +122,7 @@ fn parse_entry(name: String, metadata: &Metadata) -> Result<Entry, String> {
 
 struct HeaderJson<'a> {
     metadata: &'a BTreeMap<String, String>,
-    entries: &'a [Entry],
+    tensors: &'a [TensorView<'a>],
 }
 
 #[derive(Serialize)]
@@ -164,24 +134,18 @@ struct EntryJson<'a> {
 
 impl Serialize for HeaderJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(self.entries.len() + 1))?;
+        let mut map = serializer.serialize_map(Some(self.tensors.len() + 1))?;
         map.serialize_entry("__metadata__", self.metadata)?;
-        for Entry {
-            name,
-            dtype,
-            shape,
-            begin,
-            end,
-        } in self.entries
-        {
-            map.serialize_entry(
-                name,
-                &EntryJson {
-                    dtype: dtype.name(),
-                    shape,
-                    data_offsets: (*begin, *end),
-                },
-            )?;
+        let mut begin = 0;
+        for tensor in self.tensors {
+            let end = begin + tensor.bytes.len() as u64;
+            let entry = EntryJson {
+                dtype: tensor.dtype.name(),
+                shape: tensor.shape,
+                data_offsets: (begin, end),
+            };
+            map.serialize_entry(tensor.name, &entry)?;
+            begin = end;
         }
         map.end()
     }

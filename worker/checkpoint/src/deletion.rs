@@ -34,12 +34,7 @@ pub enum DeleteOutcome {
 /// If `manifest` is inconsistent, a removal fails, or there is an unexpected symlink or folder.
 pub fn delete(root: &Path, manifest: &Manifest) -> Result<DeleteOutcome, CheckpointError> {
     let path = checkpoint_folder(root, &manifest.job, manifest.step);
-    manifest
-        .check()
-        .map_err(|reason| CheckpointError::ManifestFormat {
-            path: path.join(MANIFEST_FILE),
-            reason,
-        })?;
+    manifest.check_in(&path)?;
     let Some(opened) = CheckpointFolder::open(root, &manifest.job, manifest.step)? else {
         return Ok(DeleteOutcome::FolderRemoved);
     };

@@ -1,21 +1,19 @@
 //! Exports a checkpoint's model as a single safetensors file for use by other tools.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use convoy_common::ids::{EpochIndex, JobId, StepIndex};
 use convoy_files::CreateOutcome;
 use serde::Serialize;
 
-use crate::MODEL_PREFIX;
-use crate::container::{self, Entry};
+use crate::container;
 use crate::digest::Digest;
 use crate::error::CheckpointError;
 use crate::layout::find_manifest;
 use crate::manifest::{Manifest, read_manifest};
 use crate::stored::StoredCheckpoint;
-use crate::tensor::TensorView;
 
 /// What to do if the output file exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +36,7 @@ pub struct ExportReport {
     pub tensors: usize,
     /// The total number of elements in those tensors.
     pub elements: u64,
-    /// The verified digest of the weights; see [`crate::WeightsHasher`].
+    /// The verified digest of the weights; see [`crate::weights_sha256`].
     pub weights_sha256: Digest,
     /// The file that was written.
     pub file: PathBuf,
@@ -81,16 +79,16 @@ pub fn export_stored(
     out: &Path,
     overwrite: Overwrite,
 ) -> Result<ExportReport, CheckpointError> {
-    let tensors: Vec<_> = stored.tensors(MODEL_PREFIX).collect();
+    let tensors: Vec<_> = stored.model_tensors().collect();
     if tensors.is_empty() {
         return Err(CheckpointError::NoModel {
             folder: stored.folder().to_path_buf(),
         });
     }
-    let entries = entries(&tensors);
+
     let mut bytes = 0;
-    let write = |writer: &mut dyn Write| -> io::Result<()> {
-        bytes = write_model(writer, &tensors, &entries, metadata(stored, &manifest))?;
+    let write = |mut writer: &mut dyn Write| -> io::Result<()> {
+        bytes = container::write_tensors(&mut writer, &metadata(stored, &manifest), &tensors)?;
         Ok(())
     };
     publish(out, overwrite, write)?;
@@ -98,10 +96,10 @@ pub fn export_stored(
         job: manifest.job,
         step: manifest.step,
         epoch: manifest.epoch,
-        tensors: entries.len(),
-        elements: entries
+        tensors: tensors.len(),
+        elements: tensors
             .iter()
-            .map(|entry| entry.shape.iter().map(|n| *n as u64).product::<u64>())
+            .map(|tensor| tensor.shape.iter().map(|n| *n as u64).product::<u64>())
             .sum(),
         weights_sha256: manifest.weights_sha256,
         file: out.to_path_buf(),
@@ -128,37 +126,6 @@ fn publish(
     Ok(())
 }
 
-/// The header entries of the exported file.
-fn entries(tensors: &[TensorView<'_>]) -> Vec<Entry> {
-    let sizes = tensors.iter().map(|tensor| {
-        (
-            exported_name(tensor.name),
-            tensor.dtype,
-            tensor.shape,
-            tensor.bytes.len() as u64,
-        )
-    });
-    container::lay_out(sizes)
-}
-
-/// Returns the bytes written.
-fn write_model(
-    writer: &mut dyn Write,
-    tensors: &[TensorView<'_>],
-    entries: &[Entry],
-    metadata: BTreeMap<String, String>,
-) -> io::Result<u64> {
-    let mut counting = CountingWriter {
-        inner: writer,
-        bytes: 0,
-    };
-    container::write_header(&mut counting, &metadata, entries)?;
-    for tensor in tensors {
-        counting.write_all(tensor.bytes)?;
-    }
-    Ok(counting.bytes)
-}
-
 fn metadata(stored: &StoredCheckpoint, manifest: &Manifest) -> BTreeMap<String, String> {
     let export_keys = [
         // Required by the transformers library.
@@ -177,25 +144,4 @@ fn metadata(stored: &StoredCheckpoint, manifest: &Manifest) -> BTreeMap<String, 
         .into_iter()
         .chain(export_keys)
         .collect()
-}
-
-fn exported_name(name: &str) -> &str {
-    name.strip_prefix(MODEL_PREFIX).unwrap_or(name)
-}
-
-struct CountingWriter<'w> {
-    inner: &'w mut dyn Write,
-    bytes: u64,
-}
-
-impl Write for CountingWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.inner.write(bytes)?;
-        self.bytes += count as u64;
-        Ok(count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
 }

@@ -53,7 +53,7 @@ pub use spool::Spool;
 pub use stored::StoredCheckpoint;
 pub use tensor::{Dtype, TensorView};
 pub use verified::{check_slice, receive_slice, verify, verify_slice};
-pub use weights::{WeightsHasher, weights_sha256};
+pub use weights::weights_sha256;
 pub use weights_file::{OwnedTensor, TensorDescription, WeightsFile, write_weights};
 
 /// Prefix of the names of parameters and buffers inside slices.

@@ -40,7 +40,7 @@ pub struct Manifest {
     pub attempt: Attempt,
     /// One slice per rank, in rank order.
     pub slices: Vec<SliceRecord>,
-    /// Digest of parameters and buffers, see [`crate::WeightsHasher`].
+    /// Digest of parameters and buffers, see [`crate::weights_sha256`].
     pub weights_sha256: Digest,
     /// Whether this is the job's final checkpoint.
     #[serde(rename = "final")]
@@ -65,6 +65,13 @@ impl Manifest {
     pub fn is_same_checkpoint(&self, other: Self) -> bool {
         let holders = self.holders.clone();
         *self == Self { holders, ..other }
+    }
+
+    /// Like [`Manifest::check`], with an error that names the manifest file of `folder`.
+    pub(crate) fn check_in(&self, folder: &Path) -> Result<(), CheckpointError> {
+        let path = folder.join(MANIFEST_FILE);
+        self.check()
+            .map_err(|reason| CheckpointError::ManifestFormat { path, reason })
     }
 
     /// Validates the slice list. Does not check the format version.
@@ -106,12 +113,7 @@ impl Manifest {
 /// If the write fails, the manifest is invalid, or one from a newer generation or attempt exists.
 pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, CheckpointError> {
     let path = folder.join(MANIFEST_FILE);
-    manifest
-        .check()
-        .map_err(|reason| CheckpointError::ManifestFormat {
-            path: path.clone(),
-            reason,
-        })?;
+    manifest.check_in(folder)?;
     let mut json =
         serde_json::to_vec_pretty(manifest).map_err(|error| CheckpointError::ManifestFormat {
             path: path.clone(),

@@ -16,9 +16,6 @@ use crate::error::CheckpointError;
 use crate::manifest::FORMAT_VERSION;
 use crate::tensor::{TensorView, validate_and_sort};
 
-/// Large enough for BLAKE3 to run at full speed, small enough to stay in the CPU cache.
-const READ_BYTES: usize = 256 * 1024;
-
 /// Identifies a slice's checkpoint and writer. Determines the file's name and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SliceIdentity {
@@ -58,15 +55,8 @@ impl SliceIdentity {
     /// The slice's file name. Generation, attempt and rank make it unique to one writer.
     #[must_use]
     pub fn file_name(&self) -> String {
-        let Self {
-            generation,
-            attempt,
-            rank,
-            world,
-            ..
-        } = self;
-        let prefix = file_prefix(*generation, *attempt);
-        format!("{prefix}{rank:04}-of-{world:04}.safetensors")
+        let prefix = file_prefix(self.generation, self.attempt);
+        format!("{prefix}{:04}-of-{:04}.safetensors", self.rank, self.world)
     }
 
     /// Formats the identity stored in a slice's metadata, the same way as [`fmt::Display`].
@@ -161,17 +151,11 @@ pub fn write_slice(
 
 /// Length and BLAKE3 of a file.
 fn digest_of_file(path: &Path) -> Result<(u64, Digest), FileError> {
-    let read_error = |source: io::Error| FileError::new("read", path, source);
-    let mut file = File::open(path).map_err(|source| FileError::new("open", path, source))?;
+    let file = File::open(path).map_err(|source| FileError::new("open", path, source))?;
     let mut hashing = HashingWriter::new(io::sink());
-    let mut buffer = vec![0; READ_BYTES];
-    loop {
-        let count = file.read(&mut buffer).map_err(read_error)?;
-        if count == 0 {
-            return Ok(hashing.finish());
-        }
-        hashing.write_all(&buffer[..count]).map_err(read_error)?;
-    }
+    let hashed = hashing.hasher.update_reader(file);
+    hashed.map_err(|source| FileError::new("read", path, source))?;
+    Ok(hashing.finish())
 }
 
 /// Hashes and counts the bytes written through it.

@@ -110,10 +110,7 @@ impl StoredCheckpoint {
 
     /// Names that start with `prefix`, ascending.
     pub fn names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
-        self.tensors
-            .keys()
-            .map(String::as_str)
-            .filter(move |name| name.starts_with(prefix))
+        self.tensors(prefix).map(|tensor| tensor.name)
     }
 
     /// Looks up a tensor by name.
@@ -135,6 +132,14 @@ impl StoredCheckpoint {
         matching.map(|(_, location)| self.view(location))
     }
 
+    /// The parameters and buffers, without the `model.` prefix in their names.
+    pub(crate) fn model_tensors(&self) -> impl Iterator<Item = TensorView<'_>> {
+        self.tensors(MODEL_PREFIX).map(|tensor| TensorView {
+            name: &tensor.name[MODEL_PREFIX.len()..],
+            ..tensor
+        })
+    }
+
     fn view<'a>(&'a self, location: &'a TensorLocation) -> TensorView<'a> {
         let Entry {
             name,
@@ -153,14 +158,7 @@ impl StoredCheckpoint {
     }
 
     fn check_weights(&self, manifest: &Manifest) -> Result<(), CheckpointError> {
-        let model = self.tensors(MODEL_PREFIX).map(|tensor| TensorView {
-            name: tensor
-                .name
-                .strip_prefix(MODEL_PREFIX)
-                .unwrap_or(tensor.name),
-            ..tensor
-        });
-        let found = Digest(weights_sha256(model));
+        let found = Digest(weights_sha256(self.model_tensors()));
         if found == manifest.weights_sha256 {
             return Ok(());
         }

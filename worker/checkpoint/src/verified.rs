@@ -4,7 +4,7 @@
 //! **Invariant:** all returned bytes have been verified. No file is opened twice, since it could
 //! change in between.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -12,13 +12,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use convoy_files::{CreateOutcome, FileError};
-use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use crate::digest::Digest;
 use crate::error::CheckpointError;
-use crate::layout::MANIFEST_FILE;
 use crate::manifest::Manifest;
+use crate::probe::open_nofollow;
 use crate::slice::SliceRecord;
 use crate::spool::Spool;
 
@@ -168,12 +167,7 @@ pub(crate) fn check_slices(
     manifest: &Manifest,
     slices: &[Spool],
 ) -> Result<(), CheckpointError> {
-    manifest
-        .check()
-        .map_err(|reason| CheckpointError::ManifestFormat {
-            path: folder.join(MANIFEST_FILE),
-            reason,
-        })?;
+    manifest.check_in(folder)?;
     for (index, slice) in manifest.slices.iter().enumerate() {
         check_slice(folder, slice, slices.get(index).map_or(&[], Spool::bytes))?;
     }
@@ -212,18 +206,12 @@ fn check_digest(
 
 /// Opens a slice, which must be a regular file of the right length. Does not follow symlinks.
 fn open(path: &Path, slice: &SliceRecord) -> Result<File, CheckpointError> {
-    // `NONBLOCK` keeps a FIFO from blocking the open.
-    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
-    let opened = OpenOptions::new()
-        .read(true)
-        .custom_flags(flags.bits().cast_signed())
-        .open(path);
     let not_a_file = |file_type| CheckpointError::SliceNotAFile {
         path: PathBuf::from(path),
         file_type,
         bytes: slice.bytes,
     };
-    let file = opened.map_err(|error| match Errno::from_io_error(&error) {
+    let file = open_nofollow(path).map_err(|error| match Errno::from_io_error(&error) {
         Some(Errno::NOENT) => CheckpointError::SliceMissing {
             path: path.to_path_buf(),
             bytes: slice.bytes,

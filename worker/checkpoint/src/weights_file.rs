@@ -197,7 +197,7 @@ pub fn write_weights(
     tensors: &[TensorView<'_>],
 ) -> Result<(), CheckpointError> {
     convoy_files::replace(path, |mut writer| {
-        container::write_tensors(&mut writer, metadata, tensors)
+        container::write_tensors(&mut writer, metadata, tensors).map(drop)
     })?;
     Ok(())
 }
