@@ -130,26 +130,18 @@ pub fn write_with_description(
         ("fc.weight", vec![classes, CHANNELS], &matrix),
         ("fc.bias", vec![classes], &biases),
     ];
-    let view = |(name, shape, values): &(&'static str, Vec<usize>, &[f32])| {
-        (
-            *name,
-            Dtype::F32,
-            shape.clone(),
-            bytemuck::cast_slice(values).to_vec(),
-        )
-    };
-    let mut tensors: Vec<(&str, Dtype, Vec<usize>, Vec<u8>)> = floats.iter().map(view).collect();
-    let order = bytemuck::cast_slice(&order).to_vec();
-    tensors.push(("order", Dtype::I64, vec![CHANNELS], order));
-    let views: Vec<TensorView<'_>> = tensors
-        .iter()
-        .map(|(name, dtype, shape, bytes)| TensorView {
-            name,
-            dtype: *dtype,
-            shape,
-            bytes,
-        })
-        .collect();
+    let mut views = Vec::from_iter(floats.iter().map(|(name, shape, values)| TensorView {
+        name,
+        dtype: Dtype::F32,
+        shape,
+        bytes: bytemuck::cast_slice(values),
+    }));
+    views.push(TensorView {
+        name: "order",
+        dtype: Dtype::I64,
+        shape: &[CHANNELS],
+        bytes: bytemuck::cast_slice(&order),
+    });
     let metadata = BTreeMap::from([(NETWORK_KEY.to_owned(), description.to_owned())]);
     write_weights(path, &metadata, &views)
 }

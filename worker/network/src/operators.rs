@@ -64,7 +64,7 @@ fn check_calls(computation: &Computation) -> Result<(), OperatorNotAllowed> {
     let uninitialised =
         |allocator: &String| Err(OperatorNotAllowed::Uninitialised(allocator.clone()));
     for (index, call) in computation.calls.iter().enumerate() {
-        let name = aten_name(&call.operator).unwrap_or_default();
+        let name = call.aten_name().unwrap_or_default();
         let filled = match call.values.first() {
             Some(Value::Ref(first)) if FILL_OPERATORS.contains(&name) => Some(first),
             Some(_) | None => None,
@@ -86,11 +86,6 @@ fn check_calls(computation: &Computation) -> Result<(), OperatorNotAllowed> {
         }
     }
     (unfilled.get(&computation.output).copied()).map_or(Ok(()), uninitialised)
-}
-
-/// Returns `add` for `aten::add.Tensor`.
-fn aten_name(operator: &str) -> Option<&str> {
-    operator.strip_prefix("aten::")?.split('.').next()
 }
 
 fn is_listed(name: &str) -> bool {
