@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use crate::error::{CollectiveError, Failure};
+use crate::sync::locked;
 
 /// A waiter that must be woken immediately on abort.
 pub trait Wake: Send + Sync {
@@ -42,16 +43,12 @@ impl AbortHandle {
     /// Aborts all holders of this handle; their calls fail with `reason`. Later aborts are ignored.
     pub fn abort(&self, reason: impl Into<String>) {
         let waiters = {
-            let mut state = self.lock();
+            let mut state = locked(&self.signal.state);
             if state.error.is_some() {
                 return;
             }
-            state.error = Some(
-                Failure::Aborted {
-                    reason: reason.into(),
-                }
-                .into(),
-            );
+            let reason = reason.into();
+            state.error = Some(Failure::Aborted { reason }.into());
             self.signal.aborted.store(true, Ordering::Release);
             std::mem::take(&mut state.waiters)
         };
@@ -71,7 +68,7 @@ impl AbortHandle {
     #[must_use]
     pub fn error(&self) -> Option<CollectiveError> {
         if self.is_aborted() {
-            self.lock().error.clone()
+            locked(&self.signal.state).error.clone()
         } else {
             None
         }
@@ -79,7 +76,7 @@ impl AbortHandle {
 
     /// Wakes `waiter` on abort, or immediately if already aborted.
     pub fn attach(&self, waiter: Weak<dyn Wake>) {
-        let mut state = self.lock();
+        let mut state = locked(&self.signal.state);
         if state.error.is_none() {
             state.waiters.retain(|existing| existing.strong_count() > 0);
             state.waiters.push(waiter);
@@ -89,13 +86,6 @@ impl AbortHandle {
         if let Some(waiter) = waiter.upgrade() {
             waiter.wake();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, AbortState> {
-        self.signal
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

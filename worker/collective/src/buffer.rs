@@ -3,6 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::element::{Dtype, Element, Elements};
+use crate::sync::locked;
 
 /// Where a buffer's elements are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +72,7 @@ impl<T: Element> HostBuffer<T> {
     /// Locks the values, blocking while an operation uses them.
     pub fn values(&self) -> MutexGuard<'_, Box<[T]>> {
         // Poisoning is harmless: any values are valid.
-        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.values)
     }
 }
 

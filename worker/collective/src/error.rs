@@ -14,6 +14,21 @@ use convoy_common::listen::ExposedListenerError;
 pub struct CollectiveError(Arc<Failure>);
 
 impl CollectiveError {
+    pub(crate) fn system(operation: impl Into<String>, source: io::Error) -> Self {
+        let operation = operation.into();
+        Failure::System { operation, source }.into()
+    }
+
+    pub(crate) fn device(operation: impl Into<String>, message: impl Into<String>) -> Self {
+        let (operation, message) = (operation.into(), message.into());
+        Failure::Device { operation, message }.into()
+    }
+
+    pub(crate) fn closed(reason: &str) -> Self {
+        let reason = reason.to_owned();
+        Failure::Closed { reason }.into()
+    }
+
     #[must_use]
     pub fn failure(&self) -> &Failure {
         &self.0

@@ -12,10 +12,11 @@ use convoy_common::ids::Rank;
 use crate::abort::{AbortHandle, Wake};
 use crate::buffer::SharedBuffer;
 use crate::collective::{Collective, OpTag, ReadyEvent, Ticket};
-use crate::element::{Elements, ReduceOp, reducer};
+use crate::element::{ReduceOp, reducer};
 use crate::error::{CollectiveError, Failure};
 use crate::holders::Holders;
 use crate::operation::{Header, Request};
+use crate::sync::locked;
 
 /// The placeholder for a peer's address in errors.
 const ADDRESS: &str = "an address in this process";
@@ -102,14 +103,10 @@ impl Collective for InProcess {
         buffer: Arc<dyn SharedBuffer>,
         op: ReduceOp,
         tag: OpTag,
-        ready: ReadyEvent,
+        _ready: ReadyEvent,
     ) -> Result<Ticket, CollectiveError> {
-        match ready {
-            ReadyEvent::Immediate | ReadyEvent::Queued => {
-                let Member { rank, group, .. } = &*self.member;
-                group.submit(*rank, buffer, Request::Reduce(op), tag)
-            }
-        }
+        let Member { rank, group, .. } = &*self.member;
+        group.submit(*rank, buffer, Request::Reduce(op), tag)
     }
 
     fn submit_copy(
@@ -147,13 +144,7 @@ impl Collective for InProcess {
 impl Drop for InProcess {
     fn drop(&mut self) {
         let Member { rank, group, .. } = &*self.member;
-        group.fail(
-            *rank,
-            Failure::Closed {
-                reason: "it was dropped".to_owned(),
-            }
-            .into(),
-        );
+        group.fail(*rank, CollectiveError::closed("it was dropped"));
     }
 }
 
@@ -257,7 +248,7 @@ impl Group {
     }
 
     fn lock(&self) -> MutexGuard<'_, GroupState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 
@@ -330,27 +321,10 @@ fn with_bytes(
     buffer: &dyn SharedBuffer,
     mut use_bytes: impl FnMut(&mut [u8]),
 ) -> Result<(), CollectiveError> {
-    let mut problem = Some("showed no elements".to_owned());
-    buffer.with_elements(&mut |elements: Elements<'_>| {
-        if elements.dtype() == header.dtype && elements.len() as u64 == header.elements {
-            problem = None;
-            use_bytes(elements.into_bytes());
-        } else {
-            problem = Some(format!(
-                "turned out to hold {} {}",
-                elements.len(),
-                elements.dtype()
-            ));
-        }
-    });
-    match problem {
-        None => Ok(()),
-        Some(message) => Err(Failure::InvalidBuffer {
-            operation: header.to_string(),
-            message,
-        }
-        .into()),
-    }
+    header.with_elements(buffer, |elements| {
+        use_bytes(elements.into_bytes());
+        Ok(())
+    })
 }
 
 fn out_of_step(operation: &PendingOp, ours: &Header) -> CollectiveError {

@@ -22,6 +22,7 @@ mod in_process;
 mod operation;
 mod queue;
 mod ring;
+mod sync;
 mod verify;
 mod wake;
 

@@ -7,6 +7,7 @@ use crate::buffer::SharedBuffer;
 use crate::collective::OpTag;
 use crate::element::{Dtype, ReduceOp};
 use crate::holders::Holders;
+use crate::{CollectiveError, Elements, Failure};
 
 /// The properties of an operation that must match on every rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +38,34 @@ impl fmt::Display for Op {
             Self::Reduce(op) => op.fmt(f),
             Self::Copy { holders } => write!(f, "copy from holders {holders:08x}"),
         }
+    }
+}
+
+impl Header {
+    /// Runs `work` on the elements of this operation's buffer.
+    ///
+    /// # Errors
+    /// If `work` fails, or the buffer's type or length is not the one that was submitted.
+    pub(crate) fn with_elements(
+        &self,
+        buffer: &dyn SharedBuffer,
+        mut work: impl FnMut(Elements<'_>) -> Result<(), CollectiveError>,
+    ) -> Result<(), CollectiveError> {
+        let invalid = |message| {
+            let operation = self.to_string();
+            Err(Failure::InvalidBuffer { operation, message }.into())
+        };
+        let mut outcome = None;
+        buffer.with_elements(&mut |elements| {
+            let (dtype, len) = (elements.dtype(), elements.len());
+            outcome.get_or_insert_with(|| {
+                match (dtype, len as u64) == (self.dtype, self.elements) {
+                    true => work(elements),
+                    false => invalid(format!("turned out to hold {len} {dtype}")),
+                }
+            });
+        });
+        outcome.unwrap_or_else(|| invalid("showed no elements".to_owned()))
     }
 }
 

@@ -2,6 +2,7 @@
 //! way, and completions and errors back.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -10,6 +11,7 @@ use crate::buffer::SharedBuffer;
 use crate::collective::{OpTag, Ticket};
 use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Op, Operation};
+use crate::sync::locked;
 use crate::wake::WakeEvent;
 
 /// A model with thousands of tensors has a few hundred buckets. The queue is preallocated to this
@@ -38,9 +40,12 @@ struct QueueState<R> {
 }
 
 impl<R> Queue<R> {
-    pub(crate) fn new(wake: Arc<WakeEvent>, abort: AbortHandle) -> Self {
+    /// Creates the queue and its wake event, which `abort` also signals.
+    pub(crate) fn new(abort: AbortHandle) -> io::Result<Arc<Self>> {
+        let wake = Arc::new(WakeEvent::new()?);
+        abort.attach(Arc::<WakeEvent>::downgrade(&wake));
         let waiting = VecDeque::with_capacity(MAX_IN_FLIGHT);
-        Self {
+        Ok(Arc::new(Self {
             state: Mutex::new(QueueState {
                 waiting,
                 submitted: 0,
@@ -53,7 +58,7 @@ impl<R> Queue<R> {
             blocked_callers: AtomicU32::new(0),
             wake,
             abort,
-        }
+        }))
     }
 
     pub(crate) fn wake_event(&self) -> &WakeEvent {
@@ -177,10 +182,7 @@ impl<R> Queue<R> {
             return Err(error);
         }
         if self.closing.load(Ordering::Acquire) {
-            return Err(Failure::Closed {
-                reason: "it was dropped".to_owned(),
-            }
-            .into());
+            return Err(CollectiveError::closed("it was dropped"));
         }
         Ok(())
     }
@@ -207,7 +209,7 @@ impl<R> Queue<R> {
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState<R>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 
@@ -220,12 +222,7 @@ pub(crate) struct FailOnDrop<'a, R> {
 
 impl<R> Drop for FailOnDrop<'_, R> {
     fn drop(&mut self) {
-        let panicked = || {
-            Failure::Closed {
-                reason: "its thread panicked".to_owned(),
-            }
-            .into()
-        };
+        let panicked = || CollectiveError::closed("its thread panicked");
         self.queue.fail(self.error.take().unwrap_or_else(panicked));
     }
 }

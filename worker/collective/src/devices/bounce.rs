@@ -11,8 +11,8 @@ use cudarc::driver::result;
 
 use super::driver::{Device, DeviceMemory, Stream, driver_error};
 use crate::buffer::SharedBuffer;
-use crate::element::{Dtype, Elements, ReduceOp};
-use crate::error::{CollectiveError, Failure};
+use crate::element::{Dtype, ReduceOp};
+use crate::error::CollectiveError;
 use crate::operation::{Header, Op};
 
 /// The largest host buffer has one value per parameter tensor of a network.
@@ -57,7 +57,7 @@ impl BounceBuffer {
         let (address, len) = (self.device.address(), buffer.len());
         let words = &mut self.words()[..=len];
         buffer.with_elements(&mut |elements| {
-            let bytes = as_bytes(elements);
+            let bytes = elements.into_bytes();
             bytemuck::cast_slice_mut(words)[..bytes.len()].copy_from_slice(bytes);
         });
         words[len] = checksum(&words[..len], header, 1);
@@ -84,15 +84,13 @@ impl BounceBuffer {
     ) -> Result<(), CollectiveError> {
         let (words, len) = (&*self.words(), buffer.len());
         if has_checksum(header) && words[len] != checksum(&words[..len], header, world) {
-            return Err(Failure::Device {
-                operation: format!("complete {header}"),
-                message: "its checksum is wrong: a member aborted it, or is at another step"
-                    .to_owned(),
-            }
-            .into());
+            return Err(CollectiveError::device(
+                format!("complete {header}"),
+                "its checksum is wrong: a member aborted it, or is at another step",
+            ));
         }
         buffer.with_elements(&mut |elements| {
-            let bytes = as_bytes(elements);
+            let bytes = elements.into_bytes();
             bytes.copy_from_slice(&bytemuck::cast_slice(words)[..bytes.len()]);
         });
         Ok(())
@@ -126,12 +124,4 @@ fn checksum(values: &[i64], header: &Header, ranks: u32) -> i64 {
     terms.fold(0, |sum, (value, weight)| {
         sum.wrapping_add(value.wrapping_mul(weight))
     })
-}
-
-fn as_bytes(elements: Elements<'_>) -> &mut [u8] {
-    match elements {
-        Elements::F32(values) => bytemuck::cast_slice_mut(values),
-        Elements::I32(values) => bytemuck::cast_slice_mut(values),
-        Elements::I64(values) => bytemuck::cast_slice_mut(values),
-    }
 }

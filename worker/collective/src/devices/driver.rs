@@ -6,12 +6,13 @@
 #![expect(unsafe_code, reason = "FFI: handles of the driver")]
 
 use std::ffi::CStr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use cudarc::driver::{DriverError, result, sys};
 
-use crate::error::{CollectiveError, Failure};
+use crate::error::CollectiveError;
+use crate::sync::locked;
 
 /// The sleep between polls of the device. Spinning would compete for cores with the backward pass
 /// and the data threads.
@@ -107,13 +108,11 @@ pub fn check_driver() -> Result<(), CollectiveError> {
     if *IS_PRESENT.get_or_init(|| unsafe { sys::is_culib_present() }) {
         return Ok(());
     }
-    Err(Failure::Device {
-        operation: "use a GPU".to_owned(),
-        message: "there is no NVIDIA driver (libcuda.so) on this machine: install it until `nvidia-smi` lists the GPUs, \
-               or compute on the CPU"
-            .to_owned(),
-    }
-    .into())
+    Err(CollectiveError::device(
+        "use a GPU",
+        "there is no NVIDIA driver (libcuda.so) on this machine: install it until `nvidia-smi` lists the GPUs, \
+               or compute on the CPU",
+    ))
 }
 
 /// A CUDA stream with the highest priority.
@@ -215,12 +214,7 @@ impl EventPool {
 
     /// Takes a free event, or creates one.
     pub(super) fn take(&self) -> Result<Event, CollectiveError> {
-        let free = self
-            .free
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .pop();
-        if let Some(event) = free {
+        if let Some(event) = locked(&self.free).pop() {
             return Ok(event);
         }
         let raw = result::event::create(sys::CUevent_flags::CU_EVENT_DISABLE_TIMING)
@@ -232,8 +226,7 @@ impl EventPool {
     }
 
     pub(super) fn release(&self, event: Event) {
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        free.push(event);
+        locked(&self.free).push(event);
     }
 }
 
@@ -294,11 +287,10 @@ pub(super) fn check_is_on_device(address: u64) -> Result<(), CollectiveError> {
     if kind == sys::CUmemorytype::CU_MEMORYTYPE_DEVICE as u32 {
         return Ok(());
     }
-    Err(Failure::Device {
-        operation: "reduce a buffer on the GPU".to_owned(),
-        message: format!("{address:#x} is no address of its memory"),
-    }
-    .into())
+    Err(CollectiveError::device(
+        "reduce a buffer on the GPU",
+        format!("{address:#x} is no address of its memory"),
+    ))
 }
 
 pub(super) fn driver_error(operation: &str, error: DriverError) -> CollectiveError {
@@ -314,9 +306,5 @@ pub(super) fn driver_error(operation: &str, error: DriverError) -> CollectiveErr
         (false, true) | (true, false) => name + &description,
         (true, true) => format!("the driver's error {}", error.0 as u32),
     };
-    Failure::Device {
-        operation: operation.to_owned(),
-        message,
-    }
-    .into()
+    CollectiveError::device(operation, message)
 }

@@ -1,7 +1,7 @@
 //! The caller's side of an NCCL communicator: submits operations to its background thread and waits
 //! for them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use super::driver::{Device, Event, EventPool};
@@ -13,6 +13,7 @@ use crate::error::CollectiveError;
 use crate::operation::Request;
 use crate::queue::Queue;
 use crate::ring::TcpRing;
+use crate::sync::locked;
 
 /// A handle to the communicator of one GPU.
 pub(super) struct CommunicatorHandle {
@@ -74,10 +75,7 @@ impl CommunicatorHandle {
     /// NCCL doesn't check that ranks reduce matching data. So the first operation of each phase
     /// also submits an empty ring operation, which compares tags without acting as a barrier.
     fn submit_tag_check(&self, ring: &TcpRing, tag: OpTag) -> Result<(), CollectiveError> {
-        let mut last_tag_check = self
-            .last_tag_check
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_tag_check = locked(&self.last_tag_check);
         let is_same_phase = |check: &TagCheck| check.tag.is_same_phase(&tag);
         if last_tag_check.as_ref().is_some_and(is_same_phase) {
             return Ok(());
@@ -94,10 +92,7 @@ impl CommunicatorHandle {
         Ticket(number): Ticket,
     ) -> Result<(), CollectiveError> {
         self.queue.wait(Ticket(number % (1 << ORDINAL_SHIFT)))?;
-        let last_tag_check = *self
-            .last_tag_check
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let last_tag_check = *locked(&self.last_tag_check);
         last_tag_check.map_or(Ok(()), |check| ring.wait(Ticket(check.ticket)))
     }
 }

@@ -22,22 +22,21 @@ mod worker_gpus;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use convoy_common::ids::Rank;
 
-use crate::abort::{AbortHandle, Wake};
+use crate::abort::AbortHandle;
 use crate::buffer::{HostBuffer, MemoryLocation, SharedBuffer};
 use crate::collective::{Collective, OpTag, ReadyEvent, Ticket};
 use crate::element::ReduceOp;
-use crate::error::{CollectiveError, Failure};
+use crate::error::CollectiveError;
 use crate::holders::Holders;
 use crate::operation::Request;
 use crate::queue::Queue;
 use crate::ring::TcpRing;
 use crate::verify::CHECKSUM_TAG;
-use crate::wake::WakeEvent;
 
 use bounce::BounceBuffer;
 pub use driver::check_driver;
@@ -64,15 +63,10 @@ pub struct GpuTimeouts {
 
 impl fmt::Debug for GpuTimeouts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            connect,
-            operation,
-            abort,
-            on_hang: _,
-        } = self;
         write!(
             f,
-            "connect {connect:?}, operation {operation:?}, abort {abort:?}"
+            "connect {:?}, operation {:?}, abort {:?}",
+            self.connect, self.operation, self.abort
         )
     }
 }
@@ -137,13 +131,9 @@ impl DeviceGroup {
         }
         let communicator = shrunk?.map_or_else(|| self.new_communicator(&device), Ok)?;
         let stream = Stream::with_high_priority(&device)?;
-        let wake = Arc::new(WakeEvent::new().map_err(|source| Failure::System {
-            operation: "make an event for the GPUs' group".to_owned(),
-            source,
-        })?);
-        let queue = Arc::new(Queue::new(Arc::clone(&wake), self.abort_handle()));
-        let waiter: Weak<WakeEvent> = Arc::downgrade(&wake);
-        queue.abort_handle().attach(waiter as Weak<dyn Wake>);
+        let queue = Queue::new(self.abort_handle()).map_err(|source| {
+            CollectiveError::system("make an event for the GPUs' group", source)
+        })?;
         let event_pool = Arc::new(EventPool::new(Arc::clone(&device)));
         let pump = Pump {
             device: Arc::clone(&device),
@@ -162,9 +152,8 @@ impl DeviceGroup {
         let thread = std::thread::Builder::new()
             .name("gpu-group".to_owned())
             .spawn(move || pump::run(pump, &pump_queue))
-            .map_err(|source| Failure::System {
-                operation: "start the thread of the GPUs' group".to_owned(),
-                source,
+            .map_err(|source| {
+                CollectiveError::system("start the thread of the GPUs' group", source)
             })?;
         Ok(CommunicatorHandle {
             ordinal,
@@ -200,13 +189,10 @@ impl DeviceGroup {
         let received = ring_sum(&self.ring, words.into())?;
         let (rank0_version, own_version) = (nccl::Version(received[0]), nccl.version());
         if rank0_version != own_version {
-            return Err(Failure::Device {
-                operation: "join an NCCL group".to_owned(),
-                message: format!(
-                    "rank 0 has NCCL {rank0_version}, this one {own_version}: all need the same"
-                ),
-            }
-            .into());
+            let message = format!(
+                "rank 0 has NCCL {rank0_version}, this one {own_version}: all need the same"
+            );
+            return Err(CollectiveError::device("join an NCCL group", message));
         }
         Ok(std::array::from_fn(|word| received[1 + word]))
     }
@@ -240,11 +226,10 @@ impl DeviceGroup {
             .get()
             .and_then(|handles| handles.get(ordinal));
         handle.map(Some).ok_or_else(|| {
-            Failure::Device {
-                operation: "reduce a buffer on the GPU".to_owned(),
-                message: "the members' GPUs are not connected yet".to_owned(),
-            }
-            .into()
+            CollectiveError::device(
+                "reduce a buffer on the GPU",
+                "the members' GPUs are not connected yet",
+            )
         })
     }
 }

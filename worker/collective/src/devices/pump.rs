@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags};
@@ -21,6 +21,7 @@ use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Operation, Request};
 use crate::queue::{FailOnDrop, Queue};
 use crate::ring::TcpRing;
+use crate::sync::locked;
 use crate::wake::wait_for;
 
 /// How long to spin before sleeping. This covers the small operations that end a step; a longer
@@ -216,10 +217,7 @@ impl Pump {
         let limit = (!self.in_flight.is_empty()).then_some(POLL_PERIOD);
         let wake = queue.wake_event();
         wait_for(&mut [PollFd::new(wake, PollFlags::IN)], limit).map_err(|source| {
-            Failure::System {
-                operation: "wait for work for the GPUs' group".to_owned(),
-                source,
-            }
+            CollectiveError::system("wait for work for the GPUs' group", source)
         })?;
         wake.reset();
         Ok(())
@@ -246,7 +244,7 @@ impl Pump {
         // revoke or an abort ends (CUDA Programming Guide, "Implicit Synchronization").
         match self.revoked.upgrade() {
             Some(slot) if self.ring.check().is_err() && self.revoke() => {
-                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(RevokedCommunicator {
+                *locked(&slot) = Some(RevokedCommunicator {
                     communicator: self.communicator,
                     device: Arc::clone(&self.device),
                     identity: self.ring.identity().clone(),

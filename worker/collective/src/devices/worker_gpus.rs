@@ -1,10 +1,11 @@
 //! GPU state that outlives a single group: the timeouts, and the revoked NCCL communicators that
 //! the next group may shrink.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use super::GpuTimeouts;
 use super::shrink::{RevokedCommunicator, RevokedSlot};
+use crate::sync::locked;
 
 /// The GPUs of this process, which all its [`DeviceGroup`](super::DeviceGroup)s use in turn.
 pub struct WorkerGpus {
@@ -33,12 +34,9 @@ impl WorkerGpus {
         &self,
         ordinal: usize,
     ) -> (Option<RevokedCommunicator>, Weak<RevokedSlot>) {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = locked(&self.slots);
         let previous = std::mem::take(&mut slots[ordinal]);
-        let revoked = previous
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let revoked = locked(&previous).take();
         (revoked, Arc::downgrade(&slots[ordinal]))
     }
 

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use convoy_access::{ClusterKey, Nonce, Proof, Role};
 use rustix::event::PollFlags;
 
-use crate::error::{CollectiveError, Failure};
+use super::connect::try_write;
+use crate::error::CollectiveError;
 
 use super::frame::{Challenge, Frame, FrameError, FrameReader, Hello, Rejection, prove};
 use super::member::{Identity, Peer, RingListener};
@@ -174,8 +175,7 @@ impl<'a> Acceptor<'a> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if is_connection_error(&error) => {}
                 Err(source) => {
-                    let operation = "accept ring neighbours".to_owned();
-                    return Err(Failure::System { operation, source }.into());
+                    return Err(CollectiveError::system("accept ring neighbours", source));
                 }
             }
         }
@@ -352,19 +352,6 @@ fn start_challenge(key: &ClusterKey, hello: Hello) -> io::Result<Stage> {
         sent: 0,
         expected: ExpectedProof { hello, proof },
     })
-}
-
-/// Writes from offset `sent` without blocking. Returns true once everything is written.
-fn try_write(stream: &mut TcpStream, bytes: &[u8], sent: &mut usize) -> io::Result<bool> {
-    while *sent < bytes.len() {
-        match stream.write(&bytes[*sent..]) {
-            Ok(count) => *sent += count,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(true)
 }
 
 /// Whether an `accept` error concerns only one connection, so that the listener still works.

@@ -1,6 +1,6 @@
-//! Non-blocking TCP connect, used while a ring is being formed.
+//! Non-blocking TCP connects and writes, used while a ring is being formed.
 
-use std::io;
+use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -50,4 +50,21 @@ pub(super) fn poll_connect(stream: TcpStream) -> io::Result<ConnectState> {
         Ok(_) => Ok(ConnectState::Connected(stream)),
         Err(_) => Ok(ConnectState::InProgress(stream)),
     }
+}
+
+/// Writes from offset `sent` without blocking. Returns true once everything is written.
+pub(super) fn try_write(
+    stream: &mut TcpStream,
+    bytes: &[u8],
+    sent: &mut usize,
+) -> io::Result<bool> {
+    while *sent < bytes.len() {
+        match stream.write(&bytes[*sent..]) {
+            Ok(count) => *sent += count,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
 }

@@ -12,7 +12,7 @@ use rustix::event::PollFlags;
 
 use crate::error::{CollectiveError, Failure};
 
-use super::connect::{CONNECT_TIMEOUT, ConnectState, poll_connect, start_connect};
+use super::connect::{CONNECT_TIMEOUT, ConnectState, poll_connect, start_connect, try_write};
 use super::frame::{Challenge, Frame, FrameReader, Hello, Rejection, prove};
 use super::member::{Identity, Peer, RingListener};
 
@@ -215,14 +215,16 @@ impl Dialer {
             Stage::Sending {
                 mut stream,
                 message,
-                sent,
-            } => match try_write(&mut stream, message.bytes(), sent)? {
-                WriteProgress::All => Ok(Transition::Advanced(Stage::Receiving {
+                mut sent,
+            } => match try_write(&mut stream, message.bytes(), &mut sent)
+                .map_err(DialError::transient)?
+            {
+                true => Ok(Transition::Advanced(Stage::Receiving {
                     stream,
                     message,
                     reader: FrameReader::default(),
                 })),
-                WriteProgress::Part(sent) => Ok(Transition::Blocked(Stage::Sending {
+                false => Ok(Transition::Blocked(Stage::Sending {
                     stream,
                     message,
                     sent,
@@ -303,25 +305,6 @@ fn start_sending(stream: TcpStream, message: Outgoing) -> Stage {
     }
 }
 
-enum WriteProgress {
-    All,
-    /// The total number of bytes written so far.
-    Part(usize),
-}
-
-fn try_write(
-    stream: &mut TcpStream,
-    bytes: &[u8],
-    sent: usize,
-) -> Result<WriteProgress, DialError> {
-    match stream.write(&bytes[sent..]) {
-        Ok(count) if sent + count < bytes.len() => Ok(WriteProgress::Part(sent + count)),
-        Ok(_) => Ok(WriteProgress::All),
-        Err(error) if is_pending(&error) => Ok(WriteProgress::Part(sent)),
-        Err(error) => Err(DialError::transient(error)),
-    }
-}
-
 fn try_read(stream: &mut TcpStream, reader: &mut FrameReader) -> Result<Option<Frame>, DialError> {
     match reader.receive(stream) {
         Ok(None) => Ok(None),
@@ -349,11 +332,4 @@ impl DialError {
     fn transient(error: io::Error) -> Self {
         Self::Transient(error.to_string())
     }
-}
-
-fn is_pending(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
-    )
 }

@@ -40,18 +40,14 @@ pub(super) struct Exchange<'a> {
     scratch: &'a mut [u8],
     /// The length of an incomplete element at the start of `scratch`.
     partial: usize,
-    sent_header: OutgoingHeader,
-    received_header: IncomingHeader,
+    sent_header: HeaderTransfer,
+    received_header: HeaderTransfer,
     sending: Cursor,
     receiving: Cursor,
 }
 
-struct OutgoingHeader {
-    bytes: [u8; HEADER_BYTES],
-    done: usize,
-}
-
-struct IncomingHeader {
+/// An encoded header, of which `done` bytes have been sent or received.
+struct HeaderTransfer {
     bytes: [u8; HEADER_BYTES],
     done: usize,
 }
@@ -88,11 +84,11 @@ impl<'a> Exchange<'a> {
             buffer: elements.into_bytes(),
             scratch: bytemuck::cast_slice_mut(scratch),
             partial: 0,
-            sent_header: OutgoingHeader {
+            sent_header: HeaderTransfer {
                 bytes: wire::encode(&header),
                 done: 0,
             },
-            received_header: IncomingHeader {
+            received_header: HeaderTransfer {
                 bytes: [0; HEADER_BYTES],
                 done: 0,
             },

@@ -190,7 +190,7 @@ fn take_hello(mut body: &[u8]) -> Option<Hello> {
     let (to, to_incarnation) = (Rank(take_u32(body)?), Incarnation(take_u64(body)?));
     let nonce = match body.split_off_first()? {
         0 => None,
-        1 => Some(take_nonce(body)?),
+        1 => Some(Nonce(take(body)?)),
         _ => return None,
     };
     let job = JobId::try_from(std::str::from_utf8(body).ok()?.to_owned()).ok()?;
@@ -209,7 +209,7 @@ fn take_hello(mut body: &[u8]) -> Option<Hello> {
 }
 
 fn take_challenge(body: &mut &[u8]) -> Option<Challenge> {
-    let nonce = take_nonce(body)?;
+    let nonce = Nonce(take(body)?);
     let proof: [u8; PROOF_BYTES] = (*body).try_into().ok()?;
     Some(Challenge {
         nonce,
@@ -217,24 +217,17 @@ fn take_challenge(body: &mut &[u8]) -> Option<Challenge> {
     })
 }
 
-fn take_nonce(body: &mut &[u8]) -> Option<Nonce> {
-    body.split_off(..NONCE_BYTES)?.try_into().ok().map(Nonce)
+/// Removes the first `N` bytes of `body` and returns them.
+fn take<const N: usize>(body: &mut &[u8]) -> Option<[u8; N]> {
+    body.split_off(..N)?.try_into().ok()
 }
 
-fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
-    bytes
-        .split_off(..8)?
-        .try_into()
-        .ok()
-        .map(u64::from_le_bytes)
+fn take_u64(body: &mut &[u8]) -> Option<u64> {
+    take(body).map(u64::from_le_bytes)
 }
 
-fn take_u32(bytes: &mut &[u8]) -> Option<u32> {
-    bytes
-        .split_off(..4)?
-        .try_into()
-        .ok()
-        .map(u32::from_le_bytes)
+fn take_u32(body: &mut &[u8]) -> Option<u32> {
+    take(body).map(u32::from_le_bytes)
 }
 
 /// Collects a frame from a non-blocking socket, never reading past its end.

@@ -125,11 +125,7 @@ impl<'a> Join<'a> {
             .into_iter()
             .chain(self.acceptor.interests());
         interests.extend(sockets.map(|(socket, flags)| PollFd::from_borrowed_fd(socket, flags)));
-        wait_for(&mut interests, Some(wake_at.saturating_duration_since(now))).map_err(|source| {
-            CollectiveError::from(Failure::System {
-                operation: "wait for ring neighbours".to_owned(),
-                source,
-            })
-        })
+        wait_for(&mut interests, Some(wake_at.saturating_duration_since(now)))
+            .map_err(|source| CollectiveError::system("wait for ring neighbours", source))
     }
 }

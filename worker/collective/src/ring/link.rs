@@ -30,12 +30,10 @@ impl Link {
             sockopt::set_socket_send_buffer_size(&stream, SEND_BUFFER_BYTES)?;
             Ok(())
         };
-        prepare().map_err(|source: io::Error| Failure::System {
-            operation: format!(
-                "set up the connection with rank {} at {}",
-                peer.rank, peer.address
-            ),
-            source,
+        prepare().map_err(|source: io::Error| {
+            let Peer { rank, address, .. } = peer;
+            let operation = format!("set up the connection with rank {rank} at {address}");
+            CollectiveError::system(operation, source)
         })?;
         Ok(Self { stream, peer })
     }

@@ -5,12 +5,13 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use convoy_access::{Access, ClusterKey};
 use convoy_common::ids::{Attempt, Incarnation, JobId, Rank};
 
 use crate::error::{CollectiveError, Failure};
+use crate::sync::locked;
 
 /// Identifies a ring and this member within it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +71,7 @@ pub struct RingKey(Arc<Mutex<Option<ClusterKey>>>);
 impl RingKey {
     /// Sets the key for rings that are connected from now on.
     pub fn set(&self, key: ClusterKey) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
+        *locked(&self.0) = Some(key);
     }
 }
 
@@ -154,11 +155,7 @@ impl RingListener {
     }
 
     pub(super) fn key(&self) -> Option<ClusterKey> {
-        self.key
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        locked(&self.key.0).clone()
     }
 
     pub(super) fn relay(&self) -> Option<SocketAddr> {

@@ -18,14 +18,13 @@ mod pump;
 mod wire;
 
 use std::fmt;
-use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use convoy_common::ids::Rank;
 
-use crate::abort::{AbortHandle, Wake};
+use crate::abort::AbortHandle;
 use crate::buffer::SharedBuffer;
 use crate::collective::{Collective, OpTag, ReadyEvent, Ticket};
 use crate::element::ReduceOp;
@@ -33,7 +32,6 @@ use crate::error::{CollectiveError, Failure};
 use crate::holders::Holders;
 use crate::operation::Request;
 use crate::queue::Queue;
-use crate::wake::WakeEvent;
 
 use join::Join;
 use pump::Links;
@@ -77,11 +75,8 @@ impl TcpRing {
         if let Some(error) = abort.error() {
             return Err(error);
         }
-        let wake = Arc::new(
-            WakeEvent::new()
-                .map_err(|source| system_error("make an event for the ring", source))?,
-        );
-        let queue = Arc::new(Queue::new(Arc::clone(&wake), abort));
+        let queue = Queue::new(abort)
+            .map_err(|source| CollectiveError::system("make an event for the ring", source))?;
         if identity.world == 1 {
             return Ok(Self {
                 identity,
@@ -89,15 +84,14 @@ impl TcpRing {
                 thread: None,
             });
         }
-        let waiter: Weak<WakeEvent> = Arc::downgrade(&wake);
-        queue.abort_handle().attach(waiter as Weak<dyn Wake>);
+
         let join = Join::new(
             listener,
             &identity,
             (next, previous),
             timeout,
             queue.abort_handle(),
-            &wake,
+            queue.wake_event(),
         );
         let links = join.run()?;
         let thread = spawn(identity.clone(), links, Arc::clone(&queue))?;
@@ -115,14 +109,10 @@ impl Collective for TcpRing {
         buffer: Arc<dyn SharedBuffer>,
         op: ReduceOp,
         tag: OpTag,
-        ready: ReadyEvent,
+        _ready: ReadyEvent,
     ) -> Result<Ticket, CollectiveError> {
-        match ready {
-            // Host memory is written by the CPU, so there is no GPU work to wait for.
-            ReadyEvent::Immediate | ReadyEvent::Queued => {
-                self.enqueue(buffer, Request::Reduce(op), tag)
-            }
-        }
+        // Host memory is written by the CPU, so there is no GPU work to wait for.
+        self.enqueue(buffer, Request::Reduce(op), tag)
     }
 
     fn submit_copy(
@@ -198,7 +188,7 @@ fn spawn(
     std::thread::Builder::new()
         .name(name)
         .spawn(run)
-        .map_err(|source| system_error("start the ring's thread", source))
+        .map_err(|source| CollectiveError::system("start the ring's thread", source))
 }
 
 fn check_neighbours(
@@ -222,12 +212,4 @@ fn check_neighbours(
         ));
     }
     Ok(())
-}
-
-fn system_error(operation: &str, source: io::Error) -> CollectiveError {
-    Failure::System {
-        operation: operation.to_owned(),
-        source,
-    }
-    .into()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rustix::event::{PollFd, PollFlags};
 
 use crate::element::Elements;
-use crate::error::{CollectiveError, Failure};
+use crate::error::CollectiveError;
 use crate::operation::{Header, Operation, Request};
 use crate::queue::{FailOnDrop, Queue};
 use crate::wake::{hangup_flags, wait_for};
@@ -93,18 +93,12 @@ impl Pump<'_> {
             request,
             buffer,
         } = operation;
-        let mut outcome = None;
-        buffer.with_elements(&mut |elements| {
-            if outcome.is_none() {
-                outcome = Some(self.exchange(header, &request, elements));
-            }
+        let outcome = header.with_elements(&*buffer, |elements| {
+            self.exchange(header, &request, elements)
         });
         // Release the buffer first: the caller may need sole ownership as soon as `wait` returns.
         drop(buffer);
-        match outcome {
-            Some(outcome) => outcome?,
-            None => return Err(invalid_buffer(&header, "showed no elements".to_owned())),
-        }
+        outcome?;
         self.queue.complete();
         Ok(())
     }
@@ -115,10 +109,6 @@ impl Pump<'_> {
         request: &Request,
         elements: Elements<'_>,
     ) -> Result<(), CollectiveError> {
-        if elements.dtype() != header.dtype || elements.len() as u64 != header.elements {
-            let message = format!("turned out to hold {} {}", elements.len(), elements.dtype());
-            return Err(invalid_buffer(&header, message));
-        }
         let mut exchange =
             Exchange::new(header, request, &self.identity, elements, &mut self.scratch);
         let Links { next, previous } = &self.links;
@@ -165,18 +155,6 @@ impl Pump<'_> {
     }
 }
 
-fn invalid_buffer(header: &Header, message: String) -> CollectiveError {
-    Failure::InvalidBuffer {
-        operation: header.to_string(),
-        message,
-    }
-    .into()
-}
-
 fn poll_error(source: std::io::Error) -> CollectiveError {
-    Failure::System {
-        operation: "wait for the sockets of the ring".to_owned(),
-        source,
-    }
-    .into()
+    CollectiveError::system("wait for the sockets of the ring", source)
 }

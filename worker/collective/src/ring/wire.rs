@@ -29,7 +29,9 @@ pub(super) fn encode(header: &Header) -> [u8; HEADER_BYTES] {
     put(DTYPE_AT, &[dtype_code(header.dtype)]);
     put(OP_AT, &[op_code(header.op)]);
     put(PHASE_AT, &[header.tag.phase]);
-    put(HOLDERS_AT, &holders_digest(header.op).to_le_bytes());
+    if let Op::Copy { holders } = header.op {
+        put(HOLDERS_AT, &holders.to_le_bytes());
+    }
     put(BUCKET_AT, &header.tag.bucket.to_le_bytes());
     put(SEQUENCE_AT, &header.sequence.to_le_bytes());
     put(GENERATION_AT, &header.tag.generation.to_le_bytes());
@@ -89,15 +91,6 @@ fn op_code(op: Op) -> u8 {
         Op::Reduce(ReduceOp::Min) => 2,
         Op::Reduce(ReduceOp::Max) => 3,
         Op::Copy { .. } => 4,
-    }
-}
-
-fn holders_digest(op: Op) -> u32 {
-    match op {
-        Op::Reduce(_) => 0,
-        Op::Copy {
-            holders: holders_digest,
-        } => holders_digest,
     }
 }
 

@@ -4,7 +4,7 @@
 use std::ffi::{CStr, c_char};
 
 use super::sys::{self, Comm, Status, Symbols};
-use crate::error::{CollectiveError, Failure};
+use crate::error::CollectiveError;
 
 /// The state of a non-blocking NCCL call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,11 +37,7 @@ impl Symbols {
         if let Some(details) = details.filter(|details| !details.is_empty()) {
             message = format!("{message}: {details}");
         }
-        Err(Failure::Device {
-            operation: operation.to_owned(),
-            message,
-        }
-        .into())
+        Err(CollectiveError::device(operation, message))
     }
 }
 

@@ -10,7 +10,7 @@ use super::result::Progress;
 use super::sys::{self, Symbols};
 use crate::devices::driver::{Stream, check_is_on_device};
 use crate::element::{Dtype, ReduceOp};
-use crate::error::{CollectiveError, Failure};
+use crate::error::CollectiveError;
 
 /// The library's name in both NCCL's and libtorch's packages.
 const LIBRARY: &str = "libnccl.so.2";
@@ -54,11 +54,10 @@ impl Nccl {
 
     /// Loads the library with this name or path.
     pub(in crate::devices) fn load(name: &OsStr) -> Result<Self, CollectiveError> {
-        let symbols = Symbols::load(name).map_err(|error| Failure::Device {
-            operation: "load NCCL".to_owned(),
-            message: format!(
-                "{error}; it comes with a libtorch for CUDA, whose folders are named in LD_LIBRARY_PATH"
-            ),
+        let symbols = Symbols::load(name).map_err(|error| {
+            let hint =
+                "it comes with a libtorch for CUDA, whose folders are named in LD_LIBRARY_PATH";
+            CollectiveError::device("load NCCL", format!("{error}; {hint}"))
         })?;
         let mut version: c_int = 0;
         // SAFETY: writes one int.

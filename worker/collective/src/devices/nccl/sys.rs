@@ -72,6 +72,10 @@ impl Config {
 type CommShrink =
     unsafe extern "C" fn(Comm, *mut c_int, c_int, *mut Comm, *mut Config, c_int) -> Status;
 
+/// `ncclAllReduce` and `ncclBroadcast`. The second `c_int` is the operator or the root.
+type CollectiveFn =
+    unsafe extern "C" fn(*const c_void, *mut c_void, usize, c_int, c_int, Comm, CUstream) -> Status;
+
 /// The functions, named as in nccl.h.
 pub(super) struct Symbols {
     pub(super) get_version: unsafe extern "C" fn(*mut c_int) -> Status,
@@ -81,24 +85,8 @@ pub(super) struct Symbols {
         unsafe extern "C" fn(*mut Comm, c_int, UniqueId, c_int, *mut Config) -> Status,
     pub(super) comm_get_async_error: unsafe extern "C" fn(Comm, *mut Status) -> Status,
     pub(super) comm_abort: unsafe extern "C" fn(Comm) -> Status,
-    pub(super) all_reduce: unsafe extern "C" fn(
-        *const c_void,
-        *mut c_void,
-        usize,
-        c_int,
-        c_int,
-        Comm,
-        CUstream,
-    ) -> Status,
-    pub(super) broadcast: unsafe extern "C" fn(
-        *const c_void,
-        *mut c_void,
-        usize,
-        c_int,
-        c_int,
-        Comm,
-        CUstream,
-    ) -> Status,
+    pub(super) all_reduce: CollectiveFn,
+    pub(super) broadcast: CollectiveFn,
     /// Since 2.28.7.
     pub(super) comm_revoke: Option<unsafe extern "C" fn(Comm, c_int) -> Status>,
     /// Since 2.27.

@@ -1,0 +1,7 @@
+//! Mutex locking that ignores poisoning, so that errors still reach callers after a thread panics.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
