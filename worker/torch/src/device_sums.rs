@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tch::Tensor;
-use torch_sys::C_tensor;
 
 use crate::sys::{self, pointer};
 use crate::{FlatBuffer, TorchError};
@@ -61,9 +60,8 @@ impl DeviceSums {
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
         assert_eq!(parameters.len(), views.len(), "places of parameters");
-        let pointers =
-            |tensors: &[Tensor]| tensors.iter().map(pointer).collect::<Vec<*mut C_tensor>>();
-        let (parameter_ptrs, view_ptrs) = (pointers(parameters), pointers(views));
+
+        let (parameter_ptrs, view_ptrs) = (sys::pointers(parameters), sys::pointers(views));
         let piece = |memory: &FlatBuffer| {
             let is_on_same_device =
                 |piece: &&Tensor| views.iter().all(|view| view.device() == piece.device());

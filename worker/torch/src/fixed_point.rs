@@ -9,11 +9,10 @@
 use std::fmt;
 
 use tch::Tensor;
-use torch_sys::C_tensor;
 
 use crate::gradient::describe_tensor;
 use crate::region::LentCount;
-use crate::sys::{self, pointer};
+use crate::sys::{self};
 use crate::{FlatBuffer, TorchError};
 
 const PREPARE: &str = "prepare sums of gradients";
@@ -61,9 +60,8 @@ impl FixedSums {
                 "a parameter is {parameter}, its place {view}"
             )));
         }
-        let pointers =
-            |tensors: &[Tensor]| tensors.iter().map(pointer).collect::<Vec<*mut C_tensor>>();
-        let (parameter_ptrs, view_ptrs) = (pointers(parameters), pointers(views));
+
+        let (parameter_ptrs, view_ptrs) = (sys::pointers(parameters), sys::pointers(views));
         let mut raw = std::ptr::null_mut();
         // SAFETY: both lists have `parameter_ptrs.len()` tensors that outlive the call; the shim
         // copies their handles.

@@ -100,6 +100,11 @@ impl FlatBuffer {
         tensor.as_strided(shape, strides, to_i64(offset - range.start))
     }
 
+    /// A 1-D [`FlatBuffer::view`] of `range`.
+    pub fn slice(&self, range: Range<usize>) -> Tensor {
+        self.view(range.start, &[to_i64(range.len())], &[1])
+    }
+
     /// The whole buffer as one tensor.
     ///
     /// # Panics

@@ -53,7 +53,7 @@ impl GradientHooks {
             // `registered` owns, which outlives the hooks because `drop` removes them first.
             let status = unsafe {
                 sys::convoy_hook_add(
-                    parameter.as_ptr().cast_mut(),
+                    sys::pointer(parameter),
                     trampoline,
                     context,
                     index,
@@ -106,9 +106,8 @@ pub fn set_gradient(parameter: &Tensor, gradient: &Tensor) -> Result<(), TorchEr
     }
     // SAFETY: both tensors live through the call; the shim copies the handle of `gradient`, which
     // shares its memory.
-    let status = unsafe {
-        sys::convoy_set_gradient(parameter.as_ptr().cast_mut(), gradient.as_ptr().cast_mut())
-    };
+    let status =
+        unsafe { sys::convoy_set_gradient(sys::pointer(parameter), sys::pointer(gradient)) };
     sys::check("set a gradient", status)
 }
 

@@ -246,6 +246,11 @@ pub(crate) fn pointer(tensor: &Tensor) -> *mut C_tensor {
     tensor.as_ptr().cast_mut()
 }
 
+/// [`pointer`] for a list.
+pub(crate) fn pointers(tensors: &[Tensor]) -> Vec<*mut C_tensor> {
+    tensors.iter().map(pointer).collect()
+}
+
 /// Takes ownership of the tensor that a shim function wrote to `out`. Returns `None` if it wrote
 /// nothing, as it does for unsupported inputs.
 ///

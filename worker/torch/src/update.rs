@@ -5,7 +5,6 @@ use std::fmt;
 use std::ops::Range;
 
 use tch::Tensor;
-use torch_sys::C_tensor;
 
 use crate::region::{ElementType, LentCount};
 use crate::sys;
@@ -74,12 +73,14 @@ impl FusedUpdate {
         // libtorch's kernels don't check view lengths, so build all views from the same ranges.
         let views: Vec<Vec<Tensor>> = buffers
             .iter()
-            .map(|buffer| ranges.iter().map(|range| view(buffer, range)).collect())
+            .map(|buffer| {
+                ranges
+                    .iter()
+                    .map(|range| buffer.slice(range.clone()))
+                    .collect()
+            })
             .collect();
-        let lists: Vec<Vec<*mut C_tensor>> = views
-            .iter()
-            .map(|list| list.iter().map(|t| t.as_ptr().cast_mut()).collect())
-            .collect();
+        let lists = Vec::from_iter(views.iter().map(|list| sys::pointers(list)));
         let list = |index: usize| lists.get(index).map_or(std::ptr::null(), Vec::as_ptr);
         let mut raw = std::ptr::null_mut();
         // SAFETY: each list has `ranges.len()` tensors that outlive the call; the shim copies their
@@ -199,14 +200,6 @@ fn check_layouts(buffers: &[&FlatBuffer], ranges: &[Range<usize>]) -> Result<(),
         return Err(error(format!("{} runs with {states} states", ranges.len())));
     }
     Ok(())
-}
-
-fn view(buffer: &FlatBuffer, range: &Range<usize>) -> Tensor {
-    buffer.view(
-        range.start,
-        &[i64::try_from(range.len()).unwrap_or(i64::MAX)],
-        &[1],
-    )
 }
 
 #[cfg(test)]

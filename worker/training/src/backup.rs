@@ -33,12 +33,9 @@ impl Backup {
             for chunk in buffer.chunks() {
                 let values;
                 (values, rest) = rest.split_at(chunk.len());
-                let mut part = buffer.view(chunk.start, &[chunk.len() as i64], &[1]);
+                let mut part = buffer.slice(chunk);
                 let copied = Tensor::f_from_slice(values).and_then(|values| part.f_copy_(&values));
-                copied.map_err(|source| TrainingError::Torch {
-                    operation: "put the state back",
-                    source,
-                })?;
+                copied.map_err(|source| TrainingError::torch("put the state back", source))?;
             }
         }
         Ok(())

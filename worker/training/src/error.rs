@@ -34,7 +34,7 @@ pub enum TrainingError {
     },
     /// A call through `convoy_torch` failed.
     #[error(transparent)]
-    Library(TorchError),
+    Library(#[from] TorchError),
     /// A snapshot does not match this job.
     #[error(transparent)]
     Restore(#[from] RestoreError),
@@ -68,4 +68,10 @@ pub enum TrainingError {
         /// What the dataset holds.
         expected: Accounting,
     },
+}
+
+impl TrainingError {
+    pub(crate) fn torch(operation: &'static str, source: TchError) -> Self {
+        Self::Torch { operation, source }
+    }
 }

@@ -154,8 +154,5 @@ impl Trainer {
 }
 
 fn torch_error(source: TchError) -> TrainingError {
-    TrainingError::Torch {
-        operation: "evaluate a batch",
-        source,
-    }
+    TrainingError::torch("evaluate a batch", source)
 }

@@ -178,8 +178,5 @@ impl Trainer {
 }
 
 fn torch_error(source: TchError) -> TrainingError {
-    TrainingError::Torch {
-        operation: "run the network",
-        source,
-    }
+    TrainingError::torch("run the network", source)
 }

@@ -55,7 +55,7 @@ impl BucketGate {
         let pending = Vec::with_capacity(reductions.len());
         let submission = Submission {
             reducer: crate::reduce::noop_reducer(),
-            tag: placeholder_tag(),
+            tag: ReduceTag::default(),
             next_bucket: 0,
             pending,
             failure: None,
@@ -219,15 +219,6 @@ impl Submission {
     }
 }
 
-fn placeholder_tag() -> ReduceTag {
-    use convoy_common::ids::{Generation, Phase, StepIndex};
-    ReduceTag {
-        generation: Generation(0),
-        step: StepIndex(0),
-        phase: Phase::Train,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use convoy_torch::FlatBuffer;
@@ -265,7 +256,7 @@ mod tests {
         let gate = BucketGate::new(vec![1, 1, 0, 0], vec![2, 2], reductions, None);
         let recorder = Arc::new(Recorder::default());
         gate.connect(Arc::clone(&recorder) as Arc<dyn Reducer>);
-        gate.begin(placeholder_tag());
+        gate.begin(ReduceTag::default());
         (gate, recorder)
     }
 

@@ -104,10 +104,7 @@ impl InputBuffers {
         self.tables.take_if(|tables| !tables.matches(stored));
         let tables = self.tables.get_or_insert_with(|| LookupTables::new(stored));
         let images = tables.transform(&values, indexes.as_ref(), shape, self.format);
-        images.map_err(|source| TrainingError::Torch {
-            operation: "normalise images",
-            source,
-        })
+        images.map_err(|source| TrainingError::torch("normalise images", source))
     }
 
     fn load_on_cpu(&mut self, batch: &Batch) -> BatchTensors {

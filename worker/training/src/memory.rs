@@ -148,10 +148,8 @@ impl<'s> MemoryProfile<'s> {
                 pass,
             ))
         };
-        let (batch_bytes, pass) = run_trace().map_err(|source| TrainingError::Torch {
-            operation: "run the network",
-            source,
-        })?;
+        let (batch_bytes, pass) =
+            run_trace().map_err(|source| TrainingError::torch("run the network", source))?;
         Ok(Self {
             spec,
             weights: Weights::new(model),

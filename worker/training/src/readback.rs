@@ -100,8 +100,5 @@ impl Trainer {
 }
 
 fn torch_error(source: TchError) -> TrainingError {
-    TrainingError::Torch {
-        operation: "read results from the GPU",
-        source,
-    }
+    TrainingError::torch("read results from the GPU", source)
 }

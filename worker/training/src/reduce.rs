@@ -8,7 +8,7 @@ use convoy_torch::Region;
 
 /// Identifies the step or evaluation that a reduction belongs to. Members with different tags must
 /// not combine their values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReduceTag {
     /// The running generation.
     pub generation: Generation,

@@ -193,10 +193,8 @@ impl Trainer {
         }
         for (name, item) in &items {
             if let (StateItem::Floats(view), Some(tensor)) = (item, tensors.get(name.as_str())) {
-                write(&view.tensor(), tensor).map_err(|source| TrainingError::Torch {
-                    operation: "restore the state",
-                    source,
-                })?;
+                write(&view.tensor(), tensor)
+                    .map_err(|source| TrainingError::torch("restore the state", source))?;
             }
         }
         self.invalidate_caches()?;

@@ -3,7 +3,7 @@
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::spec::MemoryFormat;
-use convoy_torch::{DeviceType, FlatBuffer, TorchError};
+use convoy_torch::{DeviceType, FlatBuffer};
 use tch::{Kind, Tensor};
 
 use crate::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
@@ -56,10 +56,7 @@ impl FlatParameters {
 
 /// Copies `tensor` into `target` and makes it share that memory.
 pub(crate) fn move_into(tensor: &mut Tensor, target: &Tensor) -> Result<(), TrainingError> {
-    let torch_error = |source| TrainingError::Torch {
-        operation: "lay out the model",
-        source,
-    };
+    let torch_error = |source| TrainingError::torch("lay out the model", source);
     let mut target = target.shallow_clone();
     tch::no_grad(|| target.f_copy_(&tensor.detach())).map_err(torch_error)?;
     tensor.f_set_data(&target).map_err(torch_error)
@@ -90,11 +87,5 @@ impl Accounting {
                 expected,
             })
         }
-    }
-}
-
-impl From<TorchError> for TrainingError {
-    fn from(error: TorchError) -> Self {
-        Self::Library(error)
     }
 }

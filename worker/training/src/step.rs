@@ -322,10 +322,7 @@ impl Trainer {
         tag: ReduceTag,
         outcome: &StepOutcome,
     ) -> Result<StepReport, TrainingError> {
-        let torch_error = |source| TrainingError::Torch {
-            operation: "apply a training step",
-            source,
-        };
+        let torch_error = |source| TrainingError::torch("apply a training step", source);
         let StepOutcome {
             counts,
             skipped,
@@ -375,8 +372,5 @@ impl Trainer {
 }
 
 fn step_error(source: TchError) -> TrainingError {
-    TrainingError::Torch {
-        operation: "compute a training step",
-        source,
-    }
+    TrainingError::torch("compute a training step", source)
 }

@@ -140,10 +140,7 @@ fn build_gate(
 }
 
 fn setup_error(source: TchError) -> TrainingError {
-    TrainingError::Torch {
-        operation: "prepare training",
-        source,
-    }
+    TrainingError::torch("prepare training", source)
 }
 
 impl Trainer {

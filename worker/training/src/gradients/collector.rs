@@ -116,10 +116,8 @@ impl GradientCollector {
     /// See [`DeviceSums::magnitudes`]: the values on the first device, and the index of the
     /// parameter that each belongs to.
     pub(crate) fn magnitudes(&self) -> Result<Option<(Tensor, Vec<usize>)>, TrainingError> {
-        let torch_error = |source| TrainingError::Torch {
-            operation: "gather the magnitudes of gradients",
-            source,
-        };
+        let torch_error =
+            |source| TrainingError::torch("gather the magnitudes of gradients", source);
         let (mut tensors, mut indexes) = (Vec::new(), Vec::new());
         for (stage, sums) in &self.stages {
             if let Some(Magnitudes { values, parameters }) = sums.magnitudes()? {

@@ -60,7 +60,7 @@ pub(super) fn from_file(
     for tensor in file.network.state.clone() {
         let name = tensor.name;
         match tensor.role {
-            TensorRole::Counter => registry.add_step_counter(name),
+            TensorRole::Counter => registry.step_counters.push(name),
             TensorRole::Parameter => registry.add_parameter(&name, to_tensor(&file.read(&name)?)?),
             TensorRole::Buffer => registry.add_buffer(&name, to_tensor(&file.read(&name)?)?),
             TensorRole::Constant => registry.add_constant(file.read(&name)?)?,
@@ -86,7 +86,7 @@ fn initialise(built_in: &BuiltInNetwork, seed: u64) -> Result<Registry, TchError
             Init::Normal(deviation) => tensor.f_normal_(0.0, deviation),
         }?;
         match declared.role {
-            TensorRole::Counter => registry.add_step_counter(declared.name.clone()),
+            TensorRole::Counter => registry.step_counters.push(declared.name.clone()),
             TensorRole::Parameter => registry.add_parameter(&declared.name, tensor),
             TensorRole::Buffer | TensorRole::Constant => {
                 registry.add_buffer(&declared.name, tensor)

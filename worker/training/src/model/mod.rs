@@ -27,7 +27,7 @@ pub(crate) use dropout::seed as dropout_seed;
 pub use inference::Inference;
 pub use load::build;
 pub(crate) use load::build_for_classes;
-pub use registry::{NamedTensor, Registry, StateEntry};
+pub use registry::{NamedTensor, Registry};
 pub use starting_weights::{StartingWeights, StartingWeightsError};
 pub(crate) use trace::{Trace, TracedPass};
 

@@ -39,22 +39,6 @@ pub struct Constant {
     stage: usize,
 }
 
-/// A `state_dict()` entry, as an index into one of the registry's lists.
-#[derive(Clone, Copy, Debug)]
-enum Entry {
-    Parameter(usize),
-    Buffer(usize),
-    StepCounter(usize),
-}
-
-/// One entry of a network's `state_dict()`.
-#[derive(Clone, Copy, Debug)]
-pub struct StateEntry<'a> {
-    pub name: &'a str,
-    /// `None` for a step counter, which is an i64 scalar.
-    pub tensor: Option<&'a Tensor>,
-}
-
 /// Parameters and buffers in the order in which the layers were created.
 #[derive(Debug, Default)]
 pub struct Registry {
@@ -64,26 +48,11 @@ pub struct Registry {
     /// Integer buffers that count training steps: `num_batches_tracked` of each BatchNorm. All hold
     /// the same number.
     pub step_counters: Vec<String>,
-    /// Not included in [`Registry::state`].
+
     pub constants: Vec<Constant>,
-    /// All entries except constants, in creation order.
-    order: Vec<Entry>,
 }
 
 impl Registry {
-    /// Every entry in PyTorch's order: layers in creation order, with a BatchNorm's parameters
-    /// before its buffers.
-    pub fn state(&self) -> impl Iterator<Item = StateEntry<'_>> {
-        self.order.iter().map(|entry| match *entry {
-            Entry::Parameter(index) => StateEntry::from_named(&self.parameters[index]),
-            Entry::Buffer(index) => StateEntry::from_named(&self.buffers[index]),
-            Entry::StepCounter(index) => StateEntry {
-                name: &self.step_counters[index],
-                tensor: None,
-            },
-        })
-    }
-
     /// Marks the parameters of `layer` as the head (the last layer).
     pub(crate) fn mark_head(&mut self, layer: &str) {
         for named in &mut self.parameters {
@@ -94,13 +63,12 @@ impl Registry {
 
     pub(crate) fn add_parameter(&mut self, name: &str, tensor: Tensor) {
         let tensor = tensor.set_requires_grad(true);
-        self.order.push(Entry::Parameter(self.parameters.len()));
+
         self.parameters
             .push(NamedTensor::new(name.to_owned(), tensor));
     }
 
     pub(crate) fn add_buffer(&mut self, name: &str, tensor: Tensor) {
-        self.order.push(Entry::Buffer(self.buffers.len()));
         self.buffers.push(NamedTensor::new(name.to_owned(), tensor));
     }
 
@@ -171,21 +139,6 @@ impl Registry {
             .chain(constants);
         all.find(|(candidate, _)| *candidate == name)
             .map(|(_, tensor)| tensor)
-    }
-
-    pub(crate) fn add_step_counter(&mut self, name: String) {
-        self.order
-            .push(Entry::StepCounter(self.step_counters.len()));
-        self.step_counters.push(name);
-    }
-}
-
-impl<'a> StateEntry<'a> {
-    fn from_named(named: &'a NamedTensor) -> Self {
-        Self {
-            name: &named.name,
-            tensor: Some(&named.tensor),
-        }
     }
 }
 

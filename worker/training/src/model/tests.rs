@@ -39,11 +39,7 @@ fn cifar(name: ModelName, classes: u32) -> ModelSpec {
 fn resnet_initialization_matches_torchvision_and_depends_only_on_the_seed() {
     let spec = ModelSpec::new(ModelName::Resnet50, 10);
     let models = [1, 1, 2].map(|seed| build(&spec, RGB_SHAPE, seed).unwrap());
-    let tensor = |model: &Model, name: &str| {
-        let mut state = model.registry.state();
-        let entry = state.find(|entry| entry.name == name).unwrap();
-        entry.tensor.unwrap().shallow_clone()
-    };
+    let tensor = |model: &Model, name: &str| model.registry.tensor(name).unwrap().shallow_clone();
     // The standard deviation is sqrt(2 / fan_out), whatever the number of input channels.
     for (name, fan_out) in [
         ("conv1.weight", 64.0 * 49.0),

@@ -65,7 +65,7 @@ pub(super) fn update_on_gpu(
 ) -> Result<(), TchError> {
     let parts: Vec<[Tensor; 3]> = segments
         .iter()
-        .map(|segment| buffers.map(|buffer| segment_view(buffer, segment)))
+        .map(|segment| buffers.map(|buffer| buffer.slice(segment.range.clone())))
         .collect();
     let Some(device) = parts.first().map(|[w, ..]| w.device()) else {
         return Ok(());
@@ -104,11 +104,6 @@ pub(super) fn update_on_gpu(
         let _ = w.f_sub_(&v.f_mul_scalar_(step.momentum)?.f_add_(&delta)?)?;
     }
     Ok(())
-}
-
-fn segment_view(buffer: &FlatBuffer, segment: &Segment) -> Tensor {
-    let length = i64::try_from(segment.range.len()).unwrap_or(i64::MAX);
-    buffer.view(segment.range.start, &[length], &[1])
 }
 
 fn trust_ratio(step: LarsStep, decay: f64, parameter_norm: f64, gradient_norm: f64) -> f64 {

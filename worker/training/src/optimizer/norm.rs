@@ -53,8 +53,7 @@ pub(super) fn clip_on_gpu(
     };
     // The padding between parameters is zero, so it can be included.
     let parts = clip_ranges(gradients.ranges(), first.range.start..last.range.end);
-    let parts =
-        Vec::from_iter(parts.map(|part| gradients.view(part.start, &[part.len() as i64], &[1])));
+    let parts = Vec::from_iter(parts.map(|part| gradients.slice(part)));
     let first_device = gradients.device_type().device();
     let norms = parts
         .iter()

@@ -191,21 +191,19 @@ impl Trainer {
             items.push((MAGNITUDES.to_owned(), StateItem::Floats(view)));
         }
         let counts = [
-            (UPDATES, self.updates),
-            (EPOCH_SAMPLES, self.accounting.samples),
-            (EPOCH_HASH_SUM, self.accounting.hash_sum),
+            (UPDATES, Some(self.updates)),
+            (EPOCH_SAMPLES, Some(self.accounting.samples)),
+            (EPOCH_HASH_SUM, Some(self.accounting.hash_sum)),
+            (BEST_SCORE, self.best.map(|best| best.score)),
+            (
+                EVALUATIONS_SINCE,
+                self.best.map(|best| best.evaluations_since),
+            ),
+            (LOSS_SCALE, self.loss_scale.encode()),
         ];
-        items.extend(counts.map(|(name, value)| (name.to_owned(), StateItem::Count(value))));
-        let best = self.best.into_iter().flat_map(|best| {
-            let counts = [
-                (BEST_SCORE, best.score),
-                (EVALUATIONS_SINCE, best.evaluations_since),
-            ];
-            counts.map(|(name, value)| (name.to_owned(), StateItem::Count(value)))
-        });
-        items.extend(best);
-        let loss_scale = self.loss_scale.encode().map(StateItem::Count);
-        items.extend(loss_scale.map(|item| (LOSS_SCALE.to_owned(), item)));
+        for (name, value) in counts {
+            items.extend(value.map(|value| (name.to_owned(), StateItem::Count(value))));
+        }
         items
     }
 

@@ -65,9 +65,7 @@ fn write(tensors: &[HostTensor]) -> (TempDir, PathBuf) {
 }
 
 fn tensor(model: &Model, name: &str) -> Tensor {
-    let mut state = model.registry.state();
-    let entry = state.find(|entry| entry.name == name).unwrap();
-    entry.tensor.unwrap().shallow_clone()
+    model.registry.tensor(name).unwrap().shallow_clone()
 }
 
 fn build_error(spec: &ModelSpec) -> String {
