@@ -154,11 +154,8 @@ impl Membership {
         generation_start: StepIndex,
         state_digest: StateDigest,
     ) -> Vec<Output<C>> {
-        if attempt != self.adopted {
-            return self.ignore_stale("its state", attempt);
-        }
-        if self.phase != Phase::Stopping {
-            return self.ignore_in_phase("its state", attempt);
+        if (attempt, self.phase) != (self.adopted, Phase::Stopping) {
+            return self.ignore_unexpected("its state", attempt);
         }
         self.phase = Phase::Stopped;
         vec![Output::Report(Report::Stopped {
@@ -175,13 +172,10 @@ impl Membership {
         members: Vec<Member>,
         start: StartPoint<C>,
     ) -> Vec<Output<C>> {
-        if attempt != self.adopted {
-            return self.ignore_stale("Prepare", attempt);
-        }
         // `Prepare` must be based on this worker's reported position, which can change until it has
         // stopped.
-        if self.phase != Phase::Stopped {
-            return self.ignore_in_phase("Prepare", attempt);
+        if (attempt, self.phase) != (self.adopted, Phase::Stopped) {
+            return self.ignore_unexpected("Prepare", attempt);
         }
         if let Some(planned_switch) = self.next {
             return ignored(format!(
@@ -220,11 +214,8 @@ impl Membership {
         attempt: Attempt,
         state_digest: StateDigest,
     ) -> Vec<Output<C>> {
-        if attempt != self.adopted {
-            return self.ignore_stale("the group", attempt);
-        }
-        if self.phase != Phase::Building {
-            return self.ignore_in_phase("the group", attempt);
+        if (attempt, self.phase) != (self.adopted, Phase::Building) {
+            return self.ignore_unexpected("the group", attempt);
         }
         self.phase = Phase::Ready;
         vec![Output::Report(Report::Ready {
@@ -243,12 +234,10 @@ impl Membership {
             // The next group broke during the switch to it.
             self.adopted = attempt;
             pending
-        } else if attempt != self.adopted {
-            return self.ignore_stale("a broken group", attempt);
-        } else if self.phase.has_group() {
+        } else if attempt == self.adopted && self.phase.has_group() {
             self.phase.generation()
         } else {
-            return self.ignore_in_phase("a broken group", attempt);
+            return self.ignore_unexpected("a broken group", attempt);
         };
         self.phase = Phase::Broken;
         self.next = None;
@@ -266,11 +255,8 @@ impl Membership {
         step: StepIndex,
         reason: String,
     ) -> Vec<Output<C>> {
-        if attempt != self.adopted {
-            return self.ignore_stale("a failed restore", attempt);
-        }
-        if self.phase != Phase::Building {
-            return self.ignore_in_phase("a failed restore", attempt);
+        if (attempt, self.phase) != (self.adopted, Phase::Building) {
+            return self.ignore_unexpected("a failed restore", attempt);
         }
         self.phase = Phase::Broken;
         vec![Output::Report(Report::RestoreFailed {
@@ -319,6 +305,14 @@ impl Membership {
             generation,
             position,
         })]
+    }
+
+    /// Ignores an input that is for another attempt, or for another phase of the adopted one.
+    fn ignore_unexpected<C>(&self, input_name: &str, attempt: Attempt) -> Vec<Output<C>> {
+        match attempt == self.adopted {
+            true => self.ignore_in_phase(input_name, attempt),
+            false => self.ignore_stale(input_name, attempt),
+        }
     }
 
     fn ignore_stale<C>(&self, input_name: &str, attempt: Attempt) -> Vec<Output<C>> {
