@@ -184,7 +184,7 @@ fn load_ticks() -> Interval {
 /// Starts a thread that sends load measurements to the event loop.
 fn start_meter(events: mpsc::UnboundedSender<Event>) -> anyhow::Result<Meter> {
     let send = move |load| drop(events.send(Event::LoadMeasured(load)));
-    Meter::start(send).context("there is no thread to measure the load")
+    Meter::start(send).context("cannot start the thread that measures the load")
 }
 
 impl Agent {

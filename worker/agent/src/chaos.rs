@@ -52,13 +52,13 @@ pub(crate) enum ChaosError {
     Forbidden,
     #[error(transparent)]
     Invalid(#[from] InvalidFault),
-    #[error("{MAX_ACTIVE_FAULTS} faults last already: mend it first")]
+    #[error("{MAX_ACTIVE_FAULTS} faults are already active: clear them first")]
     TooMany,
     #[error(transparent)]
     Process(#[from] ProcessError),
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("the thread that works on the disk failed: {0}")]
+    #[error("the disk fault's thread failed: {0}")]
     Thread(#[from] JoinError),
 }
 
@@ -158,7 +158,7 @@ impl Chaos {
             }) => respond(self.fill_disk(job, duration, leave_bytes).await),
             Ok(Fault::ClearAll) => {
                 self.undo_all().await;
-                respond(Ok("ended all faults that lasted".to_owned()));
+                respond(Ok("cleared all active faults".to_owned()));
             }
         }
     }

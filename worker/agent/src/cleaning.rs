@@ -115,7 +115,7 @@ fn free_uploads(
                 .extend(["those that may be in use stay, for ten minutes after their last use"]),
             idle if idle.is_none_or(|idle| idle < min_idle) => {}
             _ if is_complete && options.forgotten_idle_s.is_none() => {
-                notes.extend(["complete ones stay without --forgotten"])
+                notes.extend(["complete uploads are kept unless --forgotten is given"])
             }
             _ => abandoned.push(id.0.to_vec()),
         }

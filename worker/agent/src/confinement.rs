@@ -47,7 +47,7 @@ pub(crate) enum ConfinementError {
     )]
     Address(String),
     #[error(
-        "{0:?} is named like a key or token of Convoy, and is not read for another host: rename it if it is none"
+        "{0:?} is named like a key or token of Convoy, and is not read for another host: rename it if it is not one"
     )]
     Credential(PathBuf),
     #[error(

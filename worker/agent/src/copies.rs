@@ -125,7 +125,7 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
     };
     let outcome = match copy.await {
         Ok(folder) => {
-            tracing::info!(job_id, step, is_shared, folder = %folder.display(), "keeps a copy of a checkpoint");
+            tracing::info!(job_id, step, is_shared, folder = %folder.display(), "stored a checkpoint copy");
             Outcome::Folder(folder.to_string_lossy().into_owned())
         }
         Err(error) => Outcome::Failure(format!("{error:#}")),
@@ -156,7 +156,7 @@ pub(crate) fn drop_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoint)
             .with_context(|| format!("cannot delete {}", location.folder().display()))
     };
     if let Err(error) = deleted() {
-        tracing::warn!(job_id, step, %error, "a copy of a checkpoint stays");
+        tracing::warn!(job_id, step, %error, "cannot delete a checkpoint copy");
     }
     copy_report(checkpoint, Outcome::Deleted(true), false)
 }

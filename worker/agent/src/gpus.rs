@@ -69,7 +69,7 @@ impl Gpus {
         let visible = env::var(VISIBLE_DEVICES).ok();
         warn_if_order_is_ambiguous(visible.as_deref(), env::var(DEVICE_ORDER.0).ok().as_deref());
         let mut gpus = gpus::visible(&nvml, visible.as_deref())
-            .context("the NVIDIA driver does not count its GPUs")?;
+            .context("the NVIDIA driver cannot list its GPUs")?;
         let count = gpus.len();
         let errors: Vec<String> = gpus.iter().filter_map(Gpu::error).collect();
         ensure!(
@@ -82,7 +82,7 @@ impl Gpus {
         for error in &errors {
             tracing::warn!(
                 refusal = error,
-                "a GPU is left out until the agent is started again"
+                "a GPU is excluded until the agent restarts"
             );
         }
         if let Some(slots) = slots.and_then(|slots| usize::try_from(slots).ok()) {

@@ -77,7 +77,7 @@ impl LogFile {
             sleep(TRIM_PERIOD).await;
             if let Err(error) = free_oldest(&self.file, MAX_BYTES, RETAINED_BYTES) {
                 let log = self.path.display();
-                tracing::warn!(%error, %log, "a log can't be shortened and may fill the disk");
+                tracing::warn!(%error, %log, "cannot trim a log, which may fill the disk");
                 return pending().await;
             }
         }

@@ -115,7 +115,7 @@ fn shutdown_signals(
     let on_signal = move |request: ShutdownRequest| {
         let signal = request.signal;
         if !request.applies_to_child_of(parent) {
-            tracing::info!(%signal, "left to the process that started this one");
+            tracing::info!(%signal, "leaving the signal to the parent process");
         } else if parent.is_some() || repeats.is_new(&request) {
             // The receiver is gone if the agent has already shut down.
             let _ = sender.send(signal);

@@ -39,7 +39,7 @@ pub(crate) type Environment = BTreeMap<String, String>;
 pub(crate) enum CheckFailure {
     #[error("cannot write {path}: {source}")]
     Log { path: PathBuf, source: io::Error },
-    #[error("{0}; another worker binary is named with --worker-binary")]
+    #[error("{0}; use --worker-binary to choose another worker binary")]
     Spawn(#[from] SpawnError),
     #[error("{program} {CHECK_FLAG} gave no answer within {} s; its output is in {log}; if libraries load slowly here, raise {}", STARTUP_TIMEOUT.get().as_secs(), STARTUP_TIMEOUT.name)]
     TimedOut { program: PathBuf, log: PathBuf },
@@ -197,7 +197,7 @@ fn explain(program: &Path, exit: &ExitDescription, last_lines: &[String]) -> Str
     match worker_error.or_else(last) {
         Some(text) => text.to_owned(),
         None => format!(
-            "{} {CHECK_FLAG} ended with {exit} and said nothing",
+            "{} {CHECK_FLAG} ended with {exit} and printed nothing",
             program.display()
         ),
     }
@@ -288,7 +288,7 @@ mod tests {
         check("a line\nthe last word\n \n", "the last word");
         check(
             "",
-            "/bin/convoy-worker --check ended with exit code 1 and said nothing",
+            "/bin/convoy-worker --check ended with exit code 1 and printed nothing",
         );
     }
 }

@@ -193,5 +193,5 @@ fn local_addresses(listen: IpAddr, advertised: IpAddr) -> Vec<IpAddr> {
 
 /// Paths passed to workers must not depend on the working directory.
 fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
-    std::path::absolute(path).with_context(|| format!("{} is no path", path.display()))
+    std::path::absolute(path).with_context(|| format!("{} is not a valid path", path.display()))
 }

@@ -35,7 +35,7 @@ impl SliceRequest {
             root.filter(|root| root.is_absolute() && checkpoint_folder(root, &job, step) == folder);
         let root = root.with_context(|| {
             format!(
-                "{} is no folder of a checkpoint of job {job}",
+                "{} is not a checkpoint folder of job {job}",
                 folder.display()
             )
         })?;

@@ -80,17 +80,14 @@ impl AgentStatus {
         if elapsed < STALL_TIMEOUT {
             return Ok(());
         }
-        Err(format!(
-            "the agent has stood still for {} s",
-            elapsed.as_secs()
-        ))
+        Err(format!("the agent has stalled for {} s", elapsed.as_secs()))
     }
 
     /// The readiness check: whether workers may be placed here. A failure may be temporary.
     fn check_ready(&self, now: Instant) -> Result<(), String> {
         self.check_alive(now)?;
         if let Some(reason) = &self.shutdown_reason {
-            return Err(format!("the agent leaves: {reason}"));
+            return Err(format!("the agent is shutting down: {reason}"));
         }
         if let Some(reason) = &self.session_error {
             return Err(format!("no session with a coordinator: {reason}"));
@@ -149,7 +146,7 @@ mod tests {
         status.shutdown_reason = Some("it received SIGTERM".to_owned());
         assert_eq!(
             readiness_error(&status),
-            "the agent leaves: it received SIGTERM"
+            "the agent is shutting down: it received SIGTERM"
         );
         assert_eq!(status.check_alive(now), Ok(()));
     }
@@ -160,7 +157,7 @@ mod tests {
         let soon = status.updated_at + SAMPLE_PERIOD;
         assert_eq!(status.check_alive(soon), Ok(()));
         let reason = status.check_alive(soon + STALL_TIMEOUT).unwrap_err();
-        assert_eq!(reason, "the agent has stood still for 12 s");
+        assert_eq!(reason, "the agent has stalled for 12 s");
         assert_eq!(status.check_ready(soon + STALL_TIMEOUT), Err(reason));
     }
 }

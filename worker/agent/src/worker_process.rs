@@ -109,7 +109,7 @@ pub(crate) struct DataPlane {
 /// Why a worker process could not be started.
 #[derive(Debug, thiserror::Error)]
 enum LaunchError {
-    #[error("its job spec is no good: {0}")]
+    #[error("its job spec is invalid: {0}")]
     Spec(#[from] SpecErrors),
     #[error("{}", error_chain(.0))]
     Inputs(anyhow::Error),
@@ -121,7 +121,7 @@ enum LaunchError {
     Missing(#[from] SiblingError),
     #[error(transparent)]
     Check(#[from] CheckFailure),
-    #[error("{0}; another worker binary is named with --worker-binary")]
+    #[error("{0}; use --worker-binary to choose another worker binary")]
     Spawn(#[from] SpawnError),
     #[error(transparent)]
     NoGpu(#[from] GpuLeaseError),

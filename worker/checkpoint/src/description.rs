@@ -55,9 +55,9 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
         return Err("it is a network that was not trained yet: name a checkpoint of it".to_owned());
     }
     let json = metadata.get(MODEL_KEY).ok_or(
-        "it does not say which classes it knows and which images it takes; checkpoints of this version of Convoy do, if the images are squares",
+        "it does not record its classes and image size; checkpoints of this version of Convoy do, if the images are square",
     )?;
-    let parse_error = |error| format!("its description of the model is not understood: {error}");
+    let parse_error = |error| format!("its model description is invalid: {error}");
     let model: TrainedModel = match serde_json::from_str::<Versioned<serde_json::Value>>(json) {
         Ok(Versioned { version: 2..=VERSION, model }) => serde_json::from_value(model),
         Ok(Versioned { version, .. }) => {
@@ -151,7 +151,7 @@ mod tests {
         assert!(
             read(&BTreeMap::new())
                 .unwrap_err()
-                .contains("does not say which classes")
+                .contains("does not record its classes")
         );
         let reason = read(&describe(&model(1_000_000))).unwrap_err();
         assert!(reason.contains("images of 1000000 pixels"), "{reason}");

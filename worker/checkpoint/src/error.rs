@@ -28,7 +28,7 @@ pub enum CheckpointError {
         actual: usize,
     },
     /// Two tensors of a checkpoint have the same name.
-    #[error("tensor {name:?} is there twice")]
+    #[error("tensor {name:?} occurs twice")]
     DuplicateTensor { name: String },
     /// No slice contains the requested tensor.
     #[error("{} has no tensor {name:?}", folder.display())]
@@ -55,7 +55,7 @@ pub enum CheckpointError {
     #[error("{} is already there with other content, of this attempt or a newer one: it is not replaced", path.display())]
     ManifestConflict { path: PathBuf },
     /// The manifest is malformed.
-    #[error("{} is no manifest of a checkpoint: {reason}", path.display())]
+    #[error("{} is not a valid checkpoint manifest: {reason}", path.display())]
     ManifestFormat { path: PathBuf, reason: String },
     /// The manifest was written by another version of Convoy.
     #[error("{} has format version {found}; this Convoy reads version {supported}", path.display())]
@@ -114,7 +114,7 @@ pub enum CheckpointError {
         expected: Digest,
     },
     /// The checkpoint has no model tensors to export.
-    #[error("checkpoint {} holds no tensors of a model", folder.display())]
+    #[error("checkpoint {} has no model tensors", folder.display())]
     NoModel { folder: PathBuf },
     /// The output file exists and may not be overwritten.
     #[error("{} is already there: name another file or say --force", path.display())]

@@ -15,7 +15,7 @@ use convoy_common::ids::Rank;
 pub fn assign_to_ranks(bytes_per_tensor: &[usize], world: u32) -> Vec<Rank> {
     assert!(
         world > 0,
-        "nobody to write {} tensors",
+        "no rank to write {} tensors",
         bytes_per_tensor.len()
     );
     let mut loads: BTreeSet<(usize, Rank)> = (0..world).map(|rank| (0, Rank(rank))).collect();

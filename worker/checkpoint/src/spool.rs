@@ -47,7 +47,7 @@ impl Spool {
                     ?folder,
                     bytes = len,
                     %error,
-                    "a copy of the state stays in memory: name a folder on a disk in TMPDIR"
+                    "keeping a copy of the state in memory: set TMPDIR to a folder on a disk"
                 ),
             }
         }

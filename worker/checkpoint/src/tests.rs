@@ -381,15 +381,15 @@ fn invalid_manifests_are_rejected_with_the_reason() {
     );
     check(
         &|json| json["slices"][1]["file"] = "../../passwords".into(),
-        " is no manifest of a checkpoint: slice 1 has the file name \"../../passwords\"; it must be a name without folders",
+        " is not a valid checkpoint manifest: slice 1 has the file name \"../../passwords\"; it must be a name without folders",
     );
     check(
         &|json| json["slices"][1]["rank"] = 0.into(),
-        " is no manifest of a checkpoint: slice 1 is of rank 0; slices must be in the order of ranks",
+        " is not a valid checkpoint manifest: slice 1 is of rank 0; slices must be in the order of ranks",
     );
     check(
         &|json| json["slices"] = serde_json::json!([]),
-        " is no manifest of a checkpoint: it names no slices",
+        " is not a valid checkpoint manifest: it names no slices",
     );
     fs::write(&path, "{}").unwrap();
     let error = read_manifest(&path).unwrap_err().to_string();

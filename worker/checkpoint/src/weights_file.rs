@@ -75,7 +75,7 @@ impl WeightsFile {
         // Check the file type first: opening a FIFO would block.
         let metadata = std::fs::metadata(path).map_err(read_error)?;
         if !metadata.is_file() {
-            return Err(invalid("it is no file".to_owned()));
+            return Err(invalid("it is not a regular file".to_owned()));
         }
         let bytes = metadata.len();
         if bytes > MAX_MODEL_BYTES {
@@ -223,7 +223,7 @@ fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     }
     let Some(length) = prefix.first_chunk() else {
         return Err(format!(
-            "it has {} bytes, fewer than any such file",
+            "it has {} bytes, too few for a header",
             prefix.len()
         ));
     };

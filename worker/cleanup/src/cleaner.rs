@@ -163,7 +163,7 @@ impl<'a> Cleaner<'a> {
         if steps.len() < total {
             self.note_skipped(
                 &job.folder,
-                "it names no owner, and has checkpoints that may be another job's",
+                "it has no owner file, and its checkpoints may be another job's",
             );
         }
         let is_finished = steps.iter().any(StepFolder::is_final);
@@ -259,7 +259,10 @@ impl<'a> Cleaner<'a> {
         let belongs_to_run = self.plan.token.is_some() && crate::work_folder::is_run(&job.folder)?;
         let adopts = self.plan.adopts_logs && !belongs_to_run;
         if !adopts && !job.folder.entries()?.is_empty() {
-            self.note_skipped(&job.folder, "it names no owner, and may be another job's");
+            self.note_skipped(
+                &job.folder,
+                "it has no owner file, and may be another job's",
+            );
         }
         Ok(adopts)
     }

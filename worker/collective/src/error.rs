@@ -106,7 +106,9 @@ pub enum Failure {
         cause: io::Error,
     },
     /// A neighbour is running a different operation than this rank.
-    #[error("rank {rank} at {address} is out of step: it sends {theirs}, but here comes {ours}")]
+    #[error(
+        "rank {rank} at {address} is out of step: it sends {theirs}, but this rank is at {ours}"
+    )]
     OutOfStep {
         rank: Rank,
         address: String,
@@ -116,7 +118,7 @@ pub enum Failure {
         ours: String,
     },
     /// A neighbour sent bytes that are not a valid operation header.
-    #[error("rank {rank} at {address} sent no operation but {message}")]
+    #[error("rank {rank} at {address} sent an invalid operation header: {message}")]
     MalformedFrame {
         rank: Rank,
         address: String,
@@ -132,7 +134,7 @@ pub enum Failure {
         reason: String,
     },
     /// The ring was not fully connected in time.
-    #[error("the ring was not closed within {limit:?}: {missing}")]
+    #[error("the ring was not connected within {limit:?}: {missing}")]
     NotConnected {
         limit: Duration,
         /// Describes the missing neighbours and their last known state.
@@ -140,13 +142,13 @@ pub enum Failure {
         ranks: Vec<Rank>,
     },
     /// The member list and the ranks are inconsistent.
-    #[error("no such ring: {reason}")]
+    #[error("invalid ring: {reason}")]
     InvalidRing { reason: String },
     /// The queue of operations is full. The collective stays usable.
     #[error("{limit} operations are in flight already: wait for some of them first")]
     TooManyInFlight { limit: usize },
     /// The ticket was not issued by this collective, which stays usable.
-    #[error("ticket {ticket} is not from this collective, which has given out {submitted}")]
+    #[error("ticket {ticket} is not from this collective, which has issued {submitted}")]
     ForeignTicket {
         ticket: u64,
         /// The number of tickets issued so far.

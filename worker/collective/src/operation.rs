@@ -65,7 +65,7 @@ impl Header {
                 }
             });
         });
-        outcome.unwrap_or_else(|| invalid("showed no elements".to_owned()))
+        outcome.unwrap_or_else(|| invalid("provided no elements".to_owned()))
     }
 }
 

@@ -189,7 +189,7 @@ impl Membership {
         else {
             self.phase = Phase::Broken;
             let reason = format!(
-                "attempt {attempt} has {} members, and {} is none of them",
+                "attempt {attempt} has {} members, and {} is not one of them",
                 members.len(),
                 self.worker
             );
@@ -275,7 +275,7 @@ impl Membership {
         }
         if generation <= self.last_generation {
             return ignored(format!(
-                "Go for generation {generation}, generation {} was begun already",
+                "Go for generation {generation}, generation {} has already started",
                 self.last_generation
             ));
         }

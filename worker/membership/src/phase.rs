@@ -64,11 +64,11 @@ impl Phase {
         match self {
             Self::Idle => "this worker was not stopped for an attempt yet",
             Self::Stopping => "this worker is still leaving its group",
-            Self::Stopped => "this worker stands and waits to be prepared",
+            Self::Stopped => "this worker has stopped and waits for Prepare",
             Self::Building => "its group is being built",
-            Self::Ready => "its group stands",
+            Self::Ready => "its group is ready",
             Self::Training { .. } => "this worker trains",
-            Self::Done => "this worker has trained everything",
+            Self::Done => "this worker has finished training",
             Self::Left => "this worker left its group",
             Self::Broken => "its group is broken",
         }

@@ -61,7 +61,7 @@ impl Membership {
         let own_index = next.members.iter().position(|m| m.worker == self.worker);
         if own_index.is_none() && !self.phase.has_group() {
             let reason = format!(
-                "attempt {attempt} has {} members, and {}, which has no group to leave, is none of them",
+                "attempt {attempt} has {} members, and {}, which has no group to leave, is not one of them",
                 next.members.len(),
                 self.worker
             );
@@ -227,9 +227,9 @@ impl PlannedSwitch {
             SwitchStage::Building => {
                 format!("the next group, of attempt {attempt}, is being built")
             }
-            SwitchStage::Ready => format!("the next group, of attempt {attempt}, stands"),
+            SwitchStage::Ready => format!("the next group, of attempt {attempt}, is ready"),
             SwitchStage::Committed(generation) => {
-                format!("generation {generation} of attempt {attempt} is held")
+                format!("generation {generation} of attempt {attempt} is committed")
             }
         }
     }

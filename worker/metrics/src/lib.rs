@@ -91,7 +91,7 @@ impl MetricState {
 /// A test or validation split is too large for the metrics of its task.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "an evaluation has {samples} samples, and keeps the boxes or embeddings of {limit} at most: make the split smaller, or the embeddings shorter"
+    "an evaluation has {samples} samples, but can keep the boxes or embeddings of at most {limit}: make the split smaller, or the embeddings shorter"
 )]
 pub struct TooManySamples {
     samples: usize,

@@ -39,7 +39,7 @@ pub(crate) fn check<'t>(
         && (if description.task.is_some() { 1 } else { 2 }..=MAX_CLASSES).contains(classes);
     if !is_valid {
         return Err(format!(
-            "it takes images of {images:?} and tells {classes} classes apart; at most {MAX_CHANNELS} channels, {max_side} pixels a side and 2 to {MAX_CLASSES} classes are \
+            "it takes images of {images:?} and has {classes} classes; at most {MAX_CHANNELS} channels, {max_side} pixels a side and 2 to {MAX_CLASSES} classes are \
              possible"
         ));
     }
@@ -55,7 +55,7 @@ pub(crate) fn check<'t>(
             (TensorRole::Parameter | TensorRole::Buffer, Some(Dtype::F32)) => {}
             (TensorRole::Parameter | TensorRole::Buffer, Some(other)) => {
                 return Err(format!(
-                    "{name:?} is {}: what training changes must be F32",
+                    "{name:?} is {}: parameters and buffers must be F32",
                     other.name()
                 ));
             }
@@ -105,8 +105,7 @@ fn check_task(description: &NetworkDescription, task: &Task) -> Result<(), Strin
     if description.loss.is_none() || task.predictions.is_empty() != description.prediction.is_none()
     {
         return Err(
-            "it declares inputs or targets, and lacks the calls of its loss or predictions"
-                .to_owned(),
+            "it declares inputs or targets, but lacks a loss or prediction graph".to_owned(),
         );
     }
     let names = description.metric_names();
@@ -174,13 +173,13 @@ fn check_calls(
     };
     if let Some(name) = inputs.iter().flatten().find(|name| !is_known(name)) {
         return Err(format!(
-            "its calls take a tensor {name:?}, which it has not"
+            "its calls take a tensor {name:?}, which it does not have"
         ));
     }
     let count = computation.runtime_inputs().len();
     if count != expected_inputs {
         return Err(format!(
-            "its calls take {count} things that change instead of {expected_inputs}"
+            "its calls take {count} runtime inputs instead of {expected_inputs}"
         ));
     }
     for (index, call) in calls.iter().enumerate() {
@@ -193,13 +192,13 @@ fn check_calls(
         });
         if has_forward_ref {
             return Err(format!(
-                "call {index}, {}, takes what is made later",
+                "call {index}, {}, reads a value that is computed later",
                 call.operator
             ));
         }
     }
     match *output < computation.result_index(calls.len()) {
         true => Ok(()),
-        false => Err("nothing makes its scores".to_owned()),
+        false => Err("no call produces its output".to_owned()),
     }
 }

@@ -216,7 +216,7 @@ impl TryFrom<Json> for Value {
     type Error = String;
 
     fn try_from(json: Json) -> Result<Self, String> {
-        let unknown = |json: &Json| format!("{json} is no value of a call");
+        let unknown = |json: &Json| format!("{json} is not a valid argument");
         Ok(match json {
             Json::Null => Self::None,
             Json::Bool(value) => Self::Bool(value),

@@ -70,7 +70,7 @@ impl NetworkFile {
         };
         let invalid = |reason: String| {
             unusable(format!(
-                "is no network that can be trained: {reason}; write it again with `convoy model export`"
+                "is not a trainable network: {reason}; write it again with `convoy model export`"
             ))
         };
         let malformed = |error: serde_json::Error| invalid(error.to_string());

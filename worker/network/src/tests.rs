@@ -113,7 +113,7 @@ fn invalid_edits() -> Vec<(&'static str, Json, &'static str)> {
         (
             "/state/7/role",
             json!("buffer"),
-            "\"order\" is I64: what training changes must be F32",
+            "\"order\" is I64: parameters and buffers must be F32",
         ),
         (
             "/state/0/name",
@@ -125,22 +125,22 @@ fn invalid_edits() -> Vec<(&'static str, Json, &'static str)> {
             json!("classifier"),
             "its last layer \"classifier\" has no weights",
         ),
-        ("/classes", json!(0), "tells 0 classes apart"),
+        ("/classes", json!(0), "has 0 classes"),
         ("/images", json!([3, 0, 12]), "takes images of [3, 0, 12]"),
         (
             "/training/inputs/0",
             json!("fc.bias"),
-            "its calls take 0 things that change instead of 1",
+            "its calls take 0 runtime inputs instead of 1",
         ),
         (
             "/training/inputs/4",
             json!("norm.num_batches_tracked"),
-            "which it has not",
+            "which it does not have",
         ),
         (
             "/training/calls/2/1/at",
             json!(12),
-            "call 2, aten::relu, takes what is made later",
+            "call 2, aten::relu, reads a value that is computed later",
         ),
         (
             "/training/calls/2",
@@ -157,7 +157,11 @@ fn invalid_edits() -> Vec<(&'static str, Json, &'static str)> {
             json!("convoy::x"),
             "call 2, convoy::x, is not allowed",
         ),
-        ("/evaluation/output", json!(18), "nothing makes its scores"),
+        (
+            "/evaluation/output",
+            json!(18),
+            "no call produces its output",
+        ),
     ]
 }
 
@@ -174,7 +178,7 @@ fn invalid_metric_edits() -> Vec<(&'static str, Json, &'static str)> {
         (
             "/metrics/sums/inputs",
             json!([null, "fc.bias"]),
-            "its calls take 1 things that change instead of 2",
+            "its calls take 1 runtime inputs instead of 2",
         ),
     ]
 }

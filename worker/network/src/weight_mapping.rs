@@ -117,7 +117,7 @@ impl WeightMapping {
                     network_file.network.head.as_deref(),
                     file,
                 );
-                let hint = "name weights of this network, or leave model.init out".to_owned();
+                let hint = "use weights of this network, or leave model.init out".to_owned();
                 let network = format!("model.file {}", path.display());
                 Ok(Self {
                     keeps_existing_weights: true,
@@ -329,7 +329,7 @@ fn mismatch_hint(spec: &ModelSpec, images: [usize; 3], file: &WeightsFile) -> St
             };
             format!("it fits model.name = \"{name}\" {stem}")
         }
-        None => "name the network that the file is of in model.name and model.stem, use images of as many channels, or leave \
+        None => "set model.name and model.stem to the file's architecture, use images with the same number of channels, or leave \
                  model.init out"
             .to_owned(),
     }

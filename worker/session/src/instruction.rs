@@ -50,11 +50,8 @@ pub fn parse_instruction<C, E: From<MalformedMessage>>(
                 .map(Instruction::WriteManifest);
         }
         Directive::DeleteCheckpoint(delete) => {
-            return locate(require_manifest(
-                delete.manifest,
-                "manifest of what to delete",
-            )?)
-            .map(Instruction::DeleteCheckpoint);
+            return locate(require_manifest(delete.manifest, "manifest to delete")?)
+                .map(Instruction::DeleteCheckpoint);
         }
         Directive::Finish(finish) => Input::Finish {
             reason: finish.reason,
@@ -96,7 +93,10 @@ fn parse_start<C, E: From<MalformedMessage>>(
             StateSource::Members { source, receivers }
         }
         (Some(manifest), None) => {
-            let reason = format!("nobody is to read the checkpoint of step {}", manifest.step);
+            let reason = format!(
+                "no source rank for the checkpoint of step {}",
+                manifest.step
+            );
             return Err(MalformedMessage::new(reason).into());
         }
         (None, _) => return Err(invalid_ranks().into()),

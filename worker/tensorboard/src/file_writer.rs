@@ -96,7 +96,7 @@ impl FileWriter {
     /// Warns that values were dropped. Only once, since a full disk tends to stay full.
     pub(crate) fn warn_once(&mut self, why: &dyn Display) {
         if !self.has_warned {
-            tracing::warn!(%why, "TensorBoard will lack some numbers");
+            tracing::warn!(%why, "dropped some TensorBoard values");
         }
         self.has_warned = true;
     }

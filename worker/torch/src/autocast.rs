@@ -39,7 +39,7 @@ impl Autocast {
             on_gpu: device == DeviceType::Gpu,
             _not_send: PhantomData,
         };
-        sys::check("switch to 16 bits", guard.set_enabled(true))?;
+        sys::check("enable autocast", guard.set_enabled(true))?;
         Ok(guard)
     }
 
@@ -53,7 +53,7 @@ impl Drop for Autocast {
     fn drop(&mut self) {
         // Setting thread-local flags does not fail; `check` is only called to free any error
         // message.
-        let _ = sys::check("switch 16 bits off", self.set_enabled(false));
+        let _ = sys::check("disable autocast", self.set_enabled(false));
     }
 }
 
@@ -64,7 +64,7 @@ impl Drop for Autocast {
 pub fn clear_autocast_cache() -> Result<(), TorchError> {
     // SAFETY: no pointers; the cache belongs to libtorch, which locks it.
     let status = unsafe { sys::convoy_autocast_forget() };
-    sys::check("forget cast weights", status)
+    sys::check("clear the autocast cache", status)
 }
 
 #[cfg(test)]

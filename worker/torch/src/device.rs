@@ -132,11 +132,11 @@ pub(crate) fn host_memory(like: &Tensor, elements: usize, device_type: DeviceTyp
     // SAFETY: `like` outlives the call, which writes an owned handle to `out`.
     let result = unsafe {
         let status = sys::convoy_host_memory(pointer(like), elements, is_read_by_gpu, &raw mut out);
-        sys::take_tensor("take memory for a GPU", status, out)
+        sys::take_tensor("allocate host memory for a GPU transfer", status, out)
     };
     match result {
         Ok(Some(memory)) => memory,
-        Ok(None) => unreachable!("memory is made or refused"),
+        Ok(None) => unreachable!("the shim returns memory or an error"),
         Err(error) => panic!("{error}"),
     }
 }

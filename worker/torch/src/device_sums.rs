@@ -59,7 +59,7 @@ impl DeviceSums {
         floats: &FlatBuffer,
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
-        assert_eq!(parameters.len(), views.len(), "places of parameters");
+        assert_eq!(parameters.len(), views.len(), "one view per parameter");
 
         let (parameter_ptrs, view_ptrs) = (sys::pointers(parameters), sys::pointers(views));
         let piece = |memory: &FlatBuffer| {
@@ -71,7 +71,7 @@ impl DeviceSums {
                 .map(pointer)
                 .ok_or_else(|| TorchError {
                     operation: OPERATION,
-                    message: "the gradients don't lie on one device".to_owned(),
+                    message: "the gradients are not on one device".to_owned(),
                 })
         };
         let (has_integers, floats) = (integers.is_some(), piece(floats)?);
@@ -179,7 +179,7 @@ impl DeviceSums {
         let status = unsafe {
             sys::convoy_device_sums_to_floats(state.raw, parameters.start, parameters.end)
         };
-        sys::check("make gradients of sums", status)
+        sys::check("convert sums to gradients", status)
     }
 
     fn is_empty(&self, parameters: &Range<usize>) -> bool {

@@ -47,7 +47,7 @@ impl FixedSums {
             message,
         };
         if parameters.len() != views.len() {
-            let message = format!("{} parameters, {} places", parameters.len(), views.len());
+            let message = format!("{} parameters, {} views", parameters.len(), views.len());
             return Err(error(message));
         }
         let is_compatible = |(parameter, view): &(&Tensor, &Tensor)| {
@@ -57,7 +57,7 @@ impl FixedSums {
         if let Some((parameter, view)) = pairs.find(|pair| !is_compatible(pair)) {
             let (parameter, view) = (describe_tensor(parameter), describe_tensor(view));
             return Err(error(format!(
-                "a parameter is {parameter}, its place {view}"
+                "a parameter is {parameter}, its view {view}"
             )));
         }
 
@@ -124,7 +124,7 @@ impl FixedSums {
         self.check(self.parameter_count);
         // SAFETY: `raw` is ours, and no other thread uses the memory, checked above.
         let status = unsafe { sys::convoy_fixed_sums_to_floats(self.raw) };
-        sys::check("make gradients of sums", status)
+        sys::check("convert sums to gradients", status)
     }
 
     fn check(&self, exponents: usize) {

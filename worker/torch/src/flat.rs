@@ -55,7 +55,7 @@ impl FlatBuffer {
     #[must_use]
     pub fn zeros_across(device_type: DeviceType, pieces: &[(usize, usize)], kind: Kind) -> Self {
         let Some(dtype) = ElementType::from_kind(kind) else {
-            panic!("flat memory of {kind:?} is not made");
+            panic!("flat buffers don't support {kind:?}");
         };
         assert!(
             pieces.len() == 1 || device_type.is_gpu() && !pieces.is_empty(),
@@ -222,7 +222,7 @@ impl FlatBuffer {
     pub fn with_f32<R>(&mut self, visit: impl FnOnce(&mut [f32]) -> R) -> R {
         self.with_elements(|elements| match elements {
             Elements::F32(values) => visit(values),
-            Elements::I32(_) | Elements::I64(_) => panic!("flat memory of f32 is made of integers"),
+            Elements::I32(_) | Elements::I64(_) => panic!("the buffer is not f32"),
         })
     }
 
@@ -269,7 +269,7 @@ impl FlatBuffer {
     pub fn swap(&self, other: &Self) {
         assert!(
             self.dtype == other.dtype && self.ranges().eq(other.ranges()),
-            "{self:?} beside {other:?}"
+            "{self:?} does not match {other:?}"
         );
         if self.device_type.is_gpu() {
             for chunk in self.chunks() {
@@ -300,7 +300,7 @@ impl FlatBuffer {
     pub fn with_i32<R>(&mut self, visit: impl FnOnce(&mut [i32]) -> R) -> R {
         self.with_elements(|elements| match elements {
             Elements::I32(values) => visit(values),
-            Elements::F32(_) | Elements::I64(_) => panic!("flat memory of i32 is of another type"),
+            Elements::F32(_) | Elements::I64(_) => panic!("the buffer is not i32"),
         })
     }
 
@@ -311,7 +311,7 @@ impl FlatBuffer {
     pub fn with_i64<R>(&mut self, visit: impl FnOnce(&mut [i64]) -> R) -> R {
         self.with_elements(|elements| match elements {
             Elements::I64(values) => visit(values),
-            Elements::F32(_) | Elements::I32(_) => panic!("flat memory of i64 is of another type"),
+            Elements::F32(_) | Elements::I32(_) => panic!("the buffer is not i64"),
         })
     }
 

@@ -53,7 +53,7 @@ impl PinnedBuffer {
     pub fn upload(&mut self) -> Result<Tensor, TorchError> {
         self.prefetch()?;
         let Some(tensor) = self.prefetched.take() else {
-            unreachable!("an upload is begun or fails");
+            unreachable!("`prefetch` starts an upload or fails");
         };
         // SAFETY: the tensor outlives the call.
         sys::check(OPERATION, unsafe {

@@ -111,7 +111,9 @@ impl Program {
             value.for_each_ref(&mut |value_index| all_defined &= value_index < value_count);
         }
         if !all_defined {
-            return Err(call_error("it takes what is made later".to_owned()));
+            return Err(call_error(
+                "it reads a value that is computed later".to_owned(),
+            ));
         }
         let (name, overload) = operator.split_once('.').unwrap_or((operator, ""));
         let (name, overload) = (to_c_string(name)?, to_c_string(overload)?);
@@ -232,7 +234,7 @@ impl Program {
         let result = unsafe { sys::take_tensor(OPERATION, status, out) }?;
         result.ok_or_else(|| TorchError {
             operation: OPERATION,
-            message: "they made nothing".to_owned(),
+            message: "they returned no tensor".to_owned(),
         })
     }
 }

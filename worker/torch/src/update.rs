@@ -197,7 +197,10 @@ fn check_layouts(buffers: &[&FlatBuffer], ranges: &[Range<usize>]) -> Result<(),
     }
     if ranges.is_empty() || buffers.len() > 4 {
         let states = buffers.len() - 2;
-        return Err(error(format!("{} runs with {states} states", ranges.len())));
+        return Err(error(format!(
+            "{} ranges with {states} states",
+            ranges.len()
+        )));
     }
     Ok(())
 }

@@ -35,7 +35,9 @@ impl Backup {
                 (values, rest) = rest.split_at(chunk.len());
                 let mut part = buffer.slice(chunk);
                 let copied = Tensor::f_from_slice(values).and_then(|values| part.f_copy_(&values));
-                copied.map_err(|source| TrainingError::torch("put the state back", source))?;
+                copied.map_err(|source| {
+                    TrainingError::torch("restore a backup of the state", source)
+                })?;
             }
         }
         Ok(())

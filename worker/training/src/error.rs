@@ -43,12 +43,12 @@ pub enum TrainingError {
     Reduce(#[from] ReduceError),
     /// Two members computed different results from the same data.
     #[error(
-        "two workers made different things of a data shard of step {step}: nothing of the step was written"
+        "two workers computed different results for a data shard of step {step}: the step was not applied"
     )]
     ResultMismatch { step: StepIndex },
     /// Recomputing the step gives different gradients each time.
     #[error(
-        "the gradients of step {step} outgrew the scales that were measured from them, {runs} times one after the other: the same \
+        "the gradients of step {step} outgrew the scales that were measured from them, {runs} times in a row: the same \
          batches give other gradients each time, so that this job can't be trained with training.reproducibility = \"bitwise\""
     )]
     NondeterministicGradients {

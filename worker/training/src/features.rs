@@ -129,7 +129,7 @@ impl Trainer {
         let _autocast = self.autocast()?;
         let passed = self
             .is_batch_invariant(samples)
-            .map_err(|source| TrainingError::torch("try the frozen backbone", source))?;
+            .map_err(|source| TrainingError::torch("probe the frozen backbone", source))?;
         match &mut self.features {
             Some(features) if passed => features.gpu_batch_size = samples,
             Some(_) | None => tracing::info!(

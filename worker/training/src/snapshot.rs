@@ -121,7 +121,7 @@ pub enum RestoreError {
     },
     /// A constant differs, so the snapshot is from a different network.
     #[error(
-        "{name} in the state to restore has other values than model.file, and nothing changes it: name the file that the job began with"
+        "{name} in the state to restore is a constant that differs from model.file: use the file that the job began with"
     )]
     ConstantMismatch { name: String },
     /// A layer's step counter differs from the optimizer's update count.

@@ -47,7 +47,7 @@ impl Agent {
                 self.perform(actions).await;
             }
             Err(error) => {
-                let reason = format!("the coordinator's directive makes no sense: {error}");
+                let reason = format!("the coordinator's directive is malformed: {error}");
                 self.start_shutdown(ShutdownCause::failure(reason)).await;
             }
         }

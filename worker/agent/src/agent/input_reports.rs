@@ -48,7 +48,7 @@ impl Agent {
     pub(super) fn handle_input_orders(&self, orders: v1::InputOrders) {
         match wire::parse_orders(orders) {
             Ok(orders) => self.input_state.inputs.apply_orders(orders),
-            Err(error) => tracing::error!(%error, "orders about inputs are not used"),
+            Err(error) => tracing::error!(%error, "ignoring malformed input orders"),
         }
     }
 

@@ -57,7 +57,7 @@ impl Listeners {
                 inputs.set_address(&hello.copies_address);
                 tokio::spawn(server.serve(StoreService::new(Arc::clone(inputs))));
             }
-            Err(error) => tracing::warn!("copies no checkpoints: {error:#}"),
+            Err(error) => tracing::warn!("cannot serve checkpoints to other nodes: {error:#}"),
         }
         Ok(hello)
     }
@@ -68,7 +68,7 @@ impl Listeners {
             return Ok(());
         };
         let endpoint = Endpoint::bind(address, self.gate.clone()).await?;
-        tracing::info!(address = %endpoint.address()?, "tells what it measures");
+        tracing::info!(address = %endpoint.address()?, "serving metrics");
         tokio::spawn(endpoint.serve(shared_status.clone()));
         Ok(())
     }

@@ -35,7 +35,7 @@ impl Agent {
         }: v1::ReadLog,
     ) {
         let Ok(permit) = Arc::clone(&self.log_reads).try_acquire_owned() else {
-            let busy = format!("its agent reads {MAX_LOG_READS} files already");
+            let busy = format!("its agent is already reading {MAX_LOG_READS} files");
             return self.report_log_read(wire::log_read(request, Err(busy)));
         };
         self.spawn_blocking(move |context| {
@@ -92,7 +92,7 @@ impl Agent {
             let report = wire::fault_report(request, result);
             let sent = reporter.map(|reporter| reporter.try_send(report));
             if !matches!(sent, Some(Ok(true))) {
-                tracing::warn!(request, "nobody hears what became of a fault");
+                tracing::warn!(request, "cannot report the result of a fault");
             }
         };
         match chaos {
@@ -111,7 +111,7 @@ impl Agent {
         };
         match reporter.try_send_large(report) {
             Ok(true) => {}
-            Ok(false) => tracing::debug!("part of a log is not sent: others wait already"),
+            Ok(false) => tracing::debug!("dropped a log response: the queue is full"),
             Err(error) => tracing::debug!(%error, "not reported"),
         }
     }
@@ -123,7 +123,7 @@ impl Agent {
         match timeout(REPORT_TIMEOUT, reporter.send(report)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "not reported"),
-            Err(_) => tracing::warn!("the coordinator reads no reports"),
+            Err(_) => tracing::warn!("the coordinator is not reading reports"),
         }
     }
 
@@ -150,7 +150,7 @@ impl Agent {
         if let Some(reporter) = &self.reporter
             && !matches!(reporter.try_send(report), Ok(true))
         {
-            tracing::debug!("the load is not sent");
+            tracing::debug!("dropped a load report");
         }
     }
 }

@@ -48,7 +48,7 @@ impl Agent {
         if !may_drain || !self.drain.start(&shutdown.reason, Instant::now()) {
             return self.start_shutdown(shutdown).await;
         }
-        tracing::info!("waits until the jobs of its workers go on without them");
+        tracing::info!("draining: waiting for jobs to move off this node");
         self.shared_status
             .update(|status| status.shutdown_reason = Some(shutdown.reason));
         self.report_leaving().await;
@@ -62,7 +62,7 @@ impl Agent {
         }
         let reason = self.drain.reason().unwrap_or_default();
         ShutdownCause::orderly(format!(
-            "{reason}, and jobs did not go on without this node in time"
+            "{reason}, and jobs did not move off this node in time"
         ))
     }
 
@@ -82,7 +82,7 @@ impl Agent {
         self.shared_status
             .update(|status| status.shutdown_reason = Some(shutdown.reason.clone()));
         if let Err(error) = force_exit_after(self.context.stop_grace + SHUTDOWN_SLACK) {
-            tracing::warn!(%error, "the shutdown is not bounded");
+            tracing::warn!(%error, "cannot set the shutdown timeout");
         }
         if let Some(chaos) = &self.chaos {
             // End injected faults, since a paused worker could not exit cleanly.

@@ -82,7 +82,7 @@ pub(crate) enum InvalidFault {
     Malformed(#[from] MalformedMessage),
     #[error("its agent does not know this fault: use the same version of Convoy everywhere")]
     Unknown,
-    #[error("it is not said whose connections are meant, or what happens to them")]
+    #[error("the fault does not specify its peers or its effect")]
     NoLinks,
     #[error("a message can be delayed by at most {MAX_FAULT_MS} ms, not {delay_ms}")]
     Delay { delay_ms: u64 },
@@ -183,9 +183,9 @@ mod tests {
         };
         assert!(parse_error(WireFault::FillDisk(fill)).contains("not 3600001"));
         let no_peers = links(LinkPeers::Unspecified, Some(WireCondition::Cut(v1::Cut {})));
-        assert!(parse_error(WireFault::Links(no_peers)).contains("not said"));
+        assert!(parse_error(WireFault::Links(no_peers)).contains("does not specify"));
         let no_condition = links(LinkPeers::All, None);
-        assert!(parse_error(WireFault::Links(no_condition)).contains("not said"));
+        assert!(parse_error(WireFault::Links(no_condition)).contains("does not specify"));
         let slow = v1::Slow {
             delay_ms: u64::MAX,
             bytes_per_s: 0,

@@ -97,7 +97,7 @@ impl Relay {
         };
         if let Err(error) = result {
             // The client sees the connection close and retries.
-            tracing::debug!(%error, "a connection was not passed on");
+            tracing::debug!(%error, "cannot forward a connection");
         }
     }
 
@@ -141,7 +141,7 @@ impl Relay {
                 let _permit = permit;
                 let result = relay.proxy(stream, worker_address, Peer::Worker).await;
                 if let Err(error) = result {
-                    tracing::debug!(%error, inside = %worker_address, "a connection was not passed on");
+                    tracing::debug!(%error, inside = %worker_address, "cannot forward a connection");
                 }
             });
         }
@@ -215,7 +215,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
             Err(error) => {
-                tracing::warn!(%error, "the relay can't take a connection");
+                tracing::warn!(%error, "the relay cannot accept a connection");
                 sleep(ACCEPT_BACKOFF).await;
             }
         }

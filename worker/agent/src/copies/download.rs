@@ -71,7 +71,7 @@ async fn download_from(
     let json = response.into_inner().message().await?.unwrap_or_default();
     let manifest: Manifest = serde_json::from_slice(&json.bytes).context("no manifest")?;
     let is_valid = location.matches(&manifest) && manifest.check().is_ok();
-    ensure!(is_valid, "another checkpoint lies there");
+    ensure!(is_valid, "the source has a different checkpoint");
     let folder = location.folder();
     let bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
     crate::disk::check_free_space(&location.root, bytes)?;
@@ -115,7 +115,7 @@ async fn forward_parts(
     mut parts: Streaming<v1::SlicePart>,
     writer: mpsc::Sender<Vec<u8>>,
 ) -> anyhow::Result<()> {
-    let stalled = |_| anyhow!("nothing came for {} s", PART_TIMEOUT.as_secs());
+    let stalled = |_| anyhow!("received nothing for {} s", PART_TIMEOUT.as_secs());
     while let Some(part) = timeout(PART_TIMEOUT, parts.message())
         .await
         .map_err(stalled)??
@@ -141,7 +141,7 @@ fn finish(
     if result.is_err() {
         for path in created_files {
             if let Err(error) = fs::remove_file(path) {
-                tracing::warn!(%error, path = %path.display(), "a part of a copied checkpoint stays");
+                tracing::warn!(%error, path = %path.display(), "cannot remove a partial checkpoint copy");
             }
         }
         // This fails harmlessly if the folder contains other files.

@@ -94,7 +94,7 @@ impl CheckpointServer {
             .serve_with_incoming(self.acceptor.incoming(self.listener))
             .await;
         if let Err(error) = result {
-            tracing::error!(%error, "other nodes can't read the checkpoints of this one any more");
+            tracing::error!(%error, "the server for checkpoints and inputs failed");
         }
     }
 }
@@ -114,7 +114,7 @@ impl Copies for CopyService {
         let file = SliceRequest::parse(request.into_inner());
         let file = file.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let permit = Arc::clone(&self.permits).acquire_owned().await;
-        let permit = permit.map_err(|_| Status::unavailable("this agent ends"))?;
+        let permit = permit.map_err(|_| Status::unavailable("this agent is shutting down"))?;
         let (parts, receiver) = mpsc::channel(PARTS_AHEAD);
         tokio::task::spawn_blocking(move || {
             send_file(&file, &parts);

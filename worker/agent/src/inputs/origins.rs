@@ -151,7 +151,7 @@ impl Inputs {
         ) {
             (Some(sha256), _) => self.network_by_sha256(sha256, progress),
             (None, Some(path)) => self.import(&path, "reading the network", progress),
-            (None, None) => bail!("the spec names none"),
+            (None, None) => bail!("it is not set in the spec"),
         }
     }
 
@@ -161,7 +161,7 @@ impl Inputs {
             .resolved_spec(spec)
             .model
             .init
-            .context("the spec names none")?
+            .context("it is not set in the spec")?
         {
             WeightsSource::File(path) => self.import(&path, stage, progress),
             WeightsSource::Hub(address) => {

@@ -62,7 +62,7 @@ impl Inputs {
             RepairSubject::Input(id) => {
                 let staging = StagingTask::default();
                 self.copy(id, &sources, &staging.progress).await?;
-                tracing::info!(input = id.short(), "keeps a copy of an input");
+                tracing::info!(input = id.short(), "stored a copy of an input");
                 Ok(())
             }
             RepairSubject::Network { job, sha256 } => {

@@ -209,7 +209,7 @@ impl Stager<'_> {
             if has_origin && !missing.is_in_place && !std::mem::replace(&mut has_tried_origin, true)
             {
                 if let Err(error) = self.pin_locally(kind).await {
-                    tracing::warn!(job = %self.job, %kind, "not found where it came from: {error:#}");
+                    tracing::warn!(job = %self.job, %kind, "cannot read the input from its origin: {error:#}");
                 }
                 continue;
             }

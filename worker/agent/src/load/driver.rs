@@ -61,9 +61,9 @@ impl Driver {
             match Nvml::init() {
                 Ok(nvml) => self.poll_devices(&nvml),
                 Err(NvmlError::LibloadingError(error)) => {
-                    return tracing::debug!(%error, "no driver of accelerators");
+                    return tracing::debug!(%error, "no GPU driver");
                 }
-                Err(error) => tracing::debug!(%error, "the driver of accelerators is not ready"),
+                Err(error) => tracing::debug!(%error, "the GPU driver is not ready"),
             }
             sleep(RETRY_PERIOD);
         }

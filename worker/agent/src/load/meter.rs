@@ -33,7 +33,9 @@ impl Meter {
                 let now = host::sample(&workers);
                 match (&before, &now) {
                     (Ok(before), Ok(now)) => on_load(load_between(before, now, driver.devices())),
-                    (_, Err(error)) => tracing::debug!(%error, "the kernel does not tell the load"),
+                    (_, Err(error)) => {
+                        tracing::debug!(%error, "cannot read the kernel's load counters")
+                    }
                     (Err(_), Ok(_)) => {}
                 }
                 before = now;
@@ -49,7 +51,7 @@ impl Meter {
     /// progress.
     pub(crate) fn request_sample(&self, workers: Vec<(WorkerRef, u32)>) {
         if self.requests.try_send(workers).is_err() {
-            tracing::debug!("the look before takes long");
+            tracing::debug!("the previous load sample is still running");
         }
     }
 }

@@ -83,7 +83,7 @@ impl Endpoint {
                     });
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a connection to the metrics was not accepted");
+                    tracing::debug!(%error, "cannot accept a metrics connection");
                     sleep(ACCEPT_BACKOFF).await;
                 }
             }
@@ -102,7 +102,7 @@ async fn serve_connection(acceptor: Acceptor, stream: TcpStream, routes: Router)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes))
         .await;
     if let Err(error) = result {
-        tracing::debug!(%error, "a request for metrics broke off");
+        tracing::debug!(%error, "a metrics request failed");
     }
 }
 

@@ -76,7 +76,7 @@ impl Page<'_> {
         let help = "Workers that may run here at once";
         let slots = ConstGauge::new(i64::from(status.slots));
         self.single("slots", help, None, &slots)?;
-        let help = "Processes of workers that were started";
+        let help = "Worker processes that were started";
         let started = ConstCounter::new(status.workers_started);
         self.single("workers_started", help, None, &started)?;
         let ended = [
@@ -87,7 +87,7 @@ impl Page<'_> {
             let labels = vec![("clean", clean.to_owned())];
             (labels, ConstCounter::new(count))
         });
-        let help = "Processes of workers that ended, in order or not";
+        let help = "Worker processes that exited, cleanly or not";
         self.family("workers_ended", help, None, ended)
     }
 
@@ -95,13 +95,13 @@ impl Page<'_> {
         let help = "Logical processors of the node";
         let cpus = ConstGauge::new(i64::from(load.cpus));
         self.single("node_processors", help, None, &cpus)?;
-        let help = "Logical processors that were busy lately, by whatever program";
+        let help = "Logical processors recently in use by any program";
         let busy = ConstGauge::new(load.busy_cpus);
         self.single("node_busy_processors", help, None, &busy)?;
         let help = "Memory of the node";
         let memory = ConstGauge::new(load.memory_bytes);
         self.single("node_memory", help, Some(Unit::Bytes), &memory)?;
-        let help = "Memory that programs can't give back";
+        let help = "Non-reclaimable memory in use on the node";
         let used = ConstGauge::new(load.memory_used_bytes);
         self.single("node_memory_used", help, Some(Unit::Bytes), &used)
     }
@@ -113,10 +113,10 @@ impl Page<'_> {
                 (vec![job, ("worker", worker.worker.to_string())], load)
             })
         };
-        let help = "Logical processors that a worker kept busy lately";
+        let help = "Logical processors recently in use by a worker";
         let busy = labelled().map(|(labels, load)| (labels, ConstGauge::new(load.busy_cpus)));
         self.family("worker_busy_processors", help, None, busy)?;
-        let help = "Memory that only a worker can give back";
+        let help = "Non-reclaimable memory in use by a worker";
         let memory = labelled().map(|(labels, load)| (labels, ConstGauge::new(load.memory_bytes)));
         self.family("worker_memory", help, Some(Unit::Bytes), memory)
     }
@@ -130,7 +130,7 @@ impl Page<'_> {
             });
             self.family(name, help, unit, series)
         };
-        let help = "Share of the time lately in which something ran on an accelerator";
+        let help = "Fraction of recent time in which an accelerator was busy";
         device_gauge("device_utilization_ratio", help, None, |device| {
             device.utilization
         })?;
@@ -146,7 +146,7 @@ impl Page<'_> {
         device_gauge("device_temperature", help, Some(Unit::Celsius), |device| {
             device.temperature_celsius
         })?;
-        let help = "What an accelerator draws";
+        let help = "Power draw of an accelerator";
         let watts = Unit::Other("watts".to_owned());
         device_gauge("device_power", help, Some(watts), |device| {
             device.power_watts

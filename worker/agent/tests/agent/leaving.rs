@@ -96,7 +96,7 @@ async fn draining_agent_does_not_wait_for_unreachable_coordinators() {
     coordinator.shut_down();
     assert!(agent.exit().await.success, "{}", agent.log());
     assert!(
-        agent.log().contains("did not go on without this node"),
+        agent.log().contains("did not move off this node"),
         "{}",
         agent.log()
     );

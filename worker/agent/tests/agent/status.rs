@@ -15,7 +15,7 @@ use crate::processes::{Agent, eventually, fake_worker};
 async fn address(agent: &Agent) -> String {
     let logged_address = || {
         let log = agent.log();
-        let (_, rest) = log.split_once("tells what it measures address=")?;
+        let (_, rest) = log.split_once("serving metrics address=")?;
         Some(rest.lines().next()?.trim().to_owned())
     };
     eventually("the address of the metrics", || logged_address().is_some()).await;

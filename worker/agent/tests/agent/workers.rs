@@ -303,7 +303,7 @@ async fn invalid_spec_is_rejected() {
     session.set_workers(vec![assigned]).await;
     let description = session.exited().await.how;
     assert!(
-        description.starts_with("could not be started: its job spec is no good: "),
+        description.starts_with("could not be started: its job spec is invalid: "),
         "{description}"
     );
     assert!(description.contains("global_bach"), "{description}");

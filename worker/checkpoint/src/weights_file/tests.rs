@@ -80,7 +80,7 @@ fn truncated_and_overlong_files_are_rejected_with_both_lengths() {
             bytes - 40
         ),
     );
-    assert_rejected(&[], "it has 0 bytes, fewer than any such file");
+    assert_rejected(&[], "it has 0 bytes, too few for a header");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn inconsistent_headers_are_rejected() {
 fn folder_and_missing_file_are_reported() {
     let folder = tempfile::tempdir().unwrap();
     let error = WeightsFile::open(folder.path()).unwrap_err().to_string();
-    assert!(error.ends_with("it is no file"), "{error}");
+    assert!(error.ends_with("it is not a regular file"), "{error}");
     let error = WeightsFile::open(&folder.path().join("none")).unwrap_err();
     assert!(error.to_string().contains("none"), "{error}");
 }

@@ -48,7 +48,7 @@ impl Device {
     /// The product name.
     pub(super) fn name(&self) -> Result<String, CollectiveError> {
         result::device::get_name(self.device)
-            .map_err(|error| driver_error("ask for the GPU's name", error))
+            .map_err(|error| driver_error("query the GPU's name", error))
     }
 
     fn find(ordinal: usize) -> Result<sys::CUdevice, CollectiveError> {
@@ -66,7 +66,7 @@ impl Device {
         let bytes = unsafe { result::device::total_mem(device) };
         bytes
             .map(|bytes| bytes as u64)
-            .map_err(|error| driver_error("ask for the GPU's memory", error))
+            .map_err(|error| driver_error("query the GPU's memory", error))
     }
 
     /// Makes this device's context current on the calling thread.
@@ -129,10 +129,10 @@ impl Stream {
     /// current on the calling thread.
     pub(super) fn with_high_priority(device: &Arc<Device>) -> Result<Self, CollectiveError> {
         let (_least, greatest) = result::stream::get_priority_range()
-            .map_err(|error| driver_error("ask for priorities", error))?;
+            .map_err(|error| driver_error("query stream priorities", error))?;
         let kind = result::stream::StreamKind::NonBlocking;
         let raw = result::stream::create_with_priority(kind, greatest)
-            .map_err(|error| driver_error("make a stream", error))?;
+            .map_err(|error| driver_error("create a stream", error))?;
         Ok(Self {
             raw,
             _device: Arc::clone(device),
@@ -149,7 +149,7 @@ impl Stream {
         let flags = sys::CUevent_wait_flags::CU_EVENT_WAIT_DEFAULT;
         // SAFETY: both handles live as long as their owners.
         unsafe { result::stream::wait_event(self.raw, event.raw, flags) }
-            .map_err(|error| driver_error("have a stream wait", error))
+            .map_err(|error| driver_error("make a stream wait for an event", error))
     }
 }
 
@@ -176,7 +176,7 @@ impl Event {
         let stream = stream.map_or_else(result::stream::null, Stream::raw);
         // SAFETY: both handles live as long as their owners; the default stream is always valid.
         unsafe { result::event::record(self.raw, stream) }
-            .map_err(|error| driver_error("mark work on the GPU", error))
+            .map_err(|error| driver_error("record a GPU event", error))
     }
 
     /// Whether the work before the event has completed.
@@ -218,7 +218,7 @@ impl EventPool {
             return Ok(event);
         }
         let raw = result::event::create(sys::CUevent_flags::CU_EVENT_DISABLE_TIMING)
-            .map_err(|error| driver_error("make an event", error))?;
+            .map_err(|error| driver_error("create an event", error))?;
         Ok(Event {
             raw,
             _device: Arc::clone(&self.device),
@@ -243,7 +243,7 @@ impl DeviceMemory {
     ) -> Result<Self, CollectiveError> {
         // SAFETY: the memory is freed once, in `drop`.
         let address = unsafe { result::malloc_sync(size_of_val(values)) }
-            .map_err(|error| driver_error("take memory on the GPU", error))?;
+            .map_err(|error| driver_error("allocate GPU memory", error))?;
         let memory = Self {
             address,
             _device: Arc::clone(device),
@@ -289,7 +289,7 @@ pub(super) fn check_is_on_device(address: u64) -> Result<(), CollectiveError> {
     }
     Err(CollectiveError::device(
         "reduce a buffer on the GPU",
-        format!("{address:#x} is no address of its memory"),
+        format!("{address:#x} is not a device address"),
     ))
 }
 

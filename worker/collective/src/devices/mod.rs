@@ -132,7 +132,7 @@ impl DeviceGroup {
         let communicator = shrunk?.map_or_else(|| self.new_communicator(&device), Ok)?;
         let stream = Stream::with_high_priority(&device)?;
         let queue = Queue::new(self.abort_handle()).map_err(|source| {
-            CollectiveError::system("make an event for the GPUs' group", source)
+            CollectiveError::system("create an eventfd for the GPU group", source)
         })?;
         let event_pool = Arc::new(EventPool::new(Arc::clone(&device)));
         let pump = Pump {
@@ -152,9 +152,7 @@ impl DeviceGroup {
         let thread = std::thread::Builder::new()
             .name("gpu-group".to_owned())
             .spawn(move || pump::run(pump, &pump_queue))
-            .map_err(|source| {
-                CollectiveError::system("start the thread of the GPUs' group", source)
-            })?;
+            .map_err(|source| CollectiveError::system("start the GPU group's thread", source))?;
         Ok(CommunicatorHandle {
             ordinal,
             device,
@@ -323,7 +321,7 @@ impl Collective for DeviceGroup {
         let ready = ReadyEvent::Immediate;
         let submitted = self.ring.submit(dummy, ReduceOp::Sum, CHECKSUM_TAG, ready);
         if let Err(error) = submitted.and_then(|ticket| self.ring.wait(ticket)) {
-            tracing::debug!(%error, "others of the GPUs' group left before its end");
+            tracing::debug!(%error, "a member left the GPU group before the exit barrier");
         }
     }
 

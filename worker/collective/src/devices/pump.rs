@@ -68,7 +68,7 @@ pub(super) struct Pump {
 pub(super) fn run(mut pump: Pump, queue: &Queue<DeviceRequest>) {
     let mut guard = FailOnDrop { queue, error: None };
     let Err(error) = pump.serve(queue);
-    tracing::debug!(reason = %error, "the GPUs' group ended");
+    tracing::debug!(reason = %error, "the GPU group ended");
     pump.shut_down();
     guard.error = Some(error);
 }
@@ -217,7 +217,7 @@ impl Pump {
         let limit = (!self.in_flight.is_empty()).then_some(POLL_PERIOD);
         let wake = queue.wake_event();
         wait_for(&mut [PollFd::new(wake, PollFlags::IN)], limit).map_err(|source| {
-            CollectiveError::system("wait for work for the GPUs' group", source)
+            CollectiveError::system("wait for the GPU group's next operation", source)
         })?;
         wake.reset();
         Ok(())

@@ -242,7 +242,7 @@ impl<'a> Acceptor<'a> {
                 return Some(self.reject(Rejection::permanent(error.to_string()), address));
             }
             Err(error) => {
-                tracing::debug!(%address, %error, "closed a stranger's connection");
+                tracing::debug!(%address, %error, "closed a connection from an unknown peer");
                 return None;
             }
         };
@@ -252,7 +252,7 @@ impl<'a> Acceptor<'a> {
                 Ok(stage) => return Some(stage),
                 Err(error) => Rejection {
                     is_temporary: true,
-                    reason: format!("it can draw no random number: {error}"),
+                    reason: format!("it cannot generate a nonce: {error}"),
                 },
             },
             (Some(_), None) => Rejection::permanent(
@@ -278,7 +278,7 @@ impl<'a> Acceptor<'a> {
         if matches!(frame, Ok(Frame::Proof(proof)) if proof == expected.proof) {
             return self.admit_or_reject(&expected.hello, address);
         }
-        let reason = "the cluster key of that worker is not the one of this one".to_owned();
+        let reason = "the two workers have different cluster keys".to_owned();
         self.reject(Rejection::permanent(reason), address)
     }
 

@@ -45,7 +45,7 @@ pub(super) fn poll_connect(stream: TcpStream) -> io::Result<ConnectState> {
         // A socket that connects to an unused local port can connect to itself (TCP simultaneous
         // open).
         Ok(peer) if stream.local_addr().is_ok_and(|local| local == peer) => {
-            Err(io::Error::other("nobody listens there"))
+            Err(io::Error::other("nothing is listening there"))
         }
         Ok(_) => Ok(ConnectState::Connected(stream)),
         Err(_) => Ok(ConnectState::InProgress(stream)),

@@ -278,7 +278,7 @@ impl Dialer {
                 // Proofs are compared in constant time.
                 if proof != prove(key, Role::Listener, hello, &nonce) {
                     return Err(DialError::Permanent(
-                        "its cluster key is not the one of this worker".to_owned(),
+                        "its cluster key differs from this worker's".to_owned(),
                     ));
                 }
                 let proof = prove(key, Role::Dialer, hello, &nonce);
@@ -291,7 +291,7 @@ impl Dialer {
                 Err(DialError::Permanent(reason))
             }
             (Frame::Hello(_) | Frame::Challenge(_) | Frame::Proof(_), _, _) => Err(DialError::Permanent(
-                "it answered what no listener says at this point".to_owned(),
+                "it sent an unexpected handshake message".to_owned(),
             )),
         }
     }

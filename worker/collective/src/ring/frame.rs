@@ -90,7 +90,7 @@ pub(super) enum FrameError {
     Version { peer_version: u16 },
     #[error("its handshake message has {bytes} bytes, at most {MAX_BODY_BYTES} are allowed")]
     TooLong { bytes: usize },
-    #[error("its handshake message of kind {kind} makes no sense")]
+    #[error("its handshake message of kind {kind} is malformed")]
     Malformed { kind: u8 },
 }
 

@@ -14,7 +14,7 @@ pub fn round_trip_handshake(mut bytes: &[u8]) -> Result<Vec<u8>, String> {
     match FrameReader::default().receive(&mut bytes) {
         Ok(Some(Ok(frame))) => Ok(frame.encode()),
         Ok(Some(Err(error))) => Err(error.to_string()),
-        Ok(None) => Err("it is not all there yet".to_owned()),
+        Ok(None) => Err("the frame is incomplete".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -26,6 +26,6 @@ pub fn round_trip_handshake(mut bytes: &[u8]) -> Result<Vec<u8>, String> {
 pub fn round_trip_header(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let header = bytes
         .first_chunk()
-        .ok_or_else(|| format!("{} bytes are no header", bytes.len()))?;
+        .ok_or_else(|| format!("{} bytes are too few for a header", bytes.len()))?;
     wire::decode(header).map(|header| wire::encode(&header).to_vec())
 }

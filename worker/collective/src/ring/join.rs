@@ -72,9 +72,7 @@ impl<'a> Join<'a> {
     fn into_links(self) -> Result<Links, CollectiveError> {
         let (Some(next), Some(previous)) = (self.dialer.into_stream(), self.acceptor.into_stream())
         else {
-            unreachable!(
-                "a dial that is joined and a doorway that has admitted have a stream each"
-            );
+            unreachable!("both handshakes have succeeded, so each has a stream");
         };
         Ok(Links {
             next: Link::new(next, self.next)?,

@@ -76,7 +76,7 @@ impl TcpRing {
             return Err(error);
         }
         let queue = Queue::new(abort)
-            .map_err(|source| CollectiveError::system("make an event for the ring", source))?;
+            .map_err(|source| CollectiveError::system("create an eventfd for the ring", source))?;
         if identity.world == 1 {
             return Ok(Self {
                 identity,

@@ -78,7 +78,7 @@ fn members_with_the_same_key_form_successive_rings() {
 fn dialer_detects_a_different_key() {
     let error = rejection_for(&keyed(1), &keyed(2));
     assert!(
-        error.contains("its cluster key is not the one of this worker"),
+        error.contains("its cluster key differs from this worker's"),
         "{error}"
     );
 }
@@ -264,7 +264,7 @@ fn replayed_handshake_is_rejected() {
         read_frame(stream).unwrap()
     });
     assert!(
-        response.contains("the cluster key of that worker is not the one"),
+        response.contains("the two workers have different cluster keys"),
         "{response}"
     );
 }
@@ -280,7 +280,7 @@ fn reflected_listener_proof_is_rejected() {
         read_frame(stream).unwrap()
     });
     assert!(
-        response.contains("the cluster key of that worker is not the one"),
+        response.contains("the two workers have different cluster keys"),
         "{response}"
     );
 }

@@ -134,7 +134,7 @@ fn invalid_call_error_names_the_operator() {
         ("aten::relu", vec![], "takes more values"),
         ("autocast::enable", vec![Ref(0)], "takes true or false"),
         ("aten::relu", vec![Ref(0), Ref(0)], "takes fewer values"),
-        ("aten::relu", vec![Ref(1)], "made later"),
+        ("aten::relu", vec![Ref(1)], "computed later"),
         ("aten::relu", vec![List(vec![Ref(0)])], ""),
     ];
     for (name, values, reason) in cases {

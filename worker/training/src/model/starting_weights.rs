@@ -34,12 +34,12 @@ pub enum StartingWeightsError {
     Mismatch(#[from] NetworkError),
     /// A weight is infinite or not a number.
     #[error(
-        "model.init: {} holds values in {tensor} that are not finite: training that begins so cannot recover; take another file",
+        "model.init: {} holds values in {tensor} that are not finite: training cannot recover from them; use another file",
         file.display()
     )]
     NotFinite { file: PathBuf, tensor: String },
     /// A libtorch operation failed.
-    #[error("libtorch could not take over the weights of model.init: {0}")]
+    #[error("libtorch could not load the weights of model.init: {0}")]
     Torch(#[from] TchError),
 }
 

@@ -62,7 +62,7 @@ impl Nccl {
         let mut version: c_int = 0;
         // SAFETY: writes one int.
         let status = unsafe { (symbols.get_version)(&raw mut version) };
-        symbols.check("ask for NCCL's version", std::ptr::null_mut(), status)?;
+        symbols.check("query NCCL's version", std::ptr::null_mut(), status)?;
         let version = Version(version.into());
         Ok(Self { symbols, version })
     }
@@ -77,7 +77,7 @@ impl Nccl {
         // SAFETY: writes 128 bytes.
         let status = unsafe { (self.symbols.get_unique_id)(&raw mut id) };
         self.symbols
-            .check("begin an NCCL group", std::ptr::null_mut(), status)?;
+            .check("create an NCCL group id", std::ptr::null_mut(), status)?;
         let (words, _) = id.0.as_chunks();
         Ok(std::array::from_fn(|word| i64::from_le_bytes(words[word])))
     }
@@ -183,7 +183,7 @@ impl Communicator {
         // SAFETY: the communicator is alive.
         let status =
             unsafe { (self.nccl.symbols.comm_get_async_error)(self.raw, &raw mut async_status) };
-        self.check("ask after an NCCL group", status)?;
+        self.check("poll an NCCL group", status)?;
         self.check("reduce over GPUs", async_status)
     }
 
