@@ -1,6 +1,6 @@
 use std::fs;
 
-use convoy_common::spec::TaskName;
+use convoy_common::spec::{Stem, TaskName};
 use tempfile::TempDir;
 
 use super::*;
