@@ -1,6 +1,6 @@
 //! The event loop of the agent, which runs a node's worker processes on behalf of the coordinator.
-//! It feeds events to the [`Roster`], which decides what to start and stop, and performs the
-//! resulting actions.
+//! It feeds events to the [`Roster`], the list of this node's workers, which decides what to start
+//! and stop, and performs the resulting actions.
 
 mod directives;
 mod health;
@@ -28,9 +28,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::chaos::{Chaos, Processes};
+use crate::cluster_file::ClusterFile;
 use crate::inputs::Inputs;
 use crate::load::{Meter, NodeLoad, SAMPLE_PERIOD};
-use crate::members::MemberFile;
 use crate::node_health::{NodeHealth, WithheldSlots};
 use crate::settings::Settings;
 use crate::status::{AgentStatus, SharedStatus};
@@ -86,7 +86,7 @@ struct Agent {
     input_state: InputState,
     shutdown: Option<ShutdownCause>,
     meter: Meter,
-    fitness: NodeHealth,
+    node_health: NodeHealth,
     /// The slots last reported to the coordinator as unusable.
     withheld: Option<WithheldSlots>,
     /// The first message of the next session.
@@ -95,7 +95,7 @@ struct Agent {
     shared_status: SharedStatus,
     listeners: Listeners,
     /// `None` inside `convoy run`, which creates a new cluster each time.
-    members: Option<MemberFile>,
+    cluster_file: Option<ClusterFile>,
 }
 
 /// Runs the agent until a signal or the coordinator stops it and all its workers have exited. Fails
@@ -121,7 +121,7 @@ pub(crate) async fn run(
     let mut hello = listeners.serve_copies(hello, &inputs).await?;
     let (events, inbox) = mpsc::unbounded_channel();
     let (node_health, withheld) = health::init(slots, runs_trials, &mut hello, &shared_status);
-    let members = recovery::load_members(&context, &mut hello)?;
+    let cluster_file = recovery::load_cluster_file(&context, &mut hello)?;
     listeners.start_renewal(&context.endpoints);
     let link = Link::start(context.endpoints.clone(), hello, coordinator_timeout);
     let agent = Agent {
@@ -133,7 +133,7 @@ pub(crate) async fn run(
         reporter: None,
         meter: start_meter(events.clone())?,
         input_state: InputState::start(inputs, events.clone()),
-        fitness: node_health,
+        node_health,
         withheld,
         hello: link.hello(),
         events,
@@ -143,7 +143,7 @@ pub(crate) async fn run(
         shutdown: None,
         shared_status,
         listeners,
-        members,
+        cluster_file,
     };
     handle_events(agent, link, inbox, signals).await
 }
@@ -166,7 +166,9 @@ async fn handle_events(
         };
         agent.handle(event).await;
         agent.shut_down_if_drained().await;
-        if let Some(shutdown) = agent.shutdown.take_if(|_| agent.roster.is_empty()) {
+        if agent.roster.is_empty()
+            && let Some(shutdown) = agent.shutdown.take()
+        {
             break shutdown;
         }
     };
@@ -204,7 +206,10 @@ impl Agent {
                 self.processes.remove(&exit_report.worker);
                 self.shared_status
                     .update(|status| status.record_exit(&exit_report));
-                if self.stop_senders.remove(&exit_report.worker).is_some() {
+                // Stopping a worker removes its sender, so one that remains means that nobody
+                // asked.
+                let was_unrequested = self.stop_senders.remove(&exit_report.worker).is_some();
+                if was_unrequested {
                     self.on_unrequested_exit(&exit_report);
                 }
                 let actions = self.roster.on_exited(exit_report);
@@ -218,6 +223,7 @@ impl Agent {
                 let pid = |(worker, process): (&WorkerRef, &Child)| (worker.clone(), process.pid());
                 self.meter
                     .request_sample(self.processes.iter().map(pid).collect());
+                // An empty update shows the liveness check that this loop is running.
                 self.shared_status.update(|_| ());
                 self.persist_cluster().await;
                 self.start_disk_check();

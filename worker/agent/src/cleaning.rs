@@ -45,6 +45,7 @@ pub(crate) fn clean(context: &WorkerContext, directive: &v1::Clean) -> Report {
 fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1::CleanNodeReply> {
     let options = directive.options.clone().unwrap_or_default();
     let mut reply = v1::CleanNodeReply::default();
+    // A directive without jobs either frees uploads, or asks for a page of idle jobs' ids.
     if directive.jobs.is_empty() {
         if let Some(idle) = options.uploads_idle_s.map(Duration::from_secs) {
             reply.uploads = Some(free_uploads(
@@ -72,12 +73,13 @@ fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1:
             job_id: job.job_id.clone(),
             ..v1::JobFiles::default()
         };
-        let plans = cleanup_plans(context, job, &forgotten, options.models);
-        for plan in plans.unwrap_or_else(|error| {
-            files.errors.push(format!("{error:#}"));
-            Vec::new()
-        }) {
-            clean_folders(&plan, options.dry_run, &mut files);
+        match cleanup_plans(context, job, &forgotten, options.models) {
+            Ok(plans) => {
+                for plan in &plans {
+                    clean_folders(plan, options.dry_run, &mut files);
+                }
+            }
+            Err(error) => files.errors.push(format!("{error:#}")),
         }
         if let Some(known) = &job.known {
             match free_inputs(context, &known.inputs, options.dry_run) {
@@ -107,17 +109,17 @@ fn free_uploads(
     ids.retain(|id| !known.contains(&id.0.to_vec()));
     for id in ids {
         let is_complete = store.is_complete(&id);
-        match store
+        // `None` if the input may be in use. A complete upload is reserved for `LEASE`.
+        let idle = store
             .idle_time(&id)
-            .filter(|idle| !is_complete || *idle >= LEASE)
-        {
-            None if min_idle < LEASE => notes
-                .extend(["those that may be in use stay, for ten minutes after their last use"]),
-            idle if idle.is_none_or(|idle| idle < min_idle) => {}
-            _ if is_complete && options.forgotten_idle_s.is_none() => {
-                notes.extend(["complete uploads are kept unless --forgotten is given"])
-            }
-            _ => abandoned.push(id.0.to_vec()),
+            .filter(|idle| !is_complete || *idle >= LEASE);
+        let is_old_enough = idle.is_some_and(|idle| idle >= min_idle);
+        if idle.is_none() && min_idle < LEASE {
+            notes.insert("those that may be in use stay, for ten minutes after their last use");
+        } else if is_old_enough && is_complete && options.forgotten_idle_s.is_none() {
+            notes.insert("complete uploads are kept unless --forgotten is given");
+        } else if is_old_enough {
+            abandoned.push(id.0.to_vec());
         }
     }
     Ok(v1::JobFiles {
@@ -226,8 +228,8 @@ fn cleanup_plans(
             }
             false => KeepCheckpoints::Nothing,
         },
-        adopts_logs: known.adopts_logs,
-        adopts_checkpoints: OwnershipEvidence::Recorded {
+        owns_unmarked_logs: known.adopts_logs,
+        unmarked_checkpoints: OwnershipEvidence::Recorded {
             folders: known.checkpoint_folders.iter().map(Into::into).collect(),
             weights: digests.collect::<Result<_, _>>()?,
         },

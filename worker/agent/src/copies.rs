@@ -30,7 +30,8 @@ pub(crate) use serving::CheckpointServer;
 pub(crate) use verification::verify;
 
 /// Serializes operations on copies, since concurrent copies of one checkpoint would conflict. Holds
-/// the folder of the last copy made here, which a new leader may request again.
+/// the folder of the last copy made here, so that a new leader's repeated request does not mistake
+/// that copy for one on a shared file system.
 static COPY_LOCK: Mutex<Option<PathBuf>> = Mutex::const_new(None);
 
 /// Identifies a committed checkpoint and its folder on this node, which may not exist.
@@ -105,9 +106,11 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
     } = order;
     let checkpoint = checkpoint.unwrap_or_default();
     let (job_id, step) = (&checkpoint.job_id, checkpoint.step);
+    // Whether the checkpoint was here without this agent copying it, as on a shared file system.
     let mut is_shared = false;
     let copy = async {
         let mut last_copied = COPY_LOCK.lock().await;
+        // Without a source nothing can be written, so don't create a folder for the job.
         let location =
             CheckpointLocation::parse(context, &checkpoint, |claim| match sources.is_empty() {
                 true => claim.find(),

@@ -108,8 +108,8 @@ impl Folders {
             }
             None => (work_root.clone(), work.join(LOGS_FOLDER)),
         };
-        let curves = &mut spec.logging.tensorboard;
-        *curves = Some(match curves {
+        let tensorboard_dir = &mut spec.logging.tensorboard;
+        *tensorboard_dir = Some(match tensorboard_dir {
             Some(root) => self.logs_claim(root, job, owner).claim()?,
             None => logs_root,
         });
@@ -143,7 +143,7 @@ impl Folders {
         work.join(SPEC_FILE)
     }
 
-    /// The claim to a folder for specs, logs or curves.
+    /// The claim to a folder for specs, logs or TensorBoard files.
     pub(crate) fn logs_claim<'a>(
         &self,
         root: &'a Path,

@@ -1,8 +1,8 @@
 //! Discovers this node's GPUs, one per slot, and leases them to workers.
 //!
 //! A worker sees only its own GPUs: the agent lists them in `CUDA_VISIBLE_DEVICES` by UUID, which
-//! is independent of device order. A GPU is skipped if the driver reports a fault or a trial worker
-//! failed on it.
+//! is independent of device order. A GPU is skipped if the driver reports a fault, or if a *trial*
+//! (a worker launched only as a test) failed on it.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -80,10 +80,7 @@ impl Gpus {
             errors.join("; ")
         );
         for error in &errors {
-            tracing::warn!(
-                refusal = error,
-                "a GPU is excluded until the agent restarts"
-            );
+            tracing::warn!(error, "a GPU is excluded until the agent restarts");
         }
         if let Some(slots) = slots.and_then(|slots| usize::try_from(slots).ok()) {
             ensure!(
@@ -154,7 +151,11 @@ impl Gpus {
         spare.sort_by_key(|gpu| {
             let suspect_position = suspects.iter().position(|index| *index == gpu.index);
             let has_failed = state.failed.contains_key(&gpu.index);
-            let sorts_last = has_failed != suspects.is_empty();
+            let sorts_last = if suspects.is_empty() {
+                !has_failed
+            } else {
+                has_failed
+            };
             (suspect_position.unwrap_or(suspects.len()), sorts_last)
         });
         spare

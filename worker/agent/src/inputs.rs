@@ -1,6 +1,8 @@
 //! Manages the node's store of inputs (a job's network, starting weights and data): stages them
 //! before workers start, serves other nodes and `convoy submit`, and reports the store's contents
 //! to the leader.
+//! An input is a list of files, identified by its digest. A job *pins* an input to fix its
+//! contents. *Staging* brings the pinned files to this node. A *claim* protects them from eviction.
 //!
 //! **Invariant:** a worker starts only when every file of its job's pinned inputs is on this node
 //! with the pinned content. The inputs stay claimed while it runs.
@@ -75,6 +77,7 @@ enum Orders {
 #[derive(Debug, Default)]
 struct StagingTask {
     progress: Arc<Progress>,
+    /// The inputs that this node has listed, for the leader to pin.
     proposed: Mutex<convoy_common::inputs::Pins>,
     /// Workers that start together share one result.
     staged: tokio::sync::OnceCell<Arc<StagedInputs>>,
@@ -171,6 +174,7 @@ impl Inputs {
         let store = self.store().clone();
         let mut held = run_on_thread(move || store.complete_inputs()).await;
         if let Orders::Received(orders) = &*self.orders.borrow() {
+            // Put pinned inputs first, since the report is truncated.
             held.sort_by_key(|id| !orders.pinned.contains(id));
         }
         InputReport {

@@ -1,4 +1,4 @@
-//! Measures the links to other nodes, for `convoy doctor`.
+//! Measures the bandwidth from other nodes and reports this node's clock, for `convoy doctor`.
 
 use std::pin::Pin;
 use std::time::{Duration, Instant, UNIX_EPOCH};

@@ -49,12 +49,12 @@ enum TrialState {
 }
 
 impl NodeHealth {
-    /// No slots are offered until a trial succeeds. Without `has_trials`, all slots are always
+    /// No slots are offered until a trial succeeds. Without `runs_trials`, all slots are always
     /// offered.
-    pub(crate) fn new(slots: u32, has_trials: bool, now: Instant) -> Self {
+    pub(crate) fn new(slots: u32, runs_trials: bool, now: Instant) -> Self {
         Self {
             slots,
-            trials: match has_trials {
+            trials: match runs_trials {
                 true => TrialState::Idle { since: now },
                 false => TrialState::Disabled,
             },

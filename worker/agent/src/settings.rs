@@ -79,14 +79,7 @@ impl Settings {
             runs_trials: true,
             allow_chaos: config.allow_chaos,
             listeners: Listeners::new(access, &config, SocketAddr::new(listen, config.copy_port)),
-            context: worker_context(
-                config,
-                slots,
-                gpus,
-                (listen, advertised),
-                endpoints,
-                spawner,
-            )?,
+            context: worker_context(config, slots, gpus, listen, advertised, endpoints, spawner)?,
         })
     }
 }
@@ -127,7 +120,8 @@ fn worker_context(
     config: AgentConfig,
     slots: u32,
     gpus: Gpus,
-    (listen, advertised): (IpAddr, IpAddr),
+    listen: IpAddr,
+    advertised: IpAddr,
     endpoints: Endpoints,
     spawner: Spawner,
 ) -> anyhow::Result<WorkerContext> {

@@ -22,11 +22,11 @@ use crate::worker_process::WorkerContext;
 /// status.
 pub(super) fn init(
     slots: u32,
-    tries_workers: bool,
+    runs_trials: bool,
     hello: &mut v1::AgentHello,
     shared_status: &SharedStatus,
 ) -> (NodeHealth, Option<WithheldSlots>) {
-    let node_health = NodeHealth::new(slots, tries_workers, Instant::now());
+    let node_health = NodeHealth::new(slots, runs_trials, Instant::now());
     let withheld = node_health.withheld();
     hello.withheld = Some(wire::withheld(withheld.as_ref()));
     shared_status.update(|status| status.withheld.clone_from(&withheld));
@@ -47,17 +47,17 @@ impl Agent {
     }
 
     pub(super) async fn on_disks_checked(&mut self, status: DiskStatus) {
-        if self.fitness.disk.problem.is_some() && status.problem.is_none() {
+        if self.node_health.disk.problem.is_some() && status.problem.is_none() {
             // The disk has recovered, and may have been why the last trial failed.
             self.start_trial();
         }
-        self.fitness.disk = status;
+        self.node_health.disk = status;
         self.update_withheld_slots().await;
     }
 
     /// Starts a trial, unless one is already running.
     pub(super) fn start_trial(&mut self) {
-        if !self.fitness.request_trial() {
+        if !self.node_health.request_trial() {
             return;
         }
         let (context, events) = (Arc::clone(&self.context), self.events.clone());
@@ -70,7 +70,7 @@ impl Agent {
     }
 
     pub(super) async fn on_trial_finished(&mut self, result: Result<(), String>) {
-        if self.fitness.finish_trial(result, Instant::now()) {
+        if self.node_health.finish_trial(result, Instant::now()) {
             self.start_trial();
         }
         self.update_withheld_slots().await;
@@ -89,12 +89,12 @@ impl Agent {
         let mut addresses = self.context.data_plane.local_addresses.iter();
         let address = addresses.try_for_each(|address| check_listen(*address));
         let gpus = self.context.gpus.unusable();
-        self.fitness
+        self.node_health
             .record_checks(address.map_err(|error| error.to_string()), gpus);
-        if self.fitness.is_trial_due(Instant::now()) {
+        if self.node_health.is_trial_due(Instant::now()) {
             self.start_trial();
         }
-        let withheld = self.fitness.withheld();
+        let withheld = self.node_health.withheld();
         if withheld == self.withheld {
             return;
         }

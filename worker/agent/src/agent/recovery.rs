@@ -1,19 +1,20 @@
-//! Lets the agent follow replaced coordinators and a recovered cluster: persists the coordinators
-//! and the cluster epoch, and looks up local checkpoints.
+//! The agent's part in recovering a cluster. It saves the coordinators' addresses and the *cluster
+//! epoch*, which rises with each recovery from a backup, and finds local checkpoints for the new
+//! leader.
 
 use convoy_proto::v1;
 
 use super::{Agent, Event};
-use crate::members::MemberFile;
+use crate::cluster_file::ClusterFile;
 use crate::newest_checkpoint;
 use crate::worker_process::WorkerContext;
 
 /// Loads what an earlier agent process saved about the cluster. Called before the first session.
-pub(super) fn load_members(
+pub(super) fn load_cluster_file(
     context: &WorkerContext,
     hello: &mut v1::AgentHello,
-) -> anyhow::Result<Option<MemberFile>> {
-    let load = || MemberFile::load(&context.work_dir, &hello.node_id, &context.endpoints);
+) -> anyhow::Result<Option<ClusterFile>> {
+    let load = || ClusterFile::load(&context.work_dir, &hello.node_id, &context.endpoints);
     let file = (!context.folders.is_prepared).then(load).transpose()?;
     hello.epoch = Some(context.endpoints.epoch().0);
     Ok(file)
@@ -25,7 +26,7 @@ impl Agent {
     pub(super) async fn persist_cluster(&mut self) {
         let epoch = self.context.endpoints.epoch().0;
         self.hello.send_modify(|hello| hello.epoch = Some(epoch));
-        if let Some(file) = &mut self.members {
+        if let Some(file) = &mut self.cluster_file {
             file.save().await;
         }
     }

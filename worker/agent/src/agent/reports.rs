@@ -146,7 +146,11 @@ impl Agent {
     /// Reports the node's load. Skips it if other reports are queued, since the next sample
     /// supersedes it.
     pub(super) fn report_load(&self, load: NodeLoad) {
-        let report = wire::load(load, self.fitness.disk.free_bytes, self.withheld.as_ref());
+        let report = wire::load(
+            load,
+            self.node_health.disk.free_bytes,
+            self.withheld.as_ref(),
+        );
         if let Some(reporter) = &self.reporter
             && !matches!(reporter.try_send(report), Ok(true))
         {

@@ -45,7 +45,8 @@ impl Agent {
             ShutdownSignal::Interrupt => false,
             ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
         };
-        if !may_drain || !self.drain.start(&shutdown.reason, Instant::now()) {
+        let has_started_drain = may_drain && self.drain.start(&shutdown.reason, Instant::now());
+        if !has_started_drain {
             return self.start_shutdown(shutdown).await;
         }
         tracing::info!("draining: waiting for jobs to move off this node");
@@ -88,6 +89,7 @@ impl Agent {
             // End injected faults, since a paused worker could not exit cleanly.
             chaos.clear_faults().await;
         }
+        // A drain has already reported that this agent is leaving.
         if self.drain.reason().is_none() {
             let reason = shutdown.reason.clone();
             self.report(Report::Leaving(v1::AgentLeaving { reason }))

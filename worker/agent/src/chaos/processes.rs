@@ -25,7 +25,7 @@ pub(super) fn signal(
     }
 }
 
-/// Suspends a worker until all its [`Pause`] guards are dropped. If the agent dies, the kernel
+/// Suspends a worker until all its [`PauseGuard`]s are dropped. If the agent dies, the kernel
 /// kills the worker even while it is suspended.
 pub(super) fn pause(
     worker: &WorkerRef,

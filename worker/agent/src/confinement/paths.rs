@@ -34,6 +34,7 @@ impl PathChecker {
 
     pub(crate) fn check_read(&self, path: &Path) -> Result<(), ConfinementError> {
         let is_listed = |real: Option<PathBuf>| real.is_some_and(|real| self.is_listed(&real));
+        // The path with its parent resolved, but not its last component.
         let entry = || Some(self.resolve_parent(path.parent()?)?.join(path.file_name()?));
         let is_allowed = match path.is_symlink() {
             false => is_listed(entry().or_else(|| real_path(path))),

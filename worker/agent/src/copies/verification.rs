@@ -21,10 +21,20 @@ const REHASH_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 
 /// The result of hashing a slice.
 struct HashResult {
-    /// The file's inode, size and change time, and the expected digest.
-    stamp: Option<(u64, u64, i64, i64, Digest)>,
+    /// `None` if the file's metadata could not be read.
+    key: Option<CacheKey>,
     hashed_at: Instant,
     result: Result<(), String>,
+}
+
+/// A cached result is valid while all of these are unchanged.
+#[derive(PartialEq, Eq)]
+struct CacheKey {
+    inode: u64,
+    bytes: u64,
+    ctime_s: i64,
+    ctime_ns: i64,
+    expected: Digest,
 }
 
 static CACHE: Mutex<BTreeMap<PathBuf, HashResult>> = Mutex::new(BTreeMap::new());
@@ -36,6 +46,7 @@ pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
         .copies
         .into_iter()
         .map(|copy| verify_copy(copy).err());
+    // An empty string means that the copy is intact.
     let problems = errors.map(|error| error.map_or_else(String::new, |error| error.to_string()));
     Report::CopiesVerified(v1::CopiesVerified {
         problems: problems.collect(),
@@ -73,17 +84,14 @@ pub(super) fn verify_slices(
 ) -> anyhow::Result<()> {
     for slice in slices {
         let path = folder.join(&slice.file);
-        let stamp = path.symlink_metadata().ok();
-        let stamp = stamp.map(|file| {
-            (
-                file.ino(),
-                file.len(),
-                file.ctime(),
-                file.ctime_nsec(),
-                slice.blake3,
-            )
+        let key = path.symlink_metadata().ok().map(|file| CacheKey {
+            inode: file.ino(),
+            bytes: file.len(),
+            ctime_s: file.ctime(),
+            ctime_ns: file.ctime_nsec(),
+            expected: slice.blake3,
         });
-        let is_current = |entry: &&HashResult| entry.stamp == stamp && !rehash;
+        let is_current = |entry: &&HashResult| entry.key == key && !rehash;
         let cached = locked(&CACHE)
             .get(&path)
             .filter(is_current)
@@ -96,18 +104,12 @@ pub(super) fn verify_slices(
         let verified = verify_slice(folder, slice);
         // Other errors are not cached: they may be transient and are cheap to detect again.
         if let Ok(()) | Err(CheckpointError::SliceDigest { .. }) = &verified {
-            let (hashed_at, result) = (
-                Instant::now(),
-                verified.as_ref().copied().map_err(ToString::to_string),
-            );
-            locked(&CACHE).insert(
-                path,
-                HashResult {
-                    stamp,
-                    hashed_at,
-                    result,
-                },
-            );
+            let entry = HashResult {
+                key,
+                hashed_at: Instant::now(),
+                result: verified.as_ref().copied().map_err(ToString::to_string),
+            };
+            locked(&CACHE).insert(path, entry);
         }
         verified?;
     }

@@ -1,4 +1,5 @@
 //! Downloads one input (a file list and its files) into the local store from nodes that have it.
+//! Files that are read *in place*, from the node's own disks, are fetched only if they differ.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,10 +25,16 @@ pub(super) struct Fetch<'a> {
     is_for_workers: bool,
     progress: &'a Arc<Progress>,
     claim: Arc<Claim>,
-    /// Set once the file list has arrived: the files, and the indexes of those that the store must
-    /// hold.
-    files: Option<(Arc<PinnedFiles>, Arc<[u32]>)>,
+    /// Set once the file list has arrived.
+    listing: Option<Listing>,
     response_counts: BTreeMap<NodeId, u32>,
+}
+
+#[derive(Clone)]
+struct Listing {
+    files: Arc<PinnedFiles>,
+    /// The indexes of the files that the store must hold.
+    needed: Arc<[u32]>,
 }
 
 pub(super) struct FetchedInput {
@@ -59,7 +66,7 @@ impl<'a> Fetch<'a> {
             is_for_workers: false,
             progress,
             claim: Arc::new(run_on_thread(move || store.claim(id)).await?),
-            files: None,
+            listing: None,
             response_counts: BTreeMap::new(),
         })
     }
@@ -98,11 +105,12 @@ impl<'a> Fetch<'a> {
         // Start at a random source, to spread the load of nodes that start together.
         let first = random_u64() as usize % sources.len().max(1);
         sources.rotate_left(first);
+        // `None` means that even the file list is missing.
         let mut missing = self.reserve_missing(&sources).await?;
         let mut source_error = None;
         for source in &sources {
             while missing.as_ref().is_none_or(|missing| !missing.is_empty())
-                && self.response_counts.get(&source.node) < Some(&MAX_RESPONSES)
+                && !self.is_exhausted(source)
             {
                 let result = self.fetch_from(source, missing.take()).await;
                 missing = self.reserve_missing(&sources).await?;
@@ -125,12 +133,17 @@ impl<'a> Fetch<'a> {
         self.finish(missing, source_error).await
     }
 
+    fn is_exhausted(&self, source: &InputSource) -> bool {
+        let responses = self.response_counts.get(&source.node);
+        responses.is_some_and(|responses| *responses >= MAX_RESPONSES)
+    }
+
     async fn finish(
         &self,
         missing: Option<MissingFiles>,
         source_error: Option<String>,
     ) -> Result<Result<FetchedInput, MissingInput>, InputError> {
-        let (Some((files, _)), Some(missing)) = (&self.files, missing) else {
+        let (Some(Listing { files, .. }), Some(missing)) = (&self.listing, missing) else {
             return Ok(Err(MissingInput {
                 description: format!("its file list {}", self.claim.id().short()),
                 is_in_place: false,
@@ -172,7 +185,7 @@ impl<'a> Fetch<'a> {
             self.progress.start_stage(&description, total_bytes);
             self.progress.set_source(Some(source.node.clone()));
         };
-        let (Some((files, _)), Some(missing)) = (&self.files, missing) else {
+        let (Some(Listing { files, .. }), Some(missing)) = (&self.listing, missing) else {
             start_progress(0);
             let list = remote.read_list(self.claim.id(), self.progress).await?;
             let (claim, progress) = (Arc::clone(&self.claim), Arc::clone(self.progress));
@@ -191,26 +204,24 @@ impl<'a> Fetch<'a> {
         &mut self,
         sources: &[&InputSource],
     ) -> Result<Option<MissingFiles>, InputError> {
-        if self.files.is_none() {
-            self.files = self.open(sources).await?;
+        if self.listing.is_none() {
+            self.listing = self.open(sources).await?;
         }
-        let Some((files, needed)) = self.files.clone() else {
+        let Some(Listing { files, needed }) = self.listing.clone() else {
             return Ok(None);
         };
         let (claim, progress) = (Arc::clone(&self.claim), Arc::clone(self.progress));
         run_on_thread(move || claim.reserve(files.list(), &needed, &progress).map(Some)).await
     }
 
-    async fn open(
-        &self,
-        sources: &[&InputSource],
-    ) -> Result<Option<(Arc<PinnedFiles>, Arc<[u32]>)>, InputError> {
+    /// Works out which files are needed. Returns `None` if the store lacks the file list.
+    async fn open(&self, sources: &[&InputSource]) -> Result<Option<Listing>, InputError> {
         let Some(files) = self.inputs.pinned_files(self.claim.id()).await? else {
             return Ok(None);
         };
         if !self.is_for_workers {
-            let stored = files.list().stored_indexes();
-            return Ok(Some((files, stored.into())));
+            let needed = files.list().stored_indexes().into();
+            return Ok(Some(Listing { files, needed }));
         }
         let stamps = self.stamps(&files, sources).await;
         let (store, progress) = (self.inputs.store().clone(), Arc::clone(self.progress));
@@ -229,13 +240,14 @@ impl<'a> Fetch<'a> {
                     tracing::warn!(differ = %difference, "files here are not as the job pinned them, and are fetched");
                 }
             }
-            Ok(Some((files, needed.into())))
+            let needed = needed.into();
+            Ok(Some(Listing { files, needed }))
         };
         run_on_thread(check).await
     }
 
-    /// Loads the cached file hashes. If this node has none, asks the sources: on a shared file
-    /// system their stamps avoid rehashing every file.
+    /// Loads the *stamps*: cached file hashes, valid while a file's metadata is unchanged. If this
+    /// node has none, asks the sources, which on a shared file system avoids rehashing every file.
     async fn stamps(&self, files: &PinnedFiles, sources: &[&InputSource]) -> Stamps {
         if !files.list().has_files_in_place() {
             return Stamps::default();

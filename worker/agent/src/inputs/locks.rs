@@ -39,13 +39,13 @@ impl InputLocks {
                 Ok(guard) => return Ok(guard),
                 Err(holder) => holder,
             };
-            let moves = holder.ticks();
+            let ticks_before = holder.ticks();
             sleep(POLL_PERIOD).await;
             if let Some(status) = holder.status() {
                 progress.mirror(&status.stage, status.done_bytes, status.total_bytes);
                 progress.set_source(status.source);
             }
-            if holder.ticks() != moves && !Arc::ptr_eq(&holder, progress) {
+            if holder.ticks() != ticks_before && !Arc::ptr_eq(&holder, progress) {
                 progress.advance(0)?;
             }
         }

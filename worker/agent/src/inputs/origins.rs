@@ -116,11 +116,11 @@ impl Inputs {
         if let Some(id) = cached {
             let claim = self.store().claim(id)?;
             let list = self.store().list(&id)?;
-            if list.is_some_and(|list| {
-                claim
-                    .reserve(&list, &[0], progress)
-                    .is_ok_and(|missing| missing.is_empty())
-            }) {
+            // A network's list has a single file, at index 0.
+            if let Some(list) = list
+                && let Ok(missing) = claim.reserve(&list, &[0], progress)
+                && missing.is_empty()
+            {
                 return Ok(claim);
             }
         }
@@ -203,10 +203,8 @@ impl Inputs {
         let listed = data.list(task.as_ref(), Delivery::InPlace, store, &stamps, progress)?;
         stamps.finish();
         let claim = store.claim(listed.list.id())?;
-        if claim
-            .reserve(&listed.list, &listed.list.stored_indexes(), progress)?
-            .is_empty()
-        {
+        let missing = claim.reserve(&listed.list, &listed.list.stored_indexes(), progress)?;
+        if missing.is_empty() {
             claim.mark_complete()?;
         }
         listed.downloads.into_iter().try_for_each(Claim::release)?;
@@ -238,7 +236,12 @@ fn download_network(
             fetched.map_err(io::Error::other)
         })
     };
-    (1..MAX_ATTEMPTS).fold(download(), |result, _| result.or_else(|_| download()))?;
+    for _ in 1..MAX_ATTEMPTS {
+        if download().is_ok() {
+            return Ok(());
+        }
+    }
+    download()?;
     Ok(())
 }
 

@@ -128,7 +128,12 @@ impl StoreService {
                 tokio::select! {
                     claim = &mut work => break claim,
                     () = sender.closed() => return,
-                    _ = ticks.tick() => drop(progress_update(&task.progress).map(|state| sender.try_send(Ok(state)))),
+                    _ = ticks.tick() => {
+                        if let Some(update) = progress_update(&task.progress) {
+                            // Skip this update if the caller has not read the previous one.
+                            let _ = sender.try_send(Ok(update));
+                        }
+                    }
                 }
             };
             let last = claim.map_err(error_status).map(|claim| {
@@ -191,6 +196,7 @@ impl inputs_server::Inputs for StoreService {
         let sources = wire::parse_sources(request.sources).map_err(invalid)?;
         let surveyed = Arc::clone(&self.surveyed);
         self.run_with_progress(|inputs, progress| async move {
+            // A custom network determines which columns of the data are read, so fetch it first.
             let mut network = None;
             if kind == InputKind::Data && spec.model.file.is_some() {
                 let listed;

@@ -205,15 +205,17 @@ impl Stager<'_> {
                 Ok(fetched) => return Ok(fetched),
                 Err(missing) => missing,
             };
+            // Uploaded data has no origin that this node could read again.
             let has_origin = kind != InputKind::Data || !self.spec.inputs.contains_key(&kind);
-            if has_origin && !missing.is_in_place && !std::mem::replace(&mut has_tried_origin, true)
-            {
+            if has_origin && !missing.is_in_place && !has_tried_origin {
+                has_tried_origin = true;
                 if let Err(error) = self.pin_locally(kind).await {
                     tracing::warn!(job = %self.job, %kind, "cannot read the input from its origin: {error:#}");
                 }
                 continue;
             }
-            // Data held only by a disconnected node may become available when that node returns.
+            // Give up only if waiting can't help: no source was unreachable, and either the local
+            // files have changed or no disconnected node could still have the input.
             let files_changed = missing.is_in_place && !self.lacks_data().await;
             if missing.source_error.is_none() && (files_changed || order.all_nodes_reported) {
                 return Err(missing_input_error(kind, &missing));

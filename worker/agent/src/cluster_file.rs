@@ -1,4 +1,5 @@
-//! Persists the cluster's coordinator addresses and cluster epoch across agent restarts.
+//! Saves the coordinators' addresses and the *cluster epoch* across agent restarts. The epoch rises
+//! with each recovery from a backup, so the agent can reject the coordinators that were replaced.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -19,6 +20,7 @@ struct ClusterRecord {
     /// The `coordinators` setting when the file was written. If it has changed, it may refer to
     /// another cluster.
     configured: Vec<CoordinatorAddress>,
+    /// The coordinators that the leader last reported.
     members: Vec<CoordinatorAddress>,
     epoch: ClusterEpoch,
 }
@@ -35,7 +37,7 @@ impl ClusterRecord {
 
 /// The file `coordinators-NODE.json` in the work folder, which several agents may share.
 #[derive(Debug)]
-pub(crate) struct MemberFile {
+pub(crate) struct ClusterFile {
     path: PathBuf,
     endpoints: Endpoints,
     stored: ClusterRecord,
@@ -43,7 +45,7 @@ pub(crate) struct MemberFile {
     is_failing: bool,
 }
 
-impl MemberFile {
+impl ClusterFile {
     /// Loads the file, if it exists, into `endpoints`.
     ///
     /// # Errors
@@ -83,7 +85,10 @@ impl MemberFile {
             })
         });
         match async { anyhow::Ok(written.await??) }.await {
-            Ok(()) => (self.stored, self.is_failing) = (current, false),
+            Ok(()) => {
+                self.stored = current;
+                self.is_failing = false;
+            }
             Err(_) if self.is_failing => {}
             Err(error) => {
                 tracing::warn!(%error, "a restart would forget the current coordinators");
@@ -107,10 +112,10 @@ fn read(path: &Path) -> anyhow::Result<Option<ClusterRecord>> {
 mod tests {
     use super::*;
 
-    fn loaded(folder: &Path, configured: &str) -> (MemberFile, Endpoints) {
+    fn loaded(folder: &Path, configured: &str) -> (ClusterFile, Endpoints) {
         let endpoints: Endpoints = configured.parse().unwrap();
         (
-            MemberFile::load(folder, "n1", &endpoints).unwrap(),
+            ClusterFile::load(folder, "n1", &endpoints).unwrap(),
             endpoints,
         )
     }
@@ -129,7 +134,7 @@ mod tests {
         assert_eq!([same.epoch(), other.epoch()], [ClusterEpoch(7); 2]);
 
         std::fs::write(&file.path, "{").unwrap();
-        let error = MemberFile::load(folder.path(), "n1", &same).unwrap_err();
+        let error = ClusterFile::load(folder.path(), "n1", &same).unwrap_err();
         assert!(error.to_string().contains("coordinators-n1.json"));
     }
 }
