@@ -1,7 +1,12 @@
 //! Executes a [`CleanupPlan`]: finds the job's folder under each root, checks that the job owns it,
 //! deletes the files, and reports their sizes.
+//!
+//! A *root* is a folder with one subfolder per job id. Since ids can repeat, a job marks its folder
+//! with an owner file. Folders from older builds are *unmarked*, so the plan says which of their
+//! files belong to the job.
 
 use std::path::Path;
+use std::time::SystemTime;
 
 use convoy_checkpoint::{
     MANIFEST_FILE, Manifest, OWNER_FILE, fallback_root_name, owner_of, read_manifest,
@@ -52,6 +57,7 @@ pub fn clean(plan: &CleanupPlan, dry_run: bool) -> JobFiles {
 struct Cleaner<'a> {
     plan: &'a CleanupPlan,
     dry_run: bool,
+    /// Set once a checkpoint has been kept.
     keeps_model: bool,
     report: JobFiles,
 }
@@ -66,21 +72,42 @@ struct JobFolder {
 struct StepFolder {
     name: String,
     step: StepIndex,
-    /// The manifest's directory entry, and its contents if readable.
-    manifest: Option<(Entry, Option<Manifest>)>,
+    manifest: ManifestFile,
+}
+
+enum ManifestFile {
+    /// The checkpoint was never committed, or is partly deleted.
+    Missing,
+    Unreadable,
+    Valid {
+        manifest: Manifest,
+        modified: SystemTime,
+    },
+}
+
+impl ManifestFile {
+    fn read(folder: &Folder) -> Result<Self, FileError> {
+        let mut entries = folder.entries()?.into_iter();
+        let Some(Entry { kind, modified, .. }) = entries.find(|entry| entry.name == MANIFEST_FILE)
+        else {
+            return Ok(Self::Missing);
+        };
+        if kind == FileType::RegularFile
+            && let Ok(manifest) = read_manifest(&folder.path)
+        {
+            return Ok(Self::Valid { manifest, modified });
+        }
+        Ok(Self::Unreadable)
+    }
 }
 
 impl StepFolder {
-    fn parsed_manifest(&self) -> Option<&Manifest> {
-        self.manifest.as_ref()?.1.as_ref()
-    }
-
     fn is_final(&self) -> bool {
-        self.parsed_manifest()
-            .is_some_and(|manifest| manifest.is_final)
+        matches!(&self.manifest, ManifestFile::Valid { manifest, .. } if manifest.is_final)
     }
 }
 
+/// Deletes one kind of files from a job's folder.
 type CleanFn<'a> = fn(&mut Cleaner<'a>, &JobFolder) -> Result<(), FileError>;
 
 impl<'a> Cleaner<'a> {
@@ -95,6 +122,7 @@ impl<'a> Cleaner<'a> {
         let Some(root) = Folder::open_root(root)? else {
             return Ok(());
         };
+        // A job whose default folder was taken has its files under a fallback root instead.
         if let Some(name) = self.plan.token.map(fallback_root_name)
             && let Some(fallback_root) = self.open(&root, &name)?
         {
@@ -102,7 +130,7 @@ impl<'a> Cleaner<'a> {
             if !self.dry_run {
                 root.remove_if_empty(&name)?;
             }
-            // The job has a fallback root, so the default folder belonged to another job.
+
             return Ok(());
         }
         self.clean_job_folder(&root, clean_fn)
@@ -124,6 +152,7 @@ impl<'a> Cleaner<'a> {
         let has_owner = owner.is_some();
         let job = JobFolder { folder, has_owner };
         clean_fn(self, &job)?;
+        // Remove the folder itself once only the owner file is left.
         let remaining = job.folder.entries()?;
         if let Some(other) = remaining.iter().find(|entry| !names::is_known(&entry.name)) {
             self.note_skipped(
@@ -159,7 +188,7 @@ impl<'a> Cleaner<'a> {
     fn clean_checkpoints(&mut self, job: &JobFolder) -> Result<(), FileError> {
         let mut steps = self.list_steps(&job.folder)?;
         let total = steps.len();
-        steps.retain(|step| job.has_owner || self.adopts(&job.folder, step));
+        steps.retain(|step| job.has_owner || self.owns_unmarked(&job.folder, step));
         if steps.len() < total {
             self.note_skipped(
                 &job.folder,
@@ -168,30 +197,41 @@ impl<'a> Cleaner<'a> {
         }
         let is_finished = steps.iter().any(StepFolder::is_final);
         for step in &steps {
-            let Some(folder) = self.open(&job.folder, &step.name)? else {
-                continue;
-            };
-            let is_kept = self.keeps(step, is_finished);
-            let kind = match is_kept || step.is_final() {
-                true => FileKind::Model,
-                false => FileKind::Checkpoints,
-            };
-            let group = file_group(kind, &job.folder, is_kept);
-            self.keeps_model |= is_kept;
-            // Remove the manifest first, so that a partly deleted folder is not mistaken for a
-            // checkpoint.
-            self.remove(&folder, |name| name == MANIFEST_FILE, group.clone())?;
-            if !self.dry_run && !is_kept {
-                folder.sync()?;
-            }
-            let is_slice_or_temp = |name: &str| names::is_slice(name) || names::is_temporary(name);
-            self.remove(&folder, is_slice_or_temp, group)?;
-            if !self.dry_run && !is_kept {
-                job.folder.remove_if_empty(&step.name)?;
-            }
+            self.clean_step(&job.folder, step, self.keeps(step, is_finished))?;
         }
         if job.has_owner {
             self.delete(&job.folder, names::is_probe, FileKind::Checkpoints)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes one checkpoint or, if `is_kept`, only reports its size.
+    fn clean_step(
+        &mut self,
+        job: &Folder,
+        step: &StepFolder,
+        is_kept: bool,
+    ) -> Result<(), FileError> {
+        let Some(folder) = self.open(job, &step.name)? else {
+            return Ok(());
+        };
+        let kind = match is_kept || step.is_final() {
+            true => FileKind::Model,
+            false => FileKind::Checkpoints,
+        };
+        let group = file_group(kind, job, is_kept);
+        let deletes = !self.dry_run && !is_kept;
+        self.keeps_model |= is_kept;
+        // Remove the manifest first, so that a partly deleted folder is not mistaken for a
+        // checkpoint.
+        self.delete_or_count(&folder, |name| name == MANIFEST_FILE, group.clone())?;
+        if deletes {
+            folder.sync()?;
+        }
+        let is_slice_or_temp = |name: &str| names::is_slice(name) || names::is_temporary(name);
+        self.delete_or_count(&folder, is_slice_or_temp, group)?;
+        if deletes {
+            job.remove_if_empty(&step.name)?;
         }
         Ok(())
     }
@@ -205,14 +245,7 @@ impl<'a> Cleaner<'a> {
             let Some(folder) = self.open(job, &name)? else {
                 continue;
             };
-            let mut entries = folder.entries()?.into_iter();
-            let manifest = entries
-                .find(|entry| entry.name == MANIFEST_FILE)
-                .map(|entry| {
-                    let is_file = entry.kind == FileType::RegularFile;
-                    let read = is_file.then(|| read_manifest(&folder.path).ok());
-                    (entry, read.flatten())
-                });
+            let manifest = ManifestFile::read(&folder)?;
             steps.push(StepFolder {
                 name,
                 step,
@@ -223,48 +256,48 @@ impl<'a> Cleaner<'a> {
     }
 
     /// Whether a checkpoint in a folder without an owner file belongs to this job.
-    fn adopts(&self, job: &Folder, step: &StepFolder) -> bool {
-        let Some((entry, Some(manifest))) = &step.manifest else {
+    fn owns_unmarked(&self, job: &Folder, step: &StepFolder) -> bool {
+        let ManifestFile::Valid { manifest, modified } = &step.manifest else {
             return false;
         };
         manifest.job == self.plan.job
-            && match &self.plan.adopts_checkpoints {
+            && match &self.plan.unmarked_checkpoints {
                 OwnershipEvidence::Nothing => false,
                 OwnershipEvidence::Recorded { folders, weights } => {
                     folders.contains(&job.path) && weights.contains(&manifest.weights_sha256)
                 }
-                OwnershipEvidence::WrittenBefore(time) => entry.modified <= *time,
+                OwnershipEvidence::WrittenBefore(time) => modified <= time,
             }
     }
 
     /// Whether to keep the checkpoint. One with an unreadable manifest is treated as possibly
     /// final.
     fn keeps(&self, step: &StepFolder, is_finished: bool) -> bool {
-        let may_be_final = step.is_final() || matches!(step.manifest, Some((_, None)));
+        let may_be_final = step.is_final() || matches!(step.manifest, ManifestFile::Unreadable);
+        let has_manifest = !matches!(step.manifest, ManifestFile::Missing);
         match &self.plan.keep {
             KeepCheckpoints::Nothing => false,
             KeepCheckpoints::FinalAnd(steps) => may_be_final || steps.contains(&step.step),
-            KeepCheckpoints::AllIfFinished => {
-                may_be_final || (is_finished && step.manifest.is_some())
-            }
+            KeepCheckpoints::AllIfFinished => may_be_final || (is_finished && has_manifest),
         }
     }
 
+    /// Whether the logs, TensorBoard files and records in this folder belong to the job.
     fn owns_logs(&mut self, job: &JobFolder) -> Result<bool, FileError> {
         if job.has_owner {
             return Ok(true);
         }
-        // A plan with a token is for a cluster job, or for a run whose folders have owner files. So
-        // a `convoy run` folder without one belongs to another job.
-        let belongs_to_run = self.plan.token.is_some() && crate::work_folder::is_run(&job.folder)?;
-        let adopts = self.plan.adopts_logs && !belongs_to_run;
-        if !adopts && !job.folder.entries()?.is_empty() {
+        // A job with a token marks the folders that `convoy run` creates for it, so an unmarked
+        // folder of `convoy run` belongs to another job.
+        let is_other_run = self.plan.token.is_some() && crate::work_folder::is_run(&job.folder)?;
+        let owns = self.plan.owns_unmarked_logs && !is_other_run;
+        if !owns && !job.folder.entries()?.is_empty() {
             self.note_skipped(
                 &job.folder,
                 "it has no owner file, and may be another job's",
             );
         }
-        Ok(adopts)
+        Ok(owns)
     }
 
     fn clean_logs(&mut self, job: &JobFolder) -> Result<(), FileError> {
@@ -288,8 +321,8 @@ impl<'a> Cleaner<'a> {
                 folder.remove_if_empty(names::LOGS_FOLDER)?;
             }
         }
-        // The records are needed to locate a kept model, and to stop `convoy run --resume-or-start`
-        // from training again.
+        // The records (the spec and the run's state) are needed to locate a kept model, and to stop
+        // `convoy run --resume-or-start` from training again.
         let mut entries = folder.entries()?.into_iter();
         let is_finished_run = entries.any(|entry| entry.name == names::FINISHED_FILE);
         if self.keeps_model || (is_finished_run && self.plan.keep != KeepCheckpoints::Nothing) {
@@ -306,21 +339,26 @@ impl<'a> Cleaner<'a> {
         matches: fn(&str) -> bool,
         kind: FileKind,
     ) -> Result<(), FileError> {
-        self.remove(folder, matches, file_group(kind, folder, false))
+        self.delete_or_count(folder, matches, file_group(kind, folder, false))
     }
 
     /// Counts the matching files toward `group`, and deletes them unless the group is kept.
-    fn remove(
+    fn delete_or_count(
         &mut self,
         folder: &Folder,
         matches: impl Fn(&str) -> bool,
         group: FileGroup,
     ) -> Result<(), FileError> {
         for entry in folder.entries()? {
-            if entry.kind != FileType::Directory
-                && matches(&entry.name)
-                && (self.dry_run || group.is_kept || folder.remove_file(&entry.name)?)
-            {
+            if entry.kind == FileType::Directory || !matches(&entry.name) {
+                continue;
+            }
+            // A file that another process has just deleted is not counted.
+            let exists = match self.dry_run || group.is_kept {
+                true => true,
+                false => folder.remove_file(&entry.name)?,
+            };
+            if exists {
                 self.add_bytes(&group, entry.bytes);
             }
         }

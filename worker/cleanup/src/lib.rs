@@ -41,9 +41,9 @@ pub struct CleanupPlan {
     pub keep: KeepCheckpoints,
     /// Whether logs, TensorBoard files and records in a folder without an owner file count as the
     /// job's.
-    pub adopts_logs: bool,
+    pub owns_unmarked_logs: bool,
     /// Which checkpoints in a folder without an owner file count as the job's.
-    pub adopts_checkpoints: OwnershipEvidence,
+    pub unmarked_checkpoints: OwnershipEvidence,
 }
 
 /// Which checkpoints survive the cleanup.

@@ -119,8 +119,8 @@ impl Disk {
             tensorboard_dir: None,
             checkpoints: Some(self.path("saved")),
             keep,
-            adopts_logs: false,
-            adopts_checkpoints: OwnershipEvidence::Nothing,
+            owns_unmarked_logs: false,
+            unmarked_checkpoints: OwnershipEvidence::Nothing,
         }
     }
 
@@ -232,7 +232,7 @@ fn other_job_with_the_same_id_and_weights_keeps_its_files() {
         let before = disk.files();
         disk.write_job_files(Some(OWN_TOKEN), "saved", "");
         let mut plan = disk.plan(KeepCheckpoints::Nothing);
-        plan.adopts_checkpoints = OwnershipEvidence::Recorded {
+        plan.unmarked_checkpoints = OwnershipEvidence::Recorded {
             folders: vec![disk.claim("saved", Some(OWN_TOKEN)).join("mine-1")],
             weights: vec![WEIGHTS],
         };
@@ -254,14 +254,14 @@ fn only_recorded_checkpoints_are_deleted_for_a_job_of_an_older_build() {
         folders: vec![disk.path("saved/mine-1")],
         weights: vec![weights],
     };
-    plan.adopts_checkpoints = recorded(Digest([8; 32]));
+    plan.unmarked_checkpoints = recorded(Digest([8; 32]));
     let files = clean_ok(&plan);
     assert_eq!(
         (freed_bytes(&files), files.notes.len()),
         (0, 2),
         "{files:?}"
     );
-    (plan.adopts_checkpoints, plan.adopts_logs) = (recorded(WEIGHTS), true);
+    (plan.unmarked_checkpoints, plan.owns_unmarked_logs) = (recorded(WEIGHTS), true);
     clean_ok(&plan);
     assert_eq!(disk.files(), BTreeSet::new());
 }

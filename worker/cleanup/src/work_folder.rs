@@ -154,8 +154,8 @@ impl WorkFolder {
             tensorboard_dir: tensorboard_dir.map(root),
             checkpoints: spec.map(|spec| root(&spec.checkpoints.folder)),
             keep,
-            adopts_logs: token.is_none(),
-            adopts_checkpoints: match token {
+            owns_unmarked_logs: token.is_none(),
+            unmarked_checkpoints: match token {
                 // A job that wrote an owner file in one folder wrote one in all its folders.
                 Some(_) => OwnershipEvidence::Nothing,
                 None => OwnershipEvidence::WrittenBefore(self.last_modified + MAX_CLOCK_SKEW),
@@ -163,9 +163,9 @@ impl WorkFolder {
         })
     }
 
-    /// Rebases `root` in case the folder containing a run was moved or copied, so that cleaning a
-    /// copy does not delete the original's files. Relies on `tensorboard_dir` defaulting to the
-    /// run's original `work_dir`.
+    /// Where `root` is now, if the folder around a `convoy run` was moved or copied. The spec still
+    /// has the original paths, so cleaning a copy would otherwise delete the original's files.
+    /// `tensorboard_dir` reveals the original `work_dir`, which is its default.
     fn relocated(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
         let relative = root.strip_prefix(tensorboard_dir.parent()?).ok()?;
         let current = self.work_dir.parent()?.join(relative);
