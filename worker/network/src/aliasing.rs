@@ -33,6 +33,7 @@ fn writes_through_reshape(computation: &Computation) -> bool {
             .calls
             .get(index.checked_sub(computation.inputs.len())?)
     };
+    // For each value, the last call that reads it.
     let mut last_read = vec![0; computation.result_index(computation.calls.len())];
     // For each value, the tensor that it is a reshaped view of.
     let mut bases = vec![None; last_read.len()];
@@ -45,16 +46,15 @@ fn writes_through_reshape(computation: &Computation) -> bool {
         };
     }
     last_read[computation.output] = usize::MAX;
+    // A write is lost if its base is read afterwards, unless the base is known to be contiguous.
     let is_lost = |(index, call): (usize, &Call)| {
         let written = first_argument(call).filter(|_| call.is_in_place());
-        written
-            .and_then(|written| bases[written])
-            .is_some_and(|base| {
-                let is_contiguous = producer(base)
-                    .and_then(Call::aten_name)
-                    .is_some_and(|name| COPIES.contains(&name));
-                last_read[base] > index && !is_contiguous
-            })
+        let Some(base) = written.and_then(|written| bases[written]) else {
+            return false;
+        };
+        let base_operator = producer(base).and_then(Call::aten_name);
+        let is_contiguous = base_operator.is_some_and(|name| COPIES.contains(&name));
+        last_read[base] > index && !is_contiguous
     };
     computation.calls.iter().enumerate().any(is_lost)
 }

@@ -34,9 +34,11 @@ pub(crate) fn check<'t>(
         ..
     } = description;
     let max_side = MAX_IMAGE_SIZE_PX as usize;
+    // A classifier needs two classes; a declared task may have only one.
+    let min_classes = if description.task.is_some() { 1 } else { 2 };
     let is_valid = (1..=MAX_CHANNELS).contains(&images[0])
         && images[1..].iter().all(|side| (1..=max_side).contains(side))
-        && (if description.task.is_some() { 1 } else { 2 }..=MAX_CLASSES).contains(classes);
+        && (min_classes..=MAX_CLASSES).contains(classes);
     if !is_valid {
         return Err(format!(
             "it takes images of {images:?} and has {classes} classes; at most {MAX_CHANNELS} channels, {max_side} pixels a side and 2 to {MAX_CLASSES} classes are \
@@ -78,6 +80,8 @@ fn check_computations(
     description: &NetworkDescription,
     roles: &BTreeMap<&str, TensorRole>,
 ) -> Result<(), String> {
+    // Each graph takes the images or the outputs first, hence the `1 +` below. A classifier has no
+    // named inputs, and its labels are its only target.
     let (inputs, targets) = match &description.task {
         Some(task) => {
             check_task(description, task)?;
@@ -102,12 +106,13 @@ fn check_computations(
 
 fn check_task(description: &NetworkDescription, task: &Task) -> Result<(), String> {
     task.check()?;
-    if description.loss.is_none() || task.predictions.is_empty() != description.prediction.is_none()
-    {
+    let predictions_match = task.predictions.is_empty() == description.prediction.is_none();
+    if description.loss.is_none() || !predictions_match {
         return Err(
             "it declares inputs or targets, but lacks a loss or prediction graph".to_owned(),
         );
     }
+    // Check the standard metrics' names together with the custom ones, since they must not clash.
     let names = description.metric_names();
     let definitions: Vec<Metric> = names
         .into_iter()

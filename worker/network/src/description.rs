@@ -1,8 +1,22 @@
 //! The description of a network, stored as JSON in the metadata of a network file: its tensors, and
 //! its graphs as lists of ATen calls.
-//!
 //! Calls refer to their operands by *value index*. A graph numbers its inputs first, then the
-//! result of each call.
+//! result of each call. In this graph, value 0 is the images and value 3 the result of the ReLU:
+//!
+//! ```json
+//! {"inputs": [null, "fc.weight", "fc.bias"],
+//!  "calls": [["aten::relu", {"at": 0}], ["aten::linear", {"at": 3}, {"at": 1}, {"at": 2}]],
+//!  "output": 4}
+//! ```
+//!
+//! A call is `operator.overload` followed by all its arguments; see [`Value`]. `{"at": 3}` refers to value 3, `{"float": "1e-05"}` is a float, and `{"device": true}` is the device of the images. A network with several outputs packs them into one tensor with a row per sample, which its loss, metrics and prediction graphs unpack.
+//!
+//! Convoy adds four kinds of operators (older builds reject a file with the last two):
+//!
+//! - `number::…`: Python's arithmetic on sizes.
+//! - `grad::enable`: `torch.set_grad_enabled`.
+//! - `autocast::enable`: `false` computes in the arguments' types, `true` in the job's precision.
+//! - `outputs::auxiliary`: in training, each row has the logits, then other inputs of the loss.
 
 use convoy_common::limits::MAX_METRICS;
 use convoy_common::spec::Interpolation;
@@ -13,7 +27,7 @@ use serde_json::Value as Json;
 
 /// The operator that turns autocast off, and back to the job's precision.
 pub(crate) const AUTOCAST: &str = "autocast::enable";
-/// A no-op call which marks that a classifier's scores are followed by auxiliary columns.
+/// A no-op call which marks that a classifier's logits are followed by auxiliary columns.
 pub const AUXILIARY: &str = "outputs::auxiliary";
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -28,12 +42,12 @@ pub struct NetworkDescription {
     /// The image preprocessing that the weights were trained with.
     #[serde(default)]
     pub preparation: Preprocessing,
-    /// Number of scores per sample.
+    /// Number of logits per sample.
     pub classes: u32,
     /// Whether the weights are known to be trained.
     #[serde(default)]
     pub is_trained: bool,
-    /// Name of the layer that produces the scores, if there is one.
+    /// Name of the layer that produces the logits, if there is one.
     pub head: Option<String>,
     /// The tensors, in the order of the module's `state_dict()`.
     pub state: Vec<StateTensor>,
@@ -41,7 +55,7 @@ pub struct NetworkDescription {
     pub training: Computation,
     /// The forward pass in evaluation mode.
     pub evaluation: Computation,
-    /// Custom loss from scores and labels, summed over the samples. If `None`, the job spec selects
+    /// Custom loss from logits and labels, summed over the samples. If `None`, the job spec selects
     /// the loss.
     #[serde(default)]
     pub loss: Option<Computation>,
@@ -99,7 +113,7 @@ pub struct Metrics {
     /// In the order of their rows in the output of `sums`.
     #[serde(rename = "each")]
     pub definitions: Vec<Metric>,
-    /// Maps scores and labels to the rows of all metrics. Each row is a float64 numerator and
+    /// Maps logits and labels to the rows of all metrics. Each row is a float64 numerator and
     /// denominator.
     pub sums: Computation,
 }
@@ -291,7 +305,7 @@ impl Computation {
         self.inputs.len() + index
     }
 
-    /// Whether its output has columns after the scores, which only the loss reads.
+    /// Whether its output has columns after the logits, which only the loss reads.
     #[must_use]
     pub fn has_auxiliary_outputs(&self) -> bool {
         self.calls.iter().any(|call| call.operator == AUXILIARY)

@@ -1,5 +1,6 @@
 //! Opens and validates network files: safetensors files from `convoy model export`, with the
-//! network's graphs in their metadata.
+//! weights under their `state_dict()` names and a JSON [`NetworkDescription`] under the metadata
+//! key `convoy_network`. They contain no code.
 
 use std::path::{Path, PathBuf};
 

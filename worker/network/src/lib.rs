@@ -1,30 +1,14 @@
-//! Networks as graphs: the built-in ones ([`BuiltInNetwork`]), and files that `convoy model export`
-//! writes (`exporter/convoy_export`).
+//! Represents a neural network as *graphs*: lists of calls to PyTorch's ATen operators, which a
+//! worker runs without Python. A [`NetworkDescription`] has one graph for training and one for
+//! evaluation, and may have others for its loss, metrics and predictions.
 //!
-//! A network file is a safetensors file. It stores the weights under their `state_dict()` names,
-//! and a JSON [`NetworkDescription`] under the metadata key `convoy_network`. It contains no code:
-//! the training and evaluation graphs are each a list of ATen calls.
+//! Descriptions come from two sources:
 //!
-//! ```json
-//! {"inputs": [null, "fc.weight", "fc.bias"], "calls": [["aten::relu", {"at": 0}], ["aten::linear", {"at": 3}, {"at": 1}, {"at": 2}]], "output": 4}
-//! ```
+//! - [`BuiltInNetwork`] builds those of the networks that a job spec can name.
+//! - [`NetworkFile`] opens a file that `convoy model export` has written from a PyTorch module.
 //!
-//! A custom loss and custom metrics are graphs too, with scores and labels as inputs.
-//!
-//! A network with a [`Task`](convoy_common::task::Task) takes its named inputs after the images,
-//! and targets instead of labels. Multiple outputs are packed into one tensor with a row per
-//! sample, which the loss, metrics and prediction graphs unpack.
-//!
-//! Values are indexed in order: first the inputs (`null` for the images), then the result of each
-//! call. A call is `operator.overload` followed by all arguments. `{"at": 3}` refers to value 3,
-//! `{"float": "1e-05"}` is a float, and `{"device": true}` is the device of the images.
-//!
-//! Operators besides libtorch's (builds that don't know the last two reject the file):
-//!
-//! - `number::…`: Python's arithmetic on sizes.
-//! - `grad::enable`: `torch.set_grad_enabled`.
-//! - `autocast::enable`: `false` computes in the arguments' types, `true` in the job's precision.
-//! - `outputs::auxiliary`: in training, each row has the scores, then other inputs of the loss.
+//! `description` documents the format of a graph. [`WeightMapping`] matches pretrained weights to
+//! either kind of network.
 //!
 //! **Invariant:** file contents are untrusted until validated, and the network that
 //! [`NetworkFile::open`] returns has no dangling references.
@@ -73,6 +57,7 @@ pub fn python_source(name: ModelName) -> String {
         ModelName::Resnet101 => resnet([3, 4, 23, 3], true),
         ModelName::Resnet152 => resnet([3, 8, 36, 3], true),
     };
+    // The file defines all built-in networks and builds `SmallCnn`; make it build this one instead.
     include_str!("built_in.py")
         .replace("return SmallCnn(classes)", &format!("return {model}"))
         .replace("small_cnn as", &format!("{name} as"))

@@ -79,6 +79,7 @@ fn is_grad_enabled(calls: &[Call]) -> bool {
 /// Index at which the trailing dropout in `calls` starts, or `calls.len()` if there is none. Skips
 /// a final switch to a no-autocast region and its cast to f32.
 fn trailing_dropout_start(calls: &[Call]) -> usize {
+    // Where the unbroken run of `operators` that ends at `end` starts.
     let run_start = |end: usize, operators: &[&str]| {
         let is_other = |call: &Call| !operators.contains(&call.operator.as_str());
         calls[..end]
@@ -89,9 +90,12 @@ fn trailing_dropout_start(calls: &[Call]) -> usize {
     let entry = run_start(calls.len(), &[AUTOCAST, "aten::to.dtype"]);
     let enters_region = calls[entry..].iter().any(|call| call.operator == AUTOCAST);
     let end = if enters_region { entry } else { calls.len() };
-    Some(run_start(end, &["aten::dropout"]))
-        .filter(|first| *first < end)
-        .unwrap_or(calls.len())
+    let first_dropout = run_start(end, &["aten::dropout"]);
+    if first_dropout < end {
+        first_dropout
+    } else {
+        calls.len()
+    }
 }
 
 /// The only earlier value that the calls from `first` on read, not counting the network's tensors.

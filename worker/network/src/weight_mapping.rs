@@ -1,7 +1,6 @@
 //! Maps the tensors of a pretrained weights file (`model.init`) onto a network.
-//!
-//! The file need not match exactly: it may lack the last layer, have extras such as the epoch or
-//! the loss, or prefix its names.
+//! The file need not match exactly. It may lack the last layer, have extra tensors such as the
+//! epoch number, or prefix its names.
 //!
 //! **Invariant:** each layer is either loaded completely or newly initialised, and only trailing
 //! layers are newly initialised. Any other difference means that the file is for another network.
@@ -36,7 +35,9 @@ pub struct WeightMapping {
     pub unused: Vec<String>,
     /// Whether layers that are not loaded keep the weights of `model.file` instead of random ones.
     pub keeps_existing_weights: bool,
+    /// The name of the layer or module that produces the network's outputs.
     head: Option<String>,
+    /// Set by [`Self::match_classes`].
     classes: Option<ClassMatch>,
 }
 

@@ -21,9 +21,9 @@ pub(super) fn compare(
     let layers: Vec<Layer<'_>> = layers
         .map(|entries| Layer::new(entries, &tensor_index))
         .collect();
-    // If the file has none of the layers, report them all as missing.
+    // The file may lack trailing layers. If it lacks all, each is reported as a difference.
     let last = layers.iter().rposition(|layer| !layer.is_absent);
-    let present_len = last.map_or(layers.len(), |last| last + 1);
+    let (present, missing) = layers.split_at(last.map_or(layers.len(), |last| last + 1));
     let mut mapping = WeightMapping {
         sources: BTreeMap::new(),
         new_layers: None,
@@ -33,28 +33,25 @@ pub(super) fn compare(
         classes: None,
     };
     let mut differences = Vec::new();
-    for layer in &layers[..present_len] {
-        match (&layer.class_change, &layer.sources) {
-            (Some(new_layers), _)
-                if [layer.name, module_of(layer.name)]
-                    .map(Some)
-                    .contains(&head) =>
-            {
-                mapping.new_layers = Some(new_layers.clone())
-            }
-            (_, Ok(sources)) => mapping.sources.extend(sources.iter().cloned()),
-            (_, Err(layer_differences)) => differences.extend(layer_differences.iter().cloned()),
+    for layer in present {
+        // Only the head may have a different number of outputs. It is then newly initialised.
+        if layer.class_change.is_some() && layer.is_in(head) {
+            mapping.new_layers.clone_from(&layer.class_change);
+            continue;
+        }
+        match &layer.sources {
+            Ok(sources) => mapping.sources.extend(sources.iter().cloned()),
+            Err(layer_differences) => differences.extend_from_slice(layer_differences),
         }
     }
-    if let Some(missing) = layers.get(present_len) {
-        let is_last = present_len + 1 == layers.len();
-        let from = || NewLayers::MissingFrom(missing.name.to_owned());
-        mapping.new_layers = Some(if is_last {
-            NewLayers::LastMissing
-        } else {
-            from()
-        });
+    match missing {
+        [] => {}
+        [_] => mapping.new_layers = Some(NewLayers::LastMissing),
+        [first, ..] => mapping.new_layers = Some(NewLayers::MissingFrom(first.name.to_owned())),
     }
+
+    // Tensors that only the file has are ignored, unless they are inside one of the network's
+    // modules, which means that the file is for a deeper network. On a mismatch, all are listed.
     let modules: BTreeSet<&str> = layers.iter().map(|layer| module_of(layer.name)).collect();
     let is_extra_layer = |unprefixed: &str| {
         modules.contains(module_of(unprefixed)) && Some(module_of(unprefixed)) != head
@@ -91,6 +88,11 @@ struct Layer<'a> {
 }
 
 impl<'a> Layer<'a> {
+    /// Whether this layer is `module` itself, or inside that top-level module.
+    fn is_in(&self, module: Option<&str>) -> bool {
+        module == Some(self.name) || module == Some(module_of(self.name))
+    }
+
     /// Skips entries without a shape, such as step counters, which are never loaded.
     fn new(entries: &'a [StateEntry], tensor_index: &TensorIndex<'_>) -> Self {
         let (mut sources, mut differences) = (Vec::new(), Vec::new());
@@ -125,6 +127,7 @@ fn match_tensor(
     let Some(found) = found else {
         return Err(format!("{name}, F32 {expected:?}, is missing in the file"));
     };
+    // A network for greyscale images can use RGB kernels by summing their three channels.
     let sums_channels = match (found.shape, expected) {
         ([outputs, 3, kernel @ ..], [expected_outputs, 1, expected_kernel @ ..]) => {
             outputs == expected_outputs && kernel == expected_kernel
@@ -152,17 +155,12 @@ fn match_tensor(
 /// Detects a layer that differs only in its number of outputs. `shapes` holds `(file, network)`
 /// pairs for the weight and the bias.
 fn class_count_change(shapes: &[(&[usize], &[usize])]) -> Option<NewLayers> {
-    let [
-        ([outputs, inputs @ ..], [classes, expected_inputs @ ..]),
-        ([biases], _),
-    ] = shapes
-    else {
+    let [(file_weight, network_weight), (file_bias, _)] = shapes else {
         return None;
     };
-    let only_outputs_differ =
-        outputs != classes && !inputs.is_empty() && inputs == expected_inputs && biases == outputs;
-    only_outputs_differ.then_some(NewLayers::ClassCountDiffers {
-        found: *outputs,
-        classes: *classes,
-    })
+    let (&found, file_inputs) = file_weight.split_first()?;
+    let (&classes, network_inputs) = network_weight.split_first()?;
+    let has_same_inputs = !file_inputs.is_empty() && file_inputs == network_inputs;
+    let only_outputs_differ = found != classes && has_same_inputs && **file_bias == [found];
+    only_outputs_differ.then_some(NewLayers::ClassCountDiffers { found, classes })
 }

@@ -136,7 +136,7 @@ fn rgb_weights_load_for_grey_images_but_not_vice_versa() {
         "102 tensors; kernels for red, green and blue are added up, as the images are grey";
     assert_mapping(&spec, GREY, &state_dict(&spec, COLOUR), expected);
     let error = describe_mapping(&spec, COLOUR, &state_dict(&spec, GREY)).unwrap_err();
-    let expected_part = "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model; name the network";
+    let expected_part = "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model; set model.name";
     assert!(error.contains(expected_part), "{error}");
 }
 
