@@ -6,7 +6,7 @@ use tch::{TchError, Tensor};
 #[derive(Debug)]
 pub(crate) struct Accuracy {
     classes: usize,
-    scores: Vec<f32>,
+    logits: Vec<f32>,
 }
 
 impl Accuracy {
@@ -14,45 +14,45 @@ impl Accuracy {
     pub(crate) fn new(classes: u32) -> Self {
         Self {
             classes: classes.max(1) as usize,
-            scores: Vec::new(),
+            logits: Vec::new(),
         }
     }
 
-    /// Counts the samples whose label has the highest score. `scores` is `[n, classes]` in f32, and
+    /// Counts the samples whose label has the highest logit. `logits` is `[n, classes]` in f32, and
     /// `labels` has `n` values.
     ///
-    /// Ties go to the first class. NaN is never the highest score.
+    /// Ties go to the first class. NaN is never the highest logit.
     pub(crate) fn count_correct(
         &mut self,
-        scores: &Tensor,
+        logits: &Tensor,
         labels: &[i64],
     ) -> Result<u64, TchError> {
         let elements = labels.len() * self.classes;
-        if self.scores.len() < elements {
+        if self.logits.len() < elements {
             // Reserve an extra row: micro-batches differ by one sample, and the largest may come
             // later.
-            self.scores.resize(elements + self.classes, 0.0);
+            self.logits.resize(elements + self.classes, 0.0);
         }
-        scores.f_copy_data(&mut self.scores, elements)?;
-        Ok(self.count_correct_rows(&self.scores, labels))
+        logits.f_copy_data(&mut self.logits, elements)?;
+        Ok(self.count_correct_rows(&self.logits, labels))
     }
 
-    /// Like [`Accuracy::count_correct`], for row-major scores on the host.
-    pub(crate) fn count_correct_rows(&self, scores: &[f32], labels: &[i64]) -> u64 {
-        let rows = scores.chunks_exact(self.classes).zip(labels);
-        let is_correct = |(scores, label): &(&[f32], &i64)| {
-            argmax(scores).is_some_and(|class| i64::try_from(class) == Ok(**label))
+    /// Like [`Accuracy::count_correct`], for row-major logits on the host.
+    pub(crate) fn count_correct_rows(&self, logits: &[f32], labels: &[i64]) -> u64 {
+        let rows = logits.chunks_exact(self.classes).zip(labels);
+        let is_correct = |(logits, label): &(&[f32], &i64)| {
+            argmax(logits).is_some_and(|class| i64::try_from(class) == Ok(**label))
         };
         rows.filter(is_correct).count() as u64
     }
 }
 
-/// The class with the highest score; `None` if all scores are NaN.
-pub(crate) fn argmax(scores: &[f32]) -> Option<usize> {
-    let numbers = scores
+/// The class with the highest logit; `None` if all logits are NaN.
+pub(crate) fn argmax(logits: &[f32]) -> Option<usize> {
+    let numbers = logits
         .iter()
         .enumerate()
-        .filter(|(_, score)| !score.is_nan());
+        .filter(|(_, logit)| !logit.is_nan());
     let best = numbers.reduce(|best, next| if next.1 > best.1 { next } else { best });
     best.map(|(class, _)| class)
 }
@@ -61,8 +61,8 @@ pub(crate) fn argmax(scores: &[f32]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    fn check(scores: &[f32], classes: u32, labels: &[i64], expected: u64) {
-        let tensor = Tensor::from_slice(scores).view([-1, i64::from(classes)]);
+    fn check(logits: &[f32], classes: u32, labels: &[i64], expected: u64) {
+        let tensor = Tensor::from_slice(logits).view([-1, i64::from(classes)]);
         let mut accuracy = Accuracy::new(classes);
         assert_eq!(accuracy.count_correct(&tensor, labels).unwrap(), expected);
         // A column-major tensor gives the same result.
@@ -75,10 +75,10 @@ mod tests {
 
     #[test]
     fn highest_score_is_the_prediction() {
-        let scores = [0.1, 0.9, 0.0, 3.0, -1.0, 2.0];
-        check(&scores, 3, &[1, 0], 2);
-        check(&scores, 3, &[1, 2], 1);
-        check(&scores, 2, &[1, 1, 0], 2);
+        let logits = [0.1, 0.9, 0.0, 3.0, -1.0, 2.0];
+        check(&logits, 3, &[1, 0], 2);
+        check(&logits, 3, &[1, 2], 1);
+        check(&logits, 2, &[1, 1, 0], 2);
     }
 
     #[test]

@@ -64,7 +64,8 @@ impl BucketLayout {
             layout.offsets[index] = layout.elements;
             layout.bucket_of[index] = layout.buckets.len();
             // An empty parameter still needs an offset on its own device.
-            let elements = parameter_elements[index].max(usize::from(last_stage > 0));
+            let min_elements = if last_stage > 0 { 1 } else { 0 };
+            let elements = parameter_elements[index].max(min_elements);
             layout.elements += elements.next_multiple_of(ALIGNMENT);
             let limit = if layout.buckets.is_empty() {
                 FIRST_BUCKET_ELEMENTS
@@ -72,8 +73,8 @@ impl BucketLayout {
                 bucket_elements
             };
             let length = layout.elements - bucket_start;
-            // Close the bucket when it is full or its stage ends.
-            if length >= limit || length > 0 && position == layout.stages[stage_of[index]].start {
+            let ends_stage = position == layout.stages[stage_of[index]].start;
+            if length >= limit || (ends_stage && length > 0) {
                 layout.buckets.push(bucket_start..layout.elements);
                 bucket_start = layout.elements;
             }
@@ -83,6 +84,7 @@ impl BucketLayout {
 
     /// The element range that holds these positions of [`BucketLayout::order`].
     pub(crate) fn span(&self, positions: &Range<usize>) -> Range<usize> {
+        // The buffer is in reverse order, so a parameter ends where its predecessor starts.
         let end_of = |position: usize| match position.checked_sub(1) {
             Some(before) => self.offsets[self.order[before]],
             None => self.elements,
@@ -101,12 +103,13 @@ impl BucketLayout {
     /// Each bucket's range within [`BucketLayout::order`].
     pub(crate) fn parameter_ranges(&self) -> Vec<Range<usize>> {
         let mut end = self.bucket_of.len();
-        let ranges = self.parameters_per_bucket().into_iter().map(|count| {
+        let mut ranges = Vec::new();
+        for count in self.parameters_per_bucket() {
             let start = end - count as usize;
+            ranges.push(start..end);
             end = start;
-            start..start + count as usize
-        });
-        ranges.collect()
+        }
+        ranges
     }
 
     /// How many parameters each bucket waits for.

@@ -13,8 +13,8 @@ pub(crate) const LOSS_FIXED_ONE: f64 = 1_048_576.0;
 /// Each micro-batch's loss is clamped to this, to keep the total within i64.
 pub(crate) const MAX_LOSS: f64 = 1e9;
 
-/// Skipped samples share a word with `writers`, from this bit up, because older workers expect
-/// exactly [`CONTROL_ELEMENTS`] words. Those workers read the whole word as `writers`.
+/// Older workers expect exactly [`CONTROL_ELEMENTS`] words, so `skipped_samples` has no word of its
+/// own. It is stored in the word of `writers`, from this bit up.
 const SKIPPED_SHIFT: u32 = 24;
 
 /// One member's counters or, after the all-reduce, the group's totals.

@@ -39,20 +39,20 @@ impl EvaluationSums {
         model: &Model,
         batch: &Batch,
         inputs: &ForwardInputs,
-        scores: &Tensor,
+        logits: &Tensor,
     ) -> Result<(), TchError> {
         let labels = &inputs.labels;
-        self.predictions.add(batch, &model.predictions(scores)?)?;
+        self.predictions.add(batch, &model.predictions(logits)?)?;
         let Some(metrics) = &mut self.metrics else {
             return Ok(());
         };
         let sums = if model.task.is_classifier && batch.labels.contains(&NO_LABEL) {
             let labelled = labels.f_ge(0)?.f_nonzero()?.f_squeeze_dim(1)?;
-            let [scores, labels] =
-                [scores, labels].map(|tensor| tensor.f_index_select(0, &labelled));
-            model.metric_sums(&scores?, &[labels?])
+            let [logits, labels] =
+                [logits, labels].map(|tensor| tensor.f_index_select(0, &labelled));
+            model.metric_sums(&logits?, &[labels?])
         } else {
-            model.metric_sums(scores, inputs.targets())
+            model.metric_sums(logits, inputs.targets())
         };
         sums.map_or(Ok(()), |sums| metrics.add(&sums?))
     }

@@ -156,6 +156,7 @@ impl Trainer {
         let shape = [samples, image.channels, image.height, image.width].map(|side| side as i64);
         let strides = image_strides(self.parameters.format, shape);
         self.buffers.before_pass()?;
+        // Two batches start at images 0 and 1. Compare the images that both contain.
         let features = |first: usize, overlap_start: i64| {
             let pixels = &pixels[first * image.values()..][..samples * image.values()];
             let images = upload(self.device_type, pixels).f_as_strided(shape, strides, 0)?;

@@ -34,7 +34,7 @@ impl ForwardInputs {
 }
 
 pub(crate) struct ForwardOutput {
-    /// In f32. For a classifier, these are the class scores.
+    /// In f32. For a classifier, these are the class logits.
     pub(crate) outputs: Tensor,
     /// The sum over the samples.
     pub(crate) loss: Tensor,

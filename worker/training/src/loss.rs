@@ -11,7 +11,7 @@ use crate::trainer_spec::TrainerSpec;
 /// The lower bound of `1 - p` in the focal loss.
 const MIN_ERROR_PROBABILITY: f64 = 1e-7;
 
-/// The per-sample loss, computed from scores `[classes]` (f32) and a label (i64).
+/// The per-sample loss, computed from logits `[classes]` (f32) and a label (i64).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum LossFunction {
     /// As `torch.nn.CrossEntropyLoss`.
@@ -103,12 +103,12 @@ impl Loss {
             .f_add(&partner_loss.f_mul_scalar(1.0 - share)?)
     }
 
-    fn sum(&self, scores: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
+    fn sum(&self, logits: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
         let weights = self.class_weights.as_ref();
         let per_sample = match self.function {
             LossFunction::CrossEntropy { label_smoothing } => {
                 let sum = Reduction::Sum;
-                return scores.f_cross_entropy_loss(
+                return logits.f_cross_entropy_loss(
                     labels,
                     weights,
                     sum,
@@ -117,7 +117,7 @@ impl Loss {
                 );
             }
             LossFunction::Focal { gamma } => {
-                let entropy = per_sample_cross_entropy(scores, labels)?;
+                let entropy = per_sample_cross_entropy(logits, labels)?;
                 let p_correct = entropy.f_neg()?.f_exp()?;
                 // Clamp, because for `gamma < 1` the power is not differentiable at 0.
                 let p_wrong = p_correct
@@ -127,7 +127,7 @@ impl Loss {
                 p_wrong.f_pow_tensor_scalar(gamma)?.f_mul(&entropy)?
             }
             LossFunction::Generalized { q } => {
-                let entropy = per_sample_cross_entropy(scores, labels)?;
+                let entropy = per_sample_cross_entropy(logits, labels)?;
                 let power = entropy.f_mul_scalar(-q)?.f_exp()?;
                 power.f_neg()?.f_add_scalar(1.0)?.f_div_scalar(q)?
             }
@@ -144,13 +144,13 @@ impl Loss {
 }
 
 /// Cross-entropy of each sample; 0 without a label.
-fn per_sample_cross_entropy(scores: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
-    scores.f_cross_entropy_loss(labels, None::<&Tensor>, Reduction::None, NO_LABEL, 0.0)
+fn per_sample_cross_entropy(logits: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
+    logits.f_cross_entropy_loss(labels, None::<&Tensor>, Reduction::None, NO_LABEL, 0.0)
 }
 
 /// Summed cross-entropy without smoothing or class weights, so that it is comparable between jobs.
-pub(crate) fn evaluation_loss(scores: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
-    scores.f_cross_entropy_loss(labels, None::<&Tensor>, Reduction::Sum, NO_LABEL, 0.0)
+pub(crate) fn evaluation_loss(logits: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {
+    logits.f_cross_entropy_loss(labels, None::<&Tensor>, Reduction::Sum, NO_LABEL, 0.0)
 }
 
 #[cfg(test)]
@@ -161,7 +161,7 @@ mod tests {
     const GENERALIZED: [f64; 2] = [0.942_159_12, 2.271_399_50];
     const EXPECTED: [f64; 4] = [1.243_254_18, 1.403_254_27, 3.126_484_39, 3.256_990_67];
 
-    fn scores() -> Tensor {
+    fn logits() -> Tensor {
         Tensor::from_slice(&[2.0f32, -1.0, 0.5, 0.1, 0.2, 0.3]).view([2, 3])
     }
 
@@ -185,14 +185,14 @@ mod tests {
                 label_smoothing: smoothing,
             };
             let loss = Loss::new(function, class_weights, Device::Cpu).unwrap();
-            let sum = loss.total(None, &scores(), &[labels.copy()], None).unwrap();
+            let sum = loss.total(None, &logits(), &[labels.copy()], None).unwrap();
             let actual = sum.double_value(&[]);
             assert!(
                 (actual - expected).abs() < 1e-6,
                 "{actual} instead of {expected}"
             );
         }
-        let evaluated = evaluation_loss(&scores(), &labels).unwrap();
+        let evaluated = evaluation_loss(&logits(), &labels).unwrap();
         assert!((evaluated.double_value(&[]) - EXPECTED[0]).abs() < 1e-6);
     }
 
@@ -214,11 +214,11 @@ mod tests {
         for (function, class_weights, expected) in expected {
             let loss = Loss::new(function, class_weights, Device::Cpu).unwrap();
             let sum = |labels: &[i64]| {
-                let scores = scores().set_requires_grad(true);
-                let sum = loss.total(None, &scores, &[Tensor::from_slice(labels)], None);
+                let logits = logits().set_requires_grad(true);
+                let sum = loss.total(None, &logits, &[Tensor::from_slice(labels)], None);
                 let sum = sum.unwrap();
                 sum.backward();
-                let gradient = Vec::<f32>::try_from(scores.grad().flatten(0, -1)).unwrap();
+                let gradient = Vec::<f32>::try_from(logits.grad().flatten(0, -1)).unwrap();
                 (sum.double_value(&[]), gradient)
             };
             let (actual, _) = sum(&[0, 2]);

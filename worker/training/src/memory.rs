@@ -104,6 +104,7 @@ pub(crate) fn apply_memory_plan(
         let persistent = device.weights + device.optimizer + device.gradients;
         memory.device_bytes.is_some_and(|bytes| persistent > bytes)
     };
+    // Tracing costs a forward pass, so skip it if there is nothing to plan or to reject.
     let single_device = Weights::new(model).memory_by_stage(&[], spec);
     if memory.stages == 1 && !memory.recompute && !single_device.iter().any(is_too_large) {
         return Ok(());
@@ -160,6 +161,7 @@ impl<'s> MemoryProfile<'s> {
 
     fn plan(&self, memory: MemorySpec) -> Result<MemoryPlan, TrainingError> {
         let batch_scale = memory.shard_samples as f64 / TRACED_SAMPLES as f64;
+        // The trace is in f32, and autocast halves the activations.
         let scale = if self.spec.uses_autocast() {
             batch_scale / 2.0
         } else {
@@ -171,6 +173,7 @@ impl<'s> MemoryProfile<'s> {
             // Cross-entropy needs the log-probabilities and two gradients.
             None => (3.0 * batch_scale * self.pass.output_bytes as f64) as u64,
         };
+        // The batch is on the first device, and so is the loss of a network with several stages.
         let mut first_device_bytes = (batch_scale * self.batch_bytes as f64) as u64;
         match memory.stages {
             1 => activations.add_to_end(loss),
@@ -181,8 +184,8 @@ impl<'s> MemoryProfile<'s> {
         let starts = [0].into_iter().chain(boundaries.iter().copied());
         let ends = boundaries.iter().copied().chain([activations.call_count()]);
         let mut segments = Vec::new();
-        for (device, calls) in devices.iter_mut().zip(starts.zip(ends)) {
-            let plan = activations.plan(calls.0..calls.1, memory.recompute);
+        for (device, (start, end)) in devices.iter_mut().zip(starts.zip(ends)) {
+            let plan = activations.plan(start..end, memory.recompute);
             segments.extend(plan.segments);
             let peak = match memory.stages {
                 // During the backward pass, pending gradients reuse the memory of freed
@@ -190,8 +193,9 @@ impl<'s> MemoryProfile<'s> {
                 1 => device.activations.max(plan.peak),
                 _ => device.activations + plan.peak,
             };
-            device.activations = peak + std::mem::take(&mut first_device_bytes);
+            device.activations = peak;
         }
+        devices[0].activations += first_device_bytes;
         Ok(MemoryPlan {
             boundaries,
             segments,
@@ -218,9 +222,9 @@ impl TrainerSpec {
         };
         // A GPU holds a shard's gradients until the shard ends, and needs separate memory for their
         // integers.
-        let sums = 1 + u64::from(
-            self.device_type.is_gpu() && self.reproducibility == Reproducibility::Bitwise,
-        );
+        let has_integer_copy =
+            self.device_type.is_gpu() && self.reproducibility == Reproducibility::Bitwise;
+        let sums = 1 + u64::from(has_integer_copy);
         let pending_copies = if self.device_type.is_gpu() { sums } else { 0 };
         DeviceMemory {
             weights: bytes + if self.uses_autocast() { bytes / 2 } else { 0 },
@@ -237,7 +241,7 @@ pub(crate) fn tensor_bytes(tensor: &Tensor) -> u64 {
 
 /// Reduces the ascending `candidates` to at most `count`, by keeping the cheapest of each
 /// consecutive run.
-fn thin_out(candidates: &[usize], count: usize, cost: impl Fn(usize) -> u64) -> Vec<usize> {
+fn subsample(candidates: &[usize], count: usize, cost: impl Fn(usize) -> u64) -> Vec<usize> {
     let runs = candidates.chunks(candidates.len().div_ceil(count).max(1));
     let cheapest =
         runs.filter_map(|run| run.iter().copied().min_by_key(|candidate| cost(*candidate)));

@@ -14,7 +14,7 @@ use crate::reduce::Reduction;
 /// micro-batches that gave NaN or too large a value.
 const ROW_LEN: usize = 3;
 
-/// The rows of all custom metrics. They are on the same device as the scores, so adding needs no
+/// The rows of all custom metrics. They are on the same device as the logits, so adding needs no
 /// synchronization.
 pub struct MetricSums {
     metrics: Vec<Metric>,

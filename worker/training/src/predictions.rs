@@ -89,13 +89,13 @@ impl PredictionCounts {
     }
 
     /// Images without a label don't count.
-    fn add_confusions(&mut self, scores: &[f32], batch: &PendingBatch) {
+    fn add_confusions(&mut self, logits: &[f32], batch: &PendingBatch) {
         if self.confusions.is_empty() && self.cells.is_none() {
             return;
         }
-        let rows = scores.chunks_exact(self.classes).zip(&batch.fields[0]);
-        for (index, (scores, label)) in rows.enumerate().filter(|(_, pair)| *pair.1 >= 0.0) {
-            let cell = *label as usize * self.classes + argmax(scores).unwrap_or(0);
+        let rows = logits.chunks_exact(self.classes).zip(&batch.fields[0]);
+        for (index, (logits, label)) in rows.enumerate().filter(|(_, pair)| *pair.1 >= 0.0) {
+            let cell = *label as usize * self.classes + argmax(logits).unwrap_or(0);
             match (&mut self.cells, batch.samples.get(index)) {
                 (None, _) => self.confusions[cell] += 1,
                 (Some(cells), Some(&sample)) => {
@@ -118,9 +118,9 @@ mod tests {
     #[test]
     fn predictions_are_counted_by_class() {
         let mut counts = PredictionCounts::new(&Task::classifier([1, 8, 8], 3));
-        let scores = Tensor::from_slice(&[0.1_f32, 0.9, 0.0, 3.0, -1.0, 2.0, 0.0, 1.0, 0.0]);
+        let logits = Tensor::from_slice(&[0.1_f32, 0.9, 0.0, 3.0, -1.0, 2.0, 0.0, 1.0, 0.0]);
         for labels in [[1, 2, 2], [1, 2, 2], [NO_LABEL; 3]] {
-            counts.add(&labelled_batch(&labels), &scores).unwrap();
+            counts.add(&labelled_batch(&labels), &logits).unwrap();
         }
         counts.flush().unwrap();
         assert_eq!(counts.confusions, [0, 0, 0, 0, 2, 0, 2, 2, 0]);
@@ -130,10 +130,10 @@ mod tests {
     #[test]
     fn predictions_for_many_classes_are_stored_per_sample() {
         let mut counts = PredictionCounts::new(&Task::classifier([1, 8, 8], 1_001));
-        let mut scores = vec![0.0_f32; 3 * 1_001];
-        (scores[1_000], scores[2 * 1_001 + 7]) = (1.0, 1.0);
+        let mut logits = vec![0.0_f32; 3 * 1_001];
+        (logits[1_000], logits[2 * 1_001 + 7]) = (1.0, 1.0);
         let batch = labelled_batch(&[1_000, NO_LABEL, 2]);
-        counts.add(&batch, &Tensor::from_slice(&scores)).unwrap();
+        counts.add(&batch, &Tensor::from_slice(&logits)).unwrap();
         counts.flush().unwrap();
         assert!(counts.confusions.is_empty());
         assert_eq!(counts.cells.unwrap(), [1_001 * 1_001, 0, 2 * 1_001 + 8]);

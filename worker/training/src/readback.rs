@@ -13,8 +13,8 @@ const MAX_PENDING_VALUES: usize = 1 << 22;
 
 /// What the values of a tensor mean.
 pub(crate) enum ReadbackKind {
-    /// A classifier's scores for samples with these labels.
-    Scores(Vec<i64>),
+    /// A classifier's logits for samples with these labels.
+    Logits(Vec<i64>),
     /// The summed loss of a micro-batch.
     Loss,
     /// The largest absolute value among the buffers after a shard.
@@ -78,7 +78,7 @@ impl Trainer {
             let values;
             (values, rest) = rest.split_at(tensor.numel());
             match kind {
-                ReadbackKind::Scores(labels) => {
+                ReadbackKind::Logits(labels) => {
                     counts.correct += self.accuracy.count_correct_rows(values, &labels)
                 }
                 ReadbackKind::Loss => counts.add_loss(f64::from(values[0])),

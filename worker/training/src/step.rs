@@ -1,11 +1,11 @@
 //! The training step.
-//!
-//! A worker computes its data shards in sequence. Each starts from the model buffers as they were
-//! when the step began, with randomness derived from seed, step and shard. During the last shard's
-//! backward pass, each gradient bucket is all-reduced as soon as it is complete. Then the buffers
-//! are averaged over the shards, weighted by samples. Last come a few counters: samples, the hash
-//! sum of their indexes, correct predictions, the loss, and non-finite losses and buffers. At the
-//! end of an epoch, sample count and hash sum must equal the dataset's.
+//! A step's batch is split into *data shards*, which are divided among the group's workers (its
+//! *members*). A worker computes its shards in sequence. Each starts from the model buffers as they
+//! were when the step began, with randomness derived from seed, step and shard. During the last
+//! shard's backward pass, each gradient bucket is all-reduced as soon as it is complete. Then the
+//! buffers are averaged over the shards, weighted by samples. Last come a few counters: samples,
+//! the hash sum of their indexes, correct predictions, the loss, and non-finite losses and buffers.
+//! At the end of an epoch, sample count and hash sum must equal the dataset's.
 //!
 //! On a GPU, gradients and buffers are reduced on the device. The host synchronizes once, after the
 //! last shard ([`crate::readback`]), while NCCL sums the last gradients. NCCL then reduces the
@@ -229,17 +229,17 @@ impl Trainer {
             }
             self.gate.check()?;
             let is_last = shard + 1 == work.shards;
-            self.compute_shard(batch, (work, scale), is_last, &mut counts, stopwatch)?;
+            self.compute_shard(batch, work, scale, is_last, &mut counts, stopwatch)?;
         }
-        match self
-            .magnitudes_reduction()
-            .filter(|_| self.sums_head_only())
+        if self.sums_head_only()
+            && let Some(magnitudes) = self.magnitudes_reduction()
         {
             // The head's reductions follow the magnitudes, at the end of the list.
-            Some(magnitudes) => {
-                (magnitudes + 1..self.reductions().len()).for_each(|head| self.gate.submit(head))
+            for head in magnitudes + 1..self.reductions().len() {
+                self.gate.submit(head);
             }
-            None => self.gate.submit(self.buffers_reduction()),
+        } else {
+            self.gate.submit(self.buffers_reduction());
         }
         self.prefetch(batches.source);
         self.read_back_step(&mut counts)?;
@@ -251,12 +251,10 @@ impl Trainer {
     fn compute_shard(
         &mut self,
         batch: &Batch,
-        (
-            StepWork {
-                tag, batch_samples, ..
-            },
-            scale,
-        ): (StepWork, LossScale),
+        StepWork {
+            tag, batch_samples, ..
+        }: StepWork,
+        scale: LossScale,
         is_last: bool,
         counts: &mut Counts,
         stopwatch: &mut Stopwatch,
@@ -275,6 +273,8 @@ impl Trainer {
         self.mark(ShardMark::ForwardDone)?;
         stopwatch.lap(|times| &mut times.forward);
         self.gate.check()?;
+        // The last shard all-reduces each bucket as it fills. With several stages, earlier shards
+        // add each bucket to the sums as it fills, which frees its gradients early.
         let sends_buckets = is_last && !self.sums_head_only();
         let adds_buckets = self.stages() > 1 && !self.sums_head_only();
         if sends_buckets {

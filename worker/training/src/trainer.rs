@@ -1,5 +1,5 @@
 //! [`Trainer`]: one replica of a job's model and optimizer, and its connection to the group of
-//! workers that train together (the *members*).
+//! workers that train together (the *members*). Each set of members is a numbered *generation*.
 
 use std::sync::Arc;
 
@@ -107,6 +107,7 @@ pub struct Trainer {
     pub(crate) readback: Readback,
     /// Whether this member is still writing a checkpoint.
     pub(crate) is_writing: bool,
+    /// See [`Trainer::count_skipped_samples`].
     pub(crate) counts_skipped: bool,
     /// See [`Trainer::set_comparison`].
     pub(crate) comparison: u64,
@@ -123,20 +124,21 @@ fn build_gate(
     parameters: &FlatParameters,
     gradients: &GradientSums,
     buffers: &ModelBuffers,
-    (control, evaluation_sums): (&FlatBuffer, &EvaluationSums),
-) -> BucketGate {
+    control: &FlatBuffer,
+    evaluation_sums: &EvaluationSums,
+) -> Arc<BucketGate> {
     let mut reductions = gradients.bucket_reductions(parameters);
     reductions.push(Reduction::sum(buffers.sum.region(0..buffers.sum.len())));
     reductions.push(Reduction::sum(control.region(0..control.len())));
     reductions.extend(evaluation_sums.metrics.as_ref().map(MetricSums::reduction));
     reductions.extend(gradients.magnitudes_reduction());
     reductions.extend(gradients.head_reductions(parameters));
-    BucketGate::new(
+    Arc::new(BucketGate::new(
         parameters.layout.bucket_of.clone(),
         parameters.layout.parameters_per_bucket(),
         reductions,
         gradients.collector().cloned(),
-    )
+    ))
 }
 
 fn setup_error(source: TchError) -> TrainingError {
@@ -159,8 +161,13 @@ impl Trainer {
         let (reproducibility, shards) = (spec.reproducibility, spec.data_shards);
         let gradients =
             GradientSums::new(reproducibility, shards, named, &parameters, device_type)?;
-        let counts = (&control, &evaluation_sums);
-        let gate = Arc::new(build_gate(&parameters, &gradients, &buffers, counts));
+        let gate = build_gate(
+            &parameters,
+            &gradients,
+            &buffers,
+            &control,
+            &evaluation_sums,
+        );
         let hooks = gate.register_hooks(named)?;
         let average = WeightAverage::from_spec(&spec.optimizer, &parameters.values, &buffers.live);
         let optimizer = Optimizer::new(

@@ -40,6 +40,7 @@ impl DeviceBufferSum {
         let is_first = self.units.is_none();
         let units = match self.units.take() {
             Some(units) => units,
+            // The inverse of `fixed_point_scale`: the power of two below `start`, times 2^-40.
             None => start
                 .f_view_dtype(Kind::Int)?
                 .f_bitwise_and(EXPONENT_MASK)?

@@ -1,4 +1,6 @@
-//! Accumulates the gradients of data shards on a GPU, on whichever thread computed them.
+//! Accumulates the gradients of data shards on a GPU, on whichever thread computed them. A *stage*
+//! is the part of the network on one GPU, and a *bucket* is a group of gradients that are
+//! all-reduced together.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};

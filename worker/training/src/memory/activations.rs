@@ -1,13 +1,17 @@
 //! Estimates a step's peak activation memory, and minimizes it by cutting the graph into segments
 //! that the backward pass recomputes (activation checkpointing). Pure.
+//! A graph is a list of operator *calls*. A *cut* is a position between two calls, and a *segment*
+//! is the calls between two cuts. The forward pass keeps only the tensors that cross a cut, and the
+//! backward pass recomputes the others one segment at a time. So when the backward pass reaches a
+//! call, memory holds:
 //!
-//! When the backward pass reaches a call, memory holds the inputs of all segments up to the call's,
-//! the tensors that this segment saved up to the call, and a gradient for each value that was live
-//! there in the forward pass.
+//! 1. the tensors that cross the cuts before that call (*retained* bytes);
+//! 2. the tensors that its segment has saved for the backward pass so far (*saved* bytes);
+//! 3. a gradient for each tensor that was in use at that call (*live* bytes).
 
 use std::ops::Range;
 
-use super::thin_out;
+use super::subsample;
 use crate::model::Trace;
 
 /// More cuts bring no gain, and planning time is quadratic in them.
@@ -40,12 +44,24 @@ pub(super) struct RecomputePlan {
     pub(super) peak: u64,
 }
 
-/// Indexed by `[start cut][end cut]`: the segment's peak, and the bytes that it retains for later
-/// segments.
-struct Costs {
+/// The memory cost of every possible segment. Both tables are indexed by the positions in `cuts` of
+/// the segment's start and end.
+struct SegmentCosts {
+    /// The candidate cuts as call indexes, ascending, including the start and end of the stage.
     cuts: Vec<usize>,
+    /// The maximum of saved plus live bytes within the segment.
     peaks: Vec<Vec<u64>>,
+    /// The bytes that the segment creates and that cross its end.
     retained: Vec<Vec<u64>>,
+}
+
+/// The cheapest way to divide the calls before some cut into segments.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Prefix {
+    /// The total retained by those segments.
+    retained: u64,
+    /// The position in `cuts` at which the last of them starts.
+    previous_cut: usize,
 }
 
 impl Activations {
@@ -55,6 +71,7 @@ impl Activations {
         let (mut blocks, mut has_aliases) = (Vec::<Block>::new(), vec![false; calls + 1]);
         for event in &trace.events {
             let call = event.call;
+            // Storages are numbered in order of allocation, so this one is new.
             if event.storage == blocks.len() {
                 let scale = if trace.reads_batch[call] { scale } else { 1.0 };
                 blocks.push(Block {
@@ -68,6 +85,8 @@ impl Activations {
             if event.is_saved {
                 block.first_saved_by.get_or_insert(call);
             } else {
+                // The call's result is this block. If an earlier result in the same block is still
+                // to be read, the two alias each other until one of them is dead.
                 let overlap_end = block.last_read.min(trace.last_reads[call]).max(call);
                 has_aliases[call + 1..overlap_end + 1].fill(true);
                 block.last_read = block.last_read.max(trace.last_reads[call]);
@@ -127,9 +146,10 @@ impl Activations {
 
     /// Plans the `calls` of one stage, which has a device to itself.
     pub(super) fn plan(&self, calls: Range<usize>, recompute: bool) -> RecomputePlan {
+        // Without recomputation there are no inner cuts, so the stage is a single segment.
         let inner = Vec::from_iter(calls.clone().skip(1).filter(|_| recompute));
-        let inner = thin_out(&inner, MAX_CUTS, |call| self.bytes_before(call));
-        let costs = self.costs([vec![calls.start], inner, vec![calls.end]].concat());
+        let inner = subsample(&inner, MAX_CUTS, |call| self.bytes_before(call));
+        let costs = self.segment_costs([vec![calls.start], inner, vec![calls.end]].concat());
         let uncut = RecomputePlan {
             segments: Vec::new(),
             peak: costs.peaks[0][costs.cuts.len() - 1],
@@ -146,6 +166,7 @@ impl Activations {
         let mut plan = costs
             .plan_within(high + high / SLACK_DIVISOR)
             .unwrap_or(uncut);
+        // The stage's inputs stay in memory throughout.
         plan.peak += self.bytes_before(calls.start);
         plan
     }
@@ -155,66 +176,80 @@ impl Activations {
         blocks.filter(move |block| block.created_by < call && call <= block.last_read)
     }
 
-    fn costs(&self, cuts: Vec<usize>) -> Costs {
-        let carried = Vec::from_iter(
-            cuts.iter()
-                .map(|cut| Vec::from_iter(self.live_before(*cut))),
-        );
+    fn segment_costs(&self, cuts: Vec<usize>) -> SegmentCosts {
+        let crossing: Vec<Vec<&Block>> = cuts
+            .iter()
+            .map(|cut| self.live_before(*cut).collect())
+            .collect();
         let (mut peaks, mut retained) = (Vec::new(), Vec::new());
-        for &first in &cuts {
-            let (saved, mut held, mut peak, mut call) = (self.saved_bytes(first), 0, 0, first);
-            peaks.push(Vec::from_iter(cuts.iter().map(|end| {
-                while call < *end {
-                    held += saved[call];
-                    peak = peak.max(held + self.live_bytes[call]);
-                    call += 1;
-                }
-                peak
-            })));
-            retained.push(Vec::from_iter(carried.iter().map(|blocks| {
-                let created_here = blocks.iter().filter(|block| block.created_by >= first);
-                created_here.map(|block| block.bytes).sum::<u64>()
-            })));
+        for &start in &cuts {
+            peaks.push(self.segment_peaks(start, &cuts));
+            let created_since_start = |blocks: &Vec<&Block>| -> u64 {
+                let blocks = blocks.iter().filter(|block| block.created_by >= start);
+                blocks.map(|block| block.bytes).sum()
+            };
+            retained.push(crossing.iter().map(created_since_start).collect());
         }
-        Costs {
+        SegmentCosts {
             cuts,
             peaks,
             retained,
         }
     }
+
+    /// The peak of the segment from `start` to each of the ascending `ends`.
+    fn segment_peaks(&self, start: usize, ends: &[usize]) -> Vec<u64> {
+        let saved_by_call = self.saved_bytes(start);
+        let (mut saved, mut peak, mut call) = (0, 0, start);
+        let mut peaks = Vec::new();
+        for &end in ends {
+            while call < end {
+                saved += saved_by_call[call];
+                peak = peak.max(saved + self.live_bytes[call]);
+                call += 1;
+            }
+            peaks.push(peak);
+        }
+        peaks
+    }
 }
 
-impl Costs {
-    /// Of the plans that peak within `limit`, returns the one whose last segment starts earliest.
+impl SegmentCosts {
+    /// Of the plans that peak within `limit`, returns the one whose last segment starts earliest,
+    /// which recomputes the least.
     fn plan_within(&self, limit: u64) -> Option<RecomputePlan> {
         let last = self.cuts.len() - 1;
-        // Per cut: the minimum bytes retained up to it, and the previous cut that achieves this.
-        let mut best: Vec<Option<(u64, usize)>> = vec![Some((0, 0))];
-        let retained_if_fits = |best: &[Option<(u64, usize)>], first: usize, end: usize| {
-            let (retained, _) = best[first]?;
-            (retained + self.peaks[first][end] <= limit).then_some(retained)
+        // The bytes retained before `start`, if a segment from there to `end` stays within `limit`.
+        let retained_if_fits = |best: &[Option<Prefix>], start: usize, end: usize| {
+            let retained = best[start]?.retained;
+            (retained + self.peaks[start][end] <= limit).then_some(retained)
         };
+
+        // Dynamic programming: `best[cut]` is `None` if no segments up to that cut fit.
+        let mut best = vec![Some(Prefix::default())];
         for end in 1..last {
-            let candidate = |first| {
-                Some((
-                    retained_if_fits(&best, first, end)? + self.retained[first][end],
-                    first,
-                ))
+            let extend = |start| {
+                Some(Prefix {
+                    retained: retained_if_fits(&best, start, end)? + self.retained[start][end],
+                    previous_cut: start,
+                })
             };
-            let cheapest = (0..end).filter_map(candidate).min();
+            let cheapest = (0..end).filter_map(extend).min();
             best.push(cheapest);
         }
-        let mut first = (0..last).find(|first| retained_if_fits(&best, *first, last).is_some())?;
+
+        // Follow the chosen cuts back from the last segment to the first.
+        let mut start = (0..last).find(|start| retained_if_fits(&best, *start, last).is_some())?;
         let (mut segments, mut peak, mut end) = (Vec::new(), 0, last);
         loop {
-            let (retained, previous) = best[first]?;
-            peak = peak.max(retained + self.peaks[first][end]);
-            if first == 0 {
+            let prefix = best[start]?;
+            peak = peak.max(prefix.retained + self.peaks[start][end]);
+            if start == 0 {
                 segments.reverse();
                 return Some(RecomputePlan { segments, peak });
             }
-            segments.push(self.cuts[previous]..self.cuts[first]);
-            (first, end) = (previous, first);
+            segments.push(self.cuts[prefix.previous_cut]..self.cuts[start]);
+            (start, end) = (prefix.previous_cut, start);
         }
     }
 }

@@ -45,6 +45,7 @@ impl MemoryProfile<'_> {
             let plan = self.plan(memory).ok()?;
             peak(&plan.devices).filter(|total| *total <= capacity / 100 * MAX_USAGE_PERCENT)
         };
+        // Multiples of the current shard count: 1, 2, 4 and so on, while shards stay large enough.
         let factors = std::iter::successors(Some(1), |factor| Some(2 * factor));
         let factors = factors
             .take_while(|factor| current.shard_samples / factor >= MIN_SHARD_SAMPLES as usize);

@@ -1,15 +1,14 @@
 //! Splits a network into stages of about equal memory, one per GPU.
-//!
-//! A stage starts at a call that is the first to read some parameter. Each tensor is placed on the
-//! stage of the first call that reads it, along with all tensors that are ever read together with
-//! it.
+//! The network's graph is a list of operator *calls*. A stage starts at a call that is the first to
+//! read some parameter. Each tensor is placed on the stage of the first call that reads it, along
+//! with all tensors that are ever read together with it.
 
 use std::collections::BTreeMap;
 
 use convoy_common::memory::DeviceMemory;
 
 use super::activations::Activations;
-use super::{MemorySpec, tensor_bytes, thin_out};
+use super::{MemorySpec, subsample, tensor_bytes};
 use crate::buckets::RING_BUCKET_ELEMENTS;
 use crate::error::TrainingError;
 use crate::model::Model;
@@ -122,10 +121,11 @@ impl Weights {
         let mut layers = Vec::from_iter(parameters.map(|weight| weight.first_call));
         layers.sort_unstable();
         layers.dedup();
+        // The first layer starts stage 0. A boundary must not separate tensors that share memory.
         let later = layers.into_iter().skip(1);
         let candidates =
             Vec::from_iter(later.filter(|call| !activations.has_aliases_before(*call)));
-        let candidates = thin_out(&candidates, MAX_BOUNDARIES, |call| {
+        let candidates = subsample(&candidates, MAX_BOUNDARIES, |call| {
             activations.bytes_before(call)
         });
         if candidates.len() + 1 < memory.stages {
@@ -207,21 +207,38 @@ fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
 fn balanced_partition(costs: &[u64], candidates: &[usize], parts: usize) -> Vec<usize> {
     let ends = [candidates, &[costs.len()]].concat();
     let sums = Vec::from_iter(ends.iter().map(|end| costs[..*end].iter().sum::<u64>()));
-    // Per end: the best split of the prefix into the parts so far, as `(largest sum, cuts)`.
-    let mut best = Vec::from_iter(sums.iter().map(|sum| Some((*sum, Vec::new()))));
+    // Dynamic programming: `best[end]` splits the costs before `ends[end]` into as many parts as
+    // there have been rounds. It is `None` if there are too few candidates for that.
+    let single_part = |sum: &u64| {
+        Some(Partition {
+            largest_sum: *sum,
+            boundaries: Vec::new(),
+        })
+    };
+    let mut best = Vec::from_iter(sums.iter().map(single_part));
     for _ in 1..parts {
-        best = Vec::from_iter((0..ends.len()).map(|end| {
-            let largest =
-                |cut: usize| Some((best[cut].as_ref()?.0.max(sums[end] - sums[cut]), cut));
-            let (largest, cut) = (0..end).filter_map(largest).min()?;
-            let (_, before) = best[cut].as_ref()?;
-            Some((largest, [before.as_slice(), &[ends[cut]]].concat()))
-        }));
+        let add_part = |end: usize| {
+            let with_cut = |cut: usize| {
+                let before = best[cut].as_ref()?;
+                Some((before.largest_sum.max(sums[end] - sums[cut]), cut))
+            };
+            let (largest_sum, cut) = (0..end).filter_map(with_cut).min()?;
+            let mut boundaries = best[cut].as_ref()?.boundaries.clone();
+            boundaries.push(ends[cut]);
+            Some(Partition {
+                largest_sum,
+                boundaries,
+            })
+        };
+        best = (0..ends.len()).map(add_part).collect();
     }
-    best.pop()
-        .flatten()
-        .map(|(_, cuts)| cuts)
-        .unwrap_or_default()
+    let whole = best.pop().flatten();
+    whole.map_or_else(Vec::new, |partition| partition.boundaries)
+}
+
+struct Partition {
+    largest_sum: u64,
+    boundaries: Vec<usize>,
 }
 
 #[cfg(test)]

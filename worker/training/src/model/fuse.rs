@@ -77,6 +77,7 @@ fn fuse_norm_and_activation(
     if activation != Activation::Relu {
         return None;
     }
+    // ReLU may also follow a pooling or an addition whose argument comes from a BatchNorm.
     let norm = |argument: usize| {
         single_use_producer(&producer.values[argument]).filter(|(_, call)| is_norm(call))
     };
@@ -116,6 +117,7 @@ fn can_defer(
     };
     let is_harmless = |call: &Call| match call.aten_name() {
         None => call.operator.starts_with("number::"),
+        // Argument 3 is the running mean, which a BatchNorm updates.
         Some("batch_norm") => is_norm(call) && is_other_buffer(&call.values[3]),
         // Writes to unrelated buffers are fine, such as the counter of a shortcut's BatchNorm.
         Some(_) => !call.is_in_place() || call.values.first().is_some_and(is_other_buffer),
@@ -146,6 +148,7 @@ fn use_counts(computation: &Computation) -> Vec<usize> {
 
 /// Whether `call` is a BatchNorm with weights and running statistics.
 fn is_norm(call: &Call) -> bool {
+    // The first five arguments are the input, weight, bias, running mean and running variance.
     let is_tensor = |value| matches!(value, &Value::Ref(_));
     let has_all = call.values.len() == 9 && call.values[..5].iter().all(is_tensor);
     call.operator == "aten::batch_norm" && has_all

@@ -84,6 +84,7 @@ impl Graph {
             .trace(arguments, computation.output)
             .map_err(to_tch_error)?;
         let inputs = computation.inputs.len();
+        // Both lists are indexed by value. A result that nothing reads dies at its own call.
         let mut last_reads =
             Vec::from_iter(std::iter::repeat_n(0, inputs).chain(0..computation.calls.len()));
         let mut reads_batch = Vec::from_iter(computation.inputs.iter().map(Option::is_none));

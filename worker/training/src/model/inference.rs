@@ -100,10 +100,10 @@ impl Model {
     /// # Errors
     /// If libtorch rejects the shapes.
     pub fn explain(&self, image: &Tensor) -> Result<Option<Vec<f32>>, TchError> {
-        let Some((maps, scores)) = self.feature_maps(image)? else {
+        let Some((maps, logits)) = self.feature_maps(image)? else {
             return Ok(None);
         };
-        let gradients = Tensor::f_run_backward(&[scores.f_max()?], &[&maps], false, false)?;
+        let gradients = Tensor::f_run_backward(&[logits.f_max()?], &[&maps], false, false)?;
         let weights = gradients[0].f_mean_dim([2, 3].as_slice(), true, Kind::Float)?;
         let heat = maps
             .f_detach()?
@@ -115,7 +115,7 @@ impl Model {
         Vec::try_from(heat.f_flatten(0, -1)?).map(Some)
     }
 
-    /// Returns the last feature maps larger than 1x1 (or else 1x1 maps), and the scores computed
+    /// Returns the last feature maps larger than 1x1 (or else 1x1 maps), and the logits computed
     /// from them with autograd.
     fn feature_maps(&self, image: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError> {
         let mut selected = None;
@@ -133,7 +133,7 @@ impl Model {
         };
         let maps = maps.f_detach()?.f_set_requires_grad(true)?;
         // A copy, since calls may change their arguments in place.
-        let scores = self.evaluation.run_after(split, &maps.f_mul_scalar(1.0)?)?;
-        Ok(Some((maps, scores)))
+        let logits = self.evaluation.run_after(split, &maps.f_mul_scalar(1.0)?)?;
+        Ok(Some((maps, logits)))
     }
 }

@@ -156,8 +156,8 @@ impl Model {
         };
         let rows = to_i64(self.metrics.iter().map(|metric| metric.rows).sum());
         let shape = [2, i64::from(self.task.classes)];
-        let scores = Tensor::f_zeros(shape, (Kind::Float, Device::Cpu))?;
-        let result = sums.run(&scores, &[Tensor::f_from_slice(&[0_i64, 1])?]);
+        let logits = Tensor::f_zeros(shape, (Kind::Float, Device::Cpu))?;
+        let result = sums.run(&logits, &[Tensor::f_from_slice(&[0_i64, 1])?]);
         let result = result.map_err(|error| ModelError::Operator {
             path: path.to_path_buf(),
             reason: error.to_string(),

@@ -1,5 +1,5 @@
 //! A network with its tensors. Built-in and exported networks are both graphs of ATen calls
-//! ([`convoy_network::Description`]), which one interpreter runs.
+//! ([`convoy_network::NetworkDescription`]), which one interpreter runs.
 
 mod dropout;
 mod fuse;
@@ -61,7 +61,7 @@ pub struct Model {
     pub task: Task,
     training: Graph,
     evaluation: Graph,
-    /// Whether, in training, auxiliary columns follow a classifier's scores.
+    /// Whether, in training, auxiliary columns follow a classifier's logits.
     has_auxiliary_outputs: bool,
     /// False if [`convoy_network::NetworkDescription::writes_through_reshape`].
     allows_channels_last: bool,
@@ -76,7 +76,7 @@ pub struct Model {
     metric_sums: Option<Graph>,
     /// The network's custom metrics.
     pub(crate) metrics: Vec<Metric>,
-    /// See [`convoy_network::Description::metric_names`].
+    /// See [`convoy_network::NetworkDescription::metric_names`].
     pub(crate) metric_names: Vec<String>,
     /// The points in `evaluation` where feature maps may end, last first.
     poolings: Vec<BackboneSplit>,

@@ -43,7 +43,8 @@ impl Trainer {
         let mut canary = self.with_fixed_weights(|trainer| trainer.fixed_batch_digest(samples))?;
         // Older builds perturb images with the unscaled loss. Fixed images may not reveal that, so
         // force a difference.
-        canary.0[13] ^= u8::from(self.adversary.is_some() && self.precision == Precision::F16);
+        let scales_adversarial_loss = self.adversary.is_some() && self.precision == Precision::F16;
+        canary.0[13] ^= u8::from(scales_adversarial_loss);
         Ok(canary)
     }
 
@@ -180,7 +181,7 @@ impl Trainer {
         };
         let (mut counts, mut stopwatch) = (Counts::default(), Stopwatch::start());
         // Pass `is_last = false`, so that nothing is reduced.
-        let computed = self.compute_shard(batch, (work, scale), false, &mut counts, &mut stopwatch);
+        let computed = self.compute_shard(batch, work, scale, false, &mut counts, &mut stopwatch);
         self.gradients.complete();
         self.buffers.restore().map_err(step_error)?;
         computed?;

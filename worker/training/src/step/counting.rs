@@ -50,7 +50,7 @@ impl Trainer {
     pub(crate) fn count_batch(
         &mut self,
         batch: &Batch,
-        scores: &Tensor,
+        logits: &Tensor,
         loss: &Tensor,
         counts: &mut Counts,
     ) -> Result<(), TchError> {
@@ -62,12 +62,12 @@ impl Trainer {
             counts.samples += batch.len() as u64;
             if is_classifier {
                 self.readback
-                    .push(ReadbackKind::Scores(batch.labels.clone()), scores)?;
+                    .push(ReadbackKind::Logits(batch.labels.clone()), logits)?;
             }
             return self.readback.push(ReadbackKind::Loss, loss);
         }
         let correct = if is_classifier {
-            self.accuracy.count_correct(scores, &batch.labels)?
+            self.accuracy.count_correct(logits, &batch.labels)?
         } else {
             0
         };
@@ -84,6 +84,7 @@ impl Trainer {
             .write(0..CONTROL_ELEMENTS, |values: &mut [i64]| {
                 values.copy_from_slice(&counts.to_control());
             });
+        // Where the counts confirm all other reductions, they must go last.
         let submit_other = || other.into_iter().for_each(|other| self.gate.submit(other));
         if self.gate.needs_confirmation() {
             submit_other();
