@@ -1,5 +1,6 @@
 //! A checkpoint's `manifest.json`, which lists its slices (one file per rank) with their digests. A
-//! folder of slices counts as a checkpoint only once it has a manifest.
+//! folder of slices counts as a checkpoint only once it has a manifest. A *generation* is a fixed
+//! set of workers that train together; an *attempt* is one try to form a generation.
 
 use std::fs::File;
 use std::io::Read;

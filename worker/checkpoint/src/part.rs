@@ -32,13 +32,11 @@ pub fn read_part(
     let folder = CheckpointFolder::open(root, job, step)?.ok_or_else(no_checkpoint)?;
     let manifest = folder.manifest().ok_or_else(no_checkpoint)?;
     let path = folder.path.join(file);
-    let slices = manifest.slices.iter();
-    let listed = slices.clone().find(|slice| slice.file == file);
+    let listed = manifest.slices.iter().find(|slice| slice.file == file);
     // `check` rejects the whole manifest if a file name has a separator and could escape the
     // folder.
-    let slice = listed
-        .filter(|_| manifest.check().is_ok() && (&manifest.job, manifest.step) == (job, step));
-    let slice = slice.ok_or_else(no_checkpoint)?;
+    let is_valid = manifest.check().is_ok() && manifest.job == *job && manifest.step == step;
+    let slice = listed.filter(|_| is_valid).ok_or_else(no_checkpoint)?;
     let read_error = |source| FileError::new("read", &path, source);
     let handle = folder
         .open_file(file)

@@ -1,4 +1,5 @@
-//! Writes slices. A slice is the safetensors file with one rank's part of a checkpoint.
+//! Writes slices. A slice is the safetensors file with one rank's part of a checkpoint. Its name
+//! includes the *generation* (a fixed set of workers) and the *attempt* that formed that set.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -123,6 +124,7 @@ pub fn write_slice(
     })?;
     let (bytes, blake3) = match (create_outcome, written) {
         (CreateOutcome::New, Some(written)) => written,
+        // The file exists already. That is fine only if it has the bytes that we would write.
         (CreateOutcome::New | CreateOutcome::AlreadyExists, _) => {
             let mut hashing = HashingWriter::new(io::sink());
             container::write_tensors(&mut hashing, &metadata, &tensors)
