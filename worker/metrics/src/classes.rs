@@ -44,6 +44,7 @@ impl Metric for SingleLabel {
         &["top1", "top5", "f1"]
     }
 
+    /// The last sum counts the samples whose class is among the top five.
     fn state_size(&self) -> (usize, usize) {
         (COUNTERS_PER_CLASS * self.classes + 1, 0)
     }

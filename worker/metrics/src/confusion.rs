@@ -48,11 +48,10 @@ pub fn confusions(
         }
         FieldKind::Classes => {
             for (class, (truth, prediction)) in target.iter().zip(predicted).enumerate() {
-                if *truth > 0.0 || *truth == 0.0 && *prediction >= LABEL_THRESHOLD {
-                    count(
-                        (*truth > 0.0).then_some(class),
-                        (*prediction >= LABEL_THRESHOLD).then_some(class),
-                    );
+                // A negative target is unknown. True negatives are not counted.
+                let (is_present, is_predicted) = (*truth > 0.0, *prediction >= LABEL_THRESHOLD);
+                if is_present || (*truth == 0.0 && is_predicted) {
+                    count(is_present.then_some(class), is_predicted.then_some(class));
                 }
             }
         }
@@ -85,6 +84,7 @@ fn match_boxes(
     truth: Vec<Detection>,
     mut count: impl FnMut(Option<usize>, Option<usize>),
 ) {
+    // In a target, a positive score marks a crowd region.
     let (crowds, mut unmatched): (Vec<_>, Vec<_>) =
         truth.into_iter().partition(|object| object.score > 0.0);
     for detection in boxes {
@@ -96,10 +96,10 @@ fn match_boxes(
         };
         let overlapping = (0..unmatched.len()).filter(|index| match_key(*index).1 >= MIN_IOU);
         let best = overlapping.max_by(|a, b| {
-            match_key(*a)
-                .0
-                .cmp(&match_key(*b).0)
-                .then(match_key(*a).1.total_cmp(&match_key(*b).1))
+            let ((a_same_class, a_iou), (b_same_class, b_iou)) = (match_key(*a), match_key(*b));
+            a_same_class
+                .cmp(&b_same_class)
+                .then(a_iou.total_cmp(&b_iou))
         });
         let in_crowd = |crowd: &Detection| {
             crowd.class == detection.class && iou(detection.edges, crowd.edges, true) >= MIN_IOU

@@ -128,31 +128,25 @@ impl Metric for MeanAveragePrecision {
                     0.0
                 }
             };
-            let (overlaps, crowd_iou): (Vec<f64>, f64) = (
-                objects.iter().map(overlap).collect(),
-                crowds.iter().map(overlap).fold(0.0, f64::max),
-            );
-            let outcome = |step: usize| {
+            let overlaps: Vec<f64> = objects.iter().map(overlap).collect();
+            let crowd_iou = crowds.iter().map(overlap).fold(0.0, f64::max);
+            let mut outcomes = 0;
+            for step in 0..IOU_THRESHOLDS {
                 // Written this way to round exactly like NumPy's `linspace`.
                 let min_iou = 0.5 + step as f64 * ((0.95 - 0.5) / 9.0);
                 let unmatched = (0..objects.len())
                     .filter(|object| !is_matched[*object][step] && overlaps[*object] >= min_iou);
-                let Some(best) = unmatched
-                    .max_by(|candidate, other| overlaps[*candidate].total_cmp(&overlaps[*other]))
-                else {
-                    return if crowd_iou >= min_iou {
-                        IN_CROWD << (2 * step)
-                    } else {
-                        0
-                    };
-                };
-                is_matched[best][step] = true;
-                MATCHED << (2 * step)
-            };
+                if let Some(best) = unmatched.max_by(|a, b| overlaps[*a].total_cmp(&overlaps[*b])) {
+                    is_matched[best][step] = true;
+                    outcomes += MATCHED << (2 * step);
+                } else if crowd_iou >= min_iou {
+                    outcomes += IN_CROWD << (2 * step);
+                }
+            }
             *record = [
                 candidate.class as i64 + 1,
                 candidate.score.to_bits().into(),
-                (0..IOU_THRESHOLDS).map(outcome).sum(),
+                outcomes,
             ];
         }
     }
@@ -180,6 +174,7 @@ impl Metric for MeanAveragePrecision {
                 .map(|ap| ap[steps.clone()].iter().sum::<f64>() / steps.len() as f64)
                 .collect()
         };
+        // Threshold 0 is an IoU of 0.5, and threshold 5 one of 0.75.
         vec![
             mean_over(0..IOU_THRESHOLDS),
             mean_over(0..1),
@@ -195,11 +190,13 @@ fn average_precision(outcomes: impl Iterator<Item = i64>, objects: i64) -> f64 {
     }
     let counted = (1..).zip(outcomes.filter(|outcome| *outcome != IN_CROWD));
     let hits = (1..).zip(counted.filter(|(_, outcome)| *outcome == MATCHED));
+    // A `(recall, precision)` point per true positive.
     let mut curve: Vec<(f64, f64)> = hits
         .map(|(true_positives, (total, _))| {
             (ratio(true_positives, objects), ratio(true_positives, total))
         })
         .collect();
+    // Interpolate: the precision at a recall is the best at that recall or a higher one.
     for index in (1..curve.len()).rev() {
         curve[index - 1].1 = curve[index - 1].1.max(curve[index].1);
     }

@@ -136,13 +136,12 @@ impl MetricAccumulator {
             .0
             .iter()
             .flat_map(|state| state.metric.names().iter().map(move |name| (state, *name)));
-        let name = |(state, name): (&MetricState, &str)| match entries
-            .clone()
-            .filter(|(_, other)| *other == name)
-            .count()
-        {
-            1 => name.to_owned(),
-            _ => format!("{}.{name}", state.name),
+        let name = |(state, name): (&MetricState, &str)| {
+            let uses = entries.clone().filter(|(_, other)| *other == name).count();
+            match uses {
+                1 => name.to_owned(),
+                _ => format!("{}.{name}", state.name),
+            }
         };
         entries.clone().map(name).collect()
     }

@@ -38,6 +38,7 @@ impl Metric for CharacterErrorRate {
         &["cer"]
     }
 
+    /// The sums are the edit distances and the targets' lengths.
     fn state_size(&self) -> (usize, usize) {
         (2, 0)
     }
@@ -96,11 +97,13 @@ impl Metric for PanopticQuality {
         &["pq"]
     }
 
+    /// The sums are the IoUs of the matches, and the number of predicted plus true instances.
     fn state_size(&self) -> (usize, usize) {
         (2, 0)
     }
 
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
+        // Pixels per `[predicted, true]` instance. Instance 0 is the background.
         let mut intersections = BTreeMap::<[u32; 2], i64>::new();
         for (predicted, target) in predicted
             .iter()
