@@ -120,11 +120,11 @@ pub trait Element: bytemuck::Pod + fmt::Debug + PartialEq + Send + Sync + sealed
 
     /// Combines two values with [`ReduceOp::Min`].
     #[must_use]
-    fn least(self, other: Self) -> Self;
+    fn minimum(self, other: Self) -> Self;
 
     /// Combines two values with [`ReduceOp::Max`].
     #[must_use]
-    fn greatest(self, other: Self) -> Self;
+    fn maximum(self, other: Self) -> Self;
 }
 
 impl Element for f32 {
@@ -138,11 +138,11 @@ impl Element for f32 {
         self + other
     }
 
-    fn least(self, other: Self) -> Self {
+    fn minimum(self, other: Self) -> Self {
         self.min(other)
     }
 
-    fn greatest(self, other: Self) -> Self {
+    fn maximum(self, other: Self) -> Self {
         self.max(other)
     }
 }
@@ -160,11 +160,11 @@ macro_rules! integer_element {
                 self.wrapping_add(other)
             }
 
-            fn least(self, other: Self) -> Self {
+            fn minimum(self, other: Self) -> Self {
                 self.min(other)
             }
 
-            fn greatest(self, other: Self) -> Self {
+            fn maximum(self, other: Self) -> Self {
                 self.max(other)
             }
         }
@@ -191,8 +191,8 @@ pub(crate) fn reducer(dtype: Dtype, op: ReduceOp) -> Reducer {
 fn typed_reducer<T: Element>(op: ReduceOp) -> Reducer {
     match op {
         ReduceOp::Sum => |own, incoming| fold::<T>(own, incoming, T::sum),
-        ReduceOp::Min => |own, incoming| fold::<T>(own, incoming, T::least),
-        ReduceOp::Max => |own, incoming| fold::<T>(own, incoming, T::greatest),
+        ReduceOp::Min => |own, incoming| fold::<T>(own, incoming, T::minimum),
+        ReduceOp::Max => |own, incoming| fold::<T>(own, incoming, T::maximum),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::error::{CollectiveError, Failure};
 const ELEMENTS: usize = 4_099;
 
 /// The tag of operations that belong to no step. Callers number their own phases from 0.
-pub(crate) const CHECKSUM_TAG: OpTag = OpTag {
+pub(crate) const NO_STEP_TAG: OpTag = OpTag {
     generation: 0,
     step: 0,
     phase: u8::MAX,
@@ -30,7 +30,7 @@ pub fn verify(collective: &dyn Collective, generation: u64) -> Result<(), Collec
     let buffer = Arc::new(HostBuffer::new(contributions(collective.rank())));
     let tag = OpTag {
         generation,
-        ..CHECKSUM_TAG
+        ..NO_STEP_TAG
     };
     let ticket = collective.submit(buffer.clone(), ReduceOp::Sum, tag, ReadyEvent::Immediate)?;
     collective.wait(ticket)?;

@@ -36,7 +36,7 @@ use crate::holders::Holders;
 use crate::operation::Request;
 use crate::queue::Queue;
 use crate::ring::TcpRing;
-use crate::verify::CHECKSUM_TAG;
+use crate::verify::NO_STEP_TAG;
 
 use bounce::BounceBuffer;
 pub use driver::check_driver;
@@ -178,7 +178,8 @@ impl DeviceGroup {
     /// Distributes rank 0's NCCL unique id over the ring and checks that the NCCL versions match.
     /// Also acts as a barrier.
     fn agree_on_id(&self, nccl: &Nccl) -> Result<UniqueId, CollectiveError> {
-        // The other ranks contribute zeroes, so the sum is a broadcast.
+        // One word for the version, then 16 for the id. The other ranks contribute zeroes, so the
+        // sum is a broadcast.
         let mut words = [0; 17];
         if self.rank() == Rank(0) {
             words[0] = nccl.version().0;
@@ -215,10 +216,12 @@ impl DeviceGroup {
         &self,
         buffer: &dyn SharedBuffer,
     ) -> Result<Option<&CommunicatorHandle>, CollectiveError> {
-        let (MemoryLocation::Device { ordinal, .. }, 2..) = (buffer.location(), self.world())
-        else {
+        let MemoryLocation::Device { ordinal, .. } = buffer.location() else {
             return Ok(None);
         };
+        if self.world() < 2 {
+            return Ok(None);
+        }
         let handle = self
             .communicators
             .get()
@@ -237,7 +240,7 @@ fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
     ring.wait(ring.submit(
         buffer.clone(),
         ReduceOp::Sum,
-        CHECKSUM_TAG,
+        NO_STEP_TAG,
         ReadyEvent::Immediate,
     )?)?;
     Ok(buffer.values().to_vec())
@@ -284,6 +287,7 @@ impl Collective for DeviceGroup {
         op: ReduceOp,
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
+        // A small host buffer goes through the first GPU's bounce buffer.
         let first = self.communicators.get().and_then(|handles| handles.first());
         let bounce_handle = first.filter(|_| buffer.len() <= bounce::MAX_ELEMENTS);
         match self.handle_for(&*buffer)?.or(bounce_handle) {
@@ -319,7 +323,7 @@ impl Collective for DeviceGroup {
         // operation.
         let dummy = Arc::new(HostBuffer::new(vec![0i32]));
         let ready = ReadyEvent::Immediate;
-        let submitted = self.ring.submit(dummy, ReduceOp::Sum, CHECKSUM_TAG, ready);
+        let submitted = self.ring.submit(dummy, ReduceOp::Sum, NO_STEP_TAG, ready);
         if let Err(error) = submitted.and_then(|ticket| self.ring.wait(ticket)) {
             tracing::debug!(%error, "a member left the GPU group before the exit barrier");
         }
@@ -327,8 +331,8 @@ impl Collective for DeviceGroup {
 
     fn check(&self) -> Result<(), CollectiveError> {
         self.ring.check()?;
-        let mut handle = self.communicators.get().into_iter().flatten();
-        handle.try_for_each(|handle| handle.queue.check())
+        let mut handles = self.communicators.get().into_iter().flatten();
+        handles.try_for_each(|handle| handle.queue.check())
     }
 
     fn wait(&self, ticket: Ticket) -> Result<(), CollectiveError> {

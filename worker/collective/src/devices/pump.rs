@@ -91,6 +91,8 @@ impl Pump {
         self.device.make_current()?;
         loop {
             self.check(queue, !self.in_flight.is_empty())?;
+            // The bounce buffer, which stages host memory on the GPU, holds one operation at a
+            // time.
             while !self.uses_bounce_buffer()
                 && let Some(operation) = queue.next()
             {

@@ -46,6 +46,7 @@ pub(super) fn try_shrink(
     ring: &TcpRing,
     timeouts: &GpuTimeouts,
 ) -> Result<Option<Communicator>, CollectiveError> {
+    // `excluded_ranks` is a collective operation, so it must run even on a rank without a parent.
     let (Some(mut excluded), Some(parent)) = (excluded_ranks(parent, ring)?, parent) else {
         return Ok(None);
     };
@@ -85,6 +86,7 @@ fn excluded_ranks(
     // An all-gather: each rank fills its own row with its parent group's id and its old rank.
     let mut table = vec![[0; 2]; ring.world() as usize];
     if let Some(RevokedCommunicator { identity, .. }) = parent {
+        // The id is never 0, which stands for a rank without a parent.
         let group = mix(mix(identity.attempt.term) ^ identity.attempt.counter) | 1;
         table[ring.rank().0 as usize] = [group.cast_signed(), identity.rank.0.into()];
     }

@@ -10,7 +10,7 @@ use crate::element::{Dtype, ReduceOp};
 use crate::error::CollectiveError;
 use crate::operation::Request;
 use crate::ring::TcpRing;
-use crate::verify::{CHECKSUM_TAG, check, contributions};
+use crate::verify::{NO_STEP_TAG, check, contributions};
 
 pub(super) fn verify(ring: &TcpRing, handle: &CommunicatorHandle) -> Result<(), CollectiveError> {
     let values = contributions(ring.rank());
@@ -21,7 +21,7 @@ pub(super) fn verify(ring: &TcpRing, handle: &CommunicatorHandle) -> Result<(), 
         len: values.len(),
     });
     let request = Request::Reduce(ReduceOp::Sum);
-    let ticket = handle.submit(ring, buffer, request, CHECKSUM_TAG)?;
+    let ticket = handle.submit(ring, buffer, request, NO_STEP_TAG)?;
     handle.wait(ring, ticket)?;
     let mut summed = values;
     memory.read(&mut summed)?;

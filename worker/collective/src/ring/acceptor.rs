@@ -321,6 +321,7 @@ impl<'a> Acceptor<'a> {
             &hello.to_incarnation,
             &identity.incarnation,
         );
+        // A peer in a newer attempt may retry, since this worker will soon reach that attempt too.
         let is_temporary = actual.job == identity.job && actual.attempt > identity.attempt;
         (!differences.is_empty()).then(|| Rejection {
             is_temporary,

@@ -154,6 +154,7 @@ impl<'a> Exchange<'a> {
         }
         let header = self.header;
         let peer_lost = |cause| previous.peer_lost(cause, format_args!("in {header}"));
+        // Outside the reduce-scatter, received bytes go straight into the buffer.
         let Some(reduce) = self
             .reduce
             .filter(|_| self.layout.reduces(self.receiving.turn()))

@@ -137,6 +137,7 @@ impl Pump<'_> {
                 PollFd::new(self.queue.wake_event(), PollFlags::IN),
                 PollFd::new(previous, PollFlags::IN),
             ];
+            // The wake event is in the middle, so that either neighbour can be sliced off.
             let watched = match (unsent, unreceived) {
                 (true, true) => &mut interests[..],
                 (true, false) => &mut interests[..2],
