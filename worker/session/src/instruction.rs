@@ -1,4 +1,5 @@
-//! Parses and validates the coordinator's directives to a worker.
+//! Parses and validates the coordinator's directives to a worker. A *generation* is a fixed set of
+//! workers that train together; an *attempt* is one try to form a generation.
 
 use convoy_common::ids::{Generation, Phase, Rank, ShardIndex, StepIndex};
 use convoy_membership::{Input, Member, NextGroup, StartPoint, StateSource};
@@ -119,7 +120,9 @@ fn parse_next_group(wire: v1::PrepareNext) -> Result<NextGroup, MalformedMessage
     let (source, world) = (Rank(wire.source_rank), wire.members.len());
     let is_member = |rank: &Rank| (rank.0 as usize) < world;
     let holds_state = is_member(&source) && !receivers.contains(&source);
-    if !(holds_state || world == 0) || !receivers.iter().all(is_member) {
+    // An empty next group, in which all workers leave, needs no source.
+    let has_valid_source = holds_state || world == 0;
+    if !has_valid_source || !receivers.iter().all(is_member) {
         return Err(MalformedMessage::new(format!(
             "state from {source:?} for {receivers:?} in a next group of {world}"
         )));

@@ -4,6 +4,9 @@
 //! session the worker resends its `Loaded` report, its state in the newest attempt, its evaluations
 //! and its latest checkpoint slices. The coordinator ignores duplicates. Reports that a later one
 //! supersedes are not kept.
+//!
+//! A *generation* is a fixed set of workers that train together; an *attempt* is one try to form a
+//! generation.
 
 use std::collections::VecDeque;
 

@@ -78,14 +78,10 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
     #[must_use]
     pub fn deadline(&self) -> Option<T> {
         let (_, deadline) = self.request.as_ref()?;
-        let disconnect_deadline = self
-            .disconnected_since
-            .map(|since| since + DISCONNECT_TIMEOUT);
-        Some(
-            disconnect_deadline.map_or(*deadline, |disconnect_deadline| {
-                disconnect_deadline.min(*deadline)
-            }),
-        )
+        Some(match self.disconnected_since {
+            Some(since) => (since + DISCONNECT_TIMEOUT).min(*deadline),
+            None => *deadline,
+        })
     }
 }
 
