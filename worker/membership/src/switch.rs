@@ -4,6 +4,8 @@
 //! ```text
 //! PrepareNext -> NextReady -> Go -> (wait until all members have Go) -> Entered or Left
 //! ```
+//! The coordinator numbers each try to form a group as an *attempt*. `Go` commits that group as the
+//! next *generation*.
 //!
 //! **Invariant:** until the switch, the new attempt is not adopted and the running group is
 //! untouched. A `Stop` cancels the switch; a newer plan can't replace it once it is committed.
