@@ -69,7 +69,7 @@ pub(crate) fn check_listen(address: IpAddr) -> Result<(), ListenError> {
 }
 
 fn choose(interface: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
-    let mut addresses = interfaces
+    let addresses = interfaces
         .iter()
         .filter(|(name, _)| name == interface)
         .map(|(_, address)| *address);
@@ -77,7 +77,7 @@ fn choose(interface: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
         IpAddr::V4(_) => true,
         IpAddr::V6(address) => !address.is_unicast_link_local(),
     };
-    let global: Vec<IpAddr> = addresses.by_ref().filter(is_global).collect();
+    let global: Vec<IpAddr> = addresses.filter(is_global).collect();
     let first_v4 = global.iter().find(|address| address.is_ipv4());
     first_v4.or(global.first()).copied()
 }

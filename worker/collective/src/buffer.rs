@@ -1,6 +1,6 @@
 //! The buffers, in host or GPU memory, that collective operations reduce in place.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use crate::element::{Dtype, Element, Elements};
 use crate::sync::locked;
@@ -59,14 +59,6 @@ impl<T: Element> HostBuffer<T> {
             len: values.len(),
             values: Mutex::new(values.into_boxed_slice()),
         }
-    }
-
-    #[must_use]
-    pub fn into_values(self) -> Vec<T> {
-        self.values
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
-            .into_vec()
     }
 
     /// Locks the values, blocking while an operation uses them.

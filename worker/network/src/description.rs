@@ -5,7 +5,8 @@
 //!
 //! ```json
 //! {"inputs": [null, "fc.weight", "fc.bias"],
-//!  "calls": [["aten::relu", {"at": 0}], ["aten::linear", {"at": 3}, {"at": 1}, {"at": 2}]],
+//!  "calls": [["aten::relu", {"at": 0}],
+//!            ["aten::linear", {"at": 3}, {"at": 1}, {"at": 2}]],
 //!  "output": 4}
 //! ```
 //!

@@ -52,7 +52,9 @@ pub(crate) fn encode_report(
             generation,
             position,
         } => trained(generation, position),
-        Report::NextReady { attempt } => next_ready(attempt),
+        Report::NextReady { attempt } => WireReport::NextReady(v1::NextReady {
+            attempt: Some(common_wire::attempt(attempt)),
+        }),
         Report::Entered {
             attempt,
             generation,
@@ -64,12 +66,6 @@ pub(crate) fn encode_report(
             position,
         } => left(attempt, generation, position),
     }
-}
-
-fn next_ready(attempt: Attempt) -> WireReport {
-    WireReport::NextReady(v1::NextReady {
-        attempt: Some(common_wire::attempt(attempt)),
-    })
 }
 
 fn entered(attempt: Attempt, generation: Generation, start: StepIndex) -> WireReport {

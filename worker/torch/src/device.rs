@@ -11,6 +11,7 @@ use tch::{Device, Tensor};
 use crate::TorchError;
 use crate::region::address;
 use crate::sys::{self, pointer};
+use crate::to_i64;
 
 /// The type of device on which a replica computes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,8 +109,7 @@ pub fn upload<T: Element + Copy>(device_type: DeviceType, values: &[T]) -> Tenso
     if !device_type.is_gpu() {
         return Tensor::from_slice(values);
     }
-    let length = i64::try_from(values.len()).unwrap_or(i64::MAX);
-    let on_device = Tensor::empty([length], (T::KIND, device_type.device()));
+    let on_device = Tensor::empty([to_i64(values.len())], (T::KIND, device_type.device()));
     copy_async(&on_device, &pin(values));
     on_device
 }
@@ -127,7 +127,7 @@ pub(crate) fn pin<T: Element + Copy>(values: &[T]) -> Tensor {
 /// GPU.
 pub(crate) fn host_memory(like: &Tensor, elements: usize, device_type: DeviceType) -> Tensor {
     let mut out = std::ptr::null_mut();
-    let elements = i64::try_from(elements).unwrap_or(i64::MAX);
+    let elements = to_i64(elements);
     let is_read_by_gpu = device_type == DeviceType::Gpu;
     // SAFETY: `like` outlives the call, which writes an owned handle to `out`.
     let result = unsafe {

@@ -14,6 +14,7 @@ use crate::device::{DeviceType, copy_async, host_memory};
 use crate::region::{
     ElementType, Elements, FlatElement, LentCount, Region, address, typed_elements,
 };
+use crate::to_i64;
 
 /// The size of [`FlatBuffer::chunks`]: 16 MiB of f32, enough to saturate the bus.
 const CHUNK_ELEMENTS: usize = 1 << 22;
@@ -394,10 +395,6 @@ impl fmt::Debug for FlatBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "FlatBuffer({} x {:?})", self.elements, self.dtype)
     }
-}
-
-fn to_i64(elements: usize) -> i64 {
-    i64::try_from(elements).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

@@ -63,3 +63,9 @@ pub struct TorchError {
     /// libtorch's error message.
     pub message: String,
 }
+
+/// Converts a length or an index to libtorch's integer type, saturating.
+#[must_use]
+pub fn to_i64(number: usize) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}

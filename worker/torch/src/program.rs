@@ -12,6 +12,7 @@ use std::ptr;
 use convoy_network::{MAX_FIELDS, Value};
 use tch::Tensor;
 
+use crate::to_i64;
 use crate::{TorchError, sys};
 
 /// The activation after BatchNorm in `convoy::norm`. The values match `shim/normalise_kernels.h`.
@@ -253,7 +254,6 @@ fn flatten(
     flat: &mut Vec<sys::Value>,
     strings: &mut Vec<CString>,
 ) -> Result<(), String> {
-    let to_i64 = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
     let (kind, integer, real, text) = match value {
         Value::None => (0, 0, 0.0, ptr::null::<c_char>()),
         Value::Bool(value) => (1, i64::from(*value), 0.0, ptr::null()),

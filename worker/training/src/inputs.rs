@@ -5,7 +5,7 @@ mod stored;
 
 use convoy_common::spec::MemoryFormat;
 use convoy_data::{Batch, ImageShape, Layout};
-use convoy_torch::{DeviceType, FlatBuffer, PinnedBuffer};
+use convoy_torch::{DeviceType, FlatBuffer, PinnedBuffer, to_i64};
 use tch::{Kind, Tensor};
 
 pub use self::pinned::pin_batch;
@@ -135,8 +135,4 @@ impl InputBuffers {
         let image = self.shape;
         [batch.len(), image.channels, image.height, image.width].map(to_i64)
     }
-}
-
-fn to_i64(number: usize) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -79,14 +79,7 @@ impl Snapshot {
     /// are.
     #[must_use]
     pub fn weights_sha256(&self) -> [u8; 32] {
-        let model = self.tensors.iter().filter_map(|tensor| {
-            let name = tensor.name.strip_prefix(MODEL_PREFIX)?;
-            Some(TensorView {
-                name,
-                ..tensor.view()
-            })
-        });
-        weights_sha256(model)
+        model_sha256(self.tensors.iter().map(HostTensor::view))
     }
 
     /// SHA-256 of the whole replicated state.
@@ -94,6 +87,14 @@ impl Snapshot {
     pub fn state_sha256(&self) -> [u8; 32] {
         weights_sha256(self.tensors.iter().map(HostTensor::view))
     }
+}
+
+/// The digest of the `model.` tensors among `tensors`, named as in an exported file.
+fn model_sha256<'t>(tensors: impl Iterator<Item = TensorView<'t>>) -> [u8; 32] {
+    weights_sha256(tensors.filter_map(|tensor| {
+        let name = tensor.name.strip_prefix(MODEL_PREFIX)?;
+        Some(TensorView { name, ..tensor })
+    }))
 }
 
 /// A snapshot that doesn't fit the job's model, optimizer and reproducibility.

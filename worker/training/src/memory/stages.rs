@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use convoy_common::memory::DeviceMemory;
+use convoy_network::TensorRole;
 
 use super::activations::Activations;
 use super::{MemorySpec, subsample, tensor_bytes};
@@ -27,17 +28,10 @@ pub(super) struct Weights(BTreeMap<String, Weight>);
 
 #[derive(Clone, Copy)]
 struct Weight {
-    role: Role,
+    role: TensorRole,
     bytes: u64,
     /// The first training call that reads this tensor or one read together with it; 0 if none.
     first_call: usize,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
-    Parameter,
-    Buffer,
-    Constant,
 }
 
 impl Weights {
@@ -46,15 +40,15 @@ impl Weights {
         let parameters = registry
             .parameters
             .iter()
-            .map(|entry| (&entry.name, &entry.tensor, Role::Parameter));
+            .map(|entry| (&entry.name, &entry.tensor, TensorRole::Parameter));
         let buffers = registry
             .buffers
             .iter()
-            .map(|entry| (&entry.name, &entry.tensor, Role::Buffer));
+            .map(|entry| (&entry.name, &entry.tensor, TensorRole::Buffer));
         let constants = registry
             .constants
             .iter()
-            .map(|entry| (&entry.stored.name, &entry.tensor, Role::Constant));
+            .map(|entry| (&entry.stored.name, &entry.tensor, TensorRole::Constant));
         let first_calls = first_calls(model);
         let weights = parameters
             .chain(buffers)
@@ -95,12 +89,12 @@ impl Weights {
                 [] => device.activations + usage.activations,
                 // Stages accumulate gradients bucket by bucket, and any parameter may be the last
                 // of a bucket.
-                _ if weight.role == Role::Parameter => {
+                _ if weight.role == TensorRole::Parameter => {
                     device.activations.max(usage.activations + bucket)
                 }
                 _ => device.activations,
             };
-            if weight.role == Role::Buffer {
+            if weight.role == TensorRole::Buffer {
                 devices[0].gradients += (BUFFER_COPIES - 1) * weight.bytes;
             }
         }
@@ -117,7 +111,7 @@ impl Weights {
         let parameters = self
             .0
             .values()
-            .filter(|weight| weight.role == Role::Parameter);
+            .filter(|weight| weight.role == TensorRole::Parameter);
         let mut layers = Vec::from_iter(parameters.map(|weight| weight.first_call));
         layers.sort_unstable();
         layers.dedup();
@@ -163,8 +157,8 @@ impl Weight {
 
     fn memory(&self, spec: &TrainerSpec) -> DeviceMemory {
         match self.role {
-            Role::Parameter => spec.parameter_memory(self.bytes),
-            Role::Buffer | Role::Constant => DeviceMemory {
+            TensorRole::Parameter => spec.parameter_memory(self.bytes),
+            TensorRole::Buffer | TensorRole::Constant | TensorRole::Counter => DeviceMemory {
                 weights: self.bytes,
                 ..DeviceMemory::default()
             },

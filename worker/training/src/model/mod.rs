@@ -228,7 +228,3 @@ pub enum ModelError {
     #[error("libtorch could not build the model: {0}")]
     Torch(#[from] TchError),
 }
-
-fn to_i64(n: usize) -> i64 {
-    i64::try_from(n).unwrap_or(i64::MAX)
-}

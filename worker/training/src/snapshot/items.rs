@@ -67,8 +67,12 @@ pub(super) struct FlatView<'t> {
 impl FlatView<'_> {
     /// A tensor that shares the memory.
     pub(super) fn tensor(&self) -> Tensor {
-        let dim = |dim: &usize| i64::try_from(*dim).unwrap_or(i64::MAX);
-        let shape: Vec<i64> = self.shape.iter().map(dim).collect();
+        let shape: Vec<i64> = self
+            .shape
+            .iter()
+            .copied()
+            .map(convoy_torch::to_i64)
+            .collect();
         let strides = strides(self.format, &shape);
         self.memory.view(self.offset, &shape, &strides)
     }
@@ -215,14 +219,8 @@ impl Trainer {
     ) -> Vec<(String, StateItem<'t>)> {
         let parameters = self.model.registry.parameters.iter();
         let offsets = &self.parameters.layout.offsets;
-        let item = |(named, offset): (&NamedTensor, &usize)| {
-            let view = FlatView {
-                memory,
-                offset: *offset,
-                shape: shape_of(&named.tensor),
-                format: self.parameters.format,
-            };
-            (format!("{prefix}.{}", named.name), StateItem::Floats(view))
+        let item = |(named, offset): (_, &usize)| {
+            flat_item(prefix, named, memory, *offset, self.parameters.format)
         };
         parameters.zip(offsets).map(item).collect()
     }
@@ -233,22 +231,36 @@ impl Trainer {
         prefix: &str,
         memory: &'t FlatBuffer,
     ) -> Vec<(String, StateItem<'t>)> {
-        let mut offset = 0;
-        let item = |named: &NamedTensor| {
-            let view = FlatView {
+        let (mut items, mut offset) = (Vec::new(), 0);
+        for named in &self.model.registry.buffers {
+            items.push(flat_item(
+                prefix,
+                named,
                 memory,
                 offset,
-                shape: shape_of(&named.tensor),
-                format: MemoryFormat::Contiguous,
-            };
-            offset += view.len();
-            (format!("{prefix}.{}", named.name), StateItem::Floats(view))
-        };
-        self.model.registry.buffers.iter().map(item).collect()
+                MemoryFormat::Contiguous,
+            ));
+            offset += named.tensor.numel();
+        }
+        items
     }
 }
 
-fn shape_of(tensor: &Tensor) -> Vec<usize> {
+/// The item `prefix.name`, for a tensor shaped like `named` at `offset` in `memory`.
+fn flat_item<'t>(
+    prefix: &str,
+    named: &NamedTensor,
+    memory: &'t FlatBuffer,
+    offset: usize,
+    format: MemoryFormat,
+) -> (String, StateItem<'t>) {
     let dim = |dim: &i64| usize::try_from(*dim).unwrap_or(0);
-    tensor.size().iter().map(dim).collect()
+    let shape = named.tensor.size().iter().map(dim).collect();
+    let view = FlatView {
+        memory,
+        offset,
+        shape,
+        format,
+    };
+    (format!("{prefix}.{}", named.name), StateItem::Floats(view))
 }

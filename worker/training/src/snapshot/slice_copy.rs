@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use convoy_checkpoint::{Dtype, MODEL_PREFIX, Spool, TensorView, assign_to_ranks, weights_sha256};
+use convoy_checkpoint::{Dtype, MODEL_PREFIX, Spool, TensorView, assign_to_ranks};
 use convoy_common::ids::Rank;
 
 use super::items::StateItem;
@@ -148,16 +148,10 @@ impl SliceCopy {
         self.reorder_to_row_major();
         let tensors = self.tensors.iter();
         let in_slice = tensors.clone().filter(|tensor| tensor.in_slice);
-        let model = tensors.filter_map(|tensor| {
-            let name = tensor.name.strip_prefix(MODEL_PREFIX)?;
-            Some(TensorView {
-                name,
-                ..self.view(tensor)
-            })
-        });
+
         SliceContent {
             tensors: in_slice.map(|tensor| self.view(tensor)).collect(),
-            weights_sha256: weights_sha256(model),
+            weights_sha256: super::model_sha256(tensors.map(|tensor| self.view(tensor))),
         }
     }
 
