@@ -1,6 +1,7 @@
 //! Manages the node's store of inputs (a job's network, starting weights and data): stages them
 //! before workers start, serves other nodes and `convoy submit`, and reports the store's contents
 //! to the leader.
+//!
 //! An input is a list of files, identified by its digest. A job *pins* an input to fix its
 //! contents. *Staging* brings the pinned files to this node. A *claim* protects them from eviction.
 //!

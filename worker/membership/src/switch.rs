@@ -4,6 +4,7 @@
 //! ```text
 //! PrepareNext -> NextReady -> Go -> (wait until all members have Go) -> Entered or Left
 //! ```
+//!
 //! The coordinator numbers each try to form a group as an *attempt*. `Go` commits that group as the
 //! next *generation*.
 //!

@@ -1,5 +1,6 @@
 //! The description of a network, stored as JSON in the metadata of a network file: its tensors, and
 //! its graphs as lists of ATen calls.
+//!
 //! Calls refer to their operands by *value index*. A graph numbers its inputs first, then the
 //! result of each call. In this graph, value 0 is the images and value 3 the result of the ReLU:
 //!
@@ -10,7 +11,10 @@
 //!  "output": 4}
 //! ```
 //!
-//! A call is `operator.overload` followed by all its arguments; see [`Value`]. `{"at": 3}` refers to value 3, `{"float": "1e-05"}` is a float, and `{"device": true}` is the device of the images. A network with several outputs packs them into one tensor with a row per sample, which its loss, metrics and prediction graphs unpack.
+//! A call is `operator.overload` followed by all its arguments; see [`Value`]. `{"at": 3}` refers
+//! to value 3, `{"float": "1e-05"}` is a float, and `{"device": true}` is the device of the images.
+//! A network with several outputs packs them into one tensor with a row per sample, which its loss,
+//! metrics and prediction graphs unpack.
 //!
 //! Convoy adds four kinds of operators (older builds reject a file with the last two):
 //!

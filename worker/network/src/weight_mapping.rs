@@ -1,4 +1,5 @@
 //! Maps the tensors of a pretrained weights file (`model.init`) onto a network.
+//!
 //! The file need not match exactly. It may lack the last layer, have extra tensors such as the
 //! epoch number, or prefix its names.
 //!

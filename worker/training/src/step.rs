@@ -1,4 +1,5 @@
 //! The training step.
+//!
 //! A step's batch is split into *data shards*, which are divided among the group's workers (its
 //! *members*). A worker computes its shards in sequence. Each starts from the model buffers as they
 //! were when the step began, with randomness derived from seed, step and shard. During the last

@@ -84,12 +84,7 @@ fn copy_all(member: &dyn Collective, cases: &[Case]) -> Vec<Vec<u32>> {
             assert_eq!(**ones.values(), [i64::from(member.world()); 3]);
             let buffer =
                 Arc::into_inner(buffer).expect("a buffer is given back before wait returns");
-            buffer
-                .values()
-                .to_vec()
-                .into_iter()
-                .map(f32::to_bits)
-                .collect()
+            buffer.values().iter().copied().map(f32::to_bits).collect()
         };
     submitted.into_iter().map(finish).collect()
 }

@@ -1,5 +1,6 @@
 //! Estimates a step's peak activation memory, and minimizes it by cutting the graph into segments
 //! that the backward pass recomputes (activation checkpointing). Pure.
+//!
 //! A graph is a list of operator *calls*. A *cut* is a position between two calls, and a *segment*
 //! is the calls between two cuts. The forward pass keeps only the tensors that cross a cut, and the
 //! backward pass recomputes the others one segment at a time. So when the backward pass reaches a

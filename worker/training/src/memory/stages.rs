@@ -1,4 +1,5 @@
 //! Splits a network into stages of about equal memory, one per GPU.
+//!
 //! The network's graph is a list of operator *calls*. A stage starts at a call that is the first to
 //! read some parameter. Each tensor is placed on the stage of the first call that reads it, along
 //! with all tensors that are ever read together with it.
