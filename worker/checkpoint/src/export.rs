@@ -1,7 +1,7 @@
 //! Exports a checkpoint's model as a single safetensors file for use by other tools.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use convoy_common::ids::{EpochIndex, JobId, StepIndex};

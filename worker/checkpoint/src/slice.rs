@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};

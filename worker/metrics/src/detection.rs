@@ -118,7 +118,8 @@ impl Metric for MeanAveragePrecision {
         let (crowds, objects): (Vec<_>, Vec<_>) =
             rows(target, self.classes).partition(|candidate| candidate.score > 0.0);
         objects.iter().for_each(|object| sums[object.class] += 1);
-        let mut is_matched = vec![[false; IOU_THRESHOLDS]; objects.len()];
+        // By IoU threshold, then by object.
+        let mut is_matched = vec![vec![false; objects.len()]; IOU_THRESHOLDS];
         let boxes = detections(predicted, self.classes, self.nms_iou);
         for (candidate, record) in boxes.iter().zip(row.as_chunks_mut::<RECORD_LEN>().0) {
             let overlap = |other: &Detection| {
@@ -131,13 +132,13 @@ impl Metric for MeanAveragePrecision {
             let overlaps: Vec<f64> = objects.iter().map(overlap).collect();
             let crowd_iou = crowds.iter().map(overlap).fold(0.0, f64::max);
             let mut outcomes = 0;
-            for step in 0..IOU_THRESHOLDS {
+            for (step, is_matched) in is_matched.iter_mut().enumerate() {
                 // Written this way to round exactly like NumPy's `linspace`.
                 let min_iou = 0.5 + step as f64 * ((0.95 - 0.5) / 9.0);
                 let unmatched = (0..objects.len())
-                    .filter(|object| !is_matched[*object][step] && overlaps[*object] >= min_iou);
+                    .filter(|object| !is_matched[*object] && overlaps[*object] >= min_iou);
                 if let Some(best) = unmatched.max_by(|a, b| overlaps[*a].total_cmp(&overlaps[*b])) {
-                    is_matched[best][step] = true;
+                    is_matched[best] = true;
                     outcomes += MATCHED << (2 * step);
                 } else if crowd_iou >= min_iou {
                     outcomes += IN_CROWD << (2 * step);

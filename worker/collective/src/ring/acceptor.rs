@@ -1,7 +1,7 @@
 //! The listening side of the ring handshake: accepts the previous rank's connection and rejects all
 //! others, without blocking.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};

@@ -194,16 +194,10 @@ impl Dialer {
             }
             Stage::Connecting { stream, until } => {
                 match poll_connect(stream).map_err(DialError::transient)? {
-                    ConnectState::Connected(mut stream) => {
-                        if self.relay.is_some() {
-                            let opening = RelayRequest::Worker(self.next.address).to_string();
-                            // This can't block: a new socket's send buffer has space for one line.
-                            let written = stream.write_all(opening.as_bytes());
-                            written.map_err(DialError::transient)?;
-                        }
-                        let message = Outgoing::Hello(self.hello().map_err(DialError::transient)?);
-                        Ok(Transition::Advanced(start_sending(stream, message)))
-                    }
+                    ConnectState::Connected(stream) => self
+                        .on_connected(stream)
+                        .map(Transition::Advanced)
+                        .map_err(DialError::transient),
                     ConnectState::InProgress(stream) if now < until => {
                         Ok(Transition::Blocked(Stage::Connecting { stream, until }))
                     }
@@ -246,6 +240,16 @@ impl Dialer {
             },
             Stage::Established { .. } => Ok(Transition::Blocked(stage)),
         }
+    }
+
+    /// Names the real destination to the relay, if there is one, and starts sending the hello.
+    fn on_connected(&self, mut stream: TcpStream) -> io::Result<Stage> {
+        if self.relay.is_some() {
+            let opening = RelayRequest::Worker(self.next.address).to_string();
+            // This can't block: a new socket's send buffer has space for one line.
+            stream.write_all(opening.as_bytes())?;
+        }
+        Ok(start_sending(stream, Outgoing::Hello(self.hello()?)))
     }
 
     /// Encodes a hello, with a fresh nonce if there is a key.

@@ -11,7 +11,7 @@
 
 use std::io::{self, Read};
 
-use convoy_access::{ClusterKey, NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};
+use convoy_access::{ClusterKey, Nonce, PROOF_BYTES, Proof, Role};
 use convoy_common::ids::{Attempt, Incarnation, JobId, Rank};
 
 use super::member::Identity;

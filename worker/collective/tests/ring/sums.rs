@@ -42,8 +42,8 @@ fn input<T: Element>(case: Case, rank: u32, convert: fn(u64) -> T) -> Vec<T> {
 fn expected<T: Element>(case: Case, world: u32, convert: fn(u64) -> T) -> Vec<T> {
     let combine = match case.op {
         ReduceOp::Sum => T::sum,
-        ReduceOp::Min => T::least,
-        ReduceOp::Max => T::greatest,
+        ReduceOp::Min => T::minimum,
+        ReduceOp::Max => T::maximum,
     };
     let reduced = |index| {
         (0..world)
