@@ -127,6 +127,12 @@ fn invalid_edits() -> Vec<(&'static str, Json, &'static str)> {
         ),
         ("/classes", json!(0), "has 0 classes"),
         ("/images", json!([3, 0, 12]), "takes images of [3, 0, 12]"),
+    ]
+}
+
+/// Like `invalid_edits`, for the graphs.
+fn invalid_graph_edits() -> Vec<(&'static str, Json, &'static str)> {
+    vec![
         (
             "/training/inputs/0",
             json!("fc.bias"),
@@ -185,7 +191,12 @@ fn invalid_metric_edits() -> Vec<(&'static str, Json, &'static str)> {
 
 #[test]
 fn inconsistent_files_are_rejected_with_the_reason() {
-    let edits = [invalid_edits(), invalid_metric_edits()].concat();
+    let edits = [
+        invalid_edits(),
+        invalid_graph_edits(),
+        invalid_metric_edits(),
+    ]
+    .concat();
     for (pointer, value, reason) in edits {
         let message = open_error(pointer, value);
         assert!(

@@ -184,15 +184,8 @@ impl Optimizer {
                 let settings = |segment: &Segment| GroupSettings::from_spec(&self.spec, segment);
                 if parameters.device_type().is_gpu() {
                     let buffers = [&*parameters, &*gradients, &*velocity];
-                    for piece in parameters.ranges() {
-                        let count_before =
-                            |end| segments.partition_point(|other| other.range.start < end);
-                        let on_device =
-                            &segments[count_before(piece.start)..count_before(piece.end)];
-                        lars::update_on_gpu(step, on_device, settings, buffers)
-                            .map_err(update_error)?;
-                    }
-                    return Ok(());
+                    return lars::update_on_gpus(step, segments, settings, buffers)
+                        .map_err(update_error);
                 }
                 lars::update(step, segments, settings, parameters, gradients, velocity);
                 Ok(())

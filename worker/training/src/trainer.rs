@@ -8,7 +8,7 @@ use convoy_common::spec::{Freeze, Precision};
 use convoy_common::task::Task;
 use convoy_common::timeline::BestEvaluation;
 use convoy_data::Batch;
-use convoy_torch::{DeviceType, FlatBuffer, GradientHooks, clear_autocast_cache};
+use convoy_torch::{DeviceType, FlatBuffer, GradientHooks, TorchError, clear_autocast_cache};
 use tch::{Kind, TchError};
 
 use crate::accuracy::Accuracy;
@@ -26,7 +26,7 @@ use crate::loss::Loss;
 use crate::loss_scale::LossScale;
 use crate::metrics::MetricSums;
 use crate::mixing::Mixing;
-use crate::model::{Model, StartingWeights};
+use crate::model::{Model, NamedTensor, StartingWeights};
 use crate::optimizer::{Optimizer, Segment};
 use crate::readback::Readback;
 use crate::reduce::{Reducer, Reduction};
@@ -141,6 +141,20 @@ fn build_gate(
     ))
 }
 
+fn build_optimizer(
+    spec: &TrainerSpec,
+    named: &[NamedTensor],
+    parameters: &FlatParameters,
+) -> Result<Optimizer, TorchError> {
+    Optimizer::new(
+        spec.optimizer.clone(),
+        spec.schedule.clone(),
+        &parameters.values,
+        &parameters.gradients,
+        Segment::from_parameters(named, &parameters.layout),
+    )
+}
+
 fn setup_error(source: TchError) -> TrainingError {
     TrainingError::torch("prepare training", source)
 }
@@ -170,13 +184,7 @@ impl Trainer {
         );
         let hooks = gate.register_hooks(named)?;
         let average = WeightAverage::from_spec(&spec.optimizer, &parameters.values, &buffers.live);
-        let optimizer = Optimizer::new(
-            spec.optimizer.clone(),
-            spec.schedule.clone(),
-            &parameters.values,
-            &parameters.gradients,
-            Segment::from_parameters(&model.registry.parameters, &parameters.layout),
-        )?;
+        let optimizer = build_optimizer(&spec, named, &parameters)?;
         let mut trainer = Self {
             features: FeatureCache::from_spec(&spec),
             frozen_until: StepIndex(0),

@@ -335,7 +335,7 @@ mod tests {
             is_temporary: true,
             reason: "attempt: 1.1 came, 1.2 expected".to_owned(),
         });
-        let nonce = Nonce([3; NONCE_BYTES]);
+        let nonce = Nonce([3; convoy_access::NONCE_BYTES]);
         let proof = Proof::from_bytes([4; PROOF_BYTES]);
         let challenge = Frame::Challenge(Challenge { nonce, proof });
         let frames = [

@@ -55,9 +55,24 @@ pub(super) fn update(
     });
 }
 
+/// Runs [`update_on_gpu`] for the segments of each GPU in turn.
+pub(super) fn update_on_gpus(
+    step: LarsStep,
+    segments: &[Segment],
+    settings_for: impl Fn(&Segment) -> GroupSettings,
+    buffers: [&FlatBuffer; 3],
+) -> Result<(), TchError> {
+    let count_before = |end| segments.partition_point(|other| other.range.start < end);
+    for piece in buffers[0].ranges() {
+        let on_device = &segments[count_before(piece.start)..count_before(piece.end)];
+        update_on_gpu(step, on_device, &settings_for, buffers)?;
+    }
+    Ok(())
+}
+
 /// [`update`] in libtorch operations, for segments on one GPU. The rates never leave the device.
 /// `buffers` is `[parameters, gradients, velocity]`.
-pub(super) fn update_on_gpu(
+fn update_on_gpu(
     step: LarsStep,
     segments: &[Segment],
     settings_for: impl Fn(&Segment) -> GroupSettings,
