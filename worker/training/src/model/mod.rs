@@ -18,6 +18,7 @@ use std::sync::Mutex;
 use convoy_common::spec::ImagesTooSmall;
 use convoy_common::task::Task;
 use convoy_network::{BackboneSplit, Metric, NetworkError};
+use convoy_torch::to_i64;
 use tch::{TchError, Tensor};
 
 use dropout::Dropout;
