@@ -141,7 +141,7 @@ async fn port_is_forwarded_until_the_worker_disconnects() {
         tokio::task::yield_now().await;
         result = TcpStream::connect(external).await;
     }
-    assert!(relay.forwarded_ports().is_empty());
+    assert!(locked(&relay.forwarded_ports).is_empty());
 }
 
 #[tokio::test]

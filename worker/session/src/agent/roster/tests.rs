@@ -249,6 +249,6 @@ fn reused_job_id_replaces_the_old_worker_without_reporting_its_exit() {
     let stop = RosterAction::Stop(worker(0, 1));
     assert_eq!(roster.set_desired(vec![other.clone()]), [stop]);
     assert_eq!(roster.session_opened(), []);
-    let report = not_started_report(worker(0, 1), "exit code 0".to_owned());
+    let report = ExitReport::not_started(worker(0, 1), "exit code 0".to_owned());
     assert_eq!(roster.on_exited(report), [RosterAction::Start(other)]);
 }
