@@ -357,10 +357,7 @@ impl FlatBuffer {
     /// Each device's part of `range`, as `(offset within the range, view)`.
     fn parts(&self, range: &Range<usize>) -> impl Iterator<Item = (i64, Tensor)> {
         self.lent.assert_none();
-        let Range {
-            start: first,
-            end: last,
-        } = range.clone();
+        let (first, last) = (range.start, range.end);
         self.pieces.iter().filter_map(move |(piece, tensor)| {
             let (start, end) = (piece.start.max(first), piece.end.min(last));
             let part = || tensor.narrow(0, to_i64(start - piece.start), to_i64(end - start));
