@@ -1,6 +1,6 @@
 //! The event loop of the agent, which runs a node's worker processes on behalf of the coordinator.
-//! It feeds events to the [`Roster`], which decides what to start and stop, and performs the
-//! resulting actions.
+//! It feeds events to the [`Roster`], the list of this node's workers, which decides what to start
+//! and stop, and performs the resulting actions.
 
 mod directives;
 mod health;
@@ -8,30 +8,29 @@ mod input_reports;
 mod listeners;
 mod recovery;
 mod reports;
+mod shutdown;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use convoy_client::{AgentSide, Link, LinkEvent, Reporter};
-use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::inputs::InputReport;
 use convoy_common::limits::MAX_LOG_READS;
-use convoy_process::{Child, ShutdownSignal, force_exit_after};
+use convoy_process::{Child, ShutdownSignal};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_session::agent::{
     Assignment, Drain, ExitReport, RecentCopies, Roster, RosterAction, StartedWorker,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::chaos::{Chaos, Processes};
+use crate::cluster_file::ClusterFile;
 use crate::inputs::Inputs;
 use crate::load::{Meter, NodeLoad, SAMPLE_PERIOD};
-use crate::members::MemberFile;
 use crate::node_health::{NodeHealth, WithheldSlots};
 use crate::settings::Settings;
 use crate::status::{AgentStatus, SharedStatus};
@@ -40,9 +39,7 @@ use crate::worker_process::{WorkerContext, run_worker};
 use input_reports::InputState;
 pub(crate) use listeners::Listeners;
 use listeners::with_chaos;
-
-/// How long shutdown may take beyond the workers' grace period, mainly for the last reports.
-const SHUTDOWN_SLACK: Duration = Duration::from_secs(5);
+use shutdown::ShutdownCause;
 
 enum Event {
     Link(LinkEvent<AgentSide>),
@@ -70,12 +67,6 @@ enum Event {
     Shutdown(ShutdownCause),
 }
 
-/// Why the agent shuts down, and whether that is a failure.
-struct ShutdownCause {
-    reason: String,
-    failed: bool,
-}
-
 struct Agent {
     context: Arc<WorkerContext>,
     roster: Roster,
@@ -95,7 +86,7 @@ struct Agent {
     input_state: InputState,
     shutdown: Option<ShutdownCause>,
     meter: Meter,
-    fitness: NodeHealth,
+    node_health: NodeHealth,
     /// The slots last reported to the coordinator as unusable.
     withheld: Option<WithheldSlots>,
     /// The first message of the next session.
@@ -104,7 +95,7 @@ struct Agent {
     shared_status: SharedStatus,
     listeners: Listeners,
     /// `None` inside `convoy run`, which creates a new cluster each time.
-    members: Option<MemberFile>,
+    cluster_file: Option<ClusterFile>,
 }
 
 /// Runs the agent until a signal or the coordinator stops it and all its workers have exited. Fails
@@ -130,7 +121,7 @@ pub(crate) async fn run(
     let mut hello = listeners.serve_copies(hello, &inputs).await?;
     let (events, inbox) = mpsc::unbounded_channel();
     let (node_health, withheld) = health::init(slots, runs_trials, &mut hello, &shared_status);
-    let members = recovery::load_members(&context, &mut hello)?;
+    let cluster_file = recovery::load_cluster_file(&context, &mut hello)?;
     listeners.start_renewal(&context.endpoints);
     let link = Link::start(context.endpoints.clone(), hello, coordinator_timeout);
     let agent = Agent {
@@ -142,7 +133,7 @@ pub(crate) async fn run(
         reporter: None,
         meter: start_meter(events.clone())?,
         input_state: InputState::start(inputs, events.clone()),
-        fitness: node_health,
+        node_health,
         withheld,
         hello: link.hello(),
         events,
@@ -152,7 +143,7 @@ pub(crate) async fn run(
         shutdown: None,
         shared_status,
         listeners,
-        members,
+        cluster_file,
     };
     handle_events(agent, link, inbox, signals).await
 }
@@ -175,7 +166,9 @@ async fn handle_events(
         };
         agent.handle(event).await;
         agent.shut_down_if_drained().await;
-        if let Some(shutdown) = agent.shutdown.take_if(|_| agent.roster.is_empty()) {
+        if agent.roster.is_empty()
+            && let Some(shutdown) = agent.shutdown.take()
+        {
             break shutdown;
         }
     };
@@ -193,84 +186,69 @@ fn load_ticks() -> Interval {
 /// Starts a thread that sends load measurements to the event loop.
 fn start_meter(events: mpsc::UnboundedSender<Event>) -> anyhow::Result<Meter> {
     let send = move |load| drop(events.send(Event::LoadMeasured(load)));
-    Meter::start(send).context("there is no thread to measure the load")
-}
-
-/// The kernel also sends SIGTERM when the agent's parent process exits.
-fn shutdown_for_signal(signal: ShutdownSignal) -> ShutdownCause {
-    ShutdownCause {
-        reason: format!("the agent received {signal}"),
-        failed: false,
-    }
+    Meter::start(send).context("cannot start the thread that measures the load")
 }
 
 impl Agent {
     async fn handle(&mut self, event: Event) {
-        let actions = match event {
+        match event {
             Event::Link(event) => self.handle_link_event(event).await,
             Event::WorkerStarted(started, process) => {
                 tracing::info!(worker = %started.worker, pid = started.pid, log = %started.log_path.display(), "started");
                 self.shared_status
                     .update(|status| status.workers_started += 1);
                 self.processes.insert(started.worker.clone(), process);
-                self.roster.on_started(started)
+                let actions = self.roster.on_started(started);
+                self.perform(actions).await;
             }
             Event::WorkerExited(exit_report) => {
                 tracing::info!(worker = %exit_report.worker, pid = exit_report.pid, how = exit_report.description, "ended");
                 self.processes.remove(&exit_report.worker);
                 self.shared_status
                     .update(|status| status.record_exit(&exit_report));
-                if self.stop_senders.remove(&exit_report.worker).is_some() {
+                // Stopping a worker removes its sender, so one that remains means that nobody
+                // asked.
+                let was_unrequested = self.stop_senders.remove(&exit_report.worker).is_some();
+                if was_unrequested {
                     self.on_unrequested_exit(&exit_report);
                 }
-                self.roster.on_exited(exit_report)
+                let actions = self.roster.on_exited(exit_report);
+                self.perform(actions).await;
             }
             Event::LogRead { report, permit } => {
                 self.report_log_read(report);
                 drop(permit);
-                Vec::new()
             }
             Event::LoadTick => {
                 let pid = |(worker, process): (&WorkerRef, &Child)| (worker.clone(), process.pid());
                 self.meter
                     .request_sample(self.processes.iter().map(pid).collect());
+                // An empty update shows the liveness check that this loop is running.
                 self.shared_status.update(|_| ());
                 self.persist_cluster().await;
                 self.start_disk_check();
                 self.update_withheld_slots().await;
-                Vec::new()
             }
             Event::LoadMeasured(load) => {
                 self.context.gpus.record_faults(&load.devices);
                 self.shared_status
                     .update(|status| status.load = Some(load.clone()));
                 self.report_load(load);
-                Vec::new()
             }
             Event::CopyFinished(report) => {
                 self.copies.record(&report);
                 self.report(report).await;
-                Vec::new()
             }
-            Event::QueryFinished(report) => {
-                self.report(report).await;
-                Vec::new()
-            }
+            Event::QueryFinished(report) => self.report(report).await,
             Event::InputsChanged(report) => self.on_inputs_changed(report).await,
-            Event::TrialFinished(result) => {
-                self.on_trial_finished(result).await;
-                Vec::new()
-            }
+            Event::TrialFinished(result) => self.on_trial_finished(result).await,
             Event::DisksChecked(disk_status) => self.on_disks_checked(disk_status).await,
             Event::Signal(signal) => self.handle_signal(signal).await,
             Event::Shutdown(shutdown) => self.start_shutdown(shutdown).await,
-        };
-        for action in actions {
-            self.perform(action).await;
         }
     }
 
-    async fn handle_link_event(&mut self, event: LinkEvent<AgentSide>) -> Vec<RosterAction> {
+    async fn handle_link_event(&mut self, event: LinkEvent<AgentSide>) {
         match event {
             LinkEvent::Opened {
                 coordinator,
@@ -284,7 +262,7 @@ impl Agent {
                 self.shared_status
                     .update(|status| status.session_error = None);
                 self.resend_reports().await;
-                self.roster.session_opened()
+                self.perform(self.roster.session_opened()).await;
             }
             LinkEvent::Directive(directive) => self.handle_directive(directive).await,
             LinkEvent::Lost { reason } => {
@@ -293,97 +271,38 @@ impl Agent {
                 self.drain.session_lost(Instant::now());
                 self.shared_status
                     .update(|status| status.record_session_loss(reason));
-                Vec::new()
             }
             LinkEvent::Failed { reason } => {
                 self.reporter = None;
-                self.start_shutdown(ShutdownCause {
-                    reason,
-                    failed: true,
-                })
-                .await
+                self.start_shutdown(ShutdownCause::failure(reason)).await;
             }
         }
     }
 
-    /// The first signal starts a drain: the coordinator moves jobs off this node and stops its
-    /// workers. Ctrl-C or a second signal shuts down at once.
-    async fn handle_signal(&mut self, signal: ShutdownSignal) -> Vec<RosterAction> {
-        let shutdown = shutdown_for_signal(signal);
-        let may_drain = match signal {
-            ShutdownSignal::Interrupt => false,
-            ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
-        };
-        if !may_drain || !self.drain.start(&shutdown.reason, Instant::now()) {
-            return self.start_shutdown(shutdown).await;
-        }
-        tracing::info!("waits until the jobs of its workers go on without them");
-        self.shared_status
-            .update(|status| status.shutdown_reason = Some(shutdown.reason));
-        self.report_leaving().await;
-        Vec::new()
-    }
-
-    /// Resolves when the drain deadline passes; never if no drain is in progress.
-    async fn drain_timeout(&self) -> ShutdownCause {
-        match self.drain.deadline().filter(|_| self.shutdown.is_none()) {
-            None => std::future::pending().await,
-            Some(deadline) => sleep_until(deadline).await,
-        }
-        let reason = self.drain.reason().unwrap_or_default();
-        ShutdownCause {
-            reason: format!("{reason}, and jobs did not go on without this node in time"),
-            failed: false,
-        }
-    }
-
-    /// Shuts down once a drain has removed all workers.
-    async fn shut_down_if_drained(&mut self) {
-        let reason = self.drain.exit_reason(!self.roster.is_empty());
-        if let Some(reason) = reason.map(str::to_owned) {
-            let failed = false;
-            self.start_shutdown(ShutdownCause { reason, failed }).await;
-        }
-    }
-
-    async fn start_shutdown(&mut self, shutdown: ShutdownCause) -> Vec<RosterAction> {
-        if self.shutdown.is_some() {
-            return Vec::new();
-        }
-        tracing::info!(reason = shutdown.reason, "leaving");
-        self.shared_status
-            .update(|status| status.shutdown_reason = Some(shutdown.reason.clone()));
-        if let Err(error) = force_exit_after(self.context.stop_grace + SHUTDOWN_SLACK) {
-            tracing::warn!(%error, "the shutdown is not bounded");
-        }
-        if let Some(chaos) = &self.chaos {
-            // End injected faults, since a paused worker could not exit cleanly.
-            chaos.clear_faults().await;
-        }
-        if self.drain.reason().is_none() {
-            let reason = shutdown.reason.clone();
-            self.report(Report::Leaving(v1::AgentLeaving { reason }))
-                .await;
-        }
-        self.shutdown = Some(shutdown);
-        self.roster.shut_down()
-    }
-
-    async fn perform(&mut self, action: RosterAction) {
-        match action {
-            RosterAction::Start(assignment) => self.spawn_worker(assignment),
-            RosterAction::Stop(worker) => {
-                tracing::info!(%worker, "stopping");
-                // Dropping the sender is the stop signal.
-                self.stop_senders.remove(&worker);
-            }
-            RosterAction::ReportStarted(started) => {
-                self.report(self.roster.start_report(&started)).await
-            }
-            RosterAction::ReportExited(exit_report) => {
-                self.report(self.roster.exit_report(exit_report)).await
+    async fn perform(&mut self, actions: Vec<RosterAction>) {
+        for action in actions {
+            match action {
+                RosterAction::Start(assignment) => self.spawn_worker(assignment),
+                RosterAction::Stop(worker) => {
+                    tracing::info!(%worker, "stopping");
+                    // Dropping the sender is the stop signal.
+                    self.stop_senders.remove(&worker);
+                }
+                RosterAction::ReportStarted(started) => {
+                    self.report(self.roster.start_report(&started)).await
+                }
+                RosterAction::ReportExited(exit_report) => {
+                    self.report(self.roster.exit_report(exit_report)).await
+                }
             }
         }
+    }
+
+    /// Runs `work` on a blocking thread, and sends the resulting event to the loop.
+    fn spawn_blocking(&self, work: impl FnOnce(&WorkerContext) -> Event + Send + 'static) {
+        let (context, events) = (Arc::clone(&self.context), self.events.clone());
+        // The send fails only if the agent has exited.
+        tokio::task::spawn_blocking(move || drop(events.send(work(&context))));
     }
 
     fn spawn_worker(&mut self, assignment: Assignment) {
@@ -402,7 +321,7 @@ impl Agent {
                 |started, process| send(Event::WorkerStarted(started, process)),
             )
             .await;
-            if matches!(exit_report.cause, ExitCause::NotStarted | ExitCause::Failed) {
+            if exit_report.has_failed() {
                 // Check before reporting the exit, so that the leader does not blame the job for a
                 // bad disk.
                 health::check_disks(&context, &events).await;

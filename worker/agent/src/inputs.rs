@@ -2,6 +2,9 @@
 //! before workers start, serves other nodes and `convoy submit`, and reports the store's contents
 //! to the leader.
 //!
+//! An input is a list of files, identified by its digest. A job *pins* an input to fix its
+//! contents. *Staging* brings the pinned files to this node. A *claim* protects them from eviction.
+//!
 //! **Invariant:** a worker starts only when every file of its job's pinned inputs is on this node
 //! with the pinned content. The inputs stay claimed while it runs.
 
@@ -14,7 +17,7 @@ mod serving;
 mod staging;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use convoy_client::inputs::run_on_thread;
@@ -27,6 +30,7 @@ use convoy_inputs::{Claim, Progress, Store};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use crate::sync::locked;
 use crate::worker_process::WorkerContext;
 use locks::InputLocks;
 use repairing::RepairTask;
@@ -74,6 +78,7 @@ enum Orders {
 #[derive(Debug, Default)]
 struct StagingTask {
     progress: Arc<Progress>,
+    /// The inputs that this node has listed, for the leader to pin.
     proposed: Mutex<convoy_common::inputs::Pins>,
     /// Workers that start together share one result.
     staged: tokio::sync::OnceCell<Arc<StagedInputs>>,
@@ -170,6 +175,7 @@ impl Inputs {
         let store = self.store().clone();
         let mut held = run_on_thread(move || store.complete_inputs()).await;
         if let Orders::Received(orders) = &*self.orders.borrow() {
+            // Put pinned inputs first, since the report is truncated.
             held.sort_by_key(|id| !orders.pinned.contains(id));
         }
         InputReport {
@@ -240,10 +246,6 @@ impl Inputs {
     fn store(&self) -> &Store {
         &self.context.store
     }
-}
-
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Formats an error with its causes, skipping those that the message already quotes.

@@ -16,6 +16,7 @@ mod agent;
 mod arguments;
 mod chaos;
 mod cleaning;
+mod cluster_file;
 mod confinement;
 mod copies;
 mod disk;
@@ -29,7 +30,6 @@ mod links;
 mod load;
 mod log_file;
 mod log_part;
-mod members;
 mod memory;
 mod newest_checkpoint;
 mod node_health;
@@ -40,6 +40,7 @@ mod settings;
 mod slice_part;
 mod spec_file;
 mod status;
+mod sync;
 mod trial;
 mod wire;
 mod worker_process;
@@ -114,7 +115,7 @@ fn shutdown_signals(
     let on_signal = move |request: ShutdownRequest| {
         let signal = request.signal;
         if !request.applies_to_child_of(parent) {
-            tracing::info!(%signal, "left to the process that started this one");
+            tracing::info!(%signal, "leaving the signal to the parent process");
         } else if parent.is_some() || repeats.is_new(&request) {
             // The receiver is gone if the agent has already shut down.
             let _ = sender.send(signal);

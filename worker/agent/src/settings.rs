@@ -79,14 +79,7 @@ impl Settings {
             runs_trials: true,
             allow_chaos: config.allow_chaos,
             listeners: Listeners::new(access, &config, SocketAddr::new(listen, config.copy_port)),
-            context: worker_context(
-                config,
-                slots,
-                gpus,
-                (listen, advertised),
-                endpoints,
-                spawner,
-            )?,
+            context: worker_context(config, slots, gpus, listen, advertised, endpoints, spawner)?,
         })
     }
 }
@@ -127,7 +120,8 @@ fn worker_context(
     config: AgentConfig,
     slots: u32,
     gpus: Gpus,
-    (listen, advertised): (IpAddr, IpAddr),
+    listen: IpAddr,
+    advertised: IpAddr,
     endpoints: Endpoints,
     spawner: Spawner,
 ) -> anyhow::Result<WorkerContext> {
@@ -193,5 +187,5 @@ fn local_addresses(listen: IpAddr, advertised: IpAddr) -> Vec<IpAddr> {
 
 /// Paths passed to workers must not depend on the working directory.
 fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
-    std::path::absolute(path).with_context(|| format!("{} is no path", path.display()))
+    std::path::absolute(path).with_context(|| format!("{} is not a valid path", path.display()))
 }

@@ -6,7 +6,7 @@
 mod endpoint;
 mod metrics;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use convoy_common::exit::ExitCause;
@@ -14,6 +14,7 @@ use convoy_session::agent::ExitReport;
 
 use crate::load::{NodeLoad, SAMPLE_PERIOD};
 use crate::node_health::WithheldSlots;
+use crate::sync::locked;
 
 pub(crate) use endpoint::Endpoint;
 
@@ -79,17 +80,14 @@ impl AgentStatus {
         if elapsed < STALL_TIMEOUT {
             return Ok(());
         }
-        Err(format!(
-            "the agent has stood still for {} s",
-            elapsed.as_secs()
-        ))
+        Err(format!("the agent has stalled for {} s", elapsed.as_secs()))
     }
 
     /// The readiness check: whether workers may be placed here. A failure may be temporary.
     fn check_ready(&self, now: Instant) -> Result<(), String> {
         self.check_alive(now)?;
         if let Some(reason) = &self.shutdown_reason {
-            return Err(format!("the agent leaves: {reason}"));
+            return Err(format!("the agent is shutting down: {reason}"));
         }
         if let Some(reason) = &self.session_error {
             return Err(format!("no session with a coordinator: {reason}"));
@@ -114,14 +112,13 @@ impl SharedStatus {
 
     /// Applies `change` and records that the main loop is alive.
     pub(crate) fn update(&self, change: impl FnOnce(&mut AgentStatus)) {
-        let mut status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut status = locked(&self.0);
         status.updated_at = Instant::now();
         change(&mut status);
     }
 
     fn snapshot(&self) -> AgentStatus {
-        let status = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        status.clone()
+        locked(&self.0).clone()
     }
 }
 
@@ -149,7 +146,7 @@ mod tests {
         status.shutdown_reason = Some("it received SIGTERM".to_owned());
         assert_eq!(
             readiness_error(&status),
-            "the agent leaves: it received SIGTERM"
+            "the agent is shutting down: it received SIGTERM"
         );
         assert_eq!(status.check_alive(now), Ok(()));
     }
@@ -160,7 +157,7 @@ mod tests {
         let soon = status.updated_at + SAMPLE_PERIOD;
         assert_eq!(status.check_alive(soon), Ok(()));
         let reason = status.check_alive(soon + STALL_TIMEOUT).unwrap_err();
-        assert_eq!(reason, "the agent has stood still for 12 s");
+        assert_eq!(reason, "the agent has stalled for 12 s");
         assert_eq!(status.check_ready(soon + STALL_TIMEOUT), Err(reason));
     }
 }

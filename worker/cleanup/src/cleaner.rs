@@ -1,18 +1,21 @@
 //! Executes a [`CleanupPlan`]: finds the job's folder under each root, checks that the job owns it,
 //! deletes the files, and reports their sizes.
+//!
+//! A *root* is a folder with one subfolder per job id. Since ids can repeat, a job marks its folder
+//! with an owner file. Folders from older builds are *unmarked*, so the plan says which of their
+//! files belong to the job.
+
+mod checkpoints;
 
 use std::path::Path;
 
-use convoy_checkpoint::{
-    MANIFEST_FILE, Manifest, OWNER_FILE, fallback_root_name, owner_of, read_manifest,
-};
-use convoy_common::ids::StepIndex;
+use convoy_checkpoint::{OWNER_FILE, fallback_root_name, owner_of};
 use convoy_files::FileError;
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 use rustix::fs::FileType;
 
-use crate::folder::{Child, Entry, Folder};
-use crate::{CleanupPlan, KeepCheckpoints, OwnershipEvidence, names};
+use crate::folder::{Child, Folder};
+use crate::{CleanupPlan, KeepCheckpoints, names};
 
 /// Limit per job on notes, and separately on errors. More would be repetitive.
 const MAX_MESSAGES: usize = 8;
@@ -52,6 +55,7 @@ pub fn clean(plan: &CleanupPlan, dry_run: bool) -> JobFiles {
 struct Cleaner<'a> {
     plan: &'a CleanupPlan,
     dry_run: bool,
+    /// Set once a checkpoint has been kept.
     keeps_model: bool,
     report: JobFiles,
 }
@@ -62,25 +66,7 @@ struct JobFolder {
     has_owner: bool,
 }
 
-/// The folder of one checkpoint.
-struct StepFolder {
-    name: String,
-    step: StepIndex,
-    /// The manifest's directory entry, and its contents if readable.
-    manifest: Option<(Entry, Option<Manifest>)>,
-}
-
-impl StepFolder {
-    fn parsed_manifest(&self) -> Option<&Manifest> {
-        self.manifest.as_ref()?.1.as_ref()
-    }
-
-    fn is_final(&self) -> bool {
-        self.parsed_manifest()
-            .is_some_and(|manifest| manifest.is_final)
-    }
-}
-
+/// Deletes one kind of files from a job's folder.
 type CleanFn<'a> = fn(&mut Cleaner<'a>, &JobFolder) -> Result<(), FileError>;
 
 impl<'a> Cleaner<'a> {
@@ -95,6 +81,7 @@ impl<'a> Cleaner<'a> {
         let Some(root) = Folder::open_root(root)? else {
             return Ok(());
         };
+        // A job whose default folder was taken has its files under a fallback root instead.
         if let Some(name) = self.plan.token.map(fallback_root_name)
             && let Some(fallback_root) = self.open(&root, &name)?
         {
@@ -102,7 +89,7 @@ impl<'a> Cleaner<'a> {
             if !self.dry_run {
                 root.remove_if_empty(&name)?;
             }
-            // The job has a fallback root, so the default folder belonged to another job.
+
             return Ok(());
         }
         self.clean_job_folder(&root, clean_fn)
@@ -124,6 +111,7 @@ impl<'a> Cleaner<'a> {
         let has_owner = owner.is_some();
         let job = JobFolder { folder, has_owner };
         clean_fn(self, &job)?;
+        // Remove the folder itself once only the owner file is left.
         let remaining = job.folder.entries()?;
         if let Some(other) = remaining.iter().find(|entry| !names::is_known(&entry.name)) {
             self.note_skipped(
@@ -156,113 +144,22 @@ impl<'a> Cleaner<'a> {
         })
     }
 
-    fn clean_checkpoints(&mut self, job: &JobFolder) -> Result<(), FileError> {
-        let mut steps = self.list_steps(&job.folder)?;
-        let total = steps.len();
-        steps.retain(|step| job.has_owner || self.adopts(&job.folder, step));
-        if steps.len() < total {
-            self.note_skipped(
-                &job.folder,
-                "it names no owner, and has checkpoints that may be another job's",
-            );
-        }
-        let is_finished = steps.iter().any(StepFolder::is_final);
-        for step in &steps {
-            let Some(folder) = self.open(&job.folder, &step.name)? else {
-                continue;
-            };
-            let is_kept = self.keeps(step, is_finished);
-            let kind = match is_kept || step.is_final() {
-                true => FileKind::Model,
-                false => FileKind::Checkpoints,
-            };
-            let group = file_group(kind, &job.folder, is_kept);
-            self.keeps_model |= is_kept;
-            // Remove the manifest first, so that a partly deleted folder is not mistaken for a
-            // checkpoint.
-            self.remove(&folder, |name| name == MANIFEST_FILE, group.clone())?;
-            if !self.dry_run && !is_kept {
-                folder.sync()?;
-            }
-            let is_slice_or_temp = |name: &str| names::is_slice(name) || names::is_temporary(name);
-            self.remove(&folder, is_slice_or_temp, group)?;
-            if !self.dry_run && !is_kept {
-                job.folder.remove_if_empty(&step.name)?;
-            }
-        }
-        if job.has_owner {
-            let group = file_group(FileKind::Checkpoints, &job.folder, false);
-            self.remove(&job.folder, names::is_probe, group)?;
-        }
-        Ok(())
-    }
-
-    fn list_steps(&mut self, job: &Folder) -> Result<Vec<StepFolder>, FileError> {
-        let mut steps = Vec::new();
-        for Entry { name, .. } in job.entries()? {
-            let Some(step) = names::parse_step(&name).map(StepIndex) else {
-                continue;
-            };
-            let Some(folder) = self.open(job, &name)? else {
-                continue;
-            };
-            let mut entries = folder.entries()?.into_iter();
-            let manifest = entries
-                .find(|entry| entry.name == MANIFEST_FILE)
-                .map(|entry| {
-                    let is_file = entry.kind == FileType::RegularFile;
-                    let read = is_file.then(|| read_manifest(&folder.path).ok());
-                    (entry, read.flatten())
-                });
-            steps.push(StepFolder {
-                name,
-                step,
-                manifest,
-            });
-        }
-        Ok(steps)
-    }
-
-    /// Whether a checkpoint in a folder without an owner file belongs to this job.
-    fn adopts(&self, job: &Folder, step: &StepFolder) -> bool {
-        let Some((entry, Some(manifest))) = &step.manifest else {
-            return false;
-        };
-        manifest.job == self.plan.job
-            && match &self.plan.adopts_checkpoints {
-                OwnershipEvidence::Nothing => false,
-                OwnershipEvidence::Recorded { folders, weights } => {
-                    folders.contains(&job.path) && weights.contains(&manifest.weights_sha256)
-                }
-                OwnershipEvidence::WrittenBefore(time) => entry.modified <= *time,
-            }
-    }
-
-    /// Whether to keep the checkpoint. One with an unreadable manifest is treated as possibly
-    /// final.
-    fn keeps(&self, step: &StepFolder, is_finished: bool) -> bool {
-        let may_be_final = step.is_final() || matches!(step.manifest, Some((_, None)));
-        match &self.plan.keep {
-            KeepCheckpoints::Nothing => false,
-            KeepCheckpoints::FinalAnd(steps) => may_be_final || steps.contains(&step.step),
-            KeepCheckpoints::AllIfFinished => {
-                may_be_final || (is_finished && step.manifest.is_some())
-            }
-        }
-    }
-
+    /// Whether the logs, TensorBoard files and records in this folder belong to the job.
     fn owns_logs(&mut self, job: &JobFolder) -> Result<bool, FileError> {
         if job.has_owner {
             return Ok(true);
         }
-        // A plan with a token is for a cluster job, or for a run whose folders have owner files. So
-        // a `convoy run` folder without one belongs to another job.
-        let belongs_to_run = self.plan.token.is_some() && crate::work_folder::is_run(&job.folder)?;
-        let adopts = self.plan.adopts_logs && !belongs_to_run;
-        if !adopts && !job.folder.entries()?.is_empty() {
-            self.note_skipped(&job.folder, "it names no owner, and may be another job's");
+        // A job with a token marks the folders that `convoy run` creates for it, so an unmarked
+        // folder of `convoy run` belongs to another job.
+        let is_other_run = self.plan.token.is_some() && crate::work_folder::is_run(&job.folder)?;
+        let owns = self.plan.owns_unmarked_logs && !is_other_run;
+        if !owns && !job.folder.entries()?.is_empty() {
+            self.note_skipped(
+                &job.folder,
+                "it has no owner file, and may be another job's",
+            );
         }
-        Ok(adopts)
+        Ok(owns)
     }
 
     fn clean_logs(&mut self, job: &JobFolder) -> Result<(), FileError> {
@@ -270,16 +167,8 @@ impl<'a> Cleaner<'a> {
             return Ok(());
         }
         let folder = &job.folder;
-        self.remove(
-            folder,
-            names::is_event_file,
-            file_group(FileKind::Curves, folder, false),
-        )?;
-        self.remove(
-            folder,
-            names::is_log,
-            file_group(FileKind::Logs, folder, false),
-        )
+        self.delete(folder, names::is_event_file, FileKind::Curves)?;
+        self.delete(folder, names::is_log, FileKind::Logs)
     }
 
     fn clean_work_folder(&mut self, job: &JobFolder) -> Result<(), FileError> {
@@ -289,42 +178,49 @@ impl<'a> Cleaner<'a> {
         let folder = &job.folder;
         self.clean_logs(job)?;
         if let Some(logs) = self.open(folder, names::LOGS_FOLDER)? {
-            self.remove(
-                &logs,
-                names::is_log,
-                file_group(FileKind::Logs, &logs, false),
-            )?;
+            self.delete(&logs, names::is_log, FileKind::Logs)?;
             if !self.dry_run {
                 folder.remove_if_empty(names::LOGS_FOLDER)?;
             }
         }
-        // The records are needed to locate a kept model, and to stop `convoy run --resume-or-start`
-        // from training again.
+        // The records (the spec and the run's state) are needed to locate a kept model, and to stop
+        // `convoy run --resume-or-start` from training again.
         let mut entries = folder.entries()?.into_iter();
         let is_finished_run = entries.any(|entry| entry.name == names::FINISHED_FILE);
         if self.keeps_model || (is_finished_run && self.plan.keep != KeepCheckpoints::Nothing) {
             return Ok(());
         }
         let is_record = |name: &str| names::is_record(name) || names::is_temporary(name);
-        self.remove(
-            folder,
-            is_record,
-            file_group(FileKind::Records, folder, false),
-        )
+        self.delete(folder, is_record, FileKind::Records)
+    }
+
+    /// Deletes the matching files, and reports their size under `kind`.
+    fn delete(
+        &mut self,
+        folder: &Folder,
+        matches: fn(&str) -> bool,
+        kind: FileKind,
+    ) -> Result<(), FileError> {
+        self.delete_or_count(folder, matches, file_group(kind, folder, false))
     }
 
     /// Counts the matching files toward `group`, and deletes them unless the group is kept.
-    fn remove(
+    fn delete_or_count(
         &mut self,
         folder: &Folder,
         matches: impl Fn(&str) -> bool,
         group: FileGroup,
     ) -> Result<(), FileError> {
         for entry in folder.entries()? {
-            if entry.kind != FileType::Directory
-                && matches(&entry.name)
-                && (self.dry_run || group.is_kept || folder.remove_file(&entry.name)?)
-            {
+            if entry.kind == FileType::Directory || !matches(&entry.name) {
+                continue;
+            }
+            // A file that another process has just deleted is not counted.
+            let exists = match self.dry_run || group.is_kept {
+                true => true,
+                false => folder.remove_file(&entry.name)?,
+            };
+            if exists {
                 self.add_bytes(&group, entry.bytes);
             }
         }

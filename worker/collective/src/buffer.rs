@@ -1,8 +1,9 @@
 //! The buffers, in host or GPU memory, that collective operations reduce in place.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use crate::element::{Dtype, Element, Elements};
+use crate::sync::locked;
 
 /// Where a buffer's elements are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,18 +61,10 @@ impl<T: Element> HostBuffer<T> {
         }
     }
 
-    #[must_use]
-    pub fn into_values(self) -> Vec<T> {
-        self.values
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
-            .into_vec()
-    }
-
     /// Locks the values, blocking while an operation uses them.
     pub fn values(&self) -> MutexGuard<'_, Box<[T]>> {
         // Poisoning is harmless: any values are valid.
-        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.values)
     }
 }
 

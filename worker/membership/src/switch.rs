@@ -5,6 +5,9 @@
 //! PrepareNext -> NextReady -> Go -> (wait until all members have Go) -> Entered or Left
 //! ```
 //!
+//! The coordinator numbers each try to form a group as an *attempt*. `Go` commits that group as the
+//! next *generation*.
+//!
 //! **Invariant:** until the switch, the new attempt is not adopted and the running group is
 //! untouched. A `Stop` cancels the switch; a newer plan can't replace it once it is committed.
 
@@ -61,7 +64,7 @@ impl Membership {
         let own_index = next.members.iter().position(|m| m.worker == self.worker);
         if own_index.is_none() && !self.phase.has_group() {
             let reason = format!(
-                "attempt {attempt} has {} members, and {}, which has no group to leave, is none of them",
+                "attempt {attempt} has {} members, and {}, which has no group to leave, is not one of them",
                 next.members.len(),
                 self.worker
             );
@@ -227,9 +230,9 @@ impl PlannedSwitch {
             SwitchStage::Building => {
                 format!("the next group, of attempt {attempt}, is being built")
             }
-            SwitchStage::Ready => format!("the next group, of attempt {attempt}, stands"),
+            SwitchStage::Ready => format!("the next group, of attempt {attempt}, is ready"),
             SwitchStage::Committed(generation) => {
-                format!("generation {generation} of attempt {attempt} is held")
+                format!("generation {generation} of attempt {attempt} is committed")
             }
         }
     }

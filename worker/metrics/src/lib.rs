@@ -91,7 +91,7 @@ impl MetricState {
 /// A test or validation split is too large for the metrics of its task.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "an evaluation has {samples} samples, and keeps the boxes or embeddings of {limit} at most: make the split smaller, or the embeddings shorter"
+    "an evaluation has {samples} samples, but can keep the boxes or embeddings of at most {limit}: make the split smaller, or the embeddings shorter"
 )]
 pub struct TooManySamples {
     samples: usize,
@@ -136,13 +136,12 @@ impl MetricAccumulator {
             .0
             .iter()
             .flat_map(|state| state.metric.names().iter().map(move |name| (state, *name)));
-        let name = |(state, name): (&MetricState, &str)| match entries
-            .clone()
-            .filter(|(_, other)| *other == name)
-            .count()
-        {
-            1 => name.to_owned(),
-            _ => format!("{}.{name}", state.name),
+        let name = |(state, name): (&MetricState, &str)| {
+            let uses = entries.clone().filter(|(_, other)| *other == name).count();
+            match uses {
+                1 => name.to_owned(),
+                _ => format!("{}.{name}", state.name),
+            }
         };
         entries.clone().map(name).collect()
     }

@@ -34,12 +34,14 @@ pub(crate) fn check<'t>(
         ..
     } = description;
     let max_side = MAX_IMAGE_SIZE_PX as usize;
+    // A classifier needs two classes; a declared task may have only one.
+    let min_classes = if description.task.is_some() { 1 } else { 2 };
     let is_valid = (1..=MAX_CHANNELS).contains(&images[0])
         && images[1..].iter().all(|side| (1..=max_side).contains(side))
-        && (if description.task.is_some() { 1 } else { 2 }..=MAX_CLASSES).contains(classes);
+        && (min_classes..=MAX_CLASSES).contains(classes);
     if !is_valid {
         return Err(format!(
-            "it takes images of {images:?} and tells {classes} classes apart; at most {MAX_CHANNELS} channels, {max_side} pixels a side and 2 to {MAX_CLASSES} classes are \
+            "it takes images of {images:?} and has {classes} classes; at most {MAX_CHANNELS} channels, {max_side} pixels a side and 2 to {MAX_CLASSES} classes are \
              possible"
         ));
     }
@@ -55,7 +57,7 @@ pub(crate) fn check<'t>(
             (TensorRole::Parameter | TensorRole::Buffer, Some(Dtype::F32)) => {}
             (TensorRole::Parameter | TensorRole::Buffer, Some(other)) => {
                 return Err(format!(
-                    "{name:?} is {}: what training changes must be F32",
+                    "{name:?} is {}: parameters and buffers must be F32",
                     other.name()
                 ));
             }
@@ -78,6 +80,8 @@ fn check_computations(
     description: &NetworkDescription,
     roles: &BTreeMap<&str, TensorRole>,
 ) -> Result<(), String> {
+    // Each graph takes the images or the outputs first, hence the `1 +` below. A classifier has no
+    // named inputs, and its labels are its only target.
     let (inputs, targets) = match &description.task {
         Some(task) => {
             check_task(description, task)?;
@@ -102,13 +106,13 @@ fn check_computations(
 
 fn check_task(description: &NetworkDescription, task: &Task) -> Result<(), String> {
     task.check()?;
-    if description.loss.is_none() || task.predictions.is_empty() != description.prediction.is_none()
-    {
+    let predictions_match = task.predictions.is_empty() == description.prediction.is_none();
+    if description.loss.is_none() || !predictions_match {
         return Err(
-            "it declares inputs or targets, and lacks the calls of its loss or predictions"
-                .to_owned(),
+            "it declares inputs or targets, but lacks a loss or prediction graph".to_owned(),
         );
     }
+    // Check the standard metrics' names together with the custom ones, since they must not clash.
     let names = description.metric_names();
     let definitions: Vec<Metric> = names
         .into_iter()
@@ -174,13 +178,13 @@ fn check_calls(
     };
     if let Some(name) = inputs.iter().flatten().find(|name| !is_known(name)) {
         return Err(format!(
-            "its calls take a tensor {name:?}, which it has not"
+            "its calls take a tensor {name:?}, which it does not have"
         ));
     }
     let count = computation.runtime_inputs().len();
     if count != expected_inputs {
         return Err(format!(
-            "its calls take {count} things that change instead of {expected_inputs}"
+            "its calls take {count} runtime inputs instead of {expected_inputs}"
         ));
     }
     for (index, call) in calls.iter().enumerate() {
@@ -193,13 +197,13 @@ fn check_calls(
         });
         if has_forward_ref {
             return Err(format!(
-                "call {index}, {}, takes what is made later",
+                "call {index}, {}, reads a value that is computed later",
                 call.operator
             ));
         }
     }
     match *output < computation.result_index(calls.len()) {
         true => Ok(()),
-        false => Err("nothing makes its scores".to_owned()),
+        false => Err("no call produces its output".to_owned()),
     }
 }

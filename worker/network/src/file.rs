@@ -1,5 +1,6 @@
 //! Opens and validates network files: safetensors files from `convoy model export`, with the
-//! network's graphs in their metadata.
+//! weights under their `state_dict()` names and a JSON [`NetworkDescription`] under the metadata
+//! key `convoy_network`. They contain no code.
 
 use std::path::{Path, PathBuf};
 
@@ -70,7 +71,7 @@ impl NetworkFile {
         };
         let invalid = |reason: String| {
             unusable(format!(
-                "is no network that can be trained: {reason}; write it again with `convoy model export`"
+                "is not a trainable network: {reason}; write it again with `convoy model export`"
             ))
         };
         let malformed = |error: serde_json::Error| invalid(error.to_string());

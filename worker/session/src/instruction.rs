@@ -1,4 +1,5 @@
-//! Parses and validates the coordinator's directives to a worker.
+//! Parses and validates the coordinator's directives to a worker. A *generation* is a fixed set of
+//! workers that train together; an *attempt* is one try to form a generation.
 
 use convoy_common::ids::{Generation, Phase, Rank, ShardIndex, StepIndex};
 use convoy_membership::{Input, Member, NextGroup, StartPoint, StateSource};
@@ -50,11 +51,8 @@ pub fn parse_instruction<C, E: From<MalformedMessage>>(
                 .map(Instruction::WriteManifest);
         }
         Directive::DeleteCheckpoint(delete) => {
-            return locate(require_manifest(
-                delete.manifest,
-                "manifest of what to delete",
-            )?)
-            .map(Instruction::DeleteCheckpoint);
+            return locate(require_manifest(delete.manifest, "manifest to delete")?)
+                .map(Instruction::DeleteCheckpoint);
         }
         Directive::Finish(finish) => Input::Finish {
             reason: finish.reason,
@@ -96,7 +94,10 @@ fn parse_start<C, E: From<MalformedMessage>>(
             StateSource::Members { source, receivers }
         }
         (Some(manifest), None) => {
-            let reason = format!("nobody is to read the checkpoint of step {}", manifest.step);
+            let reason = format!(
+                "no source rank for the checkpoint of step {}",
+                manifest.step
+            );
             return Err(MalformedMessage::new(reason).into());
         }
         (None, _) => return Err(invalid_ranks().into()),
@@ -119,7 +120,9 @@ fn parse_next_group(wire: v1::PrepareNext) -> Result<NextGroup, MalformedMessage
     let (source, world) = (Rank(wire.source_rank), wire.members.len());
     let is_member = |rank: &Rank| (rank.0 as usize) < world;
     let holds_state = is_member(&source) && !receivers.contains(&source);
-    if !(holds_state || world == 0) || !receivers.iter().all(is_member) {
+    // An empty next group, in which all workers leave, needs no source.
+    let has_valid_source = holds_state || world == 0;
+    if !has_valid_source || !receivers.iter().all(is_member) {
         return Err(MalformedMessage::new(format!(
             "state from {source:?} for {receivers:?} in a next group of {world}"
         )));

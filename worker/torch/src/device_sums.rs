@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tch::Tensor;
-use torch_sys::C_tensor;
 
 use crate::sys::{self, pointer};
 use crate::{FlatBuffer, TorchError};
@@ -60,10 +59,9 @@ impl DeviceSums {
         floats: &FlatBuffer,
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
-        assert_eq!(parameters.len(), views.len(), "places of parameters");
-        let pointers =
-            |tensors: &[Tensor]| tensors.iter().map(pointer).collect::<Vec<*mut C_tensor>>();
-        let (parameter_ptrs, view_ptrs) = (pointers(parameters), pointers(views));
+        assert_eq!(parameters.len(), views.len(), "one view per parameter");
+
+        let (parameter_ptrs, view_ptrs) = (sys::pointers(parameters), sys::pointers(views));
         let piece = |memory: &FlatBuffer| {
             let is_on_same_device =
                 |piece: &&Tensor| views.iter().all(|view| view.device() == piece.device());
@@ -73,7 +71,7 @@ impl DeviceSums {
                 .map(pointer)
                 .ok_or_else(|| TorchError {
                     operation: OPERATION,
-                    message: "the gradients don't lie on one device".to_owned(),
+                    message: "the gradients are not on one device".to_owned(),
                 })
         };
         let (has_integers, floats) = (integers.is_some(), piece(floats)?);
@@ -181,7 +179,7 @@ impl DeviceSums {
         let status = unsafe {
             sys::convoy_device_sums_to_floats(state.raw, parameters.start, parameters.end)
         };
-        sys::check("make gradients of sums", status)
+        sys::check("convert sums to gradients", status)
     }
 
     fn is_empty(&self, parameters: &Range<usize>) -> bool {

@@ -9,11 +9,10 @@
 use std::fmt;
 
 use tch::Tensor;
-use torch_sys::C_tensor;
 
 use crate::gradient::describe_tensor;
 use crate::region::LentCount;
-use crate::sys::{self, pointer};
+use crate::sys::{self};
 use crate::{FlatBuffer, TorchError};
 
 const PREPARE: &str = "prepare sums of gradients";
@@ -48,7 +47,7 @@ impl FixedSums {
             message,
         };
         if parameters.len() != views.len() {
-            let message = format!("{} parameters, {} places", parameters.len(), views.len());
+            let message = format!("{} parameters, {} views", parameters.len(), views.len());
             return Err(error(message));
         }
         let is_compatible = |(parameter, view): &(&Tensor, &Tensor)| {
@@ -58,12 +57,11 @@ impl FixedSums {
         if let Some((parameter, view)) = pairs.find(|pair| !is_compatible(pair)) {
             let (parameter, view) = (describe_tensor(parameter), describe_tensor(view));
             return Err(error(format!(
-                "a parameter is {parameter}, its place {view}"
+                "a parameter is {parameter}, its view {view}"
             )));
         }
-        let pointers =
-            |tensors: &[Tensor]| tensors.iter().map(pointer).collect::<Vec<*mut C_tensor>>();
-        let (parameter_ptrs, view_ptrs) = (pointers(parameters), pointers(views));
+
+        let (parameter_ptrs, view_ptrs) = (sys::pointers(parameters), sys::pointers(views));
         let mut raw = std::ptr::null_mut();
         // SAFETY: both lists have `parameter_ptrs.len()` tensors that outlive the call; the shim
         // copies their handles.
@@ -126,7 +124,7 @@ impl FixedSums {
         self.check(self.parameter_count);
         // SAFETY: `raw` is ours, and no other thread uses the memory, checked above.
         let status = unsafe { sys::convoy_fixed_sums_to_floats(self.raw) };
-        sys::check("make gradients of sums", status)
+        sys::check("convert sums to gradients", status)
     }
 
     fn check(&self, exponents: usize) {

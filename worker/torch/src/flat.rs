@@ -14,6 +14,7 @@ use crate::device::{DeviceType, copy_async, host_memory};
 use crate::region::{
     ElementType, Elements, FlatElement, LentCount, Region, address, typed_elements,
 };
+use crate::to_i64;
 
 /// The size of [`FlatBuffer::chunks`]: 16 MiB of f32, enough to saturate the bus.
 const CHUNK_ELEMENTS: usize = 1 << 22;
@@ -55,7 +56,7 @@ impl FlatBuffer {
     #[must_use]
     pub fn zeros_across(device_type: DeviceType, pieces: &[(usize, usize)], kind: Kind) -> Self {
         let Some(dtype) = ElementType::from_kind(kind) else {
-            panic!("flat memory of {kind:?} is not made");
+            panic!("flat buffers don't support {kind:?}");
         };
         assert!(
             pieces.len() == 1 || device_type.is_gpu() && !pieces.is_empty(),
@@ -98,6 +99,11 @@ impl FlatBuffer {
     pub fn view(&self, offset: usize, shape: &[i64], strides: &[i64]) -> Tensor {
         let (range, tensor) = self.piece_at(offset);
         tensor.as_strided(shape, strides, to_i64(offset - range.start))
+    }
+
+    /// A 1-D [`FlatBuffer::view`] of `range`.
+    pub fn slice(&self, range: Range<usize>) -> Tensor {
+        self.view(range.start, &[to_i64(range.len())], &[1])
     }
 
     /// The whole buffer as one tensor.
@@ -217,7 +223,7 @@ impl FlatBuffer {
     pub fn with_f32<R>(&mut self, visit: impl FnOnce(&mut [f32]) -> R) -> R {
         self.with_elements(|elements| match elements {
             Elements::F32(values) => visit(values),
-            Elements::I32(_) | Elements::I64(_) => panic!("flat memory of f32 is made of integers"),
+            Elements::I32(_) | Elements::I64(_) => panic!("the buffer is not f32"),
         })
     }
 
@@ -264,7 +270,7 @@ impl FlatBuffer {
     pub fn swap(&self, other: &Self) {
         assert!(
             self.dtype == other.dtype && self.ranges().eq(other.ranges()),
-            "{self:?} beside {other:?}"
+            "{self:?} does not match {other:?}"
         );
         if self.device_type.is_gpu() {
             for chunk in self.chunks() {
@@ -295,7 +301,7 @@ impl FlatBuffer {
     pub fn with_i32<R>(&mut self, visit: impl FnOnce(&mut [i32]) -> R) -> R {
         self.with_elements(|elements| match elements {
             Elements::I32(values) => visit(values),
-            Elements::F32(_) | Elements::I64(_) => panic!("flat memory of i32 is of another type"),
+            Elements::F32(_) | Elements::I64(_) => panic!("the buffer is not i32"),
         })
     }
 
@@ -306,7 +312,7 @@ impl FlatBuffer {
     pub fn with_i64<R>(&mut self, visit: impl FnOnce(&mut [i64]) -> R) -> R {
         self.with_elements(|elements| match elements {
             Elements::I64(values) => visit(values),
-            Elements::F32(_) | Elements::I32(_) => panic!("flat memory of i64 is of another type"),
+            Elements::F32(_) | Elements::I32(_) => panic!("the buffer is not i64"),
         })
     }
 
@@ -351,10 +357,7 @@ impl FlatBuffer {
     /// Each device's part of `range`, as `(offset within the range, view)`.
     fn parts(&self, range: &Range<usize>) -> impl Iterator<Item = (i64, Tensor)> {
         self.lent.assert_none();
-        let Range {
-            start: first,
-            end: last,
-        } = range.clone();
+        let (first, last) = (range.start, range.end);
         self.pieces.iter().filter_map(move |(piece, tensor)| {
             let (start, end) = (piece.start.max(first), piece.end.min(last));
             let part = || tensor.narrow(0, to_i64(start - piece.start), to_i64(end - start));
@@ -389,10 +392,6 @@ impl fmt::Debug for FlatBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "FlatBuffer({} x {:?})", self.elements, self.dtype)
     }
-}
-
-fn to_i64(elements: usize) -> i64 {
-    i64::try_from(elements).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::ptr;
 use convoy_network::{MAX_FIELDS, Value};
 use tch::Tensor;
 
+use crate::to_i64;
 use crate::{TorchError, sys};
 
 /// The activation after BatchNorm in `convoy::norm`. The values match `shim/normalise_kernels.h`.
@@ -111,7 +112,9 @@ impl Program {
             value.for_each_ref(&mut |value_index| all_defined &= value_index < value_count);
         }
         if !all_defined {
-            return Err(call_error("it takes what is made later".to_owned()));
+            return Err(call_error(
+                "it reads a value that is computed later".to_owned(),
+            ));
         }
         let (name, overload) = operator.split_once('.').unwrap_or((operator, ""));
         let (name, overload) = (to_c_string(name)?, to_c_string(overload)?);
@@ -232,7 +235,7 @@ impl Program {
         let result = unsafe { sys::take_tensor(OPERATION, status, out) }?;
         result.ok_or_else(|| TorchError {
             operation: OPERATION,
-            message: "they made nothing".to_owned(),
+            message: "they returned no tensor".to_owned(),
         })
     }
 }
@@ -251,7 +254,6 @@ fn flatten(
     flat: &mut Vec<sys::Value>,
     strings: &mut Vec<CString>,
 ) -> Result<(), String> {
-    let to_i64 = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
     let (kind, integer, real, text) = match value {
         Value::None => (0, 0, 0.0, ptr::null::<c_char>()),
         Value::Bool(value) => (1, i64::from(*value), 0.0, ptr::null()),

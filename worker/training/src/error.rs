@@ -34,7 +34,7 @@ pub enum TrainingError {
     },
     /// A call through `convoy_torch` failed.
     #[error(transparent)]
-    Library(TorchError),
+    Library(#[from] TorchError),
     /// A snapshot does not match this job.
     #[error(transparent)]
     Restore(#[from] RestoreError),
@@ -43,12 +43,12 @@ pub enum TrainingError {
     Reduce(#[from] ReduceError),
     /// Two members computed different results from the same data.
     #[error(
-        "two workers made different things of a data shard of step {step}: nothing of the step was written"
+        "two workers computed different results for a data shard of step {step}: the step was not applied"
     )]
     ResultMismatch { step: StepIndex },
     /// Recomputing the step gives different gradients each time.
     #[error(
-        "the gradients of step {step} outgrew the scales that were measured from them, {runs} times one after the other: the same \
+        "the gradients of step {step} outgrew the scales that were measured from them, {runs} times in a row: the same \
          batches give other gradients each time, so that this job can't be trained with training.reproducibility = \"bitwise\""
     )]
     NondeterministicGradients {
@@ -68,4 +68,10 @@ pub enum TrainingError {
         /// What the dataset holds.
         expected: Accounting,
     },
+}
+
+impl TrainingError {
+    pub(crate) fn torch(operation: &'static str, source: TchError) -> Self {
+        Self::Torch { operation, source }
+    }
 }

@@ -34,7 +34,7 @@ impl ForwardInputs {
 }
 
 pub(crate) struct ForwardOutput {
-    /// In f32. For a classifier, these are the class scores.
+    /// In f32. For a classifier, these are the class logits.
     pub(crate) outputs: Tensor,
     /// The sum over the samples.
     pub(crate) loss: Tensor,
@@ -178,8 +178,5 @@ impl Trainer {
 }
 
 fn torch_error(source: TchError) -> TrainingError {
-    TrainingError::Torch {
-        operation: "run the network",
-        source,
-    }
+    TrainingError::torch("run the network", source)
 }

@@ -79,14 +79,7 @@ impl Snapshot {
     /// are.
     #[must_use]
     pub fn weights_sha256(&self) -> [u8; 32] {
-        let model = self.tensors.iter().filter_map(|tensor| {
-            let name = tensor.name.strip_prefix(MODEL_PREFIX)?;
-            Some(TensorView {
-                name,
-                ..tensor.view()
-            })
-        });
-        weights_sha256(model)
+        model_sha256(self.tensors.iter().map(HostTensor::view))
     }
 
     /// SHA-256 of the whole replicated state.
@@ -94,6 +87,14 @@ impl Snapshot {
     pub fn state_sha256(&self) -> [u8; 32] {
         weights_sha256(self.tensors.iter().map(HostTensor::view))
     }
+}
+
+/// The digest of the `model.` tensors among `tensors`, named as in an exported file.
+fn model_sha256<'t>(tensors: impl Iterator<Item = TensorView<'t>>) -> [u8; 32] {
+    weights_sha256(tensors.filter_map(|tensor| {
+        let name = tensor.name.strip_prefix(MODEL_PREFIX)?;
+        Some(TensorView { name, ..tensor })
+    }))
 }
 
 /// A snapshot that doesn't fit the job's model, optimizer and reproducibility.
@@ -121,7 +122,7 @@ pub enum RestoreError {
     },
     /// A constant differs, so the snapshot is from a different network.
     #[error(
-        "{name} in the state to restore has other values than model.file, and nothing changes it: name the file that the job began with"
+        "{name} in the state to restore is a constant that differs from model.file: use the file that the job began with"
     )]
     ConstantMismatch { name: String },
     /// A layer's step counter differs from the optimizer's update count.
@@ -193,10 +194,8 @@ impl Trainer {
         }
         for (name, item) in &items {
             if let (StateItem::Floats(view), Some(tensor)) = (item, tensors.get(name.as_str())) {
-                write(&view.tensor(), tensor).map_err(|source| TrainingError::Torch {
-                    operation: "restore the state",
-                    source,
-                })?;
+                write(&view.tensor(), tensor)
+                    .map_err(|source| TrainingError::torch("restore the state", source))?;
             }
         }
         self.invalidate_caches()?;

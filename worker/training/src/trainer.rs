@@ -1,5 +1,5 @@
 //! [`Trainer`]: one replica of a job's model and optimizer, and its connection to the group of
-//! workers that train together (the *members*).
+//! workers that train together (the *members*). Each set of members is a numbered *generation*.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use convoy_common::spec::{Freeze, Precision};
 use convoy_common::task::Task;
 use convoy_common::timeline::BestEvaluation;
 use convoy_data::Batch;
-use convoy_torch::{DeviceType, FlatBuffer, GradientHooks, clear_autocast_cache};
+use convoy_torch::{DeviceType, FlatBuffer, GradientHooks, TorchError, clear_autocast_cache};
 use tch::{Kind, TchError};
 
 use crate::accuracy::Accuracy;
@@ -26,7 +26,7 @@ use crate::loss::Loss;
 use crate::loss_scale::LossScale;
 use crate::metrics::MetricSums;
 use crate::mixing::Mixing;
-use crate::model::{Model, StartingWeights};
+use crate::model::{Model, NamedTensor, StartingWeights};
 use crate::optimizer::{Optimizer, Segment};
 use crate::readback::Readback;
 use crate::reduce::{Reducer, Reduction};
@@ -107,6 +107,7 @@ pub struct Trainer {
     pub(crate) readback: Readback,
     /// Whether this member is still writing a checkpoint.
     pub(crate) is_writing: bool,
+    /// See [`Trainer::count_skipped_samples`].
     pub(crate) counts_skipped: bool,
     /// See [`Trainer::set_comparison`].
     pub(crate) comparison: u64,
@@ -123,27 +124,39 @@ fn build_gate(
     parameters: &FlatParameters,
     gradients: &GradientSums,
     buffers: &ModelBuffers,
-    (control, evaluation_sums): (&FlatBuffer, &EvaluationSums),
-) -> BucketGate {
+    control: &FlatBuffer,
+    evaluation_sums: &EvaluationSums,
+) -> Arc<BucketGate> {
     let mut reductions = gradients.bucket_reductions(parameters);
     reductions.push(Reduction::sum(buffers.sum.region(0..buffers.sum.len())));
     reductions.push(Reduction::sum(control.region(0..control.len())));
     reductions.extend(evaluation_sums.metrics.as_ref().map(MetricSums::reduction));
     reductions.extend(gradients.magnitudes_reduction());
     reductions.extend(gradients.head_reductions(parameters));
-    BucketGate::new(
+    Arc::new(BucketGate::new(
         parameters.layout.bucket_of.clone(),
         parameters.layout.parameters_per_bucket(),
         reductions,
         gradients.collector().cloned(),
+    ))
+}
+
+fn build_optimizer(
+    spec: &TrainerSpec,
+    named: &[NamedTensor],
+    parameters: &FlatParameters,
+) -> Result<Optimizer, TorchError> {
+    Optimizer::new(
+        spec.optimizer.clone(),
+        spec.schedule.clone(),
+        &parameters.values,
+        &parameters.gradients,
+        Segment::from_parameters(named, &parameters.layout),
     )
 }
 
 fn setup_error(source: TchError) -> TrainingError {
-    TrainingError::Torch {
-        operation: "prepare training",
-        source,
-    }
+    TrainingError::torch("prepare training", source)
 }
 
 impl Trainer {
@@ -162,17 +175,16 @@ impl Trainer {
         let (reproducibility, shards) = (spec.reproducibility, spec.data_shards);
         let gradients =
             GradientSums::new(reproducibility, shards, named, &parameters, device_type)?;
-        let counts = (&control, &evaluation_sums);
-        let gate = Arc::new(build_gate(&parameters, &gradients, &buffers, counts));
+        let gate = build_gate(
+            &parameters,
+            &gradients,
+            &buffers,
+            &control,
+            &evaluation_sums,
+        );
         let hooks = gate.register_hooks(named)?;
         let average = WeightAverage::from_spec(&spec.optimizer, &parameters.values, &buffers.live);
-        let optimizer = Optimizer::new(
-            spec.optimizer.clone(),
-            spec.schedule.clone(),
-            &parameters.values,
-            &parameters.gradients,
-            Segment::from_parameters(&model.registry.parameters, &parameters.layout),
-        )?;
+        let optimizer = build_optimizer(&spec, named, &parameters)?;
         let mut trainer = Self {
             features: FeatureCache::from_spec(&spec),
             frozen_until: StepIndex(0),

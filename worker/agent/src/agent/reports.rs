@@ -35,20 +35,16 @@ impl Agent {
         }: v1::ReadLog,
     ) {
         let Ok(permit) = Arc::clone(&self.log_reads).try_acquire_owned() else {
-            let busy = format!("its agent reads {MAX_LOG_READS} files already");
+            let busy = format!("its agent is already reading {MAX_LOG_READS} files");
             return self.report_log_read(wire::log_read(request, Err(busy)));
         };
-        let (context, events) = (Arc::clone(&self.context), self.events.clone());
-        tokio::task::spawn_blocking(move || {
+        self.spawn_blocking(move |context| {
             let part = match slice {
                 Some(slice) => slice_part::read(slice).map_err(|error| format!("{error:#}")),
-                None => read_log(&context, log_request, owner),
+                None => read_log(context, log_request, owner),
             };
-            // The send fails only if the agent has exited.
-            let _ = events.send(Event::LogRead {
-                report: wire::log_read(request, part),
-                permit,
-            });
+            let report = wire::log_read(request, part);
+            Event::LogRead { report, permit }
         });
     }
 
@@ -65,10 +61,7 @@ impl Agent {
 
     /// Deletes a checkpoint copy in the background, and reports the result.
     pub(super) fn delete_copy(&self, checkpoint: v1::KeptCheckpoint) {
-        let (context, events) = (Arc::clone(&self.context), self.events.clone());
-        tokio::task::spawn_blocking(move || {
-            let _ = events.send(Event::CopyFinished(copies::drop_copy(&context, checkpoint)));
-        });
+        self.spawn_blocking(|context| Event::CopyFinished(copies::drop_copy(context, checkpoint)));
     }
 
     pub(super) fn clean(&self, directive: v1::Clean) {
@@ -99,7 +92,7 @@ impl Agent {
             let report = wire::fault_report(request, result);
             let sent = reporter.map(|reporter| reporter.try_send(report));
             if !matches!(sent, Some(Ok(true))) {
-                tracing::warn!(request, "nobody hears what became of a fault");
+                tracing::warn!(request, "cannot report the result of a fault");
             }
         };
         match chaos {
@@ -118,7 +111,7 @@ impl Agent {
         };
         match reporter.try_send_large(report) {
             Ok(true) => {}
-            Ok(false) => tracing::debug!("part of a log is not sent: others wait already"),
+            Ok(false) => tracing::debug!("dropped a log response: the queue is full"),
             Err(error) => tracing::debug!(%error, "not reported"),
         }
     }
@@ -130,7 +123,7 @@ impl Agent {
         match timeout(REPORT_TIMEOUT, reporter.send(report)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "not reported"),
-            Err(_) => tracing::warn!("the coordinator reads no reports"),
+            Err(_) => tracing::warn!("the coordinator is not reading reports"),
         }
     }
 
@@ -153,17 +146,15 @@ impl Agent {
     /// Reports the node's load. Skips it if other reports are queued, since the next sample
     /// supersedes it.
     pub(super) fn report_load(&self, load: NodeLoad) {
+        let report = wire::load(
+            load,
+            self.node_health.disk.free_bytes,
+            self.withheld.as_ref(),
+        );
         if let Some(reporter) = &self.reporter
-            && !matches!(
-                reporter.try_send(wire::load(
-                    load,
-                    self.fitness.disk.free_bytes,
-                    self.withheld.as_ref()
-                )),
-                Ok(true)
-            )
+            && !matches!(reporter.try_send(report), Ok(true))
         {
-            tracing::debug!("the load is not sent");
+            tracing::debug!("dropped a load report");
         }
     }
 }

@@ -71,7 +71,7 @@ async fn download_from(
     let json = response.into_inner().message().await?.unwrap_or_default();
     let manifest: Manifest = serde_json::from_slice(&json.bytes).context("no manifest")?;
     let is_valid = location.matches(&manifest) && manifest.check().is_ok();
-    ensure!(is_valid, "another checkpoint lies there");
+    ensure!(is_valid, "the source has a different checkpoint");
     let folder = location.folder();
     let bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
     crate::disk::check_free_space(&location.root, bytes)?;
@@ -99,34 +99,32 @@ async fn download_from(
 async fn download_slice(
     folder: PathBuf,
     slice: SliceRecord,
-    mut parts: Streaming<v1::SlicePart>,
+    parts: Streaming<v1::SlicePart>,
 ) -> anyhow::Result<CreateOutcome> {
     let (sender, mut received) = mpsc::channel::<Vec<u8>>(PARTS_AHEAD);
     let received = std::iter::from_fn(move || received.blocking_recv());
     let writer = spawn_blocking(move || receive_slice(&folder, &slice, received));
-    let mut stream_result: anyhow::Result<()> = Ok(());
-    loop {
-        match timeout(PART_TIMEOUT, parts.message()).await {
-            Ok(Ok(Some(part))) => {
-                if sender.send(part.bytes).await.is_err() {
-                    break;
-                }
-            }
-            Ok(Ok(None)) => break,
-            Ok(Err(status)) => {
-                stream_result = Err(status.into());
-                break;
-            }
-            Err(_) => {
-                stream_result = Err(anyhow!("nothing came for {} s", PART_TIMEOUT.as_secs()));
-                break;
-            }
-        }
-    }
-    drop(sender);
+    let stream_result = forward_parts(parts, sender).await;
     let written = writer.await?;
     stream_result?;
     Ok(written?)
+}
+
+/// Passes parts on until the stream ends or the writer stops taking them.
+async fn forward_parts(
+    mut parts: Streaming<v1::SlicePart>,
+    writer: mpsc::Sender<Vec<u8>>,
+) -> anyhow::Result<()> {
+    let stalled = |_| anyhow!("received nothing for {} s", PART_TIMEOUT.as_secs());
+    while let Some(part) = timeout(PART_TIMEOUT, parts.message())
+        .await
+        .map_err(stalled)??
+    {
+        if writer.send(part.bytes).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Verifies the slices and writes the manifest, which completes the copy. On failure, removes
@@ -143,7 +141,7 @@ fn finish(
     if result.is_err() {
         for path in created_files {
             if let Err(error) = fs::remove_file(path) {
-                tracing::warn!(%error, path = %path.display(), "a part of a copied checkpoint stays");
+                tracing::warn!(%error, path = %path.display(), "cannot remove a partial checkpoint copy");
             }
         }
         // This fails harmlessly if the folder contains other files.

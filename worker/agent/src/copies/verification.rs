@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -14,29 +14,39 @@ use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_session::parse_manifest;
 
+use crate::sync::locked;
+
 /// A file that seems unchanged is hashed again after this time, as disks also corrupt silently.
 const REHASH_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 
 /// The result of hashing a slice.
 struct HashResult {
-    /// The file's inode, size and change time, and the expected digest.
-    stamp: Option<(u64, u64, i64, i64, Digest)>,
+    /// `None` if the file's metadata could not be read.
+    key: Option<CacheKey>,
     hashed_at: Instant,
     result: Result<(), String>,
 }
 
-fn cache() -> MutexGuard<'static, BTreeMap<PathBuf, HashResult>> {
-    static CACHE: Mutex<BTreeMap<PathBuf, HashResult>> = Mutex::new(BTreeMap::new());
-    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+/// A cached result is valid while all of these are unchanged.
+#[derive(PartialEq, Eq)]
+struct CacheKey {
+    inode: u64,
+    bytes: u64,
+    ctime_s: i64,
+    ctime_ns: i64,
+    expected: Digest,
 }
+
+static CACHE: Mutex<BTreeMap<PathBuf, HashResult>> = Mutex::new(BTreeMap::new());
 
 /// Answers the leader's request. Blocks on the file system.
 pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
-    cache().retain(|_, entry| entry.hashed_at.elapsed() < REHASH_PERIOD);
+    locked(&CACHE).retain(|_, entry| entry.hashed_at.elapsed() < REHASH_PERIOD);
     let errors = request
         .copies
         .into_iter()
         .map(|copy| verify_copy(copy).err());
+    // An empty string means that the copy is intact.
     let problems = errors.map(|error| error.map_or_else(String::new, |error| error.to_string()));
     Report::CopiesVerified(v1::CopiesVerified {
         problems: problems.collect(),
@@ -74,18 +84,15 @@ pub(super) fn verify_slices(
 ) -> anyhow::Result<()> {
     for slice in slices {
         let path = folder.join(&slice.file);
-        let stamp = path.symlink_metadata().ok();
-        let stamp = stamp.map(|file| {
-            (
-                file.ino(),
-                file.len(),
-                file.ctime(),
-                file.ctime_nsec(),
-                slice.blake3,
-            )
+        let key = path.symlink_metadata().ok().map(|file| CacheKey {
+            inode: file.ino(),
+            bytes: file.len(),
+            ctime_s: file.ctime(),
+            ctime_ns: file.ctime_nsec(),
+            expected: slice.blake3,
         });
-        let is_current = |entry: &&HashResult| entry.stamp == stamp && !rehash;
-        let cached = cache()
+        let is_current = |entry: &&HashResult| entry.key == key && !rehash;
+        let cached = locked(&CACHE)
             .get(&path)
             .filter(is_current)
             .map(|entry| entry.result.clone());
@@ -93,22 +100,16 @@ pub(super) fn verify_slices(
             result.map_err(anyhow::Error::msg)?;
             continue;
         }
-        cache().remove(&path);
+        locked(&CACHE).remove(&path);
         let verified = verify_slice(folder, slice);
         // Other errors are not cached: they may be transient and are cheap to detect again.
         if let Ok(()) | Err(CheckpointError::SliceDigest { .. }) = &verified {
-            let (hashed_at, result) = (
-                Instant::now(),
-                verified.as_ref().copied().map_err(ToString::to_string),
-            );
-            cache().insert(
-                path,
-                HashResult {
-                    stamp,
-                    hashed_at,
-                    result,
-                },
-            );
+            let entry = HashResult {
+                key,
+                hashed_at: Instant::now(),
+                result: verified.as_ref().copied().map_err(ToString::to_string),
+            };
+            locked(&CACHE).insert(path, entry);
         }
         verified?;
     }

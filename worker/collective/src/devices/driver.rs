@@ -6,12 +6,13 @@
 #![expect(unsafe_code, reason = "FFI: handles of the driver")]
 
 use std::ffi::CStr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use cudarc::driver::{DriverError, result, sys};
 
-use crate::error::{CollectiveError, Failure};
+use crate::error::CollectiveError;
+use crate::sync::locked;
 
 /// The sleep between polls of the device. Spinning would compete for cores with the backward pass
 /// and the data threads.
@@ -47,7 +48,7 @@ impl Device {
     /// The product name.
     pub(super) fn name(&self) -> Result<String, CollectiveError> {
         result::device::get_name(self.device)
-            .map_err(|error| driver_error("ask for the GPU's name", error))
+            .map_err(|error| driver_error("query the GPU's name", error))
     }
 
     fn find(ordinal: usize) -> Result<sys::CUdevice, CollectiveError> {
@@ -65,7 +66,7 @@ impl Device {
         let bytes = unsafe { result::device::total_mem(device) };
         bytes
             .map(|bytes| bytes as u64)
-            .map_err(|error| driver_error("ask for the GPU's memory", error))
+            .map_err(|error| driver_error("query the GPU's memory", error))
     }
 
     /// Makes this device's context current on the calling thread.
@@ -107,13 +108,11 @@ pub fn check_driver() -> Result<(), CollectiveError> {
     if *IS_PRESENT.get_or_init(|| unsafe { sys::is_culib_present() }) {
         return Ok(());
     }
-    Err(Failure::Device {
-        operation: "use a GPU".to_owned(),
-        message: "there is no NVIDIA driver (libcuda.so) on this machine: install it until `nvidia-smi` lists the GPUs, \
-               or compute on the CPU"
-            .to_owned(),
-    }
-    .into())
+    Err(CollectiveError::device(
+        "use a GPU",
+        "there is no NVIDIA driver (libcuda.so) on this machine: install it until `nvidia-smi` lists the GPUs, \
+               or compute on the CPU",
+    ))
 }
 
 /// A CUDA stream with the highest priority.
@@ -130,10 +129,10 @@ impl Stream {
     /// current on the calling thread.
     pub(super) fn with_high_priority(device: &Arc<Device>) -> Result<Self, CollectiveError> {
         let (_least, greatest) = result::stream::get_priority_range()
-            .map_err(|error| driver_error("ask for priorities", error))?;
+            .map_err(|error| driver_error("query stream priorities", error))?;
         let kind = result::stream::StreamKind::NonBlocking;
         let raw = result::stream::create_with_priority(kind, greatest)
-            .map_err(|error| driver_error("make a stream", error))?;
+            .map_err(|error| driver_error("create a stream", error))?;
         Ok(Self {
             raw,
             _device: Arc::clone(device),
@@ -150,7 +149,7 @@ impl Stream {
         let flags = sys::CUevent_wait_flags::CU_EVENT_WAIT_DEFAULT;
         // SAFETY: both handles live as long as their owners.
         unsafe { result::stream::wait_event(self.raw, event.raw, flags) }
-            .map_err(|error| driver_error("have a stream wait", error))
+            .map_err(|error| driver_error("make a stream wait for an event", error))
     }
 }
 
@@ -177,7 +176,7 @@ impl Event {
         let stream = stream.map_or_else(result::stream::null, Stream::raw);
         // SAFETY: both handles live as long as their owners; the default stream is always valid.
         unsafe { result::event::record(self.raw, stream) }
-            .map_err(|error| driver_error("mark work on the GPU", error))
+            .map_err(|error| driver_error("record a GPU event", error))
     }
 
     /// Whether the work before the event has completed.
@@ -215,16 +214,11 @@ impl EventPool {
 
     /// Takes a free event, or creates one.
     pub(super) fn take(&self) -> Result<Event, CollectiveError> {
-        let free = self
-            .free
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .pop();
-        if let Some(event) = free {
+        if let Some(event) = locked(&self.free).pop() {
             return Ok(event);
         }
         let raw = result::event::create(sys::CUevent_flags::CU_EVENT_DISABLE_TIMING)
-            .map_err(|error| driver_error("make an event", error))?;
+            .map_err(|error| driver_error("create an event", error))?;
         Ok(Event {
             raw,
             _device: Arc::clone(&self.device),
@@ -232,8 +226,7 @@ impl EventPool {
     }
 
     pub(super) fn release(&self, event: Event) {
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        free.push(event);
+        locked(&self.free).push(event);
     }
 }
 
@@ -250,7 +243,7 @@ impl DeviceMemory {
     ) -> Result<Self, CollectiveError> {
         // SAFETY: the memory is freed once, in `drop`.
         let address = unsafe { result::malloc_sync(size_of_val(values)) }
-            .map_err(|error| driver_error("take memory on the GPU", error))?;
+            .map_err(|error| driver_error("allocate GPU memory", error))?;
         let memory = Self {
             address,
             _device: Arc::clone(device),
@@ -294,11 +287,10 @@ pub(super) fn check_is_on_device(address: u64) -> Result<(), CollectiveError> {
     if kind == sys::CUmemorytype::CU_MEMORYTYPE_DEVICE as u32 {
         return Ok(());
     }
-    Err(Failure::Device {
-        operation: "reduce a buffer on the GPU".to_owned(),
-        message: format!("{address:#x} is no address of its memory"),
-    }
-    .into())
+    Err(CollectiveError::device(
+        "reduce a buffer on the GPU",
+        format!("{address:#x} is not a device address"),
+    ))
 }
 
 pub(super) fn driver_error(operation: &str, error: DriverError) -> CollectiveError {
@@ -314,9 +306,5 @@ pub(super) fn driver_error(operation: &str, error: DriverError) -> CollectiveErr
         (false, true) | (true, false) => name + &description,
         (true, true) => format!("the driver's error {}", error.0 as u32),
     };
-    Failure::Device {
-        operation: operation.to_owned(),
-        message,
-    }
-    .into()
+    CollectiveError::device(operation, message)
 }

@@ -22,22 +22,21 @@ mod worker_gpus;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use convoy_common::ids::Rank;
 
-use crate::abort::{AbortHandle, Wake};
+use crate::abort::AbortHandle;
 use crate::buffer::{HostBuffer, MemoryLocation, SharedBuffer};
 use crate::collective::{Collective, OpTag, ReadyEvent, Ticket};
 use crate::element::ReduceOp;
-use crate::error::{CollectiveError, Failure};
+use crate::error::CollectiveError;
 use crate::holders::Holders;
 use crate::operation::Request;
 use crate::queue::Queue;
 use crate::ring::TcpRing;
-use crate::verify::CHECKSUM_TAG;
-use crate::wake::WakeEvent;
+use crate::verify::NO_STEP_TAG;
 
 use bounce::BounceBuffer;
 pub use driver::check_driver;
@@ -64,15 +63,10 @@ pub struct GpuTimeouts {
 
 impl fmt::Debug for GpuTimeouts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            connect,
-            operation,
-            abort,
-            on_hang: _,
-        } = self;
         write!(
             f,
-            "connect {connect:?}, operation {operation:?}, abort {abort:?}"
+            "connect {:?}, operation {:?}, abort {:?}",
+            self.connect, self.operation, self.abort
         )
     }
 }
@@ -137,13 +131,9 @@ impl DeviceGroup {
         }
         let communicator = shrunk?.map_or_else(|| self.new_communicator(&device), Ok)?;
         let stream = Stream::with_high_priority(&device)?;
-        let wake = Arc::new(WakeEvent::new().map_err(|source| Failure::System {
-            operation: "make an event for the GPUs' group".to_owned(),
-            source,
-        })?);
-        let queue = Arc::new(Queue::new(Arc::clone(&wake), self.abort_handle()));
-        let waiter: Weak<WakeEvent> = Arc::downgrade(&wake);
-        queue.abort_handle().attach(waiter as Weak<dyn Wake>);
+        let queue = Queue::new(self.abort_handle()).map_err(|source| {
+            CollectiveError::system("create an eventfd for the GPU group", source)
+        })?;
         let event_pool = Arc::new(EventPool::new(Arc::clone(&device)));
         let pump = Pump {
             device: Arc::clone(&device),
@@ -162,10 +152,7 @@ impl DeviceGroup {
         let thread = std::thread::Builder::new()
             .name("gpu-group".to_owned())
             .spawn(move || pump::run(pump, &pump_queue))
-            .map_err(|source| Failure::System {
-                operation: "start the thread of the GPUs' group".to_owned(),
-                source,
-            })?;
+            .map_err(|source| CollectiveError::system("start the GPU group's thread", source))?;
         Ok(CommunicatorHandle {
             ordinal,
             device,
@@ -191,7 +178,8 @@ impl DeviceGroup {
     /// Distributes rank 0's NCCL unique id over the ring and checks that the NCCL versions match.
     /// Also acts as a barrier.
     fn agree_on_id(&self, nccl: &Nccl) -> Result<UniqueId, CollectiveError> {
-        // The other ranks contribute zeroes, so the sum is a broadcast.
+        // One word for the version, then 16 for the id. The other ranks contribute zeroes, so the
+        // sum is a broadcast.
         let mut words = [0; 17];
         if self.rank() == Rank(0) {
             words[0] = nccl.version().0;
@@ -200,13 +188,10 @@ impl DeviceGroup {
         let received = ring_sum(&self.ring, words.into())?;
         let (rank0_version, own_version) = (nccl::Version(received[0]), nccl.version());
         if rank0_version != own_version {
-            return Err(Failure::Device {
-                operation: "join an NCCL group".to_owned(),
-                message: format!(
-                    "rank 0 has NCCL {rank0_version}, this one {own_version}: all need the same"
-                ),
-            }
-            .into());
+            let message = format!(
+                "rank 0 has NCCL {rank0_version}, this one {own_version}: all need the same"
+            );
+            return Err(CollectiveError::device("join an NCCL group", message));
         }
         Ok(std::array::from_fn(|word| received[1 + word]))
     }
@@ -231,20 +216,21 @@ impl DeviceGroup {
         &self,
         buffer: &dyn SharedBuffer,
     ) -> Result<Option<&CommunicatorHandle>, CollectiveError> {
-        let (MemoryLocation::Device { ordinal, .. }, 2..) = (buffer.location(), self.world())
-        else {
+        let MemoryLocation::Device { ordinal, .. } = buffer.location() else {
             return Ok(None);
         };
+        if self.world() < 2 {
+            return Ok(None);
+        }
         let handle = self
             .communicators
             .get()
             .and_then(|handles| handles.get(ordinal));
         handle.map(Some).ok_or_else(|| {
-            Failure::Device {
-                operation: "reduce a buffer on the GPU".to_owned(),
-                message: "the members' GPUs are not connected yet".to_owned(),
-            }
-            .into()
+            CollectiveError::device(
+                "reduce a buffer on the GPU",
+                "the members' GPUs are not connected yet",
+            )
         })
     }
 }
@@ -254,7 +240,7 @@ fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
     ring.wait(ring.submit(
         buffer.clone(),
         ReduceOp::Sum,
-        CHECKSUM_TAG,
+        NO_STEP_TAG,
         ReadyEvent::Immediate,
     )?)?;
     Ok(buffer.values().to_vec())
@@ -301,6 +287,7 @@ impl Collective for DeviceGroup {
         op: ReduceOp,
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
+        // A small host buffer goes through the first GPU's bounce buffer.
         let first = self.communicators.get().and_then(|handles| handles.first());
         let bounce_handle = first.filter(|_| buffer.len() <= bounce::MAX_ELEMENTS);
         match self.handle_for(&*buffer)?.or(bounce_handle) {
@@ -336,16 +323,16 @@ impl Collective for DeviceGroup {
         // operation.
         let dummy = Arc::new(HostBuffer::new(vec![0i32]));
         let ready = ReadyEvent::Immediate;
-        let submitted = self.ring.submit(dummy, ReduceOp::Sum, CHECKSUM_TAG, ready);
+        let submitted = self.ring.submit(dummy, ReduceOp::Sum, NO_STEP_TAG, ready);
         if let Err(error) = submitted.and_then(|ticket| self.ring.wait(ticket)) {
-            tracing::debug!(%error, "others of the GPUs' group left before its end");
+            tracing::debug!(%error, "a member left the GPU group before the exit barrier");
         }
     }
 
     fn check(&self) -> Result<(), CollectiveError> {
         self.ring.check()?;
-        let mut handle = self.communicators.get().into_iter().flatten();
-        handle.try_for_each(|handle| handle.queue.check())
+        let mut handles = self.communicators.get().into_iter().flatten();
+        handles.try_for_each(|handle| handle.queue.check())
     }
 
     fn wait(&self, ticket: Ticket) -> Result<(), CollectiveError> {

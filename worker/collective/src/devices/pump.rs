@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags};
@@ -21,6 +21,7 @@ use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Operation, Request};
 use crate::queue::{FailOnDrop, Queue};
 use crate::ring::TcpRing;
+use crate::sync::locked;
 use crate::wake::wait_for;
 
 /// How long to spin before sleeping. This covers the small operations that end a step; a longer
@@ -67,7 +68,7 @@ pub(super) struct Pump {
 pub(super) fn run(mut pump: Pump, queue: &Queue<DeviceRequest>) {
     let mut guard = FailOnDrop { queue, error: None };
     let Err(error) = pump.serve(queue);
-    tracing::debug!(reason = %error, "the GPUs' group ended");
+    tracing::debug!(reason = %error, "the GPU group ended");
     pump.shut_down();
     guard.error = Some(error);
 }
@@ -90,6 +91,8 @@ impl Pump {
         self.device.make_current()?;
         loop {
             self.check(queue, !self.in_flight.is_empty())?;
+            // The bounce buffer, which stages host memory on the GPU, holds one operation at a
+            // time.
             while !self.uses_bounce_buffer()
                 && let Some(operation) = queue.next()
             {
@@ -216,10 +219,7 @@ impl Pump {
         let limit = (!self.in_flight.is_empty()).then_some(POLL_PERIOD);
         let wake = queue.wake_event();
         wait_for(&mut [PollFd::new(wake, PollFlags::IN)], limit).map_err(|source| {
-            Failure::System {
-                operation: "wait for work for the GPUs' group".to_owned(),
-                source,
-            }
+            CollectiveError::system("wait for the GPU group's next operation", source)
         })?;
         wake.reset();
         Ok(())
@@ -246,7 +246,7 @@ impl Pump {
         // revoke or an abort ends (CUDA Programming Guide, "Implicit Synchronization").
         match self.revoked.upgrade() {
             Some(slot) if self.ring.check().is_err() && self.revoke() => {
-                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(RevokedCommunicator {
+                *locked(&slot) = Some(RevokedCommunicator {
                     communicator: self.communicator,
                     device: Arc::clone(&self.device),
                     identity: self.ring.identity().clone(),

@@ -1,7 +1,7 @@
 //! The listening side of the ring handshake: accepts the previous rank's connection and rejects all
 //! others, without blocking.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use convoy_access::{ClusterKey, Nonce, Proof, Role};
 use rustix::event::PollFlags;
 
-use crate::error::{CollectiveError, Failure};
+use super::connect::try_write;
+use crate::error::CollectiveError;
 
 use super::frame::{Challenge, Frame, FrameError, FrameReader, Hello, Rejection, prove};
 use super::member::{Identity, Peer, RingListener};
@@ -174,8 +175,7 @@ impl<'a> Acceptor<'a> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if is_connection_error(&error) => {}
                 Err(source) => {
-                    let operation = "accept ring neighbours".to_owned();
-                    return Err(Failure::System { operation, source }.into());
+                    return Err(CollectiveError::system("accept ring neighbours", source));
                 }
             }
         }
@@ -242,7 +242,7 @@ impl<'a> Acceptor<'a> {
                 return Some(self.reject(Rejection::permanent(error.to_string()), address));
             }
             Err(error) => {
-                tracing::debug!(%address, %error, "closed a stranger's connection");
+                tracing::debug!(%address, %error, "closed a connection from an unknown peer");
                 return None;
             }
         };
@@ -252,7 +252,7 @@ impl<'a> Acceptor<'a> {
                 Ok(stage) => return Some(stage),
                 Err(error) => Rejection {
                     is_temporary: true,
-                    reason: format!("it can draw no random number: {error}"),
+                    reason: format!("it cannot generate a nonce: {error}"),
                 },
             },
             (Some(_), None) => Rejection::permanent(
@@ -278,7 +278,7 @@ impl<'a> Acceptor<'a> {
         if matches!(frame, Ok(Frame::Proof(proof)) if proof == expected.proof) {
             return self.admit_or_reject(&expected.hello, address);
         }
-        let reason = "the cluster key of that worker is not the one of this one".to_owned();
+        let reason = "the two workers have different cluster keys".to_owned();
         self.reject(Rejection::permanent(reason), address)
     }
 
@@ -321,6 +321,7 @@ impl<'a> Acceptor<'a> {
             &hello.to_incarnation,
             &identity.incarnation,
         );
+        // A peer in a newer attempt may retry, since this worker will soon reach that attempt too.
         let is_temporary = actual.job == identity.job && actual.attempt > identity.attempt;
         (!differences.is_empty()).then(|| Rejection {
             is_temporary,
@@ -352,19 +353,6 @@ fn start_challenge(key: &ClusterKey, hello: Hello) -> io::Result<Stage> {
         sent: 0,
         expected: ExpectedProof { hello, proof },
     })
-}
-
-/// Writes from offset `sent` without blocking. Returns true once everything is written.
-fn try_write(stream: &mut TcpStream, bytes: &[u8], sent: &mut usize) -> io::Result<bool> {
-    while *sent < bytes.len() {
-        match stream.write(&bytes[*sent..]) {
-            Ok(count) => *sent += count,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(true)
 }
 
 /// Whether an `accept` error concerns only one connection, so that the listener still works.

@@ -12,7 +12,7 @@ use rustix::event::PollFlags;
 
 use crate::error::{CollectiveError, Failure};
 
-use super::connect::{CONNECT_TIMEOUT, ConnectState, poll_connect, start_connect};
+use super::connect::{CONNECT_TIMEOUT, ConnectState, poll_connect, start_connect, try_write};
 use super::frame::{Challenge, Frame, FrameReader, Hello, Rejection, prove};
 use super::member::{Identity, Peer, RingListener};
 
@@ -194,16 +194,10 @@ impl Dialer {
             }
             Stage::Connecting { stream, until } => {
                 match poll_connect(stream).map_err(DialError::transient)? {
-                    ConnectState::Connected(mut stream) => {
-                        if self.relay.is_some() {
-                            let opening = RelayRequest::Worker(self.next.address).to_string();
-                            // This can't block: a new socket's send buffer has space for one line.
-                            let written = stream.write_all(opening.as_bytes());
-                            written.map_err(DialError::transient)?;
-                        }
-                        let message = Outgoing::Hello(self.hello().map_err(DialError::transient)?);
-                        Ok(Transition::Advanced(start_sending(stream, message)))
-                    }
+                    ConnectState::Connected(stream) => self
+                        .on_connected(stream)
+                        .map(Transition::Advanced)
+                        .map_err(DialError::transient),
                     ConnectState::InProgress(stream) if now < until => {
                         Ok(Transition::Blocked(Stage::Connecting { stream, until }))
                     }
@@ -215,14 +209,16 @@ impl Dialer {
             Stage::Sending {
                 mut stream,
                 message,
-                sent,
-            } => match try_write(&mut stream, message.bytes(), sent)? {
-                WriteProgress::All => Ok(Transition::Advanced(Stage::Receiving {
+                mut sent,
+            } => match try_write(&mut stream, message.bytes(), &mut sent)
+                .map_err(DialError::transient)?
+            {
+                true => Ok(Transition::Advanced(Stage::Receiving {
                     stream,
                     message,
                     reader: FrameReader::default(),
                 })),
-                WriteProgress::Part(sent) => Ok(Transition::Blocked(Stage::Sending {
+                false => Ok(Transition::Blocked(Stage::Sending {
                     stream,
                     message,
                     sent,
@@ -244,6 +240,16 @@ impl Dialer {
             },
             Stage::Established { .. } => Ok(Transition::Blocked(stage)),
         }
+    }
+
+    /// Names the real destination to the relay, if there is one, and starts sending the hello.
+    fn on_connected(&self, mut stream: TcpStream) -> io::Result<Stage> {
+        if self.relay.is_some() {
+            let opening = RelayRequest::Worker(self.next.address).to_string();
+            // This can't block: a new socket's send buffer has space for one line.
+            stream.write_all(opening.as_bytes())?;
+        }
+        Ok(start_sending(stream, Outgoing::Hello(self.hello()?)))
     }
 
     /// Encodes a hello, with a fresh nonce if there is a key.
@@ -276,7 +282,7 @@ impl Dialer {
                 // Proofs are compared in constant time.
                 if proof != prove(key, Role::Listener, hello, &nonce) {
                     return Err(DialError::Permanent(
-                        "its cluster key is not the one of this worker".to_owned(),
+                        "its cluster key differs from this worker's".to_owned(),
                     ));
                 }
                 let proof = prove(key, Role::Dialer, hello, &nonce);
@@ -289,7 +295,7 @@ impl Dialer {
                 Err(DialError::Permanent(reason))
             }
             (Frame::Hello(_) | Frame::Challenge(_) | Frame::Proof(_), _, _) => Err(DialError::Permanent(
-                "it answered what no listener says at this point".to_owned(),
+                "it sent an unexpected handshake message".to_owned(),
             )),
         }
     }
@@ -300,25 +306,6 @@ fn start_sending(stream: TcpStream, message: Outgoing) -> Stage {
         stream,
         message,
         sent: 0,
-    }
-}
-
-enum WriteProgress {
-    All,
-    /// The total number of bytes written so far.
-    Part(usize),
-}
-
-fn try_write(
-    stream: &mut TcpStream,
-    bytes: &[u8],
-    sent: usize,
-) -> Result<WriteProgress, DialError> {
-    match stream.write(&bytes[sent..]) {
-        Ok(count) if sent + count < bytes.len() => Ok(WriteProgress::Part(sent + count)),
-        Ok(_) => Ok(WriteProgress::All),
-        Err(error) if is_pending(&error) => Ok(WriteProgress::Part(sent)),
-        Err(error) => Err(DialError::transient(error)),
     }
 }
 
@@ -349,11 +336,4 @@ impl DialError {
     fn transient(error: io::Error) -> Self {
         Self::Transient(error.to_string())
     }
-}
-
-fn is_pending(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
-    )
 }

@@ -72,9 +72,7 @@ impl<'a> Join<'a> {
     fn into_links(self) -> Result<Links, CollectiveError> {
         let (Some(next), Some(previous)) = (self.dialer.into_stream(), self.acceptor.into_stream())
         else {
-            unreachable!(
-                "a dial that is joined and a doorway that has admitted have a stream each"
-            );
+            unreachable!("both handshakes have succeeded, so each has a stream");
         };
         Ok(Links {
             next: Link::new(next, self.next)?,
@@ -125,11 +123,7 @@ impl<'a> Join<'a> {
             .into_iter()
             .chain(self.acceptor.interests());
         interests.extend(sockets.map(|(socket, flags)| PollFd::from_borrowed_fd(socket, flags)));
-        wait_for(&mut interests, Some(wake_at.saturating_duration_since(now))).map_err(|source| {
-            CollectiveError::from(Failure::System {
-                operation: "wait for ring neighbours".to_owned(),
-                source,
-            })
-        })
+        wait_for(&mut interests, Some(wake_at.saturating_duration_since(now)))
+            .map_err(|source| CollectiveError::system("wait for ring neighbours", source))
     }
 }

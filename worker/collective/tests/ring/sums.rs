@@ -42,8 +42,8 @@ fn input<T: Element>(case: Case, rank: u32, convert: fn(u64) -> T) -> Vec<T> {
 fn expected<T: Element>(case: Case, world: u32, convert: fn(u64) -> T) -> Vec<T> {
     let combine = match case.op {
         ReduceOp::Sum => T::sum,
-        ReduceOp::Min => T::least,
-        ReduceOp::Max => T::greatest,
+        ReduceOp::Min => T::minimum,
+        ReduceOp::Max => T::maximum,
     };
     let reduced = |index| {
         (0..world)
@@ -71,7 +71,7 @@ fn reduce_all<T: Element>(
     let finish = |(buffer, ticket): (Arc<HostBuffer<T>>, Ticket)| {
         collective.wait(ticket).unwrap();
         let buffer = Arc::into_inner(buffer).expect("a buffer is given back before wait returns");
-        buffer.into_values()
+        buffer.values().to_vec()
     };
     submitted.into_iter().map(finish).collect()
 }

@@ -1,6 +1,6 @@
 use std::fs;
 
-use convoy_common::spec::TaskName;
+use convoy_common::spec::{Stem, TaskName};
 use tempfile::TempDir;
 
 use super::*;
@@ -136,7 +136,7 @@ fn rgb_weights_load_for_grey_images_but_not_vice_versa() {
         "102 tensors; kernels for red, green and blue are added up, as the images are grey";
     assert_mapping(&spec, GREY, &state_dict(&spec, COLOUR), expected);
     let error = describe_mapping(&spec, COLOUR, &state_dict(&spec, GREY)).unwrap_err();
-    let expected_part = "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model; name the network";
+    let expected_part = "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model; set model.name";
     assert!(error.contains(expected_part), "{error}");
 }
 
@@ -224,7 +224,7 @@ fn mismatch_error_lists_the_differences_and_a_hint() {
          conv2.weight is F32 [32, 64, 3, 3] in the file and F32 [64, 32, 3, 3] in the model; \
          fc1.bias is I32 [256] in the file and F32 [256] in the model; \
          norm.weight, F32 [32], is only in the file; \
-         name the network that the file is of in model.name and model.stem, use images of as many channels, or leave \
+         set model.name and model.stem to the file's architecture, use images with the same number of channels, or leave \
          model.init out"
     );
 }

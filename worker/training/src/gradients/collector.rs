@@ -1,4 +1,6 @@
-//! Accumulates the gradients of data shards on a GPU, on whichever thread computed them.
+//! Accumulates the gradients of data shards on a GPU, on whichever thread computed them. A *stage*
+//! is the part of the network on one GPU, and a *bucket* is a group of gradients that are
+//! all-reduced together.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -116,10 +118,8 @@ impl GradientCollector {
     /// See [`DeviceSums::magnitudes`]: the values on the first device, and the index of the
     /// parameter that each belongs to.
     pub(crate) fn magnitudes(&self) -> Result<Option<(Tensor, Vec<usize>)>, TrainingError> {
-        let torch_error = |source| TrainingError::Torch {
-            operation: "gather the magnitudes of gradients",
-            source,
-        };
+        let torch_error =
+            |source| TrainingError::torch("gather the magnitudes of gradients", source);
         let (mut tensors, mut indexes) = (Vec::new(), Vec::new());
         for (stage, sums) in &self.stages {
             if let Some(Magnitudes { values, parameters }) = sums.magnitudes()? {

@@ -1,15 +1,16 @@
 //! Splits a network into stages of about equal memory, one per GPU.
 //!
-//! A stage starts at a call that is the first to read some parameter. Each tensor is placed on the
-//! stage of the first call that reads it, along with all tensors that are ever read together with
-//! it.
+//! The network's graph is a list of operator *calls*. A stage starts at a call that is the first to
+//! read some parameter. Each tensor is placed on the stage of the first call that reads it, along
+//! with all tensors that are ever read together with it.
 
 use std::collections::BTreeMap;
 
 use convoy_common::memory::DeviceMemory;
+use convoy_network::TensorRole;
 
 use super::activations::Activations;
-use super::{MemorySpec, tensor_bytes, thin_out};
+use super::{MemorySpec, subsample, tensor_bytes};
 use crate::buckets::RING_BUCKET_ELEMENTS;
 use crate::error::TrainingError;
 use crate::model::Model;
@@ -28,17 +29,10 @@ pub(super) struct Weights(BTreeMap<String, Weight>);
 
 #[derive(Clone, Copy)]
 struct Weight {
-    role: Role,
+    role: TensorRole,
     bytes: u64,
     /// The first training call that reads this tensor or one read together with it; 0 if none.
     first_call: usize,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
-    Parameter,
-    Buffer,
-    Constant,
 }
 
 impl Weights {
@@ -47,15 +41,15 @@ impl Weights {
         let parameters = registry
             .parameters
             .iter()
-            .map(|entry| (&entry.name, &entry.tensor, Role::Parameter));
+            .map(|entry| (&entry.name, &entry.tensor, TensorRole::Parameter));
         let buffers = registry
             .buffers
             .iter()
-            .map(|entry| (&entry.name, &entry.tensor, Role::Buffer));
+            .map(|entry| (&entry.name, &entry.tensor, TensorRole::Buffer));
         let constants = registry
             .constants
             .iter()
-            .map(|entry| (&entry.stored.name, &entry.tensor, Role::Constant));
+            .map(|entry| (&entry.stored.name, &entry.tensor, TensorRole::Constant));
         let first_calls = first_calls(model);
         let weights = parameters
             .chain(buffers)
@@ -96,12 +90,12 @@ impl Weights {
                 [] => device.activations + usage.activations,
                 // Stages accumulate gradients bucket by bucket, and any parameter may be the last
                 // of a bucket.
-                _ if weight.role == Role::Parameter => {
+                _ if weight.role == TensorRole::Parameter => {
                     device.activations.max(usage.activations + bucket)
                 }
                 _ => device.activations,
             };
-            if weight.role == Role::Buffer {
+            if weight.role == TensorRole::Buffer {
                 devices[0].gradients += (BUFFER_COPIES - 1) * weight.bytes;
             }
         }
@@ -118,14 +112,15 @@ impl Weights {
         let parameters = self
             .0
             .values()
-            .filter(|weight| weight.role == Role::Parameter);
+            .filter(|weight| weight.role == TensorRole::Parameter);
         let mut layers = Vec::from_iter(parameters.map(|weight| weight.first_call));
         layers.sort_unstable();
         layers.dedup();
+        // The first layer starts stage 0. A boundary must not separate tensors that share memory.
         let later = layers.into_iter().skip(1);
         let candidates =
             Vec::from_iter(later.filter(|call| !activations.has_aliases_before(*call)));
-        let candidates = thin_out(&candidates, MAX_BOUNDARIES, |call| {
+        let candidates = subsample(&candidates, MAX_BOUNDARIES, |call| {
             activations.bytes_before(call)
         });
         if candidates.len() + 1 < memory.stages {
@@ -163,8 +158,8 @@ impl Weight {
 
     fn memory(&self, spec: &TrainerSpec) -> DeviceMemory {
         match self.role {
-            Role::Parameter => spec.parameter_memory(self.bytes),
-            Role::Buffer | Role::Constant => DeviceMemory {
+            TensorRole::Parameter => spec.parameter_memory(self.bytes),
+            TensorRole::Buffer | TensorRole::Constant | TensorRole::Counter => DeviceMemory {
                 weights: self.bytes,
                 ..DeviceMemory::default()
             },
@@ -207,21 +202,38 @@ fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
 fn balanced_partition(costs: &[u64], candidates: &[usize], parts: usize) -> Vec<usize> {
     let ends = [candidates, &[costs.len()]].concat();
     let sums = Vec::from_iter(ends.iter().map(|end| costs[..*end].iter().sum::<u64>()));
-    // Per end: the best split of the prefix into the parts so far, as `(largest sum, cuts)`.
-    let mut best = Vec::from_iter(sums.iter().map(|sum| Some((*sum, Vec::new()))));
+    // Dynamic programming: `best[end]` splits the costs before `ends[end]` into as many parts as
+    // there have been rounds. It is `None` if there are too few candidates for that.
+    let single_part = |sum: &u64| {
+        Some(Partition {
+            largest_sum: *sum,
+            boundaries: Vec::new(),
+        })
+    };
+    let mut best = Vec::from_iter(sums.iter().map(single_part));
     for _ in 1..parts {
-        best = Vec::from_iter((0..ends.len()).map(|end| {
-            let largest =
-                |cut: usize| Some((best[cut].as_ref()?.0.max(sums[end] - sums[cut]), cut));
-            let (largest, cut) = (0..end).filter_map(largest).min()?;
-            let (_, before) = best[cut].as_ref()?;
-            Some((largest, [before.as_slice(), &[ends[cut]]].concat()))
-        }));
+        let add_part = |end: usize| {
+            let with_cut = |cut: usize| {
+                let before = best[cut].as_ref()?;
+                Some((before.largest_sum.max(sums[end] - sums[cut]), cut))
+            };
+            let (largest_sum, cut) = (0..end).filter_map(with_cut).min()?;
+            let mut boundaries = best[cut].as_ref()?.boundaries.clone();
+            boundaries.push(ends[cut]);
+            Some(Partition {
+                largest_sum,
+                boundaries,
+            })
+        };
+        best = (0..ends.len()).map(add_part).collect();
     }
-    best.pop()
-        .flatten()
-        .map(|(_, cuts)| cuts)
-        .unwrap_or_default()
+    let whole = best.pop().flatten();
+    whole.map_or_else(Vec::new, |partition| partition.boundaries)
+}
+
+struct Partition {
+    largest_sum: u64,
+    boundaries: Vec<usize>,
 }
 
 #[cfg(test)]

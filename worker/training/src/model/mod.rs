@@ -1,5 +1,5 @@
 //! A network with its tensors. Built-in and exported networks are both graphs of ATen calls
-//! ([`convoy_network::Description`]), which one interpreter runs.
+//! ([`convoy_network::NetworkDescription`]), which one interpreter runs.
 
 mod dropout;
 mod fuse;
@@ -18,6 +18,7 @@ use std::sync::Mutex;
 use convoy_common::spec::ImagesTooSmall;
 use convoy_common::task::Task;
 use convoy_network::{BackboneSplit, Metric, NetworkError};
+use convoy_torch::to_i64;
 use tch::{TchError, Tensor};
 
 use dropout::Dropout;
@@ -27,7 +28,7 @@ pub(crate) use dropout::seed as dropout_seed;
 pub use inference::Inference;
 pub use load::build;
 pub(crate) use load::build_for_classes;
-pub use registry::{NamedTensor, Registry, StateEntry};
+pub use registry::{NamedTensor, Registry};
 pub use starting_weights::{StartingWeights, StartingWeightsError};
 pub(crate) use trace::{Trace, TracedPass};
 
@@ -61,7 +62,7 @@ pub struct Model {
     pub task: Task,
     training: Graph,
     evaluation: Graph,
-    /// Whether, in training, auxiliary columns follow a classifier's scores.
+    /// Whether, in training, auxiliary columns follow a classifier's logits.
     has_auxiliary_outputs: bool,
     /// False if [`convoy_network::NetworkDescription::writes_through_reshape`].
     allows_channels_last: bool,
@@ -76,7 +77,7 @@ pub struct Model {
     metric_sums: Option<Graph>,
     /// The network's custom metrics.
     pub(crate) metrics: Vec<Metric>,
-    /// See [`convoy_network::Description::metric_names`].
+    /// See [`convoy_network::NetworkDescription::metric_names`].
     pub(crate) metric_names: Vec<String>,
     /// The points in `evaluation` where feature maps may end, last first.
     poolings: Vec<BackboneSplit>,
@@ -227,8 +228,4 @@ pub enum ModelError {
     /// A libtorch operation failed.
     #[error("libtorch could not build the model: {0}")]
     Torch(#[from] TchError),
-}
-
-fn to_i64(n: usize) -> i64 {
-    i64::try_from(n).unwrap_or(i64::MAX)
 }

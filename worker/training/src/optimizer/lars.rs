@@ -55,9 +55,24 @@ pub(super) fn update(
     });
 }
 
+/// Runs [`update_on_gpu`] for the segments of each GPU in turn.
+pub(super) fn update_on_gpus(
+    step: LarsStep,
+    segments: &[Segment],
+    settings_for: impl Fn(&Segment) -> GroupSettings,
+    buffers: [&FlatBuffer; 3],
+) -> Result<(), TchError> {
+    let count_before = |end| segments.partition_point(|other| other.range.start < end);
+    for piece in buffers[0].ranges() {
+        let on_device = &segments[count_before(piece.start)..count_before(piece.end)];
+        update_on_gpu(step, on_device, &settings_for, buffers)?;
+    }
+    Ok(())
+}
+
 /// [`update`] in libtorch operations, for segments on one GPU. The rates never leave the device.
 /// `buffers` is `[parameters, gradients, velocity]`.
-pub(super) fn update_on_gpu(
+fn update_on_gpu(
     step: LarsStep,
     segments: &[Segment],
     settings_for: impl Fn(&Segment) -> GroupSettings,
@@ -65,7 +80,7 @@ pub(super) fn update_on_gpu(
 ) -> Result<(), TchError> {
     let parts: Vec<[Tensor; 3]> = segments
         .iter()
-        .map(|segment| buffers.map(|buffer| segment_view(buffer, segment)))
+        .map(|segment| buffers.map(|buffer| buffer.slice(segment.range.clone())))
         .collect();
     let Some(device) = parts.first().map(|[w, ..]| w.device()) else {
         return Ok(());
@@ -104,11 +119,6 @@ pub(super) fn update_on_gpu(
         let _ = w.f_sub_(&v.f_mul_scalar_(step.momentum)?.f_add_(&delta)?)?;
     }
     Ok(())
-}
-
-fn segment_view(buffer: &FlatBuffer, segment: &Segment) -> Tensor {
-    let length = i64::try_from(segment.range.len()).unwrap_or(i64::MAX);
-    buffer.view(segment.range.start, &[length], &[1])
 }
 
 fn trust_ratio(step: LarsStep, decay: f64, parameter_norm: f64, gradient_norm: f64) -> f64 {

@@ -10,7 +10,7 @@ use super::result::Progress;
 use super::sys::{self, Symbols};
 use crate::devices::driver::{Stream, check_is_on_device};
 use crate::element::{Dtype, ReduceOp};
-use crate::error::{CollectiveError, Failure};
+use crate::error::CollectiveError;
 
 /// The library's name in both NCCL's and libtorch's packages.
 const LIBRARY: &str = "libnccl.so.2";
@@ -54,16 +54,15 @@ impl Nccl {
 
     /// Loads the library with this name or path.
     pub(in crate::devices) fn load(name: &OsStr) -> Result<Self, CollectiveError> {
-        let symbols = Symbols::load(name).map_err(|error| Failure::Device {
-            operation: "load NCCL".to_owned(),
-            message: format!(
-                "{error}; it comes with a libtorch for CUDA, whose folders are named in LD_LIBRARY_PATH"
-            ),
+        let symbols = Symbols::load(name).map_err(|error| {
+            let hint =
+                "it comes with a libtorch for CUDA, whose folders are named in LD_LIBRARY_PATH";
+            CollectiveError::device("load NCCL", format!("{error}; {hint}"))
         })?;
         let mut version: c_int = 0;
         // SAFETY: writes one int.
         let status = unsafe { (symbols.get_version)(&raw mut version) };
-        symbols.check("ask for NCCL's version", std::ptr::null_mut(), status)?;
+        symbols.check("query NCCL's version", std::ptr::null_mut(), status)?;
         let version = Version(version.into());
         Ok(Self { symbols, version })
     }
@@ -78,7 +77,7 @@ impl Nccl {
         // SAFETY: writes 128 bytes.
         let status = unsafe { (self.symbols.get_unique_id)(&raw mut id) };
         self.symbols
-            .check("begin an NCCL group", std::ptr::null_mut(), status)?;
+            .check("create an NCCL group id", std::ptr::null_mut(), status)?;
         let (words, _) = id.0.as_chunks();
         Ok(std::array::from_fn(|word| i64::from_le_bytes(words[word])))
     }
@@ -184,7 +183,7 @@ impl Communicator {
         // SAFETY: the communicator is alive.
         let status =
             unsafe { (self.nccl.symbols.comm_get_async_error)(self.raw, &raw mut async_status) };
-        self.check("ask after an NCCL group", status)?;
+        self.check("poll an NCCL group", status)?;
         self.check("reduce over GPUs", async_status)
     }
 

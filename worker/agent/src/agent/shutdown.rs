@@ -1,0 +1,102 @@
+//! Ends the agent. A *drain* first waits for the coordinator to move jobs off this node; a
+//! *shutdown* stops the remaining workers, after which the event loop exits.
+
+use std::time::Duration;
+
+use convoy_process::{ShutdownSignal, force_exit_after};
+use convoy_proto::v1;
+use convoy_proto::v1::agent_report::Report;
+use tokio::time::{Instant, sleep_until};
+
+use super::Agent;
+
+/// How long shutdown may take beyond the workers' grace period, mainly for the last reports.
+const SHUTDOWN_SLACK: Duration = Duration::from_secs(5);
+
+/// Why the agent shuts down, and whether that is a failure.
+pub(super) struct ShutdownCause {
+    pub(super) reason: String,
+    pub(super) failed: bool,
+}
+
+impl ShutdownCause {
+    pub(super) fn orderly(reason: String) -> Self {
+        Self {
+            reason,
+            failed: false,
+        }
+    }
+
+    pub(super) fn failure(reason: String) -> Self {
+        Self {
+            reason,
+            failed: true,
+        }
+    }
+}
+
+impl Agent {
+    /// The first signal starts a drain: the coordinator moves jobs off this node and stops its
+    /// workers. Ctrl-C or a second signal shuts down at once. The kernel also sends SIGTERM when
+    /// the agent's parent process exits.
+    pub(super) async fn handle_signal(&mut self, signal: ShutdownSignal) {
+        let shutdown = ShutdownCause::orderly(format!("the agent received {signal}"));
+        let may_drain = match signal {
+            ShutdownSignal::Interrupt => false,
+            ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
+        };
+        let has_started_drain = may_drain && self.drain.start(&shutdown.reason, Instant::now());
+        if !has_started_drain {
+            return self.start_shutdown(shutdown).await;
+        }
+        tracing::info!("draining: waiting for jobs to move off this node");
+        self.shared_status
+            .update(|status| status.shutdown_reason = Some(shutdown.reason));
+        self.report_leaving().await;
+    }
+
+    /// Resolves when the drain deadline passes; never if no drain is in progress.
+    pub(super) async fn drain_timeout(&self) -> ShutdownCause {
+        match self.drain.deadline().filter(|_| self.shutdown.is_none()) {
+            None => std::future::pending().await,
+            Some(deadline) => sleep_until(deadline).await,
+        }
+        let reason = self.drain.reason().unwrap_or_default();
+        ShutdownCause::orderly(format!(
+            "{reason}, and jobs did not move off this node in time"
+        ))
+    }
+
+    /// Shuts down once a drain has removed all workers.
+    pub(super) async fn shut_down_if_drained(&mut self) {
+        let reason = self.drain.exit_reason(!self.roster.is_empty());
+        if let Some(reason) = reason.map(str::to_owned) {
+            self.start_shutdown(ShutdownCause::orderly(reason)).await;
+        }
+    }
+
+    pub(super) async fn start_shutdown(&mut self, shutdown: ShutdownCause) {
+        if self.shutdown.is_some() {
+            return;
+        }
+        tracing::info!(reason = shutdown.reason, "leaving");
+        self.shared_status
+            .update(|status| status.shutdown_reason = Some(shutdown.reason.clone()));
+        if let Err(error) = force_exit_after(self.context.stop_grace + SHUTDOWN_SLACK) {
+            tracing::warn!(%error, "cannot set the shutdown timeout");
+        }
+        if let Some(chaos) = &self.chaos {
+            // End injected faults, since a paused worker could not exit cleanly.
+            chaos.clear_faults().await;
+        }
+        // A drain has already reported that this agent is leaving.
+        if self.drain.reason().is_none() {
+            let reason = shutdown.reason.clone();
+            self.report(Report::Leaving(v1::AgentLeaving { reason }))
+                .await;
+        }
+        self.shutdown = Some(shutdown);
+        let actions = self.roster.shut_down();
+        self.perform(actions).await;
+    }
+}
