@@ -225,18 +225,11 @@ fn jobs_run_concurrently_and_queued_job_reports_why_it_waits() {
     );
     assert_results_consistent(&view);
     let folder = view["checkpoints"][0]["folder"].as_str().unwrap();
-    let work = cluster.bench.folder.path().join(&freed_node);
-    let work = work.join("work/checkpoints");
-    assert!(Path::new(folder).starts_with(&work), "{folder}");
+    let node_folder = cluster.bench.folder.path().join(&freed_node);
+    let checkpoints = node_folder.join("work/checkpoints");
+    assert!(Path::new(folder).starts_with(&checkpoints), "{folder}");
     let follower_outcome = follower.wait();
-    let log = fs::read_to_string(
-        cluster
-            .bench
-            .folder
-            .path()
-            .join(&freed_node)
-            .join("logs/tiny-3/worker-0.log"),
-    );
+    let log = fs::read_to_string(node_folder.join("logs/tiny-3/worker-0.log"));
     let last_line = log.unwrap().lines().last().unwrap().to_owned();
     assert_eq!(follower_outcome.code, Some(0), "{}", follower_outcome.text);
     assert!(
