@@ -11,7 +11,7 @@ use convoy_common::spec::{AllreduceBenchmark, AllreduceReport};
 use convoy_membership::Member;
 use convoy_torch::DeviceType;
 
-use super::folders::{GroupExchange, Topic};
+use super::exchange::{GroupExchange, Topic};
 use super::group::JoinedGroup;
 use super::next::GroupBuilder;
 use crate::bench::AllreduceBench;

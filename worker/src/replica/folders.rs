@@ -10,17 +10,13 @@ use std::fs;
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_checkpoint::probe::{Probe, ProbeResult, StorageMode, choose_storage_mode, read_probe};
-use convoy_collective::{
-    Collective, CollectiveError, HostBuffer, OpTag, ReadyEvent, ReduceOp, SharedBuffer,
-};
+use convoy_collective::{Collective, CollectiveError};
 use convoy_common::ids::{Attempt, JobId, Rank};
 
-/// Distinguishes these collective operations from others; see `super::handover`.
-const TAG_PHASE: u8 = 253;
+use super::exchange::{GroupExchange, Topic};
 
 /// How often members check for the probe file, which a network file system may show late.
 const MAX_POLLS: u32 = 10;
@@ -138,7 +134,7 @@ impl FolderDetector {
         exchange: &mut GroupExchange<'_>,
         attempt: Attempt,
     ) -> Result<Vec<i64>, CollectiveError> {
-        let is_writer = exchange.group.rank() == Rank(0);
+        let is_writer = exchange.rank() == Rank(0);
         let probe_file = is_writer.then(|| ProbeFile::create(&self.root, &self.job, attempt));
         let probe_file = probe_file.flatten();
         let nonce = exchange.all_gather(
@@ -228,54 +224,6 @@ impl Drop for ProbeFile<'_> {
         if let Err(error) = self.probe.remove(self.root) {
             tracing::warn!(%error, "a file stays in checkpoints.folder");
         }
-    }
-}
-
-/// The purpose of an exchange. Each topic has its own range of tags, so that exchanges can't be
-/// confused.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Topic {
-    FolderDetector,
-    Clocks,
-    Checkpoint,
-    Benchmark,
-}
-
-/// Exchanges small vectors of integers between the members of a group.
-pub(super) struct GroupExchange<'g> {
-    group: &'g dyn Collective,
-    round: u32,
-}
-
-impl<'g> GroupExchange<'g> {
-    pub(super) fn new(topic: Topic, group: &'g dyn Collective) -> Self {
-        let round = (topic as u32) << 16;
-        Self { group, round }
-    }
-
-    /// Returns every member's `value`, by rank. Values must not be negative.
-    pub(super) fn all_gather(&mut self, value: i64) -> Result<Vec<i64>, CollectiveError> {
-        let mut values = vec![0; self.group.world() as usize];
-        values[self.group.rank().0 as usize] = value;
-        self.all_reduce_max(values)
-    }
-
-    /// Returns the element-wise maximum over all members.
-    pub(super) fn all_reduce_max(&mut self, values: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
-        let tag = OpTag {
-            generation: 0,
-            step: 0,
-            phase: TAG_PHASE,
-            bucket: self.round,
-        };
-        self.round += 1;
-        let buffer = Arc::new(HostBuffer::new(values));
-        let shared = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
-        let ticket = self
-            .group
-            .submit(shared, ReduceOp::Max, tag, ReadyEvent::Immediate)?;
-        self.group.wait(ticket)?;
-        Ok(buffer.values().to_vec())
     }
 }
 

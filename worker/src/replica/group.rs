@@ -11,7 +11,8 @@ use convoy_membership::{Input, Member, StartPoint, StateSource, TrainingPosition
 use convoy_training::TrainingError;
 
 use super::Event;
-use super::folders::{FolderLayout, GroupExchange, Topic};
+use super::exchange::{GroupExchange, Topic};
+use super::folders::FolderLayout;
 use super::handover::{Handover, HandoverError, StateInfo, hand_over};
 use super::handshake::GroupVersion;
 use super::reducer::GroupReducer;

@@ -4,7 +4,7 @@
 use convoy_collective::{Collective, CollectiveError};
 use convoy_training::Trainer;
 
-use super::folders::{GroupExchange, Topic};
+use super::exchange::{GroupExchange, Topic};
 
 /// The feature level that all members support. Builds differ during an upgrade, so behaviour that
 /// must match across members is gated on this.

@@ -15,6 +15,7 @@ mod comparisons;
 mod curves;
 mod epoch_end;
 mod events;
+mod exchange;
 mod folders;
 mod generations;
 mod group;
