@@ -1,16 +1,8 @@
-//! Per-class results of an evaluation, summed over all workers of the group.
+//! Per-class results of an evaluation, derived from its confusion matrix.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use convoy_collective::{
-    Collective, CollectiveError, HostBuffer, OpTag, ReadyEvent, ReduceOp, SharedBuffer,
-};
-use convoy_common::ids::{Generation, StepIndex};
 use convoy_common::limits::MAX_LISTED_CLASSES;
-
-/// Distinguishes these collective operations from others; see `super::handover`.
-const TAG_PHASE: u8 = 252;
 
 /// The evaluation results of one class.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,28 +12,6 @@ pub(crate) struct ClassResult {
     pub(crate) correct: u64,
     /// The class that this one was most often mistaken for, and how often.
     pub(crate) confused: Option<(String, u64)>,
-}
-
-/// Adds up what all members counted in an evaluation.
-pub(super) fn all_reduce_counts(
-    counts: Vec<i64>,
-    group: &dyn Collective,
-    (generation, step): (Generation, StepIndex),
-) -> Result<Vec<i64>, CollectiveError> {
-    if counts.is_empty() {
-        return Ok(counts);
-    }
-    let tag = OpTag {
-        generation: generation.0,
-        step: step.0,
-        phase: TAG_PHASE,
-        bucket: 0,
-    };
-    let buffer = Arc::new(HostBuffer::new(counts));
-    let shared = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
-    let ticket = group.submit(shared, ReduceOp::Sum, tag, ReadyEvent::Immediate)?;
-    group.wait(ticket)?;
-    Ok(buffer.values().to_vec())
 }
 
 /// A sparse confusion matrix: the nonzero counts by row-major index.

@@ -14,6 +14,7 @@ mod classes;
 mod comparisons;
 mod curves;
 mod epoch_end;
+mod evaluation;
 mod events;
 mod exchange;
 mod folders;

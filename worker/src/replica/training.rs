@@ -1,5 +1,5 @@
-//! The training loop of the replica thread: steps, evaluations and checkpoints. See `group` for
-//! joining a group and `generations` for switching between groups.
+//! The training loop of the replica thread: steps and checkpoints. See `evaluation` for the end of
+//! an epoch, `group` for joining a group and `generations` for switching between groups.
 //!
 //! **Invariant:** state and position change together. A completed step advances both, a handover or
 //! restore sets both, and an interrupted step changes neither.
@@ -8,27 +8,21 @@ use std::sync::Arc;
 
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Activity;
-use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, Rank};
-use convoy_common::ledger::EpochSums;
-use convoy_common::skipped::SkippedSamples;
-use convoy_data::{DataError, Pipeline, Split};
+use convoy_common::ids::{Attempt, EpochIndex, Phase, Position};
+use convoy_data::{DataError, Pipeline};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
-use convoy_training::{Accounting, EvaluationCounts, ReduceTag, TrainingError};
+use convoy_training::{ReduceTag, TrainingError};
 
-use super::batches::evaluation_plan;
-use super::classes::{self, ClassResult, Confusions};
 use super::comparisons::ConsistencyChecks;
 use super::curves::CurveWriter;
-use super::epoch_end::{EpochEnd, EpochSkips};
 use super::group::{JoinError, JoinedGroup};
-use super::handshake::GroupVersion;
 use super::liveness::Liveness;
 use super::load::LoadedJob;
 use super::next::{GroupBuilder, PreparedSwitch};
 use super::progress::{CompletedWork, Progress};
 use super::saving::{CheckpointWriter, SaveError};
 use super::stopwatch::Stopwatch;
-use super::{EvaluationReport, Event, EventSender};
+use super::{Event, EventSender};
 
 /// Why training ended before the job did.
 #[derive(Debug, thiserror::Error)]
@@ -151,20 +145,7 @@ impl Training {
                     self.save(due, group, sender)?;
                     self.record_time(Activity::Checkpoints);
                 }
-                WorkerTask::Evaluate { epoch } => {
-                    let validation = match self.loaded.splits.validation {
-                        Some(_) => Some(self.evaluate(Split::Validation, group, batches)?),
-                        None => None,
-                    };
-                    let skipped = validation
-                        .as_ref()
-                        .and(self.loaded.trainer.skipped_samples());
-                    let counts = self.evaluate(Split::Test, group, batches)?;
-                    let skipped = self.skipped_samples(skipped);
-                    let classes = self.class_results(group)?;
-                    self.record_time(Activity::Evaluation);
-                    self.finish_evaluation(epoch, (counts, validation), skipped, classes, sender);
-                }
+                WorkerTask::Evaluate { epoch } => self.evaluate(epoch, group, batches, sender)?,
                 WorkerTask::Switch => return Ok(self.switch.take()),
                 WorkerTask::Done => return Ok(None),
             }
@@ -239,133 +220,6 @@ impl Training {
             self.loaded.trainer.check_epoch(epoch, expected)?;
         }
         Ok(())
-    }
-
-    fn evaluate(
-        &mut self,
-        split: Split,
-        group: &JoinedGroup,
-        batches: &mut Pipeline,
-    ) -> Result<EvaluationCounts, Interruption> {
-        let eval_plan = evaluation_plan(&self.loaded);
-        let count = eval_plan.batches(&self.loaded.plan, &group.own_member.shards, split);
-        let tag = self.tag(Phase::Evaluate);
-        let mut counts = self.loaded.trainer.evaluate(tag, count, batches)?;
-        let trainer = &mut self.loaded.trainer;
-        let (names, count) = (trainer.metric_names(), group.version.metric_count(trainer));
-        let standard = &names[trainer.custom_metric_count()..count];
-        if !standard.is_empty() {
-            let mut accumulator = std::mem::take(&mut trainer.prediction_counts().tally);
-            accumulator.all_reduce(counts.samples as usize, |local| {
-                self.sum_over_group(local, group)
-            })?;
-            let results = accumulator.results().into_iter();
-            let results = results.filter(|metric| standard.contains(&metric.name));
-            counts
-                .metrics
-                .extend(results.map(|metric| metric.value.unwrap_or(f64::NAN)));
-        }
-        Ok(counts)
-    }
-
-    /// Adds up counts of an evaluation over all members.
-    fn sum_over_group(&self, local: Vec<i64>, group: &JoinedGroup) -> Result<Vec<i64>, JoinError> {
-        let position = self.agenda.position();
-        let sum = || {
-            classes::all_reduce_counts(local, &*group.ring, (position.generation, position.step))
-        };
-        Ok(self.liveness.wait_uncounted(sum)?)
-    }
-
-    /// Sums the per-class results of the latest evaluation. Only rank 0 returns them.
-    fn class_results(&mut self, group: &JoinedGroup) -> Result<Vec<ClassResult>, Interruption> {
-        if group.version < GroupVersion::CLASSES {
-            return Ok(Vec::new());
-        }
-        let counts = self.loaded.trainer.prediction_counts();
-        let (matrix, cells) = (std::mem::take(&mut counts.confusions), counts.cells.take());
-        let confusions = match cells.filter(|_| group.version >= GroupVersion::MANY_CLASSES) {
-            Some(mut cells) => {
-                cells.resize(self.loaded.splits.test.len(), 0);
-                Confusions::from_cells(&self.sum_over_group(cells, group)?)
-            }
-            None => Confusions::from_matrix(&self.sum_over_group(matrix, group)?),
-        };
-        let classes = self.loaded.trainer.task().classes as usize;
-        Ok(match group.own_member.rank {
-            Rank(0) => confusions.worst_classes(classes, self.loaded.splits.train.class_names()),
-            Rank(_) => Vec::new(),
-        })
-    }
-
-    /// The epoch's skipped samples. Call right after the test evaluation, with the validation
-    /// split's count.
-    fn skipped_samples(&self, validation: Option<u64>) -> Option<SkippedSamples> {
-        let LoadedJob { splits, plan, .. } = &self.loaded;
-        let epoch = self.progress.epoch_skips;
-        let skipped = SkippedSamples {
-            train: epoch.skipped,
-            train_samples: plan.samples(),
-            test: self.loaded.trainer.skipped_samples()?,
-            test_samples: splits.test.len() as u64,
-            validation: validation.unwrap_or(0),
-            validation_samples: splits
-                .validation
-                .as_ref()
-                .map_or(0, |split| split.len() as u64),
-            is_lower_bound: epoch.samples < plan.samples(),
-        };
-        skipped.any().then_some(skipped)
-    }
-
-    /// Reports a finished evaluation and advances the position. The sample accounting is reset at
-    /// the same time, so that equal positions have equal state and any member that evaluates an
-    /// epoch can report its totals.
-    fn finish_evaluation(
-        &mut self,
-        epoch: EpochIndex,
-        (counts, validation): (EvaluationCounts, Option<EvaluationCounts>),
-        skipped: Option<SkippedSamples>,
-        classes: Vec<ClassResult>,
-        sender: &EventSender,
-    ) {
-        let Accounting { samples, hash_sum } = self.loaded.trainer.begin_epoch();
-        self.progress.epoch_skips = EpochSkips::default();
-        let end = EpochEnd {
-            step: self.agenda.position().step,
-            counts,
-            validation,
-            skipped,
-            sums: EpochSums {
-                epoch,
-                samples,
-                hash_sum,
-            },
-        };
-        let metrics = end.metrics(&self.loaded.metric_names);
-        let score = self.loaded.ranking.score(&metrics);
-        self.loaded
-            .trainer
-            .record_evaluation(score.unwrap_or(end.ranking_counts().correct));
-        self.digest = None;
-        self.agenda
-            .on_evaluated(self.loaded.trainer.best_evaluation());
-        self.progress.position = self.agenda.position();
-        self.curves.record_evaluation(end.step, &metrics);
-        self.progress.epoch_end = Some(end.clone());
-        sender.publish(&self.progress);
-        sender.send(self.evaluation_event(end, classes));
-    }
-
-    /// The event that reports an epoch's results to the coordinators.
-    pub(super) fn evaluation_event(&self, end: EpochEnd, classes: Vec<ClassResult>) -> Event {
-        Event::Evaluated(Box::new(EvaluationReport {
-            generation: self.agenda.position().generation,
-            metrics: end.metrics(&self.loaded.metric_names),
-            ranking: self.loaded.ranking.clone(),
-            end,
-            classes,
-        }))
     }
 
     fn save(
