@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "accounts.proto",
             "convoy.proto",
             "cluster.proto",
+            "handover.proto",
             "inputs.proto",
             "networks.proto",
             "nodes.proto",

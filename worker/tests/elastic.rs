@@ -3,12 +3,13 @@
 //! source crashes during the handover.
 #![expect(clippy::unwrap_used, reason = "a test that can not go on should panic")]
 
-#[path = "../src/replica/announcement.rs"]
-mod announcement;
 #[expect(dead_code, reason = "only what a handover carries is used")]
 #[path = "../src/replica/epoch_end.rs"]
 mod epoch_end;
-#[path = "../src/replica/handover.rs"]
+#[expect(dead_code, reason = "a handover needs only `all_reduce`")]
+#[path = "../src/replica/exchange.rs"]
+mod exchange;
+#[path = "../src/replica/handover/mod.rs"]
 mod handover;
 #[path = "../src/replica/reducer.rs"]
 mod reducer;
@@ -39,6 +40,7 @@ use convoy_training::{
     EvaluationCounts, LossFunction, ReduceTag, Trainer, TrainerSpec, TrainingError, layout,
 };
 use epoch_end::{EpochEnd, EpochSkips};
+use handover::legacy::LegacyLayout;
 use handover::{Handover, HandoverError, History, StateInfo, hand_over};
 use reducer::GroupReducer;
 
@@ -51,6 +53,8 @@ const DATA_SHARDS: u32 = 5;
 /// The step that only some members complete.
 const FAILING_STEP: u64 = 2;
 const STEPS: u64 = 5;
+/// Custom metrics of an evaluation.
+const METRIC_COUNT: usize = 2;
 
 /// The dataset, its batch plan and the model.
 struct Fixture {
@@ -353,9 +357,18 @@ fn handover(source: u32, receivers: &[u32]) -> Handover {
         generation: Generation(1),
         source: Rank(source),
         receivers: receivers.iter().copied().map(Rank).collect(),
-        metric_count: 0,
-        has_skipped_samples: true,
+        legacy: None,
     }
+}
+
+/// The same handover in a group of current workers, and in one with an older member.
+fn in_both_formats(handover: Handover) -> [Handover; 2] {
+    let legacy = Some(LegacyLayout {
+        // One more metric than the evaluation has, as after an upgrade.
+        metric_count: METRIC_COUNT + 1,
+        has_skipped_samples: true,
+    });
+    [handover.clone(), Handover { legacy, ..handover }]
 }
 
 fn position(step: u64) -> TrainingPosition {
@@ -366,8 +379,8 @@ fn position(step: u64) -> TrainingPosition {
     }
 }
 
-/// A training history that differs for each rank, with `metric_count` custom metrics.
-fn history(rank: Rank, metric_count: usize) -> History {
+/// A training history that differs for each rank.
+fn history(rank: Rank) -> History {
     History {
         epoch: EpochIndex(rank.0),
         loss: 0.25,
@@ -393,13 +406,13 @@ fn history(rank: Rank, metric_count: usize) -> History {
                 samples: 10,
                 correct: 7,
                 loss: 0.5,
-                metrics: vec![-0.5; metric_count],
+                metrics: vec![-0.5; METRIC_COUNT],
             },
             validation: (rank.0 == 0).then_some(EvaluationCounts {
                 samples: 5,
                 correct: 4,
                 loss: 0.25,
-                metrics: vec![0.25; metric_count],
+                metrics: vec![0.25; METRIC_COUNT],
             }),
             sums: EpochSums {
                 epoch: EpochIndex(rank.0),
@@ -420,7 +433,7 @@ fn hand_over_all(
         let own_state = StateInfo {
             position: position(member.step),
             state_digest: member.trainer.state_digest(),
-            history: history(group.rank(), plan.metric_count.min(2)),
+            history: history(group.rank()),
         };
         let outcome = hand_over(&*group, plan, &mut member.trainer, &own_state)?;
         member.step = outcome.position.step.0;
@@ -450,7 +463,7 @@ fn member_that_alone_completed_a_step_hands_its_state_to_the_others() {
         for outcome in hand_over_all(&mut members, &[Fault::None; 3], &plan) {
             let outcome = outcome.unwrap();
             assert_eq!(outcome.position, position(FAILING_STEP + 1));
-            assert_eq!(outcome.history, history(plan.source, 0));
+            assert_eq!(outcome.history, history(plan.source));
         }
         let results = run_each(&mut members, &[Fault::None; 3], |member, group| {
             fixture.train(member, group, STEPS)
@@ -521,14 +534,11 @@ fn joiner_receives_the_custom_metrics() {
         fixture.member(SEED + 1),
     ];
     for source in [0, 1] {
-        let plan = Handover {
-            // One more metric than the evaluation has, as after an upgrade.
-            metric_count: 3,
-            ..handover(source, &[1 - source])
-        };
-        for received in hand_over_all(&mut members, &[Fault::None; 2], &plan) {
+        let plans = in_both_formats(handover(source, &[1 - source]));
+        let results = plans.map(|plan| hand_over_all(&mut members, &[Fault::None; 2], &plan));
+        for received in results.into_iter().flatten() {
             let received = received.unwrap().history;
-            assert_eq!(received, history(Rank(source), 2));
+            assert_eq!(received, history(Rank(source)));
             let epoch_end = received.epoch_end.unwrap();
             let expected = [0.25, -0.5][source as usize];
             assert_eq!(epoch_end.ranking_counts().metrics, [expected; 2]);
@@ -539,21 +549,23 @@ fn joiner_receives_the_custom_metrics() {
 #[test]
 fn joiner_of_an_early_stopping_job_receives_the_best_evaluation() {
     let fixture = Fixture::new();
-    let mut members = [
-        fixture.trained_member(FAILING_STEP),
-        fixture.member(SEED + 1),
-    ];
-    for member in &mut members {
-        member.trainer.track_best_evaluation();
+    for plan in in_both_formats(handover(0, &[1])) {
+        let mut members = [
+            fixture.trained_member(FAILING_STEP),
+            fixture.member(SEED + 1),
+        ];
+        for member in &mut members {
+            member.trainer.track_best_evaluation();
+        }
+        members[0].trainer.record_evaluation(7);
+        members[0].trainer.record_evaluation(5);
+        for outcome in hand_over_all(&mut members, &[Fault::None; 2], &plan) {
+            outcome.unwrap();
+        }
+        let best = members.map(|member| member.trainer.best_evaluation());
+        assert_eq!((best[0].score, best[0].evaluations_since), (7, 1));
+        assert_eq!(best[1], best[0]);
     }
-    members[0].trainer.record_evaluation(7);
-    members[0].trainer.record_evaluation(5);
-    for outcome in hand_over_all(&mut members, &[Fault::None; 2], &handover(0, &[1])) {
-        outcome.unwrap();
-    }
-    let best = members.map(|member| member.trainer.best_evaluation());
-    assert_eq!((best[0].score, best[0].evaluations_since), (7, 1));
-    assert_eq!(best[1], best[0]);
 }
 
 #[test]
@@ -565,8 +577,9 @@ fn handover_fails_if_the_holders_disagree() {
         fixture.member(SEED),
     ];
     let before: Vec<_> = members.iter().map(Member::state).collect();
-    let plan = handover(0, &[2]);
-    for result in hand_over_all(&mut members, &[Fault::None; 3], &plan) {
+    let plans = in_both_formats(handover(0, &[2]));
+    let results = plans.map(|plan| hand_over_all(&mut members, &[Fault::None; 3], &plan));
+    for result in results.into_iter().flatten() {
         let error = result.unwrap_err();
         assert!(
             matches!(error, HandoverError::Disagreement { .. }),

@@ -1,14 +1,10 @@
-//! The results of a finished epoch, and their encoding as `u64` words for the handover of state to
-//! other workers.
+//! The results of a finished epoch.
 
-use convoy_common::ids::{EpochIndex, StepIndex};
+use convoy_common::ids::StepIndex;
 use convoy_common::ledger::EpochSums;
 use convoy_common::metrics::{ACCURACY, LOSS, Metric};
 use convoy_common::skipped::SkippedSamples;
 use convoy_training::EvaluationCounts;
-
-/// Stands for a metric that an older group did not measure: a NaN that no computation produces.
-const UNMEASURED: u64 = 0x7ff8_0000_dead_0000;
 
 /// An epoch's evaluation and sample accounting. The latest one is handed over with the state,
 /// because the workers that evaluated may be lost before a coordinator receives their report.
@@ -65,85 +61,5 @@ impl EpochEnd {
             validation: validation.next(),
         };
         names.iter().zip(values(&self.counts)).map(metric).collect()
-    }
-
-    /// The length of [`EpochEnd::to_words`].
-    pub(super) const WORDS: usize = 7;
-
-    pub(super) fn to_words(&self) -> [u64; Self::WORDS] {
-        let (sums, [evaluated, correct, loss]) = (&self.sums, encode_counts(&self.counts));
-        [
-            self.step.0,
-            evaluated,
-            correct,
-            loss,
-            sums.epoch.0.into(),
-            sums.samples,
-            sums.hash_sum,
-        ]
-    }
-
-    /// Zeros without a validation split.
-    pub(super) fn validation_words(&self) -> [u64; COUNT_WORDS] {
-        self.validation
-            .as_ref()
-            .map_or([0; COUNT_WORDS], encode_counts)
-    }
-
-    /// The first `count` metrics of the test split, then of the validation split.
-    pub(super) fn metric_bits(&self, count: usize) -> Vec<u64> {
-        let bits = |values: &[f64]| {
-            let mut bits = Vec::from_iter(values.iter().map(|value| value.to_bits()));
-            bits.resize(count, UNMEASURED);
-            bits
-        };
-        let validation = self.validation.as_ref();
-        let validation = validation.map_or(vec![0; count], |counts| bits(&counts.metrics));
-        [bits(&self.counts.metrics), validation].concat()
-    }
-
-    /// Returns `None` if the step is 0, which encodes that no epoch has ended yet.
-    pub(super) fn from_words(
-        words: [u64; Self::WORDS],
-        validation: [u64; COUNT_WORDS],
-        metrics: &[u64],
-    ) -> Option<Self> {
-        let [step, evaluated, correct, loss, epoch, samples, hash_sum] = words;
-        let (test_metrics, validation_metrics) = metrics.split_at(metrics.len() / 2);
-        (step > 0).then(|| Self {
-            step: StepIndex(step),
-            counts: decode_counts([evaluated, correct, loss], test_metrics),
-            validation: (validation != [0; COUNT_WORDS])
-                .then(|| decode_counts(validation, validation_metrics)),
-            skipped: None,
-            sums: EpochSums {
-                epoch: EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX)),
-                samples,
-                hash_sum,
-            },
-        })
-    }
-}
-
-/// The number of words that encode one split's counts.
-pub(super) const COUNT_WORDS: usize = 3;
-
-fn encode_counts(counts: &EvaluationCounts) -> [u64; COUNT_WORDS] {
-    [counts.samples, counts.correct, counts.loss.to_bits()]
-}
-
-fn decode_counts(
-    [samples, correct, loss]: [u64; COUNT_WORDS],
-    metrics: &[u64],
-) -> EvaluationCounts {
-    EvaluationCounts {
-        samples,
-        correct,
-        loss: f64::from_bits(loss),
-        metrics: metrics
-            .iter()
-            .take_while(|bits| **bits != UNMEASURED)
-            .map(|bits| f64::from_bits(*bits))
-            .collect(),
     }
 }

@@ -19,7 +19,6 @@ use super::benchmark::Benchmark;
 use super::epoch_end::EpochEnd;
 use super::group::{JoinError, JoinedGroup};
 use super::handover::Handover;
-use super::handshake::GroupVersion;
 use super::next::{PendingGroup, PreparedSwitch, SwitchRole};
 use super::training::{Interruption, Training};
 use super::{Event, EventSender};
@@ -203,8 +202,7 @@ impl Training {
             generation,
             source,
             receivers,
-            metric_count: group.version.metric_count(&self.loaded.trainer),
-            has_skipped_samples: group.version >= GroupVersion::SKIPPED_SAMPLES,
+            legacy: group.version.legacy_handover(&self.loaded.trainer),
         };
         self.sync_state(&*group.ring, &handover)?;
         self.activate_group(group)?;

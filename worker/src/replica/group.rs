@@ -79,9 +79,9 @@ impl From<HandoverError> for JoinError {
         match error {
             HandoverError::Group(error) => Self::Group(error),
             HandoverError::Training(error) => Self::Training(error),
-            HandoverError::Disagreement { .. } | HandoverError::DigestMismatch { .. } => {
-                Self::Handover(error)
-            }
+            HandoverError::Disagreement { .. }
+            | HandoverError::Malformed(_)
+            | HandoverError::DigestMismatch { .. } => Self::Handover(error),
         }
     }
 }
@@ -203,8 +203,7 @@ impl Training {
             generation: start.parent,
             source,
             receivers,
-            metric_count: joined.version.metric_count(&self.loaded.trainer),
-            has_skipped_samples: joined.version >= GroupVersion::SKIPPED_SAMPLES,
+            legacy: joined.version.legacy_handover(&self.loaded.trainer),
         };
         self.sync_state(ring, &handover)
     }

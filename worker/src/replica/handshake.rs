@@ -5,6 +5,7 @@ use convoy_collective::{Collective, CollectiveError};
 use convoy_training::Trainer;
 
 use super::exchange::{GroupExchange, Topic};
+use super::handover::legacy::LegacyLayout;
 
 /// The feature level that all members support. Builds differ during an upgrade, so behaviour that
 /// must match across members is gated on this.
@@ -22,7 +23,9 @@ impl GroupVersion {
     pub(super) const MANY_CLASSES: Self = Self(2);
     /// GPUs reduce all parts of a step by NCCL, and shrink their communicators after a loss.
     pub(super) const NCCL_STEPS: Self = Self(3);
-    const NEWEST: Self = Self::NCCL_STEPS;
+    /// The metadata of a handover is a protobuf message.
+    const HANDOVER_MESSAGE: Self = Self(4);
+    const NEWEST: Self = Self::HANDOVER_MESSAGE;
 
     /// How many of [`Trainer::metric_names`] such a group measures and hands over.
     pub(super) fn metric_count(self, trainer: &Trainer) -> usize {
@@ -30,6 +33,14 @@ impl GroupVersion {
             true => trainer.custom_metric_count(),
             false => trainer.metric_names().len(),
         }
+    }
+
+    /// The layout of handover metadata, if such a group is too old for the message.
+    pub(super) fn legacy_handover(self, trainer: &Trainer) -> Option<LegacyLayout> {
+        (self < Self::HANDOVER_MESSAGE).then(|| LegacyLayout {
+            metric_count: self.metric_count(trainer),
+            has_skipped_samples: self >= Self::SKIPPED_SAMPLES,
+        })
     }
 }
 

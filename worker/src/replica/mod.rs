@@ -5,7 +5,6 @@
 //! trains, so training is interrupted through the collective's abort handle, and the next group is
 //! passed through [`GroupBuilder`].
 
-mod announcement;
 mod background;
 mod batches;
 mod benchmark;

@@ -3,6 +3,7 @@
 
 mod gpus;
 mod job;
+mod metadata;
 mod switch;
 
 use std::sync::OnceLock;

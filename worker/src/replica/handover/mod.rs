@@ -4,19 +4,24 @@
 //! their live memory. Receivers receive in place, and restore a backup unless the transfer
 //! completes and matches the announced digest.
 
+pub(crate) mod legacy;
+pub(crate) mod message;
+
 use std::sync::Arc;
 
-use convoy_collective::{Collective, CollectiveError, Holders, OpTag};
+use convoy_collective::{Collective, CollectiveError, Holders, OpTag, ReduceOp};
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{EpochIndex, Generation, Rank, StepIndex};
 use convoy_membership::TrainingPosition;
 use convoy_torch::Region;
-use convoy_training::{Trainer, TrainingError};
+use convoy_training::{StateCounts, Trainer, TrainingError};
+use convoy_wire::MalformedMessage;
 
-use super::announcement::Announcement;
 use super::epoch_end::{EpochEnd, EpochSkips};
+use super::exchange::all_reduce;
 use super::reducer::RegionBuffer;
+use legacy::LegacyLayout;
 
 /// The phase in a handover's operation tags. [`convoy_collective::verify`] uses 255, and training
 /// phases count from 0.
@@ -32,10 +37,8 @@ pub(crate) struct Handover {
     /// The members that lack the state; all others already match the source. If empty, the handover
     /// only verifies that all states match.
     pub(crate) receivers: Vec<Rank>,
-    /// Metrics of the newest evaluation that travel with the state, besides accuracy and loss.
-    pub(crate) metric_count: usize,
-    /// Whether the counts of skipped samples are sent too.
-    pub(crate) has_skipped_samples: bool,
+    /// Set if a member is too old for the metadata message.
+    pub(crate) legacy: Option<LegacyLayout>,
 }
 
 impl Handover {
@@ -43,7 +46,35 @@ impl Handover {
         self.receivers.contains(&rank)
     }
 
-    pub(super) fn tag(&self, operation: u32) -> OpTag {
+    /// Sends the source's metadata to all members, and checks that the holders agree with it.
+    pub(crate) fn exchange_metadata(
+        &self,
+        group: &dyn Collective,
+        local: &Metadata,
+    ) -> Result<Metadata, HandoverError> {
+        match self.legacy {
+            Some(layout) => layout.exchange(group, self, local),
+            None => message::exchange(group, self, local),
+        }
+    }
+
+    fn all_reduce_max(
+        &self,
+        group: &dyn Collective,
+        values: Vec<i64>,
+        operation: u32,
+    ) -> Result<Vec<i64>, CollectiveError> {
+        all_reduce(group, values, ReduceOp::Max, self.tag(operation))
+    }
+
+    fn disagreement(&self, field: &'static str) -> HandoverError {
+        HandoverError::Disagreement {
+            field,
+            source_rank: self.source,
+        }
+    }
+
+    fn tag(&self, operation: u32) -> OpTag {
         OpTag {
             generation: self.generation.0,
             // Receivers may not know the step.
@@ -66,6 +97,8 @@ pub(crate) enum HandoverError {
         field: &'static str,
         source_rank: Rank,
     },
+    #[error("the metadata of a handover can't be read: {0}")]
+    Malformed(#[from] MalformedMessage),
     #[error(
         "the state of step {step} came with digest {actual}, rank {source_rank} announced {announced}"
     )]
@@ -96,12 +129,21 @@ pub(crate) struct History {
     pub(crate) epoch_skips: EpochSkips,
 }
 
-/// The metadata of a member's training state.
+/// What a member knows about its training state, apart from what the trainer holds.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct StateInfo {
     pub(crate) position: TrainingPosition,
     pub(crate) state_digest: StateDigest,
     pub(crate) history: History,
+}
+
+/// Everything that a handover carries besides the tensors.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Metadata {
+    /// The number of floats in the tensors.
+    pub(crate) state_len: u64,
+    pub(crate) counts: StateCounts,
+    pub(crate) info: StateInfo,
 }
 
 /// Takes part in a handover. `local` describes the trainer's current state and is ignored on
@@ -121,13 +163,16 @@ pub(crate) fn hand_over(
     // Back up before waiting for the others, while they may still be training, so that they don't
     // wait for the backup later.
     let backup = is_receiver.then(|| trainer.back_up_state());
-    let announcement = Announcement {
-        size: regions.iter().map(|region| region.len() as u64).sum(),
-        state: (!is_receiver).then(|| (trainer.state_counts(), local)),
-        is_source: group.rank() == handover.source,
-        metric_count: handover.metric_count,
+    let local = Metadata {
+        state_len: regions.iter().map(|region| region.len() as u64).sum(),
+        counts: trainer.state_counts(),
+        info: local.clone(),
     };
-    let (counts, agreed) = announcement.exchange(group, handover)?;
+    let Metadata {
+        counts,
+        info: agreed,
+        ..
+    } = handover.exchange_metadata(group, &local)?;
     let Some(backup) = backup else {
         if !handover.receivers.is_empty() {
             copy_regions(group, handover, &regions)?;
