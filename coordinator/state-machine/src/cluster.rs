@@ -7,6 +7,7 @@ mod clients;
 mod copies;
 mod dispatch;
 mod fences;
+mod generation_checks;
 mod generations;
 mod hardware;
 mod inputs;

@@ -4,7 +4,7 @@
 use convoy_common::ids::{Generation, JobId, NodeId, WorkerId};
 
 use super::Cluster;
-use super::generations::check_current;
+use super::generation_checks::check_current;
 use crate::command::{CommandResult, Outcome};
 use crate::job::Job;
 use crate::numerics::{NodeExclusion, NumericsClass};

@@ -3,7 +3,8 @@
 use convoy_common::ids::{Attempt, Generation, JobId, StepIndex, WorkerId};
 
 use super::Cluster;
-use super::generations::{check_attempt, roll_back};
+use super::generation_checks::check_attempt;
+use super::generations::roll_back;
 use crate::command::{CommandResult, Outcome};
 use crate::job::{JobPhase, WorkerProcess};
 use crate::rejection::Rejection;

@@ -4,9 +4,8 @@
 use convoy_common::ids::StepIndex;
 
 use super::Cluster;
-use super::generations::{
-    add_generation, check_attempt, check_current, check_numerics, check_shards, pin_numerics,
-};
+use super::generation_checks::{check_attempt, check_current, check_numerics, check_shards};
+use super::generations::{add_generation, pin_numerics};
 use crate::command::{CommandResult, Fence, Outcome, PlannedFormation};
 use crate::planned::PlannedGeneration;
 use crate::records::{GenerationRecord, Member};

@@ -12,7 +12,8 @@ use convoy_common::owner::OwnerToken;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use super::generations::{check_attempt, roll_back};
+use super::generation_checks::check_attempt;
+use super::generations::roll_back;
 use crate::command::{CommandResult, FoundCheckpoint, Outcome};
 use crate::event::{Event, EventSubject, Fact};
 use crate::job::{Job, JobPhase};

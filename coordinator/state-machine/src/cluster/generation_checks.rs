@@ -1,0 +1,225 @@
+//! Checks a proposed generation against its job: the attempt, parent, members and data shards.
+
+use std::collections::BTreeSet;
+
+use convoy_common::ids::{Attempt, Generation, ShardIndex, StepIndex};
+
+use super::Cluster;
+use crate::command::Formation;
+use crate::job::{Job, JobPhase, PhaseName};
+use crate::numerics::NumericsClass;
+use crate::records::{GenerationRecord, Member};
+use crate::rejection::Rejection;
+
+impl Cluster {
+    pub(super) fn check_formation(&self, formation: &Formation) -> Result<(), Rejection> {
+        let job = self.require_job(&formation.job)?;
+        check_may_form(job)?;
+        check_current(job, formation.current())?;
+        check_attempt(job, formation.attempt)?;
+        check_continues(job, formation)?;
+        check_numerics(job, formation.numerics.as_ref())?;
+        self.check_members(job, &formation.members)?;
+        check_shards(job.spec.bounds().data_shards, &formation.members)
+    }
+
+    pub(super) fn check_members(&self, job: &Job, members: &[Member]) -> Result<(), Rejection> {
+        let (given, wanted) = (members.len(), job.max_workers);
+        let min_members = match self.is_elastic() {
+            true => job.min_members(),
+            false => wanted,
+        };
+        // Workers that a scaled-down job is about to release may still be members.
+        if given < min_members as usize || given > job.workers.len().max(wanted as usize) {
+            return Err(Rejection::WrongMemberCount {
+                job: job.id.clone(),
+                given,
+                wanted,
+            });
+        }
+        let mut seen = BTreeSet::new();
+        for (index, member) in members.iter().enumerate() {
+            let worker = &member.worker;
+            if worker.job != job.id {
+                return Err(Rejection::UnknownJob {
+                    job: worker.job.clone(),
+                });
+            }
+            let (_, assigned) = self.current_worker(worker)?;
+            if let Some(description) = assigned.exit_reason() {
+                return Err(Rejection::WorkerHasEnded {
+                    worker: worker.clone(),
+                    description: description.to_owned(),
+                });
+            }
+            if member.rank.0 as usize != index {
+                let (worker, rank) = (worker.clone(), member.rank);
+                return Err(Rejection::RanksOutOfOrder {
+                    worker,
+                    index,
+                    rank,
+                });
+            }
+            if !seen.insert(worker.worker) {
+                return Err(Rejection::MemberNamedTwice {
+                    worker: worker.clone(),
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that the job has slots and has not ended.
+fn check_may_form(job: &Job) -> Result<(), Rejection> {
+    let (id, phase) = (job.id.clone(), job.phase.name());
+    match &job.phase {
+        JobPhase::Forming | JobPhase::Training => Ok(()),
+        JobPhase::Waiting => Err(Rejection::WrongPhase {
+            job: id,
+            phase,
+            wanted: PhaseName::Forming,
+        }),
+        JobPhase::Finished { .. } | JobPhase::Failed { .. } | JobPhase::Cancelled { .. } => {
+            Err(Rejection::JobOver { job: id, phase })
+        }
+    }
+}
+
+/// Checks that the command was proposed against the newest generation.
+pub(super) fn check_current(job: &Job, given: Generation) -> Result<(), Rejection> {
+    let current = job.current_generation();
+    if given != current {
+        return Err(Rejection::StaleGeneration {
+            job: job.id.clone(),
+            given,
+            current,
+        });
+    }
+    Ok(())
+}
+
+pub(super) fn check_attempt(job: &Job, given: Attempt) -> Result<(), Rejection> {
+    let newest = job.newest_attempt();
+    if given <= newest {
+        return Err(Rejection::StaleAttempt {
+            job: job.id.clone(),
+            given,
+            newest,
+        });
+    }
+    Ok(())
+}
+
+/// Checks that the formation has a valid parent, does not start before it, and uses the same
+/// dataset.
+fn check_continues(job: &Job, formation: &Formation) -> Result<(), Rejection> {
+    let id = &job.id;
+    let parent_start = match formation.parent_start {
+        Some(start) => {
+            check_planned_parent(job, formation.parent)?;
+            check_start(
+                job,
+                start,
+                job.newest_generation().map(|newest| newest.start),
+            )?;
+            Some(start)
+        }
+        None => check_parent(job, formation.parent)?.map(|parent| parent.start),
+    };
+    check_start(job, formation.start, parent_start)?;
+    if let Some(pinned) = job
+        .dataset
+        .as_ref()
+        .filter(|pinned| **pinned != formation.dataset)
+    {
+        let (given, pinned) = (formation.dataset.clone(), pinned.clone());
+        return Err(Rejection::DatasetDiffers {
+            job: id.clone(),
+            given,
+            pinned,
+        });
+    }
+    Ok(())
+}
+
+/// Checks that the members compute bit-identical results to the job's pinned numerics class.
+pub(super) fn check_numerics(job: &Job, given: Option<&NumericsClass>) -> Result<(), Rejection> {
+    match (&job.numerics, given) {
+        (Some(pinned), Some(given)) if !given.matches(pinned) => Err(Rejection::NumericsDiffer {
+            job: job.id.clone(),
+            given: given.canary.clone(),
+            pinned: pinned.canary.clone(),
+        }),
+        (Some(_) | None, Some(_) | None) => Ok(()),
+    }
+}
+
+/// Checks that a generation does not start before its parent.
+fn check_start(
+    job: &Job,
+    given: StepIndex,
+    parent_start: Option<StepIndex>,
+) -> Result<(), Rejection> {
+    match parent_start {
+        Some(parent_start) if given < parent_start => Err(Rejection::StartBeforeParent {
+            job: job.id.clone(),
+            given,
+            parent_start,
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks that the parent is the planned generation, whose start was never reported.
+fn check_planned_parent(job: &Job, given: Generation) -> Result<(), Rejection> {
+    let planned = job.planned.as_ref().map(|planned| planned.number);
+    if planned == Some(given) {
+        return Ok(());
+    }
+    Err(Rejection::StaleGeneration {
+        job: job.id.clone(),
+        given,
+        current: job.current_generation(),
+    })
+}
+
+/// Looks up the parent, which must not predate the last rollback. `None` for the first generation.
+fn check_parent(job: &Job, given: Generation) -> Result<Option<&GenerationRecord>, Rejection> {
+    let oldest = job
+        .last_rollback()
+        .map_or(Generation(0), |rollback| rollback.number);
+    if given == Generation(0) && job.generations.is_empty() {
+        return Ok(None);
+    }
+    match job.generation(given).filter(|_| given >= oldest) {
+        Some(parent) => Ok(Some(parent)),
+        None => Err(Rejection::StaleGeneration {
+            job: job.id.clone(),
+            given,
+            current: job.current_generation(),
+        }),
+    }
+}
+
+/// Checks that every data shard has exactly one owner, and that none is out of range.
+pub(super) fn check_shards(data_shards: u32, members: &[Member]) -> Result<(), Rejection> {
+    let owned = || {
+        members
+            .iter()
+            .flat_map(|member| member.shards.iter().copied())
+    };
+    let out_of_range = owned().filter(|shard| shard.0 >= data_shards);
+    let in_range = (0..data_shards).map(ShardIndex);
+    for shard in in_range.chain(out_of_range) {
+        let owners = owned().filter(|other| *other == shard).count();
+        if owners != 1 || shard.0 >= data_shards {
+            return Err(Rejection::ShardsDoNotTile {
+                shard,
+                data_shards,
+                owners,
+            });
+        }
+    }
+    Ok(())
+}
