@@ -11,13 +11,10 @@ use convoy_common::inputs::{Digest, InputKind};
 use convoy_common::spec::JobSpec;
 use convoy_inputs::{PinnedFiles, Progress};
 use convoy_network::{NetworkFile, check_member_network};
+use serde::{Deserialize, Serialize};
 
 use super::{Inputs, locked};
 use crate::confinement::ConfinementError;
-
-/// Prefix that marks the JSON of a spec as confined when one agent sends it to another. An older
-/// agent rejects such a spec, whereas it would ignore a new request field.
-const CONFINED_JSON: &str = r#"{"is_confined":true,"#;
 
 /// A member reads a file list right after creating it, so a short history is enough.
 const MAX_SURVEYED: usize = 256;
@@ -41,21 +38,31 @@ impl Trust {
         }
     }
 
-    /// Adds the confinement marker, if needed, to the JSON of a spec for another agent.
-    pub(super) fn mark(self, json: String) -> String {
-        match self {
-            Self::Full | Self::Remote => json,
-            Self::Confined => json.replacen('{', CONFINED_JSON, 1),
-        }
+    /// The JSON of a spec for another agent, with the confinement flag if it needs one.
+    pub(super) fn mark(self, spec: &impl Serialize) -> serde_json::Result<String> {
+        let is_confined = self == Self::Confined;
+        serde_json::to_string(&MarkedSpec { is_confined, spec })
     }
 
-    /// Reverses [`Trust::mark`]. `self` is the caller's trust, which the marker can only lower.
+    /// Reverses [`Trust::mark`]. `self` is the caller's trust, which the flag can only lower. Any
+    /// other text is returned as it is, for the spec's parser to judge.
     pub(super) fn unmark(self, json: &str) -> (Self, String) {
-        match json.strip_prefix(CONFINED_JSON) {
-            Some(rest) => (Self::Confined, format!("{{{rest}")),
-            None => (self, json.to_owned()),
+        match serde_json::from_str::<MarkedSpec<serde_json::Value>>(json) {
+            Ok(marked) if marked.is_confined => (Self::Confined, marked.spec.to_string()),
+            Ok(_) | Err(_) => (self, json.to_owned()),
         }
     }
+}
+
+/// A spec as one agent sends it to another. The flag is inside the spec because an older agent
+/// rejects an unknown key there, whereas it would ignore a new request field and run unconfined.
+#[derive(Serialize, Deserialize)]
+struct MarkedSpec<S> {
+    /// Must come first: released agents recognise it only there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_confined: bool,
+    #[serde(flatten)]
+    spec: S,
 }
 
 /// The file lists and stamps that members may read: those created by members' `Survey` requests.
@@ -119,4 +126,32 @@ pub(super) async fn check_operators(network: PathBuf) -> anyhow::Result<()> {
     run_on_thread(check)
         .await
         .context("model.file can't be used")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLAIN: &str = r#"{"data":{"mean":0.1},"name":"a"}"#;
+    const MARKED: &str = r#"{"is_confined":true,"data":{"mean":0.1},"name":"a"}"#;
+
+    #[test]
+    fn flag_is_the_first_key_and_only_in_confined_specs() {
+        let spec: serde_json::Value = serde_json::from_str(PLAIN).unwrap();
+        assert_eq!(Trust::Confined.mark(&spec).unwrap(), MARKED);
+        assert_eq!(Trust::Full.mark(&spec).unwrap(), PLAIN);
+        assert_eq!(Trust::Remote.mark(&spec).unwrap(), PLAIN);
+    }
+
+    #[test]
+    fn flag_can_only_lower_the_trust() {
+        let denied = MARKED.replace("true", "false");
+        let repeated = MARKED.replace("true", r#"true,"is_confined":false"#);
+        for trust in [Trust::Full, Trust::Remote, Trust::Confined] {
+            assert_eq!(trust.unmark(MARKED), (Trust::Confined, PLAIN.to_owned()));
+            for other in [PLAIN, &denied, &repeated, "{"] {
+                assert_eq!(trust.unmark(other), (trust, other.to_owned()));
+            }
+        }
+    }
 }
