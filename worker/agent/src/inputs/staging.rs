@@ -161,7 +161,7 @@ impl Stager<'_> {
         let mut spec = self.spec.clone();
         let order = self.inputs.wait_for_order(self.job, |_| true).await;
         spec.inputs = order.pins;
-        let (json, kind) = (self.trust.mark(spec.to_json()?), InputKind::Data);
+        let (json, kind) = (self.trust.mark(&spec)?, InputKind::Data);
         let Ok(remote) = RemoteStore::connect(source, &self.inputs.context.endpoints).await else {
             return Ok(None);
         };

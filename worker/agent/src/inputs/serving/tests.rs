@@ -125,7 +125,7 @@ async fn denied_data_is_reported_missing_to_members_and_for_confined_jobs() {
     let reply = node.find(open.to_string(), Trust::Confined).await;
     assert_eq!(reply.missing, "");
     assert_eq!(node.find(closed.to_string(), Trust::Full).await.missing, "");
-    let marked = Trust::Confined.mark(closed.to_string());
+    let marked = Trust::Confined.mark(&closed).unwrap();
     for (json, trust) in [(closed.to_string(), Trust::Confined), (marked, Trust::Full)] {
         let reply = node.find(json, trust).await;
         assert!(reply.missing.contains("member_folders"), "{reply:?}");
