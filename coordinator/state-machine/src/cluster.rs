@@ -270,14 +270,7 @@ impl Cluster {
     /// If the job or worker is unknown or the incarnation is not the current one.
     pub fn current_worker(&self, worker: &WorkerRef) -> Result<(&Job, &AssignedWorker), Rejection> {
         let job = self.require_job(&worker.job)?;
-        let assigned = job
-            .workers
-            .get(&worker.worker)
-            .ok_or_else(|| Rejection::UnknownWorker {
-                job: worker.job.clone(),
-                worker: worker.worker,
-                workers: job.workers.len(),
-            })?;
+        let assigned = job.require_worker(worker.worker)?;
         if assigned.incarnation != worker.incarnation {
             let current = assigned.incarnation;
             return Err(Rejection::StaleIncarnation {
@@ -294,13 +287,16 @@ impl Cluster {
             .ok_or_else(|| Rejection::UnknownJob { job: id.clone() })
     }
 
+    fn require_node(&self, id: &NodeId) -> Result<&Node, Rejection> {
+        self.nodes
+            .get(id)
+            .ok_or_else(|| Rejection::UnknownNode { node: id.clone() })
+    }
+
     fn open_job(&self, id: &JobId) -> Result<&Job, Rejection> {
         let job = self.require_job(id)?;
         if job.phase.is_over() {
-            return Err(Rejection::JobOver {
-                job: id.clone(),
-                phase: job.phase.name(),
-            });
+            return Err(job.already_over());
         }
         Ok(job)
     }
@@ -308,13 +304,8 @@ impl Cluster {
     /// A job that has a generation and is not over.
     fn training_job(&self, id: &JobId) -> Result<&Job, Rejection> {
         let job = self.open_job(id)?;
-        let (phase, wanted) = (job.phase.name(), PhaseName::Training);
-        if phase != wanted {
-            return Err(Rejection::WrongPhase {
-                job: id.clone(),
-                phase,
-                wanted,
-            });
+        if job.phase.name() != PhaseName::Training {
+            return Err(job.wrong_phase(PhaseName::Training));
         }
         Ok(job)
     }

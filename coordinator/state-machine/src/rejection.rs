@@ -1,7 +1,9 @@
 //! The errors with which the state machine rejects commands. Each carries the given and the
 //! expected values.
 
+mod checks;
 mod stale;
+mod wording;
 
 use convoy_common::accounts::AccountError;
 use convoy_common::ids::{
@@ -19,8 +21,9 @@ use crate::lost_copies::CheckpointList;
 use crate::node::AgentIncarnation;
 use crate::records::{DatasetFingerprint, Digest};
 use crate::text::TextField;
-use crate::text::pluralize;
 use crate::version::ClusterVersion;
+
+use wording::{count_workers, describe_end, step_or_none};
 
 /// Why a command was not applied. Stored in the state as the result of a client's last command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -385,16 +388,4 @@ pub enum Rejection {
         given: Option<StepIndex>,
         last: Option<StepIndex>,
     },
-}
-
-fn count_workers(workers: usize) -> String {
-    pluralize(u32::try_from(workers).unwrap_or(u32::MAX), "worker")
-}
-
-fn describe_end(end: Option<StepIndex>) -> String {
-    end.map_or_else(|| "on".to_owned(), |end| format!("step {end}"))
-}
-
-fn step_or_none(step: Option<StepIndex>) -> String {
-    step.map_or_else(|| "(none)".to_owned(), |step| step.to_string())
 }

@@ -1,7 +1,7 @@
 //! Fencing checks that reject stale reports. A worker's report carries its incarnation, generation
 //! and attempt; an agent's report carries its incarnation.
 
-use convoy_common::ids::{StepIndex, WorkerRef};
+use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
 
 use super::Cluster;
 use crate::command::{AgentRef, Fence};
@@ -19,10 +19,7 @@ impl Cluster {
         let (job, generation) = self.check_fence_of_any_worker(fence)?;
         let members = &generation.members;
         if !members.iter().any(|member| member.worker == fence.worker) {
-            return Err(Rejection::NotAMember {
-                worker: fence.worker.clone(),
-                generation: generation.number,
-            });
+            return Err(fence.not_a_member());
         }
         Ok((job, generation))
     }
@@ -32,27 +29,10 @@ impl Cluster {
         &self,
         fence: &Fence,
     ) -> Result<(&Job, &GenerationRecord), Rejection> {
-        let Fence {
-            worker,
-            generation: given,
-            attempt,
-        } = fence;
-        let job = self.check_reporter(worker)?;
-        let Some(generation) = job.generation(*given) else {
-            return Err(Rejection::StaleGeneration {
-                job: job.id.clone(),
-                given: *given,
-                current: job.current_generation(),
-            });
-        };
-        if generation.attempt != *attempt {
-            return Err(Rejection::WrongAttempt {
-                job: job.id.clone(),
-                generation: *given,
-                given: *attempt,
-                formed: generation.attempt,
-            });
-        }
+        let job = self.check_reporter(&fence.worker)?;
+        let generation = job.generation(fence.generation);
+        let generation = generation.ok_or_else(|| job.stale_generation(fence.generation))?;
+        fence.check_attempt(generation.attempt)?;
         Ok((job, generation))
     }
 
@@ -79,18 +59,11 @@ impl Cluster {
     ) -> Result<&Job, Rejection> {
         let (job, generation) = self.check_fence(fence)?;
         if !generation.started {
-            return Err(Rejection::NotStarted {
-                job: job.id.clone(),
-                generation: generation.number,
-            });
+            return Err(job.not_started(generation.number));
         }
         let contribution = job.contribution(generation.number);
         if !contribution.is_some_and(|part| part.reaches(step)) {
-            return Err(Rejection::StaleGeneration {
-                job: job.id.clone(),
-                given: generation.number,
-                current: job.current_generation(),
-            });
+            return Err(job.stale_generation(generation.number));
         }
         Ok(job)
     }
@@ -106,10 +79,7 @@ impl Cluster {
                 given,
                 current: newest.number,
             }),
-            Some(_) | None => Err(Rejection::NotStarted {
-                job: job.id.clone(),
-                generation: given,
-            }),
+            Some(_) | None => Err(job.not_started(given)),
         }
     }
 
@@ -129,5 +99,25 @@ impl Cluster {
             });
         }
         Ok(assigned)
+    }
+}
+
+impl Fence {
+    /// `formed` is the attempt that formed the fence's generation.
+    pub(super) fn check_attempt(&self, formed: Attempt) -> Result<(), Rejection> {
+        if formed == self.attempt {
+            return Ok(());
+        }
+        Err(Rejection::WrongAttempt {
+            job: self.worker.job.clone(),
+            generation: self.generation,
+            given: self.attempt,
+            formed,
+        })
+    }
+
+    pub(super) fn not_a_member(&self) -> Rejection {
+        let (worker, generation) = (self.worker.clone(), self.generation);
+        Rejection::NotAMember { worker, generation }
     }
 }

@@ -13,8 +13,10 @@ use crate::rejection::Rejection;
 
 impl Cluster {
     pub(super) fn check_formation(&self, formation: &Formation) -> Result<(), Rejection> {
-        let job = self.require_job(&formation.job)?;
-        check_may_form(job)?;
+        let job = self.open_job(&formation.job)?;
+        if job.phase == JobPhase::Waiting {
+            return Err(job.wrong_phase(PhaseName::Forming));
+        }
         check_current(job, formation.current())?;
         check_attempt(job, formation.attempt)?;
         check_continues(job, formation)?;
@@ -70,31 +72,10 @@ impl Cluster {
     }
 }
 
-/// Checks that the job has slots and has not ended.
-fn check_may_form(job: &Job) -> Result<(), Rejection> {
-    let (id, phase) = (job.id.clone(), job.phase.name());
-    match &job.phase {
-        JobPhase::Forming | JobPhase::Training => Ok(()),
-        JobPhase::Waiting => Err(Rejection::WrongPhase {
-            job: id,
-            phase,
-            wanted: PhaseName::Forming,
-        }),
-        JobPhase::Finished { .. } | JobPhase::Failed { .. } | JobPhase::Cancelled { .. } => {
-            Err(Rejection::JobOver { job: id, phase })
-        }
-    }
-}
-
 /// Checks that the command was proposed against the newest generation.
 pub(super) fn check_current(job: &Job, given: Generation) -> Result<(), Rejection> {
-    let current = job.current_generation();
-    if given != current {
-        return Err(Rejection::StaleGeneration {
-            job: job.id.clone(),
-            given,
-            current,
-        });
+    if given != job.current_generation() {
+        return Err(job.stale_generation(given));
     }
     Ok(())
 }
@@ -117,7 +98,10 @@ fn check_continues(job: &Job, formation: &Formation) -> Result<(), Rejection> {
     let id = &job.id;
     let parent_start = match formation.parent_start {
         Some(start) => {
-            check_planned_parent(job, formation.parent)?;
+            // The parent must be the planned generation, whose start was never reported.
+            if job.planned.as_ref().map(|planned| planned.number) != Some(formation.parent) {
+                return Err(job.stale_generation(formation.parent));
+            }
             check_start(
                 job,
                 start,
@@ -156,7 +140,7 @@ pub(super) fn check_numerics(job: &Job, given: Option<&NumericsClass>) -> Result
 }
 
 /// Checks that a generation does not start before its parent.
-fn check_start(
+pub(super) fn check_start(
     job: &Job,
     given: StepIndex,
     parent_start: Option<StepIndex>,
@@ -171,19 +155,6 @@ fn check_start(
     }
 }
 
-/// Checks that the parent is the planned generation, whose start was never reported.
-fn check_planned_parent(job: &Job, given: Generation) -> Result<(), Rejection> {
-    let planned = job.planned.as_ref().map(|planned| planned.number);
-    if planned == Some(given) {
-        return Ok(());
-    }
-    Err(Rejection::StaleGeneration {
-        job: job.id.clone(),
-        given,
-        current: job.current_generation(),
-    })
-}
-
 /// Looks up the parent, which must not predate the last rollback. `None` for the first generation.
 fn check_parent(job: &Job, given: Generation) -> Result<Option<&GenerationRecord>, Rejection> {
     let oldest = job
@@ -194,11 +165,7 @@ fn check_parent(job: &Job, given: Generation) -> Result<Option<&GenerationRecord
     }
     match job.generation(given).filter(|_| given >= oldest) {
         Some(parent) => Ok(Some(parent)),
-        None => Err(Rejection::StaleGeneration {
-            job: job.id.clone(),
-            given,
-            current: job.current_generation(),
-        }),
+        None => Err(job.stale_generation(given)),
     }
 }
 

@@ -11,7 +11,6 @@ use crate::job::{Job, JobPhase};
 use crate::limits::MAX_MEMBERSHIPS;
 use crate::numerics::NumericsClass;
 use crate::records::GenerationRecord;
-use crate::rejection::Rejection;
 use crate::text::truncate_reason;
 
 impl Cluster {
@@ -72,16 +71,11 @@ impl Cluster {
         let parent = match checkpoint {
             None => Generation(0),
             Some(step) => {
-                let mut candidate = job.checkpoints.iter();
-                let found = candidate.find(|candidate| candidate.key.step == step);
-                found.map(|found| found.key.generation).ok_or_else(|| {
-                    let newest = job.checkpoints.last().map(|newest| newest.key.step);
-                    Rejection::UnknownCheckpoint {
-                        generation: current,
-                        step,
-                        newest,
-                    }
-                })?
+                let found = job.checkpoints.iter().find(|found| found.key.step == step);
+                found
+                    .ok_or_else(|| job.unknown_checkpoint(current, step))?
+                    .key
+                    .generation
             }
         };
         let start = checkpoint.unwrap_or_default();

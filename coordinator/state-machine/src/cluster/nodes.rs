@@ -206,9 +206,7 @@ impl Cluster {
     }
 
     pub(super) fn drain_node(&mut self, id: NodeId, reason: Option<String>) -> CommandResult {
-        let Some(existing) = self.nodes.get(&id) else {
-            return Err(Rejection::UnknownNode { node: id });
-        };
+        let existing = self.require_node(&id)?;
         let reason = reason.map(truncate_reason);
         if existing.drained == reason {
             return Ok(Outcome::Unchanged);
@@ -299,10 +297,7 @@ impl Cluster {
 
     /// Returns the agent's node if `agent` is its current incarnation.
     pub(super) fn current_agent(&self, agent: &AgentRef) -> Result<&Node, Rejection> {
-        let Some(node) = self.nodes.get(&agent.node) else {
-            let node = agent.node.clone();
-            return Err(Rejection::UnknownNode { node });
-        };
+        let node = self.require_node(&agent.node)?;
         if node.incarnation != agent.incarnation {
             return Err(agent_replaced_error(agent.clone(), node.incarnation));
         }

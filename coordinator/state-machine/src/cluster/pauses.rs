@@ -49,8 +49,7 @@ impl Cluster {
             return Err(Rejection::JobRemoved { job: id.clone() });
         }
         if let JobPhase::Finished { .. } = job.phase {
-            let (job, phase) = (id.clone(), job.phase.name());
-            return Err(Rejection::JobOver { job, phase });
+            return Err(job.already_over());
         }
         if let Some(attempt) = from_start {
             let workers = job.live_workers().count();

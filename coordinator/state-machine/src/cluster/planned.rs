@@ -4,7 +4,9 @@
 use convoy_common::ids::StepIndex;
 
 use super::Cluster;
-use super::generation_checks::{check_attempt, check_current, check_numerics, check_shards};
+use super::generation_checks::{
+    check_attempt, check_current, check_numerics, check_shards, check_start,
+};
 use super::generations::{add_generation, pin_numerics};
 use crate::command::{CommandResult, Fence, Outcome, PlannedFormation};
 use crate::planned::PlannedGeneration;
@@ -30,10 +32,7 @@ impl Cluster {
         }
         check_attempt(job, attempt)?;
         if !job.newest_generation().is_some_and(is_running) {
-            return Err(Rejection::NotStarted {
-                job: id,
-                generation: current,
-            });
+            return Err(job.not_started(current));
         }
         check_numerics(job, numerics.as_ref())?;
         if !members.is_empty() {
@@ -56,40 +55,22 @@ impl Cluster {
     pub(super) fn on_planned_started(&mut self, fence: &Fence, start: StepIndex) -> CommandResult {
         let job = self.check_reporter(&fence.worker)?;
         let Some((attempt, members)) = job.membership(fence.generation) else {
-            return Err(Rejection::StaleGeneration {
-                job: job.id.clone(),
-                given: fence.generation,
-                current: job.current_generation(),
-            });
+            return Err(job.stale_generation(fence.generation));
         };
-        if attempt != fence.attempt {
-            return Err(Rejection::WrongAttempt {
-                job: job.id.clone(),
-                generation: fence.generation,
-                given: fence.attempt,
-                formed: attempt,
-            });
-        }
+        fence.check_attempt(attempt)?;
         if job.generation(fence.generation).is_some() {
             return Ok(Outcome::Unchanged);
         }
         // Members of both the old and the new generation may report the switch.
         let is_reporter = |member: &Member| member.worker == fence.worker;
         if !members.iter().any(is_reporter) && !job.members().any(is_reporter) {
-            return Err(Rejection::NotAMember {
-                worker: fence.worker.clone(),
-                generation: fence.generation,
-            });
+            return Err(fence.not_a_member());
         }
-        let parent = job.newest_generation();
-        let parent_start = parent.map(|parent| parent.start).unwrap_or_default();
-        if start < parent_start {
-            return Err(Rejection::StartBeforeParent {
-                job: job.id.clone(),
-                given: start,
-                parent_start,
-            });
-        }
+        check_start(
+            job,
+            start,
+            job.newest_generation().map(|parent| parent.start),
+        )?;
         let job = self.job_mut(&fence.worker.job)?;
         if let Some(planned) = job.planned.take() {
             let parent = job.current_generation();

@@ -293,9 +293,6 @@ fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection>
 fn ensure_resize_is_current(job: &Job, is_valid: bool) -> Result<(), Rejection> {
     match is_valid {
         true => Ok(()),
-        false => Err(Rejection::StaleResize {
-            job: job.id.clone(),
-            size: job.size(),
-        }),
+        false => Err(job.stale_resize()),
     }
 }

@@ -19,12 +19,7 @@ impl Cluster {
             .iter()
             .position(|checkpoint| checkpoint.key.step == step);
         let Some(index) = index else {
-            let newest = job.checkpoints.last().map(|newest| newest.key.step);
-            return Err(Rejection::UnknownCheckpoint {
-                generation: job.current_generation(),
-                step,
-                newest,
-            });
+            return Err(job.unknown_checkpoint(job.current_generation(), step));
         };
         if index + 1 == job.checkpoints.len() {
             let job = id.clone();

@@ -149,18 +149,9 @@ impl Cluster {
             self.check_fence(fence)?
         };
         let number = generation.number;
-        let newest = job.checkpoints.last().map(|checkpoint| checkpoint.key.step);
         let mut checkpoints = job.checkpoints.iter();
-        let index = checkpoints.position(|checkpoint| {
-            checkpoint.key.step == step && checkpoint.key.generation == number
-        });
-        let Some(index) = index else {
-            return Err(Rejection::UnknownCheckpoint {
-                generation: number,
-                step,
-                newest,
-            });
-        };
+        let index = checkpoints.position(|checkpoint| checkpoint.id() == (number, step));
+        let index = index.ok_or_else(|| job.unknown_checkpoint(number, step))?;
         let (_, writer) = self.current_worker(&fence.worker)?;
         let node = writer.node.clone();
         let is_written = |checkpoint: &Checkpoint| {
@@ -275,11 +266,7 @@ pub(super) fn check_step_in_generation(
 ) -> Result<(), Rejection> {
     let Some(contribution) = job.contribution(generation.number) else {
         // The whole generation was rolled back.
-        return Err(Rejection::StaleGeneration {
-            job: job.id.clone(),
-            given: generation.number,
-            current: job.current_generation(),
-        });
+        return Err(job.stale_generation(generation.number));
     };
     let is_past_start = allow_start_step || step > generation.start;
     if is_past_start && contribution.contains(step) {

@@ -108,26 +108,13 @@ impl Cluster {
     ) -> Result<(), Rejection> {
         let job = self.open_job(id)?;
         if job.phase == JobPhase::Waiting {
-            return Err(Rejection::WrongPhase {
-                job: id.clone(),
-                phase: job.phase.name(),
-                wanted: PhaseName::Training,
-            });
+            return Err(job.wrong_phase(PhaseName::Training));
         }
         let mut replaced = BTreeSet::new();
         for (worker, ..) in placements {
-            let Some(assigned) = job.workers.get(worker) else {
-                return Err(Rejection::UnknownWorker {
-                    job: id.clone(),
-                    worker: *worker,
-                    workers: job.workers.len(),
-                });
-            };
+            let assigned = job.require_worker(*worker)?;
             if assigned.released.is_some() {
-                return Err(Rejection::StaleResize {
-                    job: id.clone(),
-                    size: job.size(),
-                });
+                return Err(job.stale_resize());
             }
             if assigned.is_live() || !replaced.insert(worker) {
                 return Err(Rejection::WorkerIsLive {
@@ -214,9 +201,7 @@ impl Cluster {
     }
 
     fn check_slot(&self, id: &NodeId, slot: SlotIndex) -> Result<(), Rejection> {
-        let Some(node) = self.nodes.get(id) else {
-            return Err(Rejection::UnknownNode { node: id.clone() });
-        };
+        let node = self.require_node(id)?;
         if let NodeState::Lost { reason } = &node.state {
             return Err(Rejection::NodeIsLost {
                 node: id.clone(),

@@ -22,8 +22,6 @@ impl Rejection {
                 | Self::StaleGeneration { .. }
                 | Self::StaleAttempt { .. }
                 | Self::EvaluationTooLate { .. }
-                // The checkpoint's step was rolled back.
-                | Self::CheckpointOutside { .. }
                 // The checkpoint was released or rolled back.
                 | Self::UnknownCheckpoint { .. }
                 | Self::AgentReplaced { .. }

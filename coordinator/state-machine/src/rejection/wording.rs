@@ -1,0 +1,17 @@
+//! Formats the parts of rejection messages that need more than a placeholder.
+
+use convoy_common::ids::StepIndex;
+
+use crate::text::pluralize;
+
+pub(super) fn count_workers(workers: usize) -> String {
+    pluralize(u32::try_from(workers).unwrap_or(u32::MAX), "worker")
+}
+
+pub(super) fn describe_end(end: Option<StepIndex>) -> String {
+    end.map_or_else(|| "on".to_owned(), |end| format!("step {end}"))
+}
+
+pub(super) fn step_or_none(step: Option<StepIndex>) -> String {
+    step.map_or_else(|| "(none)".to_owned(), |step| step.to_string())
+}
