@@ -117,9 +117,7 @@ impl<'a> Shortfall<'a> {
         let others = cluster.nodes().filter(move |(id, node)| {
             node.is_in_service()
                 && !node.offer.copies_address.is_empty()
-                && job
-                    .exclusion(id)
-                    .is_none_or(|exclusion| exclusion.numerics.is_some())
+                && !job.is_faulty_node(id)
                 && self.holders().all(|holder| holder.node != **id)
         });
         let ranked = others.map(move |(id, node)| {
@@ -151,10 +149,7 @@ impl Job {
     /// The nodes of the job's live workers; empty once the job has ended.
     #[must_use]
     pub fn busy_nodes(&self) -> BTreeSet<&NodeId> {
-        let live = self
-            .workers
-            .values()
-            .filter(|worker| worker.is_live() && !self.phase.is_over());
+        let live = self.live_entries().filter(|_| !self.phase.is_over());
         live.map(|worker| &worker.node).collect()
     }
 }

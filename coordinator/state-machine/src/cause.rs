@@ -10,6 +10,7 @@ use crate::job::{ExitReport, Job};
 use crate::limits::MAX_EVIDENCE;
 use crate::member_losses::hint_suffix;
 use crate::suspicion::Suspicion;
+use crate::text::first_line;
 use crate::time::{MonotonicTime, Seconds};
 
 /// One reported problem of a job.
@@ -199,9 +200,10 @@ impl Evidence {
     #[must_use]
     pub fn describe_wait(&self, job: &Job) -> Option<String> {
         let (_, _, best) = self.best()?;
-        let first_line = best.describe(job);
-        let first_line = first_line.lines().next().unwrap_or_default().to_owned();
-        Some(format!("looks for the cause of this: {first_line}"))
+        Some(format!(
+            "looks for the cause of this: {}",
+            first_line(&best.describe(job))
+        ))
     }
 
     fn best(&self) -> Option<(CauseRank, MonotonicTime, &Cause)> {

@@ -7,21 +7,17 @@ use convoy_common::ids::{NodeId, WorkerRef};
 
 use crate::actions::WorkerAction;
 use crate::job::Job;
-use crate::records::{Checkpoint, Holder, Member};
+use crate::records::{Checkpoint, Holder};
 
 impl Job {
     /// The nodes with a local copy of the checkpoint to restore from. Empty if a live worker holds
     /// the state, or the checkpoint is in a shared folder.
     #[must_use]
     pub fn restore_nodes(&self) -> Vec<&NodeId> {
-        if self
-            .last_members()
-            .any(|member| self.is_live(&member.worker))
-        {
+        if self.live_last_members().next().is_some() {
             return Vec::new();
         }
-        let mut newest_first = self.checkpoints.iter().rev();
-        let newest = newest_first.find(|checkpoint| checkpoint.manifest_written);
+        let newest = self.restorable_checkpoint(None);
         let holders = newest.into_iter().flat_map(|newest| &newest.holders);
         holders.map(|holder| &holder.node).collect()
     }
@@ -34,15 +30,8 @@ impl Job {
         let Some(node) = self.node_of(worker) else {
             return Vec::new();
         };
-        let is_first = |predicate: &dyn Fn(&Member) -> bool| {
-            let mut live = self
-                .last_members()
-                .filter(|member| self.is_live(&member.worker));
-            let first = live.find(|member| predicate(member));
-            first.is_some_and(|first| first.worker == *worker)
-        };
-        let is_first_in_job = is_first(&|_| true);
-        let is_first_on_node = is_first(&|member| self.node_of(&member.worker) == Some(node));
+        let is_first_in_job = self.live_last_members().next() == Some(worker);
+        let is_first_on_node = self.first_member_on(node) == Some(worker);
         let is_responsible = |checkpoint: &Checkpoint,
                               handles_node: bool,
                               is_done: fn(&Holder) -> bool| {
@@ -76,11 +65,18 @@ impl Job {
     /// nodes; a fully trained job admits no new members. False if no member is live: the job then
     /// rolls back, and must not gain checkpoints meanwhile.
     fn is_substitute_writer(&self, worker: &WorkerRef, node: &NodeId) -> bool {
-        let is_on_node = |worker: &WorkerRef| self.node_of(worker) == Some(node);
-        let members = self.last_members().map(|member| &member.worker);
-        let mut live = members.filter(|worker| self.is_live(worker)).peekable();
-        let first = self.live_workers().find(is_on_node);
-        first.as_ref() == Some(worker) && live.peek().is_some() && !live.any(is_on_node)
+        let first = self
+            .live_workers()
+            .find(|live| self.node_of(live) == Some(node));
+        first.as_ref() == Some(worker)
+            && self.live_last_members().next().is_some()
+            && self.first_member_on(node).is_none()
+    }
+
+    /// The live member of lowest rank on this node.
+    fn first_member_on(&self, node: &NodeId) -> Option<&WorkerRef> {
+        self.live_last_members()
+            .find(|worker| self.node_of(worker) == Some(node))
     }
 
     /// Copies of released checkpoints on nodes where no worker of the job can delete them.
@@ -89,25 +85,19 @@ impl Job {
             let holders = checkpoint.holders.iter();
             holders.map(move |holder| (checkpoint, holder))
         });
-        copies.filter(|(_, holder)| {
-            let mut members = self.last_members().map(|member| &member.worker);
-            !members
-                .any(|worker| self.is_live(worker) && self.node_of(worker) == Some(&holder.node))
-        })
+        copies.filter(|(_, holder)| self.first_member_on(&holder.node).is_none())
     }
 
     /// Whether a worker on this node writes the manifests of the copies there.
     #[must_use]
     pub fn has_writer_on(&self, node: &NodeId) -> bool {
-        let mut writers = self.last_members().map(|member| &member.worker);
-        !self.phase.is_over()
-            && writers.any(|worker| self.is_live(worker) && self.node_of(worker) == Some(node))
+        !self.phase.is_over() && self.first_member_on(node).is_some()
     }
 
     /// Whether this node has copies of the job's checkpoints.
     pub(crate) fn has_files_on(&self, node: &NodeId) -> bool {
         let mut all = self.checkpoints.iter().chain(&self.released);
-        all.any(|checkpoint| checkpoint.holders.iter().any(|holder| holder.node == *node))
+        all.any(|checkpoint| checkpoint.holder(node).is_some())
     }
 
     /// Drops a removed node as a holder, and the checkpoints that only it had.
@@ -124,8 +114,8 @@ impl Job {
     /// Whether no live member has a manifest to write or a checkpoint to delete.
     #[must_use]
     pub fn has_no_file_actions(&self) -> bool {
-        let mut members = self.last_members().map(|member| &member.worker);
-        members.all(|worker| !self.is_live(worker) || self.file_actions(worker).is_empty())
+        self.live_last_members()
+            .all(|worker| self.file_actions(worker).is_empty())
     }
 
     /// `None` unless `worker` is the current incarnation.
@@ -136,7 +126,32 @@ impl Job {
     }
 }
 
+impl Holder {
+    /// A node whose copy has no manifest yet.
+    pub(crate) fn pending(node: NodeId, folder: String) -> Self {
+        Self {
+            node,
+            folder,
+            manifest_written: false,
+            is_shared: false,
+        }
+    }
+
+    /// A node whose copy has its manifest.
+    pub(crate) fn complete(node: NodeId, folder: String) -> Self {
+        Self {
+            manifest_written: true,
+            ..Self::pending(node, folder)
+        }
+    }
+}
+
 impl Checkpoint {
+    /// Whether the node has a copy, or the checkpoint is in a folder that all nodes share.
+    pub(crate) fn is_readable_on(&self, node: &NodeId) -> bool {
+        self.holders.is_empty() || self.holder(node).is_some()
+    }
+
     /// A copy with all manifest flags cleared. The action then stays equal while other holders
     /// finish, and is not sent twice.
     fn for_manifest(&self) -> Self {

@@ -2,7 +2,7 @@
 //! time breakdown (an *account*), and start a new one whenever they restore a checkpoint.
 
 use convoy_common::goodput::{Goodput, TimeAccount};
-use convoy_common::ids::{Generation, StepIndex};
+use convoy_common::ids::StepIndex;
 
 use crate::job::Job;
 use crate::records::Progress;
@@ -80,10 +80,11 @@ impl Job {
     }
 
     /// Returns `progress` unless it predates the last rollback.
-    fn unless_rolled_back<'a>(&self, progress: Option<&'a Progress>) -> Option<&'a Progress> {
-        let restored = self.last_rollback();
-        let since = restored.map_or(Generation(0), |rollback| rollback.number);
-        progress.filter(|progress| progress.position.generation >= since)
+    pub(crate) fn unless_rolled_back<'a>(
+        &self,
+        progress: Option<&'a Progress>,
+    ) -> Option<&'a Progress> {
+        progress.filter(|progress| progress.position.generation >= self.oldest_valid_generation())
     }
 }
 

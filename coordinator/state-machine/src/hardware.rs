@@ -63,10 +63,7 @@ impl Job {
         let newest_first = self.generations.iter().rev();
         let since_last_move = newest_first.take_while(move |generation| generation.number >= since);
         let members = since_last_move.flat_map(|generation| &generation.members);
-        let member_nodes = members.filter_map(|member| {
-            let assigned = self.workers.get(&member.worker.worker)?;
-            (assigned.incarnation == member.worker.incarnation).then_some(&assigned.node)
-        });
+        let member_nodes = members.filter_map(|member| self.node_of(&member.worker));
         self.hardware.nodes.iter().chain(member_nodes)
     }
 
@@ -107,7 +104,7 @@ impl<'a> HardwareSearch<'a> {
     ) -> Option<Self> {
         let own_kind = job.numerics.as_ref()?;
         let min_members = job.min_members();
-        let members = job.members().filter(|member| job.is_live(&member.worker));
+        let members = job.live_members();
         let is_stopped = job.phase == JobPhase::Training && members.count() < min_members as usize;
         if !is_stopped || job.is_suspended() || cluster.version() < ClusterVersion::PORTABLE {
             return None;
@@ -115,10 +112,6 @@ impl<'a> HardwareSearch<'a> {
         let excluded = job.excluded_nodes.iter();
         let excluded =
             excluded.filter_map(|excluded| Some((&excluded.node, excluded.numerics.as_ref()?)));
-        let is_usable = |id: &NodeId| {
-            job.exclusion(id)
-                .is_none_or(|exclusion| exclusion.numerics.is_some())
-        };
         let slots = |id: &NodeId| {
             let node = cluster
                 .node(id)
@@ -129,7 +122,7 @@ impl<'a> HardwareSearch<'a> {
         let known = job.known_nodes().map(|node| (node, own_kind));
         let mut kinds: BTreeMap<&NodeId, &NumericsClass> = BTreeMap::new();
         kinds.extend(known.chain(reported.iter().copied()).chain(excluded));
-        kinds.retain(|id, _| is_usable(id) && slots(id) > 0);
+        kinds.retain(|id, _| !job.is_faulty_node(id) && slots(id) > 0);
         let slots_of = |kind: &NumericsClass| {
             let nodes = kinds.iter().filter(|(_, known)| known.matches(kind));
             nodes.map(|(id, _)| slots(id)).fold(0, u32::saturating_add)

@@ -93,19 +93,13 @@ impl Job {
     /// The highest completed step that the state records.
     #[must_use]
     pub fn reached(&self) -> StepIndex {
-        let since = self
-            .last_rollback()
-            .map_or(Generation(0), |rollback| rollback.number);
-        let progress = self.progress.as_ref().map(|progress| progress.position);
-        let progress = progress.filter(|position| position.generation >= since);
+        let progress = self.unless_rolled_back(self.progress.as_ref());
         let steps = [
-            progress.map(|position| position.step),
+            progress.map(|progress| progress.position.step),
             self.newest_generation().map(|newest| newest.start),
             self.evaluations.last().map(|last| last.step),
             self.checkpoints.last().map(|last| last.key.step),
-            self.removed
-                .as_ref()
-                .map(|removal_record| removal_record.reached),
+            self.removed.as_ref().map(|removal| removal.reached),
         ];
         steps.into_iter().flatten().max().unwrap_or_default()
     }
@@ -210,5 +204,11 @@ impl Job {
     pub fn last_rollback(&self) -> Option<&GenerationRecord> {
         let mut newest_first = self.generations.iter().rev();
         newest_first.find(|generation| generation.restored.is_some())
+    }
+
+    /// The number of [`Self::last_rollback`], or 0 without one.
+    pub(crate) fn oldest_valid_generation(&self) -> Generation {
+        self.last_rollback()
+            .map_or(Generation(0), |rollback| rollback.number)
     }
 }

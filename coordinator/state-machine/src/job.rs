@@ -174,6 +174,16 @@ impl Job {
         newest.flat_map(|generation| &generation.members)
     }
 
+    /// The [`Self::members`] that have neither exited nor been evicted.
+    pub fn live_members(&self) -> impl Iterator<Item = &Member> {
+        self.members().filter(|member| self.is_live(&member.worker))
+    }
+
+    /// The entries of the workers that have neither exited nor been evicted.
+    pub(crate) fn live_entries(&self) -> impl Iterator<Item = &AssignedWorker> {
+        self.workers.values().filter(|worker| worker.is_live())
+    }
+
     /// The minimum size of a generation.
     #[must_use]
     pub fn min_members(&self) -> u32 {
@@ -183,9 +193,9 @@ impl Job {
 
     #[must_use]
     pub fn generation(&self, number: Generation) -> Option<&GenerationRecord> {
-        let newest_first = self.generations.iter().rev();
-        let mut found = newest_first.filter(|generation| generation.number == number);
-        found.next()
+        self.generations
+            .iter()
+            .rfind(|generation| generation.number == number)
     }
 
     /// The newest generation that has reported work.
@@ -240,11 +250,7 @@ impl Job {
     /// there are too few workers to train.
     #[must_use]
     pub fn state(&self) -> PhaseName {
-        let live = self
-            .workers
-            .values()
-            .filter(|worker| worker.is_live())
-            .count();
+        let live = self.live_entries().count();
         let is_paused = self.paused.is_some() && !self.phase.is_over();
         if is_paused && live == 0 {
             PhaseName::Paused
@@ -272,11 +278,8 @@ impl Job {
             .final_checkpoint()
             .or(lost.filter(|lost| lost.key.last));
         let last = last.map(|last| last.key.epoch.0);
-        let removal_record = self
-            .removed
-            .as_ref()
-            .map(|removal_record| removal_record.epochs);
-        last.or(removal_record).unwrap_or(self.spec.epochs())
+        let before_removal = self.removed.as_ref().map(|removal| removal.epochs);
+        last.or(before_removal).unwrap_or(self.spec.epochs())
     }
 
     /// `None` until the final checkpoint is committed.

@@ -63,20 +63,16 @@ impl Job {
         let newest_lost = self.lost_copies.last().map(|lost| lost.checkpoint.key.step);
         newest_lost > Some(StepIndex(0))
             && self.restorable_checkpoint(None).is_none()
-            && !self
-                .last_members()
-                .any(|member| self.is_live(&member.worker))
+            && self.live_last_members().next().is_none()
     }
 
     /// Stops counting `node` as a holder of the checkpoint at `index`.
     pub(crate) fn mark_copy_lost(&mut self, index: usize, node: &NodeId, reason: &str) {
         let retained = &mut self.checkpoints[index];
-        let holder = retained.holder(node).cloned().unwrap_or_else(|| Holder {
-            node: node.clone(),
-            folder: retained.key.folder.clone(),
-            manifest_written: true,
-            is_shared: false,
-        });
+        let holder = retained
+            .holder(node)
+            .cloned()
+            .unwrap_or_else(|| Holder::complete(node.clone(), retained.key.folder.clone()));
         retained.holders.retain(|other| other.node != *node);
         if let Some(first) = retained.holders.first_mut() {
             // A shared folder counts as a copy on the first of the nodes that share it.

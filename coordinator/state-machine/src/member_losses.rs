@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::Job;
 use crate::limits::{MAX_LOSS_DESCRIPTION_BYTES, MAX_MEMBER_LOSSES, MAX_OUT_OF_MEMORY_LOSSES};
+use crate::text::first_line;
 use crate::text::truncate_text;
 
 /// Losses of members since a job last made new progress.
@@ -52,7 +53,7 @@ impl Job {
         };
         let (generation, start) = (newest.number, newest.start);
         let (id, node) = (worker.worker, &assigned.node);
-        let description = description.lines().next().unwrap_or_default();
+        let description = first_line(description);
         let last = truncate_text(
             format!("worker {id} on node {node}: {description}"),
             MAX_LOSS_DESCRIPTION_BYTES,

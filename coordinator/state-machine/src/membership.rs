@@ -18,6 +18,7 @@ use convoy_common::ids::{Attempt, Position, Rank, StepIndex, WorkerId, WorkerRef
 use crate::command::Formation;
 use crate::records::{DatasetFingerprint, Digest, Member};
 use crate::text::pluralize;
+use crate::text::saturating_u32;
 use crate::time::MonotonicTime;
 use crate::worker_set::format_workers;
 
@@ -220,7 +221,7 @@ impl FormationAttempt {
     pub fn describe_wait(&self) -> String {
         let generation = self.input.history.next;
         let attempt = self.attempt;
-        let candidate_count = u32::try_from(self.input.candidates.len()).unwrap_or(u32::MAX);
+        let candidate_count = saturating_u32(self.input.candidates.len());
         let workers = pluralize(candidate_count, "worker");
         match self.pending_replies() {
             None => format!("forms generation {generation}: attempt {attempt} is being committed"),

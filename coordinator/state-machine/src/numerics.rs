@@ -100,6 +100,12 @@ impl Job {
             .find(|exclusion| exclusion.node == *node)
     }
 
+    /// Whether the job excludes this node for another reason than its hardware kind.
+    pub(crate) fn is_faulty_node(&self, node: &NodeId) -> bool {
+        self.exclusion(node)
+            .is_some_and(|exclusion| exclusion.numerics.is_none())
+    }
+
     /// The newest checkpoint with a manifest, at or before `max_step` if that is set.
     #[must_use]
     pub fn restorable_checkpoint(&self, max_step: Option<StepIndex>) -> Option<&Checkpoint> {

@@ -107,6 +107,12 @@ impl Job {
             .flat_map(|generation| &generation.members)
     }
 
+    /// The [`Self::last_members`] that have neither exited nor been evicted, by rank.
+    pub(crate) fn live_last_members(&self) -> impl Iterator<Item = &WorkerRef> {
+        let members = self.last_members().map(|member| &member.worker);
+        members.filter(|worker| self.is_live(worker))
+    }
+
     /// The workers whose loss affects the others: current members, planned members, and leaving
     /// members that are still saving the state.
     #[must_use]

@@ -122,6 +122,12 @@ impl Plan {
         Some(self.jobs[index.ok()?]).filter(|_| !job.phase.is_over() && job.paused.is_none())
     }
 
+    fn has_command_for(&self, job: &Job) -> bool {
+        self.commands
+            .iter()
+            .any(|command| command.job() == Some(&job.id))
+    }
+
     /// Like [`JobPlan::never_fits`], but also works for a job that is newer than the plan.
     #[must_use]
     pub fn never_fits(&self, cluster: &Cluster, job: &Job) -> bool {

@@ -15,6 +15,15 @@ use crate::limits::{
 };
 use crate::rejection::Rejection;
 
+pub(crate) fn saturating_u32(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// The first line of a reason is its one-sentence summary.
+pub(crate) fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
 /// "1 node", "2 nodes".
 pub(crate) fn pluralize(number: u32, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })

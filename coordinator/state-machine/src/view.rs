@@ -190,11 +190,8 @@ fn write_warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
 fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
     let mut progress = live.progress.or(job.progress.as_ref())?.clone();
     let (step, reached) = (progress.position.step, job.reached());
-    let restored = job.last_rollback();
-    let is_rolled_back =
-        restored.is_some_and(|rollback| progress.position.generation < rollback.number);
-    let is_training =
-        !job.phase.is_over() && job.members().any(|member| job.is_live(&member.worker));
+    let is_rolled_back = progress.position.generation < job.oldest_valid_generation();
+    let is_training = !job.phase.is_over() && job.live_members().next().is_some();
     if live.progress.is_none() && is_training && !is_rolled_back {
         return None;
     }

@@ -7,7 +7,7 @@ use convoy_common::ids::{Generation, JobId, NodeId, StepIndex, WorkerRef};
 
 use super::Cluster;
 use super::results::check_step_in_generation;
-use crate::command::{AgentRef, CommandResult, CopyLoss, Fence, Outcome};
+use crate::command::{AgentRef, CommandResult, CopyLoss, Outcome};
 use crate::job::Job;
 use crate::records::{Checkpoint, CheckpointKey, CopyReport, Holder, Member};
 use crate::rejection::Rejection;
@@ -21,20 +21,13 @@ impl Cluster {
         mut key: CheckpointKey,
         copies: Vec<CopyReport>,
     ) -> CommandResult {
-        let fence = Fence {
-            worker,
-            generation: key.generation,
-            attempt: key.attempt,
-        };
+        let fence = key.fence(worker);
         let (job, generation) = self.check_fence(&fence)?;
         check_step_in_generation(job, generation, key.step, true)?;
         let first = check_copies(key.step, &copies)?.report.clone();
-        let holders = copies.into_iter().map(|copy| Holder {
-            node: copy.node,
-            folder: copy.folder,
-            manifest_written: false,
-            is_shared: false,
-        });
+        let holders = copies
+            .into_iter()
+            .map(|copy| Holder::pending(copy.node, copy.folder));
         let holders: Vec<Holder> = holders.collect();
         if let Some(first) = holders.first() {
             key.folder.clone_from(&first.folder);
@@ -50,9 +43,7 @@ impl Cluster {
             },
         )
     }
-}
 
-impl Cluster {
     /// Records that a node copied the checkpoint, or found it in a shared folder.
     pub(super) fn on_copy_stored(
         &mut self,
@@ -78,10 +69,8 @@ impl Cluster {
             return Ok(Outcome::Unchanged);
         }
         let holder = Holder {
-            node: agent.node,
-            folder: truncate_path(folder),
-            manifest_written: true,
             is_shared,
+            ..Holder::complete(agent.node, truncate_path(folder))
         };
         Ok(
             match self.job_mut(id)?.add_copy((generation, step), holder) {
@@ -93,8 +82,7 @@ impl Cluster {
 
     pub(super) fn on_copy_lost(&mut self, loss: &CopyLoss) -> CommandResult {
         let is_target = |checkpoint: &Checkpoint| {
-            checkpoint.id() == (loss.generation, loss.step)
-                && (checkpoint.holders.is_empty() || checkpoint.holder(&loss.node).is_some())
+            checkpoint.id() == (loss.generation, loss.step) && checkpoint.is_readable_on(&loss.node)
         };
         let Some(index) = self
             .require_job(&loss.job)?
@@ -128,12 +116,7 @@ impl Cluster {
                 if let [Some(node)] = Vec::from_iter(nodes)[..]
                     && self.nodes.contains_key(node)
                 {
-                    let holder = Holder {
-                        node: node.clone(),
-                        folder: checkpoint.key.folder.clone(),
-                        manifest_written: true,
-                        is_shared: false,
-                    };
+                    let holder = Holder::complete(node.clone(), checkpoint.key.folder.clone());
                     new_holders.push((job.id.clone(), checkpoint.id(), holder));
                 }
             }
@@ -151,22 +134,18 @@ impl Cluster {
         if self.version < ClusterVersion::RESUMABLE {
             return Vec::new();
         }
-        let nodes = members.iter().filter_map(|member| {
-            let assigned = job.workers.get(&member.worker.worker)?;
-            (assigned.incarnation == member.worker.incarnation).then_some(&assigned.node)
-        });
+        let nodes = members
+            .iter()
+            .filter_map(|member| job.node_of(&member.worker));
         let nodes: BTreeSet<&NodeId> = nodes.collect();
         let can_copy = |id: &&NodeId| {
             let node = self.nodes.get(id);
             node.is_some_and(|node| !node.offer.copies_address.is_empty())
         };
         let sole = nodes.first().copied().filter(|_| nodes.len() == 1);
-        let sole = sole.filter(can_copy).map(|node| Holder {
-            node: node.clone(),
-            folder: folder.to_owned(),
-            manifest_written: false,
-            is_shared: false,
-        });
+        let sole = sole
+            .filter(can_copy)
+            .map(|node| Holder::pending(node.clone(), folder.to_owned()));
         sole.into_iter().collect()
     }
 }

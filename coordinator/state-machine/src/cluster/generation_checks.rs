@@ -157,9 +157,7 @@ pub(super) fn check_start(
 
 /// Looks up the parent, which must not predate the last rollback. `None` for the first generation.
 fn check_parent(job: &Job, given: Generation) -> Result<Option<&GenerationRecord>, Rejection> {
-    let oldest = job
-        .last_rollback()
-        .map_or(Generation(0), |rollback| rollback.number);
+    let oldest = job.oldest_valid_generation();
     if given == Generation(0) && job.generations.is_empty() {
         return Ok(None);
     }

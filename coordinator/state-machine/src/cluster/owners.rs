@@ -36,10 +36,7 @@ impl Job {
     /// What the agent of `node` needs to find this job's folders.
     #[must_use]
     pub fn owner_on(&self, node: &NodeId) -> JobOwner {
-        let is_on_node = |checkpoint: &&Checkpoint| {
-            let holders = &checkpoint.holders;
-            holders.is_empty() || holders.iter().any(|holder| holder.node == *node)
-        };
+        let is_on_node = |checkpoint: &&Checkpoint| checkpoint.is_readable_on(node);
         let all = self.checkpoints.iter().chain(&self.released);
         let mut on_node = all.filter(is_on_node);
         let predates_tokens = self.owner_token.is_none() && !self.generations.is_empty();

@@ -147,10 +147,7 @@ impl Cluster {
         }
         let (generation, step) = (found.key.generation, found.key.step);
         let folder = truncate_path(std::mem::take(&mut found.key.folder));
-        let newest = job
-            .checkpoints
-            .iter()
-            .rfind(|existing| existing.manifest_written);
+        let newest = job.restorable_checkpoint(None);
         if newest.is_some_and(|newest| newest.key.step >= step) {
             return self.on_copy_stored(agent, id, (generation, step), folder, false);
         }
@@ -164,12 +161,7 @@ impl Cluster {
         );
         found.key.folder.clone_from(&folder);
         found.manifest_written = true;
-        found.holders = vec![Holder {
-            node: agent.node,
-            folder,
-            manifest_written: true,
-            is_shared: false,
-        }];
+        found.holders = vec![Holder::complete(agent.node, folder)];
         let job = self.job_mut(id)?;
         job.add_adopted(found);
         let rollback = roll_back(job, attempt, (generation, step), reason);
@@ -203,9 +195,7 @@ impl Job {
 
     /// Rules out checkpoints that the job abandoned but that are still on a disk.
     fn may_descend_from(&self, generation: Generation, step: StepIndex) -> bool {
-        let is_target = |existing: &Checkpoint| {
-            (existing.key.generation, existing.key.step) == (generation, step)
-        };
+        let is_target = |existing: &Checkpoint| existing.id() == (generation, step);
         let started_later = self
             .generation(generation)
             .is_some_and(|existing| existing.start > step);

@@ -60,12 +60,10 @@ impl Cluster {
         &mut self,
         id: &JobId,
         node: &NodeId,
-        (generation, step): (Generation, StepIndex),
+        checkpoint_id: (Generation, StepIndex),
     ) -> CommandResult {
         let is_target = |checkpoint: &Checkpoint| {
-            let is_on_node = checkpoint.holders.iter().any(|holder| holder.node == *node);
-            (checkpoint.key.generation, checkpoint.key.step) == (generation, step)
-                && (checkpoint.holders.is_empty() || is_on_node)
+            checkpoint.id() == checkpoint_id && checkpoint.is_readable_on(node)
         };
         if !self.require_job(id)?.released.iter().any(is_target) {
             return Ok(Outcome::Unchanged);

@@ -96,11 +96,7 @@ impl Cluster {
         key: CheckpointKey,
         slices: Vec<SliceReport>,
     ) -> CommandResult {
-        let fence = Fence {
-            worker,
-            generation: key.generation,
-            attempt: key.attempt,
-        };
+        let fence = key.fence(worker);
         let (job, generation) = self.check_fence(&fence)?;
         check_step_in_generation(job, generation, key.step, self.is_elastic())?;
         let weights_sha256 = check_slices(&key, &slices, generation.members.len())?;

@@ -6,6 +6,7 @@ use convoy_common::ids::{Attempt, Generation, NodeId, WorkerRef};
 use serde::{Deserialize, Serialize};
 
 use crate::node::AgentIncarnation;
+use crate::records::CheckpointKey;
 
 /// Identifies the sender of a worker's report. Job, incarnation, generation and attempt are all
 /// checked when the command is applied.
@@ -16,6 +17,17 @@ pub struct Fence {
     pub generation: Generation,
     /// The attempt that formed that generation.
     pub attempt: Attempt,
+}
+
+impl CheckpointKey {
+    /// The fence for a report of this checkpoint by `worker`.
+    pub(crate) fn fence(&self, worker: WorkerRef) -> Fence {
+        Fence {
+            worker,
+            generation: self.generation,
+            attempt: self.attempt,
+        }
+    }
 }
 
 /// Identifies one incarnation (process) of a node's agent.

@@ -8,7 +8,7 @@ use super::{EventSubject, Fact};
 use crate::Cluster;
 use crate::command::{Command, Outcome, Resize};
 use crate::limits::MAX_EVENT_BYTES;
-use crate::text::truncate_text;
+use crate::text::{first_line, saturating_u32, truncate_text};
 
 use jobs::{
     checkpoint_saved, generation_formed, job_ended, metrics, worker_ended, worker_evicted,
@@ -73,7 +73,7 @@ pub(crate) fn from_command(
             let fact = match resize {
                 Resize::Shrink { reason, .. } => Fact::JobResized {
                     workers,
-                    reason: Some(first_line(reason)),
+                    reason: Some(summary(reason)),
                 },
                 Resize::Grow { .. } => Fact::JobResized {
                     workers,
@@ -90,7 +90,7 @@ pub(crate) fn from_command(
             (Fact::QuotaSet { user, slots }, EventSubject::default())
         }
         Command::PauseJob { job, reason } => {
-            let reason = first_line(reason);
+            let reason = summary(reason);
             (Fact::JobPaused { reason }, EventSubject::job(job))
         }
         Command::ResumeJob {
@@ -123,14 +123,14 @@ pub(crate) fn from_command(
         Command::EvictWorker { worker, reason } => worker_evicted(cluster, worker, reason)?,
         Command::ExcludeNode { worker, reason, .. } => {
             let (_, assigned) = cluster.current_worker(worker).ok()?;
-            let reason = first_line(reason);
+            let reason = summary(reason);
             let subject = EventSubject::worker(worker, &assigned.node);
             (Fact::NodeBarred { reason }, subject)
         }
         Command::MoveJob { job, numerics, .. } => {
             let saved = cluster.job(job)?.restorable_checkpoint(None);
             let step = saved.map(|saved| saved.key.step).unwrap_or_default();
-            let to = first_line(&numerics.declared);
+            let to = summary(&numerics.declared);
             (Fact::JobMoved { to }, EventSubject::job(job).at_step(step))
         }
         Command::AttemptFailed { job, suspected, .. } => {
@@ -170,7 +170,7 @@ pub(crate) fn from_command(
             reason,
             ..
         } => {
-            let reason = first_line(reason);
+            let reason = summary(reason);
             let subject = EventSubject::job(job).at_step(checkpoint.unwrap_or_default());
             (Fact::JobRestored { reason }, subject)
         }
@@ -201,15 +201,15 @@ pub(crate) fn from_command(
             (fact, EventSubject::node(&agent.node))
         }
         Command::NodeLost { agent, reason } => {
-            let reason = first_line(reason);
+            let reason = summary(reason);
             (Fact::NodeLost { reason }, EventSubject::node(&agent.node))
         }
         Command::AgentLeaves { agent, reason } => {
-            let reason = first_line(reason);
+            let reason = summary(reason);
             (Fact::NodeDrains { reason }, EventSubject::node(&agent.node))
         }
         Command::DrainNode { node, reason } => {
-            let fact = match reason.as_deref().map(first_line) {
+            let fact = match reason.as_deref().map(summary) {
                 Some(reason) => Fact::NodeDrains { reason },
                 None => Fact::NodeReturned,
             };
@@ -218,7 +218,7 @@ pub(crate) fn from_command(
         Command::RemoveNode { node } => (Fact::NodeRemoved, EventSubject::node(node)),
         Command::ForgetNode(removal) => (Fact::NodeRemoved, EventSubject::node(&removal.node)),
         Command::RequeueJob(requeue) => {
-            let reason = Some(first_line(&requeue.reason));
+            let reason = Some(summary(&requeue.reason));
             (
                 Fact::JobResized { workers: 0, reason },
                 EventSubject::job(&requeue.job),
@@ -238,7 +238,7 @@ pub(crate) fn from_command(
             cluster.job(&loss.job)?.lost_checkpoints().get(&loss.step)?;
             let mut subject = EventSubject::job(&loss.job).at_step(loss.step);
             subject.node = Some(loss.node.clone());
-            let reason = first_line(&loss.reason);
+            let reason = summary(&loss.reason);
             (Fact::CheckpointLost { reason }, subject)
         }
         Command::ChangeAccounts(change) => account_fact(change)?,
@@ -292,12 +292,6 @@ fn account_fact(change: &AccountChange) -> Option<EventContent> {
     Some((fact, EventSubject::default()))
 }
 
-/// The first line of a reason is its one-sentence summary.
-fn first_line(text: &str) -> String {
-    let first = text.lines().next().unwrap_or_default();
-    truncate_text(first.to_owned(), MAX_EVENT_BYTES)
-}
-
-fn saturating_u32(count: usize) -> u32 {
-    u32::try_from(count).unwrap_or(u32::MAX)
+fn summary(reason: &str) -> String {
+    truncate_text(first_line(reason).to_owned(), MAX_EVENT_BYTES)
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AssignedWorker, Job, JobPhase};
 use crate::records::Progress;
+use crate::text::saturating_u32;
 
 /// Recorded from cluster version 5 on. Timestamps are by the leader's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +64,7 @@ impl Job {
     pub fn size(&self) -> u32 {
         match self.phase == JobPhase::Waiting {
             true => 0,
-            false => u32::try_from(self.current_workers().count()).unwrap_or(u32::MAX),
+            false => saturating_u32(self.current_workers().count()),
         }
     }
 

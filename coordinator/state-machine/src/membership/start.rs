@@ -71,7 +71,7 @@ impl HistorySummary {
     #[must_use]
     pub fn from_job(job: &Job) -> Self {
         let last_rollback = job.last_rollback();
-        let mut newest_first = job.checkpoints.iter().rev();
+
         Self {
             newest: job.current_generation(),
             next: job.next_generation(),
@@ -84,9 +84,7 @@ impl HistorySummary {
                 .newest_generation()
                 .filter(|_| job.is_vacant() && job.is_saved())
                 .map(|vacated| (vacated.number, vacated.start)),
-            checkpoint: newest_first
-                .find(|checkpoint| checkpoint.manifest_written)
-                .cloned(),
+            checkpoint: job.restorable_checkpoint(None).cloned(),
         }
     }
 
@@ -130,9 +128,9 @@ impl HistorySummary {
     /// Whether the checkpoint is ahead of `position`, meaning that the workers that wrote it are
     /// gone.
     fn is_behind_checkpoint(&self, position: Position) -> bool {
-        self.checkpoint.as_ref().is_some_and(|checkpoint| {
-            (checkpoint.key.generation, checkpoint.key.step) > (position.generation, position.step)
-        })
+        self.checkpoint
+            .as_ref()
+            .is_some_and(|checkpoint| checkpoint.id() > (position.generation, position.step))
     }
 
     fn start_from_workers(

@@ -3,9 +3,10 @@
 use convoy_common::ids::StepIndex;
 
 use crate::text::pluralize;
+use crate::text::saturating_u32;
 
 pub(super) fn count_workers(workers: usize) -> String {
-    pluralize(u32::try_from(workers).unwrap_or(u32::MAX), "worker")
+    pluralize(saturating_u32(workers), "worker")
 }
 
 pub(super) fn describe_end(end: Option<StepIndex>) -> String {

@@ -251,10 +251,9 @@ impl CommandBuilder<'_, '_> {
         count: u32,
         limits: PoolCounts,
     ) -> Vec<(NodeId, SlotIndex)> {
-        let live = job.workers.values().filter(|worker| worker.is_live());
         let holders = self.conditions.holders;
         let preference = Preference {
-            with_workers: live.map(|worker| &worker.node).collect(),
+            with_workers: job.live_entries().map(|worker| &worker.node).collect(),
             with_inputs: job
                 .pins()
                 .values()

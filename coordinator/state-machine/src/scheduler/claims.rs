@@ -284,7 +284,7 @@ pub(super) fn cannot_save(job: &Job) -> bool {
     let min_members = job.min_members() as usize;
     min_members > 1
         && job.live_workers().count() < min_members
-        && job.members().any(|member| job.is_live(&member.worker))
+        && job.live_members().next().is_some()
 }
 
 /// A job with a fixed number of workers is never due before an earlier such job of the same user.

@@ -13,6 +13,7 @@ use super::fit::{HardwareKind, NodeFilter, free_slots, kind};
 use super::reserved::Reservations;
 use crate::cluster::Cluster;
 use crate::job::Job;
+use crate::text::saturating_u32;
 
 /// Numbers of workers by pool.
 pub(super) type PoolCounts = BTreeMap<usize, u32>;
@@ -210,8 +211,4 @@ impl<'a> Constraints<'a> {
         self.last = Some((key, index));
         index
     }
-}
-
-pub(super) fn saturating_u32(count: usize) -> u32 {
-    u32::try_from(count).unwrap_or(u32::MAX)
 }

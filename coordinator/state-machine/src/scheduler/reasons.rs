@@ -6,12 +6,12 @@ use convoy_common::ids::{JobId, NodeId};
 
 use super::Plan;
 use super::fit::NodeFilter;
-use super::pools::saturating_u32;
 use super::replacements::replacement_slots;
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::node::Node;
 use crate::text::pluralize;
+use crate::text::saturating_u32;
 
 /// The maximum number of jobs listed in one message.
 const MAX_NAMED_JOBS: usize = 3;
@@ -168,11 +168,7 @@ impl Plan {
     /// Why a queued job has no slots; none while it is being given some.
     #[must_use]
     pub fn wait_reason(&self, cluster: &Cluster, job: &Job) -> Option<WaitReason> {
-        if self
-            .commands
-            .iter()
-            .any(|command| command.job() == Some(&job.id))
-        {
+        if self.has_command_for(job) {
             return None;
         }
         let plan = self.job(job);

@@ -40,10 +40,7 @@ impl Plan {
             !(worker.is_live() || (worker.holds_slot() && is_node_alive()))
         };
         let due: Vec<WorkerId> = due.filter(is_gone).collect();
-        let is_resized = self
-            .commands
-            .iter()
-            .any(|command| command.job() == Some(&job.id));
+        let is_resized = self.has_command_for(job);
         if due.is_empty() || job.paused.is_some() || self.reserved.is_starved(job) || is_resized {
             return Vec::new();
         }
@@ -90,8 +87,8 @@ fn place_restarts<'a>(
     if restore_slot.is_none() && !restore_nodes.is_empty() {
         return Vec::new();
     }
-    let live = job.workers.values().filter(|worker| worker.is_live());
-    let mut in_use: BTreeSet<&NodeId> = live.map(|worker| &worker.node).collect();
+
+    let mut in_use: BTreeSet<&NodeId> = job.live_entries().map(|worker| &worker.node).collect();
     let mut placements = Vec::new();
     for id in workers {
         let assigned = &job.workers[id];

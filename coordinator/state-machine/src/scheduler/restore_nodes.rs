@@ -14,12 +14,11 @@ use crate::node::Node;
 pub(super) fn required_nodes(job: &Job) -> Vec<&NodeId> {
     let mut restore_nodes = job.restore_nodes();
     // Copies on faulty nodes are not used. Those on a node of another hardware kind are copied.
-    restore_nodes.retain(|id| {
-        job.exclusion(id)
-            .is_none_or(|exclusion| exclusion.numerics.is_some())
-    });
-    let mut live = job.workers.values().filter(|worker| worker.is_live());
-    if live.any(|worker| restore_nodes.contains(&&worker.node)) {
+    restore_nodes.retain(|id| !job.is_faulty_node(id));
+    if job
+        .live_entries()
+        .any(|worker| restore_nodes.contains(&&worker.node))
+    {
         return Vec::new();
     }
     restore_nodes

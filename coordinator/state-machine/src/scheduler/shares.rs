@@ -66,7 +66,7 @@ pub(super) fn allocate<'a>(
         .started_jobs()
         .filter(|job| is_stuck_leaving(job, context))
     {
-        let live = job.workers.values().filter(|worker| worker.is_live());
+        let live = job.live_entries();
         let leaving = live.filter(|worker| job.paused.is_some() || worker.is_leaving());
         for pool in leaving.filter_map(|worker| pools.pool(&worker.node)) {
             slots[pool] = slots[pool].saturating_sub(job.spec.slots_per_worker());

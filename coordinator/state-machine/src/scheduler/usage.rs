@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use convoy_common::ids::UserName;
 
-use super::pools::saturating_u32;
 use crate::cluster::Cluster;
+use crate::text::saturating_u32;
 
 /// One user's usage of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,13 +39,7 @@ pub fn usage(cluster: &Cluster) -> BTreeMap<Option<&UserName>, Usage> {
     for job in cluster.open_jobs() {
         let user = users.entry(job.owner_name()).or_default();
         let slots_per_worker = job.spec.slots_per_worker();
-        user.slots += slots_per_worker
-            * saturating_u32(
-                job.workers
-                    .values()
-                    .filter(|worker| worker.is_live())
-                    .count(),
-            );
+        user.slots += slots_per_worker * saturating_u32(job.live_entries().count());
         if job.is_queued() {
             user.queued_jobs += 1;
             user.queued_slots = user

@@ -13,6 +13,8 @@ use crate::job::{Job, JobTimes, PhaseName};
 use crate::limits::{MAX_SUMMARY_REASON_BYTES, MAX_SUMMARY_WARNINGS};
 use crate::node::{Node, NodeState, WithheldSlots};
 use crate::records::Evaluation;
+use crate::text::first_line;
+use crate::text::saturating_u32;
 use crate::text::truncate_text;
 
 /// A job in a list.
@@ -107,16 +109,16 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
     let scheduling = SchedulingView::new(cluster, job, live.plan);
     let reason = reason(cluster, job, live);
     let warnings = warnings(job, live).into_iter().take(MAX_SUMMARY_WARNINGS);
-    let first_line = reason.lines().next().unwrap_or_default().to_owned();
-    let live = u32::try_from(job.live_workers().count()).unwrap_or(u32::MAX);
-    let training = job.members().filter(|member| job.is_live(&member.worker));
+
+    let live = saturating_u32(job.live_workers().count());
+
     JobSummary {
         id: job.id.clone(),
         number: job.number,
         name: job.spec.name().to_owned(),
         owner: job.owner_name().cloned(),
         phase: job.state(),
-        reason: truncate_text(first_line, MAX_SUMMARY_REASON_BYTES),
+        reason: truncate_text(first_line(&reason).to_owned(), MAX_SUMMARY_REASON_BYTES),
         warnings: warnings
             .map(|warning| truncate_text(warning, MAX_SUMMARY_REASON_BYTES))
             .collect(),
@@ -124,7 +126,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
         max_workers: job.max_workers,
         scheduling,
         live,
-        training: u32::try_from(training.count()).unwrap_or(u32::MAX),
+        training: saturating_u32(job.live_members().count()),
         generation: job.current_generation(),
         step: progress.map(|progress| progress.position.step),
         steps: progress.map(|progress| progress.steps),

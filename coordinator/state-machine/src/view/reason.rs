@@ -10,22 +10,20 @@ use crate::job::{AssignedWorker, Job, JobPhase, PhaseName};
 use crate::membership::describe_members;
 use crate::records::Progress;
 use crate::scheduler::{Plan, blocked_restore_nodes};
+use crate::text::first_line;
 use crate::text::pluralize;
-use crate::worker_set::{self, WorkerSet};
+use crate::text::saturating_u32;
+use crate::worker_set::{WorkerSet, format_workers};
 
 pub(super) fn reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
-    let pause_reason = job.paused.as_ref().filter(|_| !job.phase.is_over());
-    match pause_reason {
-        None => live
-            .inputs
-            .prefix_staging(phase_reason(cluster, job, live), job),
+    let current = || {
+        live.inputs
+            .prefix_staging(phase_reason(cluster, job, live), job)
+    };
+    match job.paused.as_ref().filter(|_| !job.phase.is_over()) {
+        None => current(),
         Some(cause) if job.state() == PhaseName::Paused => paused_reason(job, cause),
-        Some(cause) => {
-            let current = live
-                .inputs
-                .prefix_staging(phase_reason(cluster, job, live), job);
-            format!("{current}; is being paused: {cause}")
-        }
+        Some(cause) => format!("{}; is being paused: {cause}", current()),
     }
 }
 
@@ -119,9 +117,10 @@ fn paused_reason(job: &Job, cause: &str) -> String {
 }
 
 fn saved_step(job: &Job) -> String {
-    let mut newest_first = job.checkpoints.iter().rev();
-    let newest = newest_first.find(|checkpoint| checkpoint.manifest_written);
-    match newest.map(|newest| newest.key.step) {
+    match job
+        .restorable_checkpoint(None)
+        .map(|newest| newest.key.step)
+    {
         None => "before its first checkpoint".to_owned(),
         Some(step) => format!("after step {step}"),
     }
@@ -137,16 +136,12 @@ fn forming_reason(job: &Job, live: LiveState<'_>) -> String {
         let loading: Vec<WorkerId> = loading.copied().collect();
         return format!(
             "waits for {} to load data and model",
-            worker_set::format_workers(&loading)
+            format_workers(&loading)
         );
     }
     let missing = ids().filter(|id| !live.attached.contains(id));
     let missing: Vec<WorkerId> = missing.copied().collect();
-    let (absent, wanted, names) = (
-        missing.len(),
-        job.size(),
-        worker_set::format_workers(&missing),
-    );
+    let (absent, wanted, names) = (missing.len(), job.size(), format_workers(&missing));
     format!("waits for {absent} of {wanted} workers to start and attach: {names}")
 }
 
@@ -184,11 +179,11 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
     } else if !worker_set.absent.is_empty() {
         format!(
             "waits for {} to reconnect",
-            worker_set::format_workers(&worker_set.absent)
+            format_workers(&worker_set.absent)
         )
     } else if present < min_members as usize {
         let loading = worker_set.loading.len();
-        let missing = min_members.saturating_sub(u32::try_from(present).unwrap_or(u32::MAX));
+        let missing = min_members.saturating_sub(saturating_u32(present));
         match live
             .plan
             .shortage(cluster, job, missing)
@@ -203,7 +198,7 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
     } else if !worker_set.loading.is_empty() {
         format!(
             "waits for {} to load data and model",
-            worker_set::format_workers(&worker_set.loading)
+            format_workers(&worker_set.loading)
         )
     } else {
         "is about to continue".to_owned()
@@ -227,27 +222,19 @@ fn vacant_reason(job: &Job) -> String {
 }
 
 fn lost_reason(job: &Job, worker_set: &WorkerSet) -> String {
-    let (generation, names) = (
-        job.current_generation(),
-        worker_set::format_workers(&worker_set.lost),
-    );
+    let (generation, names) = (job.current_generation(), format_workers(&worker_set.lost));
     let first = worker_set
         .lost
         .first()
         .and_then(|first| job.workers.get(first));
-    let description =
-        first
-            .and_then(AssignedWorker::exit_reason)
-            .map_or_else(String::new, |description| {
-                let first_line = description.lines().next().unwrap_or_default();
-                format!(" ({first_line})")
-            });
+    let cause = first.and_then(AssignedWorker::exit_reason).map(first_line);
+    let description = cause.map_or_else(String::new, |cause| format!(" ({cause})"));
     format!("generation {generation} lost {names}{description}")
 }
 
 fn training_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
     let generation = job.current_generation();
-    let members = u32::try_from(job.members().count()).unwrap_or(u32::MAX);
+    let members = saturating_u32(job.members().count());
     let workers = if members >= job.size() {
         pluralize(members, "worker")
     } else {
@@ -312,9 +299,9 @@ fn replacement_suffix(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
         // training job.
         return String::new();
     }
-    let wanted = u32::try_from(lost.len()).unwrap_or(u32::MAX);
+    let wanted = saturating_u32(lost.len());
     match plan.shortage(cluster, job, wanted) {
-        Some(shortage) => format!("; for {} it {shortage}", worker_set::format_workers(&lost)),
+        Some(shortage) => format!("; for {} it {shortage}", format_workers(&lost)),
         None => String::new(),
     }
 }

@@ -3,14 +3,14 @@
 use convoy_common::ids::{JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_METRIC_NAME_BYTES;
 
-use super::{EventContent, first_line, saturating_u32};
+use super::{EventContent, summary};
 use crate::Cluster;
 use crate::command::{Fence, Outcome};
 use crate::event::{EventSubject, Fact};
 use crate::job::{ExitReport, JobPhase};
 use crate::limits::MAX_EVENT_METRICS;
 use crate::records::{Checkpoint, Evaluation};
-use crate::text::truncate_text;
+use crate::text::{saturating_u32, truncate_text};
 use crate::version::ClusterVersion;
 
 pub(super) fn metrics(cluster: &Cluster, evaluation: Option<&Evaluation>) -> Vec<(String, u64)> {
@@ -43,10 +43,10 @@ pub(super) fn job_ended(cluster: &Cluster, id: &JobId) -> Option<EventContent> {
             metrics: metrics(cluster, job.evaluations.last()),
         },
         JobPhase::Failed { reason } => Fact::JobFailed {
-            reason: first_line(reason),
+            reason: summary(reason),
         },
         JobPhase::Cancelled { reason } => Fact::JobCancelled {
-            reason: first_line(reason),
+            reason: summary(reason),
         },
     };
     Some((fact, EventSubject::job(id).at_step(job.reached())))
@@ -58,7 +58,7 @@ pub(super) fn worker_ended(
     node: &NodeId,
     exit_report: &ExitReport,
 ) -> EventContent {
-    let description = first_line(&exit_report.description);
+    let description = summary(&exit_report.description);
     let entry = cluster.current_worker(worker).ok();
     // An evicted worker was already reported as lost, and a drained one is not lost.
     let is_expected = entry.is_none_or(|(job, assigned)| {
@@ -77,7 +77,7 @@ pub(super) fn worker_evicted(
     reason: &str,
 ) -> Option<EventContent> {
     let (_, assigned) = cluster.current_worker(worker).ok()?;
-    let description = first_line(reason);
+    let description = summary(reason);
     let fact = match assigned.is_drained {
         true => Fact::WorkerEnded { description },
         false => Fact::WorkerLost { description },
@@ -112,8 +112,7 @@ pub(super) fn checkpoint_saved(
     step: StepIndex,
 ) -> Option<EventContent> {
     let id = &fence.worker.job;
-    let is_target =
-        |entry: &&Checkpoint| entry.key.step == step && entry.key.generation == fence.generation;
+    let is_target = |entry: &&Checkpoint| entry.id() == (fence.generation, step);
     let checkpoint = cluster.job(id)?.checkpoints.iter().find(is_target)?;
     let holders = checkpoint.holders.iter();
     let copies = holders.filter(|holder| holder.manifest_written).count();
