@@ -34,6 +34,7 @@ use convoy_common::accounts::Accounts;
 use convoy_common::ids::{Incarnation, JobId, NodeId, ReplicaId, SlotIndex, UserName, WorkerRef};
 use serde::{Deserialize, Serialize};
 
+use crate::codec::is_default;
 use crate::command::{CommandResult, Envelope};
 use crate::event::EventLog;
 use crate::job::{AssignedWorker, EndedJobCounts, Job, PhaseName};
@@ -68,7 +69,7 @@ pub struct Cluster {
     jobs: JobTable,
     #[serde(default, skip_serializing_if = "EventLog::is_default")]
     events: EventLog,
-    #[serde(default, skip_serializing_if = "EndedJobCounts::is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     endings: EndedJobCounts,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recovery: Option<Recovery>,

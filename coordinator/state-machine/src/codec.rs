@@ -126,7 +126,7 @@ pub fn write_snapshot(cluster: &Cluster, mut output: impl Write) -> Result<(), C
 
 fn write_state(cluster: &Cluster, output: &mut dyn Write) -> Result<(), CodecError> {
     let subject = "the state";
-    let mut output = LimitedWriter::new(output, MAX_SNAPSHOT_BYTES);
+    let mut output = LimitedWriter::new(subject, output, MAX_SNAPSHOT_BYTES);
     let version = cluster.version().0;
     let header = [
         &SNAPSHOT_MAGIC[..],
@@ -137,7 +137,7 @@ fn write_state(cluster: &Cluster, output: &mut dyn Write) -> Result<(), CodecErr
     let written = written
         .map_err(|source| CodecError::Io { subject, source })
         .and_then(|()| write_body(subject, &mut output, cluster));
-    output.finish(subject, written)
+    output.finish(written)
 }
 
 /// Reads a whole state, to the end of the input.
@@ -150,9 +150,9 @@ pub fn read_snapshot(mut input: impl Read) -> Result<Cluster, CodecError> {
 
 fn read_state(input: &mut dyn Read) -> Result<Cluster, CodecError> {
     let subject = "state";
-    let mut input = LimitedReader::new(input, MAX_SNAPSHOT_BYTES);
+    let mut input = LimitedReader::new(subject, input, MAX_SNAPSHOT_BYTES);
     let read = read_snapshot_from(subject, &mut input);
-    input.finish(subject, read)
+    input.finish(read)
 }
 
 fn read_snapshot_from(
@@ -165,14 +165,7 @@ fn read_snapshot_from(
     input.read_exact(&mut kind).map_err(io_error)?;
     check_kind(subject, &kind, SNAPSHOT_MAGIC)?;
     input.read_exact(&mut format).map_err(io_error)?;
-    let (found, supported) = (u16::from_le_bytes(format), SNAPSHOT_FORMAT);
-    if found != supported {
-        return Err(CodecError::UnsupportedFormat {
-            subject,
-            found,
-            supported,
-        });
-    }
+    check_format(subject, u16::from_le_bytes(format), SNAPSHOT_FORMAT)?;
     input.read_exact(&mut version).map_err(io_error)?;
     ClusterVersion(u32::from_le_bytes(version)).check_known()?;
     let cluster = read_body(subject, input)?;
@@ -185,9 +178,9 @@ fn read_snapshot_from(
 
 fn encode<T: Serialize>(subject: &'static str, kind: u8, value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![kind, COMMAND_FORMAT];
-    let mut output = LimitedWriter::new(&mut bytes, MAX_COMMAND_BYTES as u64);
+    let mut output = LimitedWriter::new(subject, &mut bytes, MAX_COMMAND_BYTES as u64);
     let written = write_body(subject, &mut output, value);
-    output.finish(subject, written)?;
+    output.finish(written)?;
     Ok(bytes)
 }
 
@@ -198,15 +191,8 @@ fn decode<T: DeserializeOwned>(
 ) -> Result<T, CodecError> {
     let (header, mut body) = bytes.split_at(bytes.len().min(2));
     check_kind(subject, header.get(..1).unwrap_or_default(), &[kind])?;
-    let supported = COMMAND_FORMAT.into();
     let found = header.get(1).map_or(0, |format| u16::from(*format));
-    if found != supported {
-        return Err(CodecError::UnsupportedFormat {
-            subject,
-            found,
-            supported,
-        });
-    }
+    check_format(subject, found, COMMAND_FORMAT.into())?;
     if body.len() > MAX_COMMAND_BYTES {
         let max_bytes = MAX_COMMAND_BYTES as u64;
         return Err(CodecError::TooLarge { subject, max_bytes });
@@ -216,6 +202,22 @@ fn decode<T: DeserializeOwned>(
         return Err(CodecError::TrailingBytes { subject });
     }
     Ok(value)
+}
+
+/// For `skip_serializing_if`: a field that an older build lacks is left out while it is unused.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn check_format(subject: &'static str, found: u16, supported: u16) -> Result<(), CodecError> {
+    if found != supported {
+        return Err(CodecError::UnsupportedFormat {
+            subject,
+            found,
+            supported,
+        });
+    }
+    Ok(())
 }
 
 fn check_kind(subject: &'static str, found: &[u8], expected: &[u8]) -> Result<(), CodecError> {
@@ -236,10 +238,13 @@ fn write_body<T: Serialize>(
     output: &mut LimitedWriter,
     value: &T,
 ) -> Result<(), CodecError> {
-    let mut serializer = rmp_serde::Serializer::new(output).with_struct_map();
+    let mut serializer = rmp_serde::Serializer::new(&mut *output).with_struct_map();
     value
         .serialize(&mut serializer)
-        .map_err(|source| CodecError::Unencodable { subject, source })
+        .map_err(|source| CodecError::Unencodable { subject, source })?;
+    output
+        .flush()
+        .map_err(|source| CodecError::Io { subject, source })
 }
 
 fn read_body<T: DeserializeOwned>(

@@ -30,12 +30,6 @@ pub struct HardwareHistory {
     pub nodes: Vec<NodeId>,
 }
 
-impl HardwareHistory {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 impl Job {
     /// The step at which the job first moved to other hardware. Only up to there is it
     /// bit-identical to a run that stayed on one kind.

@@ -17,6 +17,7 @@ use convoy_common::owner::OwnerToken;
 use convoy_common::scheduling::JobRequest;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::is_default;
 use crate::curve::Curve;
 use crate::hardware::HardwareHistory;
 use crate::lost_copies::LostCopy;
@@ -56,7 +57,7 @@ pub struct Job {
     /// Minimum size, priority and required node labels.
     #[serde(default, skip_serializing_if = "JobRequest::is_default")]
     pub request: JobRequest,
-    #[serde(default, skip_serializing_if = "SchedulingState::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "standing")]
     pub scheduling: SchedulingState,
     pub phase: JobPhase,
@@ -92,7 +93,7 @@ pub struct Job {
     /// hardware move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
-    #[serde(default, skip_serializing_if = "HardwareHistory::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub hardware: HardwareHistory,
     /// The step up to which the members' states and results were verified to be identical.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -108,7 +109,7 @@ pub struct Job {
     pub time_before: Option<TimeAccount>,
     /// The part of [`JobTimes::idle_ms`] after the last reported time breakdown. It is subtracted
     /// from the gap before the next one.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub pending_idle_ms: u64,
     /// Newest last; the newest [`crate::limits::MAX_EVALUATIONS`], and from cluster version 5 on
     /// also the best one and those of `checkpoints`.
@@ -118,7 +119,7 @@ pub struct Job {
     pub classes: Option<Box<ClassResults>>,
     /// The number of leading epochs whose evaluations were dropped or belong to a fork's parent.
     /// Each had the same sample count and hash sum as its successor.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub forgotten_epochs: u32,
     /// Newest last; at most [`crate::limits::MAX_CHECKPOINTS`].
     pub checkpoints: Vec<Checkpoint>,
@@ -140,15 +141,11 @@ pub struct Job {
     pub suspicion: Option<Suspicion>,
     /// Notes from users and tools; at most [`crate::limits::MAX_ANNOTATIONS`].
     pub annotations: BTreeMap<String, String>,
-    #[serde(default, skip_serializing_if = "JobTimes::is_unknown")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub times: JobTimes,
     /// Loss, accuracy and throughput over time, sampled from `progress`.
     #[serde(default, skip_serializing_if = "Curve::is_empty")]
     pub curve: Curve,
-}
-
-fn is_zero<T: Default + PartialEq>(count: &T) -> bool {
-    *count == T::default()
 }
 
 /// Crashes of members at one step.

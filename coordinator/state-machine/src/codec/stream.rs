@@ -8,135 +8,102 @@ use super::CodecError;
 /// MessagePack reads and writes a few bytes at a time, so it needs buffering.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Writes at most `max_bytes`. Wraps a trait object so that serializers are compiled only once.
-pub(super) struct LimitedWriter<'a> {
-    output: BufWriter<&'a mut dyn Write>,
+/// Lets at most `max_bytes` through.
+pub(super) struct Limited<S> {
+    stream: S,
     remaining: u64,
     max_bytes: u64,
-    failure: Option<Failure>,
+    subject: &'static str,
+    /// The first error, which takes precedence over the MessagePack error that it caused.
+    failure: Option<CodecError>,
 }
 
-/// Reads at most `max_bytes`.
-pub(super) struct LimitedReader<'a> {
-    input: BufReader<&'a mut dyn Read>,
-    remaining: u64,
-    max_bytes: u64,
-    failure: Option<Failure>,
-}
+/// Both wrap a trait object, so that serializers are compiled only once.
+pub(super) type LimitedWriter<'a> = Limited<BufWriter<&'a mut dyn Write>>;
+pub(super) type LimitedReader<'a> = Limited<BufReader<&'a mut dyn Read>>;
 
-enum Failure {
-    TooLarge,
-    Io(io::Error),
-}
+impl<S> Limited<S> {
+    fn wrap(subject: &'static str, stream: S, max_bytes: u64) -> Self {
+        Self {
+            stream,
+            remaining: max_bytes,
+            max_bytes,
+            subject,
+            failure: None,
+        }
+    }
 
-impl Failure {
-    fn into_error(self, subject: &'static str, max_bytes: u64) -> CodecError {
-        match self {
-            Self::TooLarge => CodecError::TooLarge { subject, max_bytes },
-            Self::Io(source) => CodecError::Io { subject, source },
+    /// Returns the recorded failure, if there is one, and otherwise `result`.
+    pub(super) fn finish<T>(self, result: Result<T, CodecError>) -> Result<T, CodecError> {
+        self.failure.map_or(result, Err)
+    }
+
+    fn too_large(&mut self) -> io::Error {
+        let (subject, max_bytes) = (self.subject, self.max_bytes);
+        self.failure
+            .get_or_insert(CodecError::TooLarge { subject, max_bytes });
+        io::ErrorKind::FileTooLarge.into()
+    }
+
+    /// Counts the bytes of a read or write, or records its error.
+    fn record(&mut self, result: io::Result<usize>) -> io::Result<usize> {
+        match result {
+            Ok(bytes) => {
+                self.remaining -= bytes as u64;
+                Ok(bytes)
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),
+            Err(source) => {
+                let (subject, kind) = (self.subject, source.kind());
+                self.failure
+                    .get_or_insert(CodecError::Io { subject, source });
+                Err(kind.into())
+            }
         }
     }
 }
 
 impl<'a> LimitedWriter<'a> {
-    pub(super) fn new(output: &'a mut dyn Write, max_bytes: u64) -> Self {
-        Self {
-            output: BufWriter::with_capacity(BUFFER_BYTES, output),
-            remaining: max_bytes,
+    pub(super) fn new(subject: &'static str, output: &'a mut dyn Write, max_bytes: u64) -> Self {
+        Self::wrap(
+            subject,
+            BufWriter::with_capacity(BUFFER_BYTES, output),
             max_bytes,
-            failure: None,
-        }
-    }
-
-    /// Flushes the buffer. A recorded failure takes precedence over the encoding error that it
-    /// caused.
-    pub(super) fn finish(
-        mut self,
-        subject: &'static str,
-        written: Result<(), CodecError>,
-    ) -> Result<(), CodecError> {
-        if let Some(failure) = self.failure.take() {
-            return Err(failure.into_error(subject, self.max_bytes));
-        }
-        written?;
-        self.output
-            .flush()
-            .map_err(|source| CodecError::Io { subject, source })
-    }
-
-    fn fail(&mut self, failure: Failure) -> io::Error {
-        let kind = match &failure {
-            Failure::TooLarge => io::ErrorKind::FileTooLarge,
-            Failure::Io(error) => error.kind(),
-        };
-        self.failure.get_or_insert(failure);
-        kind.into()
+        )
     }
 }
 
 impl Write for LimitedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = bytes.len() as u64;
-        if length > self.remaining {
-            return Err(self.fail(Failure::TooLarge));
+        if bytes.len() as u64 > self.remaining {
+            return Err(self.too_large());
         }
-        match self.output.write(bytes) {
-            Ok(written) => {
-                self.remaining -= written as u64;
-                Ok(written)
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),
-            Err(error) => Err(self.fail(Failure::Io(error))),
-        }
+        let written = self.stream.write(bytes);
+        self.record(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.output.flush()
+        self.stream.flush()
     }
 }
 
 impl<'a> LimitedReader<'a> {
-    pub(super) fn new(input: &'a mut dyn Read, max_bytes: u64) -> Self {
-        Self {
-            input: BufReader::with_capacity(BUFFER_BYTES, input),
-            remaining: max_bytes,
+    pub(super) fn new(subject: &'static str, input: &'a mut dyn Read, max_bytes: u64) -> Self {
+        Self::wrap(
+            subject,
+            BufReader::with_capacity(BUFFER_BYTES, input),
             max_bytes,
-            failure: None,
-        }
-    }
-
-    /// A recorded failure takes precedence over the decoding error that it caused.
-    pub(super) fn finish<T>(
-        self,
-        subject: &'static str,
-        read: Result<T, CodecError>,
-    ) -> Result<T, CodecError> {
-        match self.failure {
-            Some(failure) => Err(failure.into_error(subject, self.max_bytes)),
-            None => read,
-        }
+        )
     }
 }
 
 impl Read for LimitedReader<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         if self.remaining == 0 && !bytes.is_empty() {
-            self.failure = Some(Failure::TooLarge);
-            return Err(io::ErrorKind::FileTooLarge.into());
+            return Err(self.too_large());
         }
-        let max_bytes = usize::try_from(self.remaining)
-            .map_or(bytes.len(), |remaining| remaining.min(bytes.len()));
-        match self.input.read(&mut bytes[..max_bytes]) {
-            Ok(read) => {
-                self.remaining -= read as u64;
-                Ok(read)
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),
-            Err(error) => {
-                let kind = error.kind();
-                self.failure = Some(Failure::Io(error));
-                Err(kind.into())
-            }
-        }
+        let length = self.remaining.min(bytes.len() as u64) as usize;
+        let read = self.stream.read(&mut bytes[..length]);
+        self.record(read)
     }
 }

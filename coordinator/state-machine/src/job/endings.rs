@@ -13,10 +13,6 @@ pub struct EndedJobCounts {
 }
 
 impl EndedJobCounts {
-    pub(crate) fn is_zero(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Counts a job that entered `phase`.
     pub(crate) fn record(&mut self, phase: &JobPhase) {
         match phase {

@@ -28,12 +28,6 @@ pub struct SchedulingState {
     pub best_shard_us: Option<u64>,
 }
 
-impl SchedulingState {
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 impl AssignedWorker {
     /// Whether the scheduler released the worker and it has not exited yet.
     #[must_use]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::is_zero;
+use crate::codec::is_default;
 
 /// Unix milliseconds by the leader's clock; `None` if the event has not happened or was not
 /// recorded.
@@ -16,12 +16,6 @@ pub struct JobTimes {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<u64>,
     /// The total length of earlier pauses, and of the times between an end and a resume.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub idle_ms: u64,
-}
-
-impl JobTimes {
-    pub(super) fn is_unknown(&self) -> bool {
-        *self == Self::default()
-    }
 }

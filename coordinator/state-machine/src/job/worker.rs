@@ -3,7 +3,8 @@
 use convoy_common::ids::{Incarnation, NodeId, SlotIndex, WorkerRef};
 use serde::{Deserialize, Serialize};
 
-use super::{ExitReport, is_zero};
+use super::ExitReport;
+use crate::codec::is_default;
 
 /// A worker that was given a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,7 +15,7 @@ pub struct AssignedWorker {
     pub slot: SlotIndex,
     pub process: WorkerProcess,
     /// The number of consecutive earlier incarnations that exited without joining a generation.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub failed_starts: u32,
     /// An evicted worker's reports are rejected. Stays set after its process exits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
