@@ -109,14 +109,9 @@ impl Evidence {
 
     /// Drops the reports that `worker` was detached or silent.
     pub fn on_reconnected(&mut self, worker: WorkerId) {
-        self.causes.retain(|(_, cause)| match cause {
-            Cause::Detached { worker: id, .. } | Cause::Silent { worker: id, .. } => *id != worker,
-            Cause::CoordinatorDecision(_)
-            | Cause::Unusable { .. }
-            | Cause::Failed { .. }
-            | Cause::Ended { .. }
-            | Cause::NodeLost { .. }
-            | Cause::Broken { .. } => true,
+        self.causes.retain(|(_, cause)| {
+            let is_absence = matches!(cause, Cause::Detached { .. } | Cause::Silent { .. });
+            !is_absence || cause.worker() != Some(worker)
         });
     }
 
@@ -131,23 +126,17 @@ impl Evidence {
     #[must_use]
     pub fn verdict(&self, job: &Job, grace: GracePeriods, now: MonotonicTime) -> Option<String> {
         let (rank, _, best) = self.best()?;
-        let first = self.causes.iter().map(|(at, _)| *at).min()?;
-        let exits_or_timeouts = self
+        // The grace period starts with the first report of this rank or a better one.
+        let (lowest_rank, needed_ms) = match rank {
+            CauseRank::Explicit => return Some(best.describe(job)),
+            CauseRank::Exit | CauseRank::Silence => (CauseRank::Silence, grace.settle_ms),
+            CauseRank::Consequence | CauseRank::Symptom => (CauseRank::Symptom, grace.symptom_ms),
+        };
+        let counted = self
             .causes
             .iter()
-            .filter(|(_, cause)| self.rank(cause) <= CauseRank::Silence);
-        let waited_ms = match rank {
-            CauseRank::Explicit => return Some(best.describe(job)),
-            CauseRank::Exit | CauseRank::Silence => {
-                now.ms_since(exits_or_timeouts.map(|(at, _)| *at).min()?)
-            }
-            CauseRank::Consequence | CauseRank::Symptom => now.ms_since(first),
-        };
-        let needed_ms = match rank {
-            CauseRank::Explicit => 0,
-            CauseRank::Exit | CauseRank::Silence => grace.settle_ms,
-            CauseRank::Consequence | CauseRank::Symptom => grace.symptom_ms,
-        };
+            .filter(|(_, cause)| self.rank(cause) <= lowest_rank);
+        let waited_ms = now.ms_since(counted.map(|(at, _)| *at).min()?);
         if waited_ms < needed_ms {
             return None;
         }
@@ -237,16 +226,7 @@ impl Evidence {
 
 impl Cause {
     fn is_break_of(&self, subject: WorkerId) -> bool {
-        match self {
-            Self::Broken { worker, .. } => *worker == subject,
-            Self::CoordinatorDecision(_)
-            | Self::Unusable { .. }
-            | Self::Failed { .. }
-            | Self::Ended { .. }
-            | Self::NodeLost { .. }
-            | Self::Silent { .. }
-            | Self::Detached { .. } => false,
-        }
+        matches!(self, Self::Broken { worker, .. } if *worker == subject)
     }
 
     fn same_subject(&self, other: &Self) -> bool {
@@ -272,13 +252,14 @@ impl Cause {
 
     /// One sentence. For an exited worker, the last lines of its log follow.
     fn describe(&self, job: &Job) -> String {
+        let log = |id| log_suffix(job.workers.get(id).map_or("", |worker| worker.log_path()));
         match self {
             Self::CoordinatorDecision(reason) | Self::Unusable { reason, .. } => reason.clone(),
             Self::Failed { worker, reason } => {
                 format!(
                     "{} failed: {reason}{}",
                     worker_label(job, *worker),
-                    log_suffix(job, *worker)
+                    log(worker)
                 )
             }
             Self::Ended {
@@ -300,7 +281,7 @@ impl Cause {
                 format!(
                     "no heartbeat from {} for {silent}{}",
                     worker_label(job, *worker),
-                    log_suffix(job, *worker)
+                    log(worker)
                 )
             }
             Self::Broken { worker, reason, .. } => {
@@ -343,11 +324,7 @@ fn describe_exit(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> Strin
     let at = progress.map_or_else(String::new, |at| {
         format!(", soon after step {}", at.position.step)
     });
-    let log = if log_path.is_empty() {
-        String::new()
-    } else {
-        format!("; its log is {log_path}")
-    };
+    let log = log_suffix(log_path);
     let hint = hint_suffix(job, exit_report.cause());
     let mut reason = format!("{label} {verb}{description}{early}{at}{hint}{log}");
     for line in last_lines {
@@ -364,11 +341,7 @@ fn worker_label(job: &Job, worker: WorkerId) -> String {
     }
 }
 
-fn log_suffix(job: &Job, worker: WorkerId) -> String {
-    let path = job
-        .workers
-        .get(&worker)
-        .map_or("", |assigned| assigned.log_path());
+fn log_suffix(path: &str) -> String {
     if path.is_empty() {
         String::new()
     } else {

@@ -56,12 +56,8 @@ impl Event {
             return Self::from_text(unix_ms, kind, text, subject);
         }
         Self {
-            unix_ms,
-            kind,
-            text: String::new(),
             fact: Some(fact),
-            actor: None,
-            subject,
+            ..Self::from_text(unix_ms, kind, String::new(), subject)
         }
     }
 

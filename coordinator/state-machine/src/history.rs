@@ -167,13 +167,10 @@ impl Job {
                     .filter(|sums| sums.epoch.0 >= self.forgotten_epochs)?,
             })
         };
-        let reached = match self.phase {
-            JobPhase::Finished { checkpoint, .. } => checkpoint,
-            JobPhase::Waiting
-            | JobPhase::Forming
-            | JobPhase::Training
-            | JobPhase::Failed { .. }
-            | JobPhase::Cancelled { .. } => self.reached(),
+        let reached = if let JobPhase::Finished { checkpoint, .. } = self.phase {
+            checkpoint
+        } else {
+            self.reached()
         };
         let progress = self.progress.as_ref();
         let skipped = |record: &Evaluation| record.skipped_samples.as_deref().copied();

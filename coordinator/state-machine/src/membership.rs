@@ -146,13 +146,9 @@ impl FormationAttempt {
         attempt: Attempt,
         worker_state: WorkerState,
     ) -> Result<FormationStep, Box<FormationError>> {
-        if attempt != self.attempt || !self.has_candidate(worker) {
-            return Ok(FormationStep::Ignore(
-                self.stale("Stopped", worker, attempt),
-            ));
-        }
         let stale = self.stale("Stopped", worker, attempt);
-        let Stage::Stopping(worker_states) = &mut self.stage else {
+        let is_current = attempt == self.attempt && self.has_candidate(worker);
+        let (true, Stage::Stopping(worker_states)) = (is_current, &mut self.stage) else {
             return Ok(FormationStep::Ignore(stale));
         };
         worker_states.insert(worker.worker, worker_state);
@@ -183,11 +179,9 @@ impl FormationAttempt {
         attempt: Attempt,
         state_digest: Digest,
     ) -> Result<FormationStep, Box<FormationError>> {
-        if attempt != self.attempt || !self.has_candidate(worker) {
-            return Ok(FormationStep::Ignore(self.stale("Ready", worker, attempt)));
-        }
         let stale = self.stale("Ready", worker, attempt);
-        let Stage::Preparing { plan, ready } = &mut self.stage else {
+        let is_current = attempt == self.attempt && self.has_candidate(worker);
+        let (true, Stage::Preparing { plan, ready }) = (is_current, &mut self.stage) else {
             return Ok(FormationStep::Ignore(stale));
         };
         ready.insert(worker.worker, state_digest);

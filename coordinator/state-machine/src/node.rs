@@ -90,7 +90,7 @@ impl Node {
     /// Whether new workers may be placed on this node.
     #[must_use]
     pub fn accepts_workers(&self) -> bool {
-        self.is_alive() && self.drain_reason().is_none() && self.usable_slots() > 0
+        self.is_in_service() && self.usable_slots() > 0
     }
 
     /// The offered slots minus the withheld ones.

@@ -1,6 +1,7 @@
 //! Validates and truncates the strings stored in the replicated state, and formats parts of
 //! messages.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use convoy_common::ids::WorkerId;
@@ -95,6 +96,14 @@ impl fmt::Display for TextField {
     }
 }
 
+/// Checks the lengths of keys and values.
+pub(crate) fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Rejection> {
+    labels.iter().try_for_each(|(key, value)| {
+        TextField::LabelKey.check(key)?;
+        TextField::LabelValue.check(value)
+    })
+}
+
 const ELLIPSIS: &str = " ...";
 
 /// Truncates to `max` bytes at a character boundary. Used for explanatory text, which is never
@@ -117,27 +126,15 @@ pub(crate) fn truncate_path(path: String) -> String {
 }
 
 /// Truncates the report's strings, and keeps only its last log lines.
-pub(crate) fn truncate_exit_report(exit_report: ExitReport) -> ExitReport {
-    let ExitReport {
-        pid,
-        description,
-        clean,
-        mut last_lines,
-        log_path,
-        cause,
-    } = exit_report;
-    last_lines.drain(..last_lines.len().saturating_sub(MAX_LAST_LINES));
-    let lines = last_lines.into_iter();
-    ExitReport {
-        pid,
-        description: truncate_reason(description),
-        clean,
-        last_lines: lines
-            .map(|line| truncate_text(line, MAX_LAST_LINE_BYTES))
-            .collect(),
-        log_path: truncate_path(log_path),
-        cause,
-    }
+pub(crate) fn truncate_exit_report(mut report: ExitReport) -> ExitReport {
+    let first = report.last_lines.len().saturating_sub(MAX_LAST_LINES);
+    let lines = report.last_lines.drain(first..);
+    report.last_lines = lines
+        .map(|line| truncate_text(line, MAX_LAST_LINE_BYTES))
+        .collect();
+    report.description = truncate_reason(report.description);
+    report.log_path = truncate_path(report.log_path);
+    report
 }
 
 #[cfg(test)]

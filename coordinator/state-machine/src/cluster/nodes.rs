@@ -14,6 +14,7 @@ use crate::lost_copies::CheckpointList;
 use crate::node::{AgentIncarnation, Node, NodeOffer, NodeState};
 use crate::records::Holder;
 use crate::rejection::Rejection;
+use crate::text::check_labels;
 use crate::text::{TextField, truncate_reason};
 use crate::version::ClusterVersion;
 
@@ -129,7 +130,10 @@ impl Cluster {
             retired.pop_first();
         }
         retired.insert(old);
-        self.end_workers_of(&node, old, incarnation);
+        // Workers exit with their agent, so a new incarnation proves that the old ones are gone.
+        let description =
+            format!("ended with its agent: agent incarnation {old} was replaced by {incarnation}");
+        self.end_workers_on(&node, &description);
         if self.version >= ClusterVersion::PORTABLE {
             // It may be another machine or release under the same name.
             self.lift_hardware_exclusions(Some(&node));
@@ -141,15 +145,11 @@ impl Cluster {
         Outcome::Done
     }
 
-    /// Workers exit with their agent, so a new agent incarnation proves that the old workers are
-    /// gone.
-    fn end_workers_of(&mut self, node: &NodeId, old: AgentIncarnation, new: AgentIncarnation) {
+    fn end_workers_on(&mut self, node: &NodeId, description: &str) {
         let holders = self.jobs.holders_on(node);
         let workers: Vec<WorkerRef> = holders.map(|(_, worker)| worker.clone()).collect();
         for worker in workers {
-            let description =
-                format!("ended with its agent: agent incarnation {old} was replaced by {new}");
-            self.mark_exited(&worker, description);
+            self.mark_exited(&worker, description.to_owned());
         }
     }
 
@@ -277,14 +277,7 @@ impl Cluster {
 
     pub(super) fn remove_node(&mut self, id: NodeId) -> CommandResult {
         self.check_removable(&id)?;
-        let holders = self.jobs.holders_on(&id);
-        let holders: Vec<WorkerRef> = holders.map(|(_, worker)| worker.clone()).collect();
-        for worker in holders {
-            self.mark_exited(
-                &worker,
-                "gone with its machine, which was removed".to_owned(),
-            );
-        }
+        self.end_workers_on(&id, "gone with its machine, which was removed");
         // Includes ended jobs: they may be resumed, and would then wait for this node.
         let affected = self.jobs_from(0).filter(|job| job.has_files_on(&id));
         let affected: Vec<JobId> = affected.map(|job| job.id.clone()).collect();
@@ -344,10 +337,7 @@ fn check_offer(node: &NodeId, offer: &NodeOffer) -> Result<(), Rejection> {
         let node = node.clone();
         return Err(Rejection::TooManyLabels { node, labels });
     }
-    for (key, value) in &offer.labels {
-        TextField::LabelKey.check(key)?;
-        TextField::LabelValue.check(value)?;
-    }
+    check_labels(&offer.labels)?;
     TextField::Address.check(&offer.advertised_host)?;
     if !offer.copies_address.is_empty() {
         TextField::Address.check(&offer.copies_address)?;

@@ -43,15 +43,12 @@ impl Cluster {
         if *outcome == Outcome::Unchanged {
             return result;
         }
-        let submitted = match outcome {
-            Outcome::Submitted(job) => Some(job.clone()),
-            Outcome::Done
-            | Outcome::Unchanged
-            | Outcome::Placed(_)
-            | Outcome::Formed(_)
-            | Outcome::Planned(_) => None,
+        let job = if let Outcome::Submitted(id) = outcome {
+            Some(id.clone())
+        } else {
+            job
         };
-        if let Some(job) = job.or(submitted) {
+        if let Some(job) = job {
             self.record_times(&job, unix_ms, before, is_progress);
             self.record_size_change(&job, size, unix_ms);
             self.record_pause(&job, unix_ms, idle_since, is_progress);

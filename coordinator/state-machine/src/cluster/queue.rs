@@ -16,7 +16,8 @@ use crate::limits::{MAX_EXCLUDED_NODES, MAX_EXCLUSION_REASON_BYTES, MAX_LABELS};
 use crate::numerics::NodeExclusion;
 use crate::rejection::Rejection;
 use crate::spec::StoredSpec;
-use crate::text::{TextField, truncate_reason, truncate_text};
+use crate::text::check_labels;
+use crate::text::{truncate_reason, truncate_text};
 use crate::version::ClusterVersion;
 
 /// A user's scheduling state.
@@ -273,10 +274,7 @@ pub(super) fn check_request(
             labels: labels.len(),
         });
     }
-    labels.iter().try_for_each(|(key, value)| {
-        TextField::LabelKey.check(key)?;
-        TextField::LabelValue.check(value)
-    })
+    check_labels(labels)
 }
 
 fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection> {

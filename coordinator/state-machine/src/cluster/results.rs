@@ -284,36 +284,22 @@ fn check_slices(
     members: usize,
 ) -> Result<Digest, Rejection> {
     let (step, generation) = (key.step, key.generation);
-    let ranks = (0u32..).map(Rank).take(members);
-    let reported_ranks = slices.iter().map(|report| report.slice.rank);
-    for rank in ranks.chain(reported_ranks) {
-        let slice_count = slices
-            .iter()
-            .filter(|report| report.slice.rank == rank)
-            .count();
-        if slice_count != 1 || rank.0 as usize >= members {
-            let given = slices.len();
-            return Err(Rejection::SlicesIncomplete {
-                step,
-                generation,
-                given,
-                members,
-                rank,
-                slices: slice_count,
-            });
+    let incomplete = |rank, rank_slices| Rejection::SlicesIncomplete {
+        step,
+        generation,
+        given: slices.len(),
+        members,
+        rank,
+        slices: rank_slices,
+    };
+    let reported_ranks = || slices.iter().map(|report| report.slice.rank);
+    for rank in (0..).map(Rank).take(members).chain(reported_ranks()) {
+        let count = reported_ranks().filter(|other| *other == rank).count();
+        if count != 1 || rank.0 as usize >= members {
+            return Err(incomplete(rank, count));
         }
     }
-    let Some(first) = slices.first() else {
-        let rank = Rank(0);
-        return Err(Rejection::SlicesIncomplete {
-            step,
-            generation,
-            given: 0,
-            members,
-            rank,
-            slices: 0,
-        });
-    };
+    let first = slices.first().ok_or_else(|| incomplete(Rank(0), 0))?;
     match slices
         .iter()
         .find(|other| other.weights_sha256 != first.weights_sha256)

@@ -69,25 +69,9 @@ impl Cluster {
         slot: SlotIndex,
         failed_starts: u32,
     ) -> WorkerRef {
-        let assigned = self.new_incarnation(node, slot, failed_starts);
-        let incarnation = assigned.incarnation;
-        self.jobs.replace(id, worker, assigned);
-        WorkerRef {
-            job: id.clone(),
-            worker,
-            incarnation,
-        }
-    }
-
-    fn new_incarnation(
-        &mut self,
-        node: &NodeId,
-        slot: SlotIndex,
-        failed_starts: u32,
-    ) -> AssignedWorker {
         let incarnation = self.newest_incarnation.next();
         self.newest_incarnation = incarnation;
-        AssignedWorker {
+        let assigned = AssignedWorker {
             incarnation,
             node: node.clone(),
             slot,
@@ -96,6 +80,12 @@ impl Cluster {
             is_evicted: false,
             is_drained: false,
             released: None,
+        };
+        self.jobs.replace(id, worker, assigned);
+        WorkerRef {
+            job: id.clone(),
+            worker,
+            incarnation,
         }
     }
 

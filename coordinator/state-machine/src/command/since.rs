@@ -14,21 +14,23 @@ impl Command {
             Self::CopyLost(_) | Self::ForgetNode(_) | Self::RequeueJob(_) | Self::WorkerSlow(_) => {
                 ClusterVersion::DURABLE
             }
-            Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
-            Self::PinInputs { .. } => ClusterVersion::PORTABLE,
-            Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,
-            Self::SubmitJob { spec, .. }
-                if spec.inherited_epochs().is_some() || spec.slots_per_worker() > 1 =>
+            Self::AdoptCheckpoint(_)
+            | Self::PinInputs { .. }
+            | Self::ChangeJob { .. }
+            | Self::ResizeJob { .. }
+            | Self::SetQuota { .. }
+            | Self::ChangeAccounts(_)
+            | Self::RemoveJob { .. } => ClusterVersion::PORTABLE,
+            Self::SubmitJob { spec, request, .. }
+                if !spec.uploads().is_empty()
+                    || spec.inherited_epochs().is_some()
+                    || spec.slots_per_worker() > 1
+                    || spec.needs_same_hardware()
+                    || !request.is_default() =>
             {
                 ClusterVersion::PORTABLE
             }
-            Self::SubmitJob { request, .. } if !request.is_default() => ClusterVersion::PORTABLE,
-            Self::ChangeJob { .. } | Self::ResizeJob { .. } | Self::SetQuota { .. } => {
-                ClusterVersion::PORTABLE
-            }
-            Self::ChangeAccounts(_) => ClusterVersion::PORTABLE,
             Self::RegisterNode { offer, .. } if offer.has_certificate => ClusterVersion::PORTABLE,
-            Self::RemoveJob { .. } => ClusterVersion::PORTABLE,
             Self::RecordEvaluation { evaluation, .. }
                 if evaluation.ranking.is_some() || evaluation.skipped_samples.is_some() =>
             {
@@ -43,7 +45,7 @@ impl Command {
             | Self::ExcludeNode {
                 numerics: Some(_), ..
             } => ClusterVersion::PORTABLE,
-            Self::SubmitJob { spec, .. } if spec.needs_same_hardware() => ClusterVersion::PORTABLE,
+
             Self::FormGeneration(Formation {
                 numerics: Some(numerics),
                 ..

@@ -57,7 +57,8 @@ impl fmt::Display for JobPhase {
 }
 
 /// A [`JobPhase`] without its details, or `Paused`, which can apply in any open phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum PhaseName {
     Waiting,
     Forming,
@@ -76,19 +77,5 @@ impl PhaseName {
             Self::Waiting | Self::Forming | Self::Training | Self::Paused => false,
             Self::Finished | Self::Failed | Self::Cancelled => true,
         }
-    }
-}
-
-impl fmt::Display for PhaseName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Waiting => "waiting",
-            Self::Forming => "forming",
-            Self::Training => "training",
-            Self::Finished => "finished",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-            Self::Paused => "paused",
-        })
     }
 }
