@@ -276,9 +276,7 @@ impl Worker<'_> {
         }
         ControlFlow::Continue(())
     }
-}
 
-impl Worker<'_> {
     /// Reports a failure, if any, closes the session and then stops the replica, so that the
     /// coordinator doesn't have to wait for the failure's reason.
     async fn finish(

@@ -2,7 +2,7 @@
 //! aborted.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 
 use convoy_collective::{AbortHandle, CollectiveError, Wake};
@@ -20,10 +20,16 @@ struct Completion {
     condvar: Condvar,
 }
 
+impl Completion {
+    fn lock(&self) -> MutexGuard<'_, bool> {
+        self.is_done.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Wake for Completion {
     fn wake(&self) {
         // Take the lock, so that a waiter can't miss the wakeup between its check and its wait.
-        let _is_done = self.is_done.lock().unwrap_or_else(PoisonError::into_inner);
+        let _is_done = self.lock();
         self.condvar.notify_all();
     }
 }
@@ -33,12 +39,8 @@ struct DoneGuard(Arc<Completion>);
 
 impl Drop for DoneGuard {
     fn drop(&mut self) {
-        let completion = &self.0;
-        *completion
-            .is_done
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = true;
-        completion.wake();
+        *self.0.lock() = true;
+        self.0.wake();
     }
 }
 
@@ -58,7 +60,7 @@ impl<T: Send + 'static> Background<T> {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        *self.lock()
+        *self.completion.lock()
     }
 
     /// Waits for the work to finish.
@@ -68,7 +70,7 @@ impl<T: Send + 'static> Background<T> {
     pub(super) fn wait(&self, abort: &AbortHandle) -> Result<(), CollectiveError> {
         let waker: Weak<Completion> = Arc::downgrade(&self.completion);
         abort.attach(waker as Weak<dyn Wake>);
-        let mut is_done = self.lock();
+        let mut is_done = self.completion.lock();
         while !*is_done {
             if let Some(error) = abort.error() {
                 return Err(error);
@@ -88,13 +90,6 @@ impl<T: Send + 'static> Background<T> {
     /// If it panicked.
     pub(super) fn join(self) -> std::thread::Result<T> {
         self.thread.join()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, bool> {
-        self.completion
-            .is_done
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -18,7 +18,6 @@ use super::batches::start_pipeline;
 use super::benchmark::Benchmark;
 use super::epoch_end::EpochEnd;
 use super::group::{JoinError, JoinedGroup};
-use super::handover::Handover;
 use super::next::{PendingGroup, PreparedSwitch, SwitchRole};
 use super::training::{Interruption, Training};
 use super::{Event, EventSender};
@@ -108,38 +107,26 @@ impl Training {
             self.resend_last_evaluation(sender);
             self.run_benchmark(group, position.generation)?;
             let next = self.train_generation(group, &mut batches, sender)?;
-            let Some(PreparedSwitch {
-                attempt,
-                generation,
-                role,
-            }) = next
-            else {
+            if matches!(
+                next.as_ref().map(|next| &next.role),
+                None | Some(SwitchRole::LastGroup)
+            ) {
+                // No group follows, so the last checkpoint must be durable before this member leaves.
                 self.checkpoints.finish(&group.abort)?;
                 self.record_time(Activity::Checkpoints);
+            }
+            let Some(next) = next else {
                 sender.publish(&self.progress);
                 return Ok(TrainingOutcome::Complete);
             };
-            match role {
-                SwitchRole::Continue(pending) => {
-                    batches = self.switch_group(group, generation, *pending)?
-                }
-                SwitchRole::Leave => {
-                    return Ok(TrainingOutcome::Left {
-                        attempt,
-                        generation,
-                    });
-                }
-                SwitchRole::LastGroup => {
-                    // No group follows, so the last checkpoint must be durable before this member
-                    // leaves.
-                    self.checkpoints.finish(&group.abort)?;
-                    self.record_time(Activity::Checkpoints);
-                    return Ok(TrainingOutcome::Left {
-                        attempt,
-                        generation,
-                    });
-                }
-            }
+            let (attempt, generation) = (next.attempt, next.generation);
+            let SwitchRole::Continue(pending) = next.role else {
+                return Ok(TrainingOutcome::Left {
+                    attempt,
+                    generation,
+                });
+            };
+            batches = self.switch_group(group, generation, *pending)?;
         }
     }
 
@@ -198,13 +185,7 @@ impl Training {
         source: Rank,
         receivers: Vec<Rank>,
     ) -> Result<(), JoinError> {
-        let handover = Handover {
-            generation,
-            source,
-            receivers,
-            legacy: group.version.legacy_handover(&self.loaded.trainer),
-        };
-        self.sync_state(&*group.ring, &handover)?;
+        self.sync_state(group, generation, source, receivers)?;
         self.activate_group(group)?;
         self.agenda.start_generation(generation);
         Ok(())

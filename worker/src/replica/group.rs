@@ -199,21 +199,24 @@ impl Training {
         if receivers.is_empty() {
             return Ok(self.state_digest());
         }
-        let handover = Handover {
-            generation: start.parent,
-            source,
-            receivers,
-            legacy: joined.version.legacy_handover(&self.loaded.trainer),
-        };
-        self.sync_state(ring, &handover)
+        self.sync_state(joined, start.parent, source, receivers)
     }
 
     /// Runs a handover, after which all members have the source's state and position.
     pub(super) fn sync_state(
         &mut self,
-        ring: &dyn Collective,
-        handover: &Handover,
+        group: &JoinedGroup,
+        generation: Generation,
+        source: Rank,
+        receivers: Vec<Rank>,
     ) -> Result<StateDigest, JoinError> {
+        let ring = &*group.ring;
+        let handover = Handover {
+            generation,
+            source,
+            receivers,
+            legacy: group.version.legacy_handover(&self.loaded.trainer),
+        };
         self.record_time(Activity::Recovery);
         let local = StateInfo {
             position: self.agenda.training_position(),
@@ -223,17 +226,14 @@ impl Training {
         let trainer = &mut self.loaded.trainer;
         // Count this as a single wait: a member that is still verifying its state must not appear
         // to be ahead of those waiting for it.
-        let synced =
-            self.liveness
-                .rendezvous(handover.generation, || -> Result<_, JoinError> {
-                    // Unlike the ring, NCCL is not connected alongside the running group: it can
-                    // deadlock unless all ranks use their communicators in the same order, and creating
-                    // or aborting one may wait for the other's kernels.
-                    ring.connect_devices()?;
-                    Ok(hand_over(ring, handover, trainer, &local)?)
-                })?;
-        self.agenda
-            .set_position(handover.generation, synced.position);
+        let synced = self.liveness.rendezvous(generation, || {
+            // Unlike the ring, NCCL is not connected alongside the running group: it can deadlock
+            // unless all ranks use their communicators in the same order, and creating or aborting
+            // one may wait for the other's kernels.
+            ring.connect_devices()?;
+            hand_over(ring, &handover, trainer, &local)
+        })?;
+        self.agenda.set_position(generation, synced.position);
         self.digest = Some(synced.state_digest);
         self.progress.set_history(synced.history);
         if handover.receivers.contains(&ring.rank()) {

@@ -26,12 +26,8 @@ pub(crate) struct Liveness {
     progress_ticks: AtomicU64,
     reductions: AtomicU64,
     is_timed: AtomicBool,
-    shard: MovingAverage,
-    data: MovingAverage,
-    forward: MovingAverage,
-    backward: MovingAverage,
-    reduction: MovingAverage,
-    update: MovingAverage,
+    /// The time per data shard, then that of each part of a step, in the order of [`StepTimes`].
+    means: [MovingAverage; 6],
 }
 
 /// An exponential moving average in nanoseconds, since some phases take only microseconds. Only the
@@ -93,15 +89,15 @@ impl Liveness {
             update,
         } = times;
         let latest = [
-            (&self.shard, compute_time / shards),
-            (&self.data, data),
-            (&self.forward, forward),
-            (&self.backward, backward),
-            (&self.reduction, reduction),
-            (&self.update, update),
+            compute_time / shards,
+            data,
+            forward,
+            backward,
+            reduction,
+            update,
         ];
         let is_first = !self.is_timed.load(Ordering::Relaxed);
-        for (mean, latest) in latest {
+        for (mean, latest) in self.means.iter().zip(latest) {
             mean.update(latest, is_first);
         }
         self.is_timed.store(true, Ordering::Release);
@@ -113,6 +109,8 @@ impl Liveness {
         let number = self.phase.load(Ordering::Relaxed);
         let phase = phases.into_iter().find(|phase| *phase as u8 == number);
         let is_timed = self.is_timed.load(Ordering::Acquire);
+        let [shard, data, forward, backward, reduction, update] =
+            self.means.each_ref().map(MovingAverage::get);
         let sample = LivenessSample {
             position: Position {
                 generation: Generation(self.generation.load(Ordering::Relaxed)),
@@ -122,8 +120,14 @@ impl Liveness {
             waits_for_others: self.is_waiting.load(Ordering::Relaxed),
             progress_ticks: self.progress_ticks.load(Ordering::Relaxed),
             reductions: self.reductions.load(Ordering::Relaxed),
-            shard_us: u64::try_from(self.shard.get().as_micros()).unwrap_or(u64::MAX),
-            step_times: is_timed.then(|| self.step_times()),
+            shard_us: u64::try_from(shard.as_micros()).unwrap_or(u64::MAX),
+            step_times: is_timed.then_some(StepTimes {
+                data,
+                forward,
+                backward,
+                reduction,
+                update,
+            }),
         };
         self.is_training.load(Ordering::Acquire).then_some(sample)
     }
@@ -151,16 +155,6 @@ impl Liveness {
     ) -> Arc<dyn Reducer> {
         let (liveness, reducer) = (Arc::clone(self), reducer);
         Arc::new(InstrumentedReducer { liveness, reducer })
-    }
-
-    fn step_times(&self) -> StepTimes {
-        StepTimes {
-            data: self.data.get(),
-            forward: self.forward.get(),
-            backward: self.backward.get(),
-            reduction: self.reduction.get(),
-            update: self.update.get(),
-        }
     }
 
     fn set_position(&self, generation: Generation, step: StepIndex, phase: Phase) {
