@@ -126,7 +126,7 @@ impl Evidence {
     #[must_use]
     pub fn verdict(&self, job: &Job, grace: GracePeriods, now: MonotonicTime) -> Option<String> {
         let (rank, _, best) = self.best()?;
-        // The grace period starts with the first report of this rank or a better one.
+        // The grace period starts with the first report of `lowest_rank` or better.
         let (lowest_rank, needed_ms) = match rank {
             CauseRank::Explicit => return Some(best.describe(job)),
             CauseRank::Exit | CauseRank::Silence => (CauseRank::Silence, grace.settle_ms),

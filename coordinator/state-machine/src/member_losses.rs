@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::Job;
 use crate::limits::{MAX_LOSS_DESCRIPTION_BYTES, MAX_MEMBER_LOSSES, MAX_OUT_OF_MEMORY_LOSSES};
-use crate::text::first_line;
-use crate::text::truncate_text;
+use crate::text::{first_line, truncate_text};
 
 /// Losses of members since a job last made new progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,8 +17,7 @@ use convoy_common::ids::{Attempt, Position, Rank, StepIndex, WorkerId, WorkerRef
 
 use crate::command::Formation;
 use crate::records::{DatasetFingerprint, Digest, Member};
-use crate::text::pluralize;
-use crate::text::saturating_u32;
+use crate::text::{pluralize, saturating_u32};
 use crate::time::MonotonicTime;
 use crate::worker_set::format_workers;
 

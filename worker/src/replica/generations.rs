@@ -18,7 +18,7 @@ use super::batches::start_pipeline;
 use super::benchmark::Benchmark;
 use super::epoch_end::EpochEnd;
 use super::group::{JoinError, JoinedGroup};
-use super::next::{PendingGroup, PreparedSwitch, SwitchRole};
+use super::next::{PendingGroup, SwitchRole};
 use super::training::{Interruption, Training};
 use super::{Event, EventSender};
 
@@ -111,7 +111,7 @@ impl Training {
                 next.as_ref().map(|next| &next.role),
                 None | Some(SwitchRole::LastGroup)
             ) {
-                // No group follows, so the last checkpoint must be durable before this member leaves.
+                // No group follows, so the last checkpoint must be durable first.
                 self.checkpoints.finish(&group.abort)?;
                 self.record_time(Activity::Checkpoints);
             }

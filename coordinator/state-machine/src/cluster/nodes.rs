@@ -14,8 +14,7 @@ use crate::lost_copies::CheckpointList;
 use crate::node::{AgentIncarnation, Node, NodeOffer, NodeState};
 use crate::records::Holder;
 use crate::rejection::Rejection;
-use crate::text::check_labels;
-use crate::text::{TextField, truncate_reason};
+use crate::text::{TextField, check_labels, truncate_reason};
 use crate::version::ClusterVersion;
 
 impl Cluster {

@@ -16,8 +16,7 @@ use crate::limits::{MAX_EXCLUDED_NODES, MAX_EXCLUSION_REASON_BYTES, MAX_LABELS};
 use crate::numerics::NodeExclusion;
 use crate::rejection::Rejection;
 use crate::spec::StoredSpec;
-use crate::text::check_labels;
-use crate::text::{truncate_reason, truncate_text};
+use crate::text::{check_labels, truncate_reason, truncate_text};
 use crate::version::ClusterVersion;
 
 /// A user's scheduling state.

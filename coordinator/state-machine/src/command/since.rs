@@ -45,7 +45,6 @@ impl Command {
             | Self::ExcludeNode {
                 numerics: Some(_), ..
             } => ClusterVersion::PORTABLE,
-
             Self::FormGeneration(Formation {
                 numerics: Some(numerics),
                 ..

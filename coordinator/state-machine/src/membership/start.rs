@@ -71,7 +71,6 @@ impl HistorySummary {
     #[must_use]
     pub fn from_job(job: &Job) -> Self {
         let last_rollback = job.last_rollback();
-
         Self {
             newest: job.current_generation(),
             next: job.next_generation(),

@@ -2,8 +2,7 @@
 
 use convoy_common::ids::StepIndex;
 
-use crate::text::pluralize;
-use crate::text::saturating_u32;
+use crate::text::{pluralize, saturating_u32};
 
 pub(super) fn count_workers(workers: usize) -> String {
     pluralize(saturating_u32(workers), "worker")

@@ -10,8 +10,7 @@ use super::replacements::replacement_slots;
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::node::Node;
-use crate::text::pluralize;
-use crate::text::saturating_u32;
+use crate::text::{pluralize, saturating_u32};
 
 /// The maximum number of jobs listed in one message.
 const MAX_NAMED_JOBS: usize = 3;

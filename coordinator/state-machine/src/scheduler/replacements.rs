@@ -87,7 +87,6 @@ fn place_restarts<'a>(
     if restore_slot.is_none() && !restore_nodes.is_empty() {
         return Vec::new();
     }
-
     let mut in_use: BTreeSet<&NodeId> = job.live_entries().map(|worker| &worker.node).collect();
     let mut placements = Vec::new();
     for id in workers {

@@ -13,9 +13,7 @@ use crate::job::{Job, JobTimes, PhaseName};
 use crate::limits::{MAX_SUMMARY_REASON_BYTES, MAX_SUMMARY_WARNINGS};
 use crate::node::{Node, NodeState, WithheldSlots};
 use crate::records::Evaluation;
-use crate::text::first_line;
-use crate::text::saturating_u32;
-use crate::text::truncate_text;
+use crate::text::{first_line, saturating_u32, truncate_text};
 
 /// A job in a list.
 #[derive(Clone, Debug, PartialEq)]
@@ -109,9 +107,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
     let scheduling = SchedulingView::new(cluster, job, live.plan);
     let reason = reason(cluster, job, live);
     let warnings = warnings(job, live).into_iter().take(MAX_SUMMARY_WARNINGS);
-
     let live = saturating_u32(job.live_workers().count());
-
     JobSummary {
         id: job.id.clone(),
         number: job.number,

@@ -10,9 +10,7 @@ use crate::job::{AssignedWorker, Job, JobPhase, PhaseName};
 use crate::membership::describe_members;
 use crate::records::Progress;
 use crate::scheduler::{Plan, blocked_restore_nodes};
-use crate::text::first_line;
-use crate::text::pluralize;
-use crate::text::saturating_u32;
+use crate::text::{first_line, pluralize, saturating_u32};
 use crate::worker_set::{WorkerSet, format_workers};
 
 pub(super) fn reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
