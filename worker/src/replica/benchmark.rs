@@ -13,7 +13,7 @@ use convoy_torch::DeviceType;
 
 use super::exchange::{GroupExchange, Topic};
 use super::group::JoinedGroup;
-use super::next::GroupBuilder;
+use super::next_group::GroupBuilder;
 use crate::bench::AllreduceBench;
 
 /// The duration of one measurement, unless a single all-reduce takes longer.

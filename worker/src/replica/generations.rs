@@ -2,9 +2,10 @@
 //! switching to the next group, and finishing.
 //!
 //! Losing a member breaks the group and stops everyone. A planned join or departure instead
-//! switches between two steps, to a group built in advance (see `next`). **Invariant:** the old
-//! group's connections stay open until all members have reached the new one, because some may still
-//! be finishing its last step.
+//! switches between two steps, to a group built in advance (see `next_group`).
+//!
+//! **Invariant:** the old group's connections stay open until all members have reached the new one,
+//! because some may still be finishing its last step.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::batches::start_pipeline;
 use super::benchmark::Benchmark;
 use super::epoch_end::EpochEnd;
 use super::group::{JoinError, JoinedGroup};
-use super::next::{PendingGroup, SwitchRole};
+use super::next_group::{PendingGroup, SwitchRole};
 use super::training::{Interruption, Training};
 use super::{Event, EventSender};
 

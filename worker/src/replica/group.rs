@@ -11,13 +11,13 @@ use convoy_membership::{Input, Member, StartPoint, StateSource, TrainingPosition
 use convoy_training::TrainingError;
 
 use super::Event;
+use super::checkpoint_writer::SaveError;
 use super::exchange::{GroupExchange, Topic};
 use super::folders::FolderLayout;
 use super::handover::{Handover, HandoverError, StateInfo, hand_over};
 use super::handshake::GroupVersion;
 use super::reducer::GroupReducer;
 use super::restore::{Checkpoint, CheckpointReadError, restore};
-use super::saving::SaveError;
 use super::training::Training;
 
 /// Describes a group to join.

@@ -13,14 +13,14 @@ use convoy_data::{DataError, Pipeline};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_training::{ReduceTag, TrainingError};
 
-use super::comparisons::ConsistencyChecks;
+use super::checkpoint_writer::{CheckpointWriter, SaveError};
+use super::consistency::ConsistencyChecks;
 use super::curves::CurveWriter;
 use super::group::{JoinError, JoinedGroup};
 use super::liveness::Liveness;
 use super::load::LoadedJob;
-use super::next::{GroupBuilder, PreparedSwitch};
+use super::next_group::{GroupBuilder, PreparedSwitch};
 use super::progress::{CompletedWork, Progress};
-use super::saving::{CheckpointWriter, SaveError};
 use super::stopwatch::Stopwatch;
 use super::{Event, EventSender};
 
