@@ -15,7 +15,7 @@ use convoy_wire as common_wire;
 
 use crate::replica::{Checkpoint, ClassResult, EvaluationReport, WrittenSlice};
 
-pub(crate) use numerics::{fingerprint, loaded, shard_computed, state_held};
+pub(crate) use numerics::{fingerprint, loaded, shard_digest, state_digest};
 pub(crate) use progress::{liveness, loading, progress, unwritten};
 
 /// `checkpoints` is this worker's checkpoint root, which may differ from that of other nodes.

@@ -69,16 +69,16 @@ pub(crate) async fn run(
     let mut listener =
         RingListener::bind_within(args.listen_host, args.data_ports.clone(), &args.access)
             .context("cannot listen for other workers")?;
-    let tunnel = match args.relay {
+    let relay_port = match args.relay {
         Some(relay) => Some(RelayPort::open(relay, listener.local_addr()).await?),
         None => None,
     };
     if let Some(relay) = args.relay {
         listener = listener.with_relay(relay);
     }
-    let port = tunnel
+    let port = relay_port
         .as_ref()
-        .map_or(listener.local_addr().port(), |tunnel| tunnel.port);
+        .map_or(listener.local_addr().port(), |relay_port| relay_port.port);
     let data_address = SocketAddr::new(args.advertised_host, port);
     let hello = hello(&args.me, data_address);
     let mut link = Link::<WorkerSide>::start(args.coordinators.clone(), hello, RECONNECT_TIMEOUT);
@@ -269,8 +269,8 @@ impl Worker<'_> {
             }
             Event::Membership(input) => return self.step(input).await,
             Event::Evaluated(evaluated) => self.report(convert::evaluated(*evaluated)).await,
-            Event::StateHeld(held) => self.report(convert::state_held(&held)).await,
-            Event::ShardComputed(computed) => self.report(convert::shard_computed(&computed)).await,
+            Event::StateDigest(report) => self.report(convert::state_digest(&report)).await,
+            Event::ShardDigest(report) => self.report(convert::shard_digest(&report)).await,
             Event::SliceWritten(written) => self.report(convert::slice_written(written)).await,
             Event::Failed { reason } => return ControlFlow::Break(ExitReason::Failed { reason }),
         }
@@ -287,7 +287,7 @@ impl Worker<'_> {
         self.leave_groups("the worker ends");
         // Running out of memory is reported through the exit code and the agent, like an OOM kill.
         if let ExitReason::Failed { reason } = &exit_reason
-            && !crate::out_of_memory::is_cause_of(reason)
+            && !crate::out_of_memory::has_occurred(reason)
         {
             self.report(convert::failed(reason.clone())).await;
         }

@@ -5,7 +5,7 @@ use convoy_data::Fingerprint;
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report;
 
-use crate::replica::{NumericsClass, ShardComputed, StateHeld};
+use crate::replica::{NumericsClass, ShardDigestReport, StateDigestReport};
 
 pub(crate) fn loaded(dataset: v1::DatasetFingerprint, numerics: NumericsClass) -> Report {
     Report::Loaded(v1::Loaded {
@@ -18,23 +18,23 @@ pub(crate) fn loaded(dataset: v1::DatasetFingerprint, numerics: NumericsClass) -
     })
 }
 
-pub(crate) fn state_held(held: &StateHeld) -> Report {
+pub(crate) fn state_digest(report: &StateDigestReport) -> Report {
     Report::StateHeld(v1::StateHeld {
-        generation: held.generation.0,
-        step: held.step.0,
-        state_digest: held.state_digest.0.to_vec(),
-        verified_step: held.verified_step.0,
+        generation: report.generation.0,
+        step: report.step.0,
+        state_digest: report.state_digest.0.to_vec(),
+        verified_step: report.verified_step.0,
     })
 }
 
-pub(crate) fn shard_computed(computed: &ShardComputed) -> Report {
+pub(crate) fn shard_digest(report: &ShardDigestReport) -> Report {
     Report::ShardComputed(v1::ShardComputed {
-        generation: computed.generation.0,
-        step: computed.step.0,
-        shard: computed.shard.0,
-        digest: computed.digest.0.to_vec(),
-        before: computed.first_digest.map(|before| before.0.to_vec()),
-        verified_step: computed.verified_step.0,
+        generation: report.generation.0,
+        step: report.step.0,
+        shard: report.shard.0,
+        digest: report.digest.0.to_vec(),
+        before: report.first_digest.map(|before| before.0.to_vec()),
+        verified_step: report.verified_step.0,
     })
 }
 

@@ -14,7 +14,7 @@ use super::samples::Samples;
 const MAX_CLASSES: usize = 5;
 
 impl Predictor<'_> {
-    /// Fills in `predicted` for sample `index`, and saves the drawings and masks that the flags
+    /// Fills in the prediction of sample `index`, and saves the drawings and masks that the flags
     /// request.
     pub(super) fn decode_row(
         &mut self,

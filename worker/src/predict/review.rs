@@ -44,6 +44,7 @@ impl Reviewer {
     pub(super) fn new(task: &Task, model: &TrainedModel) -> Option<Self> {
         task.prediction_ranges().find_map(|(prediction, range)| {
             let kind = task.kind_of(prediction)?.clone();
+            // `None` for a kind without classes.
             confusions(&kind, &[], &[], 0)?;
             Some(Self {
                 kind,

@@ -51,7 +51,7 @@ pub(super) struct CheckpointWriter {
     /// a checkpoint must be identical.
     pub(super) writes_metadata: bool,
     /// The slice to write, as (rank, world size). `None` if other ranks write full copies.
-    share: Option<(Rank, u32)>,
+    own_slice: Option<(Rank, u32)>,
     state: WriterState,
     /// The number of skipped checkpoints.
     skipped: u64,
@@ -97,7 +97,7 @@ impl CheckpointWriter {
             storage_mode: StorageMode::SharedFolder,
             metadata: BTreeMap::new(),
             writes_metadata: true,
-            share: Some((Rank(0), 1)),
+            own_slice: Some((Rank(0), 1)),
             state: WriterState::Idle(SliceCopy::default()),
             skipped: 0,
         }
@@ -112,8 +112,8 @@ impl CheckpointWriter {
         trainer: &Trainer,
     ) -> Result<(), SaveError> {
         (self.attempt, self.storage_mode) = (attempt, storage_mode);
-        self.share = storage_mode.slice_of(rank, world);
-        if let (WriterState::Idle(copy), Some((rank, world))) = (&mut self.state, self.share) {
+        self.own_slice = storage_mode.slice_of(rank, world);
+        if let (WriterState::Idle(copy), Some((rank, world))) = (&mut self.state, self.own_slice) {
             let mut copy = std::mem::take(copy);
             let values = trainer.slice_len(rank, world);
             self.state = WriterState::Preparing(spawn(move || {
@@ -146,7 +146,7 @@ impl CheckpointWriter {
             self.skip(due);
             return Ok(());
         }
-        let Some((rank, world)) = self.share else {
+        let Some((rank, world)) = self.own_slice else {
             return Ok(());
         };
         if let WriterState::Writing { retry_guard, .. } = &mut self.state {

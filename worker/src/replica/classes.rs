@@ -60,6 +60,7 @@ impl Confusions {
                 .map(result)
                 .filter(|class_result| class_result.samples > 0),
         );
+        // Compares accuracies by cross-multiplying, which is exact.
         results.sort_by(|class_result, other| {
             let scaled_accuracy = u128::from(class_result.correct) * u128::from(other.samples);
             scaled_accuracy.cmp(&(u128::from(other.correct) * u128::from(class_result.samples)))

@@ -20,7 +20,7 @@ use super::{Event, EventSender};
 
 /// This member's state digest after `step` steps.
 #[derive(Clone, Debug)]
-pub(crate) struct StateHeld {
+pub(crate) struct StateDigestReport {
     pub(crate) generation: Generation,
     pub(crate) step: StepIndex,
     pub(crate) state_digest: StateDigest,
@@ -29,7 +29,7 @@ pub(crate) struct StateHeld {
 
 /// This member's digest of a data shard on which two members disagreed.
 #[derive(Clone, Debug)]
-pub(crate) struct ShardComputed {
+pub(crate) struct ShardDigestReport {
     pub(crate) generation: Generation,
     pub(crate) step: StepIndex,
     pub(crate) shard: ShardIndex,
@@ -156,7 +156,7 @@ impl Training {
             return;
         }
         let state_digest = self.state_digest();
-        sender.send_lossy(Event::StateHeld(StateHeld {
+        sender.send_lossy(Event::StateDigest(StateDigestReport {
             generation,
             step,
             state_digest,
@@ -184,7 +184,7 @@ impl Training {
             before = ?first_digest,
             "two members made different things of a data shard"
         );
-        sender.send(Event::ShardComputed(ShardComputed {
+        sender.send(Event::ShardDigest(ShardDigestReport {
             generation,
             step,
             shard,

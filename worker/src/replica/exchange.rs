@@ -24,11 +24,11 @@ pub(super) fn all_reduce(
 }
 
 /// The purpose of an exchange. Each topic has its own range of tags, so that exchanges can't be
-/// confused.
+/// confused. The order determines the tags, so new topics go last.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Topic {
-    FolderDetector,
-    Clocks,
+    Folders,
+    Handshake,
     Checkpoint,
     Benchmark,
 }

@@ -77,7 +77,7 @@ impl FolderDetector {
         group: &dyn Collective,
         attempt: Attempt,
     ) -> Result<FolderLayout, CollectiveError> {
-        let mut exchange = GroupExchange::new(Topic::FolderDetector, group);
+        let mut exchange = GroupExchange::new(Topic::Folders, group);
         if group.world() == 1 {
             return Ok(FolderLayout::SHARED);
         }
@@ -92,13 +92,10 @@ impl FolderDetector {
             visibility = self.run_probe(&mut exchange, attempt)?;
         }
         if cached != visibility {
-            let visible = visibility.iter().map(|visibility| *visibility == VISIBLE);
+            let visible = visibility.iter().map(|value| *value == VISIBLE);
             self.cache = ids.iter().copied().zip(visible).collect();
         }
-        let visible: Vec<bool> = visibility
-            .iter()
-            .map(|visibility| *visibility == VISIBLE)
-            .collect();
+        let visible: Vec<bool> = visibility.iter().map(|value| *value == VISIBLE).collect();
         let storage_mode = choose_storage_mode(&visible);
         if let (StorageMode::Copies([first, second]), Rank(0)) = (storage_mode, group.rank()) {
             let folder = self.root.display();

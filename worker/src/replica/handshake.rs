@@ -57,7 +57,7 @@ pub(super) fn handshake(
     if group.rank().0 == 0 {
         values[0] = unix_ms;
     }
-    let reduced = GroupExchange::new(Topic::Clocks, group).all_reduce_max(values)?;
+    let reduced = GroupExchange::new(Topic::Handshake, group).all_reduce_max(values)?;
     let version = reduced.get(1).map_or(GroupVersion::NEWEST, |oldest| {
         GroupVersion(-*oldest.min(&0))
     });
@@ -78,7 +78,7 @@ mod tests {
                 for (rank, group) in (0..).zip(InProcess::group(3)) {
                     scope.spawn(move || match Some(rank) == old_rank {
                         true => assert_eq!(
-                            GroupExchange::new(Topic::Clocks, &group)
+                            GroupExchange::new(Topic::Handshake, &group)
                                 .all_gather(100 + rank)
                                 .unwrap()[0],
                             100

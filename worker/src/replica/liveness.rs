@@ -153,7 +153,7 @@ impl Liveness {
         self: &Arc<Self>,
         reducer: impl Reducer + 'static,
     ) -> Arc<dyn Reducer> {
-        let (liveness, reducer) = (Arc::clone(self), reducer);
+        let liveness = Arc::clone(self);
         Arc::new(InstrumentedReducer { liveness, reducer })
     }
 

@@ -54,7 +54,7 @@ use background::Background;
 pub(crate) use batches::{BATCHES_AHEAD_PER_SHARD, DATA_THREADS};
 pub(crate) use canary::NumericsClass;
 pub(crate) use classes::ClassResult;
-pub(crate) use consistency::{ShardComputed, StateHeld};
+pub(crate) use consistency::{ShardDigestReport, StateDigestReport};
 use epoch_end::EpochEnd;
 use events::{EventQueue, EventSender, WeakEventQueue};
 use folders::FolderDetector;
@@ -111,9 +111,9 @@ pub(crate) enum Event {
     /// All members evaluated an epoch.
     Evaluated(Box<EvaluationReport>),
     /// A periodic digest of the training state.
-    StateHeld(StateHeld),
+    StateDigest(StateDigestReport),
     /// This worker's digest of a data shard on which two members disagreed.
-    ShardComputed(ShardComputed),
+    ShardDigest(ShardDigestReport),
     /// This worker's slice of a checkpoint is durable.
     SliceWritten(WrittenSlice),
     /// A fatal error.
@@ -181,8 +181,8 @@ impl Replica {
         listener: RingListener,
         device_type: DeviceType,
     ) -> std::io::Result<(Self, ReplicaOutputs)> {
-        let (commands, inbox) = mpsc::channel(MAX_COMMANDS);
-        let (outbox, events) = mpsc::channel(MAX_EVENTS);
+        let (commands, command_receiver) = mpsc::channel(MAX_COMMANDS);
+        let (event_sender, events) = mpsc::channel(MAX_EVENTS);
         let (progress_sender, progress) = watch::channel(Progress::default());
         let folder_detector = FolderDetector::new(spec.checkpoints.folder.clone(), me.job.clone());
         let gpus = device_type.is_gpu().then(|| {
@@ -192,7 +192,7 @@ impl Replica {
             )
         });
         let liveness = Arc::new(Liveness::default());
-        let sender = EventSender::new(EventQueue::new(outbox), progress_sender);
+        let sender = EventSender::new(EventQueue::new(event_sender), progress_sender);
         let write_errors = sender.events().write_errors;
         let replica = Self {
             commands,
@@ -207,7 +207,7 @@ impl Replica {
                 run(
                     (spec, files, me, device_type),
                     builder,
-                    inbox,
+                    command_receiver,
                     &sender,
                     thread_liveness,
                 )
@@ -278,7 +278,7 @@ pub(crate) fn gpu_limits(step_timeout_s: u32) -> GpuTimeouts {
 fn run(
     (spec, files, me, device_type): (JobSpec, convoy_data::Files, WorkerRef, DeviceType),
     builder: Arc<GroupBuilder>,
-    mut inbox: mpsc::Receiver<Command>,
+    mut command_receiver: mpsc::Receiver<Command>,
     sender: &EventSender,
     liveness: Arc<Liveness>,
 ) {
@@ -298,7 +298,7 @@ fn run(
         dataset: training.loaded.splits.fingerprint(),
         numerics,
     });
-    while let Some(command) = inbox.blocking_recv() {
+    while let Some(command) = command_receiver.blocking_recv() {
         let event = match command {
             Command::Stop { attempt } => training.stop(attempt),
             Command::Join { group, abort } => training.join(*group, &abort),

@@ -85,7 +85,7 @@ impl Training {
     ) -> Self {
         let checkpoints = CheckpointWriter::new(&loaded);
         let checks = ConsistencyChecks::new(&loaded.spec);
-        let curve_writer = CurveWriter::new(&loaded);
+        let curves = CurveWriter::new(&loaded);
         let agenda = loaded.agenda();
         let progress = Progress::new(loaded.timeline.epochs, loaded.timeline.total_steps());
         Self {
@@ -99,7 +99,7 @@ impl Training {
             checkpoints,
             checks,
             liveness,
-            curves: curve_writer,
+            curves,
             switch: None,
         }
     }
@@ -206,7 +206,7 @@ impl Training {
     /// All members call this in the same step, since they decide from the same reduced values.
     fn decide_to_switch(&mut self) {
         let Some(next) = self.builder.take() else {
-            unreachable!("what is held is only given up by a Stop, which this thread obeys");
+            unreachable!("only a Stop discards an armed switch, and this thread handles it");
         };
         self.switch = Some(next);
     }

@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::replica::{
     Checkpoint, Command, Event, GroupSpec, Liveness, LivenessSample, Progress, Replica,
-    ReplicaOutputs, ShardComputed, StateHeld, WrittenSlice,
+    ReplicaOutputs, ShardDigestReport, StateDigestReport, WrittenSlice,
 };
 
 pub(super) const EPOCHS: u32 = 12;
@@ -435,8 +435,8 @@ pub(super) struct Worker {
     next_groups: Vec<Input<Checkpoint>>,
     evaluations: Vec<(StepIndex, EvaluationCounts)>,
     pub(super) slices: Vec<WrittenSlice>,
-    pub(super) states: Vec<StateHeld>,
-    pub(super) computed: Vec<ShardComputed>,
+    pub(super) states: Vec<StateDigestReport>,
+    pub(super) computed: Vec<ShardDigestReport>,
 }
 
 impl Worker {
@@ -475,8 +475,8 @@ impl Worker {
                 self.evaluations.push((end.step, end.counts));
             }
             Event::SliceWritten(slice) => self.slices.push(slice),
-            Event::StateHeld(held) => self.states.push(held),
-            Event::ShardComputed(computed) => self.computed.push(computed),
+            Event::StateDigest(held) => self.states.push(held),
+            Event::ShardDigest(computed) => self.computed.push(computed),
             Event::Membership(Input::Entered {
                 generation, start, ..
             }) => self.entered.push((generation, start)),
