@@ -127,7 +127,9 @@ impl<'a> Shortfall<'a> {
             let workers = free.unwrap_or(0) / job.spec.slots_per_worker() as usize;
             (id, (busy.contains(id), workers, node.accepts_workers()))
         });
+        // With enough copies, another one only helps on a node where a worker can run.
         let is_only_for_workers = self.blocks_job && self.copies >= COPIES;
+        // Without a source, the nodes can only look for the checkpoint in a shared folder.
         let is_search = is_idle(job) && self.sources().next().is_none();
         ranked
             .filter(move |(_, (is_busy, workers, _))| {

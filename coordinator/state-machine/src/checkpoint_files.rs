@@ -32,15 +32,17 @@ impl Job {
         };
         let is_first_in_job = self.live_last_members().next() == Some(worker);
         let is_first_on_node = self.first_member_on(node) == Some(worker);
+        // Whether this worker acts on a checkpoint: on a shared one if it is first in the job,
+        // otherwise if it acts for its node and the copy there is not done yet.
         let is_responsible = |checkpoint: &Checkpoint,
-                              handles_node: bool,
+                              acts_for_node: bool,
                               is_done: fn(&Holder) -> bool| {
             let mut holders = checkpoint.holders.iter();
             let has_pending_copy = holders.any(|holder| holder.node == *node && !is_done(holder));
             if checkpoint.holders.is_empty() {
                 is_first_in_job
             } else {
-                handles_node && has_pending_copy
+                acts_for_node && has_pending_copy
             }
         };
         let writes_for_node = is_first_on_node || self.is_substitute_writer(worker, node);

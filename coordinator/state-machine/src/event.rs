@@ -103,7 +103,7 @@ impl EventKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[strum_discriminants(
     name(EventKind),
-    doc = "What sort of thing happened; shown as one word with hyphens.",
+    doc = "The type of an event, displayed in kebab case.",
     derive(
         Serialize,
         Deserialize,
@@ -162,7 +162,7 @@ pub enum Fact {
     GenerationFormed {
         workers: u32,
         #[serde(rename = "wanted")]
-        newer: u32,
+        job_size: u32,
     },
     GenerationPlanned {
         workers: u32,
@@ -180,6 +180,7 @@ pub enum Fact {
         metrics: Vec<(String, u64)>,
     },
     CheckpointSaved,
+    /// The job excludes the node. The name is published as `node-barred`.
     NodeBarred {
         reason: String,
     },

@@ -133,7 +133,7 @@ impl<'a> HardwareSearch<'a> {
                 && job.exclusion(id).is_none()
         });
         let untried = untried.map(|(_, node)| node.offer.slots / job.spec.slots_per_worker());
-        let possible = untried.fold(slots_of(own_kind), u32::saturating_add);
+        let max_own_slots = untried.fold(slots_of(own_kind), u32::saturating_add);
         let others = kinds.iter().map(|(id, kind)| (*id, *kind));
         let others = others.filter(|(_, kind)| {
             let has_state = holder_kinds.is_empty()
@@ -149,7 +149,7 @@ impl<'a> HardwareSearch<'a> {
             job,
             own_kind,
             other_kind: other_kind.filter(|_| is_checkpoint_reachable(cluster, job)),
-            is_exhausted: possible < min_members || has_tried_enough,
+            is_exhausted: max_own_slots < min_members || has_tried_enough,
             is_trying: !has_tried_enough
                 && other_kind.is_some()
                 && is_trying(cluster, job, reported.len()),

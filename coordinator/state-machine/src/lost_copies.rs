@@ -110,7 +110,7 @@ impl Job {
         holder.is_shared &= records
             .find_map(|entry| entry.holder(&node))
             .is_none_or(|before| before.is_shared);
-        let mut copies = 1;
+        let mut copy_count = 1;
         if let Some(retained) = self
             .checkpoints
             .iter_mut()
@@ -125,7 +125,7 @@ impl Job {
             retained.holders.retain(|entry| entry.node != node);
             holder.is_shared &= !retained.holders.is_empty();
             retained.holders.push(holder);
-            copies = retained.holders.len();
+            copy_count = retained.holders.len();
         } else if let Some(lost) = self
             .lost_copies
             .iter()
@@ -142,8 +142,9 @@ impl Job {
         } else {
             return false;
         }
+        // Records of lost copies stay until they are found again or there are enough others.
         self.lost_copies.retain(|LostCopy { checkpoint, .. }| {
-            checkpoint.id() != id || (copies < COPIES && checkpoint.holder(&node).is_none())
+            checkpoint.id() != id || (copy_count < COPIES && checkpoint.holder(&node).is_none())
         });
         true
     }

@@ -74,8 +74,8 @@ impl Job {
                 last_out_of_memory: None,
                 last: String::new(),
             });
-        let is_carried_forward = start > losses.start;
-        if generation > losses.generation && !is_carried_forward {
+        let has_advanced = start > losses.start;
+        if generation > losses.generation && !has_advanced {
             losses.count = losses.count.saturating_add(1);
         }
         losses.checkpoint = self.newest_checkpoint_step();
@@ -83,7 +83,7 @@ impl Job {
         // Once a member ran out of memory, further losses in its generation add no information.
         if losses.last_out_of_memory.map(|(previous, _)| previous) != Some(generation) {
             losses.last = last;
-            if let Some(limit) = cause.memory_limit().filter(|_| !is_carried_forward) {
+            if let Some(limit) = cause.memory_limit().filter(|_| !has_advanced) {
                 losses.out_of_memory = losses.out_of_memory.saturating_add(1);
                 losses.last_out_of_memory = Some((generation, limit));
             }

@@ -15,7 +15,8 @@ pub(super) struct Clients(SharedMap<String, ClientRecord>);
 struct ClientRecord {
     /// The sequence number of the client's newest command.
     sequence: u64,
-    answer: CommandResult,
+    #[serde(rename = "answer")]
+    result: CommandResult,
     /// The value of `Cluster::applied` when that command was last received.
     #[serde(rename = "last_heard")]
     last_seen: u64,
@@ -37,7 +38,7 @@ impl Clients {
         }
         let client = self.0.get_mut(&origin.client_id)?;
         client.last_seen = now;
-        Some(client.answer.clone())
+        Some(client.result.clone())
     }
 
     /// Stores the result of a client's newest command. Beyond [`MAX_CLIENTS`], evicts the least
@@ -45,7 +46,7 @@ impl Clients {
     pub(super) fn record(&mut self, origin: Origin, result: CommandResult, now: u64) {
         let entry = ClientRecord {
             sequence: origin.sequence,
-            answer: result,
+            result,
             last_seen: now,
         };
         self.0.insert(origin.client_id, entry);

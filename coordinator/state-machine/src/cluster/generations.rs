@@ -55,8 +55,7 @@ impl Cluster {
         Ok(Outcome::Formed(number))
     }
 
-    /// Rolls back (protocol rule 7) by adding an empty generation from which all later ones
-    /// descend.
+    /// Rolls back by adding an empty generation from which all later ones descend.
     pub(super) fn restore_from(
         &mut self,
         id: &JobId,
@@ -91,11 +90,11 @@ impl Cluster {
     ) -> CommandResult {
         check_attempt(self.training_job(id)?, attempt)?;
         let job = self.job_mut(id)?;
-        let job_workers = suspected.iter().copied();
-        let job_workers = job_workers.filter(|worker| job.workers.contains_key(worker));
+        let suspected = suspected.iter().copied();
+        let suspected = suspected.filter(|worker| job.workers.contains_key(worker));
         job.suspicion
             .get_or_insert_default()
-            .record_failure(job_workers);
+            .record_failure(suspected);
         Ok(Outcome::Done)
     }
 

@@ -260,14 +260,14 @@ impl Cluster {
         if !force {
             self.check_last_copies(&node)?;
         }
-        let mut held = Vec::new();
+        let mut lost = Vec::new();
         for job in self.jobs_from(0) {
             // Backwards, so that the indexes stay valid while checkpoints are removed.
             let checkpoints = job.checkpoints.iter().enumerate().rev();
             let on_node = checkpoints.filter(|(_, checkpoint)| checkpoint.holder(&node).is_some());
-            held.extend(on_node.map(|(index, _)| (job.id.clone(), index)));
+            lost.extend(on_node.map(|(index, _)| (job.id.clone(), index)));
         }
-        for (job, index) in held {
+        for (job, index) in lost {
             self.job_mut(&job)?
                 .mark_copy_lost(index, &node, "the node was forgotten");
         }

@@ -108,8 +108,11 @@ impl Cluster {
         };
         let (paused, idle_ms) = match (job.is_suspended(), idle_since) {
             _ if self.version < ClusterVersion::PORTABLE => return,
+            // The job had ended, and was resumed into the queue: its idle time continues.
             (true, _) if job.times.paused.is_none() && idle_since.is_some() => (idle_since, 0),
+            // The pause starts now, or its workers were still training.
             (true, _) if idle_since.is_none() || is_progress => (Some(unix_ms), 0),
+            // The job runs again.
             (false, Some(since)) => (None, unix_ms.saturating_sub(since)),
             (true, _) | (false, None) => return,
         };

@@ -26,10 +26,10 @@ impl Cluster {
         if self.open_job(id)?.paused.is_some() {
             return Ok(Outcome::Unchanged);
         }
-        let stops_at_once = self.version >= ClusterVersion::PORTABLE;
+        let evicts_untrained_job = self.version >= ClusterVersion::PORTABLE;
         let job = self.job_mut(id)?;
         job.paused = Some(truncate_reason(reason));
-        if stops_at_once && job.phase == JobPhase::Forming {
+        if evicts_untrained_job && job.phase == JobPhase::Forming {
             job.evict_all("the job was paused before it began to train");
             self.jobs.set_phase(id, JobPhase::Waiting);
         }

@@ -203,6 +203,7 @@ impl Cluster {
         };
         let mut scheduling = job.scheduling;
         match (before, size) {
+            // The job was submitted or resumed.
             (None, Some(0)) => {
                 scheduling.since_unix_ms = Some(unix_ms);
                 if job.scheduling.since_unix_ms.is_none() || job.phase == JobPhase::Training {
@@ -211,6 +212,7 @@ impl Cluster {
             }
             // The job ended, was paused, or was resumed before its workers had left.
             (None, _) | (_, None) => {}
+            // The job left the queue.
             (Some(0), _) => {
                 let since = scheduling.since_unix_ms.replace(unix_ms);
                 scheduling.waited_ms = since.map_or(0, |since| unix_ms.saturating_sub(since));
@@ -219,6 +221,7 @@ impl Cluster {
                     None,
                 );
             }
+            // The job was preempted.
             (Some(_), Some(0)) => {
                 (scheduling.since_unix_ms, scheduling.resized_unix_ms) =
                     (Some(unix_ms), Some(unix_ms))

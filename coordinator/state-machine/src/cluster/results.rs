@@ -48,7 +48,7 @@ impl Cluster {
         } else {
             self.check_fence_is_newest(fence)?
         };
-        if is_recorded(job, &evaluation, self.is_elastic())? {
+        if check_evaluation(job, &evaluation, self.is_elastic())? {
             return Ok(Outcome::Unchanged);
         }
         let is_elastic = self.is_elastic();
@@ -57,9 +57,9 @@ impl Cluster {
         let evaluations = &mut job.evaluations;
         let index = evaluations.partition_point(|existing| existing.step < evaluation.step);
         evaluations.insert(index, evaluation);
-        if let Some(last_old) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
+        if let Some(last_expired) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
             if is_elastic {
-                job.compact_epoch(last_old);
+                job.compact_epoch(last_expired);
             }
             // Without its evaluation a checkpoint has no rank, and `keep_best` would delete it.
             let best = best_step(&job.checkpoints, &job.evaluations);
@@ -71,7 +71,7 @@ impl Cluster {
             let is_needed = |step| keeps_best && (Some(step) == best || has_checkpoint(step));
             let old = job
                 .evaluations
-                .extract_if(..=last_old, |old| !is_needed(old.step));
+                .extract_if(..=last_expired, |old| !is_needed(old.step));
             old.for_each(drop);
         }
         Ok(Outcome::Done)
@@ -204,7 +204,11 @@ fn check_sums(job: &Job, evaluation: &Evaluation) -> Result<(), Rejection> {
 /// Validates an evaluation, which must cover the whole test split, and returns whether it is
 /// already recorded. `may_be_late` (elastic clusters only) accepts it after a later epoch's, which
 /// happens if its first reporter was lost.
-fn is_recorded(job: &Job, evaluation: &Evaluation, may_be_late: bool) -> Result<bool, Rejection> {
+fn check_evaluation(
+    job: &Job,
+    evaluation: &Evaluation,
+    may_be_late: bool,
+) -> Result<bool, Rejection> {
     let Evaluation {
         step,
         samples,

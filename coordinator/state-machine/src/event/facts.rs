@@ -94,11 +94,9 @@ pub(crate) fn from_command(
             (Fact::JobPaused { reason }, EventSubject::job(job))
         }
         Command::ResumeJob {
-            job,
-            from_start: restart_attempt,
-            ..
+            job, from_start, ..
         } => {
-            let from_start = restart_attempt.is_some();
+            let from_start = from_start.is_some();
             (Fact::JobResumed { from_start }, EventSubject::job(job))
         }
         Command::RemoveJob { job, models } => {

@@ -89,9 +89,9 @@ pub(super) fn describe(fact: &Fact, subject: &EventSubject) -> String {
             }
             text
         }
-        Fact::GenerationFormed { workers, newer } => {
-            let newer = pluralize(*newer, "worker");
-            format!("generation {generation} formed after step {step}: {workers} of {newer}")
+        Fact::GenerationFormed { workers, job_size } => {
+            let job_size = pluralize(*job_size, "worker");
+            format!("generation {generation} formed after step {step}: {workers} of {job_size}")
         }
         Fact::GenerationPlanned { workers: 0 } => {
             format!("all workers are leaving: generation {generation} begins once others are there")

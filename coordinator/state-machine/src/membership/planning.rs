@@ -1,5 +1,5 @@
-//! The leader's side of a planned switch, which changes a job's workers without stopping training:
-//! PrepareNext -> `NextReady` -> `PlanGeneration`.
+//! The leader's side of a planned switch, which changes a job's workers without stopping training.
+//! It sends `PrepareNext`, collects each `NextReady`, and then proposes `PlanGeneration`.
 //!
 //! The leader holds at most one [`SwitchAttempt`] per job, and may lose or drop it at any time
 //! without affecting training.

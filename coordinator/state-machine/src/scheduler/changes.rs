@@ -22,7 +22,7 @@ struct CommandBuilder<'c, 'a> {
     pools: Pools<'a>,
     /// Free slots of each pool that no earlier claim waits for.
     free: Vec<u32>,
-    conditions: SchedulerContext<'c>,
+    context: SchedulerContext<'c>,
 }
 
 pub(super) fn commands<'a>(
@@ -36,7 +36,7 @@ pub(super) fn commands<'a>(
     let mut builder = CommandBuilder {
         pools,
         free,
-        conditions: context,
+        context,
     };
     let in_order = order.iter().map(|index| &claims[*index]);
     let mut gaining: Vec<&Claim<'a>> = in_order.filter(|claim| claim.gains()).collect();
@@ -97,7 +97,7 @@ impl CommandBuilder<'_, '_> {
             now_unix_ms,
             resize_ms,
             ..
-        } = self.conditions;
+        } = self.context;
         // A timestamp in the future comes from an earlier leader's wrong clock.
         since_unix_ms.is_none_or(|since| now_unix_ms.abs_diff(since) >= resize_ms)
     }
@@ -127,7 +127,7 @@ impl CommandBuilder<'_, '_> {
             .scheduling
             .since_unix_ms
             .max(job.scheduling.resized_unix_ms);
-        let is_ending = ends_soon(job, self.conditions);
+        let is_ending = ends_soon(job, self.context);
         let may_change = self.cooldown_elapsed(last_change)
             && !is_ending
             && (is_training || claim.target() == 0);
@@ -251,7 +251,7 @@ impl CommandBuilder<'_, '_> {
         count: u32,
         limits: PoolCounts,
     ) -> Vec<(NodeId, SlotIndex)> {
-        let holders = self.conditions.holders;
+        let holders = self.context.holders;
         let preference = Preference {
             with_workers: job.live_entries().map(|worker| &worker.node).collect(),
             with_inputs: job

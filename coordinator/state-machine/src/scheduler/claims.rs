@@ -113,7 +113,7 @@ struct Owner {
 /// A long queue does not fit in the CPU cache, so a job that never started is read only once.
 pub(super) fn collect<'a>(
     cluster: &'a Cluster,
-    slots: &Reservations,
+    reservations: &Reservations,
     context: SchedulerContext<'_>,
 ) -> (Vec<Claim<'a>>, Pools<'a>) {
     let mut owners: BTreeMap<Option<&UserName>, Owner> = BTreeMap::new();
@@ -128,9 +128,9 @@ pub(super) fn collect<'a>(
         let constraint = constraints.intern(cluster, job);
         claims.push(new_claim(job, owner, constraint, context.now_unix_ms));
     }
-    let pools = Pools::new(cluster, &constraints, slots);
+    let pools = Pools::new(cluster, &constraints, reservations);
     let mut reserved: BTreeMap<&JobId, Vec<usize>> = BTreeMap::new();
-    for (node, job) in slots.firm() {
+    for (node, job) in reservations.firm() {
         reserved.entry(job).or_default().extend(pools.pool(node));
     }
     let capacities =
@@ -207,10 +207,11 @@ fn needed_to_start(job: &Job, capacity: u32) -> u32 {
     }
 }
 
+/// Sets `held` and `outside_pools`. `reserved` has the pool of each slot reserved for the job.
 fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reserved: &[usize]) {
     let job = claim.job;
-    let (mut live, mut ending) = (Vec::new(), Vec::new());
-    let (mut node, mut pool) = (None, None);
+    let (mut live, mut evicted) = (Vec::new(), Vec::new());
+    let (mut previous_node, mut pool) = (None, None);
     for (_, worker) in job
         .current_workers()
         .filter(|(_, worker)| worker.holds_slot())
@@ -222,19 +223,19 @@ fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reser
                 .is_some()
         };
         // Consecutive workers usually share a node, so cache the lookup.
-        if node.replace(&worker.node) != Some(&worker.node) {
+        if previous_node.replace(&worker.node) != Some(&worker.node) {
             pool = pools.pool(&worker.node);
         }
         match (pool, worker.is_live()) {
             (Some(pool), true) => live.push(pool),
-            (Some(pool), false) => ending.push(pool),
+            (Some(pool), false) => evicted.push(pool),
             (None, is_live) => claim.outside_pools += u32::from(is_live && !is_draining()),
         }
     }
     let all = live
         .iter()
         .chain(reserved.iter().step_by(claim.slots_per_worker as usize))
-        .chain(&ending);
+        .chain(&evicted);
     for pool in all.take((job.size() - claim.outside_pools) as usize) {
         *claim.held.entry(*pool).or_default() += 1;
     }

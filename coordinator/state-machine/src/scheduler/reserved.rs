@@ -24,6 +24,7 @@ pub(super) struct Reservations {
 }
 
 #[derive(Clone, Debug)]
+/// The job for which a slot is reserved.
 struct Owner {
     job: JobId,
     /// Whether waiting jobs must leave the slot alone. False for a worker that keeps failing to
@@ -55,6 +56,7 @@ impl Reservations {
         // Jobs that can resume in their previous slots go first, then the others in submission
         // order.
         jobs.sort_by_key(|job| !job.can_resume_in_place());
+        // First each job gets what it needs to continue, then slots for all its missing workers.
         for job in &mut jobs {
             let max = job.needed.max(match job.can_resume_in_place() {
                 true => job.reclaimable.len(),

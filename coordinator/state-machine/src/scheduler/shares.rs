@@ -73,7 +73,7 @@ pub(super) fn allocate<'a>(
         }
     }
     // Clusters of older versions can't take slots from a job.
-    let is_old = cluster.version() < ClusterVersion::PORTABLE;
+    let lacks_preemption = cluster.version() < ClusterVersion::PORTABLE;
     let mut users = users(cluster, claims);
     let spare = SpareSlots::new(claims, &slots);
     let mut allocator = Allocator {
@@ -82,7 +82,7 @@ pub(super) fn allocate<'a>(
         spare,
         order: Vec::new(),
     };
-    allocator.protect(|job| is_old || cannot_save(job));
+    allocator.protect(|job| lacks_preemption || cannot_save(job));
     allocator.serve(&mut users, Level::Quota);
     for priority in Priority::ALL {
         allocator.serve(&mut users, Level::Priority(priority));
@@ -215,8 +215,9 @@ impl Allocator<'_, '_> {
             && shortfall > 0
             && !self.spare.grant(claim, shortfall, entitlement, self.pools)
         {
-            let to_train = claim.job.min_members().saturating_sub(claim.target());
-            self.spare.grant(claim, to_train, entitlement, self.pools);
+            let missing_to_train = claim.job.min_members().saturating_sub(claim.target());
+            self.spare
+                .grant(claim, missing_to_train, entitlement, self.pools);
         }
         claim.is_guaranteed = entitlement.overrides_priority && claim.target() > 0;
         if claim.is_guaranteed || !entitlement.overrides_priority {

@@ -196,6 +196,7 @@ impl SpareSlots {
             true => Cost::Shrink(claim.priority),
             false => Cost::Pause(claim.priority),
         };
+        // Take the job's own slots first, then the others from the cheapest on.
         let mut costs = COSTS;
         costs[..=cost_index(first)].rotate_right(1);
         let mut taken = 0;

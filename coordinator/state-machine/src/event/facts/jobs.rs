@@ -97,7 +97,7 @@ pub(super) fn generation_formed(
     let formed = job.generation(*number)?;
     let fact = Fact::GenerationFormed {
         workers: saturating_u32(formed.members.len()),
-        newer: job.size(),
+        job_size: job.size(),
     };
     Some((
         fact,
