@@ -1,6 +1,6 @@
-//! A handover's metadata as workers before `GroupVersion::HANDOVER_MESSAGE` exchange it: packed into
-//! `u64` words, in one all-reduce. The layout is frozen. Delete this file once rolling upgrades from
-//! those builds are no longer supported.
+//! A handover's metadata as workers before `GroupVersion::HANDOVER_MESSAGE` exchange it: packed
+//! into `u64` words, in one all-reduce. The layout is frozen. Delete this file once rolling
+//! upgrades from those builds are no longer supported.
 
 use std::array::from_fn;
 
@@ -118,7 +118,7 @@ impl LegacyLayout {
         words
     }
 
-    /// Words beyond the end read as 0. Each struct below lists its fields in the order of the words.
+    /// Words beyond the end read as 0. The structs below list their fields in word order.
     pub(crate) fn decode(self, mut words: impl Iterator<Item = u64>) -> Metadata {
         let mut next = || words.next().unwrap_or(0);
         let epoch_index = |word: u64| EpochIndex(u32::try_from(word).unwrap_or(u32::MAX));
