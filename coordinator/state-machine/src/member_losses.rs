@@ -1,9 +1,12 @@
-//! Detects crash loops: jobs that keep losing members without making progress.
+//! Detects crash loops: jobs whose workers keep failing while training makes no progress.
 //!
-//! Progress is a step that the job never reached before, or a newer checkpoint; either resets the
-//! count. A generation counts once, however many members it loses. It doesn't count if it started
-//! at a later step than the previous one with a loss: the survivors are then advancing, if only to
-//! catch up after a rollback.
+//! A *member loss* is the crash or eviction of a worker that was training; it has nothing to do
+//! with the training loss. After each one the remaining workers form a new *generation*.
+//!
+//! - Failures are counted per generation: several workers that fail together count once.
+//! - A generation is not counted if it started at a later step than the previous failed one,
+//!   because the job is then advancing, if only to catch up after a rollback.
+//! - The count is reset by a step that the job never reached before, or by a newer checkpoint.
 
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_common::ids::{Generation, JobId, StepIndex, WorkerRef};
@@ -13,7 +16,7 @@ use crate::job::Job;
 use crate::limits::{MAX_LOSS_DESCRIPTION_BYTES, MAX_MEMBER_LOSSES, MAX_OUT_OF_MEMORY_LOSSES};
 use crate::text::{first_line, truncate_text};
 
-/// Losses of members since a job last made new progress.
+/// The worker failures since a job last made progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberLosses {
     /// The highest step that the job is known to have reached.
@@ -42,21 +45,22 @@ impl Job {
         cause: ExitCause,
         description: &str,
     ) {
-        let is_member = self.members().any(|member| member.worker == *worker);
-        let (Some(newest), Some(assigned), true) = (
-            self.newest_generation(),
-            self.workers.get(&worker.worker),
-            is_member,
-        ) else {
+        if !self.members().any(|member| member.worker == *worker) {
+            return;
+        }
+        let (Some(newest), Some(assigned)) =
+            (self.newest_generation(), self.workers.get(&worker.worker))
+        else {
             return;
         };
         let (generation, start) = (newest.number, newest.start);
         let (id, node) = (worker.worker, &assigned.node);
         let description = first_line(description);
-        let last = truncate_text(
+        let summary = truncate_text(
             format!("worker {id} on node {node}: {description}"),
             MAX_LOSS_DESCRIPTION_BYTES,
         );
+        // Continue the current count, or start a new one after progress.
         let furthest = self
             .member_losses
             .as_ref()
@@ -75,14 +79,16 @@ impl Job {
                 last: String::new(),
             });
         let has_advanced = start > losses.start;
-        if generation > losses.generation && !has_advanced {
+        let is_new_generation = generation > losses.generation;
+        if is_new_generation && !has_advanced {
             losses.count = losses.count.saturating_add(1);
         }
         losses.checkpoint = self.newest_checkpoint_step();
         (losses.generation, losses.start) = (generation, start.max(losses.checkpoint));
         // Once a member ran out of memory, further losses in its generation add no information.
-        if losses.last_out_of_memory.map(|(previous, _)| previous) != Some(generation) {
-            losses.last = last;
+        let out_of_memory_generation = losses.last_out_of_memory.map(|(previous, _)| previous);
+        if out_of_memory_generation != Some(generation) {
+            losses.last = summary;
             if let Some(limit) = cause.memory_limit().filter(|_| !has_advanced) {
                 losses.out_of_memory = losses.out_of_memory.saturating_add(1);
                 losses.last_out_of_memory = Some((generation, limit));
