@@ -123,15 +123,7 @@ impl LegacyLayout {
         let mut next = || words.next().unwrap_or(0);
         let epoch_index = |word: u64| EpochIndex(u32::try_from(word).unwrap_or(u32::MAX));
         let state_len = next();
-        let position = TrainingPosition {
-            step: StepIndex(next()),
-            phase: match next() {
-                1 => Phase::Evaluate,
-                2 => Phase::Finish,
-                _ => Phase::Train,
-            },
-            generation_start: StepIndex(next()),
-        };
+        let position = decode_position(from_fn(|_| next()));
         let [updates, samples, hash_sum, loss_scale] = from_fn(|_| next());
         let digest = u128::from(next()) | (u128::from(next()) << 64);
         let [epoch, loss, accuracy, list_len] = from_fn(|_| next());
@@ -152,15 +144,7 @@ impl LegacyLayout {
             samples: next(),
             skipped: next(),
         };
-        let skipped = SkippedSamples {
-            train: next(),
-            train_samples: next(),
-            test: next(),
-            test_samples: next(),
-            validation: next(),
-            validation_samples: next(),
-            is_lower_bound: next() != 0,
-        };
+        let skipped = decode_skipped(from_fn(|_| next()));
         let history = History {
             epoch: epoch_index(epoch),
             loss: f64::from_bits(loss),
@@ -190,6 +174,30 @@ impl LegacyLayout {
                 history,
             },
         }
+    }
+}
+
+fn decode_position([step, phase, generation_start]: [u64; 3]) -> TrainingPosition {
+    TrainingPosition {
+        step: StepIndex(step),
+        phase: match phase {
+            1 => Phase::Evaluate,
+            2 => Phase::Finish,
+            _ => Phase::Train,
+        },
+        generation_start: StepIndex(generation_start),
+    }
+}
+
+fn decode_skipped(words: [u64; 7]) -> SkippedSamples {
+    SkippedSamples {
+        train: words[0],
+        train_samples: words[1],
+        test: words[2],
+        test_samples: words[3],
+        validation: words[4],
+        validation_samples: words[5],
+        is_lower_bound: words[6] != 0,
     }
 }
 
