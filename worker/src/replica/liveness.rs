@@ -303,6 +303,15 @@ mod tests {
         let summing = liveness.wait_uncounted(|| liveness.sample()).unwrap();
         assert!(summing.waits_for_others);
         assert_eq!(liveness.sample().unwrap().reductions, 1);
+        drop(guard);
+        assert_eq!(liveness.sample(), None);
+    }
+
+    #[test]
+    fn rendezvous_is_the_first_reduction_of_a_generation() {
+        let liveness = Liveness::default();
+        let guard = liveness.start_training(POSITION);
+        liveness.wait(|| ());
         let during_rendezvous = liveness
             .rendezvous(Generation(4), || liveness.sample())
             .unwrap();
