@@ -117,9 +117,7 @@ impl<'a> Shortfall<'a> {
         let others = cluster.nodes().filter(move |(id, node)| {
             node.is_in_service()
                 && !node.offer.copies_address.is_empty()
-                && job
-                    .exclusion(id)
-                    .is_none_or(|exclusion| exclusion.numerics.is_some())
+                && !job.is_faulty_node(id)
                 && self.holders().all(|holder| holder.node != **id)
         });
         let ranked = others.map(move |(id, node)| {
@@ -129,7 +127,9 @@ impl<'a> Shortfall<'a> {
             let workers = free.unwrap_or(0) / job.spec.slots_per_worker() as usize;
             (id, (busy.contains(id), workers, node.accepts_workers()))
         });
+        // With enough copies, another one only helps on a node where a worker can run.
         let is_only_for_workers = self.blocks_job && self.copies >= COPIES;
+        // Without a source, the nodes can only look for the checkpoint in a shared folder.
         let is_search = is_idle(job) && self.sources().next().is_none();
         ranked
             .filter(move |(_, (is_busy, workers, _))| {
@@ -151,10 +151,7 @@ impl Job {
     /// The nodes of the job's live workers; empty once the job has ended.
     #[must_use]
     pub fn busy_nodes(&self) -> BTreeSet<&NodeId> {
-        let live = self
-            .workers
-            .values()
-            .filter(|worker| worker.is_live() && !self.phase.is_over());
+        let live = self.live_entries().filter(|_| !self.phase.is_over());
         live.map(|worker| &worker.node).collect()
     }
 }

@@ -7,6 +7,7 @@ mod clients;
 mod copies;
 mod dispatch;
 mod fences;
+mod generation_checks;
 mod generations;
 mod hardware;
 mod inputs;
@@ -33,6 +34,7 @@ use convoy_common::accounts::Accounts;
 use convoy_common::ids::{Incarnation, JobId, NodeId, ReplicaId, SlotIndex, UserName, WorkerRef};
 use serde::{Deserialize, Serialize};
 
+use crate::codec::is_default;
 use crate::command::{CommandResult, Envelope};
 use crate::event::EventLog;
 use crate::job::{AssignedWorker, EndedJobCounts, Job, PhaseName};
@@ -67,7 +69,7 @@ pub struct Cluster {
     jobs: JobTable,
     #[serde(default, skip_serializing_if = "EventLog::is_default")]
     events: EventLog,
-    #[serde(default, skip_serializing_if = "EndedJobCounts::is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     endings: EndedJobCounts,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recovery: Option<Recovery>,
@@ -269,14 +271,7 @@ impl Cluster {
     /// If the job or worker is unknown or the incarnation is not the current one.
     pub fn current_worker(&self, worker: &WorkerRef) -> Result<(&Job, &AssignedWorker), Rejection> {
         let job = self.require_job(&worker.job)?;
-        let assigned = job
-            .workers
-            .get(&worker.worker)
-            .ok_or_else(|| Rejection::UnknownWorker {
-                job: worker.job.clone(),
-                worker: worker.worker,
-                workers: job.workers.len(),
-            })?;
+        let assigned = job.require_worker(worker.worker)?;
         if assigned.incarnation != worker.incarnation {
             let current = assigned.incarnation;
             return Err(Rejection::StaleIncarnation {
@@ -293,13 +288,16 @@ impl Cluster {
             .ok_or_else(|| Rejection::UnknownJob { job: id.clone() })
     }
 
+    fn require_node(&self, id: &NodeId) -> Result<&Node, Rejection> {
+        self.nodes
+            .get(id)
+            .ok_or_else(|| Rejection::UnknownNode { node: id.clone() })
+    }
+
     fn open_job(&self, id: &JobId) -> Result<&Job, Rejection> {
         let job = self.require_job(id)?;
         if job.phase.is_over() {
-            return Err(Rejection::JobOver {
-                job: id.clone(),
-                phase: job.phase.name(),
-            });
+            return Err(job.already_over());
         }
         Ok(job)
     }
@@ -307,13 +305,8 @@ impl Cluster {
     /// A job that has a generation and is not over.
     fn training_job(&self, id: &JobId) -> Result<&Job, Rejection> {
         let job = self.open_job(id)?;
-        let (phase, wanted) = (job.phase.name(), PhaseName::Training);
-        if phase != wanted {
-            return Err(Rejection::WrongPhase {
-                job: id.clone(),
-                phase,
-                wanted,
-            });
+        if job.phase.name() != PhaseName::Training {
+            return Err(job.wrong_phase(PhaseName::Training));
         }
         Ok(job)
     }

@@ -56,12 +56,8 @@ impl Event {
             return Self::from_text(unix_ms, kind, text, subject);
         }
         Self {
-            unix_ms,
-            kind,
-            text: String::new(),
             fact: Some(fact),
-            actor: None,
-            subject,
+            ..Self::from_text(unix_ms, kind, String::new(), subject)
         }
     }
 
@@ -107,7 +103,7 @@ impl EventKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[strum_discriminants(
     name(EventKind),
-    doc = "What sort of thing happened; shown as one word with hyphens.",
+    doc = "The type of an event, displayed in kebab case.",
     derive(
         Serialize,
         Deserialize,
@@ -166,7 +162,7 @@ pub enum Fact {
     GenerationFormed {
         workers: u32,
         #[serde(rename = "wanted")]
-        newer: u32,
+        job_size: u32,
     },
     GenerationPlanned {
         workers: u32,
@@ -184,6 +180,7 @@ pub enum Fact {
         metrics: Vec<(String, u64)>,
     },
     CheckpointSaved,
+    /// The job excludes the node. The name is published as `node-barred`.
     NodeBarred {
         reason: String,
     },

@@ -17,6 +17,7 @@ use convoy_common::owner::OwnerToken;
 use convoy_common::scheduling::JobRequest;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::is_default;
 use crate::curve::Curve;
 use crate::hardware::HardwareHistory;
 use crate::lost_copies::LostCopy;
@@ -56,7 +57,7 @@ pub struct Job {
     /// Minimum size, priority and required node labels.
     #[serde(default, skip_serializing_if = "JobRequest::is_default")]
     pub request: JobRequest,
-    #[serde(default, skip_serializing_if = "SchedulingState::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "standing")]
     pub scheduling: SchedulingState,
     pub phase: JobPhase,
@@ -92,7 +93,7 @@ pub struct Job {
     /// hardware move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
-    #[serde(default, skip_serializing_if = "HardwareHistory::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub hardware: HardwareHistory,
     /// The step up to which the members' states and results were verified to be identical.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -108,7 +109,7 @@ pub struct Job {
     pub time_before: Option<TimeAccount>,
     /// The part of [`JobTimes::idle_ms`] after the last reported time breakdown. It is subtracted
     /// from the gap before the next one.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub pending_idle_ms: u64,
     /// Newest last; the newest [`crate::limits::MAX_EVALUATIONS`], and from cluster version 5 on
     /// also the best one and those of `checkpoints`.
@@ -118,7 +119,7 @@ pub struct Job {
     pub classes: Option<Box<ClassResults>>,
     /// The number of leading epochs whose evaluations were dropped or belong to a fork's parent.
     /// Each had the same sample count and hash sum as its successor.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub forgotten_epochs: u32,
     /// Newest last; at most [`crate::limits::MAX_CHECKPOINTS`].
     pub checkpoints: Vec<Checkpoint>,
@@ -140,15 +141,11 @@ pub struct Job {
     pub suspicion: Option<Suspicion>,
     /// Notes from users and tools; at most [`crate::limits::MAX_ANNOTATIONS`].
     pub annotations: BTreeMap<String, String>,
-    #[serde(default, skip_serializing_if = "JobTimes::is_unknown")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub times: JobTimes,
     /// Loss, accuracy and throughput over time, sampled from `progress`.
     #[serde(default, skip_serializing_if = "Curve::is_empty")]
     pub curve: Curve,
-}
-
-fn is_zero<T: Default + PartialEq>(count: &T) -> bool {
-    *count == T::default()
 }
 
 /// Crashes of members at one step.
@@ -174,6 +171,16 @@ impl Job {
         newest.flat_map(|generation| &generation.members)
     }
 
+    /// The [`Self::members`] that have neither exited nor been evicted.
+    pub fn live_members(&self) -> impl Iterator<Item = &Member> {
+        self.members().filter(|member| self.is_live(&member.worker))
+    }
+
+    /// The entries of the workers that have neither exited nor been evicted.
+    pub(crate) fn live_entries(&self) -> impl Iterator<Item = &AssignedWorker> {
+        self.workers.values().filter(|worker| worker.is_live())
+    }
+
     /// The minimum size of a generation.
     #[must_use]
     pub fn min_members(&self) -> u32 {
@@ -183,9 +190,9 @@ impl Job {
 
     #[must_use]
     pub fn generation(&self, number: Generation) -> Option<&GenerationRecord> {
-        let newest_first = self.generations.iter().rev();
-        let mut found = newest_first.filter(|generation| generation.number == number);
-        found.next()
+        self.generations
+            .iter()
+            .rfind(|generation| generation.number == number)
     }
 
     /// The newest generation that has reported work.
@@ -240,11 +247,7 @@ impl Job {
     /// there are too few workers to train.
     #[must_use]
     pub fn state(&self) -> PhaseName {
-        let live = self
-            .workers
-            .values()
-            .filter(|worker| worker.is_live())
-            .count();
+        let live = self.live_entries().count();
         let is_paused = self.paused.is_some() && !self.phase.is_over();
         if is_paused && live == 0 {
             PhaseName::Paused
@@ -272,11 +275,8 @@ impl Job {
             .final_checkpoint()
             .or(lost.filter(|lost| lost.key.last));
         let last = last.map(|last| last.key.epoch.0);
-        let removal_record = self
-            .removed
-            .as_ref()
-            .map(|removal_record| removal_record.epochs);
-        last.or(removal_record).unwrap_or(self.spec.epochs())
+        let before_removal = self.removed.as_ref().map(|removal| removal.epochs);
+        last.or(before_removal).unwrap_or(self.spec.epochs())
     }
 
     /// `None` until the final checkpoint is committed.

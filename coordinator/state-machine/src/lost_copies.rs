@@ -63,20 +63,16 @@ impl Job {
         let newest_lost = self.lost_copies.last().map(|lost| lost.checkpoint.key.step);
         newest_lost > Some(StepIndex(0))
             && self.restorable_checkpoint(None).is_none()
-            && !self
-                .last_members()
-                .any(|member| self.is_live(&member.worker))
+            && self.live_last_members().next().is_none()
     }
 
     /// Stops counting `node` as a holder of the checkpoint at `index`.
     pub(crate) fn mark_copy_lost(&mut self, index: usize, node: &NodeId, reason: &str) {
         let retained = &mut self.checkpoints[index];
-        let holder = retained.holder(node).cloned().unwrap_or_else(|| Holder {
-            node: node.clone(),
-            folder: retained.key.folder.clone(),
-            manifest_written: true,
-            is_shared: false,
-        });
+        let holder = retained
+            .holder(node)
+            .cloned()
+            .unwrap_or_else(|| Holder::complete(node.clone(), retained.key.folder.clone()));
         retained.holders.retain(|other| other.node != *node);
         if let Some(first) = retained.holders.first_mut() {
             // A shared folder counts as a copy on the first of the nodes that share it.
@@ -114,7 +110,7 @@ impl Job {
         holder.is_shared &= records
             .find_map(|entry| entry.holder(&node))
             .is_none_or(|before| before.is_shared);
-        let mut copies = 1;
+        let mut copy_count = 1;
         if let Some(retained) = self
             .checkpoints
             .iter_mut()
@@ -129,7 +125,7 @@ impl Job {
             retained.holders.retain(|entry| entry.node != node);
             holder.is_shared &= !retained.holders.is_empty();
             retained.holders.push(holder);
-            copies = retained.holders.len();
+            copy_count = retained.holders.len();
         } else if let Some(lost) = self
             .lost_copies
             .iter()
@@ -146,8 +142,9 @@ impl Job {
         } else {
             return false;
         }
+        // Records of lost copies stay until they are found again or there are enough others.
         self.lost_copies.retain(|LostCopy { checkpoint, .. }| {
-            checkpoint.id() != id || (copies < COPIES && checkpoint.holder(&node).is_none())
+            checkpoint.id() != id || (copy_count < COPIES && checkpoint.holder(&node).is_none())
         });
         true
     }

@@ -1,5 +1,5 @@
-//! The leader's side of forming a generation: Stop -> positions -> Prepare -> Ready ->
-//! `FormGeneration`.
+//! The leader's side of forming a generation. It sends `Stop` and collects the workers' positions,
+//! sends `Prepare` and collects their `Ready`, and then proposes `FormGeneration`.
 //!
 //! The leader holds one [`FormationAttempt`] for each job without a running generation. It is not
 //! replicated: a new leader starts a new attempt. Nothing is proposed until *all* candidates are
@@ -17,7 +17,7 @@ use convoy_common::ids::{Attempt, Position, Rank, StepIndex, WorkerId, WorkerRef
 
 use crate::command::Formation;
 use crate::records::{DatasetFingerprint, Digest, Member};
-use crate::text::pluralize;
+use crate::text::{pluralize, saturating_u32};
 use crate::time::MonotonicTime;
 use crate::worker_set::format_workers;
 
@@ -145,13 +145,9 @@ impl FormationAttempt {
         attempt: Attempt,
         worker_state: WorkerState,
     ) -> Result<FormationStep, Box<FormationError>> {
-        if attempt != self.attempt || !self.has_candidate(worker) {
-            return Ok(FormationStep::Ignore(
-                self.stale("Stopped", worker, attempt),
-            ));
-        }
         let stale = self.stale("Stopped", worker, attempt);
-        let Stage::Stopping(worker_states) = &mut self.stage else {
+        let is_current = attempt == self.attempt && self.has_candidate(worker);
+        let (true, Stage::Stopping(worker_states)) = (is_current, &mut self.stage) else {
             return Ok(FormationStep::Ignore(stale));
         };
         worker_states.insert(worker.worker, worker_state);
@@ -182,11 +178,9 @@ impl FormationAttempt {
         attempt: Attempt,
         state_digest: Digest,
     ) -> Result<FormationStep, Box<FormationError>> {
-        if attempt != self.attempt || !self.has_candidate(worker) {
-            return Ok(FormationStep::Ignore(self.stale("Ready", worker, attempt)));
-        }
         let stale = self.stale("Ready", worker, attempt);
-        let Stage::Preparing { plan, ready } = &mut self.stage else {
+        let is_current = attempt == self.attempt && self.has_candidate(worker);
+        let (true, Stage::Preparing { plan, ready }) = (is_current, &mut self.stage) else {
             return Ok(FormationStep::Ignore(stale));
         };
         ready.insert(worker.worker, state_digest);
@@ -220,7 +214,7 @@ impl FormationAttempt {
     pub fn describe_wait(&self) -> String {
         let generation = self.input.history.next;
         let attempt = self.attempt;
-        let candidate_count = u32::try_from(self.input.candidates.len()).unwrap_or(u32::MAX);
+        let candidate_count = saturating_u32(self.input.candidates.len());
         let workers = pluralize(candidate_count, "worker");
         match self.pending_replies() {
             None => format!("forms generation {generation}: attempt {attempt} is being committed"),

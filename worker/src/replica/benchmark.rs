@@ -11,9 +11,9 @@ use convoy_common::spec::{AllreduceBenchmark, AllreduceReport};
 use convoy_membership::Member;
 use convoy_torch::DeviceType;
 
-use super::folders::{GroupExchange, Topic};
+use super::exchange::{GroupExchange, Topic};
 use super::group::JoinedGroup;
-use super::next::GroupBuilder;
+use super::next_group::GroupBuilder;
 use crate::bench::AllreduceBench;
 
 /// The duration of one measurement, unless a single all-reduce takes longer.

@@ -2,9 +2,10 @@
 //! switching to the next group, and finishing.
 //!
 //! Losing a member breaks the group and stops everyone. A planned join or departure instead
-//! switches between two steps, to a group built in advance (see `next`). **Invariant:** the old
-//! group's connections stay open until all members have reached the new one, because some may still
-//! be finishing its last step.
+//! switches between two steps, to a group built in advance (see `next_group`).
+//!
+//! **Invariant:** the old group's connections stay open until all members have reached the new one,
+//! because some may still be finishing its last step.
 
 use std::sync::Arc;
 
@@ -18,9 +19,7 @@ use super::batches::start_pipeline;
 use super::benchmark::Benchmark;
 use super::epoch_end::EpochEnd;
 use super::group::{JoinError, JoinedGroup};
-use super::handover::Handover;
-use super::handshake::GroupVersion;
-use super::next::{PendingGroup, PreparedSwitch, SwitchRole};
+use super::next_group::{PendingGroup, SwitchRole};
 use super::training::{Interruption, Training};
 use super::{Event, EventSender};
 
@@ -109,38 +108,26 @@ impl Training {
             self.resend_last_evaluation(sender);
             self.run_benchmark(group, position.generation)?;
             let next = self.train_generation(group, &mut batches, sender)?;
-            let Some(PreparedSwitch {
-                attempt,
-                generation,
-                role,
-            }) = next
-            else {
+            if matches!(
+                next.as_ref().map(|next| &next.role),
+                None | Some(SwitchRole::LastGroup)
+            ) {
+                // No group follows, so the last checkpoint must be durable first.
                 self.checkpoints.finish(&group.abort)?;
                 self.record_time(Activity::Checkpoints);
+            }
+            let Some(next) = next else {
                 sender.publish(&self.progress);
                 return Ok(TrainingOutcome::Complete);
             };
-            match role {
-                SwitchRole::Continue(pending) => {
-                    batches = self.switch_group(group, generation, *pending)?
-                }
-                SwitchRole::Leave => {
-                    return Ok(TrainingOutcome::Left {
-                        attempt,
-                        generation,
-                    });
-                }
-                SwitchRole::LastGroup => {
-                    // No group follows, so the last checkpoint must be durable before this member
-                    // leaves.
-                    self.checkpoints.finish(&group.abort)?;
-                    self.record_time(Activity::Checkpoints);
-                    return Ok(TrainingOutcome::Left {
-                        attempt,
-                        generation,
-                    });
-                }
-            }
+            let (attempt, generation) = (next.attempt, next.generation);
+            let SwitchRole::Continue(pending) = next.role else {
+                return Ok(TrainingOutcome::Left {
+                    attempt,
+                    generation,
+                });
+            };
+            batches = self.switch_group(group, generation, *pending)?;
         }
     }
 
@@ -199,14 +186,7 @@ impl Training {
         source: Rank,
         receivers: Vec<Rank>,
     ) -> Result<(), JoinError> {
-        let handover = Handover {
-            generation,
-            source,
-            receivers,
-            metric_count: group.version.metric_count(&self.loaded.trainer),
-            has_skipped_samples: group.version >= GroupVersion::SKIPPED_SAMPLES,
-        };
-        self.sync_state(&*group.ring, &handover)?;
+        self.sync_state(group, generation, source, receivers)?;
         self.activate_group(group)?;
         self.agenda.start_generation(generation);
         Ok(())

@@ -11,12 +11,13 @@ use convoy_membership::{Input, Member, StartPoint, StateSource, TrainingPosition
 use convoy_training::TrainingError;
 
 use super::Event;
-use super::folders::{FolderLayout, GroupExchange, Topic};
+use super::checkpoint_writer::SaveError;
+use super::exchange::{GroupExchange, Topic};
+use super::folders::FolderLayout;
 use super::handover::{Handover, HandoverError, StateInfo, hand_over};
 use super::handshake::GroupVersion;
 use super::reducer::GroupReducer;
 use super::restore::{Checkpoint, CheckpointReadError, restore};
-use super::saving::SaveError;
 use super::training::Training;
 
 /// Describes a group to join.
@@ -78,9 +79,9 @@ impl From<HandoverError> for JoinError {
         match error {
             HandoverError::Group(error) => Self::Group(error),
             HandoverError::Training(error) => Self::Training(error),
-            HandoverError::Disagreement { .. } | HandoverError::DigestMismatch { .. } => {
-                Self::Handover(error)
-            }
+            HandoverError::Disagreement { .. }
+            | HandoverError::Malformed(_)
+            | HandoverError::DigestMismatch { .. } => Self::Handover(error),
         }
     }
 }
@@ -198,22 +199,24 @@ impl Training {
         if receivers.is_empty() {
             return Ok(self.state_digest());
         }
-        let handover = Handover {
-            generation: start.parent,
-            source,
-            receivers,
-            metric_count: joined.version.metric_count(&self.loaded.trainer),
-            has_skipped_samples: joined.version >= GroupVersion::SKIPPED_SAMPLES,
-        };
-        self.sync_state(ring, &handover)
+        self.sync_state(joined, start.parent, source, receivers)
     }
 
     /// Runs a handover, after which all members have the source's state and position.
     pub(super) fn sync_state(
         &mut self,
-        ring: &dyn Collective,
-        handover: &Handover,
+        group: &JoinedGroup,
+        generation: Generation,
+        source: Rank,
+        receivers: Vec<Rank>,
     ) -> Result<StateDigest, JoinError> {
+        let ring = &*group.ring;
+        let handover = Handover {
+            generation,
+            source,
+            receivers,
+            legacy: group.version.legacy_handover(&self.loaded.trainer),
+        };
         self.record_time(Activity::Recovery);
         let local = StateInfo {
             position: self.agenda.training_position(),
@@ -223,17 +226,14 @@ impl Training {
         let trainer = &mut self.loaded.trainer;
         // Count this as a single wait: a member that is still verifying its state must not appear
         // to be ahead of those waiting for it.
-        let synced =
-            self.liveness
-                .rendezvous(handover.generation, || -> Result<_, JoinError> {
-                    // Unlike the ring, NCCL is not connected alongside the running group: it can
-                    // deadlock unless all ranks use their communicators in the same order, and creating
-                    // or aborting one may wait for the other's kernels.
-                    ring.connect_devices()?;
-                    Ok(hand_over(ring, handover, trainer, &local)?)
-                })?;
-        self.agenda
-            .set_position(handover.generation, synced.position);
+        let synced = self.liveness.rendezvous(generation, || {
+            // Unlike the ring, NCCL is not connected alongside the running group: it can deadlock
+            // unless all ranks use their communicators in the same order, and creating or aborting
+            // one may wait for the other's kernels.
+            ring.connect_devices()?;
+            hand_over(ring, &handover, trainer, &local)
+        })?;
+        self.agenda.set_position(generation, synced.position);
         self.digest = Some(synced.state_digest);
         self.progress.set_history(synced.history);
         if handover.receivers.contains(&ring.rank()) {

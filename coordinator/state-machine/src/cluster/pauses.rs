@@ -3,7 +3,8 @@
 use convoy_common::ids::{Attempt, Generation, JobId, StepIndex, WorkerId};
 
 use super::Cluster;
-use super::generations::{check_attempt, roll_back};
+use super::generation_checks::check_attempt;
+use super::generations::roll_back;
 use crate::command::{CommandResult, Outcome};
 use crate::job::{JobPhase, WorkerProcess};
 use crate::rejection::Rejection;
@@ -25,10 +26,10 @@ impl Cluster {
         if self.open_job(id)?.paused.is_some() {
             return Ok(Outcome::Unchanged);
         }
-        let stops_at_once = self.version >= ClusterVersion::PORTABLE;
+        let evicts_untrained_job = self.version >= ClusterVersion::PORTABLE;
         let job = self.job_mut(id)?;
         job.paused = Some(truncate_reason(reason));
-        if stops_at_once && job.phase == JobPhase::Forming {
+        if evicts_untrained_job && job.phase == JobPhase::Forming {
             job.evict_all("the job was paused before it began to train");
             self.jobs.set_phase(id, JobPhase::Waiting);
         }
@@ -48,8 +49,7 @@ impl Cluster {
             return Err(Rejection::JobRemoved { job: id.clone() });
         }
         if let JobPhase::Finished { .. } = job.phase {
-            let (job, phase) = (id.clone(), job.phase.name());
-            return Err(Rejection::JobOver { job, phase });
+            return Err(job.already_over());
         }
         if let Some(attempt) = from_start {
             let workers = job.live_workers().count();

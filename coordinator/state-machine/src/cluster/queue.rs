@@ -16,7 +16,7 @@ use crate::limits::{MAX_EXCLUDED_NODES, MAX_EXCLUSION_REASON_BYTES, MAX_LABELS};
 use crate::numerics::NodeExclusion;
 use crate::rejection::Rejection;
 use crate::spec::StoredSpec;
-use crate::text::{TextField, truncate_reason, truncate_text};
+use crate::text::{check_labels, truncate_reason, truncate_text};
 use crate::version::ClusterVersion;
 
 /// A user's scheduling state.
@@ -203,6 +203,7 @@ impl Cluster {
         };
         let mut scheduling = job.scheduling;
         match (before, size) {
+            // The job was submitted or resumed.
             (None, Some(0)) => {
                 scheduling.since_unix_ms = Some(unix_ms);
                 if job.scheduling.since_unix_ms.is_none() || job.phase == JobPhase::Training {
@@ -211,6 +212,7 @@ impl Cluster {
             }
             // The job ended, was paused, or was resumed before its workers had left.
             (None, _) | (_, None) => {}
+            // The job left the queue.
             (Some(0), _) => {
                 let since = scheduling.since_unix_ms.replace(unix_ms);
                 scheduling.waited_ms = since.map_or(0, |since| unix_ms.saturating_sub(since));
@@ -219,6 +221,7 @@ impl Cluster {
                     None,
                 );
             }
+            // The job was preempted.
             (Some(_), Some(0)) => {
                 (scheduling.since_unix_ms, scheduling.resized_unix_ms) =
                     (Some(unix_ms), Some(unix_ms))
@@ -273,10 +276,7 @@ pub(super) fn check_request(
             labels: labels.len(),
         });
     }
-    labels.iter().try_for_each(|(key, value)| {
-        TextField::LabelKey.check(key)?;
-        TextField::LabelValue.check(value)
-    })
+    check_labels(labels)
 }
 
 fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection> {
@@ -293,9 +293,6 @@ fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection>
 fn ensure_resize_is_current(job: &Job, is_valid: bool) -> Result<(), Rejection> {
     match is_valid {
         true => Ok(()),
-        false => Err(Rejection::StaleResize {
-            job: job.id.clone(),
-            size: job.size(),
-        }),
+        false => Err(job.stale_resize()),
     }
 }

@@ -19,12 +19,7 @@ impl Cluster {
             .iter()
             .position(|checkpoint| checkpoint.key.step == step);
         let Some(index) = index else {
-            let newest = job.checkpoints.last().map(|newest| newest.key.step);
-            return Err(Rejection::UnknownCheckpoint {
-                generation: job.current_generation(),
-                step,
-                newest,
-            });
+            return Err(job.unknown_checkpoint(job.current_generation(), step));
         };
         if index + 1 == job.checkpoints.len() {
             let job = id.clone();
@@ -65,12 +60,10 @@ impl Cluster {
         &mut self,
         id: &JobId,
         node: &NodeId,
-        (generation, step): (Generation, StepIndex),
+        checkpoint_id: (Generation, StepIndex),
     ) -> CommandResult {
         let is_target = |checkpoint: &Checkpoint| {
-            let is_on_node = checkpoint.holders.iter().any(|holder| holder.node == *node);
-            (checkpoint.key.generation, checkpoint.key.step) == (generation, step)
-                && (checkpoint.holders.is_empty() || is_on_node)
+            checkpoint.id() == checkpoint_id && checkpoint.is_readable_on(node)
         };
         if !self.require_job(id)?.released.iter().any(is_target) {
             return Ok(Outcome::Unchanged);

@@ -48,7 +48,7 @@ impl Cluster {
         } else {
             self.check_fence_is_newest(fence)?
         };
-        if is_recorded(job, &evaluation, self.is_elastic())? {
+        if check_evaluation(job, &evaluation, self.is_elastic())? {
             return Ok(Outcome::Unchanged);
         }
         let is_elastic = self.is_elastic();
@@ -57,9 +57,9 @@ impl Cluster {
         let evaluations = &mut job.evaluations;
         let index = evaluations.partition_point(|existing| existing.step < evaluation.step);
         evaluations.insert(index, evaluation);
-        if let Some(last_old) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
+        if let Some(last_expired) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
             if is_elastic {
-                job.compact_epoch(last_old);
+                job.compact_epoch(last_expired);
             }
             // Without its evaluation a checkpoint has no rank, and `keep_best` would delete it.
             let best = best_step(&job.checkpoints, &job.evaluations);
@@ -71,7 +71,7 @@ impl Cluster {
             let is_needed = |step| keeps_best && (Some(step) == best || has_checkpoint(step));
             let old = job
                 .evaluations
-                .extract_if(..=last_old, |old| !is_needed(old.step));
+                .extract_if(..=last_expired, |old| !is_needed(old.step));
             old.for_each(drop);
         }
         Ok(Outcome::Done)
@@ -96,11 +96,7 @@ impl Cluster {
         key: CheckpointKey,
         slices: Vec<SliceReport>,
     ) -> CommandResult {
-        let fence = Fence {
-            worker,
-            generation: key.generation,
-            attempt: key.attempt,
-        };
+        let fence = key.fence(worker);
         let (job, generation) = self.check_fence(&fence)?;
         check_step_in_generation(job, generation, key.step, self.is_elastic())?;
         let weights_sha256 = check_slices(&key, &slices, generation.members.len())?;
@@ -149,18 +145,9 @@ impl Cluster {
             self.check_fence(fence)?
         };
         let number = generation.number;
-        let newest = job.checkpoints.last().map(|checkpoint| checkpoint.key.step);
         let mut checkpoints = job.checkpoints.iter();
-        let index = checkpoints.position(|checkpoint| {
-            checkpoint.key.step == step && checkpoint.key.generation == number
-        });
-        let Some(index) = index else {
-            return Err(Rejection::UnknownCheckpoint {
-                generation: number,
-                step,
-                newest,
-            });
-        };
+        let index = checkpoints.position(|checkpoint| checkpoint.id() == (number, step));
+        let index = index.ok_or_else(|| job.unknown_checkpoint(number, step))?;
         let (_, writer) = self.current_worker(&fence.worker)?;
         let node = writer.node.clone();
         let is_written = |checkpoint: &Checkpoint| {
@@ -217,7 +204,11 @@ fn check_sums(job: &Job, evaluation: &Evaluation) -> Result<(), Rejection> {
 /// Validates an evaluation, which must cover the whole test split, and returns whether it is
 /// already recorded. `may_be_late` (elastic clusters only) accepts it after a later epoch's, which
 /// happens if its first reporter was lost.
-fn is_recorded(job: &Job, evaluation: &Evaluation, may_be_late: bool) -> Result<bool, Rejection> {
+fn check_evaluation(
+    job: &Job,
+    evaluation: &Evaluation,
+    may_be_late: bool,
+) -> Result<bool, Rejection> {
     let Evaluation {
         step,
         samples,
@@ -275,11 +266,7 @@ pub(super) fn check_step_in_generation(
 ) -> Result<(), Rejection> {
     let Some(contribution) = job.contribution(generation.number) else {
         // The whole generation was rolled back.
-        return Err(Rejection::StaleGeneration {
-            job: job.id.clone(),
-            given: generation.number,
-            current: job.current_generation(),
-        });
+        return Err(job.stale_generation(generation.number));
     };
     let is_past_start = allow_start_step || step > generation.start;
     if is_past_start && contribution.contains(step) {
@@ -301,36 +288,22 @@ fn check_slices(
     members: usize,
 ) -> Result<Digest, Rejection> {
     let (step, generation) = (key.step, key.generation);
-    let ranks = (0u32..).map(Rank).take(members);
-    let reported_ranks = slices.iter().map(|report| report.slice.rank);
-    for rank in ranks.chain(reported_ranks) {
-        let slice_count = slices
-            .iter()
-            .filter(|report| report.slice.rank == rank)
-            .count();
-        if slice_count != 1 || rank.0 as usize >= members {
-            let given = slices.len();
-            return Err(Rejection::SlicesIncomplete {
-                step,
-                generation,
-                given,
-                members,
-                rank,
-                slices: slice_count,
-            });
+    let incomplete = |rank, rank_slices| Rejection::SlicesIncomplete {
+        step,
+        generation,
+        given: slices.len(),
+        members,
+        rank,
+        slices: rank_slices,
+    };
+    let reported_ranks = || slices.iter().map(|report| report.slice.rank);
+    for rank in (0..).map(Rank).take(members).chain(reported_ranks()) {
+        let count = reported_ranks().filter(|other| *other == rank).count();
+        if count != 1 || rank.0 as usize >= members {
+            return Err(incomplete(rank, count));
         }
     }
-    let Some(first) = slices.first() else {
-        let rank = Rank(0);
-        return Err(Rejection::SlicesIncomplete {
-            step,
-            generation,
-            given: 0,
-            members,
-            rank,
-            slices: 0,
-        });
-    };
+    let first = slices.first().ok_or_else(|| incomplete(Rank(0), 0))?;
     match slices
         .iter()
         .find(|other| other.weights_sha256 != first.weights_sha256)

@@ -69,25 +69,9 @@ impl Cluster {
         slot: SlotIndex,
         failed_starts: u32,
     ) -> WorkerRef {
-        let assigned = self.new_incarnation(node, slot, failed_starts);
-        let incarnation = assigned.incarnation;
-        self.jobs.replace(id, worker, assigned);
-        WorkerRef {
-            job: id.clone(),
-            worker,
-            incarnation,
-        }
-    }
-
-    fn new_incarnation(
-        &mut self,
-        node: &NodeId,
-        slot: SlotIndex,
-        failed_starts: u32,
-    ) -> AssignedWorker {
         let incarnation = self.newest_incarnation.next();
         self.newest_incarnation = incarnation;
-        AssignedWorker {
+        let assigned = AssignedWorker {
             incarnation,
             node: node.clone(),
             slot,
@@ -96,6 +80,12 @@ impl Cluster {
             is_evicted: false,
             is_drained: false,
             released: None,
+        };
+        self.jobs.replace(id, worker, assigned);
+        WorkerRef {
+            job: id.clone(),
+            worker,
+            incarnation,
         }
     }
 
@@ -108,26 +98,13 @@ impl Cluster {
     ) -> Result<(), Rejection> {
         let job = self.open_job(id)?;
         if job.phase == JobPhase::Waiting {
-            return Err(Rejection::WrongPhase {
-                job: id.clone(),
-                phase: job.phase.name(),
-                wanted: PhaseName::Training,
-            });
+            return Err(job.wrong_phase(PhaseName::Training));
         }
         let mut replaced = BTreeSet::new();
         for (worker, ..) in placements {
-            let Some(assigned) = job.workers.get(worker) else {
-                return Err(Rejection::UnknownWorker {
-                    job: id.clone(),
-                    worker: *worker,
-                    workers: job.workers.len(),
-                });
-            };
+            let assigned = job.require_worker(*worker)?;
             if assigned.released.is_some() {
-                return Err(Rejection::StaleResize {
-                    job: id.clone(),
-                    size: job.size(),
-                });
+                return Err(job.stale_resize());
             }
             if assigned.is_live() || !replaced.insert(worker) {
                 return Err(Rejection::WorkerIsLive {
@@ -214,9 +191,7 @@ impl Cluster {
     }
 
     fn check_slot(&self, id: &NodeId, slot: SlotIndex) -> Result<(), Rejection> {
-        let Some(node) = self.nodes.get(id) else {
-            return Err(Rejection::UnknownNode { node: id.clone() });
-        };
+        let node = self.require_node(id)?;
         if let NodeState::Lost { reason } = &node.state {
             return Err(Rejection::NodeIsLost {
                 node: id.clone(),

@@ -1,17 +1,19 @@
 //! Derives the event, if any, that an applied command adds to the event log.
 
+mod jobs;
+
 use convoy_common::accounts::AccountChange;
-use convoy_common::ids::{JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
-use convoy_common::limits::MAX_METRIC_NAME_BYTES;
 
 use super::{EventSubject, Fact};
 use crate::Cluster;
-use crate::command::{Command, Fence, Outcome, Resize};
-use crate::job::{ExitReport, JobPhase};
-use crate::limits::{MAX_EVENT_BYTES, MAX_EVENT_METRICS};
-use crate::records::{Checkpoint, Evaluation};
-use crate::text::truncate_text;
-use crate::version::ClusterVersion;
+use crate::command::{Command, Outcome, Resize};
+use crate::limits::MAX_EVENT_BYTES;
+use crate::text::{first_line, saturating_u32, truncate_text};
+
+use jobs::{
+    checkpoint_saved, generation_formed, job_ended, metrics, worker_ended, worker_evicted,
+    workers_replaced,
+};
 
 /// An event without its timestamp.
 type EventContent = (Fact, EventSubject);
@@ -71,7 +73,7 @@ pub(crate) fn from_command(
             let fact = match resize {
                 Resize::Shrink { reason, .. } => Fact::JobResized {
                     workers,
-                    reason: Some(first_line(reason)),
+                    reason: Some(summary(reason)),
                 },
                 Resize::Grow { .. } => Fact::JobResized {
                     workers,
@@ -88,15 +90,13 @@ pub(crate) fn from_command(
             (Fact::QuotaSet { user, slots }, EventSubject::default())
         }
         Command::PauseJob { job, reason } => {
-            let reason = first_line(reason);
+            let reason = summary(reason);
             (Fact::JobPaused { reason }, EventSubject::job(job))
         }
         Command::ResumeJob {
-            job,
-            from_start: restart_attempt,
-            ..
+            job, from_start, ..
         } => {
-            let from_start = restart_attempt.is_some();
+            let from_start = from_start.is_some();
             (Fact::JobResumed { from_start }, EventSubject::job(job))
         }
         Command::RemoveJob { job, models } => {
@@ -121,14 +121,14 @@ pub(crate) fn from_command(
         Command::EvictWorker { worker, reason } => worker_evicted(cluster, worker, reason)?,
         Command::ExcludeNode { worker, reason, .. } => {
             let (_, assigned) = cluster.current_worker(worker).ok()?;
-            let reason = first_line(reason);
+            let reason = summary(reason);
             let subject = EventSubject::worker(worker, &assigned.node);
             (Fact::NodeBarred { reason }, subject)
         }
         Command::MoveJob { job, numerics, .. } => {
             let saved = cluster.job(job)?.restorable_checkpoint(None);
             let step = saved.map(|saved| saved.key.step).unwrap_or_default();
-            let to = first_line(&numerics.declared);
+            let to = summary(&numerics.declared);
             (Fact::JobMoved { to }, EventSubject::job(job).at_step(step))
         }
         Command::AttemptFailed { job, suspected, .. } => {
@@ -168,7 +168,7 @@ pub(crate) fn from_command(
             reason,
             ..
         } => {
-            let reason = first_line(reason);
+            let reason = summary(reason);
             let subject = EventSubject::job(job).at_step(checkpoint.unwrap_or_default());
             (Fact::JobRestored { reason }, subject)
         }
@@ -199,15 +199,15 @@ pub(crate) fn from_command(
             (fact, EventSubject::node(&agent.node))
         }
         Command::NodeLost { agent, reason } => {
-            let reason = first_line(reason);
+            let reason = summary(reason);
             (Fact::NodeLost { reason }, EventSubject::node(&agent.node))
         }
         Command::AgentLeaves { agent, reason } => {
-            let reason = first_line(reason);
+            let reason = summary(reason);
             (Fact::NodeDrains { reason }, EventSubject::node(&agent.node))
         }
         Command::DrainNode { node, reason } => {
-            let fact = match reason.as_deref().map(first_line) {
+            let fact = match reason.as_deref().map(summary) {
                 Some(reason) => Fact::NodeDrains { reason },
                 None => Fact::NodeReturned,
             };
@@ -216,7 +216,7 @@ pub(crate) fn from_command(
         Command::RemoveNode { node } => (Fact::NodeRemoved, EventSubject::node(node)),
         Command::ForgetNode(removal) => (Fact::NodeRemoved, EventSubject::node(&removal.node)),
         Command::RequeueJob(requeue) => {
-            let reason = Some(first_line(&requeue.reason));
+            let reason = Some(summary(&requeue.reason));
             (
                 Fact::JobResized { workers: 0, reason },
                 EventSubject::job(&requeue.job),
@@ -236,7 +236,7 @@ pub(crate) fn from_command(
             cluster.job(&loss.job)?.lost_checkpoints().get(&loss.step)?;
             let mut subject = EventSubject::job(&loss.job).at_step(loss.step);
             subject.node = Some(loss.node.clone());
-            let reason = first_line(&loss.reason);
+            let reason = summary(&loss.reason);
             (Fact::CheckpointLost { reason }, subject)
         }
         Command::ChangeAccounts(change) => account_fact(change)?,
@@ -290,119 +290,6 @@ fn account_fact(change: &AccountChange) -> Option<EventContent> {
     Some((fact, EventSubject::default()))
 }
 
-fn metrics(cluster: &Cluster, evaluation: Option<&Evaluation>) -> Vec<(String, u64)> {
-    let evaluation = evaluation.filter(|_| cluster.version() >= ClusterVersion::PORTABLE);
-    let all = evaluation
-        .into_iter()
-        .flat_map(|item| item.all_metrics().all);
-    let first = all.take(MAX_EVENT_METRICS);
-    first
-        .map(|item| {
-            (
-                truncate_text(item.name, MAX_METRIC_NAME_BYTES),
-                item.value.to_bits(),
-            )
-        })
-        .collect()
-}
-
-fn job_ended(cluster: &Cluster, id: &JobId) -> Option<EventContent> {
-    let job = cluster.job(id)?;
-    let fact = match &job.phase {
-        JobPhase::Waiting | JobPhase::Forming | JobPhase::Training => return None,
-        JobPhase::Finished { .. } => Fact::JobFinished {
-            epochs: job.epochs(),
-            tested: job
-                .evaluations
-                .last()
-                .filter(|last| !last.without_accuracy)
-                .map(|last| (last.correct, last.samples)),
-            metrics: metrics(cluster, job.evaluations.last()),
-        },
-        JobPhase::Failed { reason } => Fact::JobFailed {
-            reason: first_line(reason),
-        },
-        JobPhase::Cancelled { reason } => Fact::JobCancelled {
-            reason: first_line(reason),
-        },
-    };
-    Some((fact, EventSubject::job(id).at_step(job.reached())))
-}
-
-fn worker_ended(
-    cluster: &Cluster,
-    worker: &WorkerRef,
-    node: &NodeId,
-    exit_report: &ExitReport,
-) -> EventContent {
-    let description = first_line(&exit_report.description);
-    let entry = cluster.current_worker(worker).ok();
-    // An evicted worker was already reported as lost, and a drained one is not lost.
-    let is_expected = entry.is_none_or(|(job, assigned)| {
-        assigned.is_evicted || assigned.is_drained || job.phase.is_over()
-    });
-    let fact = match exit_report.clean || is_expected {
-        true => Fact::WorkerEnded { description },
-        false => Fact::WorkerLost { description },
-    };
-    (fact, EventSubject::worker(worker, node))
-}
-
-fn worker_evicted(cluster: &Cluster, worker: &WorkerRef, reason: &str) -> Option<EventContent> {
-    let (_, assigned) = cluster.current_worker(worker).ok()?;
-    let description = first_line(reason);
-    let fact = match assigned.is_drained {
-        true => Fact::WorkerEnded { description },
-        false => Fact::WorkerLost { description },
-    };
-    Some((fact, EventSubject::worker(worker, &assigned.node)))
-}
-
-fn generation_formed(cluster: &Cluster, id: &JobId, outcome: &Outcome) -> Option<EventContent> {
-    let Outcome::Formed(number) = outcome else {
-        return None;
-    };
-    let job = cluster.job(id)?;
-    let formed = job.generation(*number)?;
-    let fact = Fact::GenerationFormed {
-        workers: saturating_u32(formed.members.len()),
-        newer: job.size(),
-    };
-    Some((
-        fact,
-        EventSubject::generation(id, *number).at_step(formed.start),
-    ))
-}
-
-/// Only the first manifest creates an event, although every node with a copy writes one.
-fn checkpoint_saved(cluster: &Cluster, fence: &Fence, step: StepIndex) -> Option<EventContent> {
-    let id = &fence.worker.job;
-    let is_target =
-        |entry: &&Checkpoint| entry.key.step == step && entry.key.generation == fence.generation;
-    let checkpoint = cluster.job(id)?.checkpoints.iter().find(is_target)?;
-    let holders = checkpoint.holders.iter();
-    let copies = holders.filter(|holder| holder.manifest_written).count();
-    if copies > 1 && cluster.version() >= ClusterVersion::RESUMABLE {
-        return None;
-    }
-    Some((Fact::CheckpointSaved, EventSubject::job(id).at_step(step)))
-}
-
-fn workers_replaced(job: &JobId, placements: &[(WorkerId, NodeId, SlotIndex)]) -> EventContent {
-    let mut subject = EventSubject::job(job);
-    if let [(worker, node, _)] = placements {
-        (subject.worker, subject.node) = (Some(*worker), Some(node.clone()));
-    }
-    let workers = placements.iter().map(|(worker, _, _)| *worker).collect();
-    (Fact::WorkerPlaced { workers }, subject)
-}
-
-/// The first line of a reason is its one-sentence summary.
-fn first_line(text: &str) -> String {
-    let first = text.lines().next().unwrap_or_default();
-    truncate_text(first.to_owned(), MAX_EVENT_BYTES)
-}
-
-fn saturating_u32(count: usize) -> u32 {
-    u32::try_from(count).unwrap_or(u32::MAX)
+fn summary(reason: &str) -> String {
+    truncate_text(first_line(reason).to_owned(), MAX_EVENT_BYTES)
 }

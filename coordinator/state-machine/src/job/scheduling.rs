@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AssignedWorker, Job, JobPhase};
 use crate::records::Progress;
+use crate::text::saturating_u32;
 
 /// Recorded from cluster version 5 on. Timestamps are by the leader's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,12 +26,6 @@ pub struct SchedulingState {
     /// The lowest `shard_us` so far. Used for ranking, because it does not change with the job's
     /// size.
     pub best_shard_us: Option<u64>,
-}
-
-impl SchedulingState {
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 impl AssignedWorker {
@@ -63,7 +58,7 @@ impl Job {
     pub fn size(&self) -> u32 {
         match self.phase == JobPhase::Waiting {
             true => 0,
-            false => u32::try_from(self.current_workers().count()).unwrap_or(u32::MAX),
+            false => saturating_u32(self.current_workers().count()),
         }
     }
 
