@@ -2,6 +2,7 @@
 //! to delete those that no worker could. The bytes go from node to node, never through the
 //! coordinator.
 
+mod garbage;
 mod inventory;
 mod status;
 
@@ -93,37 +94,6 @@ struct CopyOrder {
 }
 
 impl Copies {
-    /// Drops the orders of ended sessions, and deletes the copies that the state never recorded
-    /// because their checkpoint was no longer retained when they arrived.
-    pub(super) fn collect_garbage(&mut self, cluster: &Cluster, sessions: &Sessions) {
-        self.planner
-            .retain(|node, order| sessions.agent_with_session(node, order.session).is_some());
-        let mut untracked = std::mem::take(&mut self.untracked);
-        untracked.retain(|(node, target)| !is_recorded(node, target, cluster));
-        for (node, target) in &untracked {
-            if !is_retained(target, cluster) && self.is_available(node, cluster, sessions) {
-                let directive = AgentDirective::DeleteCopy(target.clone());
-                self.send_order(node, target.clone(), Vec::new(), directive, sessions);
-            }
-        }
-        self.untracked = untracked;
-    }
-
-    /// Marks for deletion the released checkpoints of ended jobs that `node` still holds because it
-    /// was away when they ended.
-    pub(super) fn note_leftovers(&mut self, node: &NodeId, cluster: &Cluster) {
-        let ended_jobs = cluster.jobs().filter(|job| job.phase.is_over());
-        let released =
-            ended_jobs.flat_map(|job| job.released.iter().map(move |record| (job, record)));
-        let leftovers = released.filter(|(_, record)| {
-            let mut holders = record.holders.iter();
-            holders.any(|node_owner| node_owner.node == *node)
-        });
-        let leftovers =
-            leftovers.map(|(job, record)| (node.clone(), checkpoint_ref(job, record, node)));
-        self.untracked.extend(leftovers);
-    }
-
     /// Orders the deletion of a copy that the job no longer retains, or else a copy that it lacks.
     pub(super) fn back_up(
         &mut self,
@@ -323,14 +293,6 @@ impl Copies {
         }
     }
 
-    fn update_untracked(&mut self, node: &NodeId, target: &CheckpointRef, outcome: &CopyOutcome) {
-        self.untracked
-            .retain(|(holder, record)| holder != node || !record.is_same(target));
-        if let CopyOutcome::Stored { .. } = outcome {
-            self.untracked.push((node.clone(), target.clone()));
-        }
-    }
-
     /// Frees the node for another order, once the result of this one is committed.
     pub(super) fn finish_order(&mut self, node: &NodeId, job: &JobId, step: StepIndex) {
         self.planner.retain(|order_node, order| {
@@ -345,63 +307,6 @@ impl Copies {
             in_flight.filter(move |order| order.target.job == *job && !order.sources.is_empty());
         job_orders.map(|order| order.target.key.step)
     }
-}
-
-impl CheckpointRef {
-    fn refers_to(&self, record: &Checkpoint) -> bool {
-        (self.key.generation, self.key.step) == (record.key.generation, record.key.step)
-    }
-
-    fn is_same(&self, other: &Self) -> bool {
-        let identity = |reference: &Self| {
-            (
-                reference.job.clone(),
-                reference.key.generation,
-                reference.key.step,
-            )
-        };
-        identity(self) == identity(other)
-    }
-}
-
-/// Whether the state lists the node's copy, so that it is deleted the normal way once it is no
-/// longer retained.
-fn is_recorded(node: &NodeId, target: &CheckpointRef, cluster: &Cluster) -> bool {
-    let job = cluster.job(&target.job);
-    let released = job.filter(|job| !job.phase.is_over()).into_iter();
-    let released = released.flat_map(|job| &job.released);
-    let retained = job.into_iter().flat_map(|job| &job.checkpoints);
-    let mut record = retained.chain(released);
-    record.any(|record| {
-        target.refers_to(record)
-            && record
-                .holders
-                .iter()
-                .any(|node_owner| node_owner.node == *node)
-    })
-}
-
-/// Whether the checkpoint must not be deleted. Always true if the job is unknown or belongs to
-/// another cluster.
-fn is_retained(target: &CheckpointRef, cluster: &Cluster) -> bool {
-    let job = cluster.job(&target.job);
-    let job = job.filter(|job| job.token() == target.owner.token);
-    // After a recovery, checkpoints that the old cluster wrote later are unknown but not garbage.
-    let first_term = cluster.recovery().map_or(0, |recovery| recovery.first_term);
-    job.is_none_or(|job| {
-        let is_released = job.released.iter().any(|record| target.refers_to(record));
-        let is_unknown = target.key.attempt.term < first_term && !is_released;
-        let is_lost = job
-            .lost_copies
-            .iter()
-            .any(|lost| target.refers_to(&lost.checkpoint));
-        is_unknown
-            || is_lost
-            || job
-                .checkpoints
-                .iter()
-                .any(|record| target.refers_to(record))
-    })
 }
 
 fn checkpoint_ref(job: &Job, checkpoint: &Checkpoint, node: &NodeId) -> CheckpointRef {
