@@ -4,21 +4,16 @@
 mod fleet;
 mod messages;
 mod nodes;
+mod reports;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use convoy_common::ids::{
-    Attempt, EpochIndex, Generation, JobId, Phase, Position, Rank, ReplicaId, StepIndex, WorkerId,
-    WorkerRef,
-};
+use convoy_common::ids::{Attempt, JobId, Position, ReplicaId, WorkerId, WorkerRef};
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::job::JobPhase;
-use convoy_state_machine::membership::WorkerState;
-use convoy_state_machine::records::{
-    CheckpointKey, DatasetFingerprint, Evaluation, GenerationRecord, Slice, SliceReport,
-};
+use convoy_state_machine::records::GenerationRecord;
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::spec::StoredSpec;
 use convoy_state_machine::time::MonotonicTime;
@@ -29,8 +24,7 @@ use tokio::sync::{oneshot, watch};
 use super::super::{
     AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, DetachReason,
     DirectiveReceiver, Event, Leader, LeaderError, LeaderParams, NumberedView, Reply, SessionId,
-    SliceWritten, Submission, SwitchReport, WorkerAttach, WorkerDirective, WorkerHello,
-    WorkerReport, channel,
+    Submission, SwitchReport, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport, channel,
 };
 use crate::command_log::{InMemoryLog, Log};
 use crate::config::Timings;
@@ -497,138 +491,6 @@ impl<L: Log> Fixture<L> {
         match directives.last() {
             Some(WorkerDirective::Stop { attempt }) => *attempt,
             _ => panic!("the last is no Stop: {directives:?}"),
-        }
-    }
-
-    pub(super) fn report_stopped(&mut self, index: u32, attempt: Attempt) {
-        self.report_stopped_with_dataset(index, attempt, dataset(7));
-    }
-
-    pub(super) fn report_stopped_at(&mut self, index: u32, attempt: Attempt, position: Position) {
-        self.report_stopped_since(index, attempt, position, 0);
-    }
-
-    /// Like [`Self::report_stopped_at`], for a generation that started at step `start`.
-    pub(super) fn report_stopped_since(
-        &mut self,
-        index: u32,
-        attempt: Attempt,
-        position: Position,
-        start: u64,
-    ) {
-        let state = WorkerState {
-            position,
-            dataset: dataset(7),
-            state_digest: digest(1),
-            generation_start: StepIndex(start),
-        };
-        self.report(index, WorkerReport::Stopped { attempt, state });
-    }
-
-    pub(super) fn report_stopped_with_dataset(
-        &mut self,
-        index: u32,
-        attempt: Attempt,
-        dataset: DatasetFingerprint,
-    ) {
-        let state = WorkerState {
-            position: position(0, 0, Phase::Train),
-            dataset,
-            state_digest: digest(1),
-            generation_start: StepIndex(0),
-        };
-        self.report(index, WorkerReport::Stopped { attempt, state });
-    }
-
-    pub(super) fn report_ready(&mut self, index: u32, attempt: Attempt) {
-        let state_digest = digest(1);
-        self.report(
-            index,
-            WorkerReport::Ready {
-                attempt,
-                state_digest,
-            },
-        );
-    }
-
-    /// Both workers respond to `Stop` and `Prepare`.
-    pub(super) fn form(&mut self, attempt: Attempt) {
-        self.report_stopped(0, attempt);
-        self.report_stopped(1, attempt);
-        self.report_ready(0, attempt);
-        self.report_ready(1, attempt);
-        self.attempt = attempt;
-    }
-
-    /// The worker reports its checkpoint slice, with `digest(weights)` as the hash of the weights.
-    pub(super) fn report_slice(
-        &mut self,
-        (index, rank): (u32, Rank),
-        key: CheckpointKey,
-        weights: u8,
-    ) {
-        let slice = Slice {
-            rank,
-            file: format!("slice-{rank}"),
-            bytes: 9,
-            blake3: digest(3),
-        };
-        let report = SliceReport {
-            slice,
-            weights_sha256: digest(weights),
-        };
-        let written = SliceWritten { key, report };
-        self.report(index, WorkerReport::SliceWritten(written));
-    }
-
-    /// Reports everything that finishes the job: the last evaluation, the final checkpoint's slices
-    /// and manifest, and `Trained`.
-    pub(super) fn report_completion(&mut self, generation: Generation) {
-        for rank in 0..2 {
-            let evaluation = Evaluation {
-                step: StepIndex(2),
-                samples: 4,
-                correct: 3,
-                loss: 0.5,
-                epoch: None,
-                validation: None,
-                metrics: Vec::new(),
-                score: None,
-                without_accuracy: false,
-                ranking: None,
-                skipped_samples: None,
-            };
-            self.report(
-                rank,
-                WorkerReport::Evaluated {
-                    generation,
-                    evaluation,
-                    classes: Vec::new(),
-                },
-            );
-            let key = self.last_checkpoint(generation);
-            self.report_slice((rank, Rank(rank)), key, 4);
-            let position = position(generation.0, 2, Phase::Finish);
-            self.report(
-                rank,
-                WorkerReport::Trained {
-                    generation,
-                    position,
-                },
-            );
-        }
-        let step = StepIndex(2);
-        self.report(0, WorkerReport::ManifestWritten { generation, step });
-    }
-
-    fn last_checkpoint(&self, generation: Generation) -> CheckpointKey {
-        CheckpointKey {
-            generation,
-            attempt: self.attempt,
-            step: StepIndex(2),
-            epoch: EpochIndex(1),
-            folder: "/checkpoints/talk-1/step-00000002".to_owned(),
-            last: true,
         }
     }
 
