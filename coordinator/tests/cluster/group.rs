@@ -172,7 +172,7 @@ impl Group {
     /// Starts coordinator `id`, waiting for a killed instance to release the data folder.
     pub(crate) async fn start(&mut self, id: u64) -> Result<(), StartError> {
         let member = self.members.get_mut(&id).unwrap();
-        member.running = Some(start_with_retry(&member.settings).await?);
+        member.running = Some(eventually(&member.settings).await?);
         member.settings.replica.start_mode = StartMode::Open;
         Ok(())
     }
@@ -304,8 +304,8 @@ pub(crate) fn assert_mentions(text: &impl Debug, expected: &[&str]) {
     }
 }
 
-/// Retries while a killed instance still holds the data folder or the port.
-async fn start_with_retry(settings: &CoordinatorSettings) -> Result<Coordinator, StartError> {
+/// Starts a coordinator, polling while a killed instance still holds the data folder or the port.
+async fn eventually(settings: &CoordinatorSettings) -> Result<Coordinator, StartError> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match Coordinator::start(settings.clone()).await {
